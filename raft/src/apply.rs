@@ -13,10 +13,12 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 
 use crate::machine::{DynStateMachine, Entry, SnapshotEncoder};
-use crate::snapshot::{SnapshotFile, SnapshotStore};
+use crate::snapshot::{Snapshot, SnapshotFile, SnapshotStore};
 use crate::store::log::run_blocking_io;
 use crate::store::panic_message;
-use crate::types::{LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, Types};
+use crate::types::{LogId, Payload, SnapshotMeta, StoredMembership, Types};
+
+pub(crate) type Raft = openraft::Raft<Types, StateMachineDriver>;
 
 /// Maximum number of entries per call of the state machine: enough to share the cost of a call, and few enough that the
 /// first result does not wait long for the last one.

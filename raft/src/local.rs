@@ -15,6 +15,7 @@ use openraft::{ChangeMembers, Instant as _, ReadPolicy};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::apply::Raft;
 use crate::error::{MembershipError, ProposeError, ReadError, Refusal, RefusalKind, TransferError};
 use crate::membership::{self, ChangeDecision, LeaderView, MemberState, MembershipChange};
 use crate::metrics::MetricsRecorder;
@@ -26,7 +27,7 @@ use crate::snapshot::SnapshotStore;
 use crate::status::ServiceState;
 use crate::store::files::free_bytes;
 use crate::store::log::{LogCloser, LogStatsReader, run_blocking_io};
-use crate::types::{LogId, MemberInfo, Payload, Raft, RaftMetrics};
+use crate::types::{LogId, MemberInfo, Payload, RaftMetrics};
 
 /// A member that has not responded for longer than this counts as unresponsive.
 pub(crate) const SILENCE_LIMIT: Duration = Duration::from_secs(1);

@@ -328,7 +328,7 @@ fn decide_update(view: &LeaderView, member: &Member) -> Result<ChangeDecision, R
 /// Message for a member that restarted with an empty directory.
 pub(crate) fn lost_data_message(name: &str) -> String {
     format!(
-        "{name} restarted without data that it had acknowledged, so it no longer knows how it voted and is excluded; remove it from the cluster and add it again with an empty directory"
+        "{name} restarted without data that it had acknowledged, so it no longer knows how it voted and is excluded; remove it from the cluster and add it again with an empty data directory"
     )
 }
 

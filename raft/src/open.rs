@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{Config, SnapshotPolicy};
 
-use crate::apply::StateMachineDriver;
+use crate::apply::{Raft, StateMachineDriver};
 use crate::error::OpenError;
 use crate::handle::Handle;
 use crate::local::{LocalMember, LocalMemberParts, StoreLimits};
@@ -20,12 +20,12 @@ use crate::net::peers::Peers;
 use crate::net::service::Service;
 use crate::options::{self, MAX_PAYLOAD_BYTES, Options};
 use crate::slot::MemberSlot;
-use crate::snapshot::SnapshotStore;
+use crate::snapshot::{Snapshot, SnapshotStore};
 use crate::store::directory::{self, DataDirectory, io_error};
 use crate::store::engine::Engine;
 use crate::store::log::{LogCloser, LogStore};
 use crate::store::tail::Tail;
-use crate::types::{MemberInfo, Raft, Snapshot, SnapshotMeta};
+use crate::types::{MemberInfo, SnapshotMeta};
 
 /// Maximum number of entries in one message to a follower. Their total size is also limited.
 const ENTRIES_PER_MESSAGE: u64 = 512;

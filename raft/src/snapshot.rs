@@ -22,7 +22,7 @@ use crate::machine::{BoxError, SnapshotEncoder};
 use crate::options::SnapshotPolicy;
 use crate::store::directory::{damaged, io_error};
 use crate::store::files::{self, sync_directory};
-use crate::types::{LogId, Snapshot, SnapshotMeta};
+use crate::types::{LogId, SnapshotMeta, Types};
 
 mod incoming;
 mod stream;
@@ -32,6 +32,8 @@ use incoming::IncomingState;
 pub(crate) use incoming::SnapshotIdentity;
 use stream::{SnapshotError, StateReader, StateWriter};
 use trigger::SnapshotTrigger;
+
+pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotFile>;
 
 /// Bytes at the end of a snapshot file whose checksum identifies it: the last record is about this long, and covers all
 /// the others.

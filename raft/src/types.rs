@@ -75,7 +75,6 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::runtime::Runtime,
 );
 
-pub(crate) type Raft = openraft::Raft<Types, crate::apply::StateMachineDriver>;
 pub(crate) type LogId = alias::LogIdOf<Types>;
 pub(crate) type Vote = alias::VoteOf<Types>;
 pub(crate) type LogEntry = alias::EntryOf<Types>;
@@ -83,7 +82,6 @@ pub(crate) type LogPayload = alias::PayloadOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, MemberInfo>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
-pub(crate) type Snapshot = alias::SnapshotOf<Types, crate::snapshot::SnapshotFile>;
 pub(crate) type ServerMetrics = alias::WatchReceiverOf<Types, openraft::metrics::RaftServerMetrics<Types>>;
 pub(crate) type RaftMetrics = openraft::RaftMetrics<Types>;
 

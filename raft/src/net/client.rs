@@ -20,8 +20,8 @@ use tonic::Status;
 use super::convert::AppendResult;
 use super::peers::{ChannelKind, Peers};
 use super::{LOST_DATA_CODE, convert, proto, snapshot_transfer};
-use crate::snapshot::SnapshotFile;
-use crate::types::{MemberInfo, Snapshot, Types, Vote};
+use crate::snapshot::{Snapshot, SnapshotFile};
+use crate::types::{MemberInfo, Types, Vote};
 
 /// How long a member may take to respond to an append request before its stream is closed and reopened. Longer than a
 /// barrier on a slow disk, and shorter than an operator would wait. The leader's lease does not depend on it.

@@ -22,10 +22,10 @@ use super::peers::Peers;
 use super::proto;
 use super::proto::raft_client::RaftClient;
 use crate::local::LocalMember;
-use crate::snapshot::{SnapshotFile, SnapshotIdentity};
+use crate::snapshot::{Snapshot, SnapshotFile, SnapshotIdentity};
 use crate::status::TransferProgress;
 use crate::store::log::run_blocking_io;
-use crate::types::{Snapshot, Vote};
+use crate::types::Vote;
 
 /// Size of a snapshot chunk in bytes.
 const CHUNK_BYTES: usize = 512 * 1024;

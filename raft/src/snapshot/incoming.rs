@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use super::stream::SYNC_INTERVAL_BYTES;
-use super::{SnapshotFile, SnapshotStore};
+use super::{Snapshot, SnapshotFile, SnapshotStore};
 use crate::status::TransferProgress;
 use crate::store::files;
-use crate::types::{LogId, Snapshot};
+use crate::types::LogId;
 
 /// Identifies a snapshot file. Snapshots of the same entries from different members have different identities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

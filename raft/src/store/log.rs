@@ -313,8 +313,8 @@ impl RaftLogReader<Types> for LogReader {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
         let entries = self.shared.read(start, end, REPLICATION_BATCH_BYTES).await?;
         // The requested entries may have been purged in the meantime. Without them, the following entries would leave a
-        // gap in the log of the other member. openraft treats an empty result as "not available now", and sends a
-        // snapshot instead.
+        // gap in the log of the other member. openraft's contract asks for an error, but a storage error stops this member.
+        // It tolerates an empty result: it sends a heartbeat and reads again.
         let is_whole = entries.first().is_some_and(|first| first.log_id.index == start);
         Ok(if is_whole { entries } else { Vec::new() })
     }

@@ -58,9 +58,8 @@ impl Tail {
         }
     }
 
-    /// Sets another memory limit, in bytes.
     #[cfg(test)]
-    pub(crate) fn with_limit(self, limit: usize) -> Self {
+    pub(crate) fn with_max_memory_bytes(self, limit: usize) -> Self {
         Self { max_memory_bytes: limit, ..self }
     }
 
@@ -174,7 +173,7 @@ mod tests {
 
     #[test]
     fn written_entries_are_evicted_oldest_first() {
-        let mut tail = empty().with_limit(4500);
+        let mut tail = empty().with_max_memory_bytes(4500);
         let entries: Vec<_> = (0..10).map(|index| entry(index, 1000)).collect();
         tail.append(&entries);
         assert_eq!(indexes(&tail.find(0, 10, usize::MAX)).len(), 10);

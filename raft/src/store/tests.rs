@@ -197,7 +197,7 @@ async fn purged_range_returns_no_entries() {
 async fn evicted_entries_are_read_from_disk() {
     let root = create_filled_store().await;
     let DataDirectory { engine, tail, lock, .. } = directory::open(root.path(), 1).unwrap();
-    let (mut store, closer) = LogStore::start(engine, tail.with_limit(1000), Box::new(lock)).unwrap();
+    let (mut store, closer) = LogStore::start(engine, tail.with_max_memory_bytes(1000), Box::new(lock)).unwrap();
     append(&mut store, (10..100).map(|index| entry(2, index, vec![7; 100]))).await;
     let mut reader = store.get_log_reader().await;
     let indexes = |entries: &[LogEntry]| entries.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>();
@@ -414,7 +414,7 @@ async fn compare_with_a_list(steps: Vec<LogOperation>) {
     let open = |root: &Path| {
         let DataDirectory { engine, tail, lock, .. } = directory::open_with_sizes(root, 1, SMALL_FILE_SIZES).unwrap();
         // The memory limit is so small that most of the log is read from disk.
-        LogStore::start(engine, tail.with_limit(10_000), Box::new(lock)).unwrap()
+        LogStore::start(engine, tail.with_max_memory_bytes(10_000), Box::new(lock)).unwrap()
     };
     let (mut store, mut closer) = open(&root);
     let mut list: Vec<LogEntry> = Vec::new();
