@@ -235,7 +235,9 @@ fn read_qcow2(file: &File, length: u64, start: &[u8]) -> Result<Header, FormatEr
             return refuse("it was not closed cleanly; repair it with `qemu-img check -r all`");
         }
         if features & !HARMLESS_FEATURES != 0 {
-            return refuse(format!("it has unknown incompatible features ({features:#x})"));
+            return refuse(format!(
+                "it has unknown incompatible features ({features:#x}); convert it with `qemu-img convert`"
+            ));
         }
         header_length = u64::from(fields.u32(100)?);
         if header_length < 104 || header_length > cluster || !header_length.is_multiple_of(8) {

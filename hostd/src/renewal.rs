@@ -12,7 +12,7 @@ use crate::random::random;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// All hosts learn at the same time that the CA was replaced. Each waits up to this many milliseconds before it requests
 /// a certificate.
-const MAX_RENEWAL_DELAY_MS: u64 = 5000;
+const MAX_RENEWAL_JITTER_MS: u64 = 5000;
 /// How often a certificate is requested because the current one lacks the host's address. Controllers of release 0.1 issue
 /// certificates without it.
 const ADDRESS_RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -59,7 +59,7 @@ pub(crate) async fn maintain_certificates(
             continue;
         }
         address_requested_at = Some(Instant::now());
-        tokio::time::sleep(Duration::from_millis(random() % MAX_RENEWAL_DELAY_MS)).await;
+        tokio::time::sleep(Duration::from_millis(random() % MAX_RENEWAL_JITTER_MS)).await;
         let controllers = [controllers, configured.clone()].concat();
         match berth_join::renew(&controllers, &credentials).await {
             Ok(()) => tracing::info!("certificate renewed"),

@@ -39,7 +39,7 @@ pub const MAX_BYTES: usize = 16 * 1024;
 
 const VERSION: u8 = 1;
 const CONTEXT: &[u8] = b"berth ticket\0";
-const MAX_CERTIFICATES: usize = 4;
+const MAX_CHAIN_LENGTH: usize = 4;
 
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum TicketError {
@@ -208,7 +208,7 @@ pub fn sign(signer: &Credentials, ticket: &Ticket) -> Result<Vec<u8>, TicketErro
     let signature = key
         .sign(&signed_bytes(signer.identity().cluster(), &bytes))
         .map_err(|error| TicketError::CannotSign(error.to_string()))?;
-    if own.cert.len() > MAX_CERTIFICATES {
+    if own.cert.len() > MAX_CHAIN_LENGTH {
         return Err(TicketError::CannotSign("the certificate chain is too long".into()));
     }
     bytes.push(u8::try_from(own.cert.len()).expect("the chain has at most 4 certificates"));
@@ -238,7 +238,7 @@ pub fn verify(bytes: &[u8], trust: &Trust, now_ms: u64) -> Result<Ticket, Ticket
     let body = reader.read_block()?;
     let covered = signed_bytes(trust.cluster(), &bytes[..bytes.len() - reader.0.len()]);
     let count = usize::from(reader.read_byte()?);
-    if !(1..=MAX_CERTIFICATES).contains(&count) {
+    if !(1..=MAX_CHAIN_LENGTH).contains(&count) {
         return Err(TicketError::InvalidFormat("unexpected number of certificates"));
     }
     let chain: Vec<_> =
@@ -386,7 +386,7 @@ impl TicketVerifier {
     /// use it now.
     ///
     /// The caller must still compare VM, epoch, incarnation and right with the request.
-    pub fn verify(&mut self, bytes: &[u8], bearer: &Identity, now_ms: u64) -> Result<Ticket, TicketError> {
+    pub fn redeem(&mut self, bytes: &[u8], bearer: &Identity, now_ms: u64) -> Result<Ticket, TicketError> {
         let trust: Arc<Trust> = self.credentials.trust();
         let ticket = verify(bytes, &trust, now_ms)?;
         let held =

@@ -42,12 +42,12 @@ impl HostSnapshot {
         self.inventory.is_some() && self.images.is_some() && self.vms.is_some()
     }
 
-    /// The report that turns `told` into `self`; `None` if nothing changed or too little is known yet.
+    /// The report that turns `acknowledged` into `self`; `None` if nothing changed or too little is known yet.
     ///
-    /// `told` is what this session's leader acknowledged; `None` at the beginning. `partly` permits an incomplete first
+    /// `acknowledged` is `None` at the beginning of a session. `allow_incomplete` permits an incomplete first
     /// report, because a host that cannot scan its domains still has to say so.
-    pub fn build_report(&self, number: u64, told: Option<&Self>, partly: bool) -> Option<Report> {
-        let whole_before = told.is_some_and(Self::is_complete);
+    pub fn build_report(&self, number: u64, acknowledged: Option<&Self>, allow_incomplete: bool) -> Option<Report> {
+        let whole_before = acknowledged.is_some_and(Self::is_complete);
         if self.is_complete() && !whole_before {
             let nothing = Self::default();
             return Some(Report {
@@ -56,40 +56,42 @@ impl HostSnapshot {
                 ..self.diff_since(&nothing, number)
             });
         }
-        let Some(told) = told else {
-            let worth = partly && self.inventory.is_some();
+        let Some(acknowledged) = acknowledged else {
+            let worth = allow_incomplete && self.inventory.is_some();
             return worth.then(|| self.diff_since(&Self::default(), number));
         };
-        let report = self.diff_since(told, number);
+        let report = self.diff_since(acknowledged, number);
         (report != Report { number, ..Report::default() }).then_some(report)
     }
 
-    fn diff_since(&self, told: &Self, number: u64) -> Report {
+    fn diff_since(&self, acknowledged: &Self, number: u64) -> Report {
         let Self { inventory, conditions, images, vms, orphans, orphan_placements: holdings } = self;
-        let orphans_changed = *orphans != told.orphans || *holdings != told.orphan_placements;
+        let orphans_changed = *orphans != acknowledged.orphans || *holdings != acknowledged.orphan_placements;
         let (no_images, no_vms) = (BTreeMap::new(), BTreeMap::new());
-        let (images_now, images_told) = (images.as_deref(), told.images.as_deref().unwrap_or(&no_images));
-        let vms_told = told.vms.as_ref().unwrap_or(&no_vms);
+        let (images_now, acknowledged_images) =
+            (images.as_deref(), acknowledged.images.as_deref().unwrap_or(&no_images));
+        let acknowledged_vms = acknowledged.vms.as_ref().unwrap_or(&no_vms);
         let mut changed_images: Vec<_> = images_now
             .into_iter()
             .flatten()
-            .filter(|(digest, found)| images_told.get(*digest) != Some(*found))
+            .filter(|(digest, found)| acknowledged_images.get(*digest) != Some(*found))
             .map(|(digest, found)| (*digest, Some(found.clone())))
             .collect();
         if let Some(now) = images_now {
-            changed_images
-                .extend(images_told.keys().filter(|digest| !now.contains_key(*digest)).map(|digest| (*digest, None)));
+            changed_images.extend(
+                acknowledged_images.keys().filter(|digest| !now.contains_key(*digest)).map(|digest| (*digest, None)),
+            );
         }
         Report {
             number,
             full: false,
-            inventory: inventory.as_deref().filter(|_| *inventory != told.inventory).cloned(),
-            conditions: (*conditions != told.conditions).then(|| conditions.clone()),
+            inventory: inventory.as_deref().filter(|_| *inventory != acknowledged.inventory).cloned(),
+            conditions: (*conditions != acknowledged.conditions).then(|| conditions.clone()),
             images: changed_images,
             vms: vms
                 .iter()
                 .flatten()
-                .filter(|(vm, report)| vms_told.get(*vm) != Some(*report))
+                .filter(|(vm, report)| acknowledged_vms.get(*vm) != Some(*report))
                 .map(|(vm, report)| (*vm, VmReport::clone(report)))
                 .collect(),
             orphans: orphans.clone().filter(|_| orphans_changed),
@@ -148,7 +150,7 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
         (None, RunState::Stopped { since, .. }) if !active => since,
         (None, RunState::Never | RunState::Running { .. } | RunState::Stopped { .. }) => now,
     };
-    let told = |pick: fn(&Observed) -> Option<berth_model::vm::Accelerator>| before.and_then(pick);
+    let previous = |pick: fn(&Observed) -> Option<berth_model::vm::Accelerator>| before.and_then(pick);
     let mut degraded = match seen {
         Some(seen) => seen.degraded.clone(),
         None => before.map(|before| before.degraded.clone()).unwrap_or_default(),
@@ -182,7 +184,7 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
         state,
         accelerator: match seen {
             Some(seen) if active => Some(seen.accelerator),
-            None if active => told(|before| before.accelerator),
+            None if active => previous(|before| before.accelerator),
             Some(_) | None => None,
         },
         restart_count: journal.last_restart_count,

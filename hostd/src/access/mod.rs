@@ -218,7 +218,7 @@ impl Service {
     /// and the placement.
     fn verify_ticket(&self, ticket: &[u8], bearer: &Identity, wanted: Right) -> Result<(VmUid, Placement), Status> {
         let now = now().wall.as_millis();
-        let admitted = self.ticket_verifier.lock().unwrap_or_else(PoisonError::into_inner).verify(ticket, bearer, now);
+        let admitted = self.ticket_verifier.lock().unwrap_or_else(PoisonError::into_inner).redeem(ticket, bearer, now);
         let Ticket { vm_uid, epoch, incarnation, right, .. } =
             admitted.map_err(|error| ticket_rejected_error(&error))?;
         if right != wanted {

@@ -145,7 +145,12 @@ impl OperationExecutor {
         }
         if exec.input.len() > MAX_INPUT_BYTES {
             let message = "a program in a guest takes at most 64 KiB of input";
-            return Err(to_status(Code::InvalidArgument, "BE-1009", message, Some("send more with 'berth vm ssh'")));
+            return Err(to_status(
+                Code::InvalidArgument,
+                "BE-1009",
+                message,
+                Some("for larger input, use 'berth vm ssh'"),
+            ));
         }
         let begun = self.send_agent_command("guest-exec", guest::exec_arguments(exec)).await?;
         let Some(process) = begun["pid"].as_i64() else {

@@ -340,7 +340,7 @@ impl Console {
                     self.state_sender.send_modify(|seen| seen.is_running = false);
                 }
                 Err(error) => {
-                    tracing::error!(vm.id = %self.vm, %error, "cannot accept the console connection of QEMU");
+                    tracing::error!(vm.id = %self.vm, %error, "cannot accept QEMU's connection to the console; retrying");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }

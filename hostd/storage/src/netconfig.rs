@@ -21,7 +21,7 @@ pub fn render(spec: &DomainSpec) -> String {
         let (index, mac) = (nic.index, nic.address.mac);
         let _ = write!(
             text,
-            "  card{index}:\n    match:\n      macaddress: \"{mac}\"\n    dhcp4: true\n    dhcp6: true\n{}",
+            "  nic{index}:\n    match:\n      macaddress: \"{mac}\"\n    dhcp4: true\n    dhcp6: true\n{}",
             nameservers(&spec.dns)
         );
     }
@@ -98,7 +98,7 @@ mod tests {
         let address = NicAddress { mac: MacAddress([0x52, 0x54, 0, 0, 0, 7]), v4, v6: network.spec.v6_address_for(v4) };
         let cards = vec![DesiredNic { index: 3, address, network }];
         let plain = render(&spec(cards.clone(), &GuestDns::default()));
-        let expected = "version: 2\nethernets:\n  card3:\n    match:\n      macaddress: \"52:54:00:00:00:07\"\n    \
+        let expected = "version: 2\nethernets:\n  nic3:\n    match:\n      macaddress: \"52:54:00:00:00:07\"\n    \
                         dhcp4: true\n    dhcp6: true\n";
         assert_eq!(plain, expected);
         let servers = vec!["9.9.9.9".parse().unwrap()];

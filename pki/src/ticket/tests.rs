@@ -196,13 +196,13 @@ fn verifier_accepts_ticket_once_and_only_from_holder() {
         bearer(Role::Operator, "c2"),
         Identity::new("other", Role::Controller, "c2").unwrap(),
     ] {
-        assert!(matches!(gate.verify(&bytes, &other, now), Err(TicketError::OtherHolder { .. })), "{other}");
+        assert!(matches!(gate.redeem(&bytes, &other, now), Err(TicketError::OtherHolder { .. })), "{other}");
     }
     let holder = bearer(Role::Controller, "c2");
-    assert_eq!(gate.verify(&bytes, &holder, now).unwrap(), ticket);
-    assert_eq!(gate.verify(&bytes, &holder, now), Err(TicketError::AlreadyUsed));
-    assert_eq!(gate.verify(&bytes, &holder, ticket.expires_at_ms + MAX_CLOCK_SKEW_MS), Err(TicketError::AlreadyUsed));
-    let late = gate.verify(&bytes, &holder, ticket.expires_at_ms + MAX_CLOCK_SKEW_MS + 1);
+    assert_eq!(gate.redeem(&bytes, &holder, now).unwrap(), ticket);
+    assert_eq!(gate.redeem(&bytes, &holder, now), Err(TicketError::AlreadyUsed));
+    assert_eq!(gate.redeem(&bytes, &holder, ticket.expires_at_ms + MAX_CLOCK_SKEW_MS), Err(TicketError::AlreadyUsed));
+    let late = gate.redeem(&bytes, &holder, ticket.expires_at_ms + MAX_CLOCK_SKEW_MS + 1);
     assert!(matches!(late, Err(TicketError::Expired { .. })));
 }
 
@@ -214,8 +214,8 @@ fn resigned_ticket_with_same_nonce_is_rejected() {
     assert_ne!(bytes, again);
     let mut gate = TicketVerifier::new(credentials(&lab, Role::Host, "h1"));
     let holder = Identity::new("lab", Role::Controller, "c2").unwrap();
-    gate.verify(&bytes, &holder, now).unwrap();
-    assert_eq!(gate.verify(&again, &holder, now), Err(TicketError::AlreadyUsed));
+    gate.redeem(&bytes, &holder, now).unwrap();
+    assert_eq!(gate.redeem(&again, &holder, now), Err(TicketError::AlreadyUsed));
 }
 
 #[test]

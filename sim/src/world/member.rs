@@ -421,20 +421,20 @@ impl World {
         }
         match waiter {
             Waiter::Nobody => {}
-            Waiter::Leader(term) => self.leader_receives_result(member, term, result.is_ok()),
+            Waiter::Leader(term) => self.on_leader_proposal_result(member, term, result.is_ok()),
             Waiter::Session(line, number) => self.session_receives_result(member, line, number, result),
             Waiter::Client(request) => self.client_receives_result(request, result),
         }
     }
 
-    fn leader_receives_result(&mut self, number: usize, term: u64, is_done: bool) {
+    fn on_leader_proposal_result(&mut self, number: usize, term: u64, has_succeeded: bool) {
         let member = &mut self.members[number];
         let Some(office) = member.leader_term.as_mut().filter(|office| office.term == term && office.is_proposing)
         else {
             return;
         };
         office.is_proposing = false;
-        if is_done {
+        if has_succeeded {
             self.leader_proposes(number);
             // The state may have changed meanwhile.
             if self.members[number].leader_term.as_ref().is_some_and(|office| !office.is_proposing) {

@@ -140,7 +140,7 @@ impl PlannerIndex {
             return self.rebuild();
         }
         let mut dirty: BTreeSet<usize> = BTreeSet::new();
-        let mut count_anew = self.counts.needs_rebuild();
+        let mut recount = self.counts.needs_rebuild();
         for (before, after) in hosts {
             let Some(host) = after else { continue };
             match before {
@@ -158,7 +158,7 @@ impl PlannerIndex {
                     self.equivalence_classes.update_host(row, host);
                     for parts in &mut self.topology_domains {
                         let part = parts.domain_of_host(host);
-                        count_anew |= parts.domain_by_row[row] != part;
+                        recount |= parts.domain_by_row[row] != part;
                         parts.domain_by_row[row] = part;
                     }
                     dirty.insert(row);
@@ -175,7 +175,7 @@ impl PlannerIndex {
                 DiffItem::Update { old, new } => (Some(old.1), Some(new.1)),
                 DiffItem::Remove(_, vm) => (Some(vm), None),
             };
-            self.apply_vm_change(before, after, count_anew, &mut dirty);
+            self.apply_vm_change(before, after, recount, &mut dirty);
         }
         for row in dirty {
             let held = view.occupied_resources(self.rows[row].host.uid());
@@ -191,7 +191,7 @@ impl PlannerIndex {
             }
             self.host_order = HostOrder::of(&self.summaries, &self.name_ranks);
         }
-        if count_anew {
+        if recount {
             self.recount_all();
         }
     }
@@ -501,22 +501,22 @@ impl PlannerIndex {
     /// is correct.
     pub fn check_against_rebuild(&self) -> Vec<String> {
         let mut differences = Vec::new();
-        let mut anew = Self::new(&self.view);
-        if anew.label_index != self.label_index {
+        let mut rebuilt = Self::new(&self.view);
+        if rebuilt.label_index != self.label_index {
             differences.push("the labels of VMs differ".to_owned());
         }
-        if anew.pending_vms != self.pending_vms {
+        if rebuilt.pending_vms != self.pending_vms {
             differences.push("the waiting VMs differ".to_owned());
         }
-        if anew.rows.len() != self.rows.len() || self.rows_by_name.len() != self.rows.len() {
-            differences.push(format!("{} hosts instead of {}", self.rows.len(), anew.rows.len()));
+        if rebuilt.rows.len() != self.rows.len() || self.rows_by_name.len() != self.rows.len() {
+            differences.push(format!("{} hosts instead of {}", self.rows.len(), rebuilt.rows.len()));
             return differences;
         }
         if self.host_order != HostOrder::of(&self.summaries, &self.name_ranks) {
             differences.push("the order of hosts differs".to_owned());
         }
-        for (mine, other) in self.rows_by_name.iter().zip(anew.rows_by_name.clone()) {
-            let (row, right) = (&self.rows[*mine], &anew.rows[other]);
+        for (mine, other) in self.rows_by_name.iter().zip(rebuilt.rows_by_name.clone()) {
+            let (row, right) = (&self.rows[*mine], &rebuilt.rows[other]);
             let name = &right.host.meta.name;
             if row.host != right.host
                 || row.bookings != right.bookings
@@ -524,29 +524,30 @@ impl PlannerIndex {
             {
                 differences.push(format!("host {name} or its bookings differ"));
             }
-            if row.layout != right.layout || row.free != right.free || self.summaries[*mine] != anew.summaries[other] {
+            if row.layout != right.layout || row.free != right.free || self.summaries[*mine] != rebuilt.summaries[other]
+            {
                 differences.push(format!("the free capacity of host {name} differs"));
             }
         }
         for kind in &self.topology_domains {
-            let number = anew.topology_key_index(&kind.topology_key);
-            for (mine, other) in self.rows_by_name.iter().zip(&anew.rows_by_name) {
+            let number = rebuilt.topology_key_index(&kind.topology_key);
+            for (mine, other) in self.rows_by_name.iter().zip(&rebuilt.rows_by_name) {
                 let named = |parts: &TopologyDomains, row: usize| parts.names[parts.domain_by_row[row]].clone();
-                if named(kind, *mine) != named(&anew.topology_domains[number], *other) {
+                if named(kind, *mine) != named(&rebuilt.topology_domains[number], *other) {
                     differences.push(format!("the {} of a host differs", kind.topology_key));
                 }
             }
         }
         for counter in &self.counts.counters {
             let (what, kind) = (&counter.key, &self.topology_domains[counter.key.topology_key_index]);
-            let right = anew.topology_key_index(&kind.topology_key);
+            let right = rebuilt.topology_key_index(&kind.topology_key);
             let mut right_one = VmCounts::default();
             let placed = self.view.vms.values().filter_map(|vm| {
-                let row = anew.row_by_host.get(&vm.assignment.as_ref()?.host)?;
+                let row = rebuilt.row_by_host.get(&vm.assignment.as_ref()?.host)?;
                 (vm.meta.project == what.project && what.vms.matches(&vm.meta.labels)).then_some((&**vm, *row))
             });
             right_one.add_counter(CountKey { topology_key_index: right, ..what.clone() }, 0);
-            right_one.fill_counters(&[0], placed, |kind, row| anew.topology_domains[kind].domain_by_row[row]);
+            right_one.fill_counters(&[0], placed, |kind, row| rebuilt.topology_domains[kind].domain_by_row[row]);
             let by_name = |counter: &Counter, parts: &TopologyDomains| -> BTreeMap<String, u32> {
                 let counts = parts
                     .names
@@ -558,7 +559,7 @@ impl PlannerIndex {
             };
             let right_one = &right_one.counters[0];
             if counter.total != right_one.total
-                || by_name(counter, kind) != by_name(right_one, &anew.topology_domains[right])
+                || by_name(counter, kind) != by_name(right_one, &rebuilt.topology_domains[right])
             {
                 differences.push(format!("the counts of VMs with {} by {} differ", what.vms, kind.topology_key));
             }
@@ -570,7 +571,7 @@ impl PlannerIndex {
                 .map(|((domain, what), counts)| format!("{domain} {} {} {counts:?}", what.project, what.vms))
                 .collect()
         };
-        let (mut mine, mut other) = (guards(self), guards(&anew));
+        let (mut mine, mut other) = (guards(self), guards(&rebuilt));
         mine.sort();
         other.sort();
         if mine != other {
@@ -584,7 +585,8 @@ impl PlannerIndex {
                 differences.push("a host is better for some VMs than the recorded minimum".to_owned());
             }
             let standings: Vec<&HostFit> = self.rows_by_name.iter().map(|row| &shape.host_fits[*row]).collect();
-            let right: Vec<HostFit> = anew.rows_by_name.iter().map(|row| shape.fit_of(&anew.rows[*row].host)).collect();
+            let right: Vec<HostFit> =
+                rebuilt.rows_by_name.iter().map(|row| shape.fit_of(&rebuilt.rows[*row].host)).collect();
             if standings.into_iter().ne(&right) {
                 differences.push("the fit of a host differs for some VMs".to_owned());
             }

@@ -58,7 +58,10 @@ pub fn vm_changes(
             Some(undo) => match undo.apply_to(body.as_deref().unwrap_or_default()) {
                 Some(before) => Some(before),
                 None => {
-                    let why = format!("history record {} does not match its object", record.revision);
+                    let why = format!(
+                        "the history is damaged at revision {}: older versions cannot be read",
+                        record.revision
+                    );
                     broken = Some(RecordError::Incomplete(why));
                     return false;
                 }

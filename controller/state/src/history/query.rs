@@ -233,7 +233,10 @@ pub fn object_at(
         true
     })?;
     if let Some(at) = broken {
-        return Err(RecordError::Incomplete(format!("history record {at} does not match its object")).into());
+        return Err(RecordError::Incomplete(format!(
+            "the history is damaged at revision {at}: older versions cannot be read"
+        ))
+        .into());
     }
     let Some(body) = body else { return Ok(None) };
     let mut object = record::decode_body(asked.kind, &body)?;

@@ -161,12 +161,13 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<Cluster, RecordError> {
         }
         if record.kind == kind::SNAPSHOT_END {
             let counted = v1::decode_snapshot_end(&record.body)?;
-            let more = read_next_record(from)?.is_some();
-            if counted != records || more {
-                let behind = if more { " and more data after its end" } else { "" };
+            if counted != records {
                 return Err(RecordError::Incomplete(format!(
-                    "the snapshot should have {counted} records, but has {records}{behind}"
+                    "the snapshot is damaged: it should have {counted} records, but has {records}"
                 )));
+            }
+            if read_next_record(from)?.is_some() {
+                return Err(RecordError::Incomplete("the snapshot is damaged: it has more data after its end".into()));
             }
             break;
         }

@@ -274,24 +274,27 @@ pub(super) fn encode(record: ledger::LedgerRecord) -> Result<Vec<u8>, RecordErro
     }?)
 }
 
-pub(super) fn decode(found: u16, body: &[u8]) -> Result<ledger::LedgerRecord, RecordError> {
-    Ok(match found {
-        kind::HOST => ledger::LedgerRecord::Host(berth_frame::decode_body::<HostUid>(found, body)?),
-        kind::BOOT => ledger::LedgerRecord::Boot(berth_frame::decode_body::<BootId>(found, body)?),
+pub(super) fn decode(record_kind: u16, body: &[u8]) -> Result<ledger::LedgerRecord, RecordError> {
+    Ok(match record_kind {
+        kind::HOST => ledger::LedgerRecord::Host(berth_frame::decode_body::<HostUid>(record_kind, body)?),
+        kind::BOOT => ledger::LedgerRecord::Boot(berth_frame::decode_body::<BootId>(record_kind, body)?),
         kind::CLUSTER => {
-            let (cluster, incarnation, term) = berth_frame::decode_body::<(ClusterId, Incarnation, Term)>(found, body)?;
+            let (cluster, incarnation, term) =
+                berth_frame::decode_body::<(ClusterId, Incarnation, Term)>(record_kind, body)?;
             ledger::LedgerRecord::Cluster { cluster, incarnation, term }
         }
-        kind::ENTRY => ledger::LedgerRecord::Entry(berth_frame::decode_body::<Entry>(found, body)?.into_model()),
-        kind::ENTRY_REMOVED => ledger::LedgerRecord::EntryRemoved(berth_frame::decode_body::<VmUid>(found, body)?),
+        kind::ENTRY => ledger::LedgerRecord::Entry(berth_frame::decode_body::<Entry>(record_kind, body)?.into_model()),
+        kind::ENTRY_REMOVED => {
+            ledger::LedgerRecord::EntryRemoved(berth_frame::decode_body::<VmUid>(record_kind, body)?)
+        }
         kind::JOURNAL => {
-            let (vm, journal) = berth_frame::decode_body::<(VmUid, Journal)>(found, body)?;
+            let (vm, journal) = berth_frame::decode_body::<(VmUid, Journal)>(record_kind, body)?;
             ledger::LedgerRecord::Journal(vm, journal.into_model())
         }
-        kind::ORPHANED => {
-            ledger::LedgerRecord::Orphaned(Box::new(berth_frame::decode_body::<DesiredVm>(found, body)?.into_model()))
-        }
-        kind::UNORPHANED => ledger::LedgerRecord::Unorphaned(berth_frame::decode_body::<VmUid>(found, body)?),
+        kind::ORPHANED => ledger::LedgerRecord::Orphaned(Box::new(
+            berth_frame::decode_body::<DesiredVm>(record_kind, body)?.into_model(),
+        )),
+        kind::UNORPHANED => ledger::LedgerRecord::Unorphaned(berth_frame::decode_body::<VmUid>(record_kind, body)?),
         kind => return Err(RecordError::UnknownRecord { kind, version: VERSION }),
     })
 }
