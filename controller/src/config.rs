@@ -94,16 +94,40 @@ impl Config {
     pub fn load(path: &Path) -> anyhow::Result<Self> {
         let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         let text = berth_model::text::decode(&bytes).with_context(|| format!("cannot read {}", path.display()))?;
-        let config: Self = toml::from_str(&text).with_context(|| {
-            let hint = berth_model::text::non_breaking_space_hint(&text, 0)
-                .map_or_else(String::new, |hint| format!(": {hint}"));
-            format!("cannot parse {}{hint}", path.display())
-        })?;
+        let config = Self::parse(&text).with_context(|| format!("cannot parse {}", path.display()))?;
         config.check().with_context(|| format!("invalid configuration {}", path.display()))?;
         Ok(config)
     }
 
+    fn parse(text: &str) -> anyhow::Result<Self> {
+        toml::from_str(text)
+            .map_err(|error| anyhow::Error::msg(berth_model::text::explain_parse_error(&error.to_string(), text)))
+    }
+
+    /// Rejects values with which the controller cannot start.
+    fn check_paths_and_ports(&self) -> anyhow::Result<()> {
+        let Tls { ca, cert, key } = &self.tls;
+        for (field, path) in [
+            ("data_dir", &self.data_dir),
+            ("sealing_key", &self.sealing_key),
+            ("tls.ca", ca),
+            ("tls.cert", cert),
+            ("tls.key", key),
+        ] {
+            ensure!(!path.as_os_str().is_empty(), "`{field}` is empty; write a path");
+        }
+        let metrics = self.metrics_listen.iter().map(|address| ("metrics_listen", address));
+        for (field, address) in
+            [("api_listen", &self.api_listen), ("raft_listen", &self.raft_listen)].into_iter().chain(metrics)
+        {
+            let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+            ensure!(has_port, "`{field}` is {address:?}; write it as address:port");
+        }
+        Ok(())
+    }
+
     fn check(&self) -> anyhow::Result<()> {
+        self.check_paths_and_ports()?;
         self.login.as_ref().map_or(Ok(()), OidcConfig::check)?;
         let Some(bootstrap) = &self.bootstrap else {
             ensure!(
@@ -234,7 +258,7 @@ mod tests {
     "#;
 
     fn problem(text: &str) -> String {
-        match toml::from_str::<Config>(text) {
+        match Config::parse(text) {
             Err(error) => error.to_string(),
             Ok(config) => format!("{:#}", config.check().unwrap_err()),
         }
@@ -245,6 +269,19 @@ mod tests {
         let config: Config = toml::from_str(VALID_CONFIG).unwrap();
         config.check().unwrap();
         assert_eq!(config.id(), 1);
+    }
+
+    #[test]
+    fn wrong_value_error_says_what_to_write() {
+        for (from, to, expected) in [
+            ("id = 1", "id = \"1\"", "expected a whole number"),
+            ("data_dir =", "data_dir = \"\" #", "`data_dir` is empty"),
+            ("data_dir =", "data_dir = 1 #", "expected text in quotes"),
+            (":7441", "", "write it as address:port"),
+        ] {
+            let message = problem(&VALID_CONFIG.replace(from, to));
+            assert!(message.contains(expected), "{message}");
+        }
     }
 
     #[test]
