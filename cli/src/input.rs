@@ -2,7 +2,11 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// A second reader of standard input would take it for an empty file.
+static IS_STDIN_TAKEN: AtomicBool = AtomicBool::new(false);
 
 /// Reads at most one byte more than `limit`, so that the caller notices if there is too much.
 pub(crate) fn read_limited(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
@@ -12,5 +16,16 @@ pub(crate) fn read_limited(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
 }
 
 pub(crate) fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
-    Ok(if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) })
+    if path != Path::new("-") {
+        return Ok(Box::new(File::open(path)?));
+    }
+    if IS_STDIN_TAKEN.swap(true, Ordering::Relaxed) {
+        return Err(io::Error::other("only one option can read standard input; name a file for the others"));
+    }
+    Ok(Box::new(io::stdin()))
+}
+
+/// Parses the path of a file that cannot be a pipe, because it is read again or its permissions matter.
+pub(crate) fn parse_regular_path(text: &str) -> Result<PathBuf, &'static str> {
+    if text == "-" { Err("standard input and output cannot be used here; name a file") } else { Ok(text.into()) }
 }

@@ -7,6 +7,7 @@
 mod args;
 mod attach;
 mod client;
+mod cloud_config;
 mod commands;
 mod console;
 mod duration;

@@ -205,7 +205,7 @@ async fn collect_documents(commands: &[(&str, &'static str)]) -> Vec<(String, Va
                 }
                 (filler.run_index, filler.fill, filler.required_alternative) = (run_number, fill, *wanted);
             }
-            let (text, outcome) = run(&command, &matches).await;
+            let (text, outcome) = Box::pin(run(&command, &matches)).await;
             assert!(fill != FillMode::All || !text.is_empty(), "berth {command} printed nothing: {outcome:?}");
             for document in serde_json::Deserializer::from_str(&text).into_iter() {
                 let document = document.unwrap_or_else(|error| panic!("berth {command}: {error}\n{text}"));

@@ -61,11 +61,7 @@ impl Settings {
         if let Some(token) = parse_token(global)?.filter(|_| !global.endpoint.is_empty()) {
             return Self::from_token(global, &global.endpoint, token);
         }
-        let mut path = config_path(global)?;
-        let operator = Path::new(OPERATOR_CONFIG);
-        if global.config.is_none() && !path.exists() && operator.exists() {
-            operator.clone_into(&mut path);
-        }
+        let path = config_path(global)?;
         let text = std::fs::read(&path).and_then(|bytes| Ok(text::decode(&bytes)?)).map_err(|error| {
             missing_config_failure(&format!("cannot read the configuration {}: {error}", path.display()))
         })?;
@@ -136,7 +132,7 @@ impl Settings {
     }
 
     /// Hash of the trusted authority, which new tokens contain.
-    pub(crate) fn pin(&self) -> Result<[u8; 32], Failure> {
+    pub(crate) fn ca_fingerprint(&self) -> Result<[u8; 32], Failure> {
         if let Some(token) = &self.token {
             return Ok(token.pin);
         }
@@ -180,8 +176,15 @@ impl Settings {
     }
 }
 
-/// Path of the configuration file.
+/// Path of the configuration file in use: the user's own, or else that of the first operator.
 pub(crate) fn config_path(global: &Global) -> Result<PathBuf, Failure> {
+    let own = own_config_path(global)?;
+    let operator = Path::new(OPERATOR_CONFIG);
+    Ok(if global.config.is_none() && !own.exists() && operator.exists() { operator.to_owned() } else { own })
+}
+
+/// Path of the user's own configuration file, which may not exist yet.
+pub(crate) fn own_config_path(global: &Global) -> Result<PathBuf, Failure> {
     match (&global.config, std::env::var_os("HOME")) {
         (Some(path), _) => Ok(path.clone()),
         (None, Some(home)) => Ok(Path::new(&home).join(".config/berth/config.yaml")),

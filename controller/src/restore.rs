@@ -5,7 +5,7 @@
 //! as its only member. Others are then added as to any cluster. Existing data is never overwritten or deleted.
 
 use std::fs::{self, File};
-use std::io::BufReader;
+use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -26,7 +26,7 @@ use crate::state_machine::ClusterStateMachine;
 /// Restore a cluster from a backup, with this controller as its only member
 #[derive(Args, Debug)]
 pub struct Restore {
-    /// Backup file, as written by 'berth cluster backup'
+    /// Backup file, as written by 'berth cluster backup'; `-` is standard input
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
     /// Configuration file of this controller, whose data directory must be empty
@@ -59,7 +59,11 @@ impl Restore {
     pub fn run(&self) -> anyhow::Result<String> {
         let config = Config::load(&self.config)?;
         let from = self.from.display();
-        let file = File::open(&self.from).with_context(|| format!("cannot open the backup {from}"))?;
+        let file: Box<dyn Read> = if self.from == Path::new("-") {
+            Box::new(io::stdin())
+        } else {
+            Box::new(File::open(&self.from).with_context(|| format!("cannot open the backup {from}"))?)
+        };
         let (head, cluster) = backup::read(BufReader::new(file)).with_context(|| {
             format!("BE-5032: cannot restore the backup {from}; if it is damaged, use another copy or an older backup")
         })?;
@@ -123,7 +127,7 @@ impl ForceNewCluster {
         let data = &config.data_dir;
         let (publisher, _views) = Publisher::new();
         let found = berth_raft::recover_state(data, config.id(), ClusterStateMachine::new(publisher, Halt::new()))
-            .with_context(|| format!("cannot read the data of {}", config.name))?;
+            .with_context(|| format!("cannot read the data directory {} of {}", data.display(), config.name))?;
         let cluster = found.machine.snapshot();
         ensure!(
             cluster.info.is_some_and(|info| info.id == config.cluster()),

@@ -21,7 +21,7 @@ use crate::divergence::{self, Halt};
 use crate::environment::SystemEnvironment;
 use crate::grpc;
 use crate::health;
-use crate::metrics::{self, ApiMetrics, CountRequestsLayer};
+use crate::metrics::{self, ApiMetrics, RequestMetricsLayer};
 use crate::oidc_login::OidcLogin;
 use crate::packaged_images;
 use crate::peers::PeerConnector;
@@ -130,7 +130,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         own_member: config.own_member(),
         store_limit,
         health: health::watch_log_health(log.clone(), shutdown.clone(), pulse.clone()),
-        request_counter: CountRequestsLayer(metrics.register(ApiMetrics::new)),
+        request_counter: RequestMetricsLayer(metrics.register(ApiMetrics::new)),
         shutdown: shutdown.clone(),
     };
     tracing::info!(name = %config.name, api = config.api_listen, raft = config.raft_listen, "controller is up");

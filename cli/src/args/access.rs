@@ -119,12 +119,12 @@ pub(crate) struct Ssh {
     #[arg(long, value_name = "PORT", default_value = "22", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: u16,
     /// Private key to log in with
-    #[arg(short, long, value_name = "FILE")]
+    #[arg(short, long, value_name = "FILE", value_parser = crate::input::parse_regular_path)]
     pub(crate) identity: Option<PathBuf>,
     /// Option for ssh, in the form of its configuration file; may be repeated
     #[arg(long = "ssh-option", value_name = "KEY=VALUE")]
     pub(crate) options: Vec<String>,
-    /// Command to run in the guest instead of a shell
+    /// Command to run in the guest instead of a shell; as with ssh, it reads standard input
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
 }

@@ -30,6 +30,7 @@ pub(crate) enum Verb {
     /// Install a new version of Berth's system image on all machines, one after the other; stops at the first that fails
     Update {
         /// Update file that './x image appliance' has made
+        #[arg(value_parser = crate::input::parse_regular_path)]
         file: PathBuf,
         /// Only update this machine; may be repeated
         #[arg(long = "machine", value_name = "NAME")]
@@ -103,10 +104,10 @@ pub(crate) struct NewMemberArgs {
     pub(crate) authority: Option<PathBuf>,
     /// With --authority: sealing key to include in the bundle [default: sealing.key next to the authority directory, if it
     /// exists]
-    #[arg(long, value_name = "FILE", requires = "authority")]
+    #[arg(long, value_name = "FILE", requires = "authority", value_parser = crate::input::parse_regular_path)]
     pub(crate) sealing_key: Option<PathBuf>,
     /// With --authority: bundle file to write; it contains private keys [default: NAME.bundle]
-    #[arg(long, value_name = "FILE", requires = "authority")]
+    #[arg(long, value_name = "FILE", requires = "authority", value_parser = crate::input::parse_regular_path)]
     pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) waiting: MemberWaitArgs,

@@ -43,7 +43,7 @@ pub(super) struct LoginTarget {
 impl LoginTarget {
     /// Does everything that may fail here first, because a join token can only be used once.
     pub(super) fn find(global: &Global, context: String) -> Result<Self, Failure> {
-        let path = settings::config_path(global)?;
+        let path = settings::own_config_path(global)?;
         let folder = path.parent().unwrap_or_else(|| Path::new(".")).join(&context);
         if context.is_empty() || context.contains(['/', '.']) {
             return Err(Failure::usage(format!("{context:?} is not a valid cluster name"))
@@ -54,13 +54,13 @@ impl LoginTarget {
     }
 
     /// Hash of the authority whose certificate is already stored here.
-    pub(super) fn pin(&self) -> Option<[u8; 32]> {
+    pub(super) fn ca_fingerprint(&self) -> Option<[u8; 32]> {
         berth_pki::pin_of(&std::fs::read(self.dir.join("ca.pem")).ok()?).ok()
     }
 
     /// Creates the directory, unless it belongs to another authority.
     pub(super) fn prepare(&self, pin: [u8; 32]) -> Result<(), Failure> {
-        if self.pin().is_some_and(|known| known != pin) {
+        if self.ca_fingerprint().is_some_and(|known| known != pin) {
             let what = format!("{} already contains your certificate of another authority", self.dir.display());
             return Err(Failure::failed(what).hint(
                 "choose another name with --context NAME; if this is the same cluster and its authority was replaced, delete that directory",

@@ -27,7 +27,7 @@ fn login_failure(error: &LoginError) -> Failure {
 /// Waits until the user has logged in, and stores the certificate.
 pub(super) async fn run(global: &Global, printer: &mut Printer, login: Login) -> Result<ExitStatus, Failure> {
     let place = LoginTarget::find(global, login.context)?;
-    let pin = login.authority.or_else(|| place.pin()).ok_or_else(|| {
+    let pin = login.authority.or_else(|| place.ca_fingerprint()).ok_or_else(|| {
         Failure::usage("the authority of the cluster is not known yet").hint(
             "for the first login, use --authority HASH; an administrator finds the hash with 'berth cluster status'",
         )

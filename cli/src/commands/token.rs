@@ -66,7 +66,7 @@ async fn create_token(session: &mut Session<'_>, request: TokenRequest<'_>) -> R
     letters.truncate(6);
     let about: String = about.chars().take(50).collect();
     let name = name.unwrap_or_else(|| format!("{about}-{letters}"));
-    let token = Token::generate(&name, Settings::load(&session.global)?.pin()?)
+    let token = Token::generate(&name, Settings::load(&session.global)?.ca_fingerprint()?)
         .map_err(|error| Failure::failed(error.to_string()))?;
     let WriteOptions { write, request_kind: effect } =
         WriteOptions::new(None, None, None, "berth token list".to_owned());

@@ -108,9 +108,12 @@ pub(crate) async fn run(
         None
     };
     let source = match &request.args.input {
-        Some(path) => Some(
-            input::open(path).map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))?,
-        ),
+        Some(path) => {
+            let file = input::open(path)
+                .map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))?;
+            // The keyboard follows the file: a raw terminal has no other way to disconnect.
+            Some(if interactive { Box::new(file.chain(io::stdin())) as Box<dyn Read + Send> } else { file })
+        }
         None if io::stdin().is_terminal() && !request.args.log => Some(Box::new(io::stdin()) as Box<dyn Read + Send>),
         None => None,
     };

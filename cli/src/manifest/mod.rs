@@ -262,7 +262,7 @@ fn require_only_vms(source: &str, objects: Vec<Object>) -> Result<Vec<VmManifest
             other.metadata().name
         ))
         .code("BE-1007")
-        .hint("'berth apply -f' creates all objects of a manifest")),
+        .hint("use 'berth apply -f' for a manifest with other kinds of objects")),
     };
     objects.into_iter().map(vm).collect()
 }

@@ -143,7 +143,7 @@ fn exported_vm_is_a_manifest() {
     let list = crate::view::ListView::new("VirtualMachine", 7, vec![view.clone()]);
     for text in [serde_saphyr::to_string(&view).unwrap(), serde_saphyr::to_string(&list).unwrap()] {
         let vm = require_only_vms("vm.yaml", parse("vm.yaml", &text).unwrap()).unwrap().remove(0);
-        assert!(vm.missing_user_data_warning().unwrap().contains("has user data, which is not exported"));
+        assert!(vm.user_data_warning().unwrap().contains("has user data, which is not exported"));
         let request = vm.into_request("default");
         assert_eq!(request.project, "shop");
         let spec = request.spec.unwrap();
@@ -177,7 +177,7 @@ quota: { vms: 10, memory: 64GiB }
     let failure = require_only_vms("all.yaml", objects).unwrap_err();
     assert_snapshot!(failure.render(false), @r"
     error[BE-1007]: all.yaml contains the Project shop, and this command creates only VMs
-    hint: 'berth apply -f' creates all objects of a manifest
+    hint: use 'berth apply -f' for a manifest with other kinds of objects
     ");
 }
 

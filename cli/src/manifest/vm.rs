@@ -8,6 +8,7 @@ use berth_proto::v1;
 use serde::Deserialize;
 
 use super::{ByteAmount, Ignored, Metadata, manifests};
+use crate::cloud_config::syntax_warning;
 use crate::guest::GuestSettings;
 use crate::placement::{Device, PerformanceTemplate, RulesSpec, Tuning};
 
@@ -146,8 +147,9 @@ enum RunStrategy {
 }
 
 impl VmManifest {
-    /// A warning if the manifest was exported from a VM with user data, which is never exported.
-    pub(crate) fn missing_user_data_warning(&self) -> Option<String> {
+    /// A warning if the manifest was exported from a VM with user data, which is never exported, or if its own has a
+    /// syntax error.
+    pub(crate) fn user_data_warning(&self) -> Option<String> {
         let has_own = self.spec.user_data.is_some() || self.spec.user_data_secret.is_some();
         (self.status.has_user_data && !has_own).then(|| {
             format!(
@@ -155,7 +157,10 @@ impl VmManifest {
                  userData or userDataSecret to its spec, or its guest starts without",
                 self.metadata.name
             )
-        })
+        }).or_else(|| {
+let files = [("userData", &self.spec.user_data), ("vendorData", &self.spec.vendor_data)];
+files.into_iter().find_map(|(field, text)| syntax_warning(&format!("{field} of {}", self.metadata.name), text.as_ref()?.as_bytes()))
+})
     }
 
     /// The fields that the manifest sets, by their names in manifests and in the API.

@@ -213,7 +213,7 @@ pub(crate) fn host(room: &HostCapacityView) -> String {
 
 fn node(node: &NodeCapacityView) -> String {
     let mut text = format!(
-        "node {}: {} threads free, {} of them on free cores; {} booked, {} reserved\n",
+        "NUMA node {}: {} threads free, {} of them on free cores; {} booked by VMs, {} reserved for the host\n",
         node.node,
         node.threads_free(),
         node.threads_on_free_cores,

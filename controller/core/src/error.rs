@@ -76,10 +76,10 @@ impl From<Rejection> for Error {
                 .hint("the cluster is starting; try again in a moment"),
             Rejection::NameTaken { ref kind, .. } if kind == "VM" => {
                 Self::new(ErrorKind::AlreadyExists, "BE-2001", message)
-                    .hint("choose another name, or rename or delete the existing VM first")
+                    .hint("choose another name, or update the existing VM with 'berth apply -f'")
             }
             Rejection::NameTaken { kind, .. } => Self::new(ErrorKind::AlreadyExists, "BE-2001", message)
-                .hint(format!("choose another name, or delete the existing {kind} first")),
+                .hint(format!("choose another name, or use the existing {kind}")),
             Rejection::NotFound { .. } => Self::new(ErrorKind::NotFound, "BE-2002", message),
             Rejection::RevisionMismatch { .. } => Self::new(ErrorKind::Conflict, "BE-2003", message)
                 .hint("read the object again, then repeat the request if it still applies"),
@@ -89,7 +89,8 @@ impl From<Rejection> for Error {
                 Self::new(ErrorKind::Precondition, "BE-2008", message).hint("start it with 'berth vm start'")
             }
             Rejection::ImageInUse { .. } => {
-                Self::new(ErrorKind::Precondition, "BE-2009", message).hint("delete the VMs that use it first")
+                Self::new(ErrorKind::Precondition, "BE-2009", message)
+                    .hint("keep the image, or first delete the VMs that use it, which deletes their disks")
             }
             Rejection::RequestReused { .. } => Self::new(ErrorKind::Conflict, "BE-2005", message)
                 .hint("use a new request ID for each new request"),
@@ -109,18 +110,18 @@ impl From<Rejection> for Error {
             Rejection::OrphanVmExists { .. } => Self::new(ErrorKind::Precondition, "BE-5036", message)
                 .hint(
                     "if 'berth vm show' shows that the VM waits for a host, adopt the orphan; if the VM is placed on \
-                     another host, remove the orphan",
+                     another host, remove the orphan, which deletes its disk",
                 ),
             Rejection::NotChangeableWhilePlaced { .. } => Self::new(ErrorKind::Precondition, "BE-2010", message)
                 .hint("stop the VM to change its size; its image and firmware stay as they are"),
             Rejection::HostAlive { .. } => Self::new(ErrorKind::Precondition, "BE-2011", message)
                 .hint(
-                    "before you remove a working host, delete its VMs and stop its daemon; before you confirm a host dead, \
-                     power off its machine, because VMs run on without the daemon; then wait until 'berth host list' shows \
-                     it as Suspect or Lost",
+                    "before you remove a working host, delete its VMs, which deletes their disks, and stop its daemon; \
+                     before you confirm a host dead, power off its machine, because VMs run on without the daemon; \
+                     then wait until 'berth host list' shows it as Suspect or Lost",
                 ),
             Rejection::HostInUse { .. } => Self::new(ErrorKind::Precondition, "BE-2012", message).hint(
-                "if the host still works, start its daemon and delete its VMs, orphans and volumes first; if it is \
+                "if the host still works, start its daemon and delete its VMs, orphans and volumes with their data; if it is \
                  dead, 'berth host confirm-dead' places its VMs elsewhere with new disks, and 'berth host remove \
                  --never-returns' then gives up its volumes",
             ),
@@ -146,12 +147,12 @@ impl From<Rejection> for Error {
                 .hint("delete unused networks, or choose a subnet yourself"),
             Rejection::NetworkFull { .. } => Self::new(ErrorKind::Exhausted, "BE-2040", message).hint(
                 "create another network for the project with 'berth network create' and name it with --network, or delete VMs \
-                 that are not needed",
+                 that are not needed, with their disks",
             ),
             Rejection::MacTaken { .. } => Self::new(ErrorKind::AlreadyExists, "BE-2041", message)
                 .hint("omit the MAC address to get one from the cluster, or choose another one"),
             Rejection::NetworkInUse { .. } => Self::new(ErrorKind::Precondition, "BE-2042", message)
-                .hint("detach the NICs with 'berth vm nic detach', or delete the VMs first"),
+                .hint("detach the NICs with 'berth vm nic detach' first"),
             Rejection::VolumeInUse { ref used_by, .. } if used_by.starts_with("the same VM") => {
                 Self::new(ErrorKind::Precondition, "BE-2030", message).hint("list each volume only once")
             }
@@ -164,7 +165,7 @@ impl From<Rejection> for Error {
                 Self::new(ErrorKind::NotFound, "BE-2050", message).hint(create)
             }
             Rejection::ProjectInUse { .. } => Self::new(ErrorKind::Precondition, "BE-2051", message)
-                .hint("delete what is in it first; its networks are deleted with it"),
+                .hint("first delete its VMs, volumes and secrets, whose data is then lost; its networks are deleted with it"),
             Rejection::QuotaExceeded { ref project, .. } => Self::new(ErrorKind::Exhausted, "BE-2052", message).hint(format!(
                 "delete what is not needed, or have the quota raised; 'berth project show {project}' shows the usage"
             )),

@@ -30,7 +30,9 @@ fn reseal_error(of: &SealedOwner, why: &str) -> Error {
         SealedOwner::Secret { project, name } => format!("secret {project}/{name}"),
         SealedOwner::Authority => "the private key of the certificate authority".to_owned(),
     };
-    let message = format!("{what} cannot be encrypted with the new sealing key, so the former key is kept: {why}");
+    let message = format!(
+        "{what} cannot be encrypted with the new sealing key, so the former key is kept until a retry succeeds: {why}"
+    );
     Error::new(ErrorKind::Internal, "BE-9001", message)
 }
 

@@ -192,7 +192,7 @@ fn last_run_condition(vm: &Vm) -> Option<Condition> {
     };
     let failures = match observed.failures {
         0 => String::new(),
-        count => format!("; {count} starts in a row failed or ended in a crash"),
+        count => format!("; failed starts or crashes in a row: {count}"),
     };
     Some(condition("LastRunEndedWell", status, word, format!("{}{failures}", stop_reason_text(reason)), at))
 }

@@ -27,8 +27,8 @@ use super::{ServiceContext, caller, error, peer, volume};
 pub(super) struct Service(pub(super) ServiceContext);
 
 /// Default and maximum number of entries from each controller's access log.
-const DEFAULT_ACCESSES: u32 = 100;
-const MAX_ACCESSES: u32 = 10_000;
+const DEFAULT_ACCESS_LOG_LIMIT: u32 = 100;
+const MAX_ACCESS_LOG_LIMIT: u32 = 10_000;
 /// Timeout for another controller to read its access log.
 const MEMBER_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -175,7 +175,7 @@ impl HistoryService for Service {
     ) -> Result<Response<v1::ListAccessesResponse>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         reader.authorise_cluster_wide(Right::HistoryRead).map_err(error::status)?;
-        let limit = if request.limit == 0 { DEFAULT_ACCESSES } else { request.limit.min(MAX_ACCESSES) };
+        let limit = if request.limit == 0 { DEFAULT_ACCESS_LOG_LIMIT } else { request.limit.min(MAX_ACCESS_LOG_LIMIT) };
         let members = self.0.raft_handle.status().members.into_iter().map(|known| known.member);
         let asked = members.map(async |member| {
             if member.id == self.0.own_member.id {

@@ -124,6 +124,7 @@ impl HostService for Service {
         Ok(Response::new(v1::ListHostsResponse { hosts, next_page_token, revision: view.revision.0 }))
     }
 
+    /// Manages a domain as a VM again that Berth created but the cluster no longer knows, such as after a restore.
     async fn adopt_orphan(
         &self,
         request: Request<v1::AdoptOrphanRequest>,

@@ -67,7 +67,7 @@ use tonic::transport::Server;
 
 use crate::access_log::AccessLog;
 use crate::health::HealthReceiver;
-use crate::metrics::CountRequestsLayer;
+use crate::metrics::RequestMetricsLayer;
 use crate::oidc_login::OidcLogin;
 use crate::peers::PeerConnector;
 use crate::sealing::SealingKeyFile;
@@ -93,7 +93,7 @@ pub(crate) struct ServiceContext {
     pub(crate) peers: PeerConnector,
     /// This member as configured. Its current addresses are in the membership.
     pub(crate) own_member: Member,
-    pub(crate) request_counter: CountRequestsLayer,
+    pub(crate) request_counter: RequestMetricsLayer,
     /// Key that decrypts the cluster's secrets. Controllers that join receive it.
     pub(crate) sealing_key: SealingKeyFile,
     pub(crate) credentials: Credentials,

@@ -6,7 +6,7 @@ use berth_control::admit::CreateVm;
 use berth_control::capacity::{
     self, Candidate, Explanation, HostCapacity, HostDetail, NumaNodeCapacity, ThreadRole, ThreadUse,
 };
-use berth_control::{Consistency, Error, PlannedVm, admit};
+use berth_control::{Consistency, Control, Error, PlannedVm, admit};
 use berth_model::access::Right;
 use berth_model::host::Host;
 use berth_model::vm::Vm;
@@ -67,7 +67,7 @@ pub(super) async fn dry_run_create(
     let (control, revision) = (shared.cluster_handle.clone(), view.revision.0);
     let planned = run_blocking(move || {
         let planned = control.plan_vms(&view, &actor, std::slice::from_ref(&asked))?.remove(0)?;
-        let warnings = vm_wire::user_data_warnings(&asked, &planned.vm);
+        let warnings = control.seed_warnings(&asked, &planned.vm);
         Ok((planned, warnings))
     });
     let (PlannedVm { vm, status, explanation }, warnings) = planned.await?.map_err(error::status)?;
@@ -265,19 +265,23 @@ impl PlacementService for Service {
         let view = control.view(Consistency::Linearizable).await.map_err(error::status)?;
         let question = move |view: &Arc<Cluster>| {
             let planned = control.plan_vms(view, &actor, &requests)?;
-            Ok(requests.iter().zip(planned).map(|(request, planned)| plan_to_wire(request, planned)).collect())
+            Ok(requests
+                .iter()
+                .zip(planned)
+                .map(|(request, planned)| plan_to_wire(&control, request, planned))
+                .collect())
         };
         let (vms, revision) = self.run_query(view, question).await?;
         Ok(Response::new(v1::PlanVmsResponse { vms, revision }))
     }
 }
 
-fn plan_to_wire(request: &CreateVm, planned: Result<PlannedVm, Error>) -> v1::VmPlan {
+fn plan_to_wire(control: &Control, request: &CreateVm, planned: Result<PlannedVm, Error>) -> v1::VmPlan {
     match planned {
         Ok(PlannedVm { vm, status: _, explanation }) => v1::VmPlan {
             explanation: Some(explanation_to_wire(explanation, MAX_EXAMPLES)),
             error: None,
-            warnings: vm_wire::user_data_warnings(request, &vm),
+            warnings: control.seed_warnings(request, &vm),
         },
         Err(Error { kind: _, code, message, hint, context: _ }) => {
             let error = v1::PlanError { code: code.to_owned(), message, hint: hint.unwrap_or_default() };

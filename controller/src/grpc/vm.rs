@@ -17,7 +17,7 @@ use prost::bytes::Bytes;
 use tonic::{Request, Response, Status};
 
 use self::encoded::EncodeCache;
-use super::vm_wire::{create_request, disk_request, parse_page_token, spec_request, to_wire, user_data_warnings};
+use super::vm_wire::{create_request, disk_request, parse_page_token, spec_request, to_wire};
 use super::{ServiceContext, caller, error, placement, watch};
 
 pub(super) struct Service(ServiceContext, EncodeCache);
@@ -65,7 +65,7 @@ impl VmService for Service {
             return placement::dry_run_create(&self.0, caller.actor, asked).await.map(Response::new);
         }
         let done = self.0.cluster_handle.create_vm(&caller, &asked).await.map_err(error::status)?;
-        let warnings = done.vm().map(|(vm, _)| user_data_warnings(&asked, &vm)).unwrap_or_default();
+        let warnings = done.vm().map(|(vm, _)| self.0.cluster_handle.seed_warnings(&asked, &vm)).unwrap_or_default();
         let mut answer = answer(&done, id);
         answer.get_mut().warnings = warnings;
         Ok(answer)

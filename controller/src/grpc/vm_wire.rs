@@ -1,6 +1,6 @@
 //! Conversion of VMs and their specs between the API and the model.
 
-use berth_control::admit::{self, CreateVm, DiskRequest};
+use berth_control::admit::{CreateVm, DiskRequest};
 use berth_control::status;
 use berth_model::Name;
 use berth_model::instancetype::PreferenceSpec;
@@ -16,12 +16,6 @@ use super::error;
 
 pub(super) fn to_wire(view: &Cluster, vm: &Vm) -> v1::Vm {
     vm_to_wire(vm, status::derive_vm_status(view, vm))
-}
-
-/// What a new VM was given that its guest will ignore.
-pub(super) fn user_data_warnings(request: &CreateVm, vm: &Vm) -> Vec<String> {
-    let format = vm.spec.guest.seed;
-    request.user_data.iter().filter_map(|given| admit::user_data_warning(given, format)).collect()
 }
 
 /// Parses a page token: the last object of the previous page, as `project/name`.

@@ -75,9 +75,9 @@ fn short_method_name(path: &str) -> &str {
 
 /// Layer that counts requests and measures their duration.
 #[derive(Clone, Debug)]
-pub(crate) struct CountRequestsLayer(pub(crate) ApiMetrics);
+pub(crate) struct RequestMetricsLayer(pub(crate) ApiMetrics);
 
-impl<S> Layer<S> for CountRequestsLayer {
+impl<S> Layer<S> for RequestMetricsLayer {
     type Service = CountedService<S>;
     fn layer(&self, inner: S) -> CountedService<S> {
         CountedService { inner, metrics: self.0.clone() }
@@ -141,7 +141,7 @@ mod tests {
     #[tokio::test]
     async fn requests_are_counted_by_method_and_code() {
         let metrics = Metrics::new("berth-test");
-        let counting = CountRequestsLayer(metrics.register(ApiMetrics::new));
+        let counting = RequestMetricsLayer(metrics.register(ApiMetrics::new));
         let fine = counting.layer(service_fn(async |_: Request<()>| Ok::<_, Infallible>(Response::new(()))));
         send_request(fine.clone(), "/berth.v1.VmService/GetVm").await;
         send_request(fine, "/berth.v1.VmService/GetVm").await;

@@ -11,7 +11,7 @@ use berth_control::Control;
 use berth_pki::Credentials;
 use berth_telemetry::Metrics;
 
-pub(crate) use api::{ApiMetrics, CountRequestsLayer};
+pub(crate) use api::{ApiMetrics, RequestMetricsLayer};
 pub(crate) use cluster::register_applied_commands;
 pub(crate) use serve::serve;
 

@@ -44,7 +44,7 @@ pub(super) async fn apply(
     let question = v1::GetVmRequest { consistency, project: project.clone(), name: name.clone() };
     let current = none_if_not_found(send!(session, &RequestKind::Read, service_client, get_vm, question))?;
     let (fields, metadata, missing_user_data) =
-        (manifest.specified_fields(), manifest.metadata.clone(), manifest.missing_user_data_warning());
+        (manifest.specified_fields(), manifest.metadata.clone(), manifest.user_data_warning());
     let request = manifest.into_request(&project);
     let Some(current) = current else {
         if let Some(warning) = missing_user_data {

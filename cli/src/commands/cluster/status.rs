@@ -12,7 +12,7 @@ use crate::view::ClusterView;
 
 /// Always accepts stale data, because this command must also work without a leader.
 pub(super) async fn run(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
-    let pin = Settings::load(&session.global)?.pin()?;
+    let pin = Settings::load(&session.global)?.ca_fingerprint()?;
     let cluster = ClusterView::new(fetch_status(&mut session, v1::Consistency::Stale).await?, pin);
     session.print(&cluster, |style| render::cluster::status(&cluster, style))?;
     Ok(ExitStatus::Ok)

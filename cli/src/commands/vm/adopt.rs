@@ -38,6 +38,11 @@ pub(in crate::commands) async fn run(
         .await?;
     let vm = VmView::from(require_field(answer.vm, "VM")?);
     print_changed(&mut session, &vm)?;
+    if vm.metadata.labels.is_empty() {
+        session.printer.print_note(
+        "hosts do not store labels, delete protection or placement rules; set missing ones again with 'berth apply -f'",
+    );
+    }
     Ok(ExitStatus::Ok)
 }
 
@@ -46,8 +51,9 @@ async fn find_orphan_host(session: &mut Session<'_>, uid: &str) -> Result<String
     let mut listing: Vec<_> = found.into_iter().filter(|orphan| orphan.vm == uid).map(|orphan| orphan.host).collect();
     match (listing.pop(), listing.is_empty()) {
         (Some(host), true) => Ok(host),
-        (Some(_), false) => Err(Failure::usage(format!("several hosts list the orphan {uid}"))
-            .hint("choose one with --host, and remove the others with 'berth host remove-orphan'; all may be running")),
+        (Some(_), false) => Err(Failure::usage(format!("several hosts list the orphan {uid}")).hint(
+            "all may be running: choose one with --host; 'berth host remove-orphan' deletes another with its disk",
+        )),
         (None, _) => Err(Failure::failed(format!("no host has an orphan {uid}"))
             .code("BE-5034")
             .hint("'berth host orphans' lists all orphans")),

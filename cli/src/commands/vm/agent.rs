@@ -138,7 +138,7 @@ fn read_program_input(path: &Path) -> Result<Vec<u8>, Failure> {
         .map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))?;
     if bytes.len() as u64 > MAX_INPUT_BYTES {
         return Err(Failure::usage("the input for a program in a guest is limited to 64 KiB")
-            .hint("use 'berth vm ssh' for more"));
+            .hint("for larger input, use 'berth vm ssh'"));
     }
     Ok(bytes)
 }

@@ -11,6 +11,7 @@ use super::super::{Session, WriteOptions, capacity, require_field};
 use super::{ready, service_client, status_line, wait_for_effect};
 use crate::args::vm::{Create, VmSpecArgs};
 use crate::client::RequestKind;
+use crate::cloud_config::syntax_warning;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::input;
@@ -34,12 +35,18 @@ pub(in crate::commands) fn build_requests(
         }
         (Some(file), _) => {
             let vms = manifest::read_vms(file)?;
-            let warnings = vms.iter().filter_map(VmManifest::missing_user_data_warning).collect();
+            let warnings = vms.iter().filter_map(VmManifest::user_data_warning).collect();
             Ok((vms.into_iter().map(|vm| vm.into_request(project)).collect(), warnings))
         }
         (None, name) => {
             let name = name.clone().expect("the arguments require a name or a file");
-            Ok((vec![build_request(name, project, create)?], Vec::new()))
+            let request = build_request(name, project, create)?;
+            let files = request
+                .spec
+                .iter()
+                .flat_map(|spec| [("user data", &spec.user_data), ("vendor data", &spec.vendor_data)]);
+            let warnings = files.filter_map(|(what, bytes)| syntax_warning(what, bytes.as_deref()?)).collect();
+            Ok((vec![request], warnings))
         }
     }
 }

@@ -11,6 +11,14 @@ use crate::wait::Goal;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, change: VmChangeArgs) -> Result<ExitStatus, Failure> {
     let answer = request_start(&mut session, &change).await?;
+    // Only the operator may ask for the restart: the VM may have started since its host last reported.
+    let status = answer.vm.as_ref().and_then(|vm| vm.status.as_ref());
+    if status.is_some_and(|status| status.phase() == v1::VmPhase::Failing) {
+        let name = &change.name;
+        session
+            .printer
+            .print_note(&format!("{name} is failing; 'berth vm restart {name}' skips the delay between attempts"));
+    }
     finish_change(session, answer, |_| Goal::Running, change.waiting).await
 }
 

@@ -45,7 +45,7 @@ fn build_spec_update(update: &Update) -> Result<(v1::VmSpec, Vec<String>), Failu
     for field in drop.iter().map(|dropped: &ResetField| dropped.field_name()) {
         let of_rules = field == "rules" && fields.iter().any(|said| said.starts_with("rules."));
         if of_rules || fields.iter().any(|said| said == field) {
-            return Err(Failure::usage(format!("{field} is both set and dropped")).hint("use only one of the two"));
+            return Err(Failure::usage(format!("{field} is both set and dropped")).hint("either set it or drop it"));
         }
         fields.push(field.to_owned());
     }

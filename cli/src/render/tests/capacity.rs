@@ -177,12 +177,12 @@ fn host_capacity_shows_nodes_and_threads() {
     PCI devices:    1 booked of 2
     Scattered:      0 % of the free threads are outside the node with the most free threads
 
-    node 0: 0 threads free, 0 of them on free cores; 4 booked, 2 reserved
+    NUMA node 0: 0 threads free, 0 of them on free cores; 4 booked by VMs, 2 reserved for the host
       4KiB pages  [....................] 2097152 free of 2097152
       2MiB pages  [#####...............] 384 free of 512
       cache 0   first thread 0   [##] [aa] [a-]
 
-    node 1: 4 threads free, 4 of them on free cores; 2 booked, 0 reserved
+    NUMA node 1: 4 threads free, 4 of them on free cores; 2 booked by VMs, 0 reserved for the host
       4KiB pages  [....................] 2097152 free of 2097152
       2MiB pages  [....................] 512 free of 512
       cache 1   first thread 3   [b?] [..] [..]

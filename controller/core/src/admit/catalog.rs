@@ -1,12 +1,15 @@
 //! Admission of instance types and preferences.
 
 use berth_model::instancetype::{InstanceTypeSpec, PreferenceSpec};
-use berth_model::vm::Performance;
+use berth_model::vm::{Performance, VmSpec};
 use berth_model::{Bytes, Uid};
 use berth_state::{Body, Cluster, Rejection};
 
 use super::{parse_name, spec, truncated};
 use crate::error::{Error, ErrorKind};
+
+/// Cluster version from which on no controller copies the maximum size of a preference into a VM with the template `high`.
+const MAX_SIZE_VERSION: u32 = 2;
 
 pub fn create_instance_type(view: &Cluster, called: &str, cpus: u32, memory: u64, random: u128) -> Result<Body, Error> {
     let name = parse_name("instance type name", called)?;
@@ -37,11 +40,25 @@ pub fn create_preference(view: &Cluster, called: &str, wishes: PreferenceSpec, r
         return Err(Error::invalid("BE-1012", "the preference has no settings")
             .hint("'berth preference create --help' lists the settings"));
     }
-    if (wishes.max_cpus, wishes.max_memory) != (None, None) {
-        return Err(Error::invalid("BE-1015", "a preference cannot set max_cpus or max_memory")
-            .hint("give them to each VM that must grow while it runs"));
+    if (wishes.max_cpus, wishes.max_memory) == (None, None) {
+        spec::merge_tuning(Performance::High, None, &wishes)?;
+    } else {
+        spec::merge_tuning(Performance::Standard, None, &wishes).map_err(|error| {
+            error.hint("a maximum size and the options of the template 'high' need separate preferences")
+        })?;
+        spec::check_size_limits(wishes.max_cpus.unwrap_or(1), wishes.max_memory.unwrap_or(VmSpec::MIN_MEMORY))
+            .map_err(|error| Error { message: format!("max_{}", error.message), ..error })?;
+        let current_version = view.info.map_or(0, |info| info.version);
+        if current_version < MAX_SIZE_VERSION {
+            let command = "CreatePreference with a maximum size".to_owned();
+            return Err(Rejection::NeedsClusterVersion {
+                command,
+                required_version: MAX_SIZE_VERSION,
+                current_version,
+            }
+            .into());
+        }
     }
-    spec::merge_tuning(Performance::High, None, &wishes)?;
     if view.preferences.contains_key(&name) {
         return Err(Rejection::NameTaken { kind: "preference".into(), name: name.to_string() }.into());
     }

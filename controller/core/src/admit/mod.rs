@@ -35,7 +35,7 @@ pub use network::{CreateNetwork, attach_nic, create_network, delete_network, det
 pub use orphan::{OrphanTarget, resolve_orphan_target};
 pub use project::{CreateProject, UpdateProject, create_project, delete_project, find_project, update_project};
 pub use secret::{CreateSecret, create_secret, delete_secret, find_secret, update_secret};
-pub use user_data::user_data_warning;
+pub(crate) use seed_data::seed_warnings;
 pub(crate) use vm::preview_spec;
 pub use vm::{CreateVm, UpdateVm, create_vm, delete_vm, rename_vm, update_vm};
 pub use volume::{

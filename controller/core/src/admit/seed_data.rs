@@ -2,11 +2,11 @@
 
 use berth_model::Name;
 use berth_model::session::{SeedData, UserData};
-use berth_model::vm::{SeedFormat, VmSpec};
+use berth_model::vm::{SeedFormat, Vm, VmSpec};
 use berth_state::record::encode_seed_data;
 use berth_state::{Cluster, Rejection};
 
-use super::user_data::{USER_DATA, decode_to_text};
+use super::user_data::{USER_DATA, decode_to_text, warning};
 use super::{CreateVm, network_config, secret};
 use crate::error::{Error, ErrorKind};
 use crate::ports::Seal;
@@ -54,6 +54,26 @@ pub(super) fn admit(
     let stored = encode_seed_data(seed).map_err(sealing_error)?;
     check_size("the data for the guest", stored.as_ref().map_or(0, Vec::len))?;
     Ok(stored)
+}
+
+/// Warnings about the data of an admitted request that the guest will ignore.
+pub(crate) fn seed_warnings(view: &Cluster, request: &CreateVm, vm: &Vm, seal: &dyn Seal) -> Vec<String> {
+    let format = vm.spec.guest.seed;
+    let files = [(USER_DATA, &request.user_data), ("vendor data", &request.vendor_data)];
+    let mut warnings: Vec<_> =
+        files.into_iter().filter_map(|(what, given)| warning(what, given.as_deref()?, format)).collect();
+    let name = &request.user_data_secret;
+    let content = secret::decrypt_secret(view, &vm.meta.project, name, seal);
+    // The usual warning quotes the first line, and no part of a secret may appear in a response.
+    if content.is_ok_and(|content| warning(USER_DATA, &content.0, format).is_some()) {
+        let expected = match format {
+            SeedFormat::NoCloud | SeedFormat::ConfigDrive => "begin with \"#cloud-config\" or \"#!\"",
+            SeedFormat::Ignition => "be JSON",
+            SeedFormat::Unattended => "be an XML answer file",
+        };
+        warnings.push(format!("the guest will ignore the user data in secret {name}: it should {expected}"));
+    }
+    warnings
 }
 
 /// The text of a file for the guest; `None` if it is missing or empty.

@@ -109,12 +109,14 @@ pub(super) fn merge_tuning(
         max_cpus: wishes.max_cpus.or(theirs.max_cpus).unwrap_or(base.max_cpus),
         max_memory: wishes.max_memory.or(theirs.max_memory).unwrap_or(base.max_memory),
     };
-    // Checks only the overrides of the VM, because a preference is meant for VMs of all templates.
-    if performance.is_pinned() && (wishes.max_cpus, wishes.max_memory) != (None, None) {
+    let has_max_size = |settings: &PreferenceSpec| settings.max_cpus.is_some() || settings.max_memory.is_some();
+    if performance.is_pinned() && (has_max_size(wishes) || has_max_size(&theirs)) {
+        let whose = preference.filter(|_| !has_max_size(wishes)).map(|(name, _)| format!(" (preference {name})"));
+        let whose = whose.unwrap_or_default();
         return Err(Error::invalid(
             "BE-1015",
             format!(
-                "tuning.max_cpus and tuning.max_memory do not work with the template '{performance}': its CPU threads and \
+                "tuning.max_cpus and tuning.max_memory{whose} do not work with the template '{performance}': its CPU threads and \
                  memory are assigned once, when the VM is placed"
             ),
         )

@@ -58,18 +58,32 @@ pub(super) fn decode_to_text(what: &str, given: &[u8]) -> Result<String, Error> 
     // A script whose first line ends with a carriage return names an interpreter that does not exist.
     Ok(if text.starts_with("Content-Type:") || text.starts_with("MIME-Version:") {
         text
+    } else if text.contains('\n') {
+        declare_utf8(text.replace("\r\n", "\n"))
     } else {
-        text.replace("\r\n", "\n")
+        declare_utf8(text.replace('\r', "\n"))
     })
 }
 
-/// Warns if the guest will ignore this user data: a sentence for the operator.
-pub fn user_data_warning(given: &[u8], format: SeedFormat) -> Option<String> {
-    let text = decode_to_text(USER_DATA, given).ok().filter(|text| !text.is_empty())?;
-    ignored_reason(&text, format)
+/// Corrects the declaration of an XML file that was UTF-16: parsers reject a file that names another encoding than it has.
+fn declare_utf8(mut text: String) -> String {
+    if text.starts_with("<?xml")
+        && let Some((declaration, _)) = text.split_once("?>")
+        && let Some(start) = declaration.to_ascii_lowercase().find("utf-16")
+        && let Some(length) = declaration[start..].find(['"', '\''])
+    {
+        text.replace_range(start..start + length, "utf-8");
+    }
+    text
 }
 
-fn ignored_reason(text: &str, format: SeedFormat) -> Option<String> {
+/// Warns if the guest will ignore this user data: a sentence for the operator.
+pub(super) fn warning(what: &str, given: &[u8], format: SeedFormat) -> Option<String> {
+    let text = decode_to_text(what, given).ok().filter(|text| !text.is_empty())?;
+    ignored_reason(what, &text, format)
+}
+
+fn ignored_reason(what: &str, text: &str, format: SeedFormat) -> Option<String> {
     let first = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let shown: String = first.chars().take(60).collect();
     match format {
@@ -80,16 +94,16 @@ fn ignored_reason(text: &str, format: SeedFormat) -> Option<String> {
             let shown: String = start.lines().next().unwrap_or_default().chars().take(60).collect();
             (!is_known).then(|| {
                 format!(
-                    "cloud-init will ignore the user data: its first line is {shown:?}, and should be \"#cloud-config\" or a \
+                    "cloud-init will ignore the {what}: its first line is {shown:?}, and should be \"#cloud-config\" or a \
                      script's \"#!/bin/sh\""
                 )
             })
         }
         SeedFormat::Ignition => (!text.trim_start().starts_with('{')).then(|| {
-            format!("Ignition will reject the user data: it begins with {shown:?} and is not JSON; translate Butane files first")
+            format!("Ignition will reject the {what}: it begins with {shown:?} and is not JSON; translate Butane files first")
         }),
         SeedFormat::Unattended => (!text.trim_start().starts_with('<')).then(|| {
-            format!("Windows Setup will ignore the user data: it begins with {shown:?} and is not an XML answer file")
+            format!("Windows Setup will ignore the {what}: it begins with {shown:?} and is not an XML answer file")
         }),
     }
 }
@@ -110,7 +124,7 @@ fn decompress(what: &str, bytes: &[u8]) -> Result<Vec<u8>, Error> {
 
 /// The content of text that is base64 from end to end. Words could be that by chance, so it must lead to something known.
 fn decode_base64(bytes: &[u8]) -> Option<Vec<u8>> {
-    let compact: Vec<u8> = bytes.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
+    let compact: Vec<u8> = text::decode(bytes).ok()?.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
     if compact.len() < 8 {
         return None;
     }
@@ -154,10 +168,19 @@ mod tests {
             utf16,
             compress(CLOUD_CONFIG.as_bytes()),
             STANDARD.encode(CLOUD_CONFIG).into_bytes(),
+            format!("\u{feff}{wrapped}").into_bytes(),
+            CLOUD_CONFIG.replace('\n', "\r").into_bytes(),
             wrapped.into_bytes(),
         ] {
             assert_eq!(decode_to_text(USER_DATA, &given).unwrap(), CLOUD_CONFIG);
         }
+    }
+
+    #[test]
+    fn converted_answer_file_declares_utf8() {
+        let saved = "\u{feff}<?xml version='1.0' encoding='UTF-16'?><a>utf-16</a>";
+        let saved: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(decode_to_text(USER_DATA, &saved).unwrap(), "<?xml version='1.0' encoding='utf-8'?><a>utf-16</a>");
     }
 
     #[test]
@@ -184,12 +207,14 @@ mod tests {
 
     #[test]
     fn text_that_guests_ignore_is_named() {
-        let warning = ignored_reason("hostname: shop-1\n", SeedFormat::NoCloud).unwrap();
+        let warning = ignored_reason(USER_DATA, "hostname: shop-1\n", SeedFormat::NoCloud).unwrap();
         assert!(warning.contains("\"hostname: shop-1\""), "{warning}");
-        assert_eq!(ignored_reason(CLOUD_CONFIG, SeedFormat::ConfigDrive), None);
-        assert_eq!(ignored_reason("\n#cloud-config\n", SeedFormat::NoCloud), None);
-        assert!(ignored_reason("\n#!/bin/sh\n", SeedFormat::NoCloud).unwrap().contains("its first line is \"\""));
-        assert!(ignored_reason("variant: flatcar\n", SeedFormat::Ignition).unwrap().contains("Butane"));
-        assert_eq!(ignored_reason("<unattend/>", SeedFormat::Unattended), None);
+        assert_eq!(ignored_reason(USER_DATA, CLOUD_CONFIG, SeedFormat::ConfigDrive), None);
+        assert_eq!(ignored_reason(USER_DATA, "\n#cloud-config\n", SeedFormat::NoCloud), None);
+        assert!(
+            ignored_reason(USER_DATA, "\n#!/bin/sh\n", SeedFormat::NoCloud).unwrap().contains("its first line is \"\"")
+        );
+        assert!(ignored_reason(USER_DATA, "variant: flatcar\n", SeedFormat::Ignition).unwrap().contains("Butane"));
+        assert_eq!(ignored_reason(USER_DATA, "<unattend/>", SeedFormat::Unattended), None);
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_model::VmUid;
 use berth_model::access::Right;
-use berth_model::vm::NicSpec;
+use berth_model::vm::{NicSpec, Vm};
 use berth_state::apply::{is_confirmed_down, stays_down};
 use berth_state::{Body, Cluster};
 use tokio::time::timeout;
@@ -25,6 +25,11 @@ impl Control {
             admit::create_vm(view, request, random, &*self.seal)
         })
         .await
+    }
+
+    /// What the guest will ignore of the request from which this VM was created or planned.
+    pub fn seed_warnings(&self, request: &CreateVm, vm: &Vm) -> Vec<String> {
+        admit::seed_warnings(&self.applied_state(), request, vm, &*self.seal)
     }
 
     /// Changes the spec of a VM: any field while it is not placed, afterwards only some.

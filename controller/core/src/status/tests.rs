@@ -239,7 +239,7 @@ fn last_run_end_and_stop_reason_are_shown() {
     report_observed(&mut world, vm, Observed { last_end, failures: 1, ..observed(epoch, DomainState::Running) });
     let told = condition(&status(&world, vm), "LastRunEndedWell").unwrap();
     assert_eq!((told.status, &told.reason[..], told.since.as_millis()), (ConditionStatus::False, "Crashed", 7));
-    assert_eq!(told.message, "its QEMU process ended or was killed; 1 starts in a row failed or ended in a crash");
+    assert_eq!(told.message, "its QEMU process ended or was killed; failed starts or crashes in a row: 1");
 
     let set = |run| Body::SetRun { vm, run, expect: Precondition::default() };
     world.apply_ok(set(RunStrategy::RerunOnFailure));

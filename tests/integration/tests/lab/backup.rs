@@ -161,8 +161,9 @@ async fn restore_resumes_backup_and_keeps_newer_vms_as_orphans() {
     assert!(exit == Some(1) && said.contains("BE-5032"), "{said}");
     assert!(!disaster.data.exists(), "a damaged backup must not create a data directory");
     cli.run(&["cluster", "backup", "--verify", &damaged]).await.assert_failed(1, "BE-5032");
-    let (exit, said) = restore(&file);
-    assert_eq!(exit, Some(0), "{said}");
+    let piped = format!("cat '{file}' | berth-controller restore --from - --config '{}'", disaster.config);
+    let restored = cli.run_script(Path::new("/"), &piped).await;
+    assert_eq!(restored.exit, Some(0), "{restored:#?}");
     let (exit, again) = restore(&file);
     assert_eq!(exit, Some(1), "{again}");
 

@@ -52,7 +52,7 @@ async fn debian_guest_applies_user_data_and_runs_agent() {
     // One CPU: QEMU's translator loses guests with several while drivers find their devices; see images/tiny/README.md.
     let size = ["--performance", "density", "--cpus", "1", "--memory", "768MiB", "--max-memory", "896MiB"];
     let seed = ["--user-data", &user_data, "--vendor-data", &vendor_data, "--network-config", &network_config];
-    let size = [&size[..], &seed].concat();
+    let size = [&size[..], &seed, &["--wait-for", "agent", "--wait-timeout", CLOUD_INIT_TIMEOUT]].concat();
     cli.run_ok(&[&["vm", "create", "deb", "--image", "debian"][..], &size].concat()).await;
     cli.run_ok(&["vm", "console", "deb", "--until", " finished at ", "--timeout", CLOUD_INIT_TIMEOUT]).await;
     print_duration("cloud-init has finished", asked.elapsed());

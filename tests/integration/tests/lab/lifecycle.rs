@@ -96,7 +96,8 @@ async fn run_strategy_controls_restarts() {
     api.send_ok(deaf).await;
     api.wait_for_console_text("deaf", "user-data finished (exit 0)", BOOT_TIMEOUT).await;
     let asked = Instant::now();
-    cli.run_ok(&["vm", "stop", "deaf"]).await;
+    let stopped = cli.run_ok(&["vm", "stop", "deaf"]).await;
+    assert!(stopped.contains("powered off"), "{stopped}");
     let took = asked.elapsed();
     print_duration("stop of a guest that ignores the power button, with a grace period of 4 s", took);
     assert!(took >= Duration::from_secs(4), "{took:?}");

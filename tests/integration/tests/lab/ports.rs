@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use berth_integration::{Cli, World, request};
+use berth_integration::{Cli, World};
 use berth_proto::v1;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -20,7 +20,7 @@ mkdir /www
 seq 1 600000 > /www/numbers
 httpd -p 8080 -h /www
 nc -ll -p 8081 -e sha256sum &
-nc -l -p 22 -e sh -c 'read who; echo \"$who\" > /dev/console' &
+nc -ll -p 22 -e sh -c 'echo SSH-2.0-test; read who; echo \"$who\" > /dev/console' &
 echo ports: open
 ";
 
@@ -29,10 +29,13 @@ async fn port_forwarding_works_through_any_controller() {
     let world = World::up(1).await;
     world.add_tiny_image().await;
     let (api, cli) = (world.api("c2"), world.cli());
-    let mut asked = request::create_vm("web");
-    asked.spec.as_mut().unwrap().user_data = Some(SERVERS_USER_DATA.into());
-    api.send_ok(asked).await;
     let boot = format!("{}s", BOOT_TIMEOUT.as_secs());
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("seed"), SERVERS_USER_DATA).unwrap();
+    let create = "berth vm create web --image tiny --cpus 1 --memory 128MiB --user-data seed --wait-for ssh";
+    let script = format!("{create} --wait-timeout {boot} && echo | berth vm port-forward web --stdio 22");
+    let created = cli.run_script(directory.path(), &script).await;
+    assert!(created.out.contains("SSH-2.0-test"), "{created:#?}");
     cli.run_ok(&["vm", "console", "web", "--until", "ports: open", "--timeout", &boot]).await;
 
     let (_forward, [web, sums]) = forward(&cli, ["0:8080", "0:8081"]).await;

@@ -1,6 +1,10 @@
 //! Commands in the scripts that people write: loops, pipes, `bash -s`, empty variables.
 
-use berth_integration::World;
+use std::path::Path;
+
+use berth_integration::{Cli, World};
+
+const SMALL_VM: &str = "--image tiny --cpus 1 --memory 128MiB --performance density";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_work_in_pipes_and_loops() {
@@ -13,21 +17,20 @@ async fn commands_work_in_pipes_and_loops() {
         assert_eq!(done.exit, Some(0), "{done:#?}");
         done
     };
-    let small = "--image tiny --cpus 1 --memory 128MiB --performance density";
 
     // No command takes the rest of the script, which the shell reads from standard input.
     // The user data is saved as Windows editors do, and the guest still applies it.
     run(&format!(
         "printf '\\357\\273\\277#cloud-config\\r\\nruncmd:\\r\\n  - echo user-data-$((40 + 2))\\r\\n' > seed.yaml
-berth vm create con-1 {small} --label app=con --user-data seed.yaml --wait-for address
+berth vm create con-1 {SMALL_VM} --label app=con --user-data seed.yaml --wait-for address
 berth vm console con-1 --until user-data-42 --timeout 240s"
     ))
     .await;
-    let ignored = run(&format!("echo 'hostname: a' | berth vm create no-1 {small} --user-data - --dry-run")).await;
-    assert!(ignored.err.contains("cloud-init will ignore the user data"), "{ignored:#?}");
+    check_seed_files(&cli, directory.path()).await;
+    check_file_arguments(&cli, directory.path()).await;
 
     // Kubernetes' key for hosts works, and one that no host has is an error.
-    let apart = |key| format!("berth vm create two-1 {small} --apart {key}:app=con --dry-run || true");
+    let apart = |key| format!("berth vm create two-1 {SMALL_VM} --apart {key}:app=con --dry-run || true");
     let taken = run(&apart("kubernetes.io/hostname")).await;
     assert!(taken.out.contains("TooNear") || taken.err.contains("anti-affinity"), "{taken:#?}");
     assert!(run(&apart("typo")).await.err.contains("BE-3004"));
@@ -40,10 +43,21 @@ echo last line
 ")
     .await;
     assert_eq!(looped.out, "saved con-1\nsaved con-1\nlast line\n");
+    let others = run("\
+for command in 'vm screenshot con-1 -' 'vm console con-1 --until login:' 'cluster member remove c3' 'host confirm-dead h1'; do
+    printf 'first\\nsecond\\n' | while read -r word; do berth $command > /dev/null; echo $word; done
+    berth $command > /dev/null
+done
+echo last line
+")
+    .await;
+    assert_eq!(others.out, "first\nsecond\n".repeat(4) + "last line\n");
     run("echo root > login; berth vm console con-1 --new --input login --until '~# ' --timeout 60s").await;
     let typed = run("printf 'echo typed-$((40 + 2))\\n' > keys; \
                      berth vm console con-1 --new --input keys --until typed-42 --timeout 60s | grep -c typed-42");
     assert!(typed.await.out.trim().parse::<u32>().unwrap() > 0);
+    // On a terminal, Ctrl-] disconnects also after a file was sent.
+    run("printf '\\035\\n' | timeout 60 script -qec 'berth vm console con-1 --input keys' /dev/null").await;
 
     // `-` is standard output or input.
     let piped =
@@ -56,7 +70,9 @@ echo last line
     assert!(refused.err.contains("--restart"), "{refused:#?}");
     cli.run_ok(&["vm", "update", "con-1", "--memory", "256MiB", "--restart"]).await;
     cli.run_ok(&["vm", "stop", "con-1", "--force"]).await;
-    cli.run_ok(&["vm", "update", "con-1", "--disk-size", "1GiB"]).await;
+    run("berth instancetype create pair --cpus 2 --memory 256MiB && berth vm update con-1 --instancetype pair").await;
+    assert_eq!(cli.run_json(&["vm", "show", "con-1"]).await["spec"]["cpus"], 2);
+    cli.run_ok(&["vm", "update", "con-1", "--cpus", "1", "--disk-size", "1GiB"]).await;
     cli.run_ok(&["vm", "rename", "con-1", "shop-1"]).await;
     cli.run_ok(&["vm", "start", "shop-1"]).await;
     let shown = cli.run_json(&["vm", "show", "shop-1"]).await;
@@ -73,9 +89,53 @@ echo last line
     cli.run_ok(&["vm", "label", "shop-1", "kubevirt.io/vm-delete-protection=true"]).await;
     cli.run(&["vm", "delete", "shop-1"]).await.assert_failed(1, "BE-2016");
     run("berth vm label shop-1 kubevirt.io/vm-delete-protection-; berth vm delete shop-1").await;
+    run(&format!("berth vm create safe-1 {SMALL_VM} --halted --protect")).await;
+    cli.run(&["vm", "delete", "safe-1", "--yes"]).await.assert_failed(1, "BE-2016");
+    run("berth vm label safe-1 kubevirt.io/vm-delete-protection-; echo n | script -qec 'berth vm delete safe-1 --yes' /dev/null").await;
 
     // An empty variable is no variable, and an unknown project is an error.
     run("BERTH_PROJECT= BERTH_TOKEN= BERTH_ENDPOINT= berth vm list").await;
     cli.run(&["vm", "list", "--project", "typo"]).await.assert_failed(1, "BE-2050");
     world.assert_identical_lists().await;
+}
+
+/// Data that the guest can read passes without a warning, and other data does not.
+async fn check_seed_files(cli: &Cli, directory: &Path) {
+    let messages = async |input: &str, options: &str| {
+        let done =
+            cli.run_script(directory, &format!("{input} | berth vm create no-1 {SMALL_VM} --dry-run {options}")).await;
+        (done.exit, done.err)
+    };
+    for input in ["gzip < seed.yaml", "gzip < seed.yaml | base64", "echo 'Content-Type: multipart/mixed; boundary=x'"] {
+        let (exit, said) = messages(input, "--user-data -").await;
+        assert!(exit == Some(0) && !said.contains("ignore"), "{input}: {said}");
+    }
+    for (input, options, expected) in [
+        ("echo 'hostname: a'", "--user-data -", "cloud-init will ignore the user data"),
+        ("echo 'hostname: a'", "--vendor-data -", "cloud-init will ignore the vendor data"),
+        ("echo 'hostname: a'", "--network-config -", "no key \"version\""),
+        ("printf '#cloud-config\\na: b: c\\n'", "--user-data -", "user data: line 2"),
+        ("cat seed.yaml", "--user-data - --vendor-data -", "only one option can read standard input"),
+        ("echo hunter2 | berth secret create bare --from-file -; true", "--user-data-secret bare", "in secret bare"),
+    ] {
+        let (_, said) = messages(input, options).await;
+        assert!(said.contains(expected) && !said.contains("hunter2"), "{options}: {said}");
+    }
+}
+
+/// `-` never names a file, and errors in a file speak of its fields.
+async fn check_file_arguments(cli: &Cli, directory: &Path) {
+    let apply =
+        |fields| format!("printf 'apiVersion: berth/v1\\nkind: Project\\nmetadata:\\n{fields}' | berth apply -f -");
+    let iso =
+        "{ head -c 32768 /dev/zero; printf '\\1CD001\\1'; head -c 32761 /dev/zero; } | berth image create cd --file -";
+    for (script, exit, expected) in [
+        (apply("  name: a\\n  name: b\\n").as_str(), 1, ":5:3: the field `name` is given twice"),
+        (apply("  name:\\n").as_str(), 1, "this field has no value"),
+        ("berth cluster member add c4 --address 127.0.0.1 --authority . --out -", 2, "name a file"),
+        (iso, 0, ""),
+    ] {
+        let done = cli.run_script(directory, script).await;
+        assert!(done.exit == Some(exit) && done.err.contains(expected), "{done:#?}");
+    }
 }

@@ -76,6 +76,23 @@ fn vm_overrides_take_precedence_over_preference() {
 }
 
 #[test]
+fn preference_sets_maximum_size() {
+    let mut world = world();
+    let growing = PreferenceSpec { max_cpus: Some(8), ..PreferenceSpec::default() };
+    let unusable = PreferenceSpec { dedicated_emulator: Some(true), ..growing };
+    assert_eq!(create_preference(&world.cluster, "growing", unusable, 3).unwrap_err().code, "BE-1015");
+    let body = create_preference(&world.cluster, "growing", growing, 3).unwrap();
+    world.apply_ok(body);
+    let pinned = CreateVm { preference: Some("growing".into()), ..create_vm_request("web") };
+    let error = create_vm(&world.cluster, &pinned, 7, &ReversingSeal).unwrap_err();
+    assert!(error.message.contains("(preference growing)"), "{error:?}");
+    let shared = CreateVm { performance: Some(Performance::Standard), ..pinned };
+    let body = create_vm(&world.cluster, &shared, 7, &ReversingSeal).unwrap();
+    let Body::CreateVm { spec, .. } = body else { panic!("{body:?}") };
+    assert_eq!(spec.max_cpus(), 8);
+}
+
+#[test]
 fn pinned_only_tuning_is_rejected_for_other_templates() {
     type Wish = fn(&mut PreferenceSpec);
     let wishes: [(Wish, &str); 5] = [
