@@ -152,11 +152,11 @@ async fn definition(real: &RealCluster, program: &Path, console: &Path) -> Resul
 }
 
 fn single_queue(xml: &str) -> String {
-    of_drivers(xml, &["queues", "iothread"])
+    without_driver_attributes(xml, &["queues", "iothread"])
 }
 
 /// Removes these attributes from the drivers of disks only; NICs and CPU pins have attributes of the same names.
-fn of_drivers(xml: &str, names: &[&str]) -> String {
+fn without_driver_attributes(xml: &str, names: &[&str]) -> String {
     let one = |element: &str| match element.strip_prefix("driver ").filter(|driver| driver.contains(" type='")) {
         Some(_) => names.iter().fold(element.to_owned(), |element, name| without_attribute(&element, name)),
         None => element.to_owned(),
@@ -165,7 +165,7 @@ fn of_drivers(xml: &str, names: &[&str]) -> String {
 }
 
 fn libvirt_defaults(xml: &str) -> String {
-    of_drivers(&single_queue(xml), &["cache", "io", "discard", "detect_zeroes"])
+    without_driver_attributes(&single_queue(xml), &["cache", "io", "discard", "detect_zeroes"])
 }
 
 /// Runs a guest with this definition and returns its results.

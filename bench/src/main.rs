@@ -20,6 +20,7 @@ mod scale;
 mod server;
 mod space;
 mod usage;
+mod usage_history;
 mod vm_start;
 mod wire;
 
@@ -60,6 +61,8 @@ enum Command {
     VmStart(vm_start::Args),
     /// Compare a VM's disk with a disk of one queue
     Disk(disk::Args),
+    /// Compare a host that keeps a usage history with one that keeps none
+    Usage(usage_history::Args),
 }
 
 fn main() -> ExitCode {
@@ -75,6 +78,7 @@ fn main() -> ExitCode {
                 Command::Host(args) => host::run(&args),
                 Command::VmStart(args) => vm_start::run(&args),
                 Command::Disk(args) => disk::run(&args),
+                Command::Usage(args) => usage_history::run(&args),
             }
         });
     match outcome {

@@ -427,6 +427,10 @@ impl VmStatsSource for HostBackend {
     fn vm_stats(&self, limit: Duration, detail: StatsDetail) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
         self.libvirt().stats(limit, detail)
     }
+
+    fn guest_stats(&self, limit: Duration, vms: Vec<VmUid>) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
+        self.libvirt().guest_stats(limit, vms)
+    }
 }
 
 #[cfg(test)]

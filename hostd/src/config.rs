@@ -69,6 +69,9 @@ pub struct Config {
     /// Complete days for which the usage is stored every 10 seconds, in addition to the current day. Default 1.
     #[serde(default = "Config::default_usage_detailed_days")]
     pub usage_detailed_days: u16,
+    /// Number of VMs whose disks and guest memory are measured every 10 seconds; more VMs take turns. Default 10.
+    #[serde(default = "Config::default_usage_vms_per_turn")]
+    pub usage_vms_per_turn: u16,
     /// Connection URI of libvirt. Default `qemu:///system`.
     #[serde(default = "Config::default_libvirt_uri")]
     pub libvirt_uri: String,
@@ -203,6 +206,9 @@ impl Config {
     const fn default_usage_detailed_days() -> u16 {
         1
     }
+    const fn default_usage_vms_per_turn() -> u16 {
+        10
+    }
     fn default_libvirt_uri() -> String {
         "qemu:///system".into()
     }
@@ -229,11 +235,8 @@ impl Config {
 
     /// Parses and checks the text of a configuration file. The error says what is wrong and where.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let config: Self = toml::from_str(text).map_err(|error| {
-            let hint = berth_model::text::non_breaking_space_hint(text, 0)
-                .map_or_else(String::new, |hint| format!("\n{hint}"));
-            format!("{}{hint}", error.to_string().trim_end())
-        })?;
+        let config: Self =
+            toml::from_str(text).map_err(|error| berth_model::text::explain_parse_error(&error.to_string(), text))?;
         config.check()?;
         Ok(config)
     }
@@ -260,6 +263,9 @@ impl Config {
             ("tls.key", &self.tls.key),
         ];
         for (field, path) in folders {
+            if path.as_os_str().is_empty() {
+                return Err(format!("{field} is empty; write a path"));
+            }
             if !path.is_absolute() {
                 return Err(format!("{field}: {} must begin with /", path.display()));
             }

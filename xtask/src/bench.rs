@@ -23,6 +23,8 @@ pub(crate) enum Args {
     VmStart(Options),
     /// Compare a guest's disk with a disk of one queue, by 4 KiB random reads and writes. Needs root
     Disk(Options),
+    /// Measure what the usage history of 250 VMs costs in the daemon, libvirtd and QEMU. Needs root
+    Usage(Options),
 }
 
 #[derive(Debug, clap::Args)]
@@ -48,12 +50,13 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         Args::Host(options) => ("host", fleet, options),
         Args::VmStart(options) => ("vm-start", fleet, options),
         Args::Disk(options) => ("disk", fleet, options),
+        Args::Usage(options) => ("usage", fleet, options),
     };
     let is_real = matches!(args, Args::VmStart(_) | Args::Disk(_));
     eprintln!("==> building {} (release profile)", packages.join(", "));
     let mut build = checkout::cargo();
     build.args(["build", "--release", "--bins"]).args(packages.iter().flat_map(|package| ["-p", package]));
-    if packages.len() == fleet.len() && !is_real {
+    if matches!(args, Args::Scale(_) | Args::Host(_)) {
         // Released daemons have no simulated hypervisor, so this build needs the feature for it.
         build.args(["--features", checkout::FEATURES]);
     }

@@ -16,7 +16,7 @@ use virt::domain::Domain;
 use virt::error::Error;
 use virt_sys as sys;
 
-pub(crate) use stats::{RawStats, RawValue, query_all_stats, start_dirty_rate_measurement};
+pub(crate) use stats::{RawStats, RawValue, query_all_stats, query_stats, start_dirty_rate_measurement};
 
 /// A lifecycle event with libvirt's numbers.
 #[derive(Clone, Debug)]

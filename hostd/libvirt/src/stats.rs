@@ -6,7 +6,6 @@
 //! Statistics have libvirt's names, such as `rd.bytes`; the metrics page gives them other names.
 
 use std::collections::BTreeMap;
-use std::ffi::CStr;
 use std::time::{Duration, Instant};
 
 use berth_host::backend::BackendError;
@@ -47,8 +46,6 @@ impl VmStats {
 /// How much is asked of each QEMU process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StatsDetail {
-    /// Only the most important statistics, cheap enough to be read every few seconds.
-    Counters,
     /// With durations of disk requests.
     Latencies,
     /// Also starts to measure for one second how fast VMs write to their memory. The next call returns the result. This
@@ -65,48 +62,20 @@ const STATS_GROUPS: u32 = sys::VIR_DOMAIN_STATS_STATE
     | sys::VIR_DOMAIN_STATS_BLOCK
     | sys::VIR_DOMAIN_STATS_DIRTYRATE;
 
-/// The statistics of [`StatsDetail::Counters`]: the last parts of their names, and what is needed to find them. Most of what
-/// libvirt returns is something else.
-const COUNTERS: [&str; 15] = [
-    "cpu.time",
-    "vcpu.maximum",
-    ".delay",
-    "balloon.available",
-    "balloon.usable",
-    "balloon.rss",
-    "block.count",
-    "net.count",
-    ".name",
-    ".rd.bytes",
-    ".wr.bytes",
-    ".rd.reqs",
-    ".wr.reqs",
-    ".rx.bytes",
-    ".tx.bytes",
-];
-
 /// Maximum number of vCPUs, disks or NICs of a VM that are read; more than any VM can have.
 const MAX_DEVICES_PER_KIND: u64 = 1024;
 
 impl LibvirtBackend {
-    /// Resource usage of each running VM of this host. Takes at most `limit`. With `dirty_rate`, also starts to measure
-    /// for one second how fast VMs write to their memory; the next call returns the result. Domains are recognised by
-    /// name only, without a check of their metadata.
+    /// Resource usage of each running VM of this host. Takes at most `limit`. Domains are recognised by name only,
+    /// without a check of their metadata.
     pub fn stats(&self, limit: Duration, detail: StatsDetail) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
         let link = self.stats_connection();
         let inner = link.clone();
         link.call(limit, move |connection| {
-            let is_wanted = |name: &CStr| {
-                let is_counter = |counter: &&str| name.to_bytes().ends_with(counter.as_bytes());
-                detail != StatsDetail::Counters || COUNTERS.iter().any(is_counter)
-            };
-            let all = ffi::query_all_stats(connection, STATS_GROUPS, is_wanted)
+            let all = ffi::query_all_stats(connection, STATS_GROUPS)
                 .map_err(|error| inner.backend_error("StatsFailed", "reading VM statistics", &error))?;
             let mut all: BTreeMap<_, _> = all.into_iter().filter_map(group_stats).collect();
             let until = Instant::now() + limit / 2;
-            if detail == StatsDetail::Counters {
-                return Ok(all);
-            }
             // Query only QEMU processes that have just answered, and stop after half of the time.
             for (vm, stats) in all.iter_mut().filter(|(_, stats)| stats.has_qemu_stats()) {
                 if Instant::now() > until {
@@ -122,6 +91,19 @@ impl LibvirtBackend {
                 }
             }
             Ok(all)
+        })
+    }
+
+    /// The statistics of disks and balloon of these VMs, which only their QEMU knows. Takes at most `limit`.
+    pub fn guest_stats(&self, limit: Duration, vms: Vec<VmUid>) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
+        let link = self.stats_connection();
+        let inner = link.clone();
+        link.call(limit, move |connection| {
+            let find = |vm| Domain::lookup_by_name(connection, &metadata::domain_name(vm)).ok();
+            let domains: Vec<_> = vms.into_iter().filter_map(find).collect();
+            let all = ffi::query_stats(&domains, sys::VIR_DOMAIN_STATS_BALLOON | sys::VIR_DOMAIN_STATS_BLOCK)
+                .map_err(|error| inner.backend_error("StatsFailed", "reading VM statistics", &error))?;
+            Ok(all.into_iter().filter_map(group_stats).collect())
         })
     }
 }
@@ -200,7 +182,7 @@ mod tests {
     #[test]
     fn stats_of_all_domains_are_read() {
         let connection = crate::connection::Connection::open("test:///default").unwrap();
-        match ffi::query_all_stats(&connection, sys::VIR_DOMAIN_STATS_STATE, |_| true) {
+        match ffi::query_all_stats(&connection, sys::VIR_DOMAIN_STATS_STATE) {
             Ok(all) => assert!(all.iter().any(|(name, _)| name == "test"), "{all:?}"),
             Err(error) => assert_eq!(error.code(), virt::error::ErrorNumber::NoSupport, "{error}"),
         }

@@ -30,6 +30,11 @@ pub use daemon::DaemonMetrics;
 pub trait VmStatsSource: Send + Sync + 'static {
     /// Statistics of each running VM. Blocks, but not longer than `limit`.
     fn vm_stats(&self, limit: Duration, detail: StatsDetail) -> Result<BTreeMap<VmUid, VmStats>, BackendError>;
+
+    /// At least the statistics of disks and balloon of these VMs. Blocks like [`Self::vm_stats`].
+    fn guest_stats(&self, limit: Duration, _vms: Vec<VmUid>) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
+        self.vm_stats(limit, StatsDetail::Latencies)
+    }
 }
 
 /// Query parameter that requests the dirty rate of VMs. It is measured only on request, because that slows down each

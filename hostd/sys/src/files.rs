@@ -53,3 +53,9 @@ pub(crate) fn list_node_dirs(root: &Path) -> Result<Vec<(NodeId, PathBuf)>, Erro
     // The list of nodes has the same format as a list of CPUs.
     Ok(read_thread_set(&online)?.iter().map(|node| (NodeId(node.0), folder.join(format!("node{node}")))).collect())
 }
+
+#[cfg(test)]
+pub(crate) fn write_with_parents(path: &Path, text: &str) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}

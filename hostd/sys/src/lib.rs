@@ -13,6 +13,7 @@ pub mod ksm;
 pub mod kvm;
 pub mod memory;
 pub mod pci;
+pub mod qemu;
 pub mod tap;
 pub mod topology;
 pub mod usage;

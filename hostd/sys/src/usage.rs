@@ -3,6 +3,7 @@
 //! Only physical disks and network cards count. What passes through them also passes through volumes, bridges and taps, and
 //! would otherwise be counted several times.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -40,12 +41,23 @@ pub struct NetworkCounters {
     pub sent_bytes: u64,
 }
 
+impl NetworkCounters {
+    #[must_use]
+    pub const fn plus(self, other: Self) -> Self {
+        Self {
+            received_bytes: self.received_bytes.wrapping_add(other.received_bytes),
+            sent_bytes: self.sent_bytes.wrapping_add(other.sent_bytes),
+        }
+    }
+}
+
 /// The kernel reports CPU times in units of 1/100 s, independent of its internal tick.
-const MILLIS_PER_TICK: u64 = 10;
+pub(crate) const MILLIS_PER_TICK: u64 = 10;
 /// Unit of the sizes in `/proc/diskstats`, whatever the disk's own sectors.
 const SECTOR_BYTES: u64 = 512;
 
-pub fn read(root: &Path) -> Result<MachineUsage, Error> {
+/// `interfaces` is the result of [`read_interfaces`].
+pub fn read(root: &Path, interfaces: &BTreeMap<String, NetworkCounters>) -> Result<MachineUsage, Error> {
     let path = root.join("proc/stat");
     let text = files::read_text(&path)?;
     let total = text.lines().find_map(|line| line.strip_prefix("cpu "));
@@ -59,13 +71,14 @@ pub fn read(root: &Path) -> Result<MachineUsage, Error> {
     let is_thread =
         |line: &&str| line.strip_prefix("cpu").is_some_and(|rest| rest.starts_with(|next: char| next.is_ascii_digit()));
     let meminfo = root.join("proc/meminfo");
+    let physical = interfaces.iter().filter(|(name, _)| root.join("sys/class/net").join(name).join("device").exists());
     Ok(MachineUsage {
         cpu_time: Duration::from_millis(busy.saturating_mul(MILLIS_PER_TICK)),
         threads: u32::try_from(text.lines().filter(is_thread).count()).unwrap_or(u32::MAX),
         total_memory: Bytes(files::read_meminfo_value(&meminfo, "MemTotal")?),
         available_memory: Bytes(files::read_meminfo_value(&meminfo, "MemAvailable")?),
         disks: read_disks(root),
-        network: read_network(root),
+        network: physical.map(|(_, counters)| *counters).reduce(NetworkCounters::plus),
     })
 }
 
@@ -89,21 +102,15 @@ fn read_disks(root: &Path) -> Option<DiskCounters> {
     sum
 }
 
-fn read_network(root: &Path) -> Option<NetworkCounters> {
-    let text = files::read_text(&root.join("proc/net/dev")).ok()?;
-    let mut sum = None;
-    for line in text.lines() {
-        let Some((name, counters)) = line.split_once(':') else { continue };
-        if !root.join("sys/class/net").join(name.trim()).join("device").exists() {
-            continue;
-        }
-        let counters: Vec<u64> = counters.split_whitespace().map_while(|counter| counter.parse().ok()).collect();
-        let sum: &mut NetworkCounters = sum.get_or_insert_default();
+/// Counters of all network interfaces, by name.
+pub fn read_interfaces(root: &Path) -> BTreeMap<String, NetworkCounters> {
+    let parse = |line: &str| {
+        let (name, counters) = line.split_once(':')?;
         // Eight counters of received data, then those of sent data.
-        sum.received_bytes = sum.received_bytes.wrapping_add(counters.first().copied().unwrap_or_default());
-        sum.sent_bytes = sum.sent_bytes.wrapping_add(counters.get(8).copied().unwrap_or_default());
-    }
-    sum
+        let counter = |at| counters.split_whitespace().nth(at)?.parse().ok();
+        Some((name.trim().to_owned(), NetworkCounters { received_bytes: counter(0)?, sent_bytes: counter(8)? }))
+    };
+    files::read_text(&root.join("proc/net/dev")).unwrap_or_default().lines().filter_map(parse).collect()
 }
 
 #[cfg(test)]
@@ -115,11 +122,7 @@ mod tests {
     #[test]
     fn only_physical_devices_count() {
         let root = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        };
+        let write = |path: &str, text: &str| files::write_with_parents(&root.path().join(path), text);
         write("proc/stat", "cpu  100 20 30 4000 500 6 7 8 90 10\ncpu0 1 2 3 4\ncpu1 1 2 3 4\nctxt 5\n");
         write("proc/meminfo", "MemTotal: 2048 kB\nMemAvailable: 1024 kB\n");
         write(
@@ -132,7 +135,7 @@ mod tests {
         );
         write("sys/block/sda/device/model", "x");
         write("sys/class/net/eth0/device/vendor", "x");
-        let usage = read(root.path()).unwrap();
+        let usage = read(root.path(), &read_interfaces(root.path())).unwrap();
         let expected = MachineUsage {
             cpu_time: Duration::from_millis(1630),
             threads: 2,
@@ -143,7 +146,7 @@ mod tests {
         };
         assert_eq!(usage, expected);
         fs::remove_dir_all(root.path().join("sys")).unwrap();
-        let usage = read(root.path()).unwrap();
+        let usage = read(root.path(), &read_interfaces(root.path())).unwrap();
         assert_eq!((usage.disks, usage.network), (None, None));
     }
 }

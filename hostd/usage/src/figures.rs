@@ -54,6 +54,11 @@ impl Figures {
         self
     }
 
+    /// Takes the figures that are unknown here from `other`.
+    pub fn fill_from(&mut self, other: &Self) {
+        self.0 = std::array::from_fn(|at| self.0[at].or(other.0[at]));
+    }
+
     /// Whether no figure is known.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(Option::is_none)

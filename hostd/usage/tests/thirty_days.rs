@@ -11,6 +11,7 @@ use std::{fs, io};
 
 use berth_model::testing::vm_uid;
 use berth_model::{Millis, Timestamp};
+use berth_rng::Rng;
 use berth_usage::{Figure, Figures, Options, Recorder, Round, Subject};
 
 const VMS: u32 = 250;
@@ -21,14 +22,11 @@ const MINUTE_MS: u64 = 60 * 1000;
 const START_MS: u64 = 20_788 * DAY_MS;
 
 /// Simulated load: each figure of each VM changes with every measurement.
-struct Load(u64);
+struct Load(Rng);
 
 impl Load {
     fn next(&mut self, highest: f64) -> f64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        f64::from(u32::try_from(self.0 >> 32).unwrap()) / f64::from(u32::MAX) * highest
+        f64::from(u32::try_from(self.0.next_u64() >> 32).unwrap()) / f64::from(u32::MAX) * highest
     }
 
     /// One VM in five is idle; the others use everything.
@@ -85,7 +83,7 @@ fn thirty_days_of_250_vms_stay_within_limits() {
         summary_days: 30,
         release_memory: berth_hostsys::memory::release_free_memory,
     };
-    let mut load = Load(1);
+    let mut load = Load(Rng::new(1));
     let mut make_minute = |minute: u64| -> Vec<Round> {
         let round = |number: u64| {
             let start = Timestamp::from_millis(START_MS + minute * MINUTE_MS + number * 10_000);

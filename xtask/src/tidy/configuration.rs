@@ -122,7 +122,7 @@ fn value_of(ty: &Type) -> Option<(String, String)> {
         "String" => "text",
         "PathBuf" => "path",
         "bool" => "`true` or `false`",
-        "u32" | "u64" => "number",
+        "u16" | "u32" | "u64" => "number",
         "Bytes" => "size, such as `4MiB`",
         "IpNet" => "subnet, such as `10.0.0.0/24`",
         "SocketAddr" => "`address:port`",

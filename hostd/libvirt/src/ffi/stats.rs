@@ -1,4 +1,4 @@
-//! Reads the statistics of all domains in one call.
+//! Reads the statistics of many domains in one call.
 
 use std::ffi::{CStr, c_int, c_uint};
 use std::ptr;
@@ -18,28 +18,49 @@ pub(crate) enum RawValue {
     Text(String),
 }
 
-/// The wanted statistics of the requested groups for every running domain.
+/// The statistics of the requested groups for every running domain.
 ///
 /// If another call is busy with a domain, libvirt does not wait. It then returns only what it knows without asking QEMU.
-pub(crate) fn query_all_stats(
-    connect: &Connect,
-    groups: u32,
-    is_wanted: impl Fn(&CStr) -> bool,
-) -> Result<Vec<RawStats>, Error> {
+pub(crate) fn query_all_stats(connect: &Connect, groups: u32) -> Result<Vec<RawStats>, Error> {
     let flags = sys::VIR_CONNECT_GET_ALL_DOMAINS_STATS_ACTIVE | sys::VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT;
     let mut records: *mut sys::virDomainStatsRecordPtr = ptr::null_mut();
     // SAFETY: `connect` holds an open connection; libvirt stores an array that it allocated into `records`.
     let count = unsafe {
         sys::virConnectGetAllDomainStats(connect.as_ptr(), groups as c_uint, &raw mut records, flags as c_uint)
     };
+    // SAFETY: both are the results of that call.
+    unsafe { take_records(records, count) }
+}
+
+/// As [`query_all_stats`], for these domains of one connection.
+pub(crate) fn query_stats(domains: &[Domain], groups: u32) -> Result<Vec<RawStats>, Error> {
+    if domains.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut list: Vec<_> = domains.iter().map(Domain::as_ptr).chain([ptr::null_mut()]).collect();
+    let flags = sys::VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT;
+    let mut records: *mut sys::virDomainStatsRecordPtr = ptr::null_mut();
+    // SAFETY: the list has valid domains and ends with a null pointer; the results of the call are passed on unchanged.
+    unsafe {
+        let count = sys::virDomainListGetStats(list.as_mut_ptr(), groups as c_uint, &raw mut records, flags as c_uint);
+        take_records(records, count)
+    }
+}
+
+/// Copies and frees the records.
+///
+/// # Safety
+///
+/// Array and count must be the results of one call to libvirt.
+unsafe fn take_records(records: *mut sys::virDomainStatsRecordPtr, count: c_int) -> Result<Vec<RawStats>, Error> {
     let count = usize::try_from(count).map_err(|_| Error::last_error())?;
     let all = (0..count).map(|at| {
         // SAFETY: the array has `count` valid entries; it is freed only after all of them were copied.
-        unsafe { copy_record(&**records.add(at), &is_wanted) }
+        unsafe { copy_record(&**records.add(at)) }
     });
     let all = all.collect();
     if !records.is_null() {
-        // SAFETY: the array came from the call above and is freed once, with everything in it.
+        // SAFETY: the array came from libvirt and is freed once, with everything in it.
         unsafe { sys::virDomainStatsRecordListFree(records) };
     }
     Ok(all)
@@ -48,7 +69,7 @@ pub(crate) fn query_all_stats(
 /// # Safety
 ///
 /// The record must come from libvirt and must not be freed yet.
-unsafe fn copy_record(record: &sys::virDomainStatsRecord, is_wanted: &impl Fn(&CStr) -> bool) -> RawStats {
+unsafe fn copy_record(record: &sys::virDomainStatsRecord) -> RawStats {
     // SAFETY: the record's domain is valid, and its name lives as long as it does.
     let name = unsafe { read_c_string(sys::virDomainGetName(record.dom)) };
     let length = usize::try_from(record.nparams).unwrap_or(0);
@@ -62,8 +83,7 @@ unsafe fn copy_record(record: &sys::virDomainStatsRecord, is_wanted: &impl Fn(&C
         // SAFETY: the name of every parameter from libvirt is a C string.
         let name = unsafe { CStr::from_ptr(figure.field.as_ptr()) };
         // SAFETY: the type of every parameter from libvirt says which value is set.
-        let value = is_wanted(name).then(|| unsafe { read_value(figure) });
-        let value = value??;
+        let value = unsafe { read_value(figure) }?;
         Some((name.to_string_lossy().into_owned(), value))
     };
     (name, figures.iter().filter_map(figure).collect())

@@ -143,11 +143,7 @@ fn damaged_database_does_not_prevent_new_figures() {
     fixture.store.close();
     let day = "000001-2026-12-22-full";
     let healthy = fs::read(fixture.directory.path().join(day).join("db")).unwrap();
-    let mut random = 1_u64;
-    let mut next_random = |limit: usize| {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        usize::try_from(random >> 33).unwrap() % limit
-    };
+    let mut rng = berth_rng::Rng::new(1);
     for number in 0..25 {
         let mut bytes = healthy.clone();
         match number {
@@ -156,8 +152,8 @@ fn damaged_database_does_not_prevent_new_figures() {
             2 => bytes.truncate(healthy.len() / 2),
             3 => bytes.fill(0xff),
             _ => {
-                let at = next_random(bytes.len() - 64);
-                bytes[at..at + 64].fill_with(|| u8::try_from(next_random(256)).unwrap());
+                let at = rng.index(bytes.len() - 64);
+                bytes[at..at + 64].fill_with(|| u8::try_from(rng.index(256)).unwrap());
             }
         }
         let directory = tempfile::tempdir().unwrap();
