@@ -14,6 +14,11 @@ pub(crate) fn output(program: &str, words: &[&str]) -> Result<String> {
 
 /// As [`output`], for a command with an environment of its own.
 pub(crate) fn run(command: &mut Command) -> Result<String> {
+    Ok(String::from_utf8_lossy(&output_bytes(command)?).into_owned())
+}
+
+/// As [`run`], for output in any encoding.
+pub(crate) fn output_bytes(command: &mut Command) -> Result<Vec<u8>> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("cannot run {program}"))?;
     if !output.status.success() {
@@ -21,5 +26,5 @@ pub(crate) fn run(command: &mut Command) -> Result<String> {
         let first = words.first().map_or("", |word| word);
         bail!("{program} {first} failed: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(output.stdout)
 }

@@ -21,6 +21,7 @@ use crate::{command, questions};
 /// The answer file, in the partition BERTH of the medium or of a second one.
 const ANSWER_FILE: &str = "berth-install.toml";
 const ANSWER_PARTITIONS: [&str; 2] = ["/dev/disk/by-label/BERTH", "/dev/disk/by-partlabel/BERTH"];
+const MEDIUM_ESP: &str = "/dev/disk/by-partlabel/berth-installer-esp";
 const WORK_DIR: &str = "/run/berth-installer";
 /// Partitions of the installed system.
 const PARTITION_DEFINITIONS: &str = "/usr/lib/berth/install.repart.d";
@@ -63,8 +64,10 @@ fn install(dialogue: &mut dyn Dialogue) -> Result<()> {
 }
 
 fn prepare(dialogue: &mut dyn Dialogue) -> Result<Plan> {
-    let interfaces = network::interfaces(Path::new("/sys"))?;
+    // Disks and network interfaces appear some time after the start.
+    command::output("udevadm", &["settle"])?;
     let (file, folder) = read_answers()?;
+    let interfaces = network::interfaces(Path::new("/sys"))?;
     let macs: Vec<_> = interfaces.iter().map(|interface| interface.mac).collect();
     let mut answers = match &file {
         Some((name, bytes)) => Answers::parse(bytes, &macs).with_context(|| format!("error in {name}"))?,
@@ -75,7 +78,7 @@ fn prepare(dialogue: &mut dyn Dialogue) -> Result<Plan> {
     if let Some(wanted) = &answers.disk {
         disks::choose(&disks, wanted)?.check(answers.erase.unwrap_or_default())?;
     }
-    questions::complete(&mut answers, &disks, dialogue)?;
+    questions::complete(&mut answers, &disks, &interfaces, dialogue)?;
     answers.check()?;
     let disk = disks::choose(&disks, answers.disk.as_deref().unwrap_or_default())?.clone();
     disk.check(answers.erase.unwrap_or_default())?;
@@ -106,9 +109,10 @@ fn read_answers() -> Result<(Option<AnswerFile>, Option<PathBuf>)> {
     if let Some(source) = command_line.split_whitespace().find_map(|word| word.strip_prefix("berth.answers=")) {
         command::output("/usr/lib/systemd/systemd-networkd-wait-online", &["--any", "--timeout=60"])
             .context("this machine got no address")?;
-        let text = command::output("curl", &["--fail", "--silent", "--show-error", "--max-time", "60", "--", source])
+        let options = ["--fail", "--silent", "--show-error", "--location", "--max-time", "60", "--max-filesize", "10M"];
+        let bytes = command::output_bytes(Command::new("curl").args(options).args(["--", source]))
             .with_context(|| format!("cannot read {source}"))?;
-        return Ok((Some((source.to_owned(), text.into_bytes())), None));
+        return Ok((Some((source.to_owned(), bytes)), None));
     }
     let mount = Path::new(WORK_DIR).join("answers");
     for partition in ANSWER_PARTITIONS.iter().filter(|partition| Path::new(partition).exists()) {
@@ -193,10 +197,13 @@ fn check_token(answers: &Answers, token: &str, controllers: &[String], dialogue:
 fn write(plan: &Plan) -> Result<()> {
     let disk = &*plan.disk.path;
     let esp = Path::new("/run/esp");
-    if !esp.exists() {
+    if !esp.join("EFI").exists() {
         fs::create_dir_all(esp)?;
-        let medium = command::output("bootctl", &["--print-esp-path"])?;
-        command::output("mount", &["--bind", medium.trim(), "/run/esp"])?;
+        // systemd has mounted it already, unless the machine was started from the network.
+        match command::output("bootctl", &["--print-esp-path"]) {
+            Ok(mounted) => command::output("mount", &["--bind", mounted.trim(), "/run/esp"])?,
+            Err(_) => command::output("mount", &["--read-only", MEDIUM_ESP, "/run/esp"])?,
+        };
     }
     let definitions = format!("--definitions={PARTITION_DEFINITIONS}");
     command::output("systemd-repart", &["--dry-run=no", "--empty=force", &definitions, disk])?;

@@ -111,7 +111,7 @@ fn only_connected(interfaces: &[Interface]) -> Result<&Interface> {
     }
 }
 
-fn listed(interfaces: &[Interface]) -> String {
+pub(crate) fn listed(interfaces: &[Interface]) -> String {
     let words = interfaces.iter().map(|interface| {
         let state = if interface.has_carrier { "connected" } else { "no cable" };
         format!("{} ({}, {state})", interface.name, interface.mac)

@@ -1,10 +1,11 @@
 //! Asks on the console what the answer file does not say.
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::answers::{Answers, Cluster, MachineRole};
 use crate::console::Dialogue;
 use crate::disks::Device;
+use crate::network::{self, Interface};
 
 /// Asks one question until `accept` takes the answer.
 fn ask<T>(dialogue: &mut dyn Dialogue, question: &str, mut accept: impl FnMut(&str) -> Result<T>) -> Result<T> {
@@ -28,7 +29,12 @@ fn accept_change(answers: &mut Answers, change: impl FnOnce(&mut Answers)) -> Re
 }
 
 /// Asks for everything that is missing. Returns at once if nothing is.
-pub(crate) fn complete(answers: &mut Answers, disks: &[Device], dialogue: &mut dyn Dialogue) -> Result<()> {
+pub(crate) fn complete(
+    answers: &mut Answers,
+    disks: &[Device],
+    interfaces: &[Interface],
+    dialogue: &mut dyn Dialogue,
+) -> Result<()> {
     if answers.disk.is_none() {
         dialogue.print("\nDisks of this machine:\n");
         for disk in disks {
@@ -55,6 +61,7 @@ pub(crate) fn complete(answers: &mut Answers, disks: &[Device], dialogue: &mut d
         answers.name = Some(ask(dialogue, "Name of this machine, such as h1", |line| Ok(line.parse()?))?);
     }
     if answers.network.address.is_none() {
+        ask_for_link(answers, interfaces, dialogue)?;
         ask(dialogue, "Address (dhcp, or one such as 10.0.0.11/24)", |line| {
             accept_change(answers, |answers| answers.network.address = Some(line.to_owned()))
         })?;
@@ -67,6 +74,41 @@ pub(crate) fn complete(answers: &mut Answers, disks: &[Device], dialogue: &mut d
         ask_for_cluster(answers, dialogue)?;
     }
     Ok(())
+}
+
+/// Asks for interface, bond and VLAN, as far as the machine and the answer file leave a choice.
+fn ask_for_link(answers: &mut Answers, interfaces: &[Interface], dialogue: &mut dyn Dialogue) -> Result<()> {
+    if interfaces.len() > 1 && answers.network.interface.is_none() && answers.network.bond.is_none() {
+        dialogue.print(&format!("Network interfaces: {}\n", network::listed(interfaces)));
+        answers.network = ask(dialogue, "Interface to use, or several for a bond", |line| {
+            let mut chosen = answers.network.clone();
+            match &split_list(line)[..] {
+                [] => anyhow::bail!("type the name of an interface"),
+                [one] => chosen.interface = Some(one.clone()),
+                several => chosen.bond = Some(several.to_vec()),
+            }
+            network::files(&chosen, interfaces).map(|_| chosen)
+        })?;
+    }
+    if answers.network.bond.is_some() && answers.network.bond_mode.is_none() {
+        ask(dialogue, "Bond mode (802.3ad for LACP, empty for active-backup)", |line| {
+            accept_change(answers, |answers| {
+                answers.network.bond_mode = (!line.is_empty()).then(|| line.to_lowercase())
+            })
+        })?;
+    }
+    if answers.network.vlan.is_none() {
+        ask(dialogue, "VLAN (empty for none)", |line| {
+            let vlan =
+                (!line.is_empty()).then(|| line.parse()).transpose().ok().context("type a number from 1 to 4094")?;
+            accept_change(answers, |answers| answers.network.vlan = vlan)
+        })?;
+    }
+    Ok(())
+}
+
+fn split_list(line: &str) -> Vec<String> {
+    line.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
 fn ask_optional<T: std::str::FromStr<Err: std::error::Error + Send + Sync + 'static>>(
@@ -90,13 +132,11 @@ fn ask_for_cluster(answers: &mut Answers, dialogue: &mut dyn Dialogue) -> Result
         answers.cluster = Cluster { new: Some(true), ..Cluster::default() };
         return Ok(());
     };
+    anyhow::ensure!(answers.role != Some(MachineRole::Both), "a token is for one role; choose host or controller");
     ask(dialogue, "Address of a controller, such as 10.0.0.1:7440", |line| {
         accept_change(answers, |answers| {
-            answers.cluster = Cluster {
-                token: Some(token.clone()),
-                controllers: Some(line.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned).collect()),
-                ..Cluster::default()
-            };
+            answers.cluster =
+                Cluster { token: Some(token.clone()), controllers: Some(split_list(line)), ..Cluster::default() };
         })
     })
 }
@@ -137,10 +177,10 @@ mod tests {
     #[test]
     fn missing_answers_are_asked_until_valid() {
         let typed =
-            ["/dev/sdz", "/dev/sda", "erase", "Both", "H 1", "h1", "10.0.0.1", "10.0.0.1/24", "", "10.0.0.53", ""];
+            ["/dev/sdz", "/dev/sda", "erase", "Both", "H 1", "h1", "", "10.0.0.1", "10.0.0.1/24", "", "10.0.0.53", ""];
         let mut script = Script { typed: typed.into(), ..Script::default() };
         let mut answers = Answers::default();
-        complete(&mut answers, &[disk(Some("ext4"))], &mut script).unwrap();
+        complete(&mut answers, &[disk(Some("ext4"))], &[], &mut script).unwrap();
         assert!(script.typed.is_empty(), "{}", script.shown);
         assert_eq!((answers.disk.as_deref(), answers.erase), (Some("/dev/sda"), Some(true)));
         assert_eq!((answers.role, answers.cluster.membership()), (Some(MachineRole::Both), Some(Membership::New)));
@@ -149,9 +189,23 @@ mod tests {
     }
 
     #[test]
+    fn bond_and_vlan_are_asked_until_valid() {
+        let interfaces = [1, 2].map(|number| Interface {
+            name: format!("eno{number}"),
+            mac: berth_model::network::MacAddress([2, 0, 0, 0, 0, number]),
+            has_carrier: true,
+        });
+        let typed = ["", "eno1 eno3", "eno1, eno2", "lacp", "802.3AD", "x", "5000", "42"];
+        let mut answers = Answers::default();
+        ask_for_link(&mut answers, &interfaces, &mut Script { typed: typed.into(), ..Script::default() }).unwrap();
+        assert_eq!(answers.network.bond.unwrap(), ["eno1", "eno2"]);
+        assert_eq!((answers.network.bond_mode.as_deref(), answers.network.vlan), (Some("802.3ad"), Some(42)));
+    }
+
+    #[test]
     fn complete_answers_ask_nothing() {
         let file = "disk = \"auto\"\nrole = \"both\"\nname = \"h1\"\nnetwork.address = \"dhcp\"\ncluster.new = true\n";
         let mut answers = Answers::parse(file.as_bytes(), &[]).unwrap();
-        complete(&mut answers, &[disk(None)], &mut Script::default()).unwrap();
+        complete(&mut answers, &[disk(None)], &[], &mut Script::default()).unwrap();
     }
 }

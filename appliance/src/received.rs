@@ -15,8 +15,8 @@ use berth_proto::v1::install_update_input::Input;
 use serde::{Deserialize, Serialize};
 use tonic::{Code, Response, Status, Streaming};
 
-use crate::command;
 use crate::update::{self, Update};
+use crate::{command, status};
 
 /// Where the daemons put updates.
 const DIRECTORIES: [&str; 2] = ["/var/lib/berth/hostd/updates", "/var/lib/berth/controller/beside/updates"];
@@ -130,6 +130,8 @@ pub fn install_all() -> Result<()> {
         is_installed |= outcome.version.is_some();
         remove_if_exists(&file)?;
         write_result(directory, &outcome)?;
+        let problem = outcome.version.is_none().then(|| format!("An update was not installed: {}", outcome.error));
+        status::set_problem(problem.as_deref())?;
     }
     if is_installed {
         std::thread::sleep(RESTART_DELAY);

@@ -1,10 +1,10 @@
 //! `berth-appliance setup`: makes the machine a member of its cluster at its first start.
 //!
-//! systemd repeats the command until it succeeds. Each part is skipped if it is done already.
+//! systemd repeats the command until it succeeds, also after a power cut at any point. Each part is skipped if it is done already.
 
 use std::fs;
 use std::net::{IpAddr, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
@@ -19,6 +19,9 @@ pub(crate) const ANSWERS_FILE: &str = "answers.toml";
 const CONTROLLER_CONFIG: &str = "/etc/berth/controller.toml";
 const HOST_CONFIG: &str = "/etc/berth/hostd.toml";
 const OPERATOR_CONFIG: &str = "/etc/berth/operator/config.yaml";
+const AUTHORITY_DIR: &str = "/etc/berth/authority";
+/// What the controller's user must own.
+const CONTROLLER_FILES: [&str; 3] = ["/etc/berth/tls", AUTHORITY_DIR, "/var/lib/berth/controller"];
 /// How long the cluster may take to elect its first leader.
 const CLUSTER_TIMEOUT: &str = "10m";
 
@@ -31,11 +34,21 @@ pub fn run() -> Result<()> {
 
 fn set_up() -> Result<()> {
     let folder = Path::new(SETUP_DIR);
+    let answers = folder.join(ANSWERS_FILE);
+    if answers.exists() {
+        join_cluster(folder)?;
+        command::output("sync", &[])?;
+        fs::remove_file(answers).context("cannot remove the answers")?;
+    }
+    fs::remove_dir_all(folder).context("cannot remove the files of the installer")
+}
+
+fn join_cluster(folder: &Path) -> Result<()> {
     let answers = Answers::parse(&fs::read(folder.join(ANSWERS_FILE)).context("cannot read the answers")?, &[])?;
     let (Some(role), Some(name), Some(membership)) = (answers.role, &answers.name, answers.cluster.membership()) else {
         bail!("the answers are incomplete");
     };
-    if role.is_controller() && !Path::new(CONTROLLER_CONFIG).exists() {
+    if role.is_controller() {
         set_up_controller(folder, name.as_str(), &answers, &membership)?;
     }
     if role.is_host() && !Path::new(HOST_CONFIG).exists() {
@@ -51,32 +64,58 @@ fn set_up() -> Result<()> {
     if membership == Membership::New && role != MachineRole::Host {
         invite_operator()?;
     }
-    fs::remove_dir_all(folder).context("cannot remove the answers")
+    Ok(())
 }
 
 fn set_up_controller(folder: &Path, name: &str, answers: &Answers, membership: &Membership<'_>) -> Result<()> {
+    if Path::new(CONTROLLER_CONFIG).exists() {
+        // The last step of `join`, which may not have reached the disk.
+        let files = CONTROLLER_FILES.iter().filter(|path| Path::new(path).exists());
+        return command::run(Command::new("chown").args(["--recursive", "--no-dereference", "berth:"]).args(files))
+            .map(drop);
+    }
     match membership {
         Membership::New => {
-            let address = match answers.network.static_address()? {
-                Some(address) => address.addr(),
-                None => own_address()?,
-            };
-            command::output("berth-controller", &["init", "--name", name, "--address", &address.to_string()])?;
-        }
-        Membership::Files(_) => {
-            let bundle = folder.join(format!("{name}.bundle"));
-            let (given, kept) = (folder.join("authority"), Path::new("/etc/berth/authority"));
-            if given.exists() {
-                fs::rename(&given, kept).context("cannot move the certificate authority")?;
+            let files = create_cluster_files(folder, name, answers)?;
+            for client in ["operator", "scraper"] {
+                move_if_exists(&files.join(client), &Path::new("/etc/berth").join(client))?;
             }
-            let mut join = Command::new("berth-controller");
-            join.arg("join").arg(&bundle);
-            if kept.exists() {
-                join.arg("--authority").arg(kept);
-            }
-            command::run(&mut join)?;
+            join_with_bundle(&files.join(format!("bundles/{name}.bundle")), &files.join("authority"))
         }
-        Membership::Token { token, controllers } => join("berth-controller", name, token, controllers)?,
+        Membership::Files(_) => join_with_bundle(&folder.join(format!("{name}.bundle")), &folder.join("authority")),
+        Membership::Token { token, controllers } => join("berth-controller", name, token, controllers),
+    }
+}
+
+/// Creates the keys of a new cluster, and returns their directory. It appears only when it is complete, because `init` cannot
+/// continue with a part of them.
+fn create_cluster_files(folder: &Path, name: &str, answers: &Answers) -> Result<PathBuf> {
+    let files = folder.join("cluster");
+    if !files.exists() {
+        let address = answers.network.static_address()?.map_or_else(own_address, |address| Ok(address.addr()))?;
+        let unfinished = tempfile::tempdir_in(folder)?;
+        let words = ["init", "--name", name, "--address", &address.to_string(), "--out"];
+        command::run(Command::new("berth-controller").args(words).arg(unfinished.path()))?;
+        command::output("sync", &[])?;
+        move_if_exists(&unfinished.keep(), &files)?;
+    }
+    Ok(files)
+}
+
+/// Only the first controller has the directory `authority`.
+fn join_with_bundle(bundle: &Path, authority: &Path) -> Result<()> {
+    move_if_exists(authority, Path::new(AUTHORITY_DIR))?;
+    let mut join = Command::new("berth-controller");
+    join.arg("join").arg(bundle);
+    if Path::new(AUTHORITY_DIR).exists() {
+        join.args(["--authority", AUTHORITY_DIR]);
+    }
+    command::run(&mut join).map(drop)
+}
+
+fn move_if_exists(from: &Path, to: &Path) -> Result<()> {
+    if from.exists() {
+        fs::rename(from, to).with_context(|| format!("cannot move {} to {}", from.display(), to.display()))?;
     }
     Ok(())
 }
@@ -123,7 +162,8 @@ fn invite_operator() -> Result<()> {
     if !accounts.contains("\"admin\"") {
         berth(OPERATOR_CONFIG, &["account", "create", "admin", "--role", "cluster-admin"])?;
     }
-    let text = berth(OPERATOR_CONFIG, &["account", "invite", "admin", "--valid-for", "24h"])?;
+    let lifetime = format!("{}s", status::INVITATION_LIFETIME.as_secs());
+    let text = berth(OPERATOR_CONFIG, &["account", "invite", "admin", "--valid-for", &lifetime])?;
     let NewToken { command, .. } = serde_json::from_str(&text).context("cannot read the invitation")?;
     status::set_invitation(&command)
 }

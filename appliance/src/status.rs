@@ -10,32 +10,27 @@ use anyhow::{Context as _, Result};
 
 use crate::console::{Consoles, Dialogue as _};
 use crate::setup::{self, SETUP_DIR};
+use crate::update::{DAEMONS, running_version};
 
-const RUN_DIR: &str = "/run/berth-appliance";
+const PROBLEM_FILE: &str = "/run/berth-problem";
+/// Survives a restart: without the invitation, nobody can log in to a new cluster.
+const INVITATION_FILE: &str = "/etc/berth/invitation";
+pub(crate) const INVITATION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The daemons, with the configuration that each has once it joined a cluster.
-pub(crate) const DAEMONS: [(&str, &str); 2] =
-    [("berth-controller", "/etc/berth/controller.toml"), ("berth-hostd", "/etc/berth/hostd.toml")];
 
-/// Keeps a text for the page, or removes it.
-fn set_text(name: &str, text: Option<&str>) -> Result<()> {
-    let path = Path::new(RUN_DIR).join(name);
-    fs::create_dir_all(RUN_DIR).context("cannot create the run directory")?;
-    match text {
-        Some(text) => fs::write(&path, text).with_context(|| format!("cannot write {}", path.display())),
-        None if path.exists() => fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display())),
-        None => Ok(()),
-    }
-}
-
-/// Shows why the machine is not a member of its cluster yet.
+/// Shows why the machine has not joined its cluster or installed an update, until it restarts.
 pub(crate) fn set_problem(text: Option<&str>) -> Result<()> {
-    set_text("problem", text)
+    fs::write(PROBLEM_FILE, text.unwrap_or_default()).with_context(|| format!("cannot write {PROBLEM_FILE}"))
 }
 
-/// Shows how the first operator logs in, until the machine restarts.
+/// Shows how the first operator logs in, as long as the invitation is valid.
 pub(crate) fn set_invitation(command: &str) -> Result<()> {
-    set_text("invitation", Some(command))
+    Ok(berth_pki::write_private(Path::new(INVITATION_FILE), command.as_bytes())?)
+}
+
+fn is_invitation_valid() -> bool {
+    let written = fs::metadata(INVITATION_FILE).and_then(|file| file.modified());
+    written.is_ok_and(|written| written.elapsed().unwrap_or_default() < INVITATION_LIFETIME)
 }
 
 /// Shows the page, and again whenever it changes.
@@ -55,6 +50,7 @@ pub fn run() -> Result<()> {
 
 #[derive(Default)]
 struct Facts {
+    version: String,
     name: String,
     address: String,
     is_set_up: bool,
@@ -73,19 +69,20 @@ impl Facts {
         };
         let joined = DAEMONS.iter().filter(|(_, config)| Path::new(config).exists());
         Self {
+            version: running_version().unwrap_or_default(),
             name: read("/proc/sys/kernel/hostname"),
             address: setup::own_address().map(|address| address.to_string()).unwrap_or_default(),
             is_set_up: !Path::new(SETUP_DIR).exists(),
             daemons: joined.map(|(daemon, _)| (*daemon, state(daemon))).collect(),
-            problem: read(&format!("{RUN_DIR}/problem")),
-            invitation: read(&format!("{RUN_DIR}/invitation")),
+            problem: read(PROBLEM_FILE),
+            invitation: if is_invitation_valid() { read(INVITATION_FILE) } else { String::new() },
         }
     }
 }
 
 fn page(facts: &Facts) -> String {
-    let Facts { name, address, is_set_up, daemons, problem, invitation } = facts;
-    let mut text = format!("Berth {}\n\n", env!("CARGO_PKG_VERSION"));
+    let Facts { version, name, address, is_set_up, daemons, problem, invitation } = facts;
+    let mut text = format!("Berth {version}\n\n");
     let mut row = |label: &str, value: &str| {
         let _ = writeln!(text, "  {label:<18}{value}");
     };

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use crate::status::DAEMONS;
 use crate::{command, update_file};
 
 const PUBLIC_KEY: &str = "/usr/lib/berth/update-key.pub";
@@ -21,6 +20,9 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
 /// A daemon that ended so often since the start of the machine will not recover.
 const MAX_RESTARTS: u32 = 10;
+/// The daemons, with the configuration that each has once it joined a cluster.
+pub(crate) const DAEMONS: [(&str, &str); 2] =
+    [("berth-controller", "/etc/berth/controller.toml"), ("berth-hostd", "/etc/berth/hostd.toml")];
 
 /// Install an update file into the slot that is not in use; the machine uses it from its next start
 #[derive(Debug, clap::Args)]
@@ -56,7 +58,10 @@ impl Update {
         }
         fs::create_dir_all(parts).with_context(|| format!("cannot create {PARTS_DIR}"))?;
         let installed = update_file::unpack(&self.file, &key, parts).and_then(|version| {
-            ensure!(version != running_version()?, "this machine runs version {version} already");
+            // The boot loader would never start an older one.
+            let running = running_version()?;
+            let is_newer = command::output("systemd-analyze", &["compare-versions", &version, "gt", &running]).is_ok();
+            ensure!(is_newer, "version {version} is not newer than version {running}, which this machine runs");
             command::output(SYSUPDATE, &["update", &version])?;
             Ok(version)
         });

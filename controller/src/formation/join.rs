@@ -84,10 +84,16 @@ impl Join {
             bail!("specify a bundle, or --token and --name")
         };
         let (tls, place) = (self.place.tls(), &self.place);
-        for path in [tls.join("key.pem"), place.config(), place.sealing_key()] {
-            let there =
-                format!("{} already exists: this machine is already a controller; move it away first", path.display());
-            ensure!(!path.exists(), there);
+        if tls.join("key.joining").exists() && !place.config().exists() {
+            // An interrupted join has left these. The key is the same, but the cluster issues another certificate.
+            for file in ["key.pem", "cert.pem"] {
+                berth_pki::remove_if_exists(&tls.join(file))?;
+            }
+        } else {
+            for path in [tls.join("key.pem"), place.config(), place.sealing_key()] {
+                let why = "this machine is already a controller; move it away first";
+                ensure!(!path.exists(), "{} already exists: {why}", path.display());
+            }
         }
         check_not_member(place)?;
         fs::create_dir_all(&place.root).with_context(|| format!("cannot create {}", place.root.display()))?;

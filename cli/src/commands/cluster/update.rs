@@ -105,10 +105,17 @@ async fn list_machines(session: &mut Session<'_>) -> Result<Vec<Machine>, Failur
         let name = format!("{}/{}", vm.metadata.project, vm.metadata.name);
         vms.entry(vm.status.host.clone()).or_default().push(name);
     }
-    let question = v1::ListHostsRequest { page_size: 1000, ..v1::ListHostsRequest::default() };
-    let ask = |channel, question| async move { HostServiceClient::new(channel).list_hosts(question).await };
-    let hosts = session.client.call(&RequestKind::Read, question, ask).await?.hosts;
-    let hosts = hosts.into_iter().map(|host| (host.meta.unwrap_or_default().name, host.address)).collect();
+    let (mut hosts, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let question = v1::ListHostsRequest { page_token, ..v1::ListHostsRequest::default() };
+        let ask = |channel, question| async move { HostServiceClient::new(channel).list_hosts(question).await };
+        let page = session.client.call(&RequestKind::Read, question, ask).await?;
+        hosts.extend(page.hosts.into_iter().map(|host| (host.meta.unwrap_or_default().name, host.address)));
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            break;
+        }
+    }
     Ok(group(&status, hosts, &mut vms))
 }
 
@@ -209,7 +216,7 @@ async fn wait_for_return(session: &mut Session<'_>, machine: &Machine, version: 
         let has_restarted = Duration::from_millis(system.uptime_ms) < passed;
         if has_restarted && system.version != version {
             return Err(Failure::failed(format!(
-                "version {version} does not work on {name}, which returned to version {}; no other machine was changed",
+                "version {version} does not work on {name}, which returned to version {}; no further machine is updated",
                 system.version
             ))
             .code("BE-6030")
