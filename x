@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")"
 
 # Required packages: group, package, and a file or command that proves that it is installed, by apt or otherwise. The last
-# field may be a glob; no field may contain blanks. The groups `bench` and `package` are installed only for the commands of these
+# field may be a glob; no field may contain blanks. The groups `bench` and `soak` are installed only for the commands of these
 # names.
 needed() {
     cat <<'NEEDED'
@@ -42,6 +42,7 @@ images    grub-pc-bin                 /usr/lib/grub/i386-pc/boot.img
 package   debhelper                   dh
 package   dpkg-dev                    dpkg-buildpackage
 package   help2man                    help2man
+soak      lintian                     lintian
 bench     etcd-server                 etcd
 NEEDED
 }
@@ -64,7 +65,7 @@ present() {
 missing_packages() {
     local group package probe
     while read -r group package probe; do
-        case $group in bench | package) [ "$asked" = "$group" ] || continue ;; esac
+        case $group in bench | soak) [ "$asked" = "$group" ] || continue ;; esac
         present "$probe" || echo "$package"
     done < <(needed)
 }
@@ -221,8 +222,6 @@ PATH=$PATH:/usr/sbin:/sbin
 [ ! -d "$HOME/.cargo/bin" ] || PATH=$PATH:$HOME/.cargo/bin
 
 asked=${1:-}
-# The system image contains Berth's packages.
-[ "${1:-} ${2:-}" != "image appliance" ] || asked=package
 mapfile -t missing < <(missing_packages)
 # Without root, mmdebstrap works in a user namespace and needs newuidmap for it.
 [ "$(id -u)" = 0 ] || present newuidmap || missing+=(uidmap)

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Runs mkosi in a Debian with its tools, because this machine's release may have none that is recent enough.
 #   build.sh TOOLS WORK   TOOLS: directory with that Debian   WORK: copy of this directory, with packages and version added
-# The results are in WORK/out: the installation medium, and the parts of an update.
+# The results are in WORK/out: the installation medium, the files for a network boot, and the parts of an update.
 set -euo pipefail
 
 if [ "${1:-}" != inside ]; then
@@ -15,6 +15,7 @@ if [ "${1:-}" != inside ]; then
         mount --rbind "$WORK" "$TOOLS/build"
         mount -t tmpfs tmpfs "$TOOLS/run"
         mount -t tmpfs tmpfs "$TOOLS/tmp"
+        mount -t tmpfs tmpfs "$TOOLS/var/tmp"
         rm -f "$TOOLS/etc/resolv.conf"
         cat /etc/resolv.conf > "$TOOLS/etc/resolv.conf"
         cd "$TOOLS"
@@ -28,8 +29,9 @@ cd /build
 rm -rf out
 mkosi --force build
 cd out
-medium=(berth_*.raw)
-medium=${medium[0]}
+kernel=(berth_*.efi)
+kernel=${kernel[0]}
+medium=${kernel%.efi}.raw
 # This turns the image into the installer: the boot loader adds it to the kernel command line. The installer does not copy it.
 ukify build --stub=/usr/lib/systemd/boot/efi/addonx64.efi.stub --cmdline=berth.install --output=install.addon.efi
 # Partitions begin at these sectors, in the order of mkosi.repart.
@@ -44,4 +46,18 @@ mkfs.fat -F 16 -S 512 -n BERTH answers
 mcopy -i answers ../berth-install.toml ::
 dd if=answers of="$medium" bs=512 seek="${sectors[1]}" conv=notrunc status=none
 rm answers
-xz --threads=0 -0 ./*.root.*.raw ./*.verity.*.raw
+
+# For a network boot, the medium travels in the initial RAM disk, where berth-medium.service makes it a disk.
+mkdir netboot
+ukify inspect "$kernel" --section=.linux:binary@netboot/linux --section=.initrd:binary@netboot/initrd --section=.cmdline:text@cmdline > /dev/null
+# The kernel expects each further archive at a multiple of four bytes.
+truncate -s %4 netboot/initrd
+cp --sparse=always "$medium" berth-medium
+echo berth-medium | cpio --quiet --create --format=newc | zstd --quiet --fast --threads=0 >> netboot/initrd
+cat > netboot/boot.ipxe <<SCRIPT
+#!ipxe
+kernel linux initrd=initrd $(tr -d '\0' < cmdline) berth.install
+initrd initrd
+boot
+SCRIPT
+rm berth-medium cmdline

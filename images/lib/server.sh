@@ -48,5 +48,6 @@ NETWORK
 }
 
 server_disk() {
-    debian_disk server-root 'quiet console=ttyS0,115200 no_timer_check panic=-1' "$@"
+    # The last four options save time under emulation.
+    debian_disk server-root 'quiet console=ttyS0,115200 no_timer_check panic=-1 mitigations=off tsc=reliable init_on_alloc=0 norandmaps' "$@"
 }

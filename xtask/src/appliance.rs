@@ -1,4 +1,4 @@
-//! `./x image appliance`: builds Berth's system image as an installation medium, and as an update file.
+//! `./x image appliance`: builds Berth's system image as an installation medium, for a network boot, and as an update file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,20 +15,19 @@ const RELEASE: &str = "trixie";
 const TOOLS: &str = "ca-certificates,cpio,cryptsetup-bin,dosfstools,e2fsprogs,erofs-utils,fdisk,gpg,kmod,mkosi,mtools,python3-pefile,reprepro,\
                      systemd-boot,systemd-boot-efi,systemd-container,systemd-repart,systemd-ukify,xz-utils,zstd";
 
-#[derive(Debug, Default, clap::Args)]
-#[command(next_help_heading = "Only for the appliance")]
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "System image")]
 #[group(id = "appliance")]
 pub(crate) struct Args {
-    /// Directory for the medium and the update file
+    /// Directory for the results
     #[arg(long, value_name = "DIR", default_value = "target/appliance")]
     out: PathBuf,
-    /// Use the programs that `./x test` has built, which are slower, instead of building the release profile
-    #[arg(long)]
-    debug: bool,
+    #[command(flatten)]
+    programs: package::Programs,
     /// Add the files in this directory to the image, such as etc/ssl or usr/lib/firmware; may be repeated
     #[arg(long, value_name = "DIR")]
     add: Vec<PathBuf>,
-    /// Version of the system; machines install an update only if its version differs from theirs
+    /// Version of the system; machines install an update only if it is newer than theirs
     #[arg(long, value_name = "VERSION")]
     system_version: Option<String>,
     /// Key that signs updates; it is generated if the file does not exist. Keep it: machines accept no other [default: in
@@ -38,7 +37,14 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
-    let programs = package::programs(args.debug, &["berth-appliance"])?;
+    for file in build(&parts(args)?)? {
+        println!("{}", file.display());
+    }
+    Ok(())
+}
+
+/// Fills in the defaults, and builds the programs.
+pub(crate) fn parts(args: &Args) -> Result<Parts> {
     let out = std::path::absolute(&args.out)?;
     let version = args.system_version.clone().map_or_else(default_version, Ok)?;
     let is_valid = version.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-+".contains(letter));
@@ -47,11 +53,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         Some(key) => std::path::absolute(key)?,
         None => checkout::cache()?.join("appliance/update.key"),
     };
-    let parts = Parts { programs, version, key, added: args.add.clone() };
-    for file in build(&parts, &out)? {
-        println!("{}", file.display());
-    }
-    Ok(())
+    let programs = args.programs.ensure(&["berth-appliance"])?;
+    Ok(Parts { programs, version, key, added: args.add.clone(), out })
 }
 
 /// The version of the packages; before a release also the time of the last commit, so that each build is newer. The boot loader
@@ -65,19 +68,39 @@ fn default_version() -> Result<String> {
 }
 
 /// What the image is made from, besides its recipe.
-struct Parts {
+pub(crate) struct Parts {
     /// Directory of the programs.
-    programs: PathBuf,
-    version: String,
+    pub(crate) programs: PathBuf,
+    pub(crate) version: String,
     /// Key that signs the update.
     key: PathBuf,
     /// Directories with further files.
     added: Vec<PathBuf>,
+    /// Directory for the results.
+    pub(crate) out: PathBuf,
 }
 
-/// Builds the medium and the update file, and returns their paths.
-fn build(parts: &Parts, out: &Path) -> Result<[PathBuf; 2]> {
-    let Parts { programs, version, key, added: _ } = parts;
+impl Parts {
+    fn signer(&self) -> Command {
+        let mut command = Command::new(self.programs.join("berth-appliance"));
+        command.args(["create-update", "--key"]).arg(&self.key);
+        command
+    }
+
+    /// The Ed25519 key in hexadecimal digits.
+    pub(crate) fn public_key(&self) -> Result<String> {
+        checkout::output(&mut self.signer())
+    }
+
+    /// Writes a tar archive with these files, their digests, and a signature.
+    pub(crate) fn write_signed(&self, archive: &Path, files: &[PathBuf]) -> Result<()> {
+        checkout::output(self.signer().arg("--out").arg(archive).args(files)).map(drop)
+    }
+}
+
+/// Builds the medium, the directory for a network boot and the update file, and returns their paths.
+pub(crate) fn build(parts: &Parts) -> Result<[PathBuf; 3]> {
+    let Parts { version, out, .. } = parts;
     fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     let cache = Locked::open("appliance")?;
     let archive = Archive::open(&checkout::cache()?.join("apt").join(RELEASE), RELEASE)?;
@@ -86,21 +109,23 @@ fn build(parts: &Parts, out: &Path) -> Result<[PathBuf; 2]> {
     prepare(&work, parts, &archive)?;
     checkout::run(Command::new("bash").arg(work.join("build.sh")).arg(&tools).arg(&work))?;
 
-    let (medium, update) = (out.join(format!("berth-{version}.img")), out.join(format!("berth-{version}.update")));
+    let [medium, netboot, update] =
+        ["img", "netboot", "update"].map(|kind| out.join(format!("berth-{version}.{kind}")));
     let mut written = Vec::new();
     for entry in fs::read_dir(work.join("out"))? {
         let path = entry?.path();
         let name = path.file_name().context("a file has a name")?.to_string_lossy().into_owned();
         if name == format!("berth_{version}.raw") {
             checkout::run(Command::new("cp").args(["--sparse=always", "--force"]).arg(&path).arg(&medium))?;
-        } else if path.extension().is_some_and(|extension| extension == "efi" || extension == "xz") {
+        } else if name == "netboot" {
+            checkout::run(Command::new("cp").args(["--recursive", "--no-target-directory"]).arg(&path).arg(&netboot))?;
+        } else if ["efi", "root.", "verity."].iter().any(|part| name.starts_with(&format!("berth_{version}.{part}"))) {
             written.push(path);
         }
     }
     written.sort();
-    let mut create = Command::new(programs.join("berth-appliance"));
-    checkout::output(create.args(["create-update", "--key"]).arg(key).arg("--out").arg(&update).args(written))?;
-    Ok([medium, update])
+    parts.write_signed(&update, &written)?;
+    Ok([medium, netboot, update])
 }
 
 /// A Debian with the tools, built once.
@@ -120,7 +145,7 @@ fn tools(cache: &Locked, archive: &Archive) -> Result<PathBuf> {
 
 /// Copies the recipe, and adds packages, programs, version and public key. mkosi's own cache stays.
 fn prepare(work: &Path, parts: &Parts, archive: &Archive) -> Result<()> {
-    let Parts { programs, version, key, added } = parts;
+    let Parts { programs, version, added, .. } = parts;
     fs::create_dir_all(work)?;
     for entry in fs::read_dir(work)? {
         let path = entry?.path();
@@ -130,7 +155,7 @@ fn prepare(work: &Path, parts: &Parts, archive: &Archive) -> Result<()> {
     }
     let recipe = checkout::root().join("images/appliance");
     checkout::run(Command::new("cp").args(["--recursive", "--no-dereference"]).arg(recipe.join(".")).arg(work))?;
-    package::build(programs, &work.join("debs"))?;
+    package::build(programs, &work.join("debs"), false)?;
     for tree in added {
         let (from, to) = (tree.join("."), work.join("mkosi.extra"));
         checkout::run(Command::new("cp").args(["--recursive", "--no-dereference"]).arg(from).arg(to))?;
@@ -139,9 +164,7 @@ fn prepare(work: &Path, parts: &Parts, archive: &Archive) -> Result<()> {
     fs::create_dir_all(tree.join("bin"))?;
     let program = tree.join("bin/berth-appliance");
     checkout::run(Command::new("strip").arg("-o").arg(&program).arg(programs.join("berth-appliance")))?;
-    let mut print_key = Command::new(programs.join("berth-appliance"));
-    let public_key = checkout::output(print_key.args(["create-update", "--key"]).arg(key))?;
-    fs::write(tree.join("lib/berth/update-key.pub"), public_key)?;
+    fs::write(tree.join("lib/berth/update-key.pub"), parts.public_key()?)?;
     fs::create_dir_all(work.join("mkosi.conf.d"))?;
     fs::write(
         work.join("mkosi.conf.d/version.conf"),

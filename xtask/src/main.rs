@@ -9,6 +9,7 @@
 
 mod appliance;
 mod bench;
+mod bundle;
 mod checkout;
 mod demo;
 mod dependencies;
@@ -56,6 +57,8 @@ enum Command {
     Image(image::Args),
     /// Build Debian packages of the three programs; builds the release profile first
     Package(package::Args),
+    /// Build one signed file with everything that an installation without a network needs
+    Bundle(bundle::Args),
     /// Unpack the identity provider for the tests, and print its directory
     Provider,
     /// Build the programs of the last release, and print their directory
@@ -87,6 +90,7 @@ fn main() -> ExitCode {
         Command::Tidy => tidy::run(),
         Command::Image(args) => image::run(&args),
         Command::Package(args) => package::run(&args),
+        Command::Bundle(args) => bundle::run(&args),
         Command::Provider => provider::ensure().map(|folder| println!("{}", folder.display())),
         Command::Released => released::print(),
         Command::Demo => demo::run(),

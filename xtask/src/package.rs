@@ -18,31 +18,42 @@ pub(crate) struct Args {
     /// Directory for the packages
     #[arg(long, value_name = "DIR", default_value = "target/packages")]
     out: PathBuf,
-    /// Use the programs that `./x test` has built, which are slower, instead of building the release profile
+    /// Do not compress the packages, which saves time in tests
     #[arg(long)]
-    debug: bool,
+    uncompressed: bool,
+    #[command(flatten)]
+    programs: Programs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Programs {
+    /// Use the programs in this directory, such as target/debug, instead of building the release profile
+    #[arg(long, value_name = "DIR", env = "BERTH_PROGRAMS")]
+    programs: Option<PathBuf>,
+}
+
+impl Programs {
+    /// The directory of the programs. Unless one is given, builds the release profile, with these other packages.
+    pub(crate) fn ensure(&self, others: &[&str]) -> Result<PathBuf> {
+        if let Some(given) = &self.programs {
+            return Ok(std::path::absolute(given)?);
+        }
+        let packages = ["berth-cli", "berth-controller", "berth-hostd"].iter().chain(others);
+        let words = packages.flat_map(|package| ["--package", package]);
+        checkout::run(checkout::cargo().args(["build", "--release"]).args(words))?;
+        Ok(lab::target().join("release"))
+    }
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
-    for package in build(&programs(args.debug, &[])?, &std::path::absolute(&args.out)?)? {
+    for package in build(&args.programs.ensure(&[])?, &std::path::absolute(&args.out)?, !args.uncompressed)? {
         println!("{}", package.display());
     }
     Ok(())
 }
 
-/// The directory of the programs. Builds those of the release profile, with these other packages.
-pub(crate) fn programs(debug: bool, others: &[&str]) -> Result<PathBuf> {
-    if debug {
-        return Ok(lab::target().join("debug"));
-    }
-    let packages = ["berth-cli", "berth-controller", "berth-hostd"].iter().chain(others);
-    let words = packages.flat_map(|package| ["--package", package]);
-    checkout::run(checkout::cargo().args(["build", "--release"]).args(words))?;
-    Ok(lab::target().join("release"))
-}
-
 /// Builds packages with the programs in this directory, and returns their paths.
-pub(crate) fn build(programs: &Path, out: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn build(programs: &Path, out: &Path, compress: bool) -> Result<Vec<PathBuf>> {
     fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     let scratch = tempfile::tempdir_in(out)?;
     let source = scratch.path().join("berth");
@@ -68,9 +79,8 @@ pub(crate) fn build(programs: &Path, out: &Path) -> Result<Vec<PathBuf>> {
     add_image(&source)?;
     fs::write(source.join("debian/changelog"), changelog()?)?;
     let mut build = Command::new("dpkg-buildpackage");
-    if programs.ends_with("debug") {
-        // These packages are only for tests, and their programs are ten times as large.
-        build.env("DPKG_DEB_COMPRESSOR_LEVEL", "0");
+    if !compress {
+        build.env("DPKG_DEB_COMPRESSOR_TYPE", "none");
     }
     checkout::run(build.args(["--build=binary", "--no-check-builddeps", "--no-sign"]).current_dir(&source))?;
     let mut packages = Vec::new();

@@ -4,6 +4,7 @@
 //! A failed phase prints the command that runs it alone.
 
 mod fuzz;
+mod installation;
 mod release;
 
 use std::collections::BTreeMap;
@@ -57,9 +58,9 @@ enum Part {
     Life,
     /// Run slow guest tests: Debian with user data, the maximum of devices, device passthrough on an emulated host. Needs root
     Guests,
-    /// Install the Debian packages on emulated servers with systemd, as the manual says. Needs root
+    /// Install with cargo from git, and as Debian packages on emulated servers with systemd, as the manual says. Needs root
     Install,
-    /// Install the system image on an emulated machine, update it, and let it return from a broken update. Needs root
+    /// Install the system image on emulated machines and update it, with power cuts; install from the offline bundle. Needs root
     Appliance,
     /// Store the usage history of 250 VMs for 30 days, and measure memory, disk space and CPU time
     Usage,
@@ -99,7 +100,20 @@ impl Phase {
         Self { name: name.into(), program, words, environment: Vec::new() }
     }
 
-    fn with(mut self, key: &'static str, value: u64) -> Self {
+    /// The tests of `tests/integration` that this filter of nextest selects.
+    fn integration_tests(name: &str, filter: &str) -> Self {
+        let words = "nextest run --profile soak --workspace --features berth-hostd/sim \
+                     --exclude berth-sim --exclude berth-raftsim --no-capture -E";
+        Self::new(name, Program::Cargo, words).arg(format!("package(berth-integration) and {filter}"))
+    }
+
+    /// Adds an argument that may contain spaces.
+    fn arg(mut self, word: String) -> Self {
+        self.words.push(word);
+        self
+    }
+
+    fn with(mut self, key: &'static str, value: impl std::fmt::Display) -> Self {
         self.environment.push((key, value.to_string()));
         self
     }
@@ -162,25 +176,13 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             )
             .with("BERTH_CYCLES", 200),
         ],
-        Part::Guests => {
-            let tests = |name: &str, tests: &str| {
-                let words = "nextest run --profile soak --workspace --features berth-hostd/sim -E";
-                let mut phase = Phase::new(name, Program::Cargo, words);
-                phase.words.push(format!("package(berth-integration) and {tests}"));
-                phase
-            };
-            vec![
-                tests("Debian guest", "test(/^debian::/)"),
-                tests("most devices", "test(/^limits::/)"),
-                tests("pass-through", "binary(metal)"),
-            ]
-        }
-        Part::Install => ["12", "13"].map(installing).into(),
-        Part::Appliance => vec![Phase::new(
-            "install, update, return",
-            Program::Cargo,
-            "nextest run --profile soak --workspace --features berth-hostd/sim --no-capture -E binary(appliance)",
-        )],
+        Part::Guests => vec![
+            Phase::integration_tests("Debian guest", "test(/^debian::/)"),
+            Phase::integration_tests("most devices", "test(/^limits::/)"),
+            Phase::integration_tests("pass-through", "binary(metal)"),
+        ],
+        Part::Install => installation::package_phases(),
+        Part::Appliance => installation::appliance_phases(),
         Part::Usage => vec![Phase::new(
             "30 days of 250 VMs",
             Program::Cargo,
@@ -223,14 +225,6 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             ),
         ],
     })
-}
-
-/// Installs the packages on this release of Debian.
-fn installing(release: &str) -> Phase {
-    let words = "nextest run --profile soak --workspace --features berth-hostd/sim --no-capture -E";
-    let mut phase = Phase::new(format!("Debian {release}"), Program::Cargo, words);
-    phase.words.push(format!("binary(install) and test(debian_{release})"));
-    phase
 }
 
 /// Phases that passed, and the commit on which they did.
@@ -280,9 +274,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let words = match args.part {
             // The same build as for the tests, so that it is shared.
             Part::Release => return release::build(),
-            Part::Raft | Part::Life | Part::Guests | Part::Install | Part::Appliance => {
-                "build --workspace --features berth-hostd/sim --all-targets"
-            }
+            Part::Guests | Part::Install | Part::Appliance => return crate::test::build(),
+            Part::Raft | Part::Life => "build --workspace --features berth-hostd/sim --all-targets",
             Part::Sim => "build --release --package=berth-sim",
             Part::Properties => "test --release --workspace --lib --no-run",
             Part::Usage => "test --release -p berth-usage --test thirty_days --no-run",

@@ -1,16 +1,18 @@
 //! `./x test`: builds everything that the tests need, then runs all tests of the workspace.
 
 use std::fmt::Write as _;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use roxmltree::Document;
 
 use crate::checkout;
 use crate::dependencies;
 use crate::image;
+use crate::lab;
+use crate::package;
 use crate::provider;
 use crate::released;
 use crate::steps::Steps;
@@ -74,16 +76,6 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let is_built = steps.run("build programs and tests", "fix the errors above", || {
         if is_whole { build() } else { checkout::run(&mut building()) }
     });
-    let is_simulated = is_whole
-        && steps.run("simulations", "each failure above shows the command that replays it", || {
-            checkout::run(&mut simulations())
-        });
-    if is_built
-        && is_simulated
-        && let Err(why) = dependencies::keep()
-    {
-        eprintln!("cannot save the built dependencies for the next checkout on this machine: {why:#}");
-    }
     if !args.unit {
         steps.run("programs of the last release", "run this step alone with ./x released", || {
             match released::programs()? {
@@ -102,21 +94,28 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         steps.run("boot of the image tiny", "the console output above shows how far the guest booted", || {
             image::check("tiny")
         });
-    }
-    steps.run("doc tests", "fix the examples above", || {
-        let doc = |words: &[&str]| {
-            let mut cargo = checkout::cargo();
-            cargo.args(["test", "--doc", "--quiet"]).args(words);
-            cargo
-        };
-        // The same packages as above: otherwise dependencies would get other features and be built again.
-        let mut all = doc(&["--workspace", "--features", checkout::FEATURES]);
-        if !is_whole {
-            return checkout::run(&mut all);
+        // With a filter, a test that needs them builds them itself.
+        if is_whole {
+            steps.run("Debian packages", "run this step alone with ./x package --programs target/debug", || {
+                let out = lab::target().join("test-packages");
+                // Packages of another version would be installed too.
+                let _ = std::fs::remove_dir_all(&out);
+                nextest.env("BERTH_PACKAGES", &out);
+                package::build(&lab::binaries(), &out, false).map(drop)
+            });
         }
-        checkout::run(all.args(SIMULATIONS.iter().flat_map(|package| ["--exclude", package])))?;
-        let mut simulations = doc(&["--profile", "simulation"]);
-        checkout::run(simulations.args(SIMULATIONS.iter().flat_map(|package| ["--package", package])))
+    }
+    // These only compute, so they get the CPU time in which the other tests wait for timers and guests.
+    let background = is_whole.then(|| {
+        thread::spawn(|| {
+            let [doc_tests, simulation_doc_tests] = doc_tests();
+            [
+                ("simulations", "each failure above shows the command that replays it", simulations()),
+                ("doc tests", "fix the examples above", doc_tests),
+                ("doc tests of simulations", "fix the examples above", simulation_doc_tests),
+            ]
+            .map(|(name, remedy, command)| (name, remedy, with_lowest_priority(&command).output()))
+        })
     });
     steps.run("tests", "see the output of each failure above; run one test alone with ./x test -- NAME", || {
         if !is_whole {
@@ -124,6 +123,22 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         }
         checkout::run(nextest.args(&args.filters))
     });
+    if let Some(background) = background {
+        let mut outputs = Vec::new();
+        let mut is_complete = steps.run("rest of the simulations and doc tests", "see the panic above", || {
+            outputs.extend(background.join().map_err(|_| anyhow!("their thread panicked"))?);
+            Ok(())
+        });
+        for (name, remedy, output) in outputs {
+            is_complete &= steps.run(name, remedy, || print_output(&output?));
+        }
+        if is_built
+            && is_complete
+            && let Err(why) = dependencies::keep()
+        {
+            eprintln!("cannot save the built dependencies for the next checkout on this machine: {why:#}");
+        }
+    }
     // There is no report if the tests did not start; the steps are still shown.
     let texts: Vec<_> = reports.iter().filter_map(|report| std::fs::read_to_string(report).ok()).collect();
     let reports: Vec<_> = texts.iter().filter_map(|text| Document::parse(text).ok()).collect();
@@ -165,11 +180,47 @@ fn simulations() -> Command {
     nextest
 }
 
+/// The same packages as in the builds of the tests: otherwise dependencies would get other features and be built again.
+fn doc_tests() -> [Command; 2] {
+    let selections: [(&[&str], _); 2] = [
+        (&["--workspace", "--features", checkout::FEATURES], "--exclude"),
+        (&["--profile", "simulation"], "--package"),
+    ];
+    selections.map(|(words, option)| {
+        let mut cargo = checkout::cargo();
+        cargo
+            .args(["test", "--doc", "--quiet"])
+            .args(words)
+            .args(SIMULATIONS.iter().flat_map(|package| [option, package]));
+        cargo
+    })
+}
+
+fn with_lowest_priority(command: &Command) -> Command {
+    let mut nice = checkout::command("nice");
+    nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => nice.env(name, value),
+            None => nice.env_remove(name),
+        };
+    }
+    nice
+}
+
+/// Shows what a command has printed, and fails if it did.
+fn print_output(output: &Output) -> Result<()> {
+    eprint!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success(), "the command failed ({})", output.status);
+    Ok(())
+}
+
 /// Builds the images that the tests boot, and returns the environment variables that tell the tests about them.
 fn guest_images() -> Result<Vec<(String, String)>> {
-    let names = ["tiny", "debian", "metal", "probe"];
-    let made =
-        names.map(|name| Ok((format!("BERTH_IMAGE_{}", name.to_uppercase()), image::ensure(name, false)?.to_json())));
+    let names = ["tiny", "server-13"];
+    let made = names.map(|name| {
+        Ok((format!("BERTH_IMAGE_{}", name.to_uppercase().replace('-', "_")), image::ensure(name, false)?.to_json()))
+    });
     made.into_iter().collect()
 }
 
@@ -230,7 +281,8 @@ fn seconds_of_day(timestamp: &str) -> Option<f64> {
 
 /// Time limit of each suite, in seconds from its first test to its last, with two CPUs. CONTRIBUTING.md says where slow
 /// tests belong.
-const BUDGETS: [(&str, u64); 6] = [
+const BUDGETS: [(&str, u64); 7] = [
+    ("berth-integration::install", 240),
     ("berth-integration::lab", 780),
     ("berth-integration::faults", 150),
     ("berth-sim::histories", 90),

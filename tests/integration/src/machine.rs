@@ -66,7 +66,7 @@ pub fn tiny_image() -> &'static GuestImage {
 /// # Panics
 /// When it cannot be built.
 pub fn image(name: &str) -> GuestImage {
-    let variable = format!("BERTH_IMAGE_{}", name.to_uppercase());
+    let variable = format!("BERTH_IMAGE_{}", name.to_uppercase().replace('-', "_"));
     let said = std::env::var(&variable).unwrap_or_else(|_| build_image(name));
     serde_json::from_str(said.trim())
         .unwrap_or_else(|error| panic!("{variable} is not the output of `./x image {name} --json`: {error}\n{said}"))
@@ -96,9 +96,29 @@ pub(crate) fn released_program_dir() -> PathBuf {
     PathBuf::from(said.trim())
 }
 
+/// The root of the checkout.
+pub fn checkout() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// The Debian packages: `./x test` and `./x soak install` build them, and pass their directory in an environment variable.
+///
+/// # Panics
+/// When they cannot be built.
+pub fn packages() -> Vec<PathBuf> {
+    let dir = std::env::var("BERTH_PACKAGES").unwrap_or_else(|_| {
+        let (programs, out) =
+            (program_dir().display().to_string(), program_dir().join("packages").display().to_string());
+        run_x_command(&["package", "--uncompressed", "--programs", &programs, "--out", &out]);
+        out
+    });
+    let files = std::fs::read_dir(dir).expect("the packages were built").flatten().map(|entry| entry.path());
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "deb")).collect()
+}
+
 /// Runs `./x` and returns its output.
 fn run_x_command(words: &[&str]) -> String {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let root = checkout();
     let output = Command::new(root.join("x")).args(words).current_dir(&root).output();
     let output = output.unwrap_or_else(|error| panic!("cannot run ./x: {error}"));
     assert!(

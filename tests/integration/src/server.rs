@@ -2,27 +2,29 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::machine;
 use crate::metal::{PASSED_LINE, print_output};
 
-/// QEMU arguments of the server.
+/// QEMU arguments of the server. Its two NVMe disks could be passed through; that in slot 10 has a file system named `home`.
 const QEMU_ARGS: &str = "
-    -nodefaults -display none -no-reboot -accel tcg,thread=multi -cpu max -machine q35 -smp 2 -m 4G
-    -device virtio-blk-pci,drive=root
+    -nodefaults -display none -no-reboot -accel tcg,thread=single -cpu max,la57=off -machine q35 -smp 2 -m 4G
+    -device intel-iommu -device virtio-rng-pci -device virtio-blk-pci,drive=root,bootindex=0
+    -drive if=none,id=home,file=home,format=raw -device nvme,serial=home,drive=home,addr=10
+    -drive if=none,id=spare,file=null-co://,file.read-zeroes=on,format=raw -device nvme,serial=spare,drive=spare,addr=11
     -netdev user,id=net,restrict=on -device virtio-net-pci,netdev=net
     -virtfs local,path=given,mount_tag=given,security_model=none,readonly=on
     -serial file:console -serial stdio";
 /// Seconds after which the server is stopped, so that its output is shown.
-const TIMEOUT_SECONDS: &str = "900";
+const TIMEOUT_SECONDS: &str = "1500";
 
 /// Boots this image and runs a shell script there, with these files in its directory `/given`.
 ///
 /// # Panics
 /// When the server does not boot, or the script fails.
-pub fn run_on_server(image: &str, script: &str, files: &[&Path]) {
+pub fn run_on_server(image: &str, script: &str, files: &[PathBuf]) {
     let scratch = tempfile::tempdir_in(machine::program_dir()).expect("the directory of the programs is writable");
     let given = scratch.path().join("given");
     fs::create_dir(&given).expect("a new directory is writable");
@@ -32,6 +34,9 @@ pub fn run_on_server(image: &str, script: &str, files: &[&Path]) {
     }
     fs::write(given.join("run"), script).expect("a new directory is writable");
     fs::set_permissions(given.join("run"), fs::Permissions::from_mode(0o755)).expect("this process owns the file");
+    let formatted =
+        Command::new("mke2fs").args(["-q", "-t", "ext4", "-L", "home", "home", "16M"]).current_dir(&scratch).status();
+    assert!(formatted.expect("mke2fs is installed").success());
     let root = format!("if=none,id=root,file={},snapshot=on,cache=unsafe", machine::image(image).path.display());
     let mut qemu = Command::new("timeout");
     qemu.args(["--foreground", TIMEOUT_SECONDS, "qemu-system-x86_64"])

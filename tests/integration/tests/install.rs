@@ -2,10 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use berth_integration::server::run_on_server;
+use berth_integration::{checkout, documented_commands, packages};
 
 /// Shell functions for the checks, and the address that the manual uses. Packages may start services, other than while the
 /// image was made.
@@ -13,7 +13,7 @@ const PREPARATION: &str = r#"#!/bin/bash
 set -euo pipefail
 rm -f /usr/sbin/policy-rc.d
 ip address add 10.0.0.1/32 dev lo
-cp /given/*.deb /root
+ln -s /given/*.deb /root
 cd /root
 trap 'journalctl --no-pager --lines 60 --unit "berth-*"; systemctl --no-pager --failed' ERR
 wait_until() {
@@ -27,13 +27,26 @@ wait_until() {
 "#;
 
 /// What must be true after the commands.
-const CHECKS: &str = r#"
-systemctl is-active berth-controller berth-hostd
-systemctl is-enabled berth-controller berth-hostd
+const QUICK_CHECKS: &str = r#"
+for unit in berth-controller berth-hostd; do
+    systemctl is-active $unit
+    systemctl is-enabled $unit
+done
+[ "$(virsh list --name | grep -c berth-)" = 1 ]
+"#;
+
+/// What takes minutes under emulation.
+const SLOW_CHECKS: &str = r#"
+berth vm delete web-1
+# Of two disks, the one with /home is not offered, although the unit hides /home from the daemon.
+mount LABEL=home /home
+sed -i '1i pci_devices = ["1b36:0010"]' /etc/berth/hostd.toml
+systemctl restart berth-hostd
+wait_until sh -c 'berth host show h1 --output json | grep "0000:00:10.0 is used by this host"'
+[ "$(berth host show h1 --output json | grep -o '"0000:00:1.\.0"')" = '"0000:00:11.0"' ]
 # Prometheus accepts the certificates of controllers and hosts.
 prometheus --config.file=/given/prometheus.yml --storage.tsdb.path=prometheus > prometheus.log 2>&1 &
 # The guest gets its address from the host's DHCP server, and resolves names with the host's DNS server.
-berth vm delete web-1
 cat > look.sh <<'SCRIPT'
 #!/bin/sh
 nslookup web-2 > /dev/ttyS0 2>&1
@@ -46,30 +59,25 @@ wait_until sh -c "[ \"\$(sha256sum < /etc/berth/sealing.key)\" != '$before' ]"
 wait_until sh -c '[ "$(promtool query instant http://127.0.0.1:9090 up | grep -c "=> 1 ")" = 2 ]'
 wait_until grep -rqs "eth0 has 10.128.0." /var/log/berth/consoles
 wait_until grep -rqs "^Name:.*web-2" /var/log/berth/consoles
-# A removed host daemon leaves the VM running.
+# The same QEMU runs after the packages were replaced, and after the host daemon was removed.
+qemu=$(cat /run/libvirt/qemu/berth-*.pid)
+dpkg --install ./berth-controller_*.deb ./berth-hostd_*.deb
+grep pci_devices /etc/berth/hostd.toml
+wait_until berth vm label web-2 upgraded=yes
 apt-get remove --yes berth-hostd
-[ "$(virsh list --name | grep -c berth-)" = 1 ]
+kill -0 "$qemu"
 "#;
 
-/// The directory of the checkout.
-fn checkout() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
-}
-
-/// The commands that the section shows for root. The token in a `join` command is replaced by the one that the command before
-/// printed.
-fn documented_commands(section: &str) -> String {
-    let page = std::fs::read_to_string(checkout().join("docs/operations/install.md")).unwrap();
-    let (_, text) = page.split_once(&format!("## {section}\n")).unwrap();
-    let commands: Vec<_> =
-        text.split("\n## ").next().unwrap().lines().filter_map(|line| line.strip_prefix("# ")).collect();
-    assert!(commands.len() >= 5, "{commands:?}");
-    let run = |command: &&str| {
+/// The five commands of the manual. The token in the `join` command is replaced by the one that the command before printed.
+fn first_cluster() -> String {
+    let commands = documented_commands("The first cluster");
+    assert_eq!(commands.len(), 5, "{commands:?}");
+    let run = |command: &String| {
         let words = command
             .split(' ')
             .map(|word| if word.starts_with("berth.") { "$(grep -o 'berth\\.host[^ ]*' output)" } else { word });
         let command_line = words.collect::<Vec<_>>().join(" ");
-        format!("echo '+ {command}'\n{command_line} | tee next-output\nmv next-output output\n")
+        format!("echo $SECONDS s: '{command}'\n{command_line} | tee next-output\nmv next-output output\n")
     };
     commands.iter().map(run).collect()
 }
@@ -90,21 +98,28 @@ fn documented_prometheus_config() -> String {
 }
 
 fn install_on(image: &str) {
-    let packages = tempfile::tempdir().unwrap();
-    let output = Command::new(checkout().join("x"))
-        .args(["package", "--debug", "--out"])
-        .arg(packages.path())
-        .current_dir(checkout())
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let files: Vec<_> = std::fs::read_dir(packages.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    let files: Vec<_> = files.iter().filter(|path| path.is_file()).map(PathBuf::as_path).collect();
-    assert_eq!(files.len(), 3, "{files:?}");
-    let prometheus = packages.path().join("prometheus.yml");
+    let scratch = tempfile::tempdir().unwrap();
+    let prometheus = scratch.path().join("prometheus.yml");
     std::fs::write(&prometheus, documented_prometheus_config()).unwrap();
-    let files = [files, vec![prometheus.as_path()]].concat();
-    run_on_server(image, &[PREPARATION, &documented_commands("The first cluster"), CHECKS].concat(), &files);
+    let script = [PREPARATION, &first_cluster(), QUICK_CHECKS, SLOW_CHECKS].concat();
+    run_on_server(image, &script, &[packages(), vec![prometheus]].concat());
+}
+
+#[test]
+fn five_commands_start_a_vm_under_systemd() {
+    run_on_server("server-13", &[PREPARATION, &first_cluster(), QUICK_CHECKS].concat(), &packages());
+}
+
+#[test]
+fn lintian_finds_no_errors() {
+    assert!(
+        Command::new("lintian")
+            .args(["--allow-root", "--fail-on", "error"])
+            .args(packages())
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 #[test]

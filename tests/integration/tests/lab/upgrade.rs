@@ -1,8 +1,10 @@
 //! Upgrades a running cluster from release 0.1 to the current programs, one process after the other.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use berth_integration::{Cli, Programs, World, request, wait_until};
+use berth_integration::{Api, Cli, Programs, World, request, wait_until};
 use berth_proto::v1;
 use serde_json::Value;
 
@@ -19,7 +21,7 @@ fn restart_process(world: &World, process: &str) {
 }
 
 /// Makes this controller the leader, changes and reads objects with both command lines, and checks that all members
-/// agree.
+/// get them.
 async fn assert_cluster_works(world: &World, [old, new]: [&Cli; 2], leader: &str, round: &str) {
     new.run_ok(&["cluster", "transfer-leader", leader]).await;
     for (cli, release) in [(old, "old"), (new, "new")] {
@@ -29,8 +31,29 @@ async fn assert_cluster_works(world: &World, [old, new]: [&Cli; 2], leader: &str
         assert_eq!(cli.run_json(&["vm", "show", "kept"]).await["metadata"]["labels"][release], round);
     }
     let [seen_by_old, seen_by_new] = [old.run_json(&["volume", "list"]).await, new.run_json(&["volume", "list"]).await];
-    assert_eq!(seen_by_old, seen_by_new);
-    world.wait_until_synced().await;
+    assert_eq!(seen_by_old["items"], seen_by_new["items"]);
+    let written = world.api(leader).revision().await;
+    for api in world.apis() {
+        wait_until("each member has the changes", Duration::from_secs(20), async || match api.local_revision().await {
+            Ok(revision) if revision >= written => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+    }
+}
+
+/// Replaces a label of the VM `kept` by the next one until `stop`. A lost change leaves a label behind. Returns the last one.
+async fn write_continuously(apis: Vec<Api>, stop: Arc<AtomicBool>) -> String {
+    let label = |number: u32| format!("load-{number}");
+    let mut ticks = tokio::time::interval(Duration::from_millis(20));
+    let mut number = 0;
+    while !stop.load(Ordering::Relaxed) {
+        ticks.tick().await;
+        let change = request::update_labels("kept", [(label(number + 1), "x".to_owned())].into(), vec![label(number)]);
+        request::retry_on_members(&apis, Duration::from_secs(60), change).await.unwrap();
+        number += 1;
+    }
+    label(number)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,6 +66,8 @@ async fn cluster_of_release_0_1_is_upgraded_while_vms_run() {
     let vm = uid(&api.send_ok(request::create_vm("kept")).await.vm.unwrap());
     api.wait_for_phase("kept", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
     let qemu = world.host("h1").vm_domain(&vm);
+    let stop = Arc::new(AtomicBool::new(false));
+    let load = tokio::spawn(write_continuously(world.apis(), Arc::clone(&stop)));
 
     // Upgrade the controllers one by one, and make each the leader of the others. None may write data that older
     // controllers cannot read.
@@ -72,6 +97,12 @@ async fn cluster_of_release_0_1_is_upgraded_while_vms_run() {
     let raised = new.run_json(&["cluster", "raise-version"]).await;
     assert_eq!((&raised["clusterVersion"], &raised["previousVersion"]), (&Value::from(2), &Value::from(1)));
     assert_cluster_works(&world, [old, new], "c2", "raised").await;
+    stop.store(true, Ordering::Relaxed);
+    let last = load.await.unwrap();
+    println!("figure: last change during the upgrade: {last}");
+    let labels = api.vm("kept").await.unwrap().meta.unwrap().labels;
+    assert_eq!(labels.into_keys().filter(|label| label.starts_with("load-")).collect::<Vec<_>>(), [last]);
+    world.assert_identical_lists().await;
 
     // After that, a controller of the old release stops with an explanation, and loses no data.
     programs.use_released();

@@ -1,0 +1,41 @@
+//! The phases of `./x soak install` and `./x soak appliance`. Later phases use the files of earlier ones in `target/soak`.
+
+use super::{Phase, Program};
+use crate::checkout;
+
+/// The packages contain the programs that cargo has installed from the last commit, so one run tests both ways.
+pub(super) fn package_phases() -> Vec<Phase> {
+    let root = checkout::root();
+    let install = "install --locked --force --root target/soak/install --target-dir target/soak/install/build \
+                   berth-cli berth-controller berth-hostd --git";
+    let package = "package --programs target/soak/install/bin --out target/soak/install/packages";
+    let tests = |name, test| {
+        Phase::integration_tests(name, &format!("binary(install) and test({test})"))
+            .with("BERTH_PACKAGES", root.join("target/soak/install/packages").display())
+    };
+    vec![
+        Phase::new("cargo install", Program::Cargo, install).arg(format!("file://{}", root.display())),
+        Phase::new("packages", Program::Ours("xtask"), package),
+        tests("lintian", "lintian"),
+        tests("Debian 12", "debian_12"),
+        tests("Debian 13", "debian_13"),
+    ]
+}
+
+/// The images contain optimised programs: under emulation, others are too slow for the timeouts of Raft.
+pub(super) fn appliance_phases() -> Vec<Phase> {
+    let build = |version: &str, command: &str| {
+        let options = "--out target/soak/appliance --update-key target/soak/appliance/key --system-version";
+        Phase::new(format!("version {version}"), Program::Ours("xtask"), &format!("{command} {options} {version}"))
+    };
+    let tests = |name, module| Phase::integration_tests(name, &format!("binary(appliance) and test(/^{module}::/)"));
+    vec![
+        build("1.0", "bundle"),
+        build("1.1", "image appliance"),
+        build("1.2", "image appliance --add tests/integration/tests/appliance/broken"),
+        tests("network boot and bad answers", "netboot"),
+        tests("three machines", "cluster"),
+        tests("power cuts and updates", "updates"),
+        tests("offline bundle", "bundle"),
+    ]
+}
