@@ -10,7 +10,7 @@ use crate::metal::{PASSED_LINE, print_output};
 
 /// QEMU arguments of the server. Its two NVMe disks could be passed through; that in slot 10 has a file system named `home`.
 const QEMU_ARGS: &str = "
-    -nodefaults -display none -no-reboot -accel tcg,thread=single -cpu max,la57=off -machine q35 -smp 2 -m 4G
+    -nodefaults -display none -no-reboot -accel tcg -cpu max,la57=off -machine q35 -m 4G
     -device intel-iommu -device virtio-rng-pci -device virtio-blk-pci,drive=root,bootindex=0
     -drive if=none,id=home,file=home,format=raw -device nvme,serial=home,drive=home,addr=10
     -drive if=none,id=spare,file=null-co://,file.read-zeroes=on,format=raw -device nvme,serial=spare,drive=spare,addr=11

@@ -33,10 +33,13 @@ fn three_machines_from_one_stick_run_a_vm() {
         Machine::new(&site, "m2", &[&stick, &nic(2), &nic(12)]),
         Machine::new(&site, "m3", &[&stick, &site.tagged_nic(3, 42)]),
     ];
-    // One after the other: with too little CPU time, systemd stops waiting for the disks. The sticks stay plugged in.
     for machine in &mut machines {
-        machine.power_cycle();
+        machine.power_cycle_with(|qemu| qemu);
         machine.wait_for_console("Installed.");
+        machine.power_off();
+    }
+    for machine in &mut machines {
+        machine.power_cycle_with(|qemu| qemu);
     }
     for machine in &mut machines {
         machine.wait_for_console("berth-hostd       active");

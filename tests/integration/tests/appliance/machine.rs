@@ -11,14 +11,13 @@ use std::time::Duration;
 use crate::site::Site;
 use crate::{command, wait_until};
 
-/// The second serial port has a shell, only to read the log after a failure. The rest saves time under emulation.
-pub(crate) const KERNEL_OPTIONS: &str =
-    "systemd.debug_shell=ttyS1 mitigations=off tsc=reliable init_on_alloc=0 norandmaps";
-/// One thread runs both CPUs: on a busy computer, they would spin while they wait for each other.
+/// The second serial port has a shell, only to read the log after a failure. The rest is for slow emulation.
+pub(crate) const KERNEL_OPTIONS: &str = "systemd.debug_shell=ttyS1 mitigations=off tsc=reliable init_on_alloc=0 norandmaps \
+    systemd.default_device_timeout_sec=600";
 const QEMU_ARGS: &str = "
-    -nodefaults -display none -accel tcg,thread=single -cpu max,la57=off -machine q35 -smp 2,sockets=2 -m 4G
-    -object memory-backend-ram,id=near,size=2G -numa node,nodeid=0,cpus=0,memdev=near
-    -object memory-backend-ram,id=far,size=2G -numa node,nodeid=1,cpus=1,memdev=far
+    -nodefaults -display none -accel tcg,thread=multi -cpu max,la57=off -machine q35 -m 4G
+    -object memory-backend-ram,id=near,size=2G -numa node,nodeid=0,memdev=near
+    -object memory-backend-ram,id=far,size=2G -numa node,nodeid=1,memdev=far
     -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd
     -drive if=pflash,format=raw,file=firmware
     -drive if=none,id=disk,format=raw,file=disk,cache=unsafe,discard=unmap -device virtio-blk-pci,drive=disk
@@ -61,13 +60,28 @@ impl Machine {
         fs::metadata(self.disk()).unwrap().blocks() * 512
     }
 
-    /// Cuts the power if the machine runs, and switches it on.
-    pub(crate) fn power_cycle(&mut self) {
-        self.power_cycle_with(|qemu| qemu);
+    pub(crate) fn power_off(&mut self) {
+        (self.qemu, self.seen) = (None, 0);
     }
 
+    /// Cuts the power if the machine runs, and switches it on, with a CPU on each NUMA node.
+    pub(crate) fn power_cycle(&mut self) {
+        self.power_cycle_with(|qemu| {
+            qemu.args([
+                "-smp",
+                "2,sockets=2",
+                "-numa",
+                "cpu,node-id=0,socket-id=0",
+                "-numa",
+                "cpu,node-id=1,socket-id=1",
+            ])
+        });
+    }
+
+    /// The same with only one CPU, unless arguments add more. On a busy computer that is much faster, because emulated CPUs spin
+    /// while they wait for each other.
     pub(crate) fn power_cycle_with(&mut self, add_arguments: impl FnOnce(&mut Command) -> &mut Command) {
-        (self.qemu, self.seen) = (None, 0);
+        self.power_off();
         let mut qemu = command("qemu-system-x86_64", &format!("{QEMU_ARGS} {}", self.devices));
         qemu.args(["-smbios", &format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={KERNEL_OPTIONS}")]);
         let console = File::create(self.directory.join("console")).unwrap();
