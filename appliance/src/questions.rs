@@ -93,7 +93,7 @@ fn ask_for_link(answers: &mut Answers, interfaces: &[Interface], dialogue: &mut 
     if answers.network.bond.is_some() && answers.network.bond_mode.is_none() {
         ask(dialogue, "Bond mode (802.3ad for LACP, empty for active-backup)", |line| {
             accept_change(answers, |answers| {
-                answers.network.bond_mode = (!line.is_empty()).then(|| line.to_lowercase())
+                answers.network.bond_mode = (!line.is_empty()).then(|| line.to_lowercase());
             })
         })?;
     }

@@ -54,7 +54,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let with = measure(&lab, &qemus, time)?;
     let config = lab.config_path(HOST)?;
     fs::write(&config, format!("usage_days = 0\n{}", fs::read_to_string(&config)?))?;
-    let without = measure(&lab, &qemus, time / 3)?;
+    let without = measure(&lab, &qemus, time)?;
     let mut sum = 0.0;
     for (name, (with, without)) in ["berth-hostd", "libvirtd", "QEMU"].iter().zip(with.cpu.iter().zip(without.cpu)) {
         report.progress(format_args!("{name}: {with:.2} % of a CPU with the history, {without:.2} % without"));

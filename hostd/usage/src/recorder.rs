@@ -25,7 +25,7 @@ pub struct Options {
     pub full_days: usize,
     /// Days for which summaries are stored.
     pub summary_days: usize,
-    /// Returns freed memory to the kernel; called after a database was closed.
+    /// Returns freed memory to the kernel; called after each job, and after a database was closed.
     pub release_memory: fn(),
 }
 
@@ -129,6 +129,7 @@ fn run(options: &Options, jobs: &Receiver<Job>) {
             current.set_aside(database, &panic_message(&*panic));
         }
         store = Some(current);
+        (options.release_memory)();
     }
 }
 
