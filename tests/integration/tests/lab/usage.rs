@@ -71,7 +71,20 @@ async fn usage_agrees_with_metrics_and_survives_damaged_database() {
     let world = World::up(1).await;
     world.add_tiny_image().await;
     let cli = world.cli();
-    cli.run_ok(&["vm", "create", "web", "--image", "tiny", "--cpus", "1", "--memory", "64MiB"]).await;
+    cli.run_ok(&[
+        "vm",
+        "create",
+        "web",
+        "--image",
+        "tiny",
+        "--cpus",
+        "1",
+        "--memory",
+        "128MiB",
+        "--performance",
+        "standard",
+    ])
+    .await;
     let scraper = world.issue_credentials(Role::Scraper, "prometheus");
 
     // The guest boots between two pauses, in which the metrics are read.
