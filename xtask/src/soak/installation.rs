@@ -6,7 +6,8 @@ use crate::checkout;
 /// The packages contain the programs that cargo has installed from the last commit, so one run tests both ways.
 pub(super) fn package_phases() -> Vec<Phase> {
     let root = checkout::root();
-    let install = "install --locked --force --root target/soak/install --target-dir target/soak/install/build \
+    // No directory for the build is kept: cargo would take the files of an earlier commit in it for current.
+    let install = "install --locked --force --root target/soak/install \
                    berth-cli berth-controller berth-hostd --git";
     let package = "package --programs target/soak/install/bin --out target/soak/install/packages";
     let tests = |name, test| {
