@@ -44,7 +44,7 @@ fn main() -> ExitCode {
         Some(Command::Preflight) => preflight(),
         Some(Command::Join(join)) => report_join(join.run(&arguments.config)),
         None => {
-            berth_hostsys::memory::return_large_allocations();
+            berth_hostsys::memory::configure_allocator();
             serve(&arguments)
         }
     }

@@ -59,13 +59,15 @@ pub fn available_memory(root: &Path) -> Result<Bytes, Error> {
 }
 
 /// Makes the allocator return each allocation of 128 KiB or more to the kernel as soon as it is freed. By default, it keeps
-/// such memory after the first time. Call this once when the process starts.
+/// such memory after the first time. It also gets only two arenas: calls to libvirt run on ever new threads, and a scan of 250
+/// VMs leaves 4 MiB in each arena that it uses. Call this once when the process starts.
 #[expect(unsafe_code, reason = "mallopt has no wrapper")]
-pub fn return_large_allocations() {
+pub fn configure_allocator() {
     // SAFETY: the function accepts any value, and no memory is affected that is already allocated.
     #[cfg(target_env = "gnu")]
     unsafe {
         nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, 128 << 10);
+        nix::libc::mallopt(nix::libc::M_ARENA_MAX, 2);
     }
 }
 

@@ -75,7 +75,7 @@ fn cpu_time() -> Duration {
 #[test]
 #[ignore = "takes minutes"]
 fn thirty_days_of_250_vms_stay_within_limits() {
-    berth_hostsys::memory::return_large_allocations();
+    berth_hostsys::memory::configure_allocator();
     let directory = tempfile::tempdir().unwrap();
     let options = Options {
         directory: directory.path().to_owned(),
