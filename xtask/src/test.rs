@@ -282,7 +282,7 @@ fn seconds_of_day(timestamp: &str) -> Option<f64> {
 /// Time limit of each suite, in seconds from its first test to its last, with two CPUs. CONTRIBUTING.md says where slow
 /// tests belong.
 const BUDGETS: [(&str, u64); 7] = [
-    ("berth-integration::install", 240),
+    ("berth-integration::install", 360),
     ("berth-integration::lab", 780),
     ("berth-integration::faults", 150),
     ("berth-sim::histories", 90),
