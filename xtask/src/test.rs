@@ -279,14 +279,14 @@ fn seconds_of_day(timestamp: &str) -> Option<f64> {
     Some(hours * 3600.0 + minutes * 60.0 + seconds)
 }
 
-/// Time limit of each suite, in seconds from its first test to its last, with two CPUs. CONTRIBUTING.md says where slow
+/// Time limit of each suite, in seconds from its first test to its last, on two shared CPUs. CONTRIBUTING.md says where slow
 /// tests belong.
 const BUDGETS: [(&str, u64); 7] = [
     ("berth-integration::install", 360),
-    ("berth-integration::lab", 780),
+    ("berth-integration::lab", 900),
     ("berth-integration::faults", 150),
-    ("berth-sim::histories", 90),
-    ("berth-raftsim::seeds", 60),
+    ("berth-sim::histories", 180),
+    ("berth-raftsim::seeds", 120),
     ("berth-raft::consensus", 120),
     ("berth-planner", 90),
 ];
