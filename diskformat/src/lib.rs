@@ -8,6 +8,10 @@
 //! - **raw**: a file that begins with a boot sector (`55 AA` at 510) or is a CD (ISO 9660 or UDF), and has no signature of
 //!   another format that QEMU knows. Firmware cannot boot other raw disks anyway, and this rule detects truncated
 //!   downloads, compressed files and web pages that were saved under a digest.
+//!
+//! Imports accept more formats and convert them; [`source`] checks those.
+
+pub mod source;
 
 use std::fs::File;
 use std::io;
@@ -16,6 +20,8 @@ use std::os::unix::fs::FileExt as _;
 use berth_model::Bytes;
 use berth_model::vm::VmSpec;
 use serde::{Deserialize, Serialize};
+
+pub use crate::source::sector_size;
 
 /// The format of an image or disk file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

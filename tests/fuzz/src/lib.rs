@@ -14,6 +14,7 @@ mod manifest;
 mod packet;
 mod raft;
 mod records;
+mod source;
 mod test_controller;
 
 use std::alloc::System;
@@ -28,7 +29,7 @@ pub struct Target {
     pub take: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 10] = [
     Target { name: "admin", take: admin::take },
     Target { name: "agent", take: agent::take },
     Target { name: "guest", take: guest::take },
@@ -38,6 +39,7 @@ pub const TARGETS: [Target; 9] = [
     Target { name: "packet", take: packet::take },
     Target { name: "raft", take: raft::take },
     Target { name: "records", take: records::take },
+    Target { name: "source", take: source::take },
 ];
 
 /// Maximum memory of a target, in bytes. The largest record has 64 MiB, and briefly exists twice.

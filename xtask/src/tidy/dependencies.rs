@@ -27,6 +27,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("berth-hoststorage", &["berth-diskformat", "berth-host", "berth-model"]),
     ("berth-hostsys", &["berth-host", "berth-model"]),
     ("berth-hostnet", &["berth-hostsys", "berth-model"]),
+    ("berth-transfer", &[]),
+    ("berth-import", &["berth-diskformat", "berth-model", "berth-transfer"]),
+    ("berth-backup", &["berth-frame", "berth-model", "berth-transfer"]),
     ("berth-usage", &["berth-frame", "berth-model"]),
     (
         "berth-controller",
@@ -96,6 +99,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "berth-cli",
             "berth-control",
             "berth-controller",
+            "berth-diskformat",
             "berth-frame",
             "berth-hostd",
             "berth-hostnet",

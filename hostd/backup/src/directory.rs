@@ -1,0 +1,110 @@
+//! Objects as files below a directory.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use crate::BackupError;
+use crate::repository::{MAX_OBJECT_BYTES, Store};
+
+pub(crate) struct Directory<'a>(pub(crate) &'a Path);
+
+impl Store for Directory<'_> {
+    fn get(&self, key: &str) -> Result<Option<Vec<u8>>, BackupError> {
+        let mut data = Vec::new();
+        // A longer file fails its checksum.
+        let read =
+            File::open(self.0.join(key)).and_then(|file| file.take(MAX_OBJECT_BYTES as u64).read_to_end(&mut data));
+        Ok(if_exists(read).map_err(|error| self.error("read", key, &error))?.map(|_| data))
+    }
+
+    fn put(&self, key: &str, data: Vec<u8>) -> Result<(), BackupError> {
+        let path = self.0.join(key);
+        let temporary = path.with_extension("tmp");
+        let write = || {
+            self.create_dir(parent(&path))?;
+            if_exists(fs::remove_file(&temporary))?;
+            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+            file.write_all(&data)?;
+            file.sync_all()?;
+            fs::rename(&temporary, &path)?;
+            sync_parent(&path)
+        };
+        write().map_err(|error| {
+            let _ = fs::remove_file(&temporary); // otherwise the next deletion in the series removes it
+            self.error("write", key, &error)
+        })
+    }
+
+    fn delete(&self, key: &str) -> Result<(), BackupError> {
+        let path = self.0.join(key);
+        let result = if_exists(fs::remove_file(&path)).and_then(|_| if_exists(sync_parent(&path)));
+        result.map(drop).map_err(|error| self.error("remove", key, &error))
+    }
+
+    fn list(&self, prefix: &str, visit: &mut dyn FnMut(&str)) -> Result<(), BackupError> {
+        let failed = |error| self.error("list", prefix, &error);
+        for entry in if_exists(fs::read_dir(self.0.join(prefix))).map_err(failed)?.into_iter().flatten() {
+            let entry = entry.map_err(failed)?;
+            // Hidden names belong to the file server, such as its snapshots and the `.nfs` files.
+            let name = entry.file_name();
+            let Some(name) = name.to_str().filter(|name| !name.starts_with('.')) else { continue };
+            if entry.file_type().map_err(failed)?.is_dir() {
+                self.list(&format!("{prefix}{name}/"), visit)?;
+            } else {
+                visit(&format!("{prefix}{name}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn prune(&self, prefix: &str) {
+        remove_empty(&self.0.join(prefix));
+    }
+}
+
+impl Directory<'_> {
+    /// Creates missing directories durably, but never the root.
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        if dir == self.0 || dir.try_exists()? {
+            return Ok(());
+        }
+        self.create_dir(parent(dir))?;
+        match DirBuilder::new().mode(0o700).create(dir) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+            _ => sync_parent(dir),
+        }
+    }
+
+    fn error(&self, action: &str, key: &str, error: &io::Error) -> BackupError {
+        if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+            return BackupError::NoSpace(format!("the backup directory {}", self.0.display()));
+        }
+        BackupError::Store(format!(
+            "cannot {action} {}: {error}; check that the directory is mounted and writable",
+            self.0.join(key).display()
+        ))
+    }
+}
+
+fn remove_empty(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().map_while(Result::ok) {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            remove_empty(&entry.path());
+        }
+    }
+    let _ = fs::remove_dir(dir); // fails if it is not empty
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().expect("the path is below the root")
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(parent(path))?.sync_all()
+}
+
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    result.map(Some).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(error) })
+}

@@ -1,0 +1,181 @@
+//! A repository: its marker, its manifests, and the deletion of backups.
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use berth_model::image::Sha256Digest;
+use berth_model::{Bytes, Uid};
+
+use crate::directory::Directory;
+use crate::manifest::Manifest;
+use crate::s3::Bucket;
+use crate::{BackupError, BackupId, Credentials, Description, HttpSettings, chunk};
+
+const MARKER: &str = "berth-backup-pool";
+/// Above the largest manifest and the largest chunk.
+pub(crate) const MAX_OBJECT_BYTES: usize = 65 << 20;
+/// Chunks in progress, which hide the latency of the store.
+const THREADS: usize = 4;
+
+/// For operations of one or two requests.
+static NEVER_CANCELLED: AtomicBool = AtomicBool::new(false);
+
+#[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "there is one value per operation")]
+pub enum Location {
+    /// An existing directory.
+    Directory(PathBuf),
+    S3 {
+        /// `http[s]://server/bucket[/prefix]`.
+        url: String,
+        /// Empty means `us-east-1`, which stores without regions expect.
+        region: String,
+        credentials: Credentials,
+        http: HttpSettings,
+    },
+}
+
+/// Objects by key. Changes are atomic, and durable when they return.
+pub(crate) trait Store {
+    fn get(&self, key: &str) -> Result<Option<Vec<u8>>, BackupError>;
+    fn put(&self, key: &str, data: Vec<u8>) -> Result<(), BackupError>;
+    /// Succeeds if the object does not exist.
+    fn delete(&self, key: &str) -> Result<(), BackupError>;
+    /// Visits all keys below a prefix that ends with a slash.
+    fn list(&self, prefix: &str, visit: &mut dyn FnMut(&str)) -> Result<(), BackupError>;
+    /// Removes empty directories below a prefix, if the store has directories.
+    fn prune(&self, _prefix: &str) {}
+}
+
+#[derive(Clone, Debug)]
+pub struct Repository {
+    location: Location,
+    pool: Uid,
+}
+
+impl Repository {
+    pub fn new(location: Location, pool: Uid) -> Self {
+        Self { location, pool }
+    }
+
+    /// Claims the location for the pool, unless it belongs to another one.
+    pub fn write_marker(&self) -> Result<(), BackupError> {
+        let store = self.connect(&NEVER_CANCELLED)?;
+        if store.get(MARKER)?.is_none() {
+            store.put(MARKER, format!("{}\n", self.pool).into_bytes())?;
+        }
+        self.check_marker()
+    }
+
+    /// Checks that the location is reachable and belongs to the pool.
+    pub fn check_marker(&self) -> Result<(), BackupError> {
+        self.open(&NEVER_CANCELLED).map(drop)
+    }
+
+    pub fn describe(&self, id: BackupId) -> Result<Description, BackupError> {
+        let (manifest, sha256) = load_manifest(&*self.open(&NEVER_CANCELLED)?, id)?;
+        Ok(Description { size: Bytes(manifest.layout.size), attachment: manifest.attachment, sha256 })
+    }
+
+    /// Removes a backup if it exists, and then everything in its series that no other backup uses.
+    pub fn delete(&self, id: BackupId, cancel: &AtomicBool) -> Result<(), BackupError> {
+        let store = self.open(cancel)?;
+        store.delete(&manifest_key(id))?;
+        let (mut backups, mut garbage, mut used) = (Vec::new(), Vec::new(), HashSet::new());
+        let prefix = manifest_prefix(id.series);
+        store.list(&prefix, &mut |key| match key.strip_prefix(&prefix).map(str::parse) {
+            Some(Ok(backup)) => backups.push(backup),
+            _ => garbage.push(key.to_owned()),
+        })?;
+        for backup in backups {
+            match load_manifest(&*store, BackupId { backup, ..id }) {
+                Ok((manifest, _)) => used.extend(manifest.chunks.into_iter().map(|(_, digest)| Sha256Digest(digest))),
+                Err(BackupError::NotFound(_)) if backup == id.backup => {}
+                // An unreadable manifest may use any chunk. They are removed when that backup is deleted.
+                Err(BackupError::Damaged(_) | BackupError::Invalid(_)) => return Ok(()),
+                Err(error) => return Err(error),
+            }
+        }
+        store.list(&chunk::prefix(id.series), &mut |key| {
+            if chunk::digest_in(key).is_none_or(|digest| !used.contains(&digest)) {
+                garbage.push(key.to_owned());
+            }
+        })?;
+        self.in_parallel(&garbage, cancel, |store, key| store.delete(key))?;
+        store.prune(&format!("series/{}/", id.series));
+        Ok(())
+    }
+
+    /// Connects and checks the marker. Without it, backups could fill the empty directory below a missing mount.
+    pub(crate) fn open<'a>(&'a self, cancel: &'a AtomicBool) -> Result<Box<dyn Store + 'a>, BackupError> {
+        let store = self.connect(cancel)?;
+        match store.get(MARKER)? {
+            Some(marker) if marker.trim_ascii() == self.pool.as_str().as_bytes() => Ok(store),
+            Some(_) => Err(BackupError::Marker(format!(
+                "the location belongs to another pool; choose another one, or remove its file {MARKER} if that pool \
+                 no longer exists"
+            ))),
+            None => Err(BackupError::Marker(format!(
+                "the location has no file {MARKER}; check that it is mounted and was not emptied"
+            ))),
+        }
+    }
+
+    fn connect<'a>(&'a self, cancel: &'a AtomicBool) -> Result<Box<dyn Store + 'a>, BackupError> {
+        Ok(match &self.location {
+            Location::Directory(root) => Box::new(Directory(root)),
+            Location::S3 { url, region, credentials, http } => {
+                Box::new(Bucket::new(url, region, credentials, http, cancel)?)
+            }
+        })
+    }
+
+    /// Processes items on several threads, each with its own connection, until the first error.
+    pub(crate) fn in_parallel<T: Sync>(
+        &self,
+        items: &[T],
+        cancel: &AtomicBool,
+        process: impl Fn(&dyn Store, &T) -> Result<(), BackupError> + Sync,
+    ) -> Result<(), BackupError> {
+        let (next, first_error) = (AtomicUsize::new(0), Mutex::new(None));
+        let work = || {
+            let store = self.connect(cancel)?;
+            while !cancel.load(Ordering::Relaxed) {
+                let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) else { return Ok(()) };
+                process(&*store, item)?;
+            }
+            Err(BackupError::Cancelled)
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..THREADS {
+                scope.spawn(|| {
+                    if let Err(error) = work() {
+                        next.store(items.len(), Ordering::Relaxed);
+                        lock(&first_error).get_or_insert(error);
+                    }
+                });
+            }
+        });
+        lock(&first_error).take().map_or(Ok(()), Err)
+    }
+}
+
+/// Ignores poisoning: the panic of a thread ends the operation when the threads are joined.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn manifest_prefix(series: Uid) -> String {
+    format!("series/{series}/backups/")
+}
+
+pub(crate) fn manifest_key(id: BackupId) -> String {
+    format!("{}{}", manifest_prefix(id.series), id.backup)
+}
+
+pub(crate) fn load_manifest(store: &dyn Store, id: BackupId) -> Result<(Manifest, Sha256Digest), BackupError> {
+    let bytes = store.get(&manifest_key(id))?.ok_or(BackupError::NotFound(id.backup))?;
+    Ok((Manifest::decode(id, &bytes)?, chunk::sha256(&bytes)))
+}

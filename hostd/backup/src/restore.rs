@@ -1,0 +1,56 @@
+//! Writes a backup to a disk.
+
+use std::sync::Mutex;
+
+use berth_model::Bytes;
+use berth_model::image::Sha256Digest;
+
+use crate::manifest::Layout;
+use crate::nbd::Disk;
+use crate::repository::{load_manifest, lock};
+use crate::{BackupError, BackupId, Control, Export, Repository, chunk};
+
+impl Repository {
+    /// Replaces the content of a disk, and flushes it. The rest of a larger disk becomes zeros. Each chunk is verified
+    /// before it is written; after an error the disk is incomplete.
+    ///
+    /// `expected` is the digest from the backup's summary. With it, even a deliberate change of the backup is detected.
+    pub fn restore(
+        &self,
+        id: BackupId,
+        expected: Option<Sha256Digest>,
+        export: &Export,
+        control: Control<'_>,
+    ) -> Result<(), BackupError> {
+        let (manifest, sha256) = load_manifest(&*self.open(control.cancel)?, id)?;
+        if let Some(expected) = expected.filter(|expected| *expected != sha256) {
+            return Err(BackupError::Damaged(format!("its manifest has the checksum {sha256}, not {expected}")));
+        }
+        let mut disk = Disk::connect(export, None)?;
+        let target = Layout { size: disk.size(), ..manifest.layout };
+        if target.size < manifest.layout.size {
+            let (needed, size) = (Bytes(manifest.layout.size), Bytes(target.size));
+            return Err(BackupError::Invalid(format!("the backup needs a disk of at least {needed}, not {size}")));
+        }
+        let status = disk.status(target, control.cancel)?;
+        let indexes: Vec<_> =
+            (0..target.count()).filter(|index| status[*index].has_data || manifest.chunk(*index).is_some()).collect();
+        let total = indexes.iter().map(|index| target.length(*index) as u64).sum();
+        let shared = Mutex::new((disk, 0));
+        self.in_parallel(&indexes, control.cancel, |store, &index| {
+            let data = match manifest.chunk(index) {
+                Some(digest) => chunk::load(store, id.series, digest, manifest.layout.length(index))?,
+                None => Vec::new(),
+            };
+            let (disk, done) = &mut *lock(&shared);
+            disk.write(target.offset(index), &data, status[index].has_data)?;
+            if data.len() < target.length(index) {
+                disk.write_zeros(target.offset(index) + data.len() as u64, target.length(index) - data.len())?;
+            }
+            *done += target.length(index) as u64;
+            (control.progress)(*done, total);
+            Ok(())
+        })?;
+        lock(&shared).0.flush()
+    }
+}

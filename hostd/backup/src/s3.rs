@@ -1,0 +1,197 @@
+//! Objects in an S3-compatible store, addressed in path style and signed with Signature Version 4.
+
+use std::sync::atomic::AtomicBool;
+
+use berth_transfer::{Client, HttpError, HttpSettings, printable, redacted};
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+use roxmltree::{Document, Node};
+use rusty_s3::Method;
+use url::Url;
+
+use crate::repository::{MAX_OBJECT_BYTES, Store};
+use crate::{BackupError, Credentials};
+
+/// With the default delay they span 15 s.
+const MAX_ATTEMPTS: u32 = 5;
+/// As much as S3 tolerates between two clocks.
+const SIGNATURE_SECONDS: u64 = 900;
+
+pub(crate) struct Bucket<'a> {
+    client: Client<'a>,
+    /// Its path is the bucket's name.
+    url: Url,
+    /// Empty, or ends with a slash.
+    prefix: String,
+    region: &'a str,
+    credentials: &'a Credentials,
+}
+
+impl<'a> Bucket<'a> {
+    pub(crate) fn new(
+        url: &str,
+        region: &'a str,
+        credentials: &'a Credentials,
+        http: &'a HttpSettings,
+        cancel: &'a AtomicBool,
+    ) -> Result<Self, BackupError> {
+        let (url, prefix) = split_url(url).ok_or_else(|| {
+            BackupError::Invalid(
+                "the store's URL must be https://SERVER/BUCKET[/PREFIX], with only letters, digits and ._-/ in its path".to_owned(),
+            )
+        })?;
+        // No guard: only administrators create pools, and their store is often in the management network.
+        let client = Client::new(http, None, cancel).map_err(|error| BackupError::Store(error.to_string()))?;
+        Ok(Self { client, url, prefix, region: if region.is_empty() { "us-east-1" } else { region }, credentials })
+    }
+
+    fn object_url(&self, key: &str) -> Url {
+        let mut url = self.url.clone();
+        url.set_path(&format!("{}/{}{key}", self.url.path(), self.prefix));
+        url
+    }
+
+    /// Returns the response's body; `None` if the object does not exist. `query` is sorted by name.
+    fn request(
+        &self,
+        method: Method,
+        url: &Url,
+        query: &[(&str, &str)],
+        body: &Bytes,
+    ) -> Result<Option<Vec<u8>>, BackupError> {
+        let mut result = self.attempt(method, url, query, body);
+        for failures in 1..MAX_ATTEMPTS {
+            if matches!(result, Err(HttpError::Transient(_))) {
+                result = self.client.back_off(failures).and_then(|()| self.attempt(method, url, query, body));
+            }
+        }
+        let (status, body) = result.map_err(|error| match error {
+            HttpError::Cancelled => BackupError::Cancelled,
+            HttpError::Transient(reason) => {
+                self.error(&format!("{reason}, in {MAX_ATTEMPTS} attempts; check the server"))
+            }
+            HttpError::Permanent(reason) => self.error(&reason),
+        })?;
+        if status.is_success() {
+            return Ok(Some(body));
+        }
+        let code = error_code(&body);
+        let remedy = match (status.as_u16(), code.as_str()) {
+            (404, "NoSuchKey") => return Ok(None),
+            (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
+                return Err(BackupError::NoSpace(format!("the store {}", redacted(&self.url))));
+            }
+            (_, "NoSuchBucket") => "create the bucket first",
+            (401 | 403, _) => "check the keys in the secret, their rights, and the host's clock",
+            _ => "check the pool's URL and region",
+        };
+        Err(self.error(&format!("the server answered {status} ({code}); {remedy}")))
+    }
+
+    fn attempt(
+        &self,
+        method: Method,
+        url: &Url,
+        query: &[(&str, &str)],
+        body: &Bytes,
+    ) -> Result<(StatusCode, Vec<u8>), HttpError> {
+        let Credentials { access_key, secret_key, session_token } = self.credentials;
+        let signed = rusty_s3::signing::sign(
+            &jiff::Timestamp::now(),
+            method,
+            url.clone(),
+            access_key,
+            secret_key,
+            session_token.as_deref(),
+            self.region,
+            SIGNATURE_SECONDS,
+            query.iter().copied(),
+            std::iter::empty(),
+        );
+        let method = method.to_str().parse().expect("S3 uses standard methods");
+        let response = self.client.send(method, &signed, HeaderMap::new(), body.clone())?;
+        let (status, is_transient) = (response.status(), response.is_transient_failure());
+        let body = response.bytes(MAX_OBJECT_BYTES)?;
+        if is_transient || (status == StatusCode::BAD_REQUEST && error_code(&body) == "RequestTimeout") {
+            return Err(HttpError::Transient(format!("the server answered {status}")));
+        }
+        Ok((status, body))
+    }
+
+    fn error(&self, reason: &str) -> BackupError {
+        BackupError::Store(format!("cannot use the store {}: {reason}", redacted(&self.url)))
+    }
+}
+
+impl Store for Bucket<'_> {
+    fn get(&self, key: &str) -> Result<Option<Vec<u8>>, BackupError> {
+        self.request(Method::Get, &self.object_url(key), &[], &Bytes::new())
+    }
+
+    fn put(&self, key: &str, data: Vec<u8>) -> Result<(), BackupError> {
+        let response = self.request(Method::Put, &self.object_url(key), &[], &data.into())?;
+        response.map(drop).ok_or_else(|| self.error("the server did not store an object; check the pool's URL"))
+    }
+
+    fn delete(&self, key: &str) -> Result<(), BackupError> {
+        self.request(Method::Delete, &self.object_url(key), &[], &Bytes::new()).map(drop)
+    }
+
+    /// Anything unexpected is an error: after an incomplete list of manifests, chunks in use would be deleted.
+    fn list(&self, prefix: &str, visit: &mut dyn FnMut(&str)) -> Result<(), BackupError> {
+        let invalid = || self.error("its list of objects is invalid; check that it supports ListObjectsV2");
+        let full_prefix = format!("{}{prefix}", self.prefix);
+        let mut token: Option<String> = None;
+        loop {
+            let mut query = Vec::from_iter(token.as_deref().map(|token| ("continuation-token", token)));
+            query.extend([("list-type", "2"), ("prefix", &full_prefix)]);
+            let body = self.request(Method::Get, &self.url, &query, &Bytes::new())?.ok_or_else(invalid)?;
+            let document = parse_xml(&body).ok_or_else(invalid)?;
+            let root = document.root_element();
+            for object in root.children().filter(|node| node.has_tag_name("Contents")) {
+                let key = child_text(object, "Key").filter(|key| key.starts_with(&full_prefix)).ok_or_else(invalid)?;
+                if is_plain_path(key) {
+                    visit(&key[self.prefix.len()..]);
+                }
+            }
+            match (child_text(root, "IsTruncated"), child_text(root, "NextContinuationToken")) {
+                (Some("false"), _) => return Ok(()),
+                (Some("true"), Some(next)) if token.as_deref() != Some(next) => token = Some(next.to_owned()),
+                _ => return Err(invalid()),
+            }
+        }
+    }
+}
+
+/// The URL of the bucket, and the prefix of keys.
+fn split_url(text: &str) -> Option<(Url, String)> {
+    let mut url = Url::parse(text).ok()?;
+    let path = format!("{}/", url.path().trim_matches('/'));
+    let (bucket, prefix) = path.split_once('/')?;
+    let is_valid = matches!(url.scheme(), "http" | "https")
+        && !url.authority().contains('@')
+        && url.query().is_none()
+        && is_plain_path(path.trim_end_matches('/'));
+    url.set_path(bucket);
+    is_valid.then(|| (url, prefix.to_owned()))
+}
+
+/// Whether a path is the same in a key, a URL and a signature. Berth writes no other keys.
+fn is_plain_path(path: &str) -> bool {
+    path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte))
+        && !path.split('/').any(|part| matches!(part, "" | "." | ".."))
+}
+
+fn parse_xml(body: &[u8]) -> Option<Document<'_>> {
+    Document::parse(str::from_utf8(body).ok()?).ok()
+}
+
+fn child_text<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
+    node.children().find(|child| child.has_tag_name(name))?.text()
+}
+
+/// Only the code of an error is shown; the rest may repeat the access key and the signature.
+fn error_code(body: &[u8]) -> String {
+    let code = parse_xml(body).and_then(|document| child_text(document.root_element(), "Code").map(printable));
+    code.unwrap_or_else(|| "no S3 error code".to_owned())
+}

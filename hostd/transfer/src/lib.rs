@@ -1,0 +1,34 @@
+//! What imports and backups share: a blocking HTTP client, and child processes that end with the daemon.
+
+mod client;
+mod guard;
+mod process;
+mod settings;
+#[cfg(feature = "testing")]
+pub mod testing;
+
+pub use client::{Client, HttpError, Response, basic_authorization, redacted};
+pub use guard::AddressGuard;
+pub use process::Process;
+pub use settings::HttpSettings;
+
+/// Whether all bytes are zero.
+pub fn is_zero(data: &[u8]) -> bool {
+    // A comparison of slices is one `memcmp`, which is fast in development builds too.
+    data.first().is_none_or(|first| *first == 0 && data[1..] == data[..data.len() - 1])
+}
+
+/// Decodes a secret that was saved by an editor or a shell: UTF-8 with or without a byte order mark, or the UTF-16
+/// that PowerShell writes.
+pub fn secret_text(secret: &[u8]) -> Option<String> {
+    if let Some(utf16) = secret.strip_prefix(&[0xff, 0xfe]) {
+        let units: Vec<u16> = utf16.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect();
+        return String::from_utf16(&units).ok();
+    }
+    Some(str::from_utf8(secret).ok()?.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Shortens text from a server or a child process to one line that is safe in logs and terminals.
+pub fn printable(text: &str) -> String {
+    text.trim().chars().map(|character| if character.is_control() { ' ' } else { character }).take(300).collect()
+}
