@@ -2,6 +2,9 @@
 //!
 //! A qcow2 source is converted too: the result has no compressed clusters, snapshots or bitmaps, and its tables were
 //! written on this host. Clusters are written in order, so the same source gives the same digest.
+//!
+//! Two sources stay as they are: a CD, and an upload that VMs can use directly. Users of `berth image create --file`
+//! rely on the image having the digest of their file.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -19,7 +22,7 @@ use crate::checksum::Hasher;
 use crate::pipeline::Received;
 use crate::sandbox::{INPUT, OUTPUT, Sandbox};
 use crate::work_dir::{DECOMPRESSED, EXTRACTED, RESULT, SparseFile, read_pieces, reserve_reached};
-use crate::{Context, ImportError, Imported, Phase, SourceFormat, Step};
+use crate::{Context, ImportError, Imported, Phase, Source, SourceFormat, Step};
 
 /// How often progress, free space and cancellation are checked, and the result is flushed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,9 +35,11 @@ pub(crate) fn convert(context: Context<'_>, received: &Received) -> Result<Impor
     let source = inspect(&input)?;
     settings.check_size(source.virtual_size.0)?;
     let path = dir.path(RESULT);
-    let format = if source.format == SourceFormat::Iso {
+    let is_plain_upload = matches!(job.source, Source::Upload { .. }) && received.compression.is_none();
+    let unchanged = read_image_header(&input).ok().filter(|_| is_plain_upload || source.format == SourceFormat::Iso);
+    let format = if let Some(header) = &unchanged {
         fs::hard_link(&received.path, &path)?;
-        ImageFormat::Raw
+        header.format
     } else {
         File::create_new(&path)?;
         ImageFormat::Qcow2
@@ -44,14 +49,14 @@ pub(crate) fn convert(context: Context<'_>, received: &Received) -> Result<Impor
         let (writing, written) = mpsc::sync_channel(0);
         let output = &output;
         let flusher = std::thread::Builder::new().spawn_scoped(scope, move || flush(output, &written))?;
-        if format == ImageFormat::Qcow2 {
+        if unchanged.is_none() {
             run_converter(context, input, &source, output, received.transferred)?;
         }
         output.set_permissions(Permissions::from_mode(0o644))?;
         (job.reached)(Step::Converted);
         drop(writing);
         let mut hasher = Hasher::new(None);
-        let is_source = format == ImageFormat::Raw && received.compression.is_none();
+        let is_source = unchanged.is_some() && received.compression.is_none();
         if !is_source {
             let length = output.metadata()?.len();
             read_pieces(output, 0, length, |piece, done| {

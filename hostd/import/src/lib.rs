@@ -15,6 +15,7 @@ mod unpack;
 mod work_dir;
 
 use std::fmt;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -155,7 +156,7 @@ pub struct Imported {
     /// The synced result, in the work directory.
     pub path: PathBuf,
     pub sha256: Sha256Digest,
-    /// Raw for a CD, otherwise qcow2.
+    /// Raw for a CD and for an uploaded raw disk, otherwise qcow2.
     pub format: ImageFormat,
     pub file_size: Bytes,
     pub virtual_size: Bytes,
@@ -224,6 +225,9 @@ pub fn append_upload(work_dir: &Path, offset: u64, data: &[u8], settings: &Setti
     let mut file = SparseFile::open(&dir.path(SOURCE), settings)?;
     if offset != file.length() {
         return Err(ImportError::UploadOffset { offset, length: file.length() });
+    }
+    if !data.is_empty() && dir.path(SOURCE).metadata()?.nlink() > 1 {
+        return Err(ImportError::Source("the upload is imported already; create another image".to_owned()));
     }
     file.append(data)?;
     Ok(file.length())

@@ -2,7 +2,7 @@
 //!
 //! Only the result is synced. The other files survive the daemon in the page cache, but a power cut may leave gaps in
 //! them that nothing would detect, so they are valid only during the boot that wrote them. Files are unlinked instead
-//! of truncated, because the result of a CD is a hard link to one of them.
+//! of truncated, because the result may be a hard link to one of them.
 
 use std::fs::{self, File, Permissions};
 use std::io;

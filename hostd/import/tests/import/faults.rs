@@ -26,7 +26,7 @@ fn killed_daemon_continues_at_every_step() {
         host.run(&Job { work_dir: Path::new(&dir), reached: &reached, ..host.url_job(&url) }).unwrap();
         return;
     }
-    let expected = Host::new().upload(&disk()).unwrap().sha256;
+    let expected = Host::new().import(&disk()).unwrap().sha256;
     for step in [Step::Receiving, Step::Received, Step::Converting, Step::Converted] {
         let (host, file) = (Host::new(), compress(Compression::Gzip, &disk()));
         let server = Server::start(move |request, stream| serve(request, stream, &file, 100_000));
@@ -61,7 +61,7 @@ fn endless_image(host: &Host) -> Vec<u8> {
     patch(&mut file, first_level, &table.to_be_bytes());
     file.extend((1 << 62 | (table + CLUSTER)).to_be_bytes().repeat(CLUSTER / 8));
     file.extend(compress(Compression::Zstd, &vec![0; CLUSTER]));
-    file
+    compress(Compression::Zstd, &file)
 }
 
 #[test]
@@ -71,26 +71,26 @@ fn killed_converter_fails_and_keeps_the_source() {
     let reached = |step| _ = (step == Step::Converting).then(|| kill(converter(&host).unwrap(), Signal::SIGKILL));
     assert_fails(host.run(&Job { reached: &reached, ..host.job(Source::Upload { size }) }), "qemu-img was killed");
     assert_eq!(upload_length(&host.work_dir).unwrap(), size);
-    fs::write(host.work_dir.join("source"), disk()).unwrap();
-    host.assert_content(host.run(&host.job(Source::Upload { size: 1 << 20 })), &disk());
+    host.assert_content(host.import(&disk()), &disk());
 }
 
 #[test]
 fn endless_conversion_times_out() {
     let mut host = Host::new();
     host.settings.convert_timeout = Duration::ZERO;
-    assert_fails(host.upload(&endless_image(&host)), "did not finish");
+    assert_fails(host.import(&endless_image(&host)), "did not finish");
     assert_eq!(converter(&host), None);
 }
 
 #[test]
 fn reserve_is_kept() {
     let mut host = Host::new();
-    append_upload(&host.work_dir, 0, &disk(), &host.settings).unwrap();
+    let size = append_upload(&host.work_dir, 0, &host.converted("vmdk"), &host.settings).unwrap();
     host.settings.reserve = Bytes::gib(1 << 30);
-    assert_fails(host.run(&host.job(Source::Upload { size: 1 << 20 })), "must remain free");
-    assert_eq!(upload_length(&host.work_dir).unwrap(), 1 << 20);
-    assert!(matches!(append_upload(&host.work_dir, 1 << 20, b"a", &host.settings), Err(ImportError::NoSpace { .. })));
+    assert_fails(host.run(&host.job(Source::Upload { size })), "must remain free");
+    assert!(matches!(append_upload(&host.work_dir, size, b"a", &host.settings), Err(ImportError::NoSpace { .. })));
+    host.settings.reserve = Bytes(0);
+    host.assert_content(host.run(&host.job(Source::Upload { size })), &disk());
 }
 
 #[test]
@@ -130,6 +130,7 @@ fn upload_resumes_at_its_length() {
     assert_fails(host.run(&job), "500001 of the 1048576 bytes");
     append(upload_length(&host.work_dir).unwrap(), &disk[500_001..]).unwrap();
     host.assert_content(host.run(&job), &disk);
+    assert!(append(1 << 20, b"a").unwrap_err().to_string().contains("imported already"));
     fs::write(host.work_dir.join("boot-id"), "an earlier boot").unwrap();
     assert_eq!(upload_length(&host.work_dir).unwrap(), 0);
     assert_fails(host.run(&job), "has 0 of");

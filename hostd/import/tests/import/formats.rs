@@ -31,12 +31,12 @@ fn every_format_converts_unless_it_is_truncated() {
     for (format, arguments) in VARIANTS {
         println!("{arguments}");
         let file = host.converted(arguments);
-        let image = host.assert_content(host.upload(&file), &disk());
+        let image = host.assert_content(host.import(&file), &disk());
         assert_eq!((image.source_format, image.format, image.compression), (format, ImageFormat::Qcow2, None));
         assert_eq!((image.source_sha256, image.source_size.0), (sha256(&file), file.len() as u64));
         let data_end = file.chunks(512).rposition(|sector| !berth_transfer::is_zero(sector)).unwrap() * 512;
         for length in [data_end - 2048, data_end / 2] {
-            assert_fails(host.upload(&file[..length]), "truncated");
+            assert_fails(host.import(&file[..length]), "truncated");
         }
     }
 }
@@ -47,10 +47,20 @@ fn compressed_sources_may_have_several_streams() {
     for file in [disk(), host.converted("qcow2"), host.converted("vpc -o force_size=on,subformat=fixed")] {
         for compression in COMPRESSIONS {
             let packed = [compress(compression, &file[..1000]), compress(compression, &file[1000..])].concat();
-            let image = host.assert_content(host.upload(&packed), &disk());
+            let image = host.assert_content(host.import(&packed), &disk());
             assert_eq!((image.compression, image.source_sha256), (Some(compression), sha256(&packed)));
-            assert_fails(host.upload(&packed[..packed.len() - 3]), "truncated");
+            assert_fails(host.import(&packed[..packed.len() - 3]), "truncated");
         }
+    }
+}
+
+#[test]
+fn usable_upload_keeps_its_digest() {
+    let host = Host::new();
+    for (format, is_kept) in [("raw", true), ("qcow2 -c", true), ("vpc -o force_size=on,subformat=fixed", false)] {
+        let file = host.converted(format);
+        assert_eq!(host.assert_content(host.upload(&file), &disk()).sha256 == sha256(&file), is_kept, "{format}");
+        assert_fails(host.upload(&file[..file.len() - 4096]), "truncated");
     }
 }
 
@@ -58,18 +68,18 @@ fn compressed_sources_may_have_several_streams() {
 fn cd_stays_raw() {
     let host = Host::new();
     for file in [cd(), compress(COMPRESSIONS[1], &cd())] {
-        let image = host.assert_content(host.upload(&file), &cd());
+        let image = host.assert_content(host.import(&file), &cd());
         assert_eq!((image.source_format, image.sha256), (SourceFormat::Iso, sha256(&cd())));
     }
-    assert_fails(host.upload(&cd()[..512 << 10]), "truncated");
+    assert_fails(host.import(&cd()[..512 << 10]), "truncated");
 }
 
 #[test]
 fn internal_snapshots_are_dropped() {
     let host = Host::new();
-    let plain = host.upload(&host.converted("qcow2")).unwrap();
+    let plain = host.import(&host.converted("qcow2")).unwrap();
     run_qemu_img(&["snapshot", "-c", "before", &host.path("converted")]);
-    assert_eq!(host.upload(&fs::read(host.path("converted")).unwrap()).unwrap().sha256, plain.sha256);
+    assert_eq!(host.import(&fs::read(host.path("converted")).unwrap()).unwrap().sha256, plain.sha256);
 }
 
 #[test]
@@ -80,8 +90,8 @@ fn vmdk_may_have_its_header_in_a_footer() {
     (end[0], end[12]) = (1, 3);
     patch(&mut end, 512, &file[..512]);
     patch(&mut file, 56, &[0xff; 8]);
-    assert_fails(host.upload(&file), "footer is missing");
-    host.assert_content(host.upload(&[file, end].concat()), &disk());
+    assert_fails(host.import(&file), "footer is missing");
+    host.assert_content(host.import(&[file, end].concat()), &disk());
 }
 
 #[test]
@@ -94,9 +104,9 @@ fn sector_size_follows_the_partition_table() {
         patch(&mut disk, sector + 72, &[2, 0, 0, 0, 0, 0, 0, 0, 128, 0, 0, 0, 128]);
         disk[2 * sector] = 1;
         patch(&mut disk, 2 * sector + 40, &((1 << 20) / sector - 1).to_le_bytes());
-        let image = host.assert_content(host.upload(&disk), &disk);
+        let image = host.assert_content(host.import(&disk), &disk);
         assert_eq!(sector_size(&File::open(image.path).unwrap()).unwrap() as usize, sector);
-        assert_fails(host.upload(&disk[..disk.len() - sector]), "truncated");
+        assert_fails(host.import(&disk[..disk.len() - sector]), "truncated");
     }
 }
 
@@ -106,7 +116,7 @@ fn vhdx_may_have_4096_byte_sectors() {
     let mut file = host.converted("vhdx -o block_size=1M");
     assert_eq!(file[VHDX_PARAMETERS + 32..][..4], 512_u32.to_le_bytes());
     patch(&mut file, VHDX_PARAMETERS + 32, &[4096_u32.to_le_bytes(); 2].concat());
-    host.assert_content(host.upload(&file), &disk());
+    host.assert_content(host.import(&file), &disk());
 }
 
 #[test]

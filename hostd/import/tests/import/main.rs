@@ -18,7 +18,7 @@ use berth_diskformat::testing::run_qemu_img;
 use berth_import::{Compression, ImportError, Imported, Job, Settings, Source, append_upload, import};
 use berth_model::Bytes;
 use berth_model::image::Sha256Digest;
-use berth_transfer::testing::{Request, noise, respond};
+use berth_transfer::testing::{Request, Server, noise, respond};
 use tempfile::TempDir;
 
 struct Host {
@@ -54,6 +54,12 @@ impl Host {
 
     fn download(&self, url: &str) -> Result<Imported, ImportError> {
         self.run(&self.url_job(url))
+    }
+
+    /// Downloads the data from a new server.
+    fn import(&self, data: &[u8]) -> Result<Imported, ImportError> {
+        let data = data.to_vec();
+        self.download(&Server::start(move |_, stream| respond(stream, 200, &[], &data)).url)
     }
 
     fn upload(&self, data: &[u8]) -> Result<Imported, ImportError> {

@@ -68,7 +68,7 @@ fn huge_virtual_size_is_refused() {
     let host = Host::new();
     assert_refused(&host, &create(&host, &["qcow2"], "100T"), "at most 64Ti");
     assert_refused(&host, &create(&host, &["qcow2"], "3T"), "limit of 2Ti");
-    assert!(host.upload(&create(&host, &["qcow2"], "2T")).unwrap().file_size < Bytes::mib(1));
+    assert!(host.import(&create(&host, &["qcow2"], "2T")).unwrap().file_size < Bytes::mib(1));
 }
 
 #[test]
@@ -104,5 +104,5 @@ fn other_files_are_refused_with_their_kind() {
     assert_refused(&host, b"PK\x03\x04", "zip archive");
     let mut damaged = host.converted("qcow2 -c");
     patch(&mut damaged, 5 << 16, &[0xff; 64]);
-    assert_refused(&host, &damaged, "cannot be converted");
+    assert_fails(host.import(&damaged), "cannot be converted");
 }
