@@ -20,12 +20,14 @@ impl Credentials {
     pub fn parse(secret: &[u8]) -> Result<Self, BackupError> {
         let text = secret_text(secret).unwrap_or_default();
         let text = text.trim();
-        let json: Value = serde_json::from_str(text).unwrap_or_default();
+        let json = if text.starts_with('{') { serde_json::from_str(text) } else { Ok(Value::Null) };
+        let json =
+            json.map_err(|error| BackupError::Invalid(format!("the secret is invalid JSON in line {}", error.line())))?;
         let fields = json_fields(&json).unwrap_or_else(|| text_fields(text));
         let field = |names: &[&str]| {
             fields.iter().find_map(|(name, value)| {
-                let name = name.to_ascii_lowercase().replace(['_', '-', ' '], "");
-                let value = value.trim().trim_matches(['"', '\'']);
+                let name = unquoted(name).to_ascii_lowercase().replace(['_', '-', ' '], "");
+                let value = unquoted(value);
                 (names.contains(&name.trim_start_matches("export").trim_start_matches("aws")) && !value.is_empty())
                     .then_some(value)
             })
@@ -34,14 +36,15 @@ impl Credentials {
             (None, None) if json.is_null() && !text.contains(char::is_whitespace) => text.split_once(':'),
             (access_key, secret_key) => access_key.zip(secret_key),
         };
+        let is_key = |key: &str| !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_graphic());
         match keys {
-            Some((access_key, secret_key)) if !access_key.is_empty() && !secret_key.is_empty() => Ok(Self {
+            Some((access_key, secret_key)) if is_key(access_key) && is_key(secret_key) => Ok(Self {
                 access_key: access_key.to_owned(),
                 secret_key: secret_key.to_owned(),
                 session_token: field(&["sessiontoken"]).map(str::to_owned),
             }),
             _ => Err(BackupError::Invalid(
-                "the secret has no S3 credentials; write the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..."
+                "the secret has no valid S3 credentials; write the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..."
                     .to_owned(),
             )),
         }
@@ -54,6 +57,14 @@ impl fmt::Debug for Credentials {
     }
 }
 
+/// A name or value without its quotes, and without a comment after it.
+fn unquoted(text: &str) -> &str {
+    let text = text.trim();
+    let quoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.split_once(quote));
+    let commented = text.split_once(char::is_whitespace).filter(|(_, rest)| rest.trim_start().starts_with(['#', ';']));
+    quoted.or(commented).map_or(text, |(value, _)| value)
+}
+
 fn json_fields(json: &Value) -> Option<Vec<(&str, &str)>> {
     let object = [&json["AccessKey"], &json["Credentials"], json].into_iter().find_map(Value::as_object)?;
     Some(object.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_str()?))).collect())
@@ -62,10 +73,10 @@ fn json_fields(json: &Value) -> Option<Vec<(&str, &str)>> {
 fn text_fields(text: &str) -> Vec<(&str, &str)> {
     let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])).collect();
     if let [names, values] = lines[..]
-        && names.contains(',')
+        && let Some(separator) = names.matches([',', ';', '\t']).next()
         && !names.contains(['=', ':'])
     {
-        return names.split(',').zip(values.split(',')).collect();
+        return names.split(separator).zip(values.split(separator)).collect();
     }
     let default = lines.iter().position(|line| *line == "[default]");
     let start = default.or_else(|| lines.iter().position(|line| line.starts_with('['))).map_or(0, |header| header + 1);
@@ -85,6 +96,9 @@ mod tests {
         let expected = Credentials { access_key: "AK".to_owned(), secret_key: "s/+=".to_owned(), session_token: None };
         for secret in [
             "AK:s/+=\n",
+            "access_key=AK  # ours\rsecret_key='s/+=' ; new",
+            "\"Access key ID\";\"Secret access key\"\n\"AK\";\"s/+=\"",
+            "Access key ID\tSecret access key\nAK\ts/+=",
             "\u{feff}AWS_ACCESS_KEY_ID=AK\r\nAWS_SECRET_ACCESS_KEY=s/+=\r\n",
             "# keys\nexport AWS_SECRET_ACCESS_KEY='s/+='\nexport AWS_ACCESS_KEY_ID=\"AK\"",
             "[a]\naws_access_key_id = X\n[default]\naws_access_key_id = AK\naws_secret_access_key = s/+=\n[b]\naws_session_token = X",
@@ -102,7 +116,16 @@ mod tests {
 
     #[test]
     fn incomplete_credentials_are_refused() {
-        for secret in ["", "hunter2", "hunter2:", "secret_key:hunter2", r#"{"a":"hunter2"}"#] {
+        for secret in [
+            "",
+            "hunter2",
+            "hunter2:",
+            "secret_key:hunter2",
+            r#"{"a":"hunter2"}"#,
+            r#"{"a":"hunter2",}"#,
+            "a:hunter2\0",
+            "access_key=a b\nsecret_key=hunter2",
+        ] {
             assert!(!Credentials::parse(secret.as_bytes()).unwrap_err().to_string().contains("hunter2"));
         }
     }

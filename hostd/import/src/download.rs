@@ -55,7 +55,7 @@ pub(crate) fn from_mirrors(context: Context<'_>, urls: &[String]) -> Result<Rece
     let urls: Result<Vec<Url>, _> = urls.iter().map(|url| url.parse()).collect();
     let mut urls = urls.map_err(|error| ImportError::Source(format!("the URL is invalid: {error}")))?;
     let origin = urls.first().ok_or_else(|| ImportError::Source("the image has no URL".to_owned()))?.origin();
-    let private = PrivateHeaders { origin, headers: secret::headers(job.secret.unwrap_or_default())? };
+    let private = PrivateHeaders { origin, headers: job.secret.map(secret::headers).transpose()?.unwrap_or_default() };
     let client = Client::new(&settings.http, Some(&settings.guard), job.cancel)?;
     urls.sort_by_cached_key(|url| !is_started(context, url));
     let mut failures = Vec::new();

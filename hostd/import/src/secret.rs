@@ -48,6 +48,9 @@ pub(crate) fn headers(secret: &[u8]) -> Result<HeaderMap, ImportError> {
         value.set_sensitive(true);
         headers.append(name, value);
     }
+    if headers.is_empty() {
+        return Err(ImportError::Source("the secret has no header; write one per line, as `Name: value`".to_owned()));
+    }
     Ok(headers)
 }
 
@@ -60,7 +63,7 @@ pub(crate) fn registry_authorization(secret: &[u8], host: &str) -> Result<Header
     } else if text.to_ascii_lowercase().starts_with("authorization:") {
         headers(secret)?.remove(http::header::AUTHORIZATION)
     } else {
-        text.contains(':').then(|| basic_authorization(text.as_bytes()))
+        (text.contains(':') && !text.contains(char::is_control)).then(|| basic_authorization(text.as_bytes()))
     };
     authorization.ok_or_else(|| {
         ImportError::Source(format!(
@@ -87,7 +90,7 @@ mod tests {
 
     #[test]
     fn headers_are_read_as_editors_save_them() {
-        let text = "\u{feff}Authorization: Bearer a:b \r\n\r\n# comment\r\nX-Key:1";
+        let text = "\u{feff}Authorization: Bearer a:b \r\n\r\n# comment\rX-Key:1";
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for secret in [text.as_bytes(), &utf16] {
             let headers = headers(secret).unwrap();
@@ -98,9 +101,11 @@ mod tests {
 
     #[test]
     fn invalid_headers_are_refused_without_quoting() {
-        for secret in ["hunter2", "A: hunter2\rB: c", "Host: hunter2", "a b: hunter2", &"A: hunter2\n".repeat(65)] {
+        for secret in
+            ["", "# hunter2", "hunter2", "A: hunter2\0", "Host: hunter2", "a b: hunter2", &"A: hunter2\n".repeat(65)]
+        {
             let message = headers(secret.as_bytes()).unwrap_err().to_string();
-            assert!(message.starts_with("line ") && !message.contains("hunter2"), "{message}");
+            assert!(message.contains("the secret") && !message.contains("hunter2"), "{message}");
         }
     }
 

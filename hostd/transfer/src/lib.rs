@@ -19,13 +19,15 @@ pub fn is_zero(data: &[u8]) -> bool {
 }
 
 /// Decodes a secret that was saved by an editor or a shell: UTF-8 with or without a byte order mark, or the UTF-16
-/// that PowerShell writes.
+/// that PowerShell writes. All line ends become LF.
 pub fn secret_text(secret: &[u8]) -> Option<String> {
-    if let Some(utf16) = secret.strip_prefix(&[0xff, 0xfe]) {
-        let units: Vec<u16> = utf16.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect();
-        return String::from_utf16(&units).ok();
-    }
-    Some(str::from_utf8(secret).ok()?.trim_start_matches('\u{feff}').to_owned())
+    let text = if secret.starts_with(&[0xff, 0xfe]) {
+        let units: Vec<u16> = secret.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect();
+        String::from_utf16(&units).ok()?
+    } else {
+        str::from_utf8(secret).ok()?.to_owned()
+    };
+    Some(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Shortens text from a server or a child process to one line that is safe in logs and terminals.
