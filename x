@@ -27,6 +27,8 @@ hosts     iproute2                    ip
 hosts     nftables                    nft
 hosts     faketime                    /usr/lib/*/faketime/libfaketimeMT.so.1
 hosts     util-linux                  unshare
+tests     btrfs-progs                 mkfs.btrfs
+tests     xfsprogs                    mkfs.xfs
 tests     libeatmydata1               /usr/lib/*/libeatmydata.so
 tests     prometheus                  promtool
 images    mmdebstrap                  mmdebstrap

@@ -5,7 +5,7 @@ use std::{env, fs};
 
 use prost::Message;
 
-const PROTO_FILES: [&str; 22] = [
+const PROTO_FILES: &[&str] = &[
     "common",
     "guest",
     "rules",
@@ -28,12 +28,16 @@ const PROTO_FILES: [&str; 22] = [
     "backup",
     "usage",
     "system",
+    "job",
+    "pool",
+    "snapshot",
+    "host_storage",
 ];
 
 fn main() {
     println!("cargo:rerun-if-changed=proto");
     let root = Path::new("proto");
-    let files = PROTO_FILES.map(|name| root.join("berth/v1").join(format!("{name}.proto")));
+    let files = PROTO_FILES.iter().map(|name| root.join("berth/v1").join(format!("{name}.proto")));
     let descriptors = protox::compile(files, [root]).expect("the .proto files compile");
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec()).expect("OUT_DIR is writable");

@@ -18,6 +18,7 @@ use berth_host::step::DomainMetadata;
 use berth_model::host::{AcceleratorReport, CoreId, Inventory, NodeId, Thread, ThreadId, ThreadSet, Topology};
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::{DesiredEntry, DesiredVm, PlacedVm, Present, SeedData};
+use berth_model::storage::VmStorage;
 use berth_model::vm::{
     Accelerator, DomainState, Guest, GuestDns, GuestSupport, NodePages, Performance, Power, Resources, RunStrategy,
     Tuning, VmSpec,
@@ -123,6 +124,7 @@ fn plans(rounds: u32) -> Result<Series> {
     let permission = StartLease { expires_at: Some(BootTime::from_millis(11_000)), desired_set_confirmed: true };
     let domains: Vec<_> = told.iter().filter_map(running).collect();
     let (journals, progress) = (BTreeMap::new(), BTreeMap::new());
+    let storage = ledger.entries().keys().map(|vm| (*vm, VmStorage::default())).collect();
     let seed_data = BTreeMap::new();
     let mut spans = Vec::new();
     for (seen, steps) in [(Vec::new(), VMS as usize), (domains, 0)] {
@@ -132,6 +134,7 @@ fn plans(rounds: u32) -> Result<Series> {
             entries: ledger.entries(),
             orphaned: ledger.orphaned(),
             seed_data: &seed_data,
+            storage: &storage,
             start_lease: permission,
             host_shuts_down: false,
         };
@@ -217,7 +220,12 @@ fn entry(host: HostUid, number: u32) -> Result<DesiredEntry> {
     let stamp = Stamp { epoch: Epoch(u64::from(number) + 10), ..Stamp::default() };
     let desired =
         DesiredVm { placed, stamp, grace: VmSpec::DEFAULT_GRACE_PERIOD, power: Power::default(), plug_count: 0 };
-    Ok(DesiredEntry::Present(Box::new(Present { host, desired, seed_data: SeedData::default() })))
+    Ok(DesiredEntry::Present(Box::new(Present {
+        host,
+        desired,
+        seed_data: SeedData::default(),
+        storage: VmStorage::default(),
+    })))
 }
 
 /// The running domain of an entry, as in the result of a scan.

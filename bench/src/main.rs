@@ -19,6 +19,7 @@ mod rounds;
 mod scale;
 mod server;
 mod space;
+mod storage;
 mod usage;
 mod usage_history;
 mod vm_start;
@@ -61,6 +62,8 @@ enum Command {
     VmStart(vm_start::Args),
     /// Compare a VM's disk with a disk of one queue
     Disk(disk::Args),
+    /// Compare import, clone and first boot of an image with the plain tools
+    Storage(storage::Args),
     /// Compare a host that keeps a usage history with one that keeps none
     Usage(usage_history::Args),
 }
@@ -78,6 +81,7 @@ fn main() -> ExitCode {
                 Command::Host(args) => host::run(&args),
                 Command::VmStart(args) => vm_start::run(&args),
                 Command::Disk(args) => disk::run(&args),
+                Command::Storage(args) => storage::run(&args),
                 Command::Usage(args) => usage_history::run(&args),
             }
         });

@@ -33,7 +33,7 @@ const PHASE: Duration = Duration::from_secs(60);
 /// A guest image, in the format of `./x image NAME --json`.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Image {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     virtual_size: u64,
 }
 
@@ -122,6 +122,14 @@ impl RealCluster {
     /// Directory for files that the host must be able to read.
     pub(crate) fn folder(&self) -> &Path {
         &self.folder
+    }
+
+    pub(crate) fn lab(&self) -> &Lab {
+        &self.lab
+    }
+
+    pub(crate) fn channel(&self) -> Channel {
+        self.channel.clone()
     }
 
     pub(crate) fn vms(&self) -> VmServiceClient<Channel> {

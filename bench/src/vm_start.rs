@@ -142,7 +142,7 @@ async fn pair(real: &RealCluster, watch: &mut Watch, beside: &mut BareLibvirt, n
     Ok((Start { whole, on_host }, alone))
 }
 
-async fn remove(real: &RealCluster, watch: &mut Watch, name: String, uid: &str) -> Result<()> {
+pub(crate) async fn remove(real: &RealCluster, watch: &mut Watch, name: String, uid: &str) -> Result<()> {
     let delete = v1::DeleteVmRequest { write: Some(load::write()), name, ..v1::DeleteVmRequest::default() };
     real.vms().delete_vm(delete).await?;
     watch.until(uid, |vm| vm.is_none()).await?;

@@ -1,16 +1,22 @@
 //! Progress of a waiting command: a spinner on a terminal, otherwise one line per change.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::printer::Printer;
+use crate::render;
+use crate::render::table::single_line;
+use crate::view::job::ProgressView;
 
 /// Progress of one wait. A repeated message is printed once.
 pub(crate) struct Progress<'a> {
     printer: &'a mut Printer,
     spinner: Option<ProgressBar>,
     last_message: String,
+    /// What [`Self::update_once`] has printed.
+    printed: BTreeSet<String>,
 }
 
 impl<'a> Progress<'a> {
@@ -24,7 +30,7 @@ impl<'a> Progress<'a> {
             spinner.enable_steady_tick(Duration::from_millis(120));
             spinner
         });
-        Self { printer, spinner, last_message: String::new() }
+        Self { printer, spinner, last_message: String::new(), printed: BTreeSet::new() }
     }
 
     pub(crate) fn update(&mut self, text: String) {
@@ -38,6 +44,19 @@ impl<'a> Progress<'a> {
         self.last_message = text;
     }
 
+    /// For messages that may alternate for hours: without a terminal, each is printed only the first time.
+    pub(crate) fn update_once(&mut self, text: &str) {
+        if self.spinner.is_some() || self.printed.insert(text.to_owned()) {
+            self.update(single_line(text));
+        }
+    }
+
+    /// Shows amount and speed on a terminal, and otherwise only the phase.
+    pub(crate) fn update_transfer(&mut self, subject: &str, state: &ProgressView) {
+        let text = if self.spinner.is_some() { render::job::progress(state) } else { state.phase.clone() };
+        self.update_once(&format!("{subject}: {text}"));
+    }
+
     pub(crate) fn last_message(&self) -> &str {
         &self.last_message
     }
@@ -48,5 +67,25 @@ impl Drop for Progress<'_> {
         if let Some(spinner) = &self.spinner {
             spinner.finish_and_clear();
         }
+    }
+}
+
+/// Measures the speed of a transfer that this program does itself.
+pub(crate) struct Transfer {
+    phase: &'static str,
+    /// Time and position of the first measurement; a resumed transfer does not begin at 0.
+    start: Option<(Instant, u64)>,
+}
+
+impl Transfer {
+    pub(crate) const fn new(phase: &'static str) -> Self {
+        Self { phase, start: None }
+    }
+
+    pub(crate) fn measure(&mut self, done_bytes: u64, total_bytes: u64) -> ProgressView {
+        let (time, position) = *self.start.get_or_insert_with(|| (Instant::now(), done_bytes));
+        let speed = u128::from(done_bytes.saturating_sub(position)) * 1000 / time.elapsed().as_millis().max(1);
+        let bytes_per_second = u64::try_from(speed).unwrap_or(u64::MAX);
+        ProgressView { phase: self.phase.into(), done_bytes, total_bytes: Some(total_bytes), bytes_per_second }
     }
 }

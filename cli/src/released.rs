@@ -47,6 +47,9 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("authority reseal", ""),
     ("authority retire", ""),
     ("authority show", ""),
+    ("backup create x1 --vm x1 --no-wait", ""),
+    ("backup list", ""),
+    ("backup show x1", ""),
     ("capacity --instancetype x1", ""),
     ("capacity --survives", ""),
     ("cluster backup {dir}/backup --verify", ""),
@@ -67,6 +70,10 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("history preference x1 --revision 1", "preference"),
     ("history project x1 --revision 1", "project"),
     ("history role x1 --revision 1", "role"),
+    ("history job x1 --revision 1", "job"),
+    ("history pool x1 --revision 1", "pool"),
+    ("history snapshot x1 --revision 1", "snapshot"),
+    ("history storageclass x1 --revision 1", "storage_class"),
     ("history token x1 --revision 1", "token"),
     ("history vm x1", ""),
     ("history vm x1 --revision 1", "vm"),
@@ -88,9 +95,16 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("instancetype create x1 --cpus 1 --memory 1GiB", ""),
     ("instancetype list", ""),
     ("instancetype show x1", ""),
+    ("job cancel x1 --no-wait", ""),
+    ("job list", ""),
+    ("job show x1", ""),
     ("network create x1", ""),
     ("network list", ""),
     ("network show x1", ""),
+    ("pool create x1 --kind directory --path /x1 --no-wait", ""),
+    ("pool list", ""),
+    ("pool show x1", ""),
+    ("pool update x1 --overcommit 100%", ""),
     ("preference create x1 --tpm", ""),
     ("preference list", ""),
     ("preference show x1", ""),
@@ -105,12 +119,21 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("secret create x1 --from-file {dir}/config.yaml", ""),
     ("secret list", ""),
     ("secret update x1 --from-file {dir}/config.yaml", ""),
+    ("snapshot clone x1 x1 --no-wait", ""),
+    ("snapshot create x1 --vm x1 --no-wait", ""),
+    ("snapshot list", ""),
+    ("snapshot restore x1 --yes --no-wait", ""),
+    ("snapshot show x1", ""),
+    ("storageclass create x1 --pool x1", ""),
+    ("storageclass list", ""),
+    ("storageclass update x1 --default true", ""),
     ("token create x1", ""),
     ("token list", ""),
     ("top", ""),
     ("version", ""),
     ("vm adopt x1 --host x1", ""),
     ("vm agent x1 info", "info"),
+    ("vm clone x1 x1 --no-wait", ""),
     ("vm create x1 --image x1 --dry-run", ""),
     ("vm create x1 --image x1 --no-wait", ""),
     ("vm delete x1 --no-wait", ""),
@@ -120,6 +143,7 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("vm explain x1", ""),
     ("vm label x1 x1=x1", ""),
     ("vm list", ""),
+    ("vm move x1 --no-wait", ""),
     ("vm rename x1 x1", ""),
     ("vm nic attach x1 --no-wait", ""),
     ("vm nic detach x1 52:54:00:00:00:01 --no-wait", ""),
@@ -134,9 +158,12 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("vm update x1 --cpus 1", ""),
     ("vm usage x1", ""),
     ("vm watch", ""),
-    ("volume create x1 --size 1GiB", ""),
+    ("volume create x1 --size 1GiB --no-wait", ""),
     ("volume limit x1 --iops 1", ""),
     ("volume list", ""),
+    ("volume move x1 --class x1 --no-wait", ""),
+    ("volume protect x1", ""),
+    ("volume unprotect x1", ""),
     ("volume resize x1 1GiB", ""),
     ("volume show x1", ""),
 ];
@@ -246,7 +273,7 @@ fn command_key(command: &str, matches: &ArgMatches) -> String {
 }
 
 /// Writes a configuration with the address of the test's controller, and a backup.
-fn write_config(dir: &Path, authority: &Authority, address: &str) {
+pub(crate) fn write_config(dir: &Path, authority: &Authority, address: &str) {
     let identity = Identity::new("lab", Role::Operator, "ada").unwrap();
     let issued = authority.issue(&identity, &[], Validity::for_days(SystemTime::now(), 1)).unwrap();
     issued.save(dir).unwrap();
@@ -284,19 +311,19 @@ async fn serve_call(
         // After a normal end, a client would open the stream again.
         answers.push(Err(Status::failed_precondition("that is all")));
     }
-    let service = tower::service_fn(move |_: Request<Streaming<()>>| {
+    let service = tower::service_fn(move |_: Request<Streaming<Vec<u8>>>| {
         let answers = std::mem::take(&mut answers);
         async move { Ok::<_, Status>(Response::new(tokio_stream::iter(answers))) }
     });
     Ok(tonic::server::Grpc::new(RawCodec).streaming(service, request).await)
 }
 
-/// Sends messages that are encoded already, and ignores what it receives.
-struct RawCodec;
+/// Sends and receives messages as bytes.
+pub(crate) struct RawCodec;
 
 impl Codec for RawCodec {
     type Encode = Vec<u8>;
-    type Decode = ();
+    type Decode = Vec<u8>;
     type Encoder = Self;
     type Decoder = Self;
     fn encoder(&mut self) -> Self {
@@ -317,11 +344,10 @@ impl Encoder for RawCodec {
 }
 
 impl Decoder for RawCodec {
-    type Item = ();
+    type Item = Vec<u8>;
     type Error = Status;
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<()>, Status> {
-        buffer.advance(buffer.remaining());
-        Ok(Some(()))
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining()).into()))
     }
 }
 

@@ -25,6 +25,8 @@ pub(crate) enum Goal {
     /// This many resets were executed, and the VM runs.
     Reset(u64),
     Paused,
+    /// It has a host, and that host has reported it.
+    Placed,
     /// The host has received this many changes of devices, and the VM has exactly the requested devices.
     DevicesUpdated(u64),
     Deleted,
@@ -161,6 +163,7 @@ fn goal_state_when_deleted(target: &Target, goal: Goal, last: &mut Option<VmView
         | Goal::Restarted(_)
         | Goal::Reset(_)
         | Goal::Paused
+        | Goal::Placed
         | Goal::DevicesUpdated(_) => {
             GoalState::Unreachable(format!("VM {}/{} was deleted during the wait", target.project, target.name))
         }
@@ -177,6 +180,7 @@ fn goal_state(goal: Goal, vm: &VmView) -> GoalState {
             status.phase == "Running" && status.observed.as_ref().is_some_and(|observed| observed.reset_count >= count)
         }
         Goal::Paused => status.phase == "Paused",
+        Goal::Placed => status.placement.is_some() && status.observed.is_some(),
         Goal::DevicesUpdated(count) => has_requested_devices(vm, count),
         // A VM that waits for a host and is not to run does not run anywhere.
         Goal::Stopped => {
@@ -224,6 +228,7 @@ fn describe_goal(goal: Goal) -> &'static str {
         Goal::Restarted(_) => "has restarted",
         Goal::Reset(_) => "was reset",
         Goal::Paused => "is paused",
+        Goal::Placed => "is placed on its new host",
         Goal::DevicesUpdated(_) => "has the requested volumes and NICs",
         Goal::Deleted => "is deleted",
     }

@@ -22,6 +22,7 @@ pub mod restore;
 mod run;
 mod sealing;
 mod state_machine;
+mod storage;
 
 pub use grpc::requests;
 pub use run::run;

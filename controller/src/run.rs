@@ -98,6 +98,8 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let renewing = tokio::spawn(authority::maintain_own_certificate(control.clone(), credentials.clone(), address));
 
     let peers = PeerConnector::new(credentials.clone());
+    let storage_hosts = crate::storage::StorageHosts::new(peers.clone());
+    let storing = tokio::spawn(crate::storage::run(control.clone(), storage_hosts.clone()));
     let sealing =
         tokio::spawn(sealing::follow_key_replacements(key.clone(), control.clone(), log.clone(), peers.clone()));
     let guarding = tokio::spawn(divergence::compare_periodically(control.clone(), log.clone(), peers, halt));
@@ -119,6 +121,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let pulse = LoopMonitor::default();
     let clients = berth_pki::accept_any(api, credentials.acceptor_config_with_anonymous(), AcceptLimits::default());
     let shared = grpc::ServiceContext {
+        storage_hosts,
         cluster_handle: control,
         raft_handle: log.clone(),
         peers: PeerConnector::new(credentials.clone()),
@@ -160,6 +163,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         }
     };
     leading.abort();
+    storing.abort();
     guarding.abort();
     heeding.abort();
     ending.abort();

@@ -4,24 +4,20 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_host::backend::{Backend, BackendError, ObservedDomain};
 use berth_host::device::Device;
-use berth_host::step::{DomainSpec, Step};
+use berth_host::step::{DiskLocations, DomainSpec, Step};
 use berth_hostnet::{Error as NetworkError, HostNet};
-use berth_hoststorage::format::ImageFormat;
-use berth_hoststorage::images::Images;
-use berth_hoststorage::overlay::DiskDirectory;
 use berth_hoststorage::seed::{NetworkConfig, Seed, Seeds};
 use berth_hoststorage::{StorageError, netconfig};
 use berth_hostsys::in_use::DevicesInUse;
 use berth_libvirt::killpoint::reached;
 use berth_libvirt::{
-    BaseImage, Capabilities, DiskFormat, HostIoSupport, HotplugDevice, LibvirtBackend, QemuUser, StatsDetail,
-    TapDevices, TpmStatePolicy, VmFiles, VmStats, VolumeFile,
+    Capabilities, HotplugDevice, LibvirtBackend, QemuUser, StatsDetail, TapDevices, TpmStatePolicy, VmFiles, VmStats,
+    VolumeFile,
 };
 use berth_model::VmUid;
 use berth_model::host::{PciAddress, StoragePool};
@@ -29,12 +25,12 @@ use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::SeedData;
 use berth_model::vm::Accelerator;
-use berth_model::volume::{Disk, VolumeSource};
 
 use crate::confinement::Confinement;
 use crate::console::Consoles;
 use crate::guests::GuestAccess;
 use crate::metrics::VmStatsSource;
+use crate::storage::HostStorage;
 use crate::vnc::VncSockets;
 
 /// Where the files of VMs are stored.
@@ -52,6 +48,8 @@ pub struct Paths {
     pub vnc: PathBuf,
     /// Directory that records which guests are frozen.
     pub frozen_guests_dir: PathBuf,
+    /// Directory that records what storage jobs are doing to guests.
+    pub jobs_dir: PathBuf,
 }
 
 /// Maximum packet size (MTU) in guest networks.
@@ -63,17 +61,14 @@ const VHOST_NET: &str = "/dev/vhost-net";
 #[derive(Debug)]
 pub struct HostBackend {
     libvirt: LibvirtBackend,
-    images: Images,
+    storage: Arc<HostStorage>,
     images_dir: PathBuf,
-    volumes: DiskDirectory,
     seeds: Seeds,
     vnc_sockets: VncSockets,
     frozen_guests_dir: PathBuf,
     confinement: Confinement,
     consoles: Consoles,
-    io_uring: bool,
     capabilities: Mutex<Option<(Accelerator, Arc<Capabilities>)>>,
-    is_stopping: AtomicBool,
     net: HostNet,
     /// The NICs that should exist on this host. Hold the lock while you create or remove tap devices; otherwise an older
     /// list could remove what a newer one added.
@@ -90,18 +85,15 @@ impl HostBackend {
         confinement: Confinement,
     ) -> Result<Self, StorageError> {
         Ok(Self {
+            storage: Arc::new(HostStorage::open(folders, libvirt.clone())?),
             libvirt,
-            images: Images::open(&folders.images, &folders.image_scan_cache)?,
             images_dir: folders.images.clone(),
-            volumes: DiskDirectory::open(&folders.volumes)?,
             seeds: Seeds::open(&folders.seeds)?,
             vnc_sockets: VncSockets(folders.vnc.clone()),
             frozen_guests_dir: folders.frozen_guests_dir.clone(),
             confinement,
             consoles,
-            io_uring: berth_hostsys::io_uring::is_available(Path::new("/")),
             capabilities: Mutex::new(None),
-            is_stopping: AtomicBool::new(false),
             net,
             expected_nics: Mutex::new(Vec::new()),
         })
@@ -117,12 +109,11 @@ impl HostBackend {
 
     /// Finds every image file and verifies the new ones. The first call reads gigabytes.
     pub fn scan_images(&self) -> Result<BTreeMap<Sha256Digest, ImageOnHost>, StorageError> {
-        self.images.scan(&self.is_stopping)
+        self.storage.images.scan(self.storage.is_stopping())
     }
 
-    /// Cancels long operations that can be repeated, because the daemon is stopping.
-    pub fn cancel_long_operations(&self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
+    pub(crate) fn storage(&self) -> &Arc<HostStorage> {
+        &self.storage
     }
 
     /// Discards the known capabilities of libvirt. Call this after a reconnect: libvirt or QEMU may have another version.
@@ -172,8 +163,7 @@ impl HostBackend {
     }
 
     fn prepare_files(&self, domain: &DomainSpec) -> Result<(), StorageError> {
-        let base = self.images.verified_image(domain.image, &self.is_stopping)?;
-        self.volumes.ensure_overlay(domain.metadata.vm, &base, domain.disk_size)?;
+        self.storage.prepare_boot_disk(domain)?;
         reached("prepare: its disk");
         let generated = netconfig::render(domain);
         let SeedData { user_data, vendor_data, network_config } = &domain.seed_data;
@@ -189,29 +179,15 @@ impl HostBackend {
             },
         })?;
         reached("prepare: its seed");
-        domain.disks().try_for_each(|disk| self.ensure_volume(disk).map(drop))
-    }
-
-    /// Creates a volume if it is missing, and enlarges it if it is too small. No guest may be using it.
-    fn ensure_volume(&self, disk: &Disk) -> Result<VolumeFile, StorageError> {
-        let base = match &disk.spec.source {
-            VolumeSource::Blank => None,
-            VolumeSource::Image(image) => Some(self.images.verified_image(image.sha256, &self.is_stopping)?),
-        };
-        let made = self.volumes.ensure_volume(disk.volume, base.as_ref(), disk.spec.size)?;
-        Ok(VolumeFile { path: made.path, base_image: base.map(to_libvirt_image) })
+        domain.disks().try_for_each(|disk| self.storage.prepare_volume(disk, &domain.locations).map(drop))
     }
 
     /// Total and free space for disks.
     pub fn pool(&self) -> Result<StoragePool, StorageError> {
-        self.volumes.pool()
+        self.storage.pools.local().pool()
     }
 
-    fn io_support(&self) -> Result<HostIoSupport, StorageError> {
-        Ok(HostIoSupport { direct_io: self.volumes.can_use_direct_io()?, io_uring: self.io_uring })
-    }
-
-    fn plug(&self, vm: VmUid, device: &Device) -> Result<(), BackendError> {
+    fn plug(&self, vm: VmUid, device: &Device, locations: &DiskLocations) -> Result<(), BackendError> {
         // If the guest already has the volume, only the guest may write to it.
         let seen = self.libvirt.scan()?;
         let has_it = |seen: &ObservedDomain| seen.metadata.vm == vm && seen.devices.contains(&device.as_observed());
@@ -221,9 +197,9 @@ impl HostBackend {
         let plug = match device {
             Device::Disk(disk) => {
                 let what = || format!("preparing volume {} for VM {vm}", disk.name);
-                let file = self.ensure_volume(disk).map_err(|error| error.into_backend_error(what()))?;
-                let access = self.io_support().map_err(|error| error.into_backend_error(what()))?;
-                HotplugDevice::Disk(disk.clone(), file, access)
+                let file =
+                    self.storage.prepare_volume(disk, locations).map_err(|error| error.into_backend_error(what()))?;
+                HotplugDevice::Disk(disk.clone(), file)
             }
             Device::Nic(_, nic) => {
                 let cards = self.lock_expected_nics();
@@ -239,6 +215,16 @@ impl HostBackend {
         let Some(accelerator) = accelerator else { return Ok(()) };
         let capabilities = self.capabilities(accelerator)?;
         self.libvirt.plug(vm, plug, &capabilities)
+    }
+
+    fn adjust(&self, vm: VmUid, devices: &[Device], locations: &DiskLocations) -> Result<(), BackendError> {
+        for device in devices {
+            let Device::Disk(disk) = device else { continue };
+            self.storage
+                .grow_device(disk, locations)
+                .map_err(|error| error.into_backend_error(format!("enlarging volume {}", disk.name)))?;
+        }
+        self.libvirt.adjust_disks(vm, devices.to_vec())
     }
 
     fn start(&self, domain: &DomainSpec) -> Result<(), BackendError> {
@@ -273,14 +259,20 @@ impl HostBackend {
     /// preparation.
     fn verified_vm_files(&self, domain: &DomainSpec, console: PathBuf) -> Result<VmFiles, StorageError> {
         let vm = domain.metadata.vm;
-        let image = |digest| self.images.verified_image(digest, &self.is_stopping).map(to_libvirt_image);
-        let media = domain.guest.media.iter().map(|image_ref| image(image_ref.sha256)).collect::<Result<_, _>>()?;
+        let media =
+            domain.guest.media.iter().map(|image| self.storage.image(image.sha256)).collect::<Result<_, _>>()?;
+        let VolumeFile { path, base_image, kind, sector_size, io_support } = self.storage.prepare_boot_disk(domain)?;
         Ok(VmFiles {
-            disk: self.volumes.vm_disk_path(vm),
-            base_image: Some(image(domain.image)?),
-            io_support: self.io_support()?,
-            volumes: domain.disks().map(|disk| self.ensure_volume(disk)).collect::<Result<_, _>>()?,
-            nvram: self.volumes.nvram_path(vm),
+            disk: path,
+            disk_kind: kind,
+            sector_size,
+            base_image,
+            io_support,
+            volumes: domain
+                .disks()
+                .map(|disk| self.storage.prepare_volume(disk, &domain.locations))
+                .collect::<Result<_, _>>()?,
+            nvram: self.storage.pools.local().nvram_path(vm),
             media,
             seed: self.seeds.exists(vm)?.then(|| self.seeds.path(vm)),
             taps: tap_devices(domain.nics().map(|(_, nic)| nic)),
@@ -299,7 +291,8 @@ impl HostBackend {
         self.seeds.remove(vm).map_err(|error| error.into_backend_error(what()))?;
         reached("remove: its seed");
         if with_disk {
-            self.volumes.remove(vm).map_err(|error| error.into_backend_error(what()))?;
+            self.storage.forget_firmware(vm).map_err(|error| error.into_backend_error(what()))?;
+            self.storage.pools.local().remove(vm).map_err(|error| error.into_backend_error(what()))?;
             reached("remove: its disk");
         }
         let sockets = self.vnc_sockets.remove(vm).and_then(|()| self.consoles.remove(vm));
@@ -313,7 +306,7 @@ impl HostBackend {
 
 impl Backend for HostBackend {
     fn scan(&self) -> Result<Vec<ObservedDomain>, BackendError> {
-        self.libvirt.scan()
+        self.storage.scan()
     }
 
     fn execute(&self, step: &Step) -> Result<(), BackendError> {
@@ -329,12 +322,12 @@ impl Backend for HostBackend {
             Step::ForceOff(vm) => self.libvirt.force_off(*vm),
             Step::Repin { vm, affinity: floats } => self.libvirt.repin(*vm, floats),
             Step::ReadBack(vm) => self.libvirt.verify_domain(*vm),
-            Step::Plug { vm, device } => self.plug(*vm, device),
+            Step::Plug { vm, device, locations } => self.plug(*vm, device, locations),
             Step::Unplug { vm, device } => self.libvirt.unplug(*vm, *device),
-            Step::Adjust { vm, devices } => self.libvirt.adjust_disks(*vm, devices.clone()),
+            Step::Adjust { vm, devices, locations } => self.adjust(*vm, devices, locations),
             Step::Grow { vm, cpus, memory } => self.libvirt.grow(*vm, *cpus, *memory),
             Step::Pause(vm) => self.libvirt.pause(*vm),
-            Step::Resume { vm, .. } => self.libvirt.resume(*vm),
+            Step::Resume { vm, .. } => self.storage.resume(*vm),
             Step::Reset { vm, .. } => self.libvirt.reset(*vm),
             Step::Remove { vm, with_disk } => self.remove(*vm, *with_disk),
         };
@@ -359,7 +352,7 @@ impl Backend for HostBackend {
         let what = || format!("checking for leftovers of VM {vm}");
         Ok(self.libvirt.has_domain(vm)?
             || self.seeds.exists(vm).map_err(|error| error.into_backend_error(what()))?
-            || self.volumes.exists(vm).map_err(|error| error.into_backend_error(what()))?
+            || self.storage.pools.local().exists(vm).map_err(|error| error.into_backend_error(what()))?
             || self.net.scan_nics().map_err(|error| network_error(what(), &error))?.iter().any(|nic| nic.vm == vm))
     }
 }
@@ -375,15 +368,6 @@ fn find_expected_nic<'a>(cards: &'a [(HostNetwork, HostNic)], nic: &HostNic) -> 
 fn tap_devices<'a>(nics: impl IntoIterator<Item = &'a HostNic>) -> TapDevices {
     let names = nics.into_iter().map(|nic| berth_hostnet::tap_name(nic.vm, nic.index)).collect();
     TapDevices { names, mtu: MTU, vhost: fs::File::open(VHOST_NET).is_ok() }
-}
-
-/// Converts a verified image to the type of berth-libvirt.
-fn to_libvirt_image(image: berth_hoststorage::images::BaseImage) -> BaseImage {
-    let format = match image.format {
-        ImageFormat::Qcow2 => DiskFormat::Qcow2,
-        ImageFormat::Raw => DiskFormat::Raw,
-    };
-    BaseImage { path: image.path, format }
 }
 
 fn network_error(what: String, error: &NetworkError) -> BackendError {

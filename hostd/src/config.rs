@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use berth_import::HttpSettings;
 use berth_model::host::ThreadSet;
 use berth_model::{Bytes, Name};
 use ipnet::IpNet;
@@ -46,7 +47,7 @@ pub struct Config {
     /// API address of each controller, as `address:port`. One that responds is enough for the first session: the leader
     /// sends the addresses of all controllers, and the host stores them in `data_dir`.
     pub controllers: Vec<String>,
-    /// Directory in which the operator stores image files. Each file is named by its SHA-256 digest in hexadecimal.
+    /// Directory of the image files. Each file is named by its SHA-256 digest in hexadecimal.
     /// Default `/var/lib/berth/images`.
     #[serde(default = "Config::default_images_dir")]
     pub images_dir: PathBuf,
@@ -113,6 +114,12 @@ pub struct Config {
     /// Memory outside of hugepages that is reserved for the host. Default `1GiB`.
     #[serde(default = "Config::default_host_memory", deserialize_with = "text")]
     pub host_memory: Bytes,
+    /// Number of storage tasks of each kind that work at the same time: imports, fetches of images, copies, backups.
+    /// Default 4.
+    #[serde(default = "Config::default_storage_tasks")]
+    pub storage_tasks: u8,
+    #[serde(default)]
+    pub images: Images,
     /// Hardware watchdog that resets the machine when it hangs.
     #[serde(default)]
     pub watchdog: Option<Watchdog>,
@@ -120,6 +127,55 @@ pub struct Config {
     /// Only for labs: the part of a shared machine that this host uses.
     #[serde(default)]
     pub lab_slice: Option<LabSlice>,
+}
+
+/// How this host imports images and passes them on. Proxy and certificate authorities also apply to S3 pools.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Images {
+    /// Subnets from which images may be imported although they are on loopback, link-local or management networks.
+    /// Default: none.
+    pub allowed_sources: Vec<IpNet>,
+    /// HTTP proxy, such as `http://proxy.example:3128`. Default: none.
+    pub proxy: Option<String>,
+    /// Hosts and domains that are reached without the proxy. Default: none.
+    pub no_proxy: Vec<String>,
+    /// PEM file with certificate authorities that are trusted in addition to those of the system. Default: none.
+    pub ca_file: Option<PathBuf>,
+    /// Bytes per second with which this host sends images and disks to all other hosts together. Default `256MiB`.
+    #[serde(deserialize_with = "text")]
+    pub transfer_bandwidth: Bytes,
+    /// Maximum size of an imported file, and of the disk in it. Default `2TiB`.
+    #[serde(deserialize_with = "text")]
+    pub max_size: Bytes,
+    /// Space in `images_dir` that new images leave free. Default `1GiB`.
+    #[serde(deserialize_with = "text")]
+    pub min_free: Bytes,
+}
+
+impl Default for Images {
+    fn default() -> Self {
+        Self {
+            allowed_sources: Vec::new(),
+            proxy: None,
+            no_proxy: Vec::new(),
+            ca_file: None,
+            transfer_bandwidth: Bytes::mib(256),
+            max_size: Bytes::gib(2048),
+            min_free: Bytes::gib(1),
+        }
+    }
+}
+
+impl Images {
+    pub(crate) fn http_settings(&self) -> HttpSettings {
+        HttpSettings {
+            proxy: self.proxy.clone(),
+            no_proxy: self.no_proxy.clone(),
+            ca_files: self.ca_file.iter().cloned().collect(),
+            ..HttpSettings::default()
+        }
+    }
 }
 
 /// Certificate files of this host.
@@ -218,6 +274,9 @@ impl Config {
     const fn default_user_per_vm() -> bool {
         true
     }
+    const fn default_storage_tasks() -> u8 {
+        4
+    }
     const fn default_host_cores() -> u32 {
         2
     }
@@ -270,6 +329,13 @@ impl Config {
                 return Err(format!("{field}: {} must begin with /", path.display()));
             }
         }
+        if self.storage_tasks == 0 {
+            return Err("storage_tasks: set at least 1".into());
+        }
+        if self.images.transfer_bandwidth < Bytes::mib(1) {
+            return Err("images.transfer_bandwidth: set at least 1MiB".into());
+        }
+        self.images.http_settings().validate().map_err(|error| format!("images: {error}"))?;
         if let Some(watchdog) = &self.watchdog {
             if !watchdog.device.is_absolute() {
                 return Err(format!("watchdog.device: {} must begin with /", watchdog.device.display()));

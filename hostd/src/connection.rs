@@ -48,7 +48,7 @@ async fn run_session(
     words: mpsc::Receiver<ToController>,
     inputs: &mpsc::Sender<Input>,
 ) -> Result<(), String> {
-    let (channel, mut controller) = connect(address, credentials).await?;
+    let (channel, mut controller) = connect(address, credentials, ExpectedPeer::any(Role::Controller)).await?;
     let ended = || "the agent has stopped".to_owned();
     inputs.send(Input::Connected(connection)).await.map_err(|_| ended())?;
     let mut client = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
@@ -67,8 +67,12 @@ async fn run_session(
     Ok(())
 }
 
-async fn connect(address: &str, credentials: &Credentials) -> Result<(Channel, ServerCertificate), String> {
-    let config = credentials.client_config(ExpectedPeer::any(Role::Controller));
+pub(crate) async fn connect(
+    address: &str,
+    credentials: &Credentials,
+    peer: ExpectedPeer,
+) -> Result<(Channel, ServerCertificate), String> {
+    let config = credentials.client_config(peer);
     let stream =
         berth_pki::connect(address, config, CONNECT_TIMEOUT).await.map_err(|error| error.problem.to_string())?;
     let shown = ServerCertificate::from_stream(&stream, credentials);

@@ -28,6 +28,7 @@ use crate::ledger_writers::LedgerWriters;
 use crate::metrics::{self, DaemonMetrics, VmStatsSource};
 use crate::random::{new_host_uid, random};
 use crate::start_error::StartError;
+use crate::storage::{HostStorage, tasks};
 use crate::usage::UsageMonitor;
 
 /// How long running steps may take to finish when the daemon stops. Operations in libvirt continue without the daemon.
@@ -53,19 +54,21 @@ pub(crate) struct Daemon<B> {
 
 impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
     /// Starts the daemon; every reason not to start is an error here. `open` creates the backend for a host of the given
-    /// cluster. Does not report an inventory yet. Must be called within a tokio runtime.
+    /// cluster, and its storage unless it is simulated.
+    /// Does not report an inventory yet. Must be called within a tokio runtime.
     pub(crate) async fn start(
         config: &Config,
         writers: LedgerWriters,
         stop: CancellationToken,
-        open: impl FnOnce(ClusterId) -> Result<B, StartError> + Send,
+        open: impl FnOnce(ClusterId) -> Result<(B, Option<Arc<HostStorage>>), StartError> + Send,
     ) -> Result<Self, StartError> {
         let credentials = Credentials::load_files(&config.tls.ca, &config.tls.cert, &config.tls.key)?;
         let found = credentials.identity();
         if found.role() != Role::Host || found.name() != config.name.as_str() {
             return Err(StartError::IdentityMismatch { found: found.clone(), name: config.name.to_string() });
         }
-        let backend = Arc::new(open(found.cluster().parse()?)?);
+        let (backend, storage) = open(found.cluster().parse()?)?;
+        let backend = Arc::new(backend);
         let (store, ledger) = LedgerStore::open(&config.data_dir, new_host_uid)?;
         let refused = |source| StartError::Listen { address: config.listen, source };
         let listener = TcpListener::bind(config.listen).await.map_err(refused)?;
@@ -116,6 +119,11 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
             ),
             guests: Arc::clone(&backend) as Arc<dyn GuestAccess>,
             usage,
+            storage: storage.map(|storage| tasks::Dependencies {
+                storage,
+                config: config.clone(),
+                jobs: handle.storage_jobs(),
+            }),
             updates_dir: config.data_dir.join("updates"),
         };
         let serving = tokio::spawn(access::serve(listener, options, stop.clone()));

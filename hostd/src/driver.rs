@@ -4,7 +4,7 @@
 //! becomes an input. Messages to a controller go through a bounded queue. If the queue is full, the connection is stuck
 //! and is closed.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use berth_host::clock::BootTime;
 use berth_host::session::ConnectionId;
 use berth_host::step::{self, Step};
 use berth_model::session::{ToController, Trust};
-use berth_model::{Condition, ConditionStatus, VmUid};
+use berth_model::{Condition, ConditionStatus, Uid, VmUid};
 use berth_pki::Credentials;
 use berth_rng::Rng;
 use berth_telemetry::supervisor::LoopMonitor;
@@ -64,6 +64,7 @@ pub struct Handle {
     input_sender: mpsc::Sender<Input>,
     events: Arc<Notify>,
     placements: watch::Receiver<Arc<Placements>>,
+    storage_jobs: watch::Receiver<BTreeMap<VmUid, Uid>>,
     controllers: watch::Receiver<ControllerInfo>,
     loop_monitor: LoopMonitor,
     vms_shut_down: CancellationToken,
@@ -102,6 +103,11 @@ impl Handle {
         self.controllers.clone()
     }
 
+    /// See [`Agent::storage_jobs`].
+    pub(crate) fn storage_jobs(&self) -> watch::Receiver<BTreeMap<VmUid, Uid>> {
+        self.storage_jobs.clone()
+    }
+
     /// The placements of all VMs that should exist on this host.
     pub(crate) fn placements(&self) -> Arc<Placements> {
         Arc::clone(&self.placements.borrow())
@@ -122,6 +128,7 @@ pub struct Driver<B> {
     controller_list: watch::Sender<ControllerInfo>,
     events: Arc<Notify>,
     placements: watch::Sender<Arc<Placements>>,
+    storage_jobs: watch::Sender<BTreeMap<VmUid, Uid>>,
     connections: HashMap<ConnectionId, Connection>,
     step_slots: Arc<Semaphore>,
     wake_at: Option<Instant>,
@@ -158,7 +165,9 @@ impl<B: Backend> Driver<B> {
         let (events, pulse) = (Arc::new(Notify::new()), LoopMonitor::default());
         let vms_shut_down = CancellationToken::new();
         let known = known.start_writer();
+        let storage_jobs = watch::Sender::default();
         let handle = Handle {
+            storage_jobs: storage_jobs.subscribe(),
             input_sender: sender.clone(),
             events: Arc::clone(&events),
             placements: seen,
@@ -177,6 +186,7 @@ impl<B: Backend> Driver<B> {
             input_sender: sender,
             events,
             placements,
+            storage_jobs,
             connections: HashMap::new(),
             step_slots: Arc::new(Semaphore::new(MAX_CONCURRENT_STEPS)),
             wake_at: None,
@@ -230,6 +240,7 @@ impl<B: Backend> Driver<B> {
                 waiting.extend(self.execute_output(output));
             }
         }
+        self.storage_jobs.send_replace(self.agent.storage_jobs());
         self.metrics.record_reconcile(began.elapsed());
         self.metrics.set_session_open(self.agent.has_session());
     }

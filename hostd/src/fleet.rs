@@ -184,7 +184,7 @@ struct FleetState {
 async fn run_host(config: Config, common: Arc<FleetState>, stop: CancellationToken) -> Result<(), StartError> {
     let machine = SimMachine::new(common.inventory.clone());
     let backend = SimBackend::new(machine, common.boot_time);
-    let mut daemon = Daemon::start(&config, common.writers.clone(), stop, |_| Ok(backend)).await?;
+    let mut daemon = Daemon::start(&config, common.writers.clone(), stop, |_| Ok((backend, None))).await?;
     daemon.metrics.record_thread_counts(&common.inventory);
     daemon.handle.send(Input::Conditions(Vec::new())).await;
     daemon.handle.send(Input::Inventory(Box::new(common.inventory.clone()))).await;

@@ -1,4 +1,4 @@
-//! Watches the operator's image directory and reports its images to the agent.
+//! Watches the image directory and reports its images to the agent.
 //!
 //! Verifying an image reads gigabytes. So the directory is scanned only when it has changed and then stayed the same for
 //! a moment; otherwise a file would be read repeatedly while it is copied. Changes are detected by name, size and time.
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use berth_host::agent::Input;
 use tokio::task::{JoinError, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::backend::HostBackend;
 use crate::driver::Handle;
@@ -33,12 +33,12 @@ pub(crate) async fn watch_images(backend: Arc<HostBackend>, handle: Handle) {
     scan_and_report(&backend, &handle, true).await;
     let (mut before, mut looks) = (told.clone(), 0);
     loop {
-        sleep(CHECK_INTERVAL).await;
+        let is_changed_by_task = timeout(CHECK_INTERVAL, backend.storage().images_changed.notified()).await.is_ok();
         let now = current_directory_state(&backend).await;
         looks += 1;
         let is_still = now == before;
         before.clone_from(&now);
-        if is_still && (now != told || looks >= MAX_UNCHANGED_CHECKS) {
+        if is_changed_by_task || (is_still && (now != told || looks >= MAX_UNCHANGED_CHECKS)) {
             told = now;
             looks = 0;
             scan_and_report(&backend, &handle, false).await;
@@ -77,7 +77,7 @@ fn read_directory_state(folder: &Path) -> DirectoryState {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     entries
         .filter_map(|entry| {
-            let facts = entry.metadata().ok()?;
+            let facts = entry.metadata().ok().filter(|metadata| !metadata.is_dir())?;
             Some((entry.file_name(), facts.ino(), facts.size(), facts.ctime(), facts.ctime_nsec()))
         })
         .collect()

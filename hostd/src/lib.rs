@@ -34,6 +34,7 @@ mod random;
 mod renewal;
 pub mod service;
 pub mod start_error;
+pub mod storage;
 pub mod usage;
 pub mod vnc;
 mod watchdog;

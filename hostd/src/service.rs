@@ -34,7 +34,7 @@ use crate::driver::Handle;
 use crate::ledger_writers::LedgerWriters;
 use crate::metrics::DaemonMetrics;
 use crate::start_error::{StartError, create_dir, directory_error};
-use crate::{facts, images, neighbours, renewal, watchdog};
+use crate::{facts, images, neighbours, renewal, storage, watchdog};
 
 /// How often a failed query to libvirt or to the hardware is repeated.
 const QUERY_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -67,7 +67,9 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
         let consoles = Consoles::open(consoles).map_err(directory_error(&config.console_log_dir))?;
         let libvirt = LibvirtBackend::new(berth_libvirt::Options { uri: uri.clone(), cluster });
         let confinement = Confinement { root: "/".into(), user_per_vm: config.user_per_vm };
-        Ok(HostBackend::open(&folders, libvirt, consoles, net, confinement)?)
+        let backend = HostBackend::open(&folders, libvirt, consoles, net, confinement)?;
+        let storage = Arc::clone(backend.storage());
+        Ok((backend, Some(storage)))
     })
     .await?;
     let (backend, handle) = (Arc::clone(&daemon.backend), daemon.handle.clone());
@@ -79,6 +81,7 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
     let gathering = tokio::spawn(telling);
     let answering = answering.map(|service| tokio::spawn(service.run(stop)));
     let meeting = tokio::spawn(neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
+    let full_pools = tokio::spawn(storage::full_pools::watch(Arc::clone(backend.storage()), handle.clone()));
     let looking = tokio::spawn(images::watch_images(Arc::clone(&backend), handle));
     let reloading = tokio::spawn(reload_credentials_on_sighup(daemon.credentials.clone()));
     let told = daemon.handle.controllers();
@@ -93,7 +96,8 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
         watchdog.disarm().await;
     }
     drop(watch);
-    backend.cancel_long_operations();
+    backend.storage().stop().await;
+    full_pools.abort();
     gathering.abort();
     looking.abort();
     meeting.abort();
@@ -172,6 +176,7 @@ fn create_dirs(config: &Config) -> Result<Paths, StartError> {
         seeds: config.run_dir.join("seeds"),
         vnc: config.run_dir.join("vnc"),
         frozen_guests_dir: config.run_dir.join("frozen"),
+        jobs_dir: config.run_dir.join("jobs"),
     };
     create_dir(&config.data_dir, 0o700)?;
     create_dir(&config.images_dir, 0o755)?;
@@ -182,6 +187,7 @@ fn create_dirs(config: &Config) -> Result<Paths, StartError> {
         create_dir(folder, 0o711)?;
         std::fs::set_permissions(folder, Permissions::from_mode(0o711)).map_err(directory_error(folder))?;
     }
+    create_dir(&folders.jobs_dir, 0o700)?;
     Ok(folders)
 }
 

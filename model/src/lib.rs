@@ -24,6 +24,7 @@ pub mod sealed;
 pub mod secret;
 pub mod selector;
 pub mod session;
+pub mod storage;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod text;

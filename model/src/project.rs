@@ -160,6 +160,10 @@ impl Usage {
         Self::from_amounts([(QuotaResource::Volumes, 1), (QuotaResource::Storage, size.0)])
     }
 
+    pub fn of_snapshot(stored: Bytes) -> Self {
+        Self::from_amounts([(QuotaResource::Storage, stored.0)])
+    }
+
     pub fn of_secret(size: Bytes) -> Self {
         Self::from_amounts([(QuotaResource::Secrets, size.max(Secret::MIN_QUOTA_SIZE).0)])
     }

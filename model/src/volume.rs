@@ -1,14 +1,16 @@
 //! Volumes: disks that exist independently of VMs.
 //!
 //! A volume belongs to a project, and only one VM in the cluster can have it (invariant: One writer per volume): from
-//! the request to attach it until the VM's host reports that the VM no longer has it. It is stored on a host when a VM
-//! first needs it. From then on, a VM with this volume can run only there.
+//! the request to attach it until the VM's host reports that the VM no longer has it. In a local pool, it is stored on
+//! a host when a VM first needs it, and a VM with this volume can run only there until it is moved.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::image::ImageRef;
+use crate::storage::VolumeStorage;
+use crate::vm::Vm;
 use crate::{Bytes, HostUid, Meta, Name, VmUid, VolumeUid};
 
 /// Initial content of a volume.
@@ -16,7 +18,7 @@ use crate::{Bytes, HostUid, Meta, Name, VmUid, VolumeUid};
 pub enum VolumeSource {
     /// The volume contains only zeros.
     Blank,
-    /// Copy of an image, which every host that may get the volume must have.
+    /// Copy of an image.
     Image(ImageRef),
 }
 
@@ -45,21 +47,56 @@ impl VolumeSpec {
 }
 
 /// A volume in the replicated state.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Volume {
     /// `meta.uid` is also its serial number in guests.
     pub meta: Meta,
     pub spec: VolumeSpec,
-    /// None until a VM first needs it.
+    /// None until a VM first needs it, and in a shared pool.
     pub host: Option<HostUid>,
     /// The VM that may write to it, if there is one.
     pub holder: Option<VmUid>,
+    pub storage: VolumeStorage,
 }
 
 impl Volume {
-    /// A new volume, which is not stored on a host and belongs to no VM.
-    pub const fn new(meta: Meta, spec: VolumeSpec) -> Self {
-        Self { meta, spec, host: None, holder: None }
+    /// Label that protects a volume against deletion.
+    pub const DELETE_PROTECTION_LABEL: &str = "berth.dev/delete-protection";
+
+    /// A new volume in the built-in pool, which is not stored on a host and belongs to no VM.
+    pub fn new(meta: Meta, spec: VolumeSpec) -> Self {
+        Self { meta, spec, host: None, holder: None, storage: VolumeStorage::default() }
+    }
+
+    /// The boot disk of a VM as it is created by default: an overlay in the built-in pool of its host.
+    pub fn boot_disk_of(vm: &Vm) -> Self {
+        let name = format!("boot-{}", vm.uid()).trim_end_matches('-').parse().expect("a UID is valid in a name");
+        let meta = Meta::new(vm.meta.project.clone(), name, vm.meta.uid, vm.meta.created_at);
+        let source = VolumeSource::Image(vm.spec.image.clone());
+        Self {
+            meta,
+            spec: VolumeSpec { size: vm.spec.disk_size, source, limits: IoLimits::default() },
+            host: vm.assignment.as_ref().map(|assignment| assignment.host),
+            holder: Some(vm.uid()),
+            storage: VolumeStorage::default(),
+        }
+    }
+
+    /// A boot disk has the UID of its VM.
+    pub fn is_boot_disk(&self) -> bool {
+        self.holder == Some(VmUid(self.meta.uid))
+    }
+
+    pub fn is_delete_protected(&self) -> bool {
+        self.meta.labels.get(Self::DELETE_PROTECTION_LABEL).is_some_and(|value| !value.eq_ignore_ascii_case("false"))
+    }
+
+    /// The image that a host needs to open it.
+    pub const fn required_image(&self) -> Option<&ImageRef> {
+        match &self.spec.source {
+            VolumeSource::Image(image) if !self.storage.is_standalone => Some(image),
+            VolumeSource::Image(_) | VolumeSource::Blank => None,
+        }
     }
 
     pub const fn uid(&self) -> VolumeUid {

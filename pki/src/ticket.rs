@@ -1,4 +1,5 @@
 //! Tickets: the leader's signed permission for a controller to open one stream to one VM on its host, within a minute.
+//! A host reads an image or a disk from another host in the same way.
 //!
 //! A host has no table of rights; it trusts the leader. A ticket contains the placement (VM, epoch, incarnation), the
 //! right, and the controller that may use it. It is signed with the leader's certificate key and includes that
@@ -73,10 +74,10 @@ pub enum TicketError {
         /// Remaining lifetime in milliseconds.
         remaining_ms: u64,
     },
-    /// Another controller than its holder presented it.
-    #[error("the ticket was issued to controller {holder:?}, but {bearer} presented it")]
+    /// Another peer than its holder presented it.
+    #[error("the ticket was issued to {holder:?}, but {bearer} presented it")]
     OtherHolder {
-        /// Name of the controller that it was issued to.
+        /// Name of the controller or host that it was issued to.
         holder: String,
         /// Identity of the peer that presented it.
         bearer: Identity,
@@ -107,9 +108,27 @@ pub enum Right {
     /// Run a program in the guest.
     Exec,
     Screenshot,
+    /// For a host: read the image whose digest is in place of the VM UID.
+    ReadImage,
+    /// For a host: read the disk whose `<pool UID>/<file ID>` is in place of the VM UID.
+    ReadDisk,
 }
 
 impl Right {
+    /// Who may hold a ticket with this right. A host and a controller can have the same name.
+    fn holder_role(self) -> Role {
+        match self {
+            Self::Console
+            | Self::ConsoleRead
+            | Self::Vnc
+            | Self::Port
+            | Self::Agent
+            | Self::Exec
+            | Self::Screenshot => Role::Controller,
+            Self::ReadImage | Self::ReadDisk => Role::Host,
+        }
+    }
+
     fn code(self) -> u8 {
         match self {
             Self::Console => 1,
@@ -119,6 +138,8 @@ impl Right {
             Self::Agent => 5,
             Self::Exec => 6,
             Self::Screenshot => 7,
+            Self::ReadImage => 8,
+            Self::ReadDisk => 9,
         }
     }
 
@@ -131,6 +152,8 @@ impl Right {
             5 => Some(Self::Agent),
             6 => Some(Self::Exec),
             7 => Some(Self::Screenshot),
+            8 => Some(Self::ReadImage),
+            9 => Some(Self::ReadDisk),
             _ => None,
         }
     }
@@ -146,6 +169,8 @@ impl std::fmt::Display for Right {
             Self::Agent => "the guest agent",
             Self::Exec => "running programs",
             Self::Screenshot => "a screenshot",
+            Self::ReadImage => "reading an image",
+            Self::ReadDisk => "reading a disk",
         })
     }
 }
@@ -160,7 +185,7 @@ pub struct Ticket {
     /// Incarnation of the cluster.
     pub incarnation: u64,
     pub right: Right,
-    /// Name of the controller that may use it.
+    /// Name of the controller or host that may use it.
     pub holder: String,
     /// Random; makes sure that the ticket is used only once.
     pub nonce: [u8; 16],
@@ -389,8 +414,9 @@ impl TicketVerifier {
     pub fn redeem(&mut self, bytes: &[u8], bearer: &Identity, now_ms: u64) -> Result<Ticket, TicketError> {
         let trust: Arc<Trust> = self.credentials.trust();
         let ticket = verify(bytes, &trust, now_ms)?;
-        let held =
-            bearer.cluster() == trust.cluster() && bearer.role() == Role::Controller && bearer.name() == ticket.holder;
+        let held = bearer.cluster() == trust.cluster()
+            && bearer.role() == ticket.right.holder_role()
+            && bearer.name() == ticket.holder;
         if !held {
             return Err(TicketError::OtherHolder { holder: ticket.holder, bearer: bearer.clone() });
         }

@@ -23,6 +23,8 @@ pub(crate) enum Args {
     VmStart(Options),
     /// Compare a guest's disk with a disk of one queue, by 4 KiB random reads and writes. Needs root
     Disk(Options),
+    /// Compare import, clone and first boot of an image with curl, qemu-img, cp and plain QEMU. Needs root
+    Storage(Options),
     /// Measure what the usage history of 250 VMs costs in the daemon, libvirtd and QEMU. Needs root
     Usage(Options),
 }
@@ -50,6 +52,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         Args::Host(options) => ("host", fleet, options),
         Args::VmStart(options) => ("vm-start", fleet, options),
         Args::Disk(options) => ("disk", fleet, options),
+        Args::Storage(options) => ("storage", fleet, options),
         Args::Usage(options) => ("usage", fleet, options),
     };
     let is_real = matches!(args, Args::VmStart(_) | Args::Disk(_));
@@ -72,6 +75,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if is_real {
         // The released daemon on libvirt, and a program that uses only libvirt, for comparison.
         checkout::run(checkout::cargo().args(["build", "--release", "-p", "berth-libvirt", "--example", "bare"]))?;
+    }
+    if is_real || matches!(args, Args::Storage(_)) {
         command.env("BERTH_IMAGE_TINY", image::ensure("tiny", false)?.to_json());
     }
     if let Args::Disk(_) = args {

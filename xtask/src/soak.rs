@@ -58,6 +58,8 @@ enum Part {
     Life,
     /// Run slow guest tests: Debian with user data, the maximum of devices, device passthrough on an emulated host. Needs root
     Guests,
+    /// Kill daemon, leader and converter at each step of each storage job; use LVM, LUNs and NFS on an emulated host. Needs root
+    Storage,
     /// Install with cargo from git, and as Debian packages on emulated servers with systemd, as the manual says. Needs root
     Install,
     /// Install the system image on emulated machines and update it, with power cuts; install from the offline bundle. Needs root
@@ -102,9 +104,13 @@ impl Phase {
 
     /// The tests of `tests/integration` that this filter of nextest selects.
     fn integration_tests(name: &str, filter: &str) -> Self {
+        Self::tests(name, format!("package(berth-integration) and {filter}"))
+    }
+
+    fn tests(name: &str, filter: String) -> Self {
         let words = "nextest run --profile soak --workspace --features berth-hostd/sim \
                      --exclude berth-sim --exclude berth-raftsim --no-capture -E";
-        Self::new(name, Program::Cargo, words).arg(format!("package(berth-integration) and {filter}"))
+        Self::new(name, Program::Cargo, words).arg(filter)
     }
 
     /// Adds an argument that may contain spaces.
@@ -180,6 +186,13 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::integration_tests("Debian guest", "test(/^debian::/)"),
             Phase::integration_tests("most devices", "test(/^limits::/)"),
             Phase::integration_tests("pass-through", "binary(metal)"),
+        ],
+        Part::Storage => vec![
+            Phase::integration_tests("killed daemon", "test(each_job_survives_daemon)"),
+            Phase::integration_tests("killed leader", "test(each_job_survives_leader)"),
+            Phase::integration_tests("killed converter", "test(each_job_survives_converter)"),
+            Phase::tests("LVM, LUN and NFS", "binary_id(berth-hostd::storage) and test(/^metal::/)".into()),
+            Phase::integration_tests("under systemd", "test(pools_and_imports_work_under_systemd)"),
         ],
         Part::Install => installation::package_phases(),
         Part::Appliance => installation::appliance_phases(),
@@ -274,7 +287,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let words = match args.part {
             // The same build as for the tests, so that it is shared.
             Part::Release => return release::build(),
-            Part::Guests | Part::Install | Part::Appliance => return crate::test::build(),
+            Part::Guests | Part::Storage | Part::Install | Part::Appliance => return crate::test::build(),
             Part::Raft | Part::Life => "build --workspace --features berth-hostd/sim --all-targets",
             Part::Sim => "build --release --package=berth-sim",
             Part::Properties => "test --release --workspace --lib --no-run",

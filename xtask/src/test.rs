@@ -54,7 +54,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if args.unit {
         nextest.args([
             "-E",
-            "not (package(berth-integration) or package(/^berth-(libvirt|lab|hostnet|released)$/) and kind(test))",
+            "not (package(berth-integration) or binary_id(berth-hostd::storage) \
+             or package(/^berth-(libvirt|lab|hostnet|import|released)$/) and kind(test))",
         ]);
     }
     // Built in parallel with the compiler, which often leaves a CPU idle.

@@ -4,21 +4,27 @@ use std::path::PathBuf;
 
 use berth_model::Bytes;
 use berth_model::image::Sha256Digest;
-use clap::{Args, Subcommand};
+use berth_model::storage::Checksum;
+use clap::{ArgGroup, Args, Subcommand};
+
+use super::job::JobWaitArgs;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
-    /// Register an image under a name; its file must be copied to the hosts separately
-    Create(Create),
-    /// List images
+    /// Import an image from a URL, a container registry or a file; hosts then fetch it from each other
+    ///
+    /// The source is a raw, qcow2, VMDK, VHD, VHDX or ISO file, which may be compressed with gzip, xz or zstd.
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create(Box<Create>),
+    /// List images, and imports that run or have failed
     #[command(alias = "ls")]
     List,
-    /// Show an image, and on which hosts its file was verified or rejected
+    /// Show an image: its source, the progress or failure of its import, and the hosts that have its file
     Show {
         /// Name of the image
         name: String,
     },
-    /// Delete an image that no VM uses; its files on the hosts remain
+    /// Delete an image that no VM uses, or its import; hosts keep the file until they need the space
     #[command(alias = "rm")]
     Delete {
         /// Name of the image
@@ -29,20 +35,44 @@ pub(crate) enum Verb {
     },
 }
 
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  berth image create debian-13 --url https://files.example/debian-13.qcow2 --checksum sha512:9f86...
+  berth image create fedora --registry registry.example/disks/fedora:42
+  berth image create appliance --file appliance.vmdk.xz";
+
 #[derive(Args, Debug)]
+#[command(group = ArgGroup::new("source").args(["urls", "registry", "file", "sha256"]).required(true))]
 pub(crate) struct Create {
     /// Name of the image, a DNS label
     pub(crate) name: String,
-    /// qcow2, raw or ISO file from which digest and virtual size are read; the file is not uploaded. `-` is standard input
-    #[arg(short, long, value_name = "FILE", required_unless_present_all = ["sha256", "size"], conflicts_with_all = ["sha256", "size"])]
+    /// HTTP or HTTPS address that a host downloads; repeat it to name mirrors
+    #[arg(long = "url", value_name = "URL", conflicts_with = "size")]
+    pub(crate) urls: Vec<String>,
+    /// Container disk that a host downloads
+    #[arg(long, value_name = "REFERENCE", conflicts_with = "size")]
+    pub(crate) registry: Option<String>,
+    /// File to upload, unless a host has it; `-` is standard input. Repeat the command to continue an upload
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["sha256", "size"])]
     pub(crate) file: Option<PathBuf>,
-    /// SHA-256 digest of the file
+    /// SHA-256 or SHA-512 that the source must have, before it is unpacked
+    #[arg(long, conflicts_with = "sha256")]
+    pub(crate) checksum: Option<Checksum>,
+    /// Secret with HTTP headers or registry credentials, as NAME or PROJECT/NAME
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["file", "sha256"])]
+    pub(crate) secret: Option<String>,
+    /// Only register the digest of --file, a qcow2, raw or ISO file that you copy to a host yourself
+    #[arg(long, conflicts_with_all = ["urls", "registry", "sha256"])]
+    pub(crate) no_upload: bool,
+    /// Only register a file that you copy to a host yourself, by its SHA-256 digest
     #[arg(long, value_name = "DIGEST", requires = "size")]
     pub(crate) sha256: Option<Sha256Digest>,
-    /// Virtual disk size that a guest sees: 64MiB, 10GiB
+    /// With --sha256: virtual disk size that a guest sees: 64MiB, 10GiB
     #[arg(long, value_name = "AMOUNT", requires = "sha256")]
     pub(crate) size: Option<Bytes>,
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<String>,
+    #[command(flatten)]
+    pub(crate) waiting: JobWaitArgs,
 }

@@ -6,11 +6,14 @@ pub(crate) mod catalog;
 pub(crate) mod cluster;
 pub(crate) mod host;
 pub(crate) mod image;
+pub(crate) mod job;
 pub(crate) mod network;
 pub(crate) mod placement;
+pub(crate) mod pool;
 pub(crate) mod preflight;
 pub(crate) mod project;
 pub(crate) mod secret;
+pub(crate) mod snapshot;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod usage;
@@ -163,6 +166,21 @@ pub(crate) enum Command {
     /// Manage images, from which disks are created
     #[command(subcommand)]
     Image(image::Verb),
+    /// Manage snapshots, the data of a volume or a VM at one moment
+    #[command(subcommand, after_help = snapshot::SNAPSHOT_EXAMPLES)]
+    Snapshot(snapshot::Verb),
+    /// Manage backups of volumes and VMs; for the state of the controllers, see 'berth cluster backup'
+    #[command(subcommand, after_help = snapshot::BACKUP_EXAMPLES)]
+    Backup(snapshot::Verb),
+    /// Manage pools, in which disks and backups are stored
+    #[command(subcommand)]
+    Pool(pool::Verb),
+    /// Manage storage classes, by which users choose a pool
+    #[command(subcommand, name = "storageclass")]
+    StorageClass(pool::ClassVerb),
+    /// Show, wait for and cancel jobs: imports and copies of disks
+    #[command(subcommand)]
+    Job(job::Verb),
     /// Manage instance types, named VM sizes
     #[command(subcommand, name = "instancetype")]
     InstanceType(catalog::InstanceTypeVerb),
@@ -172,7 +190,7 @@ pub(crate) enum Command {
     /// Manage projects and their quotas
     #[command(subcommand)]
     Project(project::Verb),
-    /// Manage secrets, which only guests can read
+    /// Manage secrets, the user data of guests and the credentials for imports and backups
     #[command(subcommand)]
     Secret(secret::Verb),
     /// Manage accounts and their roles
@@ -201,7 +219,7 @@ pub(crate) enum Command {
     Top(top::TopArgs),
     /// List moves of VMs that would improve the cluster; Berth does not execute them
     Proposals,
-    /// Manage controllers, backups and the cluster version
+    /// Manage controllers, backups of their state, and the cluster version
     #[command(subcommand)]
     Cluster(cluster::Verb),
     /// Check whether this machine is ready to become a host or a controller
@@ -299,6 +317,16 @@ pub(crate) enum HistoryVerb {
     Network(HistoryArgs),
     /// Show the changes of a volume, or with --revision its earlier state
     Volume(HistoryArgs),
+    /// Show the changes of a pool, or with --revision its earlier state
+    Pool(HistoryArgs),
+    /// Show the changes of a storage class, or with --revision its earlier state
+    #[command(name = "storageclass")]
+    StorageClass(HistoryArgs),
+    /// Show the changes of a snapshot or backup, or with --revision its earlier state
+    #[command(alias = "backup")]
+    Snapshot(HistoryArgs),
+    /// Show who started and cancelled a job, or with --revision its earlier state
+    Job(HistoryArgs),
     /// Show the changes of a project, or with --revision its earlier state
     Project(HistoryArgs),
     /// Show the changes of a secret, or with --revision its earlier state; never its content

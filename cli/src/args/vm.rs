@@ -7,7 +7,9 @@ use berth_model::Bytes;
 use berth_proto::v1;
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::ObjectArgs;
 use super::access::{Agent, Console, PortForward, Screenshot, Ssh, Vnc};
+use super::job::JobWaitArgs;
 use super::network::{NicArgs, NicVerb};
 use super::placement::PlacementArgs;
 use super::usage::UsageArgs;
@@ -17,6 +19,17 @@ use super::volume::DiskVerb;
 pub(crate) enum Verb {
     /// Create a VM, and wait until it runs
     Create(Box<Create>),
+    /// Create a VM with the settings of another one and copies of its disks
+    ///
+    /// The source may be running. The new VM gets its own MAC and IP addresses, and no user data.
+    Clone {
+        /// Name of the VM to copy
+        source: String,
+        #[command(flatten)]
+        clone: CloneArgs,
+    },
+    /// Move a stopped VM with its local disks to another host
+    Move(Move),
     /// List VMs
     #[command(alias = "ls")]
     List(List),
@@ -82,7 +95,9 @@ pub(crate) enum Verb {
     Pause(VmChangeArgs),
     /// Resume a paused VM
     Resume(VmChangeArgs),
-    /// Delete a VM and its boot disk, but not its volumes; on a terminal, this asks for confirmation
+    /// Delete a VM, but not its volumes; on a terminal, this asks for confirmation
+    ///
+    /// Its boot disk is deleted too, unless the VM was created with --keep-disk or the disk is protected.
     #[command(alias = "rm")]
     Delete(DeleteArgs),
     /// Attach and detach volumes of a VM
@@ -147,7 +162,7 @@ pub(crate) struct Create {
 #[derive(Args, Debug, Default)]
 pub(crate) struct VmSpecArgs {
     /// Image from which the disk is created
-    #[arg(long, value_name = "NAME", required_unless_present = "file", conflicts_with = "file")]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["file", "boot_volume"], conflicts_with = "file")]
     pub(crate) image: Option<String>,
     /// Instance type, which sets CPUs and memory
     #[arg(long, value_name = "NAME", conflicts_with = "file")]
@@ -161,6 +176,15 @@ pub(crate) struct VmSpecArgs {
     /// Size of the disk [default: size of the image]
     #[arg(long, value_name = "AMOUNT", conflicts_with = "file")]
     pub(crate) disk_size: Option<Bytes>,
+    /// Storage class of the boot disk [default: the default class]
+    #[arg(long, value_name = "NAME", conflicts_with = "file")]
+    pub(crate) class: Option<String>,
+    /// Keep the boot disk as a volume when the VM is deleted
+    #[arg(long, conflicts_with = "file")]
+    pub(crate) keep_disk: bool,
+    /// Make this free volume the boot disk; without --keep-disk or protection, it is deleted with the VM
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["file", "image", "class"])]
+    pub(crate) boot_volume: Option<String>,
     /// Volume to attach; may be repeated
     #[arg(long = "volume", value_name = "NAME", conflicts_with = "file")]
     pub(crate) volumes: Vec<String>,
@@ -339,6 +363,40 @@ pub(crate) enum Readiness {
     Agent,
     /// It accepts SSH connections
     Ssh,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct CloneArgs {
+    /// Name of the new VM, a DNS label
+    pub(crate) new_vm: String,
+    /// Storage class of all new disks [default: that of each copied disk, or the default class]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) class: Option<String>,
+    /// Create the VM without starting it
+    #[arg(long)]
+    pub(crate) halted: bool,
+    /// When the VM runs [default: as the source]
+    #[arg(long, value_name = "STRATEGY", conflicts_with = "halted")]
+    pub(crate) run_strategy: Option<RunStrategy>,
+    /// Label to add; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    pub(crate) labels: Vec<(String, String)>,
+    /// Request ID, a UUIDv7; requests with the same ID are executed only once
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<String>,
+    #[command(flatten)]
+    pub(crate) waiting: JobWaitArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Move {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// Host to move it to [default: the best other host]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) host: Option<String>,
+    #[command(flatten)]
+    pub(crate) waiting: JobWaitArgs,
 }
 
 #[derive(Args, Debug)]

@@ -4,11 +4,13 @@ use berth_model::Bytes;
 use berth_proto::v1;
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::job::JobWaitArgs;
 use super::vm::WaitArgs;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
     /// Create a volume, a disk that exists independently of VMs
+    #[command(after_help = CREATE_EXAMPLES)]
     Create(Create),
     /// List volumes
     #[command(alias = "ls")]
@@ -16,18 +18,21 @@ pub(crate) enum Verb {
         /// Include all projects
         #[arg(short = 'A', long)]
         all_projects: bool,
+        /// List the boot disks of VMs instead
+        #[arg(long)]
+        boot_disks: bool,
     },
-    /// Show a volume with its host and the VM that uses it
+    /// Show a volume with its pool, its host, how it got its data, and the VM that uses it
     Show {
-        /// Name of the volume
+        /// Name of the volume; vm/NAME is the boot disk of a VM
         name: String,
         /// Show the state at this revision
         #[arg(long, value_name = "REVISION")]
         revision: Option<u64>,
     },
-    /// Enlarge a volume; a running guest sees the new size immediately
+    /// Enlarge a volume; a running guest sees the new size immediately. For a boot disk, the VM must be stopped
     Resize {
-        /// Name of the volume
+        /// Name of the volume; vm/NAME is the boot disk of a VM
         name: String,
         /// New size: 20GiB
         size: Bytes,
@@ -40,6 +45,35 @@ pub(crate) enum Verb {
         name: String,
         #[command(flatten)]
         limits: IoLimitArgs,
+        #[command(flatten)]
+        writing: VolumeWriteArgs,
+    },
+    /// Move a volume to another pool, also while its VM runs, or a free volume to another host
+    Move {
+        /// Name of the volume; vm/NAME is the boot disk of a VM
+        name: String,
+        /// Storage class to move it to; a pool that no class names serves as one
+        #[arg(long, visible_alias = "pool", value_name = "NAME", required_unless_present = "host")]
+        class: Option<String>,
+        /// Host to move it to, in a pool that is not shared
+        #[arg(long, value_name = "NAME")]
+        host: Option<String>,
+        #[command(flatten)]
+        writing: VolumeWriteArgs,
+        #[command(flatten)]
+        waiting: JobWaitArgs,
+    },
+    /// Protect a volume against deletion; a protected boot disk stays when its VM is deleted
+    Protect {
+        /// Name of the volume; vm/NAME is the boot disk of a VM
+        name: String,
+        #[command(flatten)]
+        writing: VolumeWriteArgs,
+    },
+    /// Allow the deletion of a volume; a boot disk is then deleted with its VM
+    Unprotect {
+        /// Name of the volume; vm/NAME is the boot disk of a VM
+        name: String,
         #[command(flatten)]
         writing: VolumeWriteArgs,
     },
@@ -66,16 +100,31 @@ pub(crate) struct VolumeWriteArgs {
     pub(crate) request_id: Option<String>,
 }
 
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  berth volume create data --size 20GiB --class fast
+  berth volume create data-copy --from-volume data
+  berth volume create old-root --from-snapshot monday --from-volume vm/web-1";
+
 #[derive(Args, Debug)]
 pub(crate) struct Create {
     /// Name of the volume, a DNS label
     pub(crate) name: String,
-    /// Size: 20GiB [default: size of the image]
-    #[arg(long, value_name = "AMOUNT", required_unless_present = "image")]
+    /// Size: 20GiB [default: size of the source]
+    #[arg(long, value_name = "AMOUNT", required_unless_present_any = ["image", "from_volume", "from_snapshot"])]
     pub(crate) size: Option<Bytes>,
     /// Create the volume from this image instead of empty
     #[arg(long, value_name = "NAME")]
     pub(crate) image: Option<String>,
+    /// Copy this volume, or with --from-snapshot this one of its disks; vm/NAME is the boot disk of a VM
+    #[arg(long, value_name = "NAME", conflicts_with = "image")]
+    pub(crate) from_volume: Option<String>,
+    /// Copy a disk of this snapshot or backup
+    #[arg(long, visible_alias = "from-backup", value_name = "NAME", conflicts_with = "image")]
+    pub(crate) from_snapshot: Option<String>,
+    /// Storage class [default: that of the copied disk, or the default class]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) class: Option<String>,
     #[command(flatten)]
     pub(crate) limits: IoLimitArgs,
     /// Label to add; may be repeated
@@ -84,6 +133,8 @@ pub(crate) struct Create {
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<String>,
+    #[command(flatten)]
+    pub(crate) waiting: JobWaitArgs,
 }
 
 #[derive(Args, Debug, Clone, Copy)]

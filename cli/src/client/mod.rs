@@ -5,6 +5,7 @@
 
 mod dial;
 mod operate;
+mod resume;
 mod retry;
 
 #[cfg(test)]
@@ -24,6 +25,7 @@ use crate::settings::Settings;
 
 use dial::Dialer;
 pub(crate) use dial::{Authentication, Channel};
+pub(crate) use resume::Attempt;
 use retry::AttemptLog;
 pub(crate) use retry::{AttemptError, RequestKind, RetryDecision, classify};
 

@@ -98,6 +98,12 @@ impl VmService for ScriptedController {
     async fn explain_vm(&self, _: Request<v1::ExplainVmRequest>) -> Result<Response<v1::ExplainVmResponse>, Status> {
         Err(Status::unimplemented("this server is only asked to start VMs"))
     }
+    async fn clone_vm(&self, _: Request<v1::CloneVmRequest>) -> Result<Response<v1::VmAnswer>, Status> {
+        Err(Status::unimplemented("this server is only asked to start VMs"))
+    }
+    async fn move_vm(&self, _: Request<v1::MoveVmRequest>) -> Result<Response<v1::JobAnswer>, Status> {
+        Err(Status::unimplemented("this server is only asked to start VMs"))
+    }
     async fn delete_vm(&self, _: Request<v1::DeleteVmRequest>) -> Result<Response<v1::VmAnswer>, Status> {
         Err(Status::unimplemented("this server is only asked to start VMs"))
     }

@@ -12,8 +12,9 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 use crate::view::{
-    AccountView, AuthorityView, ChangeView, HistoryView, HostView, ImageView, InstanceTypeView, NetworkView,
-    PreferenceView, ProjectView, RoleView, SecretView, TokenView, VmView, VolumeView,
+    AccountView, AuthorityView, ChangeView, HistoryView, HostView, ImageView, InstanceTypeView, JobView, NetworkView,
+    PoolView, PreferenceView, ProjectView, RoleView, SecretView, SnapshotView, StorageClassView, TokenView, VmView,
+    VolumeView,
 };
 
 pub(super) fn service_client(channel: Channel) -> HistoryServiceClient<Channel> {
@@ -123,6 +124,22 @@ pub(super) async fn show_at_revision(
         Object::Volume(held) => {
             let held = VolumeView::from(held);
             session.print(&held, |style| render::volume::show(&held, style))?;
+        }
+        Object::Pool(pool) => {
+            let pool = PoolView::from(pool);
+            session.print(&pool, |style| render::pool::show(&pool, style))?;
+        }
+        Object::Snapshot(snapshot) => {
+            let snapshot = SnapshotView::from(snapshot);
+            session.print(&snapshot, |style| render::snapshot::show(&snapshot, style))?;
+        }
+        Object::Job(job) => {
+            let job = JobView::from(job);
+            session.print(&job, |style| render::job::show(&job, style))?;
+        }
+        Object::StorageClass(class) => {
+            let class = StorageClassView::from(class);
+            session.print(&class, |style| render::pool::classes(std::slice::from_ref(&class), style))?;
         }
         Object::Account(held) => {
             let held = [AccountView::from(held)];

@@ -13,16 +13,23 @@ mod history;
 mod host;
 mod image;
 mod instancetype;
+mod job;
 mod login;
 mod man;
 mod network;
+mod pool;
 mod preference;
 mod preflight;
 mod project;
+mod request;
 mod secret;
+mod snapshot;
 mod sso;
+mod storageclass;
 mod token;
 mod top;
+#[cfg(test)]
+mod transfer_tests;
 mod usage;
 mod version;
 mod vm;
@@ -36,7 +43,7 @@ use serde::Serialize;
 
 use crate::args::account::AuthVerb;
 use crate::args::host::HostVerb;
-use crate::args::{Args, Command, Global, HistoryArgs, HistoryVerb, image as image_args, vm as vm_args};
+use crate::args::{Args, Command, Global, HistoryArgs, HistoryVerb, Output, image as image_args, vm as vm_args};
 use crate::client::{self, Client, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -62,6 +69,16 @@ impl<'a> Session<'a> {
 
     fn consistency(&self) -> i32 {
         client::consistency(&self.global).into()
+    }
+
+    /// Makes later reads show what this command has changed, also with `--stale`.
+    const fn require_fresh_reads(&mut self) {
+        self.global.stale = false;
+    }
+
+    /// Prints a result that has no JSON or YAML form.
+    fn print_text(&mut self, text: &str) -> Result<(), Failure> {
+        if self.global.output == Output::Table { self.printer.print_data(text) } else { Ok(()) }
     }
 
     fn style(&self) -> Style {
@@ -132,13 +149,18 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
             Box::pin(edit::run(Session::open(global, printer)?, kind, name, restart)).await
         }
         Command::Image(image_args::Verb::Create(create)) => {
-            let spec = image::create::build_spec(&create)?;
-            image::create::run(Session::open(global, printer)?, create, spec).await
+            let read = |path| image::file::ImageFile::read(path, create.checksum.as_ref(), printer);
+            let file = create.file.as_deref().map(read).transpose()?;
+            Box::pin(image::create::run(Session::open(global, printer)?, *create, file)).await
         }
         Command::Vm(verb) => {
             let session = Session::open(global, printer)?;
             match verb {
                 vm_args::Verb::Create(_) => unreachable!("matched above"),
+                vm_args::Verb::Clone { source, clone } => {
+                    Box::pin(vm::clone::run(session, vm::clone::Source::Vm(source), clone)).await
+                }
+                vm_args::Verb::Move(args) => Box::pin(vm::relocate::run(session, args)).await,
                 vm_args::Verb::List(list) => vm::list::run(session, list).await,
                 vm_args::Verb::Show { name, revision: None } => vm::show::run(session, name).await,
                 vm_args::Verb::Show { name, revision: Some(revision) } => {
@@ -207,6 +229,11 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                 image_args::Verb::Delete { name, request_id } => image::delete::run(session, name, request_id).await,
             }
         }
+        Command::Snapshot(verb) => Box::pin(snapshot::run(Session::open(global, printer)?, verb, false)).await,
+        Command::Backup(verb) => Box::pin(snapshot::run(Session::open(global, printer)?, verb, true)).await,
+        Command::Pool(verb) => Box::pin(pool::run(Session::open(global, printer)?, verb)).await,
+        Command::StorageClass(verb) => Box::pin(storageclass::run(Session::open(global, printer)?, verb)).await,
+        Command::Job(verb) => Box::pin(job::run(Session::open(global, printer)?, verb)).await,
         Command::InstanceType(verb) => instancetype::run(Session::open(global, printer)?, verb).await,
         Command::Preference(verb) => preference::run(Session::open(global, printer)?, verb).await,
         Command::Project(verb) => project::run(Session::open(global, printer)?, verb).await,
@@ -243,6 +270,14 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                     history::list_object_changes(session, v1::ObjectKind::Network, past).await
                 }
                 HistoryVerb::Volume(past) => history::list_object_changes(session, v1::ObjectKind::Volume, past).await,
+                HistoryVerb::Pool(args) => history::list_object_changes(session, v1::ObjectKind::Pool, args).await,
+                HistoryVerb::StorageClass(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::StorageClass, args).await
+                }
+                HistoryVerb::Snapshot(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Snapshot, args).await
+                }
+                HistoryVerb::Job(args) => history::list_object_changes(session, v1::ObjectKind::Job, args).await,
                 HistoryVerb::Project(past) => {
                     history::list_object_changes(session, v1::ObjectKind::Project, past).await
                 }

@@ -28,8 +28,8 @@ use crate::failure::Failure;
 use crate::input;
 
 pub(crate) use objects::{
-    AccountManifest, ImageManifest, InstanceTypeManifest, NetworkManifest, PreferenceManifest, ProjectManifest,
-    RoleManifest, SecretManifest, VolumeManifest,
+    AccountManifest, ImageManifest, ImageSpec, InstanceTypeManifest, NetworkManifest, PoolManifest, PreferenceManifest,
+    ProjectManifest, RoleManifest, SecretManifest, StorageClassManifest, VolumeManifest,
 };
 pub(crate) use vm::VmManifest;
 
@@ -96,9 +96,11 @@ kinds! {
     Account AccountList AccountManifest,
     InstanceType InstanceTypeList InstanceTypeManifest,
     Preference PreferenceList PreferenceManifest,
+    Secret SecretList SecretManifest,
+    Pool PoolList PoolManifest,
+    StorageClass StorageClassList StorageClassManifest,
     Image ImageList ImageManifest,
     Network NetworkList NetworkManifest,
-    Secret SecretList SecretManifest,
     Volume VolumeList VolumeManifest,
     VirtualMachine VirtualMachineList VmManifest,
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{ByteAmount, Ignored, Metadata, manifests};
 use crate::guest::GuestSettings;
 use crate::placement::{AsText, Numa, Pages, Shape, Smt, Tuning};
+use crate::view::pool::{PoolSpecView, StorageClassSpecView, StorageClassStatusView};
 
 manifests! {
     /// A project with its quota.
@@ -43,6 +44,18 @@ manifests! {
         spec: PreferenceSpec,
         #[serde(rename = "builtIn")]
         _built_in: Ignored,
+    }
+    /// A place for disks or backups.
+    PoolManifest {
+        spec: PoolSpecView,
+        #[serde(rename = "status")]
+        _status: Ignored,
+    }
+    /// A name by which users choose a pool.
+    StorageClassManifest {
+        spec: StorageClassSpecView,
+        #[serde(default)]
+        status: StorageClassStatusView,
     }
     /// An image, from which disks are created.
     ImageManifest {
@@ -106,11 +119,36 @@ impl PreferenceSpec {
     }
 }
 
-#[derive(Deserialize, Serialize, Debug)]
+/// A source to import, or a file that a host has.
+#[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct ImageSpec {
-    pub(crate) sha256: String,
-    pub(crate) virtual_size: ByteAmount,
+    pub(crate) sha256: Option<String>,
+    pub(crate) virtual_size: Option<ByteAmount>,
+    pub(crate) url: Option<String>,
+    #[serde(default)]
+    pub(crate) mirrors: Vec<String>,
+    pub(crate) registry: Option<String>,
+    pub(crate) checksum: Option<String>,
+    pub(crate) secret: Option<String>,
+}
+
+impl ImageSpec {
+    /// Checks that the fields describe one source.
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
+        let Self { sha256, virtual_size, url, mirrors, registry, checksum, secret } = self;
+        if [url, registry, sha256].into_iter().flatten().count() != 1 {
+            Err("it needs exactly one of url, registry and sha256")
+        } else if sha256.is_some() != virtual_size.is_some() {
+            Err("sha256 and virtualSize are only valid together")
+        } else if url.is_none() && !mirrors.is_empty() {
+            Err("mirrors are only valid with url")
+        } else if sha256.is_some() && (checksum.is_some() || secret.is_some()) {
+            Err("checksum and secret are only valid with url or registry")
+        } else {
+            Ok(())
+        }
+    }
 }
 
 #[derive(Deserialize, Serialize, Debug, Default)]
@@ -135,6 +173,8 @@ pub(crate) struct VolumeSpec {
     pub(crate) image: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) image_sha256: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) storage_class: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) iops_limit: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

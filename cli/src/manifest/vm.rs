@@ -47,6 +47,8 @@ pub(crate) struct VmSpec {
     rules: Option<RulesSpec>,
     image: String,
     disk_size: Option<ByteAmount>,
+    pub(crate) storage_class: Option<String>,
+    pub(crate) keep_disk: Option<bool>,
     disks: Option<Vec<Disk>>,
     run_strategy: Option<RunStrategy>,
     grace_seconds: Option<u64>,
@@ -204,6 +206,8 @@ files.into_iter().find_map(|(field, text)| syntax_warning(&format!("{field} of {
             rules,
             image,
             disk_size,
+            storage_class,
+            keep_disk,
             disks,
             run_strategy,
             grace_seconds,
@@ -212,6 +216,11 @@ files.into_iter().find_map(|(field, text)| syntax_warning(&format!("{field} of {
             vendor_data,
             network_config,
         } = self.spec;
+        let boot_disk = v1::BootDiskOptions {
+            storage_class: storage_class.unwrap_or_default(),
+            keep: keep_disk.unwrap_or_default(),
+            volume: String::new(),
+        };
         v1::CreateVmRequest {
             write: None,
             project: own_project.map_or_else(|| project.to_owned(), |name| name.to_string()),
@@ -219,6 +228,7 @@ files.into_iter().find_map(|(field, text)| syntax_warning(&format!("{field} of {
             labels,
             annotations,
             dry_run: false,
+            boot_disk: Some(boot_disk).filter(|options| *options != v1::BootDiskOptions::default()),
             spec: Some(v1::VmSpec {
                 instance_type: instance_type.unwrap_or_default(),
                 cpus,

@@ -48,17 +48,22 @@ pub(crate) fn explanation(view: &ExplanationView, style: Style) -> String {
     text
 }
 
-/// Score fields in the order in which they decide. Fields that are the same for all hosts are omitted.
+/// Score fields in the order in which they decide. Fields that are the same for all hosts are omitted, except for
+/// the need to fetch an image, which delays the start.
 fn scores(fit: &[&HostResultView], style: Style) -> String {
     let first = &fit[0].score;
     let differs = |at: usize| fit.iter().any(|one| one.score.get(at) != first.get(at));
-    let shown: Vec<usize> = (0..first.len()).filter(|at| differs(*at)).collect();
+    let shown: Vec<usize> = (0..first.len()).filter(|at| differs(*at) || first[*at].name == "image_fetch").collect();
     let mut table = Table::new(["HOST", "LESS IS BETTER, THE FIRST THAT DIFFERS DECIDES"]);
     for verdict in fit {
         let words: Vec<_> = shown
             .iter()
             .filter_map(|at| verdict.score.get(*at))
-            .map(|field| format!("{} {}", field.name, field.value))
+            .map(|field| match (field.name.as_str(), field.value) {
+                ("image_fetch", 0) => "has the images".to_owned(),
+                ("image_fetch", _) => "must fetch an image first".to_owned(),
+                (name, value) => format!("{name} {value}"),
+            })
             .collect();
         table.add_row([Cell::toned(&verdict.host, Tone::Good), Cell::plain(text_or_dash(&words.join(", ")))]);
     }

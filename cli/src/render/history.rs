@@ -35,7 +35,11 @@ pub(crate) fn change_line(change: &ChangeView) -> String {
 
 fn object_name(change: &ChangeView) -> String {
     let kind = change.object.to_lowercase();
-    if kind == "vm" { format!("{kind} {}/{}", change.project, change.name) } else { format!("{kind} {}", change.name) }
+    if matches!(kind.as_str(), "vm" | "snapshot") {
+        format!("{kind} {}/{}", change.project, change.name)
+    } else {
+        format!("{kind} {}", change.name)
+    }
 }
 
 fn existence_change(change: &ChangeView) -> &'static str {

@@ -1,7 +1,7 @@
 //! Images as text.
 
 use super::table::{Cell, Table, Tone};
-use super::{Style, fields, indented, text_or_dash, time_with_age};
+use super::{Style, fields, indented, job, section, text_or_dash, time_with_age};
 use crate::duration::format_age;
 use crate::view::ImageView;
 use std::fmt::Write as _;
@@ -21,11 +21,16 @@ pub(crate) fn list(images: &[ImageView], style: Style) -> String {
                 Some(_) => format!("{} (rejected)", copy.host),
             })
             .collect();
+        let (size, state) = match image.status.import.as_ref().filter(|job| !job.has_succeeded()) {
+            Some(job) if job.is_running() => ("-".into(), Cell::toned("(importing)", Tone::Waiting)),
+            Some(_) => ("-".into(), Cell::toned("(import failed)", Tone::Bad)),
+            None => (image.spec.virtual_size.to_string(), Cell::plain(text_or_dash(&hosts.join(", ")))),
+        };
         table.add_row([
             Cell::plain(&image.metadata.name),
-            Cell::plain(image.spec.virtual_size.to_string()),
-            Cell::plain(super::short_digest(&image.spec.sha256)),
-            Cell::plain(text_or_dash(&hosts.join(", "))),
+            Cell::plain(size),
+            Cell::plain(text_or_dash(&super::short_digest(&image.spec.sha256))),
+            state,
             Cell::plain(format_age(style.now.since(image.metadata.created_at))),
         ]);
     }
@@ -34,6 +39,10 @@ pub(crate) fn list(images: &[ImageView], style: Style) -> String {
 
 pub(crate) fn show(image: &ImageView, style: Style) -> String {
     let ImageView { metadata, spec, status, .. } = image;
+    let import = status.import.as_ref().map(|job| section("Import", &job::details(job, style))).unwrap_or_default();
+    if spec.sha256.is_empty() {
+        return fields(&[("Name", metadata.name.clone()), ("Uid", metadata.uid.clone())]) + &import;
+    }
     let mut text = fields(&[
         ("Name", metadata.name.clone()),
         ("Uid", metadata.uid.clone()),
@@ -42,8 +51,9 @@ pub(crate) fn show(image: &ImageView, style: Style) -> String {
         ("Created", time_with_age(metadata.created_at, style)),
         ("Revision", metadata.revision.to_string()),
     ]);
+    text.push_str(&import);
     if status.copies.is_empty() {
-        text.push_str("\nNo host has reported this file yet; copy it to the image directory of each host, with its SHA-256 digest as file name\n");
+        text.push_str("\nNo host has reported this file yet; copy it to the image directory of a host, with its SHA-256 digest as file name\n");
         return text;
     }
     let mut table = Table::new(["HOST", "STATE"]);

@@ -11,11 +11,14 @@ pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod image;
 pub(crate) mod instancetype;
+pub(crate) mod job;
 pub(crate) mod network;
+pub(crate) mod pool;
 pub(crate) mod preference;
 pub(crate) mod preflight;
 pub(crate) mod project;
 pub(crate) mod secret;
+pub(crate) mod snapshot;
 pub(crate) mod table;
 pub(crate) mod top;
 pub(crate) mod usage;
@@ -120,6 +123,11 @@ fn rounded_size(Bytes(bytes): Bytes) -> String {
         }
         None => format!("{bytes}B"),
     }
+}
+
+/// The same for amounts of data, which may be small.
+pub(crate) fn data_size(bytes: u64) -> String {
+    if (1 << 10..1 << 20).contains(&bytes) { format!("{}KiB", bytes >> 10) } else { rounded_size(Bytes(bytes)) }
 }
 
 fn yes_or_no(holds: bool) -> &'static str {

@@ -9,6 +9,7 @@ use insta::assert_snapshot;
 use super::{Style, cluster, host, image, instancetype, output, vm};
 
 mod capacity;
+mod storage;
 mod top;
 mod usage;
 use crate::args::Output;
@@ -434,6 +435,7 @@ fn one_image() -> v1::Image {
             copy("h1", v1::image_on_host::Found::VerifiedVirtualSizeBytes(64 << 20)),
             copy("h2", v1::image_on_host::Found::Refused("its digest is another".into())),
         ],
+        import_job: None,
     }
 }
 

@@ -73,6 +73,11 @@ pub(crate) fn labels_line(vm: &VmView) -> String {
     format!("{} has {}\n", vm.metadata.name, key_value_list(labels))
 }
 
+fn boot_disk(spec: &crate::view::vm::VmSpecView) -> String {
+    let class = if spec.storage_class.is_empty() { String::new() } else { format!(", class {}", spec.storage_class) };
+    format!("{}{class}{}", spec.disk_size, if spec.keep_disk { ", kept when the VM is deleted" } else { "" })
+}
+
 pub(crate) fn show(vm: &VmView, style: Style) -> String {
     let VmView { metadata, spec, status, .. } = vm;
     let mut head = vec![
@@ -112,7 +117,7 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
             "Image",
             format!("{} (sha256 {}, {})", spec.image, short_digest(&status.image_sha256), status.image_virtual_size),
         ),
-        ("Disk", spec.disk_size.to_string()),
+        ("Disk", boot_disk(spec)),
         ("Run strategy", run_strategy(vm)),
         ("Grace", format!("{} s", spec.grace_seconds)),
         ("User data", if status.has_user_data { "given" } else { "none" }.to_owned()),

@@ -1,7 +1,7 @@
 //! Volumes as text.
 
 use super::table::{Cell, Table, Tone};
-use super::{Style, fields, key_value_list, short_digest, text_or_dash, time_with_age};
+use super::{Style, fields, job, key_value_list, short_digest, text_or_dash, time_with_age};
 use crate::duration::format_age;
 use crate::view::VolumeView;
 use crate::view::volume::VolumeSpecView;
@@ -11,41 +11,48 @@ pub(crate) fn list(volumes: &[VolumeView], all_projects: bool, style: Style) -> 
     if volumes.is_empty() {
         return String::new();
     }
-    if all_projects {
-        let mut table = Table::new(["PROJECT", "NAME", "SIZE", "SOURCE", "PHASE", "VM", "HOST", "AGE"]);
-        for volume in volumes {
-            let [name, size, source, phase, vm, host, format_age] = row(volume, style);
-            table.add_row([Cell::plain(&volume.metadata.project), name, size, source, phase, vm, host, format_age]);
-        }
-        table.render(style.colour)
-    } else {
-        let mut table = Table::new(["NAME", "SIZE", "SOURCE", "PHASE", "VM", "HOST", "AGE"]);
-        for volume in volumes {
-            table.add_row(row(volume, style));
-        }
-        table.render(style.colour)
+    // Scripts count the columns, so new ones come last.
+    let mut table = Table::new([
+        "PROJECT", "NAME", "SIZE", "SOURCE", "PHASE", "VM", "HOST", "AGE", "POOL", "CLASS", "METHOD", "JOB",
+    ]);
+    if !all_projects {
+        table.hide_column(0);
     }
+    for volume in volumes {
+        table.add_row(row(volume, style));
+    }
+    table.render(style.colour)
 }
 
-fn row(volume: &VolumeView, style: Style) -> [Cell; 7] {
+fn row(volume: &VolumeView, style: Style) -> [Cell; 12] {
     let phase = match volume.status.phase.as_str() {
         phase @ "Plugged" => Cell::toned(phase, Tone::Good),
         phase @ "Releasing" => Cell::toned(phase, Tone::Waiting),
         phase => Cell::plain(phase),
     };
     [
-        Cell::plain(&volume.metadata.name),
+        Cell::plain(&volume.metadata.project),
+        Cell::plain(volume.name()),
         Cell::plain(volume.spec.size.to_string()),
-        Cell::plain(source(&volume.spec)),
+        Cell::plain(source(volume)),
         phase,
         Cell::plain(text_or_dash(&volume.status.vm)),
         Cell::plain(text_or_dash(&volume.status.host)),
         Cell::plain(format_age(style.now.since(volume.metadata.created_at))),
+        Cell::plain(text_or_dash(&volume.status.pool)),
+        Cell::plain(text_or_dash(&volume.spec.storage_class)),
+        Cell::plain(volume.status.provenance.as_ref().map_or("-", |provenance| &provenance.method)),
+        Cell::plain(volume.status.job.as_ref().map_or("-", |job| &job.metadata.uid)),
     ]
 }
 
-fn source(spec: &VolumeSpecView) -> String {
-    if spec.image.is_empty() { "blank".into() } else { spec.image.clone() }
+fn source(volume: &VolumeView) -> String {
+    let is_copy = volume.status.provenance.as_ref().is_some_and(|provenance| provenance.method != "blank");
+    match volume.spec.image.as_str() {
+        "" if is_copy => "copy".into(),
+        "" => "blank".into(),
+        image => image.into(),
+    }
 }
 
 pub(crate) fn limits(spec: &VolumeSpecView) -> String {
@@ -55,28 +62,52 @@ pub(crate) fn limits(spec: &VolumeSpecView) -> String {
     if parts.is_empty() { "no limits".into() } else { format!("at most {} per second", parts.join(" and ")) }
 }
 
+pub(crate) const fn protection(volume: &VolumeView) -> &'static str {
+    match (volume.status.delete_protected, volume.status.boot_disk) {
+        (true, true) => "kept when its VM is deleted",
+        (true, false) => "protected",
+        (false, true) => "deleted with its VM",
+        (false, false) => "not protected",
+    }
+}
+
 pub(crate) fn show(volume: &VolumeView, style: Style) -> String {
     let VolumeView { metadata, spec, status, .. } = volume;
     let source = if spec.image.is_empty() {
-        source(spec)
+        source(volume)
     } else {
         format!("{} (sha256 {})", spec.image, short_digest(&spec.image_sha256))
     };
+    let host = match status.host.as_str() {
+        "" if status.shared => "none, because its pool is shared",
+        "" if status.boot_disk => "none until its VM is placed",
+        "" => "none until it is first attached to a VM",
+        host => host,
+    };
+    let serial = if status.boot_disk { "" } else { " (its serial number in guests)" };
     let mut lines = vec![
-        ("Name", metadata.name.clone()),
+        ("Name", volume.name()),
         ("Project", metadata.project.clone()),
-        ("Uid", format!("{} (its serial number in guests)", metadata.uid)),
+        ("Uid", format!("{}{serial}", metadata.uid)),
         ("Phase", status.phase.clone()),
-        ("VM", text_or_dash(&status.vm).to_string()),
-        (
-            "Host",
-            if status.host.is_empty() { "none until it is first attached to a VM".into() } else { status.host.clone() },
-        ),
-        ("Size", spec.size.to_string()),
-        ("Source", source),
-        ("Limits", limits(spec)),
-        ("Created", time_with_age(metadata.created_at, style)),
+        ("VM", text_or_dash(&status.vm).into()),
+        ("Class", text_or_dash(&spec.storage_class).into()),
+        ("Pool", text_or_dash(&status.pool).into()),
     ];
+    if !status.device.is_empty() {
+        lines.push(("LUN", status.device.clone()));
+    }
+    lines.extend([("Host", host.into()), ("Size", spec.size.to_string()), ("Source", source)]);
+    lines.extend(status.provenance.iter().map(|provenance| ("Method", job::method(provenance))));
+    if let Some(job) = &status.job {
+        lines.push(("Job", format!("{} ({})", job.metadata.uid, job.spec.description)));
+        lines.extend(job.status.progress.iter().map(|progress| ("Progress", job::progress(progress))));
+    }
+    lines.extend([
+        ("Limits", limits(spec)),
+        ("Deletion", protection(volume).into()),
+        ("Created", time_with_age(metadata.created_at, style)),
+    ]);
     if !metadata.labels.is_empty() {
         lines.push(("Labels", key_value_list(&metadata.labels)));
     }

@@ -4,7 +4,7 @@ use berth_model::Bytes;
 use berth_proto::v1;
 use serde::Serialize;
 
-use super::{API_VERSION, MetaView, serialize_bytes};
+use super::{API_VERSION, JobView, MetaView, serialize_bytes};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
@@ -19,6 +19,7 @@ pub(crate) struct ImageView {
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ImageSpecView {
+    /// Empty until the import has succeeded.
     pub(crate) sha256: String,
     #[serde(serialize_with = "serialize_bytes")]
     pub(crate) virtual_size: Bytes,
@@ -27,6 +28,8 @@ pub(crate) struct ImageSpecView {
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ImageStatusView {
     pub(crate) copies: Vec<ImageCopyView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) import: Option<Box<JobView>>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -40,7 +43,7 @@ pub(crate) struct ImageCopyView {
 impl From<v1::Image> for ImageView {
     fn from(wire: v1::Image) -> Self {
         use v1::image_on_host::Found;
-        let v1::Image { meta, spec, copies } = wire;
+        let v1::Image { meta, spec, copies, import_job } = wire;
         let v1::ImageSpec { sha256, virtual_size_bytes } = spec.unwrap_or_default();
         let copies = copies.into_iter().map(|v1::ImageCopy { host, found }| ImageCopyView {
             host,
@@ -55,7 +58,7 @@ impl From<v1::Image> for ImageView {
             kind: "Image",
             metadata: meta.into(),
             spec: ImageSpecView { sha256, virtual_size: Bytes(virtual_size_bytes) },
-            status: ImageStatusView { copies: copies.collect() },
+            status: ImageStatusView { copies: copies.collect(), import: import_job.map(|job| Box::new(job.into())) },
         }
     }
 }

@@ -11,11 +11,14 @@ pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod image;
 pub(crate) mod instancetype;
+pub(crate) mod job;
 pub(crate) mod meta;
 pub(crate) mod network;
+pub(crate) mod pool;
 pub(crate) mod preference;
 pub(crate) mod project;
 pub(crate) mod secret;
+pub(crate) mod snapshot;
 pub(crate) mod top;
 pub(crate) mod usage;
 pub(crate) mod vm;
@@ -31,11 +34,14 @@ pub(crate) use history::{AccessView, ChainView, ChangeView, HistoryView};
 pub(crate) use host::HostView;
 pub(crate) use image::ImageView;
 pub(crate) use instancetype::InstanceTypeView;
+pub(crate) use job::JobView;
 pub(crate) use meta::MetaView;
 pub(crate) use network::NetworkView;
+pub(crate) use pool::{PoolView, StorageClassView};
 pub(crate) use preference::{PreferenceSpecView, PreferenceView};
 pub(crate) use project::ProjectView;
 pub(crate) use secret::SecretView;
+pub(crate) use snapshot::SnapshotView;
 pub(crate) use vm::VmView;
 pub(crate) use volume::VolumeView;
 
@@ -111,6 +117,7 @@ wire_enums! {
     TaintEffect = "TAINT_EFFECT_";
     VolumePhase = "VOLUME_PHASE_";
     DiskBus = "DISK_BUS_";
+    JobPhase = "JOB_PHASE_";
 }
 
 /// The name of an enum value in UpperCamelCase; an unknown value stays a number.

@@ -51,6 +51,11 @@ pub(crate) struct VmSpecView {
     pub(crate) image: String,
     #[serde(serialize_with = "serialize_bytes")]
     pub(crate) disk_size: Bytes,
+    /// This and `keep_disk` are only known after [`Self::add_boot_disk`].
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) storage_class: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) keep_disk: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) disks: Vec<DiskView>,
     pub(crate) run_strategy: String,
@@ -248,6 +253,14 @@ impl From<v1::Vm> for VmView {
     }
 }
 
+impl VmSpecView {
+    /// Adds the settings that the API reports with the boot disk, and not with the VM.
+    pub(crate) fn add_boot_disk(&mut self, disk: &super::VolumeView) {
+        self.storage_class.clone_from(&disk.spec.storage_class);
+        self.keep_disk = disk.status.delete_protected;
+    }
+}
+
 impl From<v1::VmSpec> for VmSpecView {
     fn from(wire: v1::VmSpec) -> Self {
         let v1::VmSpec {
@@ -289,6 +302,8 @@ impl From<v1::VmSpec> for VmSpecView {
             rules: rules.map_or_else(|| Some(RulesSpec::default()), RulesSpec::from_wire),
             image,
             disk_size: Bytes(disk_size_bytes.unwrap_or_default()),
+            storage_class: String::new(),
+            keep_disk: false,
             disks: disks.into_iter().map(DiskView::from).collect(),
             run_strategy: enum_name::<v1::RunStrategy>(run_strategy),
             grace_seconds: grace_ms.unwrap_or_default() / 1000,

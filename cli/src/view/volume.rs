@@ -4,7 +4,8 @@ use berth_model::Bytes;
 use berth_proto::v1;
 use serde::Serialize;
 
-use super::{API_VERSION, MetaView, enum_name, serialize_bytes, serialize_optional_bytes};
+use super::job::ProvenanceView;
+use super::{API_VERSION, JobView, MetaView, enum_name, serialize_bytes, serialize_optional_bytes};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
@@ -25,6 +26,8 @@ pub(crate) struct VolumeSpecView {
     pub(crate) image: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) image_sha256: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) storage_class: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) iops_limit: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "serialize_optional_bytes")]
@@ -32,12 +35,35 @@ pub(crate) struct VolumeSpecView {
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct VolumeStatusView {
     pub(crate) phase: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) host: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) vm: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) pool: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) shared: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) device: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) boot_disk: bool,
+    /// For a boot disk: whether it stays when its VM is deleted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) delete_protected: bool,
+    #[serde(flatten)]
+    pub(crate) provenance: Option<ProvenanceView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) job: Option<Box<JobView>>,
+}
+
+impl VolumeView {
+    /// The name by which commands find it.
+    pub(crate) fn name(&self) -> String {
+        if self.status.boot_disk { format!("vm/{}", self.status.vm) } else { self.metadata.name.clone() }
+    }
 }
 
 impl From<v1::VolumeSpec> for VolumeSpecView {
@@ -51,19 +77,44 @@ impl From<v1::VolumeSpec> for VolumeSpecView {
             bandwidth_limit_bytes,
         } = wire;
         let bandwidth_limit = bandwidth_limit_bytes.map(Bytes);
-        Self { size: Bytes(size_bytes), image, image_sha256, iops_limit, bandwidth_limit }
+        Self { size: Bytes(size_bytes), image, image_sha256, storage_class: String::new(), iops_limit, bandwidth_limit }
     }
 }
 
 impl From<v1::Volume> for VolumeView {
     fn from(wire: v1::Volume) -> Self {
-        let v1::Volume { meta, spec, host, vm, phase } = wire;
+        let v1::Volume {
+            meta,
+            spec,
+            host,
+            vm,
+            phase,
+            pool,
+            storage_class,
+            shared,
+            device,
+            boot_disk,
+            delete_protected,
+            provenance,
+            job,
+        } = wire;
         Self {
             api_version: API_VERSION,
             kind: "Volume",
             metadata: meta.into(),
-            spec: spec.unwrap_or_default().into(),
-            status: VolumeStatusView { phase: enum_name::<v1::VolumePhase>(phase), host, vm },
+            spec: VolumeSpecView { storage_class, ..spec.unwrap_or_default().into() },
+            status: VolumeStatusView {
+                phase: enum_name::<v1::VolumePhase>(phase),
+                host,
+                vm,
+                pool,
+                shared,
+                device,
+                boot_disk,
+                delete_protected,
+                provenance: provenance.map(Into::into),
+                job: job.map(|job| Box::new(job.into())),
+            },
         }
     }
 }

@@ -85,7 +85,8 @@ impl SentSet {
             let entry = match (placed, evictions.iter().find(|ended| ended.vm == vm)) {
                 (Some(vm), _) => build_entry(view, vm, incarnation, seal).map(Some),
                 (None, Some(Eviction { vm, stamp, resources: _, volumes: _, with_disk })) => {
-                    Ok(Some(DesiredEntry::Absent(Absent { vm: *vm, stamp: *stamp, with_disk: *with_disk })))
+                    let with_disk = *with_disk && !view.keeps_boot_disk(*vm, host);
+                    Ok(Some(DesiredEntry::Absent(Absent { vm: *vm, stamp: *stamp, with_disk })))
                 }
                 (None, None) => Ok(None),
             };
@@ -127,6 +128,11 @@ pub fn affected_hosts(change: &Change) -> impl Iterator<Item = (HostUid, Changed
             let is_heard_of_as_before = before.as_deref().is_some_and(|host| host.liveness == after.liveness);
             [(!vms.is_empty() || !is_heard_of_as_before).then(|| after.uid()), None]
         }
+        // A job holds its VM, and only the end of a job changes where the disks of a placed VM are.
+        ObjectVersions::Job { after: Some(job), .. } => {
+            vms.extend(job.vm);
+            [job.vm_host, None]
+        }
         // Networks never change, and none is deleted while a VM has a NIC in it.
         ObjectVersions::Host { .. }
         | ObjectVersions::Image { .. }
@@ -137,6 +143,10 @@ pub fn affected_hosts(change: &Change) -> impl Iterator<Item = (HostUid, Changed
         | ObjectVersions::Role { .. }
         | ObjectVersions::Token { .. }
         | ObjectVersions::Authority { .. }
+        | ObjectVersions::Pool { .. }
+        | ObjectVersions::StorageClass { .. }
+        | ObjectVersions::Snapshot { .. }
+        | ObjectVersions::Job { .. }
         | ObjectVersions::Secret { .. }
         | ObjectVersions::Network { .. }
         | ObjectVersions::Volume { .. } => [None, None],
@@ -160,7 +170,8 @@ fn build_entry(view: &Cluster, vm: &Vm, incarnation: Incarnation, seal: &dyn Sea
     let assignment = vm.assignment.as_ref().expect("a VM in a host's bookings has an assignment");
     let stamp = Stamp { incarnation, epoch: assignment.epoch };
     if vm.meta.is_deleting() {
-        return Ok(DesiredEntry::Absent(Absent { vm: vm.uid(), stamp, with_disk: true }));
+        let with_disk = !view.keeps_boot_disk(vm.uid(), assignment.host);
+        return Ok(DesiredEntry::Absent(Absent { vm: vm.uid(), stamp, with_disk }));
     }
     let seed_data = match &vm.spec.user_data {
         None => SeedData::default(),
@@ -206,7 +217,12 @@ fn build_entry(view: &Cluster, vm: &Vm, incarnation: Incarnation, seal: &dyn Sea
         dns: dns.clone(),
     };
     let desired = DesiredVm { placed, stamp, grace: *grace, power: vm.power, plug_count: vm.plug_count };
-    Ok(DesiredEntry::Present(Box::new(Present { host: assignment.host, desired, seed_data })))
+    Ok(DesiredEntry::Present(Box::new(Present {
+        host: assignment.host,
+        desired,
+        seed_data,
+        storage: view.vm_storage(vm),
+    })))
 }
 
 /// The NICs of a VM, each with the network settings that the host needs.

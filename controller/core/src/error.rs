@@ -160,6 +160,10 @@ impl From<Rejection> for Error {
                 .hint("detach it first with 'berth vm disk detach'; a running VM keeps it until its guest releases it"),
             Rejection::VolumeOperationRejected { .. } => Self::new(ErrorKind::Precondition, "BE-2031", message)
                 .hint("'berth volume show' shows its host and the VM that uses it"),
+            Rejection::StorageRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2032", message)
+                .hint("'berth volume show' and 'berth pool show' show where data is stored"),
+            Rejection::JobRunning { job, .. } => Self::new(ErrorKind::Precondition, "BE-2033", message)
+                .hint(format!("'berth job wait {job}' waits for it, 'berth job cancel {job}' ends it")),
             Rejection::ProjectNotFound { ref name } => {
                 let create = format!("'berth project list' shows the existing ones; 'berth project create {name}' creates it");
                 Self::new(ErrorKind::NotFound, "BE-2050", message).hint(create)

@@ -6,6 +6,7 @@ mod host;
 mod network;
 mod project;
 mod secret;
+mod storage;
 mod vm;
 mod vm_plan;
 mod volume;
@@ -66,7 +67,7 @@ impl Answer {
             Outcome::Vm(uid) => {
                 self.view.vms.get(&uid).map(|vm| (Arc::clone(vm), status::derive_vm_status(&self.view, vm)))
             }
-            Outcome::Done | Outcome::Image(_) | Outcome::Host(_) | Outcome::Volume(_) => None,
+            Outcome::Done | Outcome::Image(_) | Outcome::Host(_) | Outcome::Volume(_) | Outcome::Job(_) => None,
         }
     }
 
@@ -74,7 +75,7 @@ impl Answer {
     pub fn host(&self) -> Option<&Arc<Host>> {
         match self.outcome {
             Outcome::Host(uid) => self.view.hosts.get(&uid),
-            Outcome::Done | Outcome::Image(_) | Outcome::Vm(_) | Outcome::Volume(_) => None,
+            Outcome::Done | Outcome::Image(_) | Outcome::Vm(_) | Outcome::Volume(_) | Outcome::Job(_) => None,
         }
     }
 }
@@ -135,6 +136,11 @@ impl Control {
     /// The state that this member has applied.
     pub fn applied_state(&self) -> Arc<Cluster> {
         Arc::clone(&self.state_readers.cluster.borrow())
+    }
+
+    /// The applied state, with a notification for each change.
+    pub fn state_changes(&self) -> tokio::sync::watch::Receiver<Arc<Cluster>> {
+        self.state_readers.cluster.clone()
     }
 
     /// Recent events, for watches.

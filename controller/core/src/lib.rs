@@ -27,6 +27,7 @@ pub mod sealing;
 pub mod selector;
 pub mod session;
 pub mod status;
+pub mod storage;
 #[cfg(test)]
 mod testing;
 pub mod watch_cache;

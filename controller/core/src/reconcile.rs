@@ -129,7 +129,7 @@ impl PlacementRound {
 
     fn plan(&mut self, view: &Cluster, ticked: bool) -> Vec<Body> {
         let is_planned_for =
-            |seen: &RoundStart| seen.revision == view.revision || (!ticked && seen.basis.matches(view));
+            |seen: &RoundStart| seen.basis.matches(view) && (!ticked || seen.revision == view.revision);
         if self.in_progress.is_none() && self.last_completed.as_ref().is_some_and(is_planned_for) {
             return Vec::new();
         }

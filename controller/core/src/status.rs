@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use berth_model::host::{Host, Liveness};
+use berth_model::storage::{CopyMethod, JobAction, Provenance};
 use berth_model::vm::{
     Accelerator, AddressSource, Assignment, DetachingDevice, DeviceKey, DomainState, GuestAddress, NotStartedReason,
     Observed, RunEnd, RunHistory, RunStrategy, SeenAddress, StopReason, Vm, VmPhase, VmStatus, should_start,
@@ -299,7 +300,9 @@ pub enum VolumePhase {
 /// Phase of a volume, and the VM to which it belongs.
 pub fn volume_phase<'a>(view: &'a Cluster, volume: &Volume) -> (VolumePhase, Option<&'a Vm>) {
     let Some(vm) = volume.holder.and_then(|holder| view.vms.get(&holder)) else { return (VolumePhase::Free, None) };
-    let is_plugged = vm.observed.as_ref().is_some_and(|seen| seen.plugged.contains(&DeviceKey::Disk(volume.uid())));
+    let is_plugged = vm.observed.as_ref().is_some_and(|seen| {
+        seen.plugged.contains(&DeviceKey::Disk(volume.uid())) || volume.is_boot_disk() && seen.state.is_active()
+    });
     let phase = if vm.detaching.contains(&DetachingDevice::Disk(volume.uid())) {
         VolumePhase::Releasing
     } else if is_plugged {
@@ -308,6 +311,26 @@ pub fn volume_phase<'a>(view: &'a Cluster, volume: &Volume) -> (VolumePhase, Opt
         VolumePhase::Held
     };
     (phase, Some(vm))
+}
+
+/// How a volume got its data, or will get it at its first use. None while a job writes its first data.
+pub fn volume_provenance(view: &Cluster, volume: &Volume) -> Option<Provenance> {
+    let is_being_filled = view.job_of_volume(volume.uid()).is_some_and(|job| {
+        matches!(job.action, JobAction::Fill { .. })
+            && job.copies.iter().any(|copy| copy.target_volume == Some(volume.uid()))
+    });
+    if volume.storage.provenance.is_some() || is_being_filled {
+        return volume.storage.provenance.clone();
+    }
+    let kind = &view.pool(volume.storage.pool_name())?.spec.kind;
+    let (method, reason) = match volume.required_image() {
+        None => (CopyMethod::Blank, "it was created empty".into()),
+        Some(image) if kind.has_overlays() => {
+            (CopyMethod::Overlay, format!("it stores only what differs from image {}", image.name))
+        }
+        Some(_) => (CopyMethod::FullCopy, format!("a pool of the kind {} has no overlays", kind.name())),
+    };
+    Some(Provenance { method, reason })
 }
 
 /// Conditions of one host: those that it reported, its liveness, and whether it is overbooked.

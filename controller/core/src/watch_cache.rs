@@ -67,6 +67,10 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
             | ObjectVersions::Role { .. }
             | ObjectVersions::Token { .. }
             | ObjectVersions::Authority { .. }
+            | ObjectVersions::Pool { .. }
+            | ObjectVersions::StorageClass { .. }
+            | ObjectVersions::Snapshot { .. }
+            | ObjectVersions::Job { .. }
             | ObjectVersions::Secret { .. }
             | ObjectVersions::Network { .. }
             | ObjectVersions::Volume { .. } => {}

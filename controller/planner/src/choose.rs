@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BinaryHeap};
 use berth_model::host::Host;
 use berth_model::image::ImageOnHost;
 use berth_model::vm::{SmtPolicy, Vm};
-use berth_model::volume::VolumeSource;
 use berth_model::{HostUid, Name};
 
 use crate::allocate::{Allocation, Demand, allocate};
@@ -39,6 +38,9 @@ pub struct Candidate {
     pub cache_count: u32,
     /// VMs on the host.
     pub vms_on_host: u32,
+    /// Whether the host must fetch an image first. This does not decide earlier, or all VMs of an image would gather on
+    /// the host that imported it.
+    pub must_fetch_image: bool,
     /// Shared CPU that would stay free, in thousandths of a thread.
     pub leftover_cpu: u64,
     /// Name of the host, so that the same view always gives the same plan.
@@ -70,6 +72,8 @@ struct ScoreKey {
     /// Whether the key is exact. Otherwise it is a lower bound of the exact key.
     is_exact: bool,
     row: usize,
+    /// Known only in an exact key.
+    must_fetch_image: bool,
 }
 
 /// A VM with everything that is computed once for all hosts.
@@ -121,9 +125,9 @@ impl ClassDemand {
     }
 }
 
-const fn tie_break_values(mode: TieBreaker, vms: u32, leftover: u64) -> (u64, u64) {
+const fn tie_break_values(mode: TieBreaker, vms: u32, must_fetch_image: bool, leftover: u64) -> (u64, u64) {
     match mode {
-        TieBreaker::FewestVms => (vms as u64, leftover),
+        TieBreaker::FewestVms => (2 * vms as u64 + must_fetch_image as u64, leftover),
         TieBreaker::LeastFreeCpu => (leftover, vms as u64),
         TieBreaker::MostFreeCpu => (u64::MAX - leftover, vms as u64),
     }
@@ -205,6 +209,7 @@ impl<'a> HostSearch<'a> {
             tie_break_values: (0, 0),
             name_rank: 0,
             is_exact: false,
+            must_fetch_image: false,
             row: 0,
         };
         Some(Self {
@@ -227,7 +232,11 @@ impl<'a> HostSearch<'a> {
         let leftover = next.free_shared_cpu.saturating_sub(self.max_cpu_taken);
         // Equally full hosts come in the order of their ranks, as long as they are still equally full with the VM.
         let rank = if self.is_cpu_taken_equal && leftover > 0 { next.name_rank } else { 0 };
-        ScoreKey { tie_break_values: (u64::from(next.vm_count), leftover), name_rank: rank, ..self.min_score }
+        ScoreKey {
+            tie_break_values: tie_break_values(self.tie_breaker, next.vm_count, false, leftover),
+            name_rank: rank,
+            ..self.min_score
+        }
     }
 
     /// Lower bound for one host; none if it certainly does not fit.
@@ -256,10 +265,12 @@ impl<'a> HostSearch<'a> {
             tie_break_values: tie_break_values(
                 self.tie_breaker,
                 brief.vm_count,
+                false,
                 brief.free_shared_cpu.saturating_sub(taken),
             ),
             name_rank: index.name_ranks[row],
             is_exact: false,
+            must_fetch_image: false,
             row,
         })
     }
@@ -282,36 +293,43 @@ fn compute_exact_score(
     key: ScoreKey,
 ) -> Option<(ScoreKey, Allocation)> {
     let row = &index.rows[key.row];
-    check_volumes(index, vm, &row.host).ok()?;
+    let must_fetch_image = check_storage(index, vm, &row.host).ok()?;
     let berth = allocate(&row.host, &row.layout, &row.free, &ask.demand).ok()?;
-    let balance = tie_break_values(mode, index.summaries[key.row].vm_count, berth.leftover_cpu);
+    let balance = tie_break_values(mode, index.summaries[key.row].vm_count, must_fetch_image, berth.leftover_cpu);
     Some((
         ScoreKey {
             node_count: berth.node_count,
             cache_count: berth.cache_count,
             tie_break_values: balance,
             is_exact: true,
+            must_fetch_image,
             ..key
         },
         berth,
     ))
 }
 
-/// Whether the VM can use its volumes on this host. Most VMs have none.
-fn check_volumes(index: &PlannerIndex, vm: &Vm, host: &Host) -> Result<(), Refusal> {
-    let disks = &vm.spec.disks;
-    if disks.is_empty() {
-        return Ok(());
-    }
-    if let Some(obstacle) = index.view.volume_obstacle(vm.uid(), disks, host) {
+/// Checks that the VM can have its images and disks on this host. Returns whether the host must fetch an image.
+fn check_storage(index: &PlannerIndex, vm: &Vm, host: &Host) -> Result<bool, Refusal> {
+    let (view, mut must_fetch) = (&index.view, false);
+    if let Some(obstacle) = view.volume_obstacle(vm, host) {
         return Err(Refusal::Volumes(obstacle));
     }
-    let images = disks.iter().filter_map(|disk| match &disk.spec.source {
-        VolumeSource::Blank => None,
-        VolumeSource::Image(image) => Some(image),
-    });
-    let missing = images.filter(|image| !matches!(host.images.get(&image.sha256), Some(ImageOnHost::Verified { .. })));
-    missing.map(|_| Err(Refusal::ImageMissing)).next().unwrap_or(Ok(()))
+    for image in view.required_images(vm) {
+        match host.images.get(&image.sha256) {
+            Some(ImageOnHost::Verified { .. }) => {}
+            Some(ImageOnHost::Refused { reason }) => return Err(Refusal::ImageRefused(reason.clone())),
+            None => {
+                let expected = ImageOnHost::Verified { virtual_size: image.virtual_size };
+                let is_source = |source: &Host| source.images.get(&image.sha256) == Some(&expected);
+                if !view.runs_tasks(host) || !view.image_sources(image.sha256).any(is_source) {
+                    return Err(Refusal::ImageMissing);
+                }
+                must_fetch = true;
+            }
+        }
+    }
+    Ok(must_fetch)
 }
 
 fn build_choice(
@@ -321,7 +339,7 @@ fn build_choice(
     berth: Allocation,
 ) -> (usize, Allocation, Candidate) {
     let cost = Cost { skew: key.skew, unmet_preferences: key.unmet_preferences };
-    let candidate = build_candidate(index, ask, key.row, cost, &berth);
+    let candidate = build_candidate(index, ask, key.row, cost, key.must_fetch_image, &berth);
     (key.row, berth, candidate)
 }
 
@@ -331,6 +349,7 @@ fn build_candidate(
     ask: &PreparedVm<'_>,
     row: usize,
     cost: Cost,
+    must_fetch_image: bool,
     berth: &Allocation,
 ) -> Candidate {
     Candidate {
@@ -340,6 +359,7 @@ fn build_candidate(
         node_count: berth.node_count,
         cache_count: berth.cache_count,
         vms_on_host: index.summaries[row].vm_count,
+        must_fetch_image,
         leftover_cpu: berth.leftover_cpu,
         name: index.rows[row].host.meta.name.clone(),
     }
@@ -354,7 +374,7 @@ pub(crate) fn evaluate_host(
 ) -> Result<(Allocation, Candidate), Refusal> {
     let HostRow { host, layout, free, overbooked_reason: overbooked, .. } = &index.rows[row];
     filter_host(host, overbooked.as_ref(), &vm.spec)?;
-    check_volumes(index, vm, host)?;
+    let must_fetch_image = check_storage(index, vm, host)?;
     if let Some(refusal) = ask.rules.refusal(index, row) {
         return Err(refusal);
     }
@@ -362,7 +382,7 @@ pub(crate) fn evaluate_host(
     let cost = ask.rules.cost(index, row).unwrap_or_default();
     let wishes = index.equivalence_class_at(ask.equivalence_class).host_fits[row].unmet_preferences;
     let cost = Cost { unmet_preferences: cost.unmet_preferences.saturating_add(wishes), ..cost };
-    let candidate = build_candidate(index, ask, row, cost, &berth);
+    let candidate = build_candidate(index, ask, row, cost, must_fetch_image, &berth);
     Ok((berth, candidate))
 }
 

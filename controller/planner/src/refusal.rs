@@ -28,7 +28,7 @@ pub enum Refusal {
     Cordoned,
     /// The host reported less capacity than is booked on it.
     Overbooked(String),
-    /// The host does not have the image's file.
+    /// The host does not have the image's file, and cannot fetch it from another.
     ImageMissing,
     /// The host rejected the image's file.
     ImageRefused(String),

@@ -43,6 +43,10 @@ write_requests! {
     v1::CreateRoleRequest, v1::UpdateRoleRequest, v1::DeleteRoleRequest, v1::CreateTokenRequest, v1::DeleteTokenRequest,
     v1::EndCertificatesRequest, v1::ReplaceAuthorityRequest, v1::RetireAuthorityRequest,
     v1::ReplaceSealingKeyRequest, v1::CreateSecretRequest, v1::UpdateSecretRequest, v1::DeleteSecretRequest,
+    v1::CreatePoolRequest, v1::UpdatePoolRequest, v1::DeletePoolRequest, v1::CreateStorageClassRequest,
+    v1::UpdateStorageClassRequest, v1::DeleteStorageClassRequest, v1::ImportImageRequest, v1::MoveVolumeRequest,
+    v1::ProtectVolumeRequest, v1::CloneVmRequest, v1::MoveVmRequest, v1::CreateSnapshotRequest,
+    v1::RestoreSnapshotRequest, v1::DeleteSnapshotRequest, v1::CancelJobRequest,
 }
 
 /// Returns the caller, the request ID as text, and the request itself.
@@ -112,6 +116,8 @@ read_requests! {
     v1::GetHostCapacityRequest, v1::GetSurvivalRequest, v1::ListProposalsRequest, v1::ListAccountsRequest,
     v1::ListRolesRequest, v1::WhoAmIRequest, v1::VerifyHistoryRequest,
     v1::ListTokensRequest, v1::GetAuthorityRequest, v1::ListAccessesRequest, v1::ListSecretsRequest,
+    v1::GetPoolRequest, v1::ListPoolsRequest, v1::ListStorageClassesRequest, v1::GetSnapshotRequest,
+    v1::ListSnapshotsRequest, v1::ExportSnapshotRequest, v1::GetJobRequest, v1::ListJobsRequest,
 }
 
 /// Returns what the caller may read, with the requested consistency, and the request.

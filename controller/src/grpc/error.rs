@@ -48,6 +48,12 @@ pub(super) fn missing(field: &str) -> Status {
     to_status(Code::InvalidArgument, "BE-1012", format!("{field} is missing"), None)
 }
 
+/// A call to a host failed, and the client may try again.
+pub(super) fn host_unavailable(host: &berth_model::Name, status: &Status) -> Status {
+    let message = format!("host {host} is not ready: {}", status.message());
+    to_status(Code::Unavailable, "BE-6005", message, Some("try again; 'berth host show' shows the state of the host"))
+}
+
 pub(super) fn no_certificate() -> Status {
     to_status(
         Code::Unauthenticated,

@@ -62,6 +62,10 @@ impl ObjectSelection {
             Ok(v1::ObjectKind::Token) => Some(ObjectKind::Token),
             Ok(v1::ObjectKind::Authority) => Some(ObjectKind::Authority),
             Ok(v1::ObjectKind::Secret) => Some(ObjectKind::Secret),
+            Ok(v1::ObjectKind::Pool) => Some(ObjectKind::Pool),
+            Ok(v1::ObjectKind::StorageClass) => Some(ObjectKind::StorageClass),
+            Ok(v1::ObjectKind::Snapshot) => Some(ObjectKind::Snapshot),
+            Ok(v1::ObjectKind::Job) => Some(ObjectKind::Job),
             Err(_) => return Err(error::missing("kind, with a value that this controller knows,")),
         };
         let project = if kind.is_some_and(ObjectKind::is_in_project) { project } else { "" };
@@ -103,6 +107,10 @@ fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
         ObjectKind::Token => v1::ObjectKind::Token,
         ObjectKind::Authority => v1::ObjectKind::Authority,
         ObjectKind::Secret => v1::ObjectKind::Secret,
+        ObjectKind::Pool => v1::ObjectKind::Pool,
+        ObjectKind::StorageClass => v1::ObjectKind::StorageClass,
+        ObjectKind::Snapshot => v1::ObjectKind::Snapshot,
+        ObjectKind::Job => v1::ObjectKind::Job,
     };
     v1::HistoryRecord {
         revision: revision.0,
@@ -302,6 +310,12 @@ impl HistoryService for Service {
             StoredObject::Token(held) => Object::Token(token_to_wire(&held)),
             StoredObject::Authority(held) => Object::Authority(authority_to_wire(&held)),
             StoredObject::Secret(held) => Object::Secret(secret_to_wire(&held)),
+            StoredObject::Pool(pool) => Object::Pool(super::pool::to_wire(&around, &pool)),
+            StoredObject::Snapshot(snapshot) => Object::Snapshot(super::snapshot::to_wire(&around, &snapshot)),
+            StoredObject::Job(job) => Object::Job(super::job::to_wire(&around, &job)),
+            StoredObject::StorageClass(class) => {
+                Object::StorageClass(super::pool::class_to_wire(&class.meta, &class.spec))
+            }
             StoredObject::Volume(held) => Object::Volume(volume::to_wire(&Cluster::default(), &held)),
         };
         Ok(Response::new(v1::GetAtRevisionResponse {

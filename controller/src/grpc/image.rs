@@ -1,28 +1,40 @@
 //! API service for images.
 
-use berth_control::admit::CreateImage;
-use berth_control::{Answer, ErrorKind};
-use berth_model::image::Image;
+use std::collections::BTreeSet;
+
+use berth_control::admit::{CreateImage, ImportImage};
+use berth_control::{Answer, Consistency, ErrorKind};
+use berth_model::access::Right;
+use berth_model::storage::{ImageSource, JobAction, JobResult};
 use berth_proto::convert::image_to_wire;
+use berth_proto::status::to_status;
 use berth_proto::v1;
 use berth_proto::v1::image_service_server::ImageService;
 use berth_state::{Cluster, Outcome};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
-use super::{ServiceContext, caller, error};
+use super::{ServiceContext, caller, error, job, page};
 
 pub(super) struct Service(pub(super) ServiceContext);
 
-fn to_wire(view: &Cluster, image: &Image) -> v1::Image {
-    image_to_wire(image, view.hosts.values().map(AsRef::as_ref))
+/// The image with this name, or its import if that has not created it.
+fn to_wire(view: &Cluster, name: &str) -> Option<v1::Image> {
+    let import = view.import_of_image(name);
+    let image = match view.images.get(name) {
+        Some(image) => image_to_wire(image, view.hosts.values().map(AsRef::as_ref)),
+        None => {
+            v1::Image { meta: Some(v1::Meta { name: name.into(), ..(&import?.meta).into() }), ..Default::default() }
+        }
+    };
+    Some(v1::Image { import_job: import.map(|job| job::to_wire(view, job)), ..image })
 }
 
 fn image_answer(answer: &Answer, request_id: String) -> Response<v1::ImageAnswer> {
     let image = match answer.outcome {
         Outcome::Image(uid) => answer.view.images.values().find(|image| image.meta.uid == uid.0),
-        Outcome::Done | Outcome::Vm(_) | Outcome::Host(_) | Outcome::Volume(_) => None,
+        Outcome::Done | Outcome::Vm(_) | Outcome::Host(_) | Outcome::Volume(_) | Outcome::Job(_) => None,
     };
-    let image = image.map(|image| to_wire(&answer.view, image));
+    let image = image.and_then(|image| to_wire(&answer.view, image.meta.name.as_str()));
     Response::new(v1::ImageAnswer { image, revision: answer.revision.0, request_id })
 }
 
@@ -43,16 +55,56 @@ impl ImageService for Service {
         Ok(image_answer(&done, id))
     }
 
+    async fn import_image(&self, request: Request<v1::ImportImageRequest>) -> Result<Response<v1::JobAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("ImportImage", request)?;
+        let v1::ImportImageRequest { write: _, name, labels, urls, registry, upload_size_bytes, checksum, secret } =
+            request;
+        let request = ImportImage { name, labels, urls, registry, upload_size: upload_size_bytes, checksum, secret };
+        let done = self.0.cluster_handle.import_image(&caller, &request).await.map_err(error::status)?;
+        Ok(job::answer(&done, id))
+    }
+
+    async fn upload_image(
+        &self,
+        request: Request<v1::UploadImageRequest>,
+    ) -> Result<Response<v1::UploadImageResponse>, Status> {
+        let reader = self.0.cluster_handle.reader(caller::actor(&request)?, Consistency::Linearizable).await;
+        let reader = reader.map_err(error::status)?;
+        reader.authorise_cluster_wide(Right::ImageUpdate).map_err(error::status)?;
+        let v1::UploadImageRequest { job, offset, data } = request.into_inner();
+        let (view, job) = reader.find_job("", &job).map_err(error::status)?;
+        let source = if let JobAction::Import { request, .. } = &job.action { Some(&request.source) } else { None };
+        let Some(ImageSource::Upload { size }) = source else {
+            return Err(error::malformed(&berth_proto::ConvertError::new("job", "is not an upload")));
+        };
+        let received_bytes = match (&job.end, job.host.and_then(|host| view.hosts.get(&host))) {
+            (None, Some(host)) => {
+                let chunk = v1::HostUploadChunk { task: job.task_id().to_string(), offset, data };
+                let written =
+                    self.0.storage_hosts.call(host, |mut client| async move { client.write_upload(chunk).await }).await;
+                written.map_err(|status| error::host_unavailable(&host.meta.name, &status))?.received
+            }
+            (Some((_, JobResult::Failed { message })), _) => {
+                return Err(to_status(Code::FailedPrecondition, "BE-6040", message.clone(), None));
+            }
+            _ => size.0,
+        };
+        Ok(Response::new(v1::UploadImageResponse { received_bytes }))
+    }
+
     async fn get_image(&self, request: Request<v1::GetImageRequest>) -> Result<Response<v1::ImageAnswer>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let image = view.images.get(request.name.as_str()).ok_or_else(|| {
+        let mut image = to_wire(view, &request.name).ok_or_else(|| {
             let shown: String = request.name.chars().take(80).collect();
             let missing =
                 berth_control::Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no image {shown:?}"));
             error::status(missing.hint("'berth image list' shows all images"))
         })?;
-        let image = Some(to_wire(view, image));
+        if let Some(job) = view.import_of_image(&request.name) {
+            image.import_job = Some(job::with_progress(&self.0, view, job).await);
+        }
+        let image = Some(image);
         Ok(Response::new(v1::ImageAnswer { image, revision: view.revision.0, request_id: String::new() }))
     }
 
@@ -62,17 +114,11 @@ impl ImageService for Service {
     ) -> Result<Response<v1::ListImagesResponse>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let size = match request.page_size as usize {
-            0 => 500,
-            size => size.min(500),
-        };
-        let mut rest = view.images.values().filter(|image| image.meta.name.as_str() > request.page_token.as_str());
-        let page: Vec<_> = rest.by_ref().take(size).collect();
-        let next_page_token = match (page.last(), rest.next()) {
-            (Some(last), Some(_)) => last.meta.name.to_string(),
-            _ => String::new(),
-        };
-        let images = page.into_iter().map(|image| to_wire(view, image)).collect();
+        let unfinished = view.imported_image_names().filter(|_| request.include_unfinished);
+        let names: BTreeSet<_> =
+            view.images.keys().chain(unfinished).filter(|name| name.as_str() > request.page_token.as_str()).collect();
+        let (names, next_page_token) = page::take(names.into_iter(), request.page_size, ToString::to_string);
+        let images = names.into_iter().filter_map(|name| to_wire(view, name.as_str())).collect();
         Ok(Response::new(v1::ListImagesResponse { images, next_page_token, revision: view.revision.0 }))
     }
 

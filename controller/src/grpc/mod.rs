@@ -14,17 +14,22 @@ mod certificate;
 mod cluster;
 mod credential;
 mod error;
+mod export;
 mod history;
 mod host;
 mod image;
 mod instancetype;
+mod job;
 mod limits;
 mod network;
+mod page;
 mod peer;
 mod placement;
+mod pool;
 mod preference;
 mod project;
 mod secret;
+mod snapshot;
 mod system;
 mod usage;
 mod vm;
@@ -49,12 +54,15 @@ use berth_proto::v1::history_service_server::HistoryServiceServer;
 use berth_proto::v1::host_service_server::HostServiceServer;
 use berth_proto::v1::image_service_server::ImageServiceServer;
 use berth_proto::v1::instance_type_service_server::InstanceTypeServiceServer;
+use berth_proto::v1::job_service_server::JobServiceServer;
 use berth_proto::v1::network_service_server::NetworkServiceServer;
 use berth_proto::v1::peer_service_server::PeerServiceServer;
 use berth_proto::v1::placement_service_server::PlacementServiceServer;
+use berth_proto::v1::pool_service_server::PoolServiceServer;
 use berth_proto::v1::preference_service_server::PreferenceServiceServer;
 use berth_proto::v1::project_service_server::ProjectServiceServer;
 use berth_proto::v1::secret_service_server::SecretServiceServer;
+use berth_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use berth_proto::v1::system_service_server::SystemServiceServer;
 use berth_proto::v1::usage_service_server::UsageServiceServer;
 use berth_proto::v1::vm_service_server::VmServiceServer;
@@ -91,6 +99,7 @@ pub(crate) struct ServiceContext {
     pub(crate) cluster_handle: Control,
     pub(crate) raft_handle: Handle,
     pub(crate) peers: PeerConnector,
+    pub(crate) storage_hosts: crate::storage::StorageHosts,
     /// This member as configured. Its current addresses are in the membership.
     pub(crate) own_member: Member,
     pub(crate) request_counter: RequestMetricsLayer,
@@ -159,6 +168,9 @@ pub(crate) async fn serve(
         .layer(tower::util::MapResponseLayer::new(error::add_size_limit_code))
         .add_service(guarded!(VmServiceServer, vm::Service::new(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(VolumeServiceServer, volume::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(PoolServiceServer, pool::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(SnapshotServiceServer, snapshot::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(JobServiceServer, job::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(HostServiceServer, host::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(ImageServiceServer, image::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(InstanceTypeServiceServer, instancetype::Service(context.clone()), OPERATOR_ROLES, limit))

@@ -108,17 +108,18 @@ fn explanation_to_wire(found: Explanation, most_hosts: usize) -> v1::Explanation
         }
     }
     fit.sort();
+    let any_fetches = fit.iter().any(|candidate| candidate.must_fetch_image);
     let fit = fit.into_iter().map(|candidate| v1::HostVerdict {
         host: candidate.name.to_string(),
         fits: true,
-        score: score_to_wire(&candidate),
+        score: score_to_wire(&candidate, any_fetches),
         ..v1::HostVerdict::default()
     });
     v1::Explanation { looked_at, hosts: fit.chain(not).take(most_hosts).collect(), chosen, smallest_change }
 }
 
-/// The fields of a score, in the order in which they decide.
-fn score_to_wire(candidate: &Candidate) -> Vec<v1::ScoreField> {
+/// The fields of a score, in the order in which they decide. `any_fetches`: some host would have to fetch an image.
+fn score_to_wire(candidate: &Candidate, any_fetches: bool) -> Vec<v1::ScoreField> {
     let Candidate {
         untolerated_taints: taints,
         skew,
@@ -126,6 +127,7 @@ fn score_to_wire(candidate: &Candidate) -> Vec<v1::ScoreField> {
         node_count: nodes,
         cache_count: caches,
         vms_on_host,
+        must_fetch_image,
         leftover_cpu: leftover,
         name: _,
     } = candidate;
@@ -139,7 +141,8 @@ fn score_to_wire(candidate: &Candidate) -> Vec<v1::ScoreField> {
     ];
     let small = small.map(|(name, value)| v1::ScoreField { name: name.into(), value: i64::from(*value) });
     let leftover = v1::ScoreField { name: "leftover".into(), value: i64::try_from(*leftover).unwrap_or(i64::MAX) };
-    small.into_iter().chain([leftover]).collect()
+    let fetch = any_fetches.then(|| v1::ScoreField { name: "image_fetch".into(), value: (*must_fetch_image).into() });
+    small.into_iter().chain(fetch).chain([leftover]).collect()
 }
 
 fn to_u32(length: usize) -> u32 {

@@ -186,6 +186,24 @@ impl VmService for Service {
         Ok(answer(&done, id))
     }
 
+    async fn clone_vm(&self, request: Request<v1::CloneVmRequest>) -> Result<Response<v1::VmAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("CloneVm", request)?;
+        let v1::CloneVmRequest { write: _, project, name, labels, from_vm, from_snapshot, storage_class, run_strategy } =
+            request;
+        let run_strategy = berth_proto::convert::run_strategy_from_wire(run_strategy, "run_strategy")
+            .map_err(|why| error::malformed(&why))?;
+        let request = admit::CloneVm { project, name, labels, from_vm, from_snapshot, storage_class, run_strategy };
+        let done = self.0.cluster_handle.clone_vm(&caller, &request).await.map_err(error::status)?;
+        Ok(answer(&done, id))
+    }
+
+    async fn move_vm(&self, request: Request<v1::MoveVmRequest>) -> Result<Response<v1::JobAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("MoveVm", request)?;
+        let target = caller::target(request.write.as_ref(), &request.project, &request.name);
+        let done = self.0.cluster_handle.move_vm(&caller, &target, &request.host).await.map_err(error::status)?;
+        Ok(super::job::answer(&done, id))
+    }
+
     async fn attach_disk(&self, request: Request<v1::AttachDiskRequest>) -> Result<Response<v1::VmAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("AttachDisk", request)?;
         let v1::AttachDiskRequest { write, project, name, disk } = request;

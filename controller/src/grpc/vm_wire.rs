@@ -1,6 +1,6 @@
 //! Conversion of VMs and their specs between the API and the model.
 
-use berth_control::admit::{CreateVm, DiskRequest};
+use berth_control::admit::{BootDiskRequest, CreateVm, DiskRequest};
 use berth_control::status;
 use berth_model::Name;
 use berth_model::instancetype::PreferenceSpec;
@@ -36,9 +36,11 @@ pub fn parse_page_token(token: &str) -> Result<Option<(Name, Name)>, Status> {
 
 /// Converts a request to create a VM. Read-only fields are rejected, not ignored.
 pub fn create_request(request: v1::CreateVmRequest) -> Result<CreateVm, Status> {
-    let v1::CreateVmRequest { write: _, project, name, labels, annotations, spec, dry_run: _ } = request;
+    let v1::CreateVmRequest { write: _, project, name, labels, annotations, spec, dry_run: _, boot_disk } = request;
+    let v1::BootDiskOptions { storage_class, keep, volume } = boot_disk.unwrap_or_default();
+    let boot_disk = BootDiskRequest { storage_class, keep, volume };
     let asked = spec_request(spec.ok_or_else(|| error::missing("spec"))?)?;
-    Ok(CreateVm { project, name, labels, annotations, ..asked })
+    Ok(CreateVm { project, name, labels, annotations, boot_disk, ..asked })
 }
 
 /// Converts a VM's request for a volume. Read-only fields are rejected.

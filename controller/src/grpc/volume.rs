@@ -1,25 +1,20 @@
 //! API service for volumes.
 
-use std::sync::Arc;
-
 use berth_control::admit::{self, CreateVolume, UpdateVolume};
 use berth_control::status::{self, VolumePhase};
 use berth_control::{Answer, Error, ErrorKind};
-use berth_model::Bytes;
 use berth_model::access::Right;
 use berth_model::volume::{IoLimits, Volume};
+use berth_model::{Bytes, VmUid, VolumeUid};
 use berth_proto::convert::volume_to_wire;
 use berth_proto::v1;
 use berth_proto::v1::volume_service_server::VolumeService;
 use berth_state::{Cluster, Outcome};
 use tonic::{Request, Response, Status};
 
-use super::{ServiceContext, caller, error, vm_wire};
+use super::{ServiceContext, caller, error, job, page, vm_wire};
 
 pub(super) struct Service(pub(super) ServiceContext);
-
-/// Default and maximum number of volumes in one page.
-const MAX_PAGE_SIZE: usize = 500;
 
 pub(super) fn to_wire(view: &Cluster, volume: &Volume) -> v1::Volume {
     let (phase, vm) = status::volume_phase(view, volume);
@@ -30,32 +25,61 @@ pub(super) fn to_wire(view: &Cluster, volume: &Volume) -> v1::Volume {
         VolumePhase::Releasing => v1::VolumePhase::Releasing,
     };
     let host = volume.host.and_then(|host| view.hosts.get(&host));
-    volume_to_wire(volume, host.map(|host| &host.meta.name), vm.map(|vm| &vm.meta.name), phase)
+    v1::Volume {
+        shared: view.is_shared_pool(volume.storage.pool_name()),
+        provenance: status::volume_provenance(view, volume).as_ref().map(Into::into),
+        job: view.job_of_volume(volume.uid()).map(|job| job::to_wire(view, job)),
+        ..volume_to_wire(volume, host.map(|host| &host.meta.name), vm.map(|vm| &vm.meta.name), phase)
+    }
+}
+
+/// A limit of 0 is none.
+pub(super) fn io_limits(iops: Option<u64>, bandwidth: Option<u64>) -> IoLimits {
+    IoLimits { iops: iops.filter(|limit| *limit > 0), bandwidth: bandwidth.filter(|limit| *limit > 0).map(Bytes) }
 }
 
 fn answer(answer: &Answer, request_id: String) -> Response<v1::VolumeAnswer> {
     let volume = match answer.outcome {
-        Outcome::Volume(uid) => answer.view.volumes.get(&uid),
-        Outcome::Done | Outcome::Vm(_) | Outcome::Host(_) | Outcome::Image(_) => None,
+        // A boot disk grows by a change of its VM.
+        Outcome::Volume(VolumeUid(uid)) | Outcome::Vm(VmUid(uid)) => answer.view.volume(VolumeUid(uid)),
+        Outcome::Done | Outcome::Host(_) | Outcome::Image(_) | Outcome::Job(_) => None,
     };
-    let volume = volume.map(|volume| to_wire(&answer.view, volume));
+    let volume = volume.map(|volume| to_wire(&answer.view, &volume));
     Response::new(v1::VolumeAnswer { volume, revision: answer.revision.0, request_id })
 }
 
 /// Converts a request to create a volume. Read-only fields are rejected.
 pub fn create_request(request: v1::CreateVolumeRequest) -> Result<CreateVolume, Status> {
-    let v1::CreateVolumeRequest { write: _, project, name, labels, annotations, spec } = request;
+    let v1::CreateVolumeRequest {
+        write: _,
+        project,
+        name,
+        labels,
+        annotations,
+        spec,
+        storage_class,
+        from_volume,
+        from_snapshot,
+    } = request;
     let v1::VolumeSpec { size_bytes, image, image_sha256, image_virtual_size_bytes, iops_limit, bandwidth_limit_bytes } =
         spec.ok_or_else(|| error::missing("spec"))?;
     if !image_sha256.is_empty() || image_virtual_size_bytes != 0 {
         let only_read = "spec.image_sha256 and spec.image_virtual_size_bytes are read-only";
         return Err(error::status(Error::new(ErrorKind::Invalid, "BE-1007", only_read).hint("omit them")));
     }
-    let limits = IoLimits {
-        iops: iops_limit.filter(|limit| *limit > 0),
-        bandwidth: bandwidth_limit_bytes.filter(|limit| *limit > 0).map(Bytes),
-    };
-    Ok(CreateVolume { project, name, labels, annotations, size: size_bytes, image, limits })
+    let limits = io_limits(iops_limit, bandwidth_limit_bytes);
+    Ok(CreateVolume {
+        project,
+        name,
+        labels,
+        annotations,
+        size: size_bytes,
+        image,
+        limits,
+        storage_class,
+        from_volume,
+        from_snapshot,
+    })
 }
 
 #[tonic::async_trait]
@@ -76,7 +100,11 @@ impl VolumeService for Service {
         let view = reader.authorise_in_project(Right::VolumeRead, &project).map_err(error::status)?;
         let target = caller::target(None, &request.project, &request.name);
         let volume = admit::find_volume(view, &target).map_err(error::status)?;
-        let volume = Some(to_wire(view, volume));
+        let mut wire = to_wire(view, &volume);
+        if let Some(job) = view.job_of_volume(volume.uid()) {
+            wire.job = Some(job::with_progress(&self.0, view, job).await);
+        }
+        let volume = Some(wire);
         Ok(Response::new(v1::VolumeAnswer { volume, revision: view.revision.0, request_id: String::new() }))
     }
 
@@ -85,24 +113,20 @@ impl VolumeService for Service {
         request: Request<v1::ListVolumesRequest>,
     ) -> Result<Response<v1::ListVolumesResponse>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
-        let project = match request.project.as_str() {
-            "" => None,
-            project => Some(admit::parse_project(project).map_err(error::status)?),
-        };
+        let project = page::parse_project(&request.project)?;
         let (view, projects) = reader.authorise_list(Right::VolumeRead, project.as_ref()).map_err(error::status)?;
         let after = vm_wire::parse_page_token(&request.page_token)?;
-        let size = match request.page_size as usize {
-            0 => MAX_PAGE_SIZE,
-            size => size.min(MAX_PAGE_SIZE),
+        let (volumes, next_page_token) = if request.boot_disks {
+            let vms =
+                view.vms_by_name(project.as_ref(), after.as_ref()).filter(|vm| projects.contains(&vm.meta.project));
+            let (vms, token) = page::take(vms, request.page_size, |vm| page::token_of(&vm.meta));
+            (vms.into_iter().map(|vm| to_wire(view, &view.boot_disk(vm))).collect(), token)
+        } else {
+            let volumes = view.volumes_by_name(project.as_ref(), after.as_ref());
+            let volumes = volumes.filter(|volume| projects.contains(&volume.meta.project) && !volume.is_boot_disk());
+            let (volumes, token) = page::take(volumes, request.page_size, |volume| page::token_of(&volume.meta));
+            (volumes.into_iter().map(|volume| to_wire(view, volume)).collect(), token)
         };
-        let seen = |volume: &&Arc<Volume>| projects.contains(&volume.meta.project);
-        let mut found = view.volumes_by_name(project.as_ref(), after.as_ref()).filter(seen);
-        let page: Vec<&Arc<Volume>> = found.by_ref().take(size).collect();
-        let next_page_token = match (page.last(), found.next()) {
-            (Some(last), Some(_)) => format!("{}/{}", last.meta.project, last.meta.name),
-            _ => String::new(),
-        };
-        let volumes = page.into_iter().map(|volume| to_wire(view, volume)).collect();
         Ok(Response::new(v1::ListVolumesResponse { volumes, next_page_token, revision: view.revision.0 }))
     }
 
@@ -115,6 +139,33 @@ impl VolumeService for Service {
         let target = caller::target(write.as_ref(), &project, &name);
         let asked = UpdateVolume { size: size_bytes, iops: iops_limit, bandwidth: bandwidth_limit_bytes };
         let done = self.0.cluster_handle.update_volume(&caller, &target, &asked).await.map_err(error::status)?;
+        Ok(answer(&done, id))
+    }
+
+    async fn move_volume(&self, request: Request<v1::MoveVolumeRequest>) -> Result<Response<v1::JobAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("MoveVolume", request)?;
+        let target = caller::target(request.write.as_ref(), &request.project, &request.name);
+        let done = self
+            .0
+            .cluster_handle
+            .move_volume(&caller, &target, &request.storage_class, &request.host)
+            .await
+            .map_err(error::status)?;
+        Ok(job::answer(&done, id))
+    }
+
+    async fn protect_volume(
+        &self,
+        request: Request<v1::ProtectVolumeRequest>,
+    ) -> Result<Response<v1::VolumeAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("ProtectVolume", request)?;
+        let target = caller::target(request.write.as_ref(), &request.project, &request.name);
+        let done = self
+            .0
+            .cluster_handle
+            .protect_volume(&caller, &target, request.delete_protected)
+            .await
+            .map_err(error::status)?;
         Ok(answer(&done, id))
     }
 

@@ -112,6 +112,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::ForgetSealingKey
         | Body::ReportHost { .. }
         | Body::NoteHoldings { .. } => return None,
+        Body::Storage(command) => command.required_rights(cluster)?,
         Body::CreateVm { project, .. } => within(Right::VmCreate, Some(project)),
         // The run strategy needs another right than the rest of the spec.
         Body::SetSpec { vm, spec, .. } | Body::ResizeVm { vm, spec, .. }

@@ -27,6 +27,7 @@ use crate::ledger::HostBookings;
 use crate::outcome::{Change, ObjectVersions};
 use crate::record;
 use crate::requests::IdempotencyCache;
+use crate::storage::Storage;
 
 /// Facts about the cluster as a whole, from its bootstrap on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,6 +77,7 @@ pub struct Cluster {
     /// By project and name.
     pub secrets: OrdMap<(Name, Name), Arc<Secret>>,
     pub volumes: OrdMap<VolumeUid, Arc<Volume>>,
+    pub storage: Storage,
     /// What hosts remember of their orphans, by host and VM.
     pub orphan_placements: OrdMap<(HostUid, VmUid), Arc<PlacedVm>>,
     /// Moves that would improve the cluster, in the planner's order.
@@ -97,7 +99,7 @@ pub struct Cluster {
     pub(crate) usage: OrdMap<Name, Usage>,
     /// Index: volume by project and name.
     pub(crate) volume_uids_by_name: OrdMap<(Name, Name), VolumeUid>,
-    /// Index: total size of the volumes on each host.
+    /// Index: total size of the volumes in the built-in pool of each host, without boot disks.
     pub(crate) volume_bytes_by_host: OrdMap<HostUid, Bytes>,
     /// Index: host by name.
     pub(crate) host_uids_by_name: OrdMap<Name, HostUid>,
@@ -130,6 +132,7 @@ pub struct PlanningBasis {
     bookings: OrdMap<HostUid, Arc<HostBookings>>,
     waiting_vms: OrdMap<VmUid, ()>,
     volumes: OrdMap<VolumeUid, Arc<Volume>>,
+    storage: Storage,
 }
 
 impl PlanningBasis {
@@ -139,6 +142,8 @@ impl PlanningBasis {
             && self.bookings.ptr_eq(&cluster.bookings)
             && self.waiting_vms.ptr_eq(&cluster.waiting_vms)
             && self.volumes.ptr_eq(&cluster.volumes)
+            && self.storage.pools_on_hosts.ptr_eq(&cluster.storage.pools_on_hosts)
+            && self.storage.jobs.ptr_eq(&cluster.storage.jobs)
     }
 }
 
@@ -249,6 +254,9 @@ impl Cluster {
 
     /// Updates the indices after a host changed.
     pub(crate) fn index_host<'a>(&mut self, before: Option<&'a Host>, after: Option<&'a Host>) {
+        if before.map(|host| &host.images) != after.map(|host| &host.images) {
+            self.storage.index.update_images(before, after);
+        }
         let (old, new) = (before.map(unfenced_vms).unwrap_or_default(), after.map(unfenced_vms).unwrap_or_default());
         if let Some(host) = before.or(after).map(Host::uid) {
             if after.is_some_and(|host| host.awaiting_report_since.is_some()) {
@@ -296,6 +304,7 @@ impl Cluster {
             bookings: bookings.clone(),
             waiting_vms: waiting.clone(),
             volumes: volumes.clone(),
+            storage: self.storage.clone(),
         }
     }
 
@@ -333,7 +342,11 @@ impl Cluster {
             let volumes: Vec<VolumeUid> = before.all_volumes().collect();
             let revision = self.next_revision();
             self.index_vm(Some(&before), None);
-            changes.push(Change { revision, object: ObjectVersions::Vm { before: Some(before), after: None } });
+            changes.push(Change {
+                revision,
+                object: ObjectVersions::Vm { before: Some(Arc::clone(&before)), after: None },
+            });
+            crate::apply::release_boot_disk(self, changes, &before);
             for volume in volumes {
                 if let Some(held) = self.volumes.get(&volume) {
                     let free = Volume { holder: None, ..Volume::clone(held) };
@@ -464,6 +477,17 @@ impl Cluster {
         {
             let (before, after): (Vec<_>, Vec<_>) = (nics(before).collect(), nics(after).collect());
             self.ipam.update_nics(vm.uid(), &before, &after);
+        }
+        let boot_disk = |vm: &'a Vm| vm.assignment.as_ref().map(|assignment| (assignment.host, vm.spec.disk_size));
+        if before.and_then(boot_disk) != after.and_then(boot_disk)
+            && after.or(before).is_some_and(|vm| !self.volumes.contains_key(&VolumeUid(vm.meta.uid)))
+        {
+            if let Some(vm) = before {
+                self.storage.index.book_boot_disk(vm, u64::wrapping_sub);
+            }
+            if let Some(vm) = after {
+                self.storage.index.book_boot_disk(vm, u64::wrapping_add);
+            }
         }
         let assignment = |vm: &'a Vm| vm.assignment.as_ref().map(|held| (vm.uid(), held));
         let (old, new) = (before.and_then(assignment), after.and_then(assignment));

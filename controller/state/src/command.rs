@@ -19,6 +19,8 @@ use berth_model::{
 };
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
+use crate::storage::StorageCommand;
+
 /// Content of one log entry.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Batch {
@@ -469,6 +471,13 @@ pub enum Body {
         /// Hash of the public key for the certificate.
         public_key_hash: Sha256Hash,
     },
+    Storage(Box<StorageCommand>),
+}
+
+impl From<StorageCommand> for Body {
+    fn from(command: StorageCommand) -> Self {
+        Self::Storage(Box::new(command))
+    }
 }
 
 /// Identity and address of a host, as its Hello says and its certificate proves.
@@ -550,6 +559,7 @@ impl Body {
             Self::Join { .. } => "Join",
             Self::NoteAccesses { .. } => "NoteAccesses",
             Self::RaiseClusterVersion { .. } => "RaiseClusterVersion",
+            Self::Storage(command) => command.name(),
         }
     }
 
@@ -558,6 +568,10 @@ impl Body {
         match self {
             Self::CreateVm { spec, .. } | Self::SetSpec { spec, .. } | Self::ResizeVm { spec, .. } => &spec.nics,
             Self::AttachNic { nic, .. } => std::slice::from_ref(nic),
+            Self::Storage(command) => match &**command {
+                StorageCommand::CreateVm { spec, .. } => &spec.nics,
+                _ => &[],
+            },
             _ => &[],
         }
     }
@@ -566,6 +580,10 @@ impl Body {
         match self {
             Self::CreateVm { spec, .. } | Self::SetSpec { spec, .. } | Self::ResizeVm { spec, .. } => &mut spec.nics,
             Self::AttachNic { nic, .. } => std::slice::from_mut(nic),
+            Self::Storage(command) => match &mut **command {
+                StorageCommand::CreateVm { spec, .. } => &mut spec.nics,
+                _ => &mut [],
+            },
             _ => &mut [],
         }
     }
@@ -579,6 +597,7 @@ impl Body {
             Self::Bootstrap { .. } => 0,
             Self::ResizeVm { .. }
             | Self::RenameVm { .. }
+            | Self::Storage(_)
             | Self::CreateToken { purpose: TokenPurpose::JoinHosts { .. }, .. } => 2,
             Self::CreateVm { .. }
             | Self::SetRun { .. }

@@ -10,7 +10,7 @@
 //!
 //! ```text
 //!   digest = Σ H(object) + Σ H(sealed secret) + Σ H(request) + Σ H(orphan placement) + Σ H(proposal)
-//!          + Σ H(next address of a network) + Σ H(head of an access log) + H(single values)
+//!          + Σ H(next address of a network) + Σ H(head of an access log) + Σ H(pools on a host) + H(single values)
 //! ```
 
 use std::fmt;
@@ -46,6 +46,11 @@ pub(crate) enum DigestTag {
     Authority = 18,
     AccessLog = 19,
     Secret = 20,
+    Pool = 21,
+    StorageClass = 22,
+    Snapshot = 23,
+    Job = 24,
+    PoolsOnHost = 25,
 }
 
 /// Digest of a state, or of a part of it.
@@ -177,9 +182,13 @@ impl Cluster {
         let secrets = self.secrets.values().map(|secret| ObjectRef::Secret(secret));
         let authority = self.authority.iter().map(|authority| ObjectRef::Authority(authority));
         let names = images.chain(types).chain(preferences).chain(projects).chain(accounts).chain(roles).chain(tokens);
+        let volumes = volumes.chain(self.storage.objects());
         for held in vms.chain(hosts).chain(names).chain(networks).chain(volumes).chain(secrets).chain(authority) {
             add_object(&mut sum, &held, &held.encode_body());
             replace_sealed_value(&mut sum, None, Some(&held));
+        }
+        for (host, pools) in &self.storage.pools_on_hosts {
+            sum.add(DigestTag::PoolsOnHost, &[&record::encode_pools_on_host(*host, pools)]);
         }
         for proposal in &self.move_proposals {
             sum.add(DigestTag::Proposal, &[&record::encode_proposal(proposal)]);

@@ -29,6 +29,7 @@ use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::network::Network;
 use berth_model::project::Project;
 use berth_model::secret::Secret;
+use berth_model::storage::{Job, Pool, Snapshot, StorageClass};
 use berth_model::vm::{Vm, VmSpec};
 use berth_model::volume::Volume;
 use berth_model::{Actor, Meta, Name, RequestId, Revision, Sealed, Timestamp, Uid};
@@ -60,14 +61,20 @@ pub enum ObjectKind {
     Token,
     Authority,
     Secret,
+    Pool,
+    StorageClass,
+    Snapshot,
+    Job,
 }
 
 impl ObjectKind {
     /// Whether such objects belong to projects. The others belong to the cluster.
     pub const fn is_in_project(self) -> bool {
         match self {
-            Self::Vm | Self::Network | Self::Volume | Self::Secret => true,
-            Self::Host
+            Self::Vm | Self::Network | Self::Volume | Self::Secret | Self::Snapshot | Self::Job => true,
+            Self::Pool
+            | Self::StorageClass
+            | Self::Host
             | Self::Image
             | Self::InstanceType
             | Self::Preference
@@ -95,6 +102,10 @@ impl ObjectKind {
             Self::Token => "token",
             Self::Authority => "authority",
             Self::Secret => "secret",
+            Self::Pool => "pool",
+            Self::StorageClass => "storageclass",
+            Self::Snapshot => "snapshot",
+            Self::Job => "job",
         }
     }
 }
@@ -284,6 +295,10 @@ pub(crate) enum ObjectRef<'a> {
     Token(&'a Token),
     Authority(&'a Authority),
     Secret(&'a Secret),
+    Pool(&'a Pool),
+    StorageClass(&'a StorageClass),
+    Snapshot(&'a Snapshot),
+    Job(&'a Job),
 }
 
 impl<'a> ObjectRef<'a> {
@@ -302,6 +317,10 @@ impl<'a> ObjectRef<'a> {
             Self::Token(_) => ObjectKind::Token,
             Self::Authority(_) => ObjectKind::Authority,
             Self::Secret(_) => ObjectKind::Secret,
+            Self::Pool(_) => ObjectKind::Pool,
+            Self::StorageClass(_) => ObjectKind::StorageClass,
+            Self::Snapshot(_) => ObjectKind::Snapshot,
+            Self::Job(_) => ObjectKind::Job,
         }
     }
 
@@ -320,6 +339,10 @@ impl<'a> ObjectRef<'a> {
             Self::Token(_) => DigestTag::Token,
             Self::Authority(_) => DigestTag::Authority,
             Self::Secret(_) => DigestTag::Secret,
+            Self::Pool(_) => DigestTag::Pool,
+            Self::StorageClass(_) => DigestTag::StorageClass,
+            Self::Snapshot(_) => DigestTag::Snapshot,
+            Self::Job(_) => DigestTag::Job,
         }
     }
 
@@ -338,6 +361,10 @@ impl<'a> ObjectRef<'a> {
             Self::Token(token) => &token.meta,
             Self::Authority(authority) => &authority.meta,
             Self::Secret(secret) => &secret.meta,
+            Self::Pool(pool) => &pool.meta,
+            Self::StorageClass(class) => &class.meta,
+            Self::Snapshot(snapshot) => &snapshot.meta,
+            Self::Job(job) => &job.meta,
         }
     }
 
@@ -355,6 +382,10 @@ impl<'a> ObjectRef<'a> {
             | Self::Project(_)
             | Self::Account(_)
             | Self::Role(_)
+            | Self::Pool(_)
+            | Self::StorageClass(_)
+            | Self::Snapshot(_)
+            | Self::Job(_)
             | Self::Token(_) => None,
         }
     }
@@ -389,6 +420,15 @@ impl<'a> ObjectRef<'a> {
             Self::Token(held) => {
                 record::encode_token(Token { meta: without_revision(&held.meta), ..Token::clone(held) })
             }
+            Self::Pool(pool) => record::encode_pool(Pool { meta: without_revision(&pool.meta), ..Pool::clone(pool) }),
+            Self::StorageClass(class) => {
+                record::encode_class(StorageClass { meta: without_revision(&class.meta), ..StorageClass::clone(class) })
+            }
+            Self::Snapshot(snapshot) => record::encode_disk_snapshot(Snapshot {
+                meta: without_revision(&snapshot.meta),
+                ..Snapshot::clone(snapshot)
+            }),
+            Self::Job(job) => record::encode_job(Job { meta: without_revision(&job.meta), ..Job::clone(job) }),
             Self::Secret(held) => record::encode_secret(Secret {
                 meta: without_revision(&held.meta),
                 size: held.size,
@@ -469,7 +509,7 @@ fn without_secret_or_revision(vm: &Vm) -> Vm {
     }
 }
 
-fn before_and_after(object: &ObjectVersions) -> (Option<ObjectRef<'_>>, Option<ObjectRef<'_>>) {
+pub(crate) fn before_and_after(object: &ObjectVersions) -> (Option<ObjectRef<'_>>, Option<ObjectRef<'_>>) {
     match object {
         ObjectVersions::Vm { before, after } => {
             (before.as_deref().map(ObjectRef::Vm), after.as_deref().map(ObjectRef::Vm))
@@ -500,6 +540,18 @@ fn before_and_after(object: &ObjectVersions) -> (Option<ObjectRef<'_>>, Option<O
         }
         ObjectVersions::Token { before, after } => {
             (before.as_deref().map(ObjectRef::Token), after.as_deref().map(ObjectRef::Token))
+        }
+        ObjectVersions::Pool { before, after } => {
+            (before.as_deref().map(ObjectRef::Pool), after.as_deref().map(ObjectRef::Pool))
+        }
+        ObjectVersions::StorageClass { before, after } => {
+            (before.as_deref().map(ObjectRef::StorageClass), after.as_deref().map(ObjectRef::StorageClass))
+        }
+        ObjectVersions::Snapshot { before, after } => {
+            (before.as_deref().map(ObjectRef::Snapshot), after.as_deref().map(ObjectRef::Snapshot))
+        }
+        ObjectVersions::Job { before, after } => {
+            (before.as_deref().map(ObjectRef::Job), after.as_deref().map(ObjectRef::Job))
         }
         ObjectVersions::Secret { before, after } => {
             (before.as_deref().map(ObjectRef::Secret), after.as_deref().map(ObjectRef::Secret))

@@ -73,6 +73,7 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     check_hosts(cluster, &mut broken);
     check_networks(cluster, &mut broken);
     check_volumes(cluster, &mut broken);
+    check_storage(cluster, &mut broken);
     check_requests(cluster, &mut broken);
     let mut grants = cluster.accounts.values().flat_map(|account| &account.grants);
     if !cluster.accounts.is_empty() && !grants.any(Cluster::is_admin_grant) {
@@ -200,17 +201,51 @@ fn check_networks(cluster: &Cluster, broken: &mut Vec<String>) {
         broken.push("the index of addresses differs from the addresses of the NICs".into());
     }
 }
+/// Every file has one owner and is not being removed, and a volume has one job at most.
+fn check_storage(cluster: &Cluster, broken: &mut Vec<String>) {
+    if cluster.storage.index != cluster.rebuild_storage_index() {
+        broken.push("the indices of pools and jobs differ from the objects".into());
+    }
+    let volumes = cluster.volumes.values().filter_map(|volume| cluster.volume_file(volume));
+    let snapshots = cluster.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks).map(|disk| &disk.file);
+    let removed = cluster.running_jobs().filter(|job| job.copies.is_empty()).flat_map(|job| job.files());
+    let mut seen = std::collections::BTreeSet::new();
+    for file in volumes.chain(snapshots.chain(removed).cloned()) {
+        if cluster.pool(&file.pool).is_none() || !seen.insert(file.device.unwrap_or_else(|| file.id.to_string())) {
+            broken.push(format!("disk {} has no pool, has two owners, or is removed while it is in use", file.id));
+        }
+    }
+    for job in cluster.running_jobs() {
+        if job
+            .locked_volumes()
+            .any(|volume| cluster.job_of_volume(volume) != Some(job) || cluster.volume(volume).is_none())
+        {
+            broken.push(format!("job {} works on a volume that is gone or has another job", job.meta.uid));
+        }
+    }
+}
+
 /// Each volume belongs to one VM at most, and is stored on the host of that VM.
 fn check_volumes(cluster: &Cluster, broken: &mut Vec<String>) {
     let mut holders: BTreeMap<VolumeUid, VmUid> = BTreeMap::new();
     for vm in cluster.vms.values() {
-        for volume in vm.all_volumes() {
+        let boot_disk = cluster.volumes.get(&VolumeUid(vm.meta.uid));
+        if boot_disk.is_some_and(|volume| volume.spec.size != vm.spec.disk_size) {
+            broken.push(format!("the boot disk of VM {} has another size than its spec", vm.uid()));
+        }
+        for volume in vm.all_volumes().chain(boot_disk.map(|volume| volume.uid())) {
             if let Some(other) = holders.insert(volume, vm.uid()) {
                 broken.push(format!("volume {volume} belongs to two VMs: {other} and {}", vm.uid()));
             }
-            let lies = cluster.volumes.get(&volume).map(|volume| volume.host);
-            let berth = vm.assignment.as_ref().map(|held| held.host);
-            if lies.is_none() || berth.is_some() && lies != Some(berth) {
+            let host = vm.assignment.as_ref().map(|assignment| assignment.host);
+            let is_reachable = cluster.volumes.get(&volume).is_some_and(|volume| {
+                if cluster.is_shared_pool(volume.storage.pool_name()) {
+                    volume.host.is_none()
+                } else {
+                    host.is_none() || volume.host == host
+                }
+            });
+            if !is_reachable {
                 broken.push(format!("volume {volume} of VM {} is not stored on the host of the VM", vm.uid()));
             }
         }

@@ -24,6 +24,7 @@ mod projects;
 pub mod record;
 pub mod requests;
 pub mod restore;
+pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod volumes;

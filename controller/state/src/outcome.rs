@@ -10,9 +10,10 @@ use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::network::Network;
 use berth_model::project::{Project, QuotaResource};
 use berth_model::secret::Secret;
+use berth_model::storage::{Job, Pool, Snapshot, StorageClass};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
-use berth_model::{HostUid, ImageUid, Name, Revision, Timestamp, VmUid, VolumeUid};
+use berth_model::{HostUid, ImageUid, Name, Revision, Timestamp, Uid, VmUid, VolumeUid};
 
 use crate::ledger::Shortage;
 
@@ -33,6 +34,7 @@ pub enum Outcome {
     Image(ImageUid),
     Host(HostUid),
     Volume(VolumeUid),
+    Job(Uid),
 }
 
 /// Why a command was rejected; the same on every member.
@@ -237,6 +239,11 @@ pub enum Rejection {
         /// Name of the first account that has it.
         account: Name,
     },
+    /// A pool, a class or a host does not permit what was requested.
+    #[error("{reason}")]
+    StorageRefused { reason: String },
+    #[error("job {job} ({description}) must end first")]
+    JobRunning { job: Uid, description: String },
 }
 
 fn scope_text(project: Option<&Name>) -> String {
@@ -259,6 +266,10 @@ pub enum ObjectVersions {
     Token { before: Option<Arc<Token>>, after: Option<Arc<Token>> },
     Secret { before: Option<Arc<Secret>>, after: Option<Arc<Secret>> },
     Authority { before: Option<Arc<Authority>>, after: Option<Arc<Authority>> },
+    Pool { before: Option<Arc<Pool>>, after: Option<Arc<Pool>> },
+    StorageClass { before: Option<Arc<StorageClass>>, after: Option<Arc<StorageClass>> },
+    Snapshot { before: Option<Arc<Snapshot>>, after: Option<Arc<Snapshot>> },
+    Job { before: Option<Arc<Job>>, after: Option<Arc<Job>> },
 }
 
 /// A changed object and its revision.

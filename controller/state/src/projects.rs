@@ -16,7 +16,9 @@ use crate::outcome::{Change, ObjectVersions, Rejection};
 fn usage_of(held: &ObjectRef<'_>) -> Option<Usage> {
     match held {
         ObjectRef::Vm(vm) => Some(Usage::of_vm(&vm.spec)),
-        ObjectRef::Volume(volume) => Some(Usage::of_volume(&volume.spec)),
+        // A boot disk counts as a part of its VM.
+        ObjectRef::Volume(volume) => (!volume.is_boot_disk()).then(|| Usage::of_volume(&volume.spec)),
+        ObjectRef::Snapshot(snapshot) => Some(Usage::of_snapshot(snapshot.stored())),
         ObjectRef::Network(_) => Some(Usage::of_network()),
         ObjectRef::Secret(secret) => Some(Usage::of_secret(secret.size)),
         // These belong to the cluster.
@@ -28,6 +30,9 @@ fn usage_of(held: &ObjectRef<'_>) -> Option<Usage> {
         | ObjectRef::Account(_)
         | ObjectRef::Role(_)
         | ObjectRef::Token(_)
+        | ObjectRef::Pool(_)
+        | ObjectRef::StorageClass(_)
+        | ObjectRef::Job(_)
         | ObjectRef::Authority(_) => None,
     }
 }
@@ -41,11 +46,12 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::CreateVolume { project, .. }
         | Body::CreateSecret { project, .. }
         | Body::UpdateSecret { project, .. } => Some(project.clone()),
+        Body::Storage(command) => command.growing_project().cloned(),
         Body::CreateNetwork { network } => Some(network.project.clone()),
         Body::SetSpec { vm, .. } | Body::ResizeVm { vm, .. } | Body::AttachNic { vm, .. } => {
             cluster.vms.get(vm).map(|held| held.meta.project.clone())
         }
-        Body::UpdateVolume { volume, .. } => cluster.volumes.get(volume).map(|held| held.meta.project.clone()),
+        Body::UpdateVolume { volume, .. } => cluster.volume(*volume).map(|volume| volume.meta.project.clone()),
         Body::AdoptOrphan { host, vm, .. } => match cluster.vms.get(vm) {
             Some(known) => Some(known.meta.project.clone()),
             None => cluster.orphan_placements.get(&(*host, *vm)).map(|held| held.project.clone()),
@@ -164,7 +170,7 @@ impl Cluster {
         let networks = self.networks.values().map(|network| ObjectRef::Network(network));
         let volumes = self.volumes.values().map(|volume| ObjectRef::Volume(volume));
         let secrets = self.secrets.values().map(|secret| ObjectRef::Secret(secret));
-        for held in vms.chain(networks).chain(volumes).chain(secrets) {
+        for held in vms.chain(networks).chain(volumes).chain(secrets).chain(self.storage.objects()) {
             let sum = sums.entry(&held.meta().project).or_default();
             *sum = sum.plus(&usage_of(&held).unwrap_or_default());
         }

@@ -1,5 +1,7 @@
 //! A small cluster for tests. All invariants are checked after each command.
 
+pub mod storage;
+
 use std::collections::BTreeMap;
 
 use berth_model::host::{Inventory, Liveness};

@@ -1,35 +1,70 @@
 //! Volumes: indices by name and by host, and why a VM cannot use its volumes on a host.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use berth_model::host::{Eviction, Host};
+use berth_model::host::{Eviction, Host, Liveness};
 use berth_model::session::PlacedVm;
-use berth_model::volume::{Disk, Volume};
+use berth_model::storage::{Pool, PoolSpec};
+use berth_model::vm::Vm;
+use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Name, VmUid, VolumeUid};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, iter_by_name};
 use crate::outcome::{Change, ObjectVersions};
 
 /// Why a VM cannot use its volumes on a host, as a clause with the host as its subject. `apply` puts this text into
 /// answers; see [`crate::Rejection`] before you reword it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VolumeObstacle {
-    /// The volume is stored on another host. Volumes do not move.
+    /// The volume is stored on another host.
     OnOtherHost {
-        volume: Name,
+        volume: String,
         /// Name of that host; none if it was removed from the cluster.
         host: Option<Name>,
     },
     /// An evicted VM on this host may still write to the volume.
-    InUse { volume: Name },
-    /// Too little space for volumes that are not stored on any host yet.
+    InUse {
+        volume: String,
+    },
+    /// Cluster version 1: too little space for volumes that are not stored on any host yet.
     NoSpace {
         /// Total size of these volumes.
         requested: Bytes,
         /// Space that is not booked by other volumes.
         free: Bytes,
         capacity: Bytes,
+    },
+    /// Another host may still write to a volume in a shared pool.
+    InUseElsewhere {
+        volume: String,
+        host: Name,
+    },
+    PoolUnavailable {
+        pool: Name,
+        reason: String,
+    },
+    /// Little of the pool is really free.
+    PoolFull {
+        pool: Name,
+        free: Bytes,
+        capacity: Bytes,
+    },
+    /// The sizes of the disks in the pool would exceed what its overcommit permits.
+    PoolBooked {
+        pool: Name,
+        requested: Bytes,
+        unbooked: Bytes,
+        bookable: Bytes,
+    },
+    /// A job is writing or reading the disks.
+    Job {
+        description: String,
+    },
+    /// An operator has moved the VM to another host.
+    MovedTo {
+        host: Name,
     },
 }
 
@@ -48,6 +83,20 @@ impl fmt::Display for VolumeObstacle {
             Self::InUse { volume } => {
                 write!(f, "may still run a VM of an ended placement that writes to volume {volume}")
             }
+            Self::InUseElsewhere { volume, host } => {
+                write!(f, "must wait for host {host}, which may still run a VM that writes to volume {volume}")
+            }
+            Self::PoolUnavailable { pool, reason } => write!(f, "cannot use pool {pool}: {reason}"),
+            Self::PoolFull { pool, free, capacity } => write!(
+                f,
+                "has only {free} of {capacity} free in pool {pool}, and keeps the last {} % for running guests",
+                PoolSpec::MIN_FREE_PERCENT
+            ),
+            Self::PoolBooked { pool, requested, unbooked, bookable } => {
+                write!(f, "has {unbooked} of {bookable} left to book in pool {pool}, but {requested} are needed")
+            }
+            Self::Job { description } => write!(f, "must wait for the job to {description}"),
+            Self::MovedTo { host } => write!(f, "is not host {host}, to which the VM was moved"),
             Self::NoSpace { requested: wanted, free, capacity } => {
                 write!(f, "needs {wanted} for volumes, has {free} of {capacity}")
             }
@@ -60,27 +109,29 @@ impl Cluster {
         self.volume_uids_by_name.get(&(project.clone(), name.clone())).and_then(|uid| self.volumes.get(uid))
     }
 
+    /// Whether a volume has this name, or a boot disk that may get a record later.
+    pub(crate) fn is_volume_name_taken(&self, project: &Name, name: &Name, uid: VolumeUid) -> bool {
+        let vm = name.as_str().strip_prefix("boot-").and_then(|uid| uid.parse::<VmUid>().ok());
+        let is_reserved = vm.is_some_and(|vm| vm.0 != uid.0 && self.vms.contains_key(&vm));
+        is_reserved && self.has_storage_jobs() || self.volume_by_name(project, name).is_some()
+    }
+
     /// Volumes of one project or of all, sorted by project and name, after the given key.
     pub fn volumes_by_name<'a>(
         &'a self,
         project: Option<&'a Name>,
         after: Option<&'a (Name, Name)>,
     ) -> impl Iterator<Item = &'a Arc<Volume>> + 'a {
-        let is_behind = move |key: &(Name, Name)| after.is_none_or(|after| key > after);
-        self.volume_uids_by_name
-            .iter()
-            .filter(move |(key, _)| is_behind(key) && project.is_none_or(|wanted| key.0 == *wanted))
-            .filter_map(|(_, uid)| self.volumes.get(uid))
+        iter_by_name(&self.volume_uids_by_name, project, after).filter_map(|uid| self.volumes.get(uid))
     }
 
-    /// Total size of the volumes on a host, which is booked on its pool. A volume books its whole size from the
-    /// beginning, so that later writes do not find the host full.
+    /// Total size of the volumes in the built-in pool of a host, without boot disks.
     pub fn booked_volume_bytes(&self, host: HostUid) -> Bytes {
         self.volume_bytes_by_host.get(&host).copied().unwrap_or_default()
     }
 
-    /// Space for volumes on a host that is not booked.
-    pub fn free_for_volumes(&self, host: &Host) -> Bytes {
+    /// Cluster version 1: space for volumes on a host that is not booked.
+    pub(crate) fn free_for_volumes(&self, host: &Host) -> Bytes {
         host.inventory.pool.capacity.saturating_sub(self.booked_volume_bytes(host.uid()))
     }
 
@@ -88,36 +139,98 @@ impl Cluster {
     /// orphan, or, until the first report after a restore, any domain. Domains of the VM `but` are ignored.
     pub fn may_have_stale_writer(&self, host: &Host, volume: VolumeUid, but: Option<VmUid>) -> bool {
         let is_other = |vm: VmUid| Some(vm) != but;
-        let ended = |held: &Eviction| is_other(held.vm) && held.volumes.contains(&volume);
-        let orphaned = |held: &Arc<PlacedVm>| is_other(held.vm) && held.disks.iter().any(|disk| disk.volume == volume);
+        let ended = |held: &Eviction| is_other(held.vm) && (held.vm.0 == volume.0 || held.volumes.contains(&volume));
+        let orphaned = |held: &Arc<PlacedVm>| {
+            is_other(held.vm) && (held.vm.0 == volume.0 || held.disks.iter().any(|disk| disk.volume == volume))
+        };
         host.awaiting_report_since.is_some()
             || host.evictions.iter().any(ended)
             || self.orphan_placements_on(host.uid()).any(orphaned)
     }
 
-    /// Why a VM cannot have these disks on a host.
-    pub fn volume_obstacle(&self, vm: VmUid, disks: &[Disk], host: &Host) -> Option<VolumeObstacle> {
-        let mut wanted = Bytes(0);
-        for volume in disks.iter().filter_map(|disk| self.volumes.get(&disk.volume)) {
-            let name = || volume.meta.name.clone();
-            match volume.host {
-                Some(there) if there != host.uid() => {
-                    let there = self.hosts.get(&there).map(|host| host.meta.name.clone());
-                    return Some(VolumeObstacle::OnOtherHost { volume: name(), host: there });
-                }
-                Some(_) if self.may_have_stale_writer(host, volume.uid(), Some(vm)) => {
-                    return Some(VolumeObstacle::InUse { volume: name() });
-                }
-                Some(_) => {}
-                None => wanted = wanted.saturating_add(volume.spec.size),
+    /// A host on which such a domain may write to a volume, wherever it is stored. In a shared pool, a VM that was
+    /// evicted counts only once its host is alive again: an operator has confirmed that it does not run.
+    pub(crate) fn stale_writer_of(&self, volume: &Volume, but: Option<VmUid>) -> Option<&Host> {
+        let hosts: BTreeSet<HostUid> = match volume.host {
+            Some(host) => [host].into(),
+            None if self.is_shared_pool(volume.storage.pool_name()) => {
+                self.unfenced_hosts.values().flatten().chain(&self.hosts_awaiting_report).copied().collect()
+            }
+            None => return None,
+        };
+        let is_fenced = |host: &Host| {
+            host.liveness != Liveness::Alive && host.orphans.is_empty() && host.awaiting_report_since.is_none()
+        };
+        let mut hosts = hosts.iter().filter_map(|host| self.hosts.get(host)).map(AsRef::as_ref);
+        hosts.find(|host| {
+            (volume.host.is_some() || !is_fenced(host)) && self.may_have_stale_writer(host, volume.uid(), but)
+        })
+    }
+
+    /// Why a VM cannot have its disks on a host.
+    pub fn volume_obstacle(&self, vm: &Vm, host: &Host) -> Option<VolumeObstacle> {
+        let (boot_disk, local) = (VolumeUid(vm.meta.uid), &Pool::local().meta.name);
+        if let Some(job) = self.job_of_volume(boot_disk).filter(|_| vm.assignment.is_none()) {
+            return Some(VolumeObstacle::Job { description: job.description.clone() });
+        }
+        // For each pool that the host needs: the size of the disks that would be new there.
+        let mut needs: BTreeMap<&Name, Bytes> = BTreeMap::new();
+        for volume in self.stored_volumes_of(vm) {
+            if let Some(obstacle) = self.obstacle_of_volume(volume, vm.uid(), host) {
+                return Some(obstacle);
+            }
+            let pool = volume.storage.pool_name();
+            let sum = needs.entry(pool).or_default();
+            if volume.host.is_none() && !self.is_shared_pool(pool) {
+                *sum = sum.saturating_add(volume.spec.size);
             }
         }
-        let free = self.free_for_volumes(host);
-        (wanted > free).then_some(VolumeObstacle::NoSpace {
-            requested: wanted,
-            free,
-            capacity: host.inventory.pool.capacity,
-        })
+        let mut requested = needs.remove(local).unwrap_or_default();
+        if !self.has_storage_jobs() {
+            let (free, capacity) = (self.free_for_volumes(host), host.inventory.pool.capacity);
+            return (requested > free).then_some(VolumeObstacle::NoSpace { requested, free, capacity });
+        }
+        let is_there = vm.assignment.as_ref().is_some_and(|assignment| assignment.host == host.uid())
+            || self.orphan_placements.contains_key(&(host.uid(), vm.uid()));
+        if !is_there && !self.volumes.contains_key(&boot_disk) {
+            requested = requested.saturating_add(vm.spec.disk_size);
+        }
+        needs
+            .into_iter()
+            .chain([(local, requested)])
+            .find_map(|(pool, size)| self.check_pool(self.pool(pool)?, host, size).err())
+    }
+
+    fn obstacle_of_volume(&self, volume: &Volume, vm: VmUid, host: &Host) -> Option<VolumeObstacle> {
+        let label = || self.volume_label(volume);
+        if let Some(there) = volume.host.filter(|there| *there != host.uid()) {
+            let there = self.hosts.get(&there).map(|host| host.meta.name.clone());
+            return Some(VolumeObstacle::OnOtherHost { volume: label(), host: there });
+        }
+        if let Some(next) =
+            volume.storage.next_host.filter(|next| *next != host.uid()).and_then(|next| self.hosts.get(&next))
+        {
+            return Some(VolumeObstacle::MovedTo { host: next.meta.name.clone() });
+        }
+        match self.stale_writer_of(volume, Some(vm)) {
+            Some(writer) if writer.uid() == host.uid() => return Some(VolumeObstacle::InUse { volume: label() }),
+            Some(writer) => {
+                return Some(VolumeObstacle::InUseElsewhere { volume: label(), host: writer.meta.name.clone() });
+            }
+            None => {}
+        }
+        let pool = self.pool(volume.storage.pool_name())?;
+        let reason = match &volume.storage.device {
+            // Such a daemon would ignore the location, and create an empty disk.
+            _ if !volume.storage.is_at_default_location() && !self.storage.pools_on_hosts.contains_key(&host.uid()) => {
+                "its daemon is of release 0.1, or the leader cannot reach its port".to_owned()
+            }
+            Some(device) if self.device_size(pool, host.uid(), device).is_none() => {
+                format!("it does not see LUN {device}")
+            }
+            Some(_) | None => return None,
+        };
+        Some(VolumeObstacle::PoolUnavailable { pool: pool.meta.name.clone(), reason })
     }
 
     /// Stores a volume at the next revision.
@@ -142,6 +255,10 @@ impl Cluster {
     /// Updates the indices after a volume changed.
     pub(crate) fn index_volume(&mut self, before: Option<&Volume>, after: Option<&Volume>) {
         let key = |volume: &Volume| (volume.meta.project.clone(), volume.meta.name.clone());
+        // A boot disk is booked by its record if it has one, and otherwise by its VM.
+        if let Some(vm) = before.xor(after).and_then(|volume| self.vms.get(&VmUid(volume.meta.uid))) {
+            self.storage.index.book_boot_disk(vm, if after.is_some() { u64::wrapping_sub } else { u64::wrapping_add });
+        }
         if let Some(volume) = before {
             self.volume_uids_by_name.remove(&key(volume));
             self.update_booked_bytes(volume, u64::wrapping_sub);
@@ -154,7 +271,10 @@ impl Cluster {
 
     /// Wrapping, so that the sum does not depend on the order, not even with invalid sizes.
     fn update_booked_bytes(&mut self, volume: &Volume, change: fn(u64, u64) -> u64) {
-        let Some(host) = volume.host else { return };
+        self.storage.index.book_volume(volume, change);
+        let Some(host) = volume.host.filter(|_| volume.storage.pool.is_none() && !volume.is_boot_disk()) else {
+            return;
+        };
         let sum = Bytes(change(self.booked_volume_bytes(host).0, volume.spec.size.0));
         if sum == Bytes(0) {
             self.volume_bytes_by_host.remove(&host);

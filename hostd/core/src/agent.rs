@@ -27,8 +27,9 @@ use berth_model::host::{Inventory, Orphan};
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::{DesiredEntry, Hello, SUPPORTED_PROTOCOLS, SeedData, VmReport};
+use berth_model::storage::VmStorage;
 use berth_model::vm::SeenAddress;
-use berth_model::{Millis, Stamp, VmUid};
+use berth_model::{Millis, Stamp, Uid, VmUid};
 
 use crate::backend::BackendError;
 use crate::clock::{BootTime, Now};
@@ -78,6 +79,7 @@ pub struct Agent {
     ledger: Ledger,
     session: Session,
     seed_data: BTreeMap<VmUid, SeedData>,
+    storage: BTreeMap<VmUid, VmStorage>,
     progress: BTreeMap<VmUid, VmProgress>,
     in_flight_steps: BTreeMap<VmUid, InFlightStep>,
 
@@ -132,6 +134,7 @@ impl Agent {
             ledger,
             session: Session::new(options, entropy),
             seed_data: BTreeMap::new(),
+            storage: BTreeMap::new(),
             progress: BTreeMap::new(),
             in_flight_steps: BTreeMap::new(),
             pending_persist: None,
@@ -179,6 +182,12 @@ impl Agent {
     /// Whether no step and no write is in progress, so that a stopping daemon may exit.
     pub fn is_idle(&self) -> bool {
         self.in_flight_steps.is_empty() && self.pending_persist.is_none() && !self.ledger.has_unsaved()
+    }
+
+    /// The storage job of each VM whose disks no step is using. Until the job has ended, no further step opens them.
+    pub fn storage_jobs(&self) -> BTreeMap<VmUid, Uid> {
+        let jobs = self.storage.iter().filter_map(|(vm, storage)| Some((*vm, storage.job?)));
+        jobs.filter(|(vm, _)| !self.in_flight_steps.contains_key(vm)).collect()
     }
 
     /// Processes an event and returns what the daemon must do.
@@ -238,6 +247,12 @@ impl Agent {
             Input::Images(images) => {
                 self.images = Some(images.into());
                 self.has_changes = true;
+            }
+            Input::PoolFull(vm, full_pool) => {
+                if self.ledger.entries().contains_key(&vm) {
+                    self.progress.entry(vm).or_default().full_pool = Some(full_pool);
+                    self.vms_to_plan.insert(vm, false);
+                }
             }
             Input::HostShutdown => self.begin_host_shutdown(now),
             Input::Drain => {
@@ -320,14 +335,14 @@ impl Agent {
             SessionEvent::DesiredSet(entries) => {
                 let accepted = self.ledger.accept_desired_set(&entries);
                 self.seed_data.clear();
-                self.store_seed_data(entries);
+                self.store_volatile_data(entries);
                 self.session.confirm_desired_set();
                 self.desired_set_received = true;
                 self.handle_entry_changes(accepted, outputs);
             }
             SessionEvent::DesiredDelta { entries, forgotten } => {
                 let accepted = self.ledger.accept_desired_delta(&entries, &forgotten);
-                self.store_seed_data(entries);
+                self.store_volatile_data(entries);
                 self.handle_entry_changes(accepted, outputs);
             }
             SessionEvent::ReportAck(number) => {
@@ -368,8 +383,8 @@ impl Agent {
         outputs.extend(refused.into_iter().map(|refusal| Output::Log(LogEvent::EntryRefused(refusal))));
     }
 
-    /// Keeps the seed data of accepted entries, in memory only.
-    fn store_seed_data(&mut self, entries: Vec<DesiredEntry>) {
+    /// Keeps the seed data and the disk locations of accepted entries, in memory only.
+    fn store_volatile_data(&mut self, entries: Vec<DesiredEntry>) {
         for entry in entries {
             let held = self.ledger.entries().get(&entry.vm()).map(LedgerEntry::stamp);
             if held != Some(entry.stamp()) {
@@ -377,11 +392,20 @@ impl Agent {
             }
             self.seed_data.remove(&entry.vm());
             if let DesiredEntry::Present(present) = entry {
-                self.seed_data.insert(present.desired.placed.vm, present.seed_data);
+                let vm = present.desired.placed.vm;
+                self.seed_data.insert(vm, present.seed_data);
+                if self.storage.get(&vm) != Some(&present.storage) {
+                    self.storage.insert(vm, present.storage);
+                    self.vms_to_plan.insert(vm, false);
+                    if let Some(progress) = self.progress.get_mut(&vm) {
+                        progress.prepared_domain = None;
+                    }
+                }
             }
         }
-        let ledger = &self.ledger;
-        self.seed_data.retain(|vm, _| matches!(ledger.entries().get(vm), Some(LedgerEntry::Present(_))));
+        let is_present = |vm: &VmUid| matches!(self.ledger.entries().get(vm), Some(LedgerEntry::Present(_)));
+        self.seed_data.retain(|vm, _| is_present(vm));
+        self.storage.retain(|vm, _| is_present(vm));
     }
 
     /// Call this after a change that affects every VM.
@@ -492,6 +516,7 @@ impl Agent {
             entries: self.ledger.entries(),
             orphaned: self.ledger.orphaned(),
             seed_data: &self.seed_data,
+            storage: &self.storage,
             start_lease: self.session.start_lease(),
             host_shuts_down: self.host_shutdown.is_some(),
         }
@@ -520,6 +545,10 @@ impl Agent {
             let progress = self.progress.entry(vm).or_default();
             progress.step_in_progress = Some(StepKind::of(&step));
             progress.hotplug.attaching = step.attached_devices();
+            if let Some(full_pool) = &mut progress.full_pool {
+                // One try for each notice, because a quota can refuse a write although there is free space.
+                full_pool.has_space = false;
+            }
             let before = match &step {
                 Step::Prepare(_) | Step::Start(_) | Step::Resume { .. } | Step::Reset { .. } => permitted_until,
                 Step::Shutdown(_) => {

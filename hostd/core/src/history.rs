@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::vm::{RunHistory, RunStrategy, should_start};
-use berth_model::{Millis, Stamp, VmUid};
+use berth_model::vm::{DomainState, RunHistory, RunStrategy, should_start};
+use berth_model::{Millis, Stamp, VmUid, VolumeUid};
 
 use crate::backend::ObservedDomain;
 use crate::clock::BootTime;
@@ -80,6 +80,17 @@ pub struct VmProgress {
     pub grow_error: Option<String>,
     /// State of attaching and detaching devices, while the VM runs.
     pub hotplug: HotplugState,
+    /// Set while the guest is paused because a write found no space.
+    pub full_pool: Option<FullPool>,
+}
+
+/// Why QEMU has paused a guest.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FullPool {
+    /// The disk that could not be written; the boot disk has the UID of the VM.
+    pub volume: VolumeUid,
+    /// Whether the write is worth another try.
+    pub has_space: bool,
 }
 
 /// Longest delay after consecutive failed steps. It is short, so that a VM is stopped or removed soon.
@@ -118,6 +129,9 @@ impl VmProgress {
             LedgerEntry::Present(desired_vm) => (desired_vm.effective_run_strategy() != RunStrategy::Halted, true),
             LedgerEntry::Absent(_) => (false, false),
         };
+        if active.is_none_or(|domain| domain.state != DomainState::Paused) {
+            self.full_pool = None;
+        }
         match active {
             Some(domain) => {
                 self.removed_stamp = None;

@@ -12,7 +12,7 @@ use berth_model::{Millis, VmUid};
 
 use crate::clock::BootTime;
 use crate::device::{Device, ObservedDevice};
-use crate::step::Step;
+use crate::step::{DiskLocations, Step};
 
 /// Interval of detach requests: QEMU rejects a second request within some seconds.
 pub const DETACH_RETRY_INTERVAL: Millis = Millis::seconds(10);
@@ -84,6 +84,7 @@ pub(crate) fn next_step(
     wanted: &[Device],
     seen: &[ObservedDevice],
     past: &HotplugState,
+    locations: &DiskLocations,
     now: BootTime,
 ) -> NextStep {
     let mut next = NextStep::default();
@@ -103,7 +104,7 @@ pub(crate) fn next_step(
     }
     let is_there = |device: &&Device| seen.iter().any(|held| held.key() == device.key());
     if let Some(missing) = wanted.iter().find(|device| !is_there(device)) {
-        next.step = Some(Step::Plug { vm, device: Box::new(missing.clone()) });
+        next.step = Some(Step::Plug { vm, device: Box::new(missing.clone()), locations: locations.clone() });
         return next;
     }
     let is_as_asked =
@@ -111,7 +112,7 @@ pub(crate) fn next_step(
     let is_plugged = |device: &&Device| seen.contains(&device.as_observed());
     let others: Vec<Device> = wanted.iter().filter(is_plugged).filter(|device| !is_as_asked(device)).cloned().collect();
     if !others.is_empty() {
-        next.step = Some(Step::Adjust { vm, devices: others });
+        next.step = Some(Step::Adjust { vm, devices: others, locations: locations.clone() });
     }
     next
 }
@@ -148,7 +149,7 @@ mod tests {
     }
 
     fn next_step_at(wanted: &[Device], seen: &[ObservedDevice], past: &HotplugState, seconds: u64) -> Option<Step> {
-        next_step(vm_uid(1), wanted, seen, past, seconds_after_boot(seconds)).step
+        next_step(vm_uid(1), wanted, seen, past, &DiskLocations::new(), seconds_after_boot(seconds)).step
     }
 
     #[test]
@@ -156,11 +157,11 @@ mod tests {
         let (one, two) = (disk(1), disk(2));
         let wanted = [one.clone(), two.clone()];
         let mut past = HotplugState::default();
-        let plug = Step::Plug { vm: vm_uid(1), device: Box::new(two.clone()) };
+        let plug = Step::Plug { vm: vm_uid(1), device: Box::new(two.clone()), locations: DiskLocations::new() };
         assert_eq!(next_step_at(&wanted, &[one.as_observed()], &past, 0), Some(plug));
         let both = [one.as_observed(), two.as_observed()];
         past.applied_settings.insert(two.key(), two.clone());
-        let adjust = Step::Adjust { vm: vm_uid(1), devices: vec![one.clone()] };
+        let adjust = Step::Adjust { vm: vm_uid(1), devices: vec![one.clone()], locations: DiskLocations::new() };
         assert_eq!(next_step_at(&wanted, &both, &past, 0), Some(adjust));
         past.applied_settings.insert(one.key(), one);
         assert_eq!(next_step_at(&wanted, &both, &past, 0), None);
@@ -175,7 +176,7 @@ mod tests {
         past.detaching
             .insert(one.key(), RepeatedRequest { first: seconds_after_boot(0), last: seconds_after_boot(55) });
         assert_eq!(next_step_at(&[], &seen, &past, 56), None);
-        let waits = next_step(vm_uid(1), &[], &seen, &past, seconds_after_boot(61));
+        let waits = next_step(vm_uid(1), &[], &seen, &past, &DiskLocations::new(), seconds_after_boot(61));
         assert_eq!(
             (waits.step, waits.wake_at, waits.overdue_device),
             (None, Some(seconds_after_boot(65)), Some(one.key()))
@@ -189,7 +190,7 @@ mod tests {
     fn attached_nic_is_not_adjusted() {
         let (one, two) = (nic(1), nic(2));
         let past = HotplugState::default();
-        let plug = Step::Plug { vm: vm_uid(1), device: Box::new(two.clone()) };
+        let plug = Step::Plug { vm: vm_uid(1), device: Box::new(two.clone()), locations: DiskLocations::new() };
         assert_eq!(next_step_at(&[one.clone(), two.clone()], &[one.as_observed()], &past, 0), Some(plug));
         assert_eq!(next_step_at(&[one.clone(), two.clone()], &[one.as_observed(), two.as_observed()], &past, 0), None);
         let unplug = Step::Unplug { vm: vm_uid(1), device: one.key() };

@@ -7,7 +7,7 @@
 //!  no entry             nothing: a running domain is an orphan and keeps running
 //!  Absent               running ──ForceOff──> defined ──Remove──> no domain ──check──> nothing left: gone
 //!  should be stopped    running ──Shutdown──(grace period)──ForceOff──> stopped
-//!  should run           stopped ──(backoff, image, start lease)──Prepare──Start──> running
+//!  should run           stopped ──(backoff, image, storage job, start lease)──Prepare──Start──> running
 //!  shared CPUs changed  running ──Repin──> running on other threads
 //!  device is missing    running ──Plug──> running with the device
 //!  device is extra      running ──Unplug──(the guest releases it)──> running without the device
@@ -15,6 +15,7 @@
 //!  start not verified   running ──ReadBack──> running, differences are known
 //!  restart requested    running ──(start lease)──Shutdown──(grace period)──ForceOff──> stopped
 //!  should be paused     running ──Pause──> paused ──(resume requested, start lease)──Resume──> running
+//!  pool was full        paused ──(free space, start lease)──Resume──> running
 //!  reset requested      running ──(start lease)──Reset──> running
 //!  guest panicked       panicked ──ForceOff──> stopped
 //!  host shuts down      running ──Shutdown──(grace period)──ForceOff──> stopped, until the host is back
@@ -30,14 +31,17 @@
 //! - Unknown is not absent: a VM whose state is not certain gets no steps.
 //! - One host per VM: a domain with a newer stamp than its entry gets no steps.
 
+mod storage;
+
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::host::{Inventory, ThreadSet};
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::{DesiredVm, SeedData};
+use berth_model::storage::VmStorage;
 use berth_model::vm::{DeviceKey, DomainState, RunStrategy, budget, should_start};
-use berth_model::{ClusterId, Millis, Name, VmUid};
+use berth_model::{ClusterId, Millis, VmUid};
 
 use crate::backend::ObservedDomain;
 use crate::clock::{BootTime, Now};
@@ -47,7 +51,7 @@ use crate::hotplug::{self, NextStep};
 use crate::journal::VmJournal;
 use crate::ledger::LedgerEntry;
 use crate::shared_cpus::SharedCpus;
-use crate::step::{DomainMetadata, DomainSpec, Step};
+use crate::step::{DiskLocations, DomainMetadata, DomainSpec, Step};
 
 /// Interval of shutdown requests within the grace period: a guest that was still booting missed the first one.
 const SHUTDOWN_RETRY_INTERVAL: Millis = Millis::seconds(10);
@@ -79,6 +83,8 @@ pub struct HostDesired<'a> {
     pub orphaned: &'a BTreeMap<VmUid, DesiredVm>,
     /// User data of the VMs, from this session.
     pub seed_data: &'a BTreeMap<VmUid, SeedData>,
+    /// Where the disks of the VMs are, as far as a leader has sent it since the daemon started.
+    pub storage: &'a BTreeMap<VmUid, VmStorage>,
     pub start_lease: StartLease,
     /// Whether the machine is shutting down or rebooting: all VMs are shut down, and none starts.
     pub host_shuts_down: bool,
@@ -313,11 +319,15 @@ impl VmContext<'_> {
             plan.note_host_shutdown(vm);
             self.plan_shutdown(desired_vm, seen, plan);
         } else if desired_vm.should_shut_down(seen.metadata.restart_count) {
-            // Without a start lease, the VM would stay stopped after the shutdown.
-            if desired_vm.effective_run_strategy() == RunStrategy::Halted || self.may_start(plan) {
+            if desired_vm.effective_run_strategy() == RunStrategy::Halted {
                 self.plan_shutdown(desired_vm, seen, plan);
-            } else {
+            } else if !self.may_start(plan) {
+                // Without a start lease, the VM would stay stopped after the shutdown.
                 plan.add_note(vm, "AwaitsPermission", awaiting_lease_text("it will be restarted"));
+            } else if let Err((reason, message)) = self.disk_locations(vm, "it will be restarted") {
+                plan.add_note(vm, reason, message);
+            } else {
+                self.plan_shutdown(desired_vm, seen, plan);
             }
         } else if desired_vm.power.paused {
             if seen.state == DomainState::Running {
@@ -330,6 +340,13 @@ impl VmContext<'_> {
                 plan.steps.push(step);
             } else {
                 plan.add_note(vm, "AwaitsPermission", awaiting_lease_text(what));
+            }
+        } else if let Some(full_pool) = self.progress.full_pool.filter(|_| seen.state == DomainState::Paused) {
+            plan.add_note(vm, "PoolFull", self.full_pool_text(desired_vm, full_pool.volume));
+            if full_pool.has_space && self.may_start(plan) {
+                plan.steps.push(Step::Resume { vm, resume_count: desired_vm.power.resume_count });
+            } else {
+                self.plan_updates(desired_vm, seen, plan);
             }
         } else {
             self.plan_updates(desired_vm, seen, plan);
@@ -406,7 +423,11 @@ impl VmContext<'_> {
             return;
         }
         let (Some(cluster), Some(inventory)) = (self.desired.cluster, self.observed.inventory) else { return };
-        if let Some((reason, message)) = self.find_image_error(desired_vm) {
+        let locations = match self.disk_locations(desired_vm.placed.vm, "it will be started") {
+            Ok(locations) => locations,
+            Err((reason, message)) => return plan.add_note(desired_vm.placed.vm, reason, message),
+        };
+        if let Some((reason, message)) = self.find_image_error(desired_vm, locations) {
             plan.add_note(desired_vm.placed.vm, reason, message);
             return;
         }
@@ -442,6 +463,7 @@ impl VmContext<'_> {
             dns: desired_vm.placed.dns.clone(),
             image: desired_vm.placed.image,
             disk_size: desired_vm.placed.disk_size,
+            locations: locations.clone(),
             devices: devices_of(&desired_vm.placed),
             accelerator: inventory.accelerator.accelerator,
             seed_data: self.desired.seed_data.get(&desired_vm.placed.vm).cloned().unwrap_or_default(),
@@ -516,8 +538,12 @@ impl VmContext<'_> {
             held = held.take().or(in_use);
             is_free
         });
+        let mut attached = seen.devices.clone();
+        let no_locations = DiskLocations::new();
+        let locations =
+            self.postpone_disk_changes(desired_vm.placed.vm, &mut wanted, &mut attached, plan).unwrap_or(&no_locations);
         let NextStep { step, wake_at, overdue_device: late } =
-            hotplug::next_step(desired_vm.placed.vm, &wanted, &seen.devices, &self.progress.hotplug, self.now);
+            hotplug::next_step(desired_vm.placed.vm, &wanted, &attached, &self.progress.hotplug, locations, self.now);
         if let Some(device) = late {
             let message = format!(
                 "the guest has not released {device} yet; this host repeats the request; to detach it at once, stop \
@@ -543,30 +569,6 @@ impl VmContext<'_> {
             }
             None if !seen.is_verified => plan.steps.push(Step::ReadBack(desired_vm.placed.vm)),
             None => {}
-        }
-    }
-
-    fn find_image_error(&self, desired_vm: &DesiredVm) -> Option<(&'static str, String)> {
-        let media = desired_vm.placed.guest.media.iter().map(|image| (&image.name, image.sha256));
-        std::iter::once((&desired_vm.placed.image_name, desired_vm.placed.image))
-            .chain(media)
-            .find_map(|(name, digest)| self.image_error(name, digest))
-    }
-
-    fn image_error(&self, name: &Name, digest: Sha256Digest) -> Option<(&'static str, String)> {
-        match self.observed.images.map(|images| images.get(&digest)) {
-            None => Some(("ImagesUnknown", "the host has not scanned its images_dir yet".into())),
-            Some(None) => Some((
-                "ImageMissing",
-                format!(
-                    "image {name} is not on this host or is still being verified; if it is missing, \
-                     copy the file {digest} to images_dir"
-                ),
-            )),
-            Some(Some(ImageOnHost::Refused { reason })) => {
-                Some(("ImageRefused", format!("image {name}, file {digest}: {reason}")))
-            }
-            Some(Some(ImageOnHost::Verified { .. })) => None,
         }
     }
 }

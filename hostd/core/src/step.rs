@@ -2,18 +2,22 @@
 //!
 //! Every step is idempotent: executed twice, or again after a crash halfway, it has the same result.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::image::Sha256Digest;
 use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::SeedData;
+use berth_model::storage::DiskLocation;
 use berth_model::vm::{Accelerator, CpuShape, DeviceKey, Guest, GuestDns, Performance, Resources};
 use berth_model::volume::Disk;
-use berth_model::{Bytes, ClusterId, Name, PageSize, Stamp, VmUid};
+use berth_model::{Bytes, ClusterId, Name, PageSize, Stamp, VmUid, VolumeUid};
 
 use crate::clock::BootTime;
 use crate::device::Device;
 use crate::shared_cpus::CpuAffinity;
+
+/// Where the disks of a VM are, as in [`berth_model::storage::VmStorage::locations`].
+pub type DiskLocations = BTreeMap<VolumeUid, DiskLocation>;
 
 /// Everything that is needed to create and run a VM's domain, from its accepted entry and the host's own state.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,6 +49,7 @@ pub struct DomainSpec {
     /// Base image of the disk.
     pub image: Sha256Digest,
     pub disk_size: Bytes,
+    pub locations: DiskLocations,
     /// Volumes and NICs, which can be attached and detached while the VM runs.
     pub devices: Vec<Device>,
     /// Number of PCI Express ports, including free ones for devices that are attached later.
@@ -106,7 +111,7 @@ pub enum Step {
     ReadBack(VmUid),
     /// Attach a device to a running VM, and first create its file or tap. Planned when the entry has a device that the
     /// domain lacks.
-    Plug { vm: VmUid, device: Box<Device> },
+    Plug { vm: VmUid, device: Box<Device>, locations: DiskLocations },
     /// Ask the guest to release a device, which is gone when the domain no longer shows it. Planned when the domain has a
     /// device that the entry lacks, and repeated until the guest releases it.
     Unplug { vm: VmUid, device: DeviceKey },
@@ -116,6 +121,7 @@ pub enum Step {
         vm: VmUid,
         /// The devices with their new settings.
         devices: Vec<Device>,
+        locations: DiskLocations,
     },
     /// Add CPUs and memory to a running VM. Planned when the entry has more than the domain.
     Grow {
@@ -127,7 +133,8 @@ pub enum Step {
     },
     /// Pause the VM's CPUs. Planned when a running VM should be paused.
     Pause(VmUid),
-    /// Resume the VM's CPUs. Planned when a resume was requested, and before a paused VM is asked to shut down.
+    /// Resume the VM's CPUs. Planned when a resume was requested, before a paused VM is asked to shut down, and when a
+    /// full pool has free space again.
     Resume {
         vm: VmUid,
         /// The resume count that this step satisfies.

@@ -8,6 +8,7 @@ use berth_model::network::{MacAddress, NicAddress};
 use berth_model::session::{
     Absent, DesiredEntry, DesiredNic, DesiredVm, PlacedVm, Present, SeedData, UserData, Welcome,
 };
+use berth_model::storage::VmStorage;
 use berth_model::testing::host_network;
 use berth_model::vm::{
     Accelerator, DomainState, Guest, GuestDns, GuestSupport, NodePages, Performance, Power, Resources, RunStrategy,
@@ -88,7 +89,7 @@ pub(crate) fn desired_vm(number: u8, epoch: u64) -> DesiredVm {
 /// The entry for a VM on [`host`], with user data.
 pub(crate) fn present_entry(desired: DesiredVm) -> DesiredEntry {
     let seed_data = SeedData { user_data: Some(UserData(b"open secret".to_vec())), ..SeedData::default() };
-    DesiredEntry::Present(Box::new(Present { host: host(), desired, seed_data }))
+    DesiredEntry::Present(Box::new(Present { host: host(), desired, seed_data, storage: VmStorage::default() }))
 }
 
 /// The only NIC of the VM with this number.

@@ -59,6 +59,8 @@ pub struct LibvirtBackend {
     query_connection: LazyConnection,
     stats_connection: LazyConnection,
     guest_connection: LazyConnection,
+    /// For jobs on disks, which must not wait for the start of another VM while their guest is paused.
+    pub(crate) block_connection: LazyConnection,
 }
 
 impl LibvirtBackend {
@@ -70,6 +72,7 @@ impl LibvirtBackend {
         let statistics = LazyConnection::new(&options.uri, "statistics");
         let guests = LazyConnection::new(&options.uri, "guests");
         Self {
+            block_connection: LazyConnection::new(&options.uri, "disks"),
             options,
             operation_connection: operations,
             query_connection: scans,

@@ -5,6 +5,7 @@
 
 #![expect(unsafe_code, reason = "libvirt's events and pin queries exist only in C")]
 
+pub(crate) mod block;
 mod stats;
 
 use std::ffi::{c_char, c_int, c_uint, c_void};

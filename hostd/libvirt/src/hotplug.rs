@@ -22,9 +22,9 @@ use crate::ffi;
 use crate::inspect::DomainAccessError;
 use crate::killpoint::reached;
 use crate::metadata::child;
-use crate::xml::disk::{self, DiskSlot, HostIoSupport, VolumeFile};
+use crate::xml::disk::{self, DiskSlot, VolumeFile};
 use crate::xml::nic::{self, TapDevices};
-use crate::{scan, xml};
+use crate::{backup, block, scan, xml};
 
 const AFFECT_LIVE: u32 = sys::VIR_DOMAIN_AFFECT_LIVE;
 const AFFECT_CONFIG: u32 = sys::VIR_DOMAIN_AFFECT_CONFIG;
@@ -101,7 +101,7 @@ impl LiveAndConfig {
 #[derive(Clone, Debug)]
 pub enum HotplugDevice {
     /// A volume and its file.
-    Disk(Disk, VolumeFile, HostIoSupport),
+    Disk(Disk, VolumeFile),
     /// A NIC and its tap device.
     Nic(HostNic, TapDevices),
 }
@@ -111,7 +111,7 @@ impl LibvirtBackend {
     pub fn plug(&self, vm: VmUid, plug: HotplugDevice, capabilities: &Capabilities) -> Result<(), BackendError> {
         let capabilities = capabilities.clone();
         self.run_on_domain(vm, "PlugFailed", "attaching a device to", move |domain| match &plug {
-            HotplugDevice::Disk(disk, file, access) => plug_disk(domain, disk, file, *access, &capabilities),
+            HotplugDevice::Disk(disk, file) => plug_disk(domain, disk, file, &capabilities),
             HotplugDevice::Nic(card, taps) => {
                 let both = LiveAndConfig::of(domain)?;
                 let mut interface = nic::nic_elements(std::iter::once(card), taps, capabilities.accelerator);
@@ -193,7 +193,13 @@ impl LibvirtBackend {
                 let alias = disk::alias(disk.volume);
                 let Some(target) = both.live.target_of(&alias) else { continue };
                 let size = disk.spec.size.0;
-                if domain.get_block_info(target, 0)?.capacity < size {
+                let current = domain.get_block_info(target, 0)?;
+if current.capacity < size {
+let live = block::find_disk(domain, target)?;
+// QEMU does not resize a disk with a bitmap that was in use during a crash.
+backup::remove_bitmaps(domain, &live, |_| true)?;
+// LVM rounds sizes up, and a device is used whole.
+let size = if live.kind == disk::DiskKind::RawDevice { size.max(current.physical) } else { size };
                     domain.block_resize(target, size, sys::VIR_DOMAIN_BLOCK_RESIZE_BYTES)?;
                     tracing::info!(vm.id = %vm, volume.id = %disk.volume, size = %disk.spec.size, "volume enlarged");
                 }
@@ -213,7 +219,6 @@ fn plug_disk(
     domain: &Domain,
     disk: &Disk,
     file: &VolumeFile,
-    access: HostIoSupport,
     capabilities: &Capabilities,
 ) -> Result<(), DomainAccessError> {
     let both = LiveAndConfig::of(domain)?;
@@ -235,7 +240,7 @@ fn plug_disk(
     let count = u32::try_from(both.live.disks.len()).unwrap_or(0);
     let iothread = count.checked_rem(both.live.iothreads).map_or(0, |at| at + 1);
     let seat = DiskSlot { target: &target, iothread, cpus: both.live.cpus };
-    let element = disk::volume_disk(disk, file, access, capabilities, seat)
+    let element = disk::volume_disk(disk, file, capabilities, seat)
         .map_err(|error| DomainAccessError::Unexpected(error.to_string()))?;
     both.attach(domain, &alias, &element)
 }

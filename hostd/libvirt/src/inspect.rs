@@ -159,7 +159,7 @@ pub(crate) fn read_facts(domain: &Domain) -> Result<DomainFacts, DomainAccessErr
     let (failed, odd) = (DomainAccessError::Libvirt, DomainAccessError::Unexpected);
     let qmp = Qmp { domain };
     let vcpus = domain.get_vcpus_flags(0).map_err(failed)?;
-    let seen = qmp.query_monitor("query-cpus-fast", &json!({})).map_err(odd)?;
+    let seen = qmp.execute("query-cpus-fast", &json!({})).map_err(odd)?;
     let threads_of_vcpus: Vec<u32> = array_items(&seen)
         .map(|cpu| cpu.get("thread-id").and_then(as_u32))
         .collect::<Option<_>>()
@@ -184,13 +184,13 @@ pub(crate) fn read_facts(domain: &Domain) -> Result<DomainFacts, DomainAccessErr
     })
 }
 
-/// Queries to QEMU's monitor through libvirt. They change nothing.
-struct Qmp<'a> {
-    domain: &'a Domain,
+/// QEMU's monitor, through libvirt.
+pub(crate) struct Qmp<'a> {
+    pub(crate) domain: &'a Domain,
 }
 
 impl Qmp<'_> {
-    fn query_monitor(&self, command: &str, arguments: &Value) -> Result<Value, String> {
+    pub(crate) fn execute(&self, command: &str, arguments: &Value) -> Result<Value, String> {
         let question = json!({ "execute": command, "arguments": arguments }).to_string();
         let answer = self.domain.qemu_monitor_command(&question, 0).map_err(|error| error.message().to_owned())?;
         let mut answer: Value =
@@ -202,7 +202,7 @@ impl Qmp<'_> {
     }
 
     fn property(&self, path: &str, property: &str) -> Option<Value> {
-        self.query_monitor("qom-get", &json!({ "path": path, "property": property })).ok()
+        self.execute("qom-get", &json!({ "path": path, "property": property })).ok()
     }
 
     fn is_property_true(&self, path: &str, property: &str) -> bool {
@@ -210,7 +210,7 @@ impl Qmp<'_> {
     }
 
     fn accelerator(&self) -> Result<Accelerator, String> {
-        let kvm = self.query_monitor("query-kvm", &json!({}))?;
+        let kvm = self.execute("query-kvm", &json!({}))?;
         let is_kvm = kvm.get("enabled").and_then(Value::as_bool).ok_or("QEMU does not report whether it uses KVM")?;
         Ok(if is_kvm { Accelerator::Kvm } else { Accelerator::Tcg })
     }
@@ -240,7 +240,7 @@ impl Qmp<'_> {
     }
 
     fn memory(&self) -> Result<Vec<MemoryFacts>, String> {
-        let parts = self.query_monitor("query-memdev", &json!({}))?;
+        let parts = self.execute("query-memdev", &json!({}))?;
         let part = |part: &Value| {
             let nodes = part.get("host-nodes").into_iter().flat_map(array_items).filter_map(as_u32);
             let is_bound = part.get("policy").and_then(Value::as_str) == Some("bind");
@@ -264,7 +264,7 @@ impl Qmp<'_> {
     }
 
     fn nics(&self) -> Result<Vec<NicFacts>, String> {
-        let devices = self.query_monitor("qom-list", &json!({ "path": "/machine/peripheral" }))?;
+        let devices = self.execute("qom-list", &json!({ "path": "/machine/peripheral" }))?;
         let names = array_items(&devices).filter_map(|device| device.get("name")?.as_str());
         let nic = |name: &str| {
             let path = format!("/machine/peripheral/{name}");
@@ -279,7 +279,7 @@ impl Qmp<'_> {
     }
 
     fn disks(&self, aio: &BTreeMap<String, String>) -> Result<Vec<DiskFacts>, String> {
-        let blocks = self.query_monitor("query-block", &json!({}))?;
+        let blocks = self.execute("query-block", &json!({}))?;
         let disk = |block: &Value| {
             let inserted = block.get("inserted")?;
             let at = block.get("qdev")?.as_str()?;
@@ -289,9 +289,10 @@ impl Qmp<'_> {
             let iothread = self.property(device, "iothread");
             let mapping = self.property(device, "iothread-vq-mapping").unwrap_or_default();
             let file = inserted.get("file").and_then(Value::as_str).unwrap_or_default();
+            let file = &plain_file_name(file);
             Some(DiskFacts {
                 device_path: device.to_owned(),
-                file: file.to_owned(),
+                file: file.clone(),
                 queues: self.property(device, "num-queues").and_then(|value| value.as_u64()),
                 iothread: iothread
                     .as_ref()
@@ -311,8 +312,15 @@ impl Qmp<'_> {
     }
 }
 
-fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
+}
+
+/// The path in QEMU's name of a disk, which is a JSON text if only a part of a device is used.
+fn plain_file_name(name: &str) -> String {
+    let options: Option<Value> = name.strip_prefix("json:").and_then(|text| serde_json::from_str(text).ok());
+    let mut layers = std::iter::successors(options.as_ref(), |layer| layer.get("file"));
+    layers.find_map(|layer| layer["filename"].as_str()).unwrap_or(name).to_owned()
 }
 
 fn as_u32(value: &Value) -> Option<u32> {

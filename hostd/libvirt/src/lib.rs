@@ -8,6 +8,8 @@
 //! A domain without Berth's metadata, or with that of another cluster, is never shown, changed or stopped (invariant:
 //! Foreign domains are untouched).
 
+pub mod backup;
+pub mod block;
 pub mod capabilities;
 mod connection;
 mod element;
@@ -32,5 +34,5 @@ pub use execute::{LibvirtBackend, Options, TpmStatePolicy};
 pub use hotplug::HotplugDevice;
 pub use stats::{StatValues, StatsDetail, VmStats};
 pub use user::QemuUser;
-pub use xml::disk::{HostIoSupport, VolumeFile};
+pub use xml::disk::{DiskKind, HostIoSupport, VolumeFile};
 pub use xml::{BaseImage, DiskFormat, RenderedDomain, TapDevices, VmFiles};

@@ -24,7 +24,9 @@ pub fn find_differences(definition: &str, facts: &DomainFacts) -> Result<Vec<Str
     compare_threads(domain, facts, &mut found);
     compare_memory(domain, facts, &mut found);
     for disk in children_named(child(domain, "devices"), "disk") {
-        let file = child(disk, "source").and_then(|source| source.attribute("file")).unwrap_or_default();
+        let file = child(disk, "source")
+            .and_then(|source| source.attribute("file").or_else(|| source.attribute("dev")))
+            .unwrap_or_default();
         match facts.disks.iter().find(|seen| seen.file == file) {
             Some(seen) => compare_disk(disk, seen, &mut found),
             None => found.0.push(format!("QEMU has no disk on {file}.")),

@@ -30,7 +30,7 @@ use crate::element::{Element, ForbiddenCharacter};
 use crate::metadata::{self, StoredMetadata};
 use crate::user::QemuUser;
 
-use disk::{DiskSlot, HostIoSupport, VolumeFile};
+use disk::{DiskKind, DiskSlot, HostIoSupport, VolumeFile};
 pub use nic::TapDevices;
 
 /// Format of a disk image. It is always specified, so that neither libvirt nor QEMU guesses it from the content.
@@ -61,11 +61,14 @@ pub struct BaseImage {
 /// Absolute paths of a VM's files, and how to access them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VmFiles {
-    /// The VM's own disk, a qcow2 overlay.
+    /// The VM's own disk.
     pub disk: PathBuf,
+    pub disk_kind: DiskKind,
+    /// Sector size of the disk in bytes.
+    pub sector_size: u32,
     /// Backing image of the disk. It must not have a backing image itself.
     pub base_image: Option<BaseImage>,
-    /// How disks are read and written.
+    /// How the disk is read and written.
     pub io_support: HostIoSupport,
     /// Files of the VM's volumes, in the order of the specification.
     pub volumes: Vec<VolumeFile>,
@@ -502,7 +505,7 @@ fn volumes(
         let target = disk::free_target(disk.bus, |name| taken.iter().any(|held| held == name));
         let iothread = u32::checked_rem(at, iothreads.count).map_or(0, |at| at + 1);
         let seat = DiskSlot { target: &target, iothread, cpus: spec.cpus };
-        elements.push(disk::volume_disk(disk, file, files.io_support, capabilities, seat)?);
+        elements.push(disk::volume_disk(disk, file, capabilities, seat)?);
         taken.push(target);
     }
     Ok(elements)

@@ -120,11 +120,15 @@ fn each_vm_has_its_own_user_and_files() {
         read_only: false,
         spec: empty_volume_spec(Bytes::mib(1)),
     };
-    let file = VolumeFile { path: host.root.join("files/data.qcow2"), base_image: None };
+    let file = VolumeFile {
+        path: host.root.join("files/data.qcow2"),
+        base_image: None,
+        kind: vm.files.disk_kind,
+        sector_size: 512,
+        io_support: vm.files.io_support,
+    };
     let made = Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&file.path).arg("1M").status();
     assert!(made.unwrap().success());
-    vm.backend
-        .plug(vm.uid(), HotplugDevice::Disk(disk, file.clone(), vm.files.io_support), &host.capabilities)
-        .unwrap();
+    vm.backend.plug(vm.uid(), HotplugDevice::Disk(disk, file.clone()), &host.capabilities).unwrap();
     assert_eq!(fs::metadata(&file.path).unwrap().uid(), uid);
 }

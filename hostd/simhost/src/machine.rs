@@ -248,7 +248,7 @@ impl SimMachine {
                     domain.spec.affinity = Some(floats.clone());
                 }
             }
-            Step::Plug { vm, device } => {
+            Step::Plug { vm, device, .. } => {
                 if let Some(obstacle) = self.volume_conflict(*vm, std::slice::from_ref(device)) {
                     return Err(BackendError::Failed {
                         reason: "PlugFailed",
@@ -272,7 +272,7 @@ impl SimMachine {
                     domain.detaching.insert(*device);
                 }
             }
-            Step::Adjust { vm, devices } => {
+            Step::Adjust { vm, devices, .. } => {
                 let held = self.domains.get_mut(vm).filter(|domain| domain.state.is_active());
                 for held in held.into_iter().flat_map(|domain| &mut domain.spec.devices) {
                     if let Some(device) = devices.iter().find(|device| device.as_observed() == held.as_observed()) {
@@ -540,6 +540,7 @@ mod tests {
             devices: Vec::new(),
             pcie_ports: 0,
             accelerator: Accelerator::Kvm,
+            locations: berth_host::step::DiskLocations::new(),
             seed_data: SeedData::default(),
         })
     }

@@ -18,7 +18,7 @@ const MAX_LIST_ENTRIES: usize = 64;
 pub(super) const MAX_OUTPUT_BYTES: usize = 1 << 20;
 
 /// Encodes a command for the agent.
-pub(super) fn encode_command(name: &str, arguments: Value) -> String {
+pub(crate) fn encode_command(name: &str, arguments: Value) -> String {
     match arguments {
         Value::Null => json!({ "execute": name }),
         arguments => json!({ "execute": name, "arguments": arguments }),

@@ -1,7 +1,7 @@
-//! The daemon's server: streams to VMs and operations on guests for controllers with a ticket, usage figures for all
-//! controllers, and metrics for scrapers and operators.
+//! The daemon's server: streams to VMs and operations on guests for controllers with a ticket, usage figures and
+//! storage tasks for all controllers, images and disks for hosts with a ticket, and metrics for scrapers and operators.
 //!
-//! The role in the client's certificate decides which of the two a connection can use.
+//! The role in the client's certificate decides which of these a connection can use.
 //!
 //! A ticket allows one stream or one operation, of one kind, on one placement of one VM, within a minute; the host
 //! accepts nothing else. Data passes through bounded queues in both directions, so a slow side slows down the other and
@@ -12,6 +12,7 @@ mod copy;
 pub mod guest;
 mod operate;
 mod port;
+mod storage;
 mod system;
 mod thaw;
 mod usage;
@@ -30,7 +31,9 @@ use berth_proto::v1::attach_output::Output;
 use berth_proto::v1::door::Door;
 use berth_proto::v1::host_access_service_server::{HostAccessService, HostAccessServiceServer};
 use berth_proto::v1::host_attach_input::Input;
+use berth_proto::v1::host_storage_service_server::HostStorageServiceServer;
 use berth_proto::v1::host_system_service_server::HostSystemServiceServer;
+use berth_proto::v1::host_transfer_service_server::HostTransferServiceServer;
 use berth_proto::v1::host_usage_service_server::HostUsageServiceServer;
 use berth_telemetry::MetricsPage;
 use tokio::net::TcpListener;
@@ -44,6 +47,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use crate::clock::now;
 use crate::guests::GuestAccess;
 use crate::placements::Placement;
+use crate::storage::tasks::{self, Tasks};
 use crate::usage::UsageMonitor;
 use crate::vnc;
 pub use operate::screenshot_to_png;
@@ -77,6 +81,8 @@ pub struct Options {
     pub metrics_page: MetricsPage,
     /// `None` if the host does not measure its usage.
     pub usage: Option<UsageMonitor>,
+    /// `None` on a simulated machine.
+    pub storage: Option<tasks::Dependencies>,
     /// Where updates of the system are stored.
     pub updates_dir: PathBuf,
 }
@@ -90,15 +96,15 @@ impl fmt::Debug for Options {
 /// Serves on `listener` until `stop`. Open streams are then ended with the reason `GoingAway`.
 pub async fn serve(
     listener: TcpListener,
-    options: Options,
+    mut options: Options,
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
-    let allow = berth_pki::AllowedRoles::only([Role::Controller, Role::Scraper]);
+    let allow = berth_pki::AllowedRoles::only([Role::Controller, Role::Host, Role::Scraper]);
     let door = options.credentials.acceptor_config(allow).with_http1();
     let incoming = berth_pki::accept(listener, door, berth_pki::AcceptLimits::default());
     let (page, ending) = (options.metrics_page.clone(), stop.clone());
     let incoming = incoming.filter_map(move |accepted| match accepted {
-        Ok(reader) if reader.peer.role() != Role::Controller => {
+        Ok(reader) if !matches!(reader.peer.role(), Role::Controller | Role::Host) => {
             tokio::spawn(page.clone().serve(reader, ending.clone()));
             None
         }
@@ -107,9 +113,24 @@ pub async fn serve(
     let usage = usage::Service { host: options.host.clone(), monitor: options.usage.clone() };
     let system = system::Service { updates_dir: options.updates_dir.clone() };
     let thaws = ThawTimers::open(&options.guests);
+    let ticket_verifier = Arc::new(Mutex::new(TicketVerifier::new(options.credentials.clone())));
+    let storage = options.storage.take().map(|dependencies| {
+        let (thaws, guests) = (Arc::clone(&thaws), Arc::clone(&options.guests));
+        let schedule_thaw = Box::new(move |vm, limit| match limit {
+            Some(limit) => thaws.schedule_thaw(vm, limit, &guests),
+            None => {
+                thaws.cancel_thaw(vm);
+                Ok(())
+            }
+        });
+        storage::Service::new(
+            Tasks::start(dependencies, options.credentials.clone(), schedule_thaw),
+            Arc::clone(&ticket_verifier),
+        )
+    });
     let service = Service {
         thaw_timers: thaws,
-        ticket_verifier: Arc::new(Mutex::new(TicketVerifier::new(options.credentials.clone()))),
+        ticket_verifier,
         options,
         stream_slots: Arc::new(Semaphore::new(MAX_STREAMS)),
         operation_slots: Arc::new(Semaphore::new(MAX_OPERATIONS)),
@@ -117,9 +138,13 @@ pub async fn serve(
     };
     tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
-        .add_service(HostAccessServiceServer::new(service))
-        .add_service(HostUsageServiceServer::new(usage))
-        .add_service(HostSystemServiceServer::new(system))
+        .add_service(HostAccessServiceServer::with_interceptor(service, require_controller))
+        .add_service(HostUsageServiceServer::with_interceptor(usage, require_controller))
+        .add_service(HostSystemServiceServer::with_interceptor(system, require_controller))
+        .add_optional_service(
+            storage.clone().map(|storage| HostStorageServiceServer::with_interceptor(storage, require_controller)),
+        )
+        .add_optional_service(storage.map(HostTransferServiceServer::new))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
         .await
 }
@@ -267,6 +292,18 @@ async fn receive_open_request(typed: &mut Streaming<v1::HostAttachInput>) -> Res
 fn client_identity<T>(request: &Request<T>) -> Result<Identity, Status> {
     let known = request.extensions().get::<Identity>().cloned();
     known.ok_or_else(|| to_status(Code::Unauthenticated, "BE-4001", "the client's identity is unknown", None))
+}
+
+fn require_controller(request: Request<()>) -> Result<Request<()>, Status> {
+    if client_identity(&request)?.role() != Role::Controller {
+        return Err(to_status(
+            Code::PermissionDenied,
+            "BE-4003",
+            "only controllers may use this service of a host",
+            None,
+        ));
+    }
+    Ok(request)
 }
 
 fn take_slot(slots: &Arc<Semaphore>, most: usize, what: &str, host: &str) -> Result<OwnedSemaphorePermit, Status> {

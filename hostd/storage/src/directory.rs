@@ -5,19 +5,23 @@
 //! links; it is resolved once.
 
 use std::fs::{self, File};
-use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AtFlags, OFlag, OpenHow, RenameFlags, ResolveFlag, openat2, renameat2};
 use nix::sys::stat::{FileStat, Mode, fstatat};
 use nix::sys::statvfs::fstatvfs;
-use nix::unistd::{UnlinkatFlags, unlinkat};
+use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 
 use crate::StorageError;
 
 /// Maximum number of entries that are listed. A directory with more is not one of Berth's.
 const MAX_ENTRIES: usize = 100_000;
+
+/// Maximum size of a file that is read whole. The largest holds UEFI variables of less than 1 MiB.
+const MAX_READ_BYTES: u64 = 3 << 20;
 
 /// An open directory. See the module documentation.
 #[derive(Debug)]
@@ -63,6 +67,42 @@ impl Directory {
         self.open_beneath(name, flags, Mode::S_IRUSR | Mode::S_IWUSR)
     }
 
+    pub(crate) fn open_or_create(&self, name: &str) -> io::Result<File> {
+        self.open_beneath(name, OFlag::O_RDWR | OFlag::O_CREAT, Mode::S_IRUSR | Mode::S_IWUSR)
+    }
+
+    /// Reads a small file; `None` if it does not exist.
+    pub fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
+        let mut content = Vec::new();
+        let error = match self.open_file(name).and_then(|file| file.take(MAX_READ_BYTES + 1).read_to_end(&mut content))
+        {
+            Ok(length) if length as u64 <= MAX_READ_BYTES => return Ok(Some(content)),
+            Ok(_) => io::ErrorKind::FileTooLarge.into(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => error,
+        };
+        Err(StorageError::io("reading", self.path_of(name))(error))
+    }
+
+    /// Creates or replaces a file, so that a crash leaves the old or the new one.
+    pub fn write(&self, name: &str, content: &[u8]) -> Result<(), StorageError> {
+        let temporary = format!(".{name}.new");
+        let write = || {
+            self.remove(&temporary)?;
+            let mut file = self.create_new(&temporary, OFlag::empty())?;
+            file.write_all(content)?;
+            file.sync_all()?;
+            self.rename(&temporary, name, true)
+        };
+        write().map_err(StorageError::io("writing", self.path_of(name)))
+    }
+
+    /// Removes a file of [`Self::write`], also one that a crash left incomplete.
+    pub fn remove_written(&self, name: &str) -> Result<(), StorageError> {
+        let removed = self.remove(&format!(".{name}.new")).and_then(|_| self.remove(name));
+        removed.map(drop).map_err(StorageError::io("removing", self.path_of(name)))
+    }
+
     fn open_beneath(&self, name: &str, flags: OFlag, mode: Mode) -> io::Result<File> {
         validate_entry_name(name)?;
         let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW).mode(mode).resolve(
@@ -86,7 +126,14 @@ impl Directory {
         validate_entry_name(from)?;
         validate_entry_name(to)?;
         let flags = if replace { RenameFlags::empty() } else { RenameFlags::RENAME_NOREPLACE };
-        renameat2(self.handle.as_fd(), from, self.handle.as_fd(), to, flags)?;
+        match renameat2(self, from, self, to, flags) {
+            // NFS has no such flag, but a link does not replace a file either.
+            Err(nix::errno::Errno::EINVAL) if !replace => {
+                linkat(self, from, self, to, AtFlags::empty())?;
+                unlinkat(self, from, UnlinkatFlags::NoRemoveDir)?;
+            }
+            other => other?,
+        }
         self.sync()
     }
 
@@ -131,13 +178,24 @@ impl Directory {
         Ok((status.blocks().saturating_sub(kept) * unit, free * unit))
     }
 
-    fn sync(&self) -> io::Result<()> {
+    pub(crate) fn sync(&self) -> io::Result<()> {
         Ok(nix::unistd::fsync(self.handle.as_fd())?)
     }
 }
 
+impl AsFd for Directory {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.handle.as_fd()
+    }
+}
+
+/// A name for a temporary file that no other thread or host uses.
+pub(crate) fn unique_name(purpose: &str) -> String {
+    format!(".{purpose}-{:x}", RandomState::new().hash_one(purpose))
+}
+
 /// Accepts only names without a path. The kernel would reject others too.
-fn validate_entry_name(name: &str) -> io::Result<()> {
+pub(crate) fn validate_entry_name(name: &str) -> io::Result<()> {
     if name.is_empty() || name == "." || name == ".." || name.contains(['/', '\0']) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is not a file name")));
     }

@@ -1,4 +1,4 @@
-//! The directory in which the operator stores images, each named by its digest, and the check which of them may be used.
+//! The directory of images, each named by its digest, and the check which of them may be used.
 //!
 //! An image is used only after its bytes were hashed and its header was read. Hashing gigabytes at each start would delay
 //! the host's VMs, so the results are cached on disk, together with device, inode, size, modification time and change time
@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::io::{self, Read as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use berth_model::Bytes;
 use berth_model::image::{ImageOnHost, Sha256Digest};
-use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -82,6 +81,8 @@ pub struct Images {
     cache_file_name: String,
     min_cacheable_age_nanos: i128,
     cached_results: Mutex<BTreeMap<Sha256Digest, CachedResult>>,
+    /// Held while the cache file is written, or an image is added or removed.
+    write_lock: Mutex<()>,
 }
 
 impl Images {
@@ -104,6 +105,7 @@ impl Images {
             cache_file_name: name.to_owned(),
             min_cacheable_age_nanos: MIN_CACHEABLE_AGE_NANOS,
             cached_results: Mutex::new(known),
+            write_lock: Mutex::new(()),
         })
     }
 
@@ -126,7 +128,7 @@ impl Images {
             }
         }
         if outcome.is_ok() {
-            self.lock_cached_results().retain(|digest, _| digests.contains(digest));
+            self.lock_cached_results().retain(|digest, _| digests.contains(digest) || self.path(*digest).exists());
         }
         self.save_cache();
         outcome.map(|()| found)
@@ -142,6 +144,47 @@ impl Images {
             Some(VerifyResult::Refused { reason }) => Err(unusable(false, reason)),
             Some(VerifyResult::Verified { format, virtual_size }) => Ok(BaseImage { path, format, virtual_size }),
         }
+    }
+
+    fn path(&self, digest: Sha256Digest) -> PathBuf {
+        self.image_dir.path_of(&digest.to_string())
+    }
+
+    /// Moves a file of the same file system into the directory, unless that has the image. The caller has computed its digest.
+    pub fn add(&self, path: &Path, digest: Sha256Digest, stop: &AtomicBool) -> Result<(), StorageError> {
+        let failed = |error| StorageError::io("storing the image", path)(error);
+        let file = File::open(path).map_err(failed)?;
+        let header = format::read_image_header(&file).map_err(|error| StorageError::UnusableImage {
+            digest: digest.to_string(),
+            missing: false,
+            message: error.to_string(),
+        })?;
+        // The QEMU of every VM reads it.
+        file.set_permissions(std::fs::Permissions::from_mode(0o644)).and_then(|()| file.sync_all()).map_err(failed)?;
+        {
+            let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(VerifyResult::Verified { .. }) = self.check_image(digest, stop)? {
+                return Ok(());
+            }
+            self.cache_dir.write(&added_marker(digest), &[])?;
+            // Locked first, so that no scan finds the file without its result.
+            let mut results = self.lock_cached_results();
+            std::fs::rename(path, self.path(digest)).map_err(failed)?;
+            let verdict = VerifyResult::Verified { format: header.format, virtual_size: header.virtual_size };
+            results.insert(digest, CachedResult { identity: identity_of(&file).map_err(failed)?, verdict });
+        }
+        self.save_cache();
+        self.image_dir.sync().map_err(failed)
+    }
+
+    /// Removes an image that [`Self::add`] has stored. The operator's files stay.
+    pub fn remove(&self, digest: Sha256Digest) -> Result<(), StorageError> {
+        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.cache_dir.read(&added_marker(digest))?.is_some() {
+            self.image_dir.remove(&digest.to_string()).map_err(StorageError::io("removing", self.path(digest)))?;
+            tracing::info!(image = %digest, "image removed");
+        }
+        self.cache_dir.remove_written(&added_marker(digest))
     }
 
     fn check_image(&self, digest: Sha256Digest, stop: &AtomicBool) -> Result<Option<VerifyResult>, StorageError> {
@@ -188,17 +231,10 @@ impl Images {
 
     /// Writes the cache file. A failure only makes the next start slower.
     fn save_cache(&self) {
+        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let memory = VerifyCache { version: VerifyCache::VERSION, images: self.lock_cached_results().clone() };
         let bytes = serde_json::to_vec(&memory).expect("plain values can be encoded as JSON");
-        let temporary = format!(".{}.new", self.cache_file_name);
-        let write = || {
-            self.cache_dir.remove(&temporary)?;
-            let mut file = self.cache_dir.create_new(&temporary, OFlag::empty())?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            self.cache_dir.rename(&temporary, &self.cache_file_name, true)
-        };
-        if let Err(error) = write() {
+        if let Err(error) = self.cache_dir.write(&self.cache_file_name, &bytes) {
             let file = self.cache_dir.path_of(&self.cache_file_name);
             tracing::warn!(file = %file.display(), %error, "cannot cache image digests; the next start verifies all images");
         }
@@ -216,6 +252,19 @@ impl VerifyResult {
             Self::Refused { reason } => ImageOnHost::Refused { reason: reason.clone() },
         }
     }
+}
+
+/// Name of an empty file beside the cache, which says that Berth stored the image.
+fn added_marker(digest: Sha256Digest) -> String {
+    format!("image-{digest}.added")
+}
+
+/// The SHA-256 digest of a file.
+pub fn digest_of_file(path: &Path, stop: &AtomicBool) -> Result<Sha256Digest, StorageError> {
+    File::open(path).map_err(VerifyAborted::Io).and_then(|file| hash(&file, stop)).map_err(|error| match error {
+        VerifyAborted::Cancelled => StorageError::Cancelled,
+        VerifyAborted::Io(error) => StorageError::io("reading", path)(error),
+    })
 }
 
 /// A file is an image if its name is a digest in its canonical spelling; all other files are ignored.

@@ -2,22 +2,28 @@
 //!
 //! Three directories with different rules:
 //!
-//! - [`images`]: the operator copies images to it, and Berth never writes to it. An image is used only after its digest
+//! - [`images`]: images that were imported, fetched, or copied by the operator. An image is used only after its digest
 //!   and header were verified.
-//! - [`overlay`]: one qcow2 overlay for each VM, created once and never overwritten.
+//! - [`overlay`]: one qcow2 overlay for each VM, created once and never overwritten. Each other [`pool`] holds
+//!   such [`disk`]s too.
 //! - [`seed`]: seeds contain user data, so they are in memory (tmpfs), readable only by root.
 //!
 //! Files are opened without following symbolic links ([`directory`]). The format of a file is never guessed: a bounded
 //! parser reads it from the header ([`format`](mod@format)).
 
 pub mod directory;
+pub mod disk;
 pub use berth_diskformat as format;
 pub mod images;
 mod iso;
+pub mod monitor;
 pub mod netconfig;
 pub mod overlay;
+pub mod pool;
+mod program;
 mod qemu_img;
 pub mod seed;
+pub mod sparse;
 
 use std::io;
 use std::path::PathBuf;
@@ -52,6 +58,15 @@ pub enum StorageError {
         /// How it differs from the requested disk.
         message: String,
     },
+    #[error("the disk {} does not exist; restore its volume from a snapshot or backup", .0.display())]
+    DiskMissing(PathBuf),
+    #[error("its data was moved to {place}, which the controllers do not know; copy it back, or remove {} to get a new disk", marker.display())]
+    DiskMoved { place: String, marker: PathBuf },
+    #[error("the disk {} is in use by a guest or another program; stop that first", .0.display())]
+    InUse(PathBuf),
+    /// A pool cannot be used; a sentence with cause and remedy.
+    #[error("{0}")]
+    Pool(String),
     #[error("qemu-img {action} failed: {message}")]
     QemuImg {
         /// The subcommand, such as `create`.
@@ -67,12 +82,13 @@ pub enum StorageError {
         limit: usize,
     },
     /// The caller cancelled the operation.
-    #[error("cancelled, because berth-hostd is stopping")]
+    #[error("it was cancelled")]
     Cancelled,
 }
 
 impl StorageError {
-    pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    /// For `map_err`.
+    pub fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }
     }
@@ -85,6 +101,10 @@ impl StorageError {
             Self::NoSpace { .. } => "NoSpace",
             Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => "NoSpace",
             Self::DiskMismatch { .. } => "OtherDisk",
+            Self::DiskMissing(_) => "DiskMissing",
+            Self::DiskMoved { .. } => "DiskMoved",
+            Self::InUse(_) => "DeviceInUse",
+            Self::Pool(_) => "PoolUnavailable",
             Self::Io { .. } | Self::QemuImg { .. } | Self::TooLarge { .. } => "StorageFailed",
             Self::Cancelled => "Cancelled",
         }

@@ -87,6 +87,7 @@ mod tests {
             devices: cards.into_iter().map(nic).collect(),
             pcie_ports: 1,
             accelerator: Accelerator::Tcg,
+            locations: berth_host::step::DiskLocations::new(),
             seed_data: SeedData::default(),
         }
     }

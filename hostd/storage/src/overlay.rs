@@ -1,8 +1,7 @@
 //! The directory of disks: each VM has its own disk, a qcow2 overlay on a verified image, and volumes are overlays or
 //! blank.
 //!
-//! A directory is the only kind of storage pool; another kind would be another type with the same methods. Files are named
-//! by the UID of the VM or volume, and these UIDs never collide.
+//! Files are named by the UID of the VM or volume, or by the ID that a job gave them. These never collide.
 //!
 //! `qemu-img` writes a new disk under a temporary name. It is synced and then renamed, so that a crash leaves either a
 //! complete disk or none. An existing disk contains data: it is checked and grown, but never replaced, even if it looks
@@ -17,7 +16,8 @@ use berth_model::host::StoragePool;
 use berth_model::{Bytes, VmUid, VolumeUid};
 use nix::fcntl::OFlag;
 
-use crate::directory::Directory;
+use crate::directory::{Directory, unique_name};
+use crate::disk::{Sidecar, moved_marker};
 use crate::images::BaseImage;
 use crate::{StorageError, qemu_img};
 use berth_diskformat::{self as format, Header, ImageFormat};
@@ -59,11 +59,8 @@ impl DiskDirectory {
         self.dir.path_of(&nvram_name(vm))
     }
 
-    /// Ensures that the VM has its disk: an overlay on `base` of at least `size`.
-    ///
-    /// An existing disk must be an overlay on `base`. It is grown if it is smaller, and never shrunk.
-    pub fn ensure_overlay(&self, vm: VmUid, base: &BaseImage, size: Bytes) -> Result<DiskFile, StorageError> {
-        self.ensure_disk(vm, Some(base), size)
+    pub const fn directory(&self) -> &Directory {
+        &self.dir
     }
 
     /// The path of a volume, whether it exists or not.
@@ -92,14 +89,7 @@ impl DiskDirectory {
     fn ensure_disk(&self, vm: VmUid, base: Option<&BaseImage>, size: Bytes) -> Result<DiskFile, StorageError> {
         let path = self.vm_disk_path(vm);
         if self.exists(vm)? {
-            let header = self.check_existing_disk(vm, base)?;
-            if header.virtual_size < size {
-                let arguments = ["-q", "-f", ImageFormat::Qcow2.name()].map(OsString::from);
-                let rest = [path.clone().into_os_string(), size.0.to_string().into()];
-                qemu_img::run("resize", arguments.into_iter().chain(rest))?;
-                tracing::info!(disk = %vm, from = %header.virtual_size, to = %size, "disk grown");
-            }
-            return Ok(DiskFile { path, size: header.virtual_size.max(size) });
+            return self.grow(vm, base, size);
         }
         if let Some(base) = base
             && size < base.virtual_size
@@ -115,6 +105,24 @@ impl DiskDirectory {
         Ok(DiskFile { path, size })
     }
 
+    /// Checks that an existing disk is an overlay on `base`. It is grown if it is smaller, and never shrunk.
+    pub(crate) fn grow(&self, vm: VmUid, base: Option<&BaseImage>, size: Bytes) -> Result<DiskFile, StorageError> {
+        let (path, header) = (self.vm_disk_path(vm), self.check_existing_disk(vm, base)?);
+        if let Some((base, backing)) = base.zip(header.backing)
+            && Path::new(&backing.name) != base.path
+        {
+            qemu_img::set_image_path(&path, base)?;
+        }
+        if header.virtual_size < size {
+            // QEMU does not resize a disk with a bitmap that was in use during a crash.
+            qemu_img::remove_bitmaps(&path, |_| true)?;
+            let options = qemu_img::file_options(&path, ImageFormat::Qcow2, base);
+            qemu_img::run("resize", ["-q", "--image-opts", &options, &size.0.to_string()])?;
+            tracing::info!(disk = %vm, from = %header.virtual_size, to = %size, "disk grown");
+        }
+        Ok(DiskFile { path, size: header.virtual_size.max(size) })
+    }
+
     pub fn exists(&self, vm: VmUid) -> Result<bool, StorageError> {
         let status = self
             .dir
@@ -125,9 +133,16 @@ impl DiskDirectory {
 
     /// Removes a VM's disk, its UEFI variables and temporary files of a crash. Returns whether the disk existed.
     pub fn remove(&self, vm: VmUid) -> Result<bool, StorageError> {
-        self.remove_temporary(vm)?;
+        Sidecar::remove_all(&self.dir, vm.0)?;
+        self.dir.remove_written(&moved_marker(vm.0))?;
         let nvram = self.nvram_path(vm);
         self.dir.remove(&nvram_name(vm)).map_err(StorageError::io("removing", nvram))?;
+        self.remove_disk(vm)
+    }
+
+    /// The UEFI variables stay, because the VM may have another boot disk by now.
+    pub(crate) fn remove_disk(&self, vm: VmUid) -> Result<bool, StorageError> {
+        self.remove_temporary(vm)?;
         let removed = self.dir.remove(&file_name(vm)).map_err(StorageError::io("removing", self.vm_disk_path(vm)))?;
         if removed {
             tracing::info!(disk = %vm, "disk removed");
@@ -153,7 +168,7 @@ impl DiskDirectory {
         }
         arguments.extend([target.clone().into_os_string(), size.0.to_string().into()]);
         let made = qemu_img::run("create", arguments);
-        let named = made.map_err(|error| self.map_no_space_error(error)).and_then(|()| {
+        let named = made.map_err(|error| self.map_no_space_error(error)).and_then(|_| {
             let file = self.dir.open_file(&temporary).map_err(StorageError::io("opening", &target))?;
             file.sync_all().map_err(StorageError::io("syncing", &target))?;
             let name = file_name(vm);
@@ -171,27 +186,7 @@ impl DiskDirectory {
     fn check_existing_disk(&self, vm: VmUid, base: Option<&BaseImage>) -> Result<Header, StorageError> {
         let path = self.vm_disk_path(vm);
         let file = self.dir.open_file(&file_name(vm)).map_err(StorageError::io("opening", &path))?;
-        let other = |why: String| StorageError::DiskMismatch { path: path.clone(), message: why };
-        let header = format::read_disk_header(&file).map_err(|error| other(error.to_string()))?;
-        if header.format != ImageFormat::Qcow2 {
-            return Err(other("it is not a qcow2 file".to_owned()));
-        }
-        let (backing, base) = match (&header.backing, base) {
-            (None, None) => return Ok(header),
-            (Some(backing), Some(base)) => (backing, base),
-            (None, Some(_)) => return Err(other("it has no backing image".to_owned())),
-            (Some(backing), None) => {
-                return Err(other(format!("its backing image is {}, but a blank disk was requested", backing.name)));
-            }
-        };
-        if Some(backing.name.as_str()) != base.path.to_str() {
-            return Err(other(format!("its backing image is {}, not {}", backing.name, base.path.display())));
-        }
-        if backing.format.as_deref() != Some(base.format.name()) {
-            let said = backing.format.as_deref().unwrap_or("none");
-            return Err(other(format!("the backing format in its header is {said}, not {}", base.format.name())));
-        }
-        Ok(header)
+        check_header(&file, &path, base)
     }
 
     fn remove_temporary(&self, vm: VmUid) -> Result<(), StorageError> {
@@ -218,11 +213,42 @@ impl DiskDirectory {
     }
 }
 
-fn nvram_name(vm: VmUid) -> String {
+/// Checks that a file is a qcow2 disk with this image below it.
+pub(crate) fn check_header(
+    file: &std::fs::File,
+    path: &Path,
+    base: Option<&BaseImage>,
+) -> Result<Header, StorageError> {
+    let other = |why: String| StorageError::DiskMismatch { path: path.into(), message: why };
+    let header = format::read_disk_header(file).map_err(|error| other(error.to_string()))?;
+    if header.format != ImageFormat::Qcow2 {
+        return Err(other("it is not a qcow2 file".to_owned()));
+    }
+    let (backing, base) = match (&header.backing, base) {
+        (None, None) => return Ok(header),
+        (Some(backing), Some(base)) => (backing, base),
+        (None, Some(_)) => return Err(other("it has no backing image".to_owned())),
+        (Some(backing), None) => {
+            return Err(other(format!("its backing image is {}, but a blank disk was requested", backing.name)));
+        }
+    };
+    // The name is the digest. The directory may be that of another host.
+    if Path::new(&backing.name).file_name() != base.path.file_name() {
+        return Err(other(format!("its backing image is {}, not {}", backing.name, base.path.display())));
+    }
+    if backing.format.as_deref() != Some(base.format.name()) {
+        let said = backing.format.as_deref().unwrap_or("none");
+        return Err(other(format!("the backing format in its header is {said}, not {}", base.format.name())));
+    }
+    Ok(header)
+}
+
+/// Name of the file with the UEFI variables of a VM.
+pub fn nvram_name(vm: VmUid) -> String {
     format!("{vm}.nvram")
 }
 
-fn file_name(vm: VmUid) -> String {
+pub(crate) fn file_name(vm: VmUid) -> String {
     format!("{vm}.qcow2")
 }
 
@@ -231,10 +257,17 @@ fn temporary_name(vm: VmUid) -> String {
     format!(".{vm}.new")
 }
 
+/// The paths of the images below the disks in a directory.
+pub fn backing_images(dir: &Directory) -> Result<Vec<PathBuf>, StorageError> {
+    let names = dir.names().map_err(StorageError::io("listing", dir.path()))?;
+    let disks = names.iter().filter(|name| Path::new(name).extension().is_some_and(|extension| extension == "qcow2"));
+    let headers = disks.filter_map(|name| format::read_disk_header(&dir.open_file(name).ok()?).ok());
+    Ok(headers.filter_map(|header| Some(header.backing?.name.into())).collect())
+}
+
 fn can_use_direct_io(folder: &Directory) -> Result<bool, StorageError> {
-    let name = format!(".direct-io-{}", std::process::id());
+    let name = unique_name("direct-io");
     let path = folder.path_of(&name);
-    folder.remove(&name).map_err(StorageError::io("removing", &path))?;
     let outcome = match folder.create_new(&name, OFlag::O_DIRECT) {
         Ok(file) => write_and_read_back(&file),
         Err(error) => Err(error),
@@ -296,13 +329,13 @@ mod tests {
     #[test]
     fn overlay_is_created_once_with_backing_format() {
         let bench = TestDirectory::new();
-        let made = bench.volumes.ensure_overlay(vm(), &bench.base, Bytes::mib(64)).unwrap();
+        let made = bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(64)).unwrap();
         assert_eq!(made.size, Bytes::mib(64));
         let header = format::read_disk_header(&open(&made.path)).unwrap();
         assert_eq!(header.virtual_size, Bytes::mib(64));
         assert_eq!(header.backing.unwrap().format.as_deref(), Some("qcow2"));
         let before = fs::metadata(&made.path).unwrap().modified().unwrap();
-        assert_eq!(bench.volumes.ensure_overlay(vm(), &bench.base, Bytes::mib(64)).unwrap(), made);
+        assert_eq!(bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(64)).unwrap(), made);
         assert_eq!(fs::metadata(&made.path).unwrap().modified().unwrap(), before, "not touched again");
         assert_eq!(bench.names(), ["vm-1.qcow2"], "no temporary file is left");
         assert!(bench.volumes.remove(vm()).unwrap());
@@ -313,9 +346,9 @@ mod tests {
     #[test]
     fn disk_grows_but_never_shrinks() {
         let bench = TestDirectory::new();
-        bench.volumes.ensure_overlay(vm(), &bench.base, Bytes::mib(32)).unwrap();
-        assert_eq!(bench.volumes.ensure_overlay(vm(), &bench.base, Bytes::mib(48)).unwrap().size, Bytes::mib(48));
-        assert_eq!(bench.volumes.ensure_overlay(vm(), &bench.base, Bytes::mib(32)).unwrap().size, Bytes::mib(48));
+        bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(32)).unwrap();
+        assert_eq!(bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(48)).unwrap().size, Bytes::mib(48));
+        assert_eq!(bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(32)).unwrap().size, Bytes::mib(48));
     }
 
     #[test]
@@ -323,7 +356,7 @@ mod tests {
         let bench = TestDirectory::new();
         let path = bench.volumes.vm_disk_path(vm());
         let other = BaseImage { path: "/elsewhere".into(), ..bench.base.clone() };
-        let ensure = |base| bench.volumes.ensure_overlay(vm(), base, Bytes::mib(64));
+        let ensure = |base| bench.volumes.ensure_disk(vm(), Some(base), Bytes::mib(64));
         ensure(&bench.base).unwrap();
         let kept = fs::read(&path).unwrap();
         assert!(matches!(ensure(&other), Err(StorageError::DiskMismatch { .. })));
@@ -343,7 +376,7 @@ mod tests {
     fn leftover_temporary_file_is_replaced() {
         let bench = TestDirectory::new();
         fs::write(bench.volumes.dir.path_of(&temporary_name(vm())), "half").unwrap();
-        bench.volumes.ensure_overlay(vm(), &bench.base, Bytes::mib(64)).unwrap();
+        bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(64)).unwrap();
         assert_eq!(bench.names(), ["vm-1.qcow2"]);
     }
 
@@ -351,7 +384,7 @@ mod tests {
     fn overlay_on_missing_image_fails_without_leftovers() {
         let bench = TestDirectory::new();
         fs::remove_file(&bench.base.path).unwrap();
-        let error = bench.volumes.ensure_overlay(vm(), &bench.base, Bytes::mib(64)).unwrap_err();
+        let error = bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(64)).unwrap_err();
         assert!(matches!(error, StorageError::QemuImg { .. }) && error.to_string().contains("No such file"), "{error}");
         assert_eq!(bench.names(), Vec::<String>::new());
     }
@@ -375,7 +408,7 @@ mod tests {
     #[test]
     fn disk_smaller_than_its_image_is_rejected() {
         let bench = TestDirectory::new();
-        let error = bench.volumes.ensure_overlay(vm(), &bench.base, Bytes::mib(8)).unwrap_err();
+        let error = bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(8)).unwrap_err();
         assert!(error.to_string().contains("cannot hold an image of 16MiB"), "{error}");
     }
 
@@ -385,7 +418,7 @@ mod tests {
         let path = bench.dir.path().canonicalize().unwrap().join("raw-image");
         create_raw_disk(&path, 2048);
         let base = BaseImage { path, format: ImageFormat::Raw, virtual_size: Bytes::mib(1) };
-        let made = bench.volumes.ensure_overlay(vm(), &base, Bytes::mib(2)).unwrap();
+        let made = bench.volumes.ensure_disk(vm(), Some(&base), Bytes::mib(2)).unwrap();
         assert_eq!(
             format::read_disk_header(&open(&made.path)).unwrap().backing.unwrap().format.as_deref(),
             Some("raw")

@@ -124,6 +124,7 @@ impl TestServer {
             guests: Arc::clone(&guests) as Arc<dyn GuestAccess>,
             metrics_page: berth_telemetry::Metrics::new("berth-hostd").into(),
             usage: None,
+            storage: None,
             updates_dir: "/nonexistent".into(),
         };
         tokio::spawn(serve(listener, options, stop.clone()));
@@ -384,8 +385,9 @@ async fn used_ticket_is_rejected() {
 #[tokio::test]
 async fn certificate_of_another_host_is_rejected() {
     let port = TestServer::start().await;
-    let config = port.trust.credentials(Role::Host, "x").client_config(ExpectedPeer::any(Role::Host));
-    berth_pki::connect(&port.address.to_string(), config, Duration::from_secs(10)).await.unwrap_err();
+    let channel = connect(port.address, &port.trust.credentials(Role::Host, "x")).await;
+    let refusal = HostAccessServiceClient::new(channel).operate(v1::HostOperateRequest::default()).await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::PermissionDenied);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -26,6 +26,7 @@ fn create_dirs(root: &Path) -> Paths {
         seeds: root.join("seeds"),
         vnc: root.join("vnc"),
         frozen_guests_dir: root.join("frozen"),
+        jobs_dir: root.join("jobs"),
     };
     for folder in [&folders.images, &folders.volumes, &folders.seeds, &folders.vnc] {
         fs::create_dir_all(folder).unwrap();
@@ -92,6 +93,7 @@ fn domain(image: Sha256Digest) -> Box<DomainSpec> {
         devices: Vec::new(),
         pcie_ports: 0,
         accelerator: Accelerator::Tcg,
+        locations: berth_host::step::DiskLocations::new(),
         seed_data: SeedData { user_data: Some(UserData(SECRET.to_vec())), ..SeedData::default() },
     })
 }

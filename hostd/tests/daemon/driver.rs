@@ -18,6 +18,7 @@ use berth_model::host::{AcceleratorReport, Inventory, NodeId, ThreadId, Topology
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::{Absent, DesiredEntry, DesiredVm, PlacedVm, Present, SeedData, UserData, VmReport};
+use berth_model::storage::VmStorage;
 use berth_model::vm::{
     Accelerator, DomainState, Guest, GuestDns, GuestSupport, NodePages, Performance, Resources, RunStrategy,
     StopReason, Tuning, VmSpec,
@@ -82,7 +83,7 @@ pub(crate) fn entry_on(host: HostUid, number: u8, run: RunStrategy) -> DesiredEn
     let power = berth_model::vm::Power::default();
     let desired = DesiredVm { placed, stamp: stamp(), grace: VmSpec::DEFAULT_GRACE_PERIOD, power, plug_count: 0 };
     let seed_data = SeedData { user_data: Some(UserData(b"secret of the guest".to_vec())), ..SeedData::default() };
-    DesiredEntry::Present(Box::new(Present { host, desired, seed_data }))
+    DesiredEntry::Present(Box::new(Present { host, desired, seed_data, storage: VmStorage::default() }))
 }
 
 fn always_entry(number: u8) -> DesiredEntry {

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{DesiredNic, SeedData};
 use crate::image::Sha256Digest;
 use crate::network::{HostNetwork, HostNic};
+use crate::storage::VmStorage;
 use crate::vm::{DeviceDemand, Guest, GuestDns, Performance, Power, Resources, RunStrategy, Tuning, budget};
 use crate::volume::Disk;
 use crate::{Bytes, HostUid, Millis, Name, Stamp, VmUid};
@@ -101,4 +102,5 @@ pub struct Present {
     pub host: HostUid,
     pub desired: DesiredVm,
     pub seed_data: SeedData,
+    pub storage: VmStorage,
 }

@@ -2,10 +2,11 @@
 
 use berth_model::image::ImageRef;
 use berth_model::session::{Absent, DesiredEntry, DesiredVm, PlacedVm, Present, SeedData, UserData};
+use berth_model::storage::VmStorage;
 use berth_model::vm::Assignment;
 use berth_model::{Bytes, Millis, Timestamp};
 
-use super::{ConvertError, convert_each, convert_required, each_to_wire, enums, parse_field};
+use super::{ConvertError, convert_each, convert_optional, convert_required, each_to_wire, enums, parse_field};
 use crate::v1;
 use crate::v1::desired_entry::Entry;
 
@@ -33,7 +34,7 @@ impl TryFrom<v1::DesiredEntry> for DesiredEntry {
 
 impl From<&Present> for v1::Present {
     fn from(present: &Present) -> Self {
-        let Present { host, desired, seed_data } = present;
+        let Present { host, desired, seed_data, storage } = present;
         let SeedData { user_data, vendor_data, network_config } = seed_data;
         let to_bytes = |data: &Option<UserData>| data.as_ref().map(|UserData(bytes)| bytes.clone());
         let DesiredVm { placed, stamp, grace, power, plug_count } = desired;
@@ -93,6 +94,7 @@ impl From<&Present> for v1::Present {
             user_data: to_bytes(user_data),
             vendor_data: to_bytes(vendor_data),
             network_config: to_bytes(network_config),
+            storage: (*storage != VmStorage::default()).then(|| storage.into()),
         }
     }
 }
@@ -115,6 +117,7 @@ impl TryFrom<v1::Present> for Present {
             user_data,
             vendor_data,
             network_config,
+            storage,
         } = wire;
         let Assignment { host, epoch: _, resources, at: _ } = convert_required(assignment, "assignment")?;
         let v1::DesiredSpec {
@@ -171,7 +174,7 @@ impl TryFrom<v1::Present> for Present {
             vendor_data: vendor_data.map(UserData),
             network_config: network_config.map(UserData),
         };
-        Ok(Self { host, desired, seed_data })
+        Ok(Self { host, desired, seed_data, storage: convert_optional(storage, "storage")?.unwrap_or_default() })
     }
 }
 

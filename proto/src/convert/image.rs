@@ -18,5 +18,6 @@ pub fn image_to_wire<'a>(image: &Image, hosts: impl IntoIterator<Item = &'a Host
         meta: Some(meta.into()),
         spec: Some(v1::ImageSpec { sha256: sha256.to_string(), virtual_size_bytes: virtual_size.0 }),
         copies,
+        import_job: None,
     }
 }

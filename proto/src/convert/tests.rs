@@ -19,6 +19,7 @@ use prost::Message;
 
 use crate::{ConvertError, v1};
 
+mod host_storage;
 mod strategies;
 
 use strategies::*;

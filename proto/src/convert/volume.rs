@@ -9,13 +9,22 @@ use crate::v1;
 
 /// Converts a volume. The caller gives the names of its host and of the VM that has it, and computes the phase.
 pub fn volume_to_wire(volume: &Volume, host: Option<&Name>, vm: Option<&Name>, phase: v1::VolumePhase) -> v1::Volume {
-    let Volume { meta, spec, host: _, holder: _ } = volume;
+    let Volume { meta, spec, host: _, holder: _, storage } = volume;
     v1::Volume {
         meta: Some(meta.into()),
         spec: Some(spec.into()),
         host: host.map(Name::to_string).unwrap_or_default(),
         vm: vm.map(Name::to_string).unwrap_or_default(),
         phase: phase.into(),
+        pool: storage.pool_name().to_string(),
+        storage_class: storage.class.as_ref().map(Name::to_string).unwrap_or_default(),
+        device: storage.device.clone().unwrap_or_default(),
+        boot_disk: volume.is_boot_disk(),
+        delete_protected: if volume.is_boot_disk() { storage.is_retained } else { volume.is_delete_protected() },
+        // These depend on other objects.
+        shared: false,
+        provenance: None,
+        job: None,
     }
 }
 

@@ -10,6 +10,7 @@ use berth_host::plan::{HostDesired, HostObserved, Scan, StartLease, plan};
 use berth_host::step::Step;
 use berth_model::image::ImageOnHost;
 use berth_model::session::{Absent, DesiredEntry, Report, ToController, ToHost, VmReport};
+use berth_model::storage::VmStorage;
 use berth_model::testing::{IMAGE_SIZE, digest};
 use berth_model::vm::{Assignment, Vm};
 use berth_model::{Actor, ActorRole, Epoch, Incarnation, Stamp, Term};
@@ -136,6 +137,7 @@ pub(super) fn unleased_start_steps(ledger: &Ledger, machine: &SimMachine, now: N
         entries: ledger.entries(),
         orphaned: ledger.orphaned(),
         seed_data: &BTreeMap::new(),
+        storage: &ledger.entries().keys().map(|vm| (*vm, VmStorage::default())).collect(),
         start_lease: StartLease { expires_at: Some(BootTime::from_millis(u64::MAX)), desired_set_confirmed: true },
         host_shuts_down: false,
     };

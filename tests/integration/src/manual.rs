@@ -2,12 +2,12 @@
 
 use crate::machine::checkout;
 
-/// The commands that a section of the installation guide shows for root.
+/// The commands that a section of a page in `docs/operations` shows for root.
 ///
 /// # Panics
 /// If there is no such section.
-pub fn documented_commands(section: &str) -> Vec<String> {
-    let page = std::fs::read_to_string(checkout().join("docs/operations/install.md")).expect("the page is readable");
+pub fn documented_commands(page: &str, section: &str) -> Vec<String> {
+    let page = std::fs::read_to_string(checkout().join("docs/operations").join(page)).expect("the page is readable");
     let text = page.split("\n## ").find(|text| text.starts_with(section)).expect("the page has this section");
     text.lines().filter_map(|line| line.strip_prefix("# ")).map(str::to_owned).collect()
 }

@@ -68,9 +68,45 @@ apt-get remove --yes berth-hostd
 kill -0 "$qemu"
 "#;
 
+/// Prepares a thin pool and a LUN, for which the manual's commands then change the unit.
+const STORAGE_PREPARATION: &str = r#"
+berth vm delete web-1
+truncate -s 1G lvm.img
+vgcreate group "$(losetup --find --show lvm.img)"
+lvcreate --type thin-pool --size 800M --name thin group
+modprobe scsi_debug dev_size_mb=96
+wait_until sh -c 'ls /dev/disk/by-id/wwn-0x3*'
+mkdir /srv/files /srv/vault
+"#;
+
+/// The converter, LVM, LUNs and backups work within the restrictions of the unit.
+const STORAGE_CHECKS: &str = r"
+head -c 8M /dev/urandom > disk.raw
+mkfs.ext4 -q -E nodiscard disk.raw
+qemu-img convert -O vmdk disk.raw disk.vmdk
+gzip disk.vmdk
+berth image create disk --file disk.vmdk.gz
+berth pool create files --kind directory --path /srv/files
+berth pool create vault --kind backup-directory --path /srv/vault
+berth pool create thin --kind lvm-thin --thin-pool group/thin
+berth pool create san --kind block --device /dev/disk/by-id/wwn-0x3*
+berth volume create data --image disk --class san
+berth volume move data --class thin
+berth vm create db --image tiny --cpus 1 --memory 128MiB --performance standard --class thin --volume data
+berth snapshot create live --vm db | grep 'reflink'
+berth volume move data --class files
+berth backup create saved --volume data
+berth volume create restored --from-backup saved --class san
+cmp --bytes 8M disk.raw /dev/disk/by-id/wwn-0x3*
+berth vm disk attach db restored
+berth vm delete db
+berth snapshot delete live
+wait_until sh -c '! lvs | grep berth-'
+";
+
 /// The five commands of the manual. The token in the `join` command is replaced by the one that the command before printed.
 fn first_cluster() -> String {
-    let commands = documented_commands("The first cluster");
+    let commands = documented_commands("install.md", "The first cluster");
     assert_eq!(commands.len(), 5, "{commands:?}");
     let run = |command: &String| {
         let words = command
@@ -108,6 +144,13 @@ fn install_on(image: &str) {
 #[test]
 fn five_commands_start_a_vm_under_systemd() {
     run_on_server("server-13", &[PREPARATION, &first_cluster(), QUICK_CHECKS].concat(), &packages());
+}
+
+#[test]
+fn pools_and_imports_work_under_systemd() {
+    let allow_devices = documented_commands("pools.md", "Kinds").join("\n");
+    let script = [PREPARATION, &first_cluster(), STORAGE_PREPARATION, &allow_devices, STORAGE_CHECKS].concat();
+    run_on_server("server-13", &script, &packages());
 }
 
 #[test]

@@ -52,11 +52,13 @@ const ARROWS: &[(&str, &[&str])] = &[
         "berth-hostd",
         &[
             "berth-appliance",
+            "berth-backup",
             "berth-frame",
             "berth-host",
             "berth-hostnet",
             "berth-hoststorage",
             "berth-hostsys",
+            "berth-import",
             "berth-join",
             "berth-libvirt",
             "berth-model",

@@ -4,6 +4,7 @@
 
 mod difference;
 mod objects;
+mod storage;
 mod vm;
 
 use std::collections::BTreeSet;
@@ -133,7 +134,13 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
         let project = project_of(&object, &default_project).to_owned();
         let mut applied = AppliedObject::new(&object, &project);
         session.global.project = project;
-        match apply_object(&mut session, options, object).await {
+        let result = tokio::select! {
+            // A wait for a job has the better message.
+            biased;
+            result = Box::pin(apply_object(&mut session, options, object)) => result,
+            _ = tokio::signal::ctrl_c() => Err(Failure::new(ExitStatus::Interrupted, "interrupted; repeat the command to continue")),
+        };
+        match result {
             Ok(Change::Created) => {
                 applied.outcome = Outcome::Created;
                 if applied.kind == "VirtualMachine" {
@@ -146,6 +153,7 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
             }
             Ok(Change::Updated(changes)) => (applied.outcome, applied.changes) = (Outcome::Updated, changes),
             Ok(Change::Unchanged) => {}
+            Err(failure) if failure.status() == ExitStatus::Interrupted => return Err(failure),
             Err(failure) => {
                 session.printer.print_failure(&failure.clone().note(format!("this is about {}", applied.title())));
                 (applied.outcome, applied.error) = (Outcome::Failed, Some(failure.to_string()));
@@ -194,7 +202,9 @@ pub(super) async fn apply_object(
         Object::Account(manifest) => objects::apply_account(session, options, *manifest).await,
         Object::InstanceType(manifest) => objects::apply_instance_type(session, options, *manifest).await,
         Object::Preference(manifest) => objects::apply_preference(session, options, *manifest).await,
-        Object::Image(manifest) => objects::apply_image(session, options, *manifest).await,
+        Object::Pool(manifest) => Box::pin(storage::apply_pool(session, options, *manifest)).await,
+        Object::StorageClass(manifest) => storage::apply_class(session, options, *manifest).await,
+        Object::Image(manifest) => Box::pin(storage::apply_image(session, options, *manifest)).await,
         Object::Network(manifest) => objects::apply_network(session, options, *manifest).await,
         Object::Secret(manifest) => objects::apply_secret(session, options, *manifest).await,
         Object::Volume(manifest) => objects::apply_volume(session, options, *manifest).await,

@@ -12,51 +12,26 @@ use serde_json::{Value, json};
 use super::difference::{Difference, differences};
 use super::{Change, Options};
 use crate::args::account::Grant;
+use crate::args::job::JobWaitArgs;
 use crate::client::RequestKind;
+use crate::commands::request::{command_in, none_if_not_found, plain_write, send};
 use crate::commands::{
-    Session, WriteOptions, account, image, instancetype, network, preference, project, require_field, secret, volume,
+    Session, account, instancetype, job, network, pool, preference, project, require_field, secret, volume,
 };
 use crate::failure::Failure;
 use crate::manifest::{
-    AccountManifest, ByteAmount, ImageManifest, InstanceTypeManifest, Metadata, NetworkManifest, PreferenceManifest,
-    ProjectManifest, RoleManifest, SecretManifest, VolumeManifest,
+    AccountManifest, ByteAmount, InstanceTypeManifest, Metadata, NetworkManifest, PreferenceManifest, ProjectManifest,
+    RoleManifest, SecretManifest, VolumeManifest,
 };
-use crate::view::{
-    AccountView, ImageView, InstanceTypeView, NetworkView, PreferenceView, ProjectView, RoleView, VolumeView,
-};
+use crate::view::{AccountView, InstanceTypeView, NetworkView, PreferenceView, ProjectView, RoleView, VolumeView};
 
-/// Sends a request with a method of a service.
-macro_rules! send {
-    ($session:expr, $effect:expr, $service:path, $method:ident, $question:expr) => {
-        $session
-            .client
-            .call($effect, $question, |channel, question| async move { $service(channel).$method(question).await })
-            .await
-    };
-}
-pub(super) use send;
-
-/// The answer, or none if the object or its project does not exist.
-pub(super) fn none_if_not_found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
-    match answer {
-        Ok(answer) => Ok(Some(answer)),
-        Err(failure) if matches!(failure.code_text(), Some("BE-2002" | "BE-2050")) => Ok(None),
-        Err(failure) => Err(failure),
-    }
-}
-
-fn new_write(check: impl Into<String>) -> (Option<v1::Write>, RequestKind) {
-    let WriteOptions { write, request_kind: effect } = WriteOptions::new(None, None, None, check.into());
-    (Some(write), effect)
-}
-
-fn to_json(value: &impl Serialize) -> Result<Value, Failure> {
+pub(super) fn to_json(value: &impl Serialize) -> Result<Value, Failure> {
     serde_json::to_value(value)
         .map_err(|error| Failure::failed(format!("cannot compare the manifest: {error}")).code("BE-9001"))
 }
 
 /// The result for an object that exists and cannot be changed.
-fn unchanged_or_error(kind: &str, name: &str, changes: &[Difference]) -> Result<Change, Failure> {
+pub(super) fn unchanged_or_error(kind: &str, name: &str, changes: &[Difference]) -> Result<Change, Failure> {
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
@@ -84,7 +59,7 @@ pub(super) async fn apply_project(
     let question = v1::GetProjectRequest { consistency: session.consistency(), name: name.clone() };
     let current =
         none_if_not_found(send!(session, &RequestKind::Read, project::service_client, get_project, question))?;
-    let (write, effect) = new_write(format!("berth project show {name}"));
+    let (write, effect) = plain_write(None, format!("berth project show {name}"));
     let Some(current) = current else {
         if !options.dry_run {
             let question = v1::CreateProjectRequest {
@@ -127,7 +102,7 @@ pub(super) async fn apply_role(
     let question = v1::ListRolesRequest { consistency: session.consistency() };
     let roles = send!(session, &RequestKind::Read, account::service_client, list_roles, question)?.roles;
     let current = roles.into_iter().map(RoleView::from).find(|role| role.metadata.name == name);
-    let (write, effect) = new_write("berth role list");
+    let (write, effect) = plain_write(None, "berth role list".into());
     let Some(RoleView { rights: mut has, .. }) = current else {
         if !options.dry_run {
             let question = v1::CreateRoleRequest { write, name, rights };
@@ -156,7 +131,7 @@ pub(super) async fn apply_account(
     let question = v1::ListAccountsRequest { consistency: session.consistency() };
     let accounts = send!(session, &RequestKind::Read, account::service_client, list_accounts, question)?.accounts;
     let current = accounts.into_iter().map(AccountView::from).find(|account| account.metadata.name == name);
-    let (write, effect) = new_write("berth account list");
+    let (write, effect) = plain_write(None, "berth account list".into());
     let grants = |roles: Vec<&String>| -> Result<Vec<v1::Grant>, Failure> {
         let one = |text: &String| {
             let Grant { role, project } = crate::args::account::parse_grant(text)
@@ -210,7 +185,7 @@ pub(super) async fn apply_instance_type(
         );
     }
     if !options.dry_run {
-        let (write, effect) = new_write(format!("berth instancetype show {name}"));
+        let (write, effect) = plain_write(None, format!("berth instancetype show {name}"));
         let ByteAmount(Bytes(memory_bytes)) = spec.memory;
         let question = v1::CreateInstanceTypeRequest { write, name, cpus: spec.cpus, memory_bytes };
         send!(session, &effect, instancetype::service_client, create_instance_type, question)?;
@@ -235,34 +210,10 @@ pub(super) async fn apply_preference(
         return unchanged_or_error("Preference", &name, &changes);
     }
     if !options.dry_run {
-        let (write, effect) = new_write(format!("berth preference show {name}"));
+        let (write, effect) = plain_write(None, format!("berth preference show {name}"));
         let (tuning, guest) = (Some((&tuning).into()), Some((&guest).into()));
         let question = v1::CreatePreferenceRequest { write, name, tuning, guest };
         send!(session, &effect, preference::service_client, create_preference, question)?;
-    }
-    Ok(Change::Created)
-}
-
-pub(super) async fn apply_image(
-    session: &mut Session<'_>,
-    options: Options,
-    manifest: ImageManifest,
-) -> Result<Change, Failure> {
-    let (name, spec) = (manifest.metadata.name.to_string(), manifest.spec);
-    let question = v1::GetImageRequest { consistency: session.consistency(), name: name.clone() };
-    if let Some(current) =
-        none_if_not_found(send!(session, &RequestKind::Read, image::service_client, get_image, question))?
-    {
-        let current = ImageView::from(require_field(current.image, "image")?);
-        return unchanged_or_error("Image", &name, &differences("spec", &to_json(&spec)?, &to_json(&current.spec)?));
-    }
-    if !options.dry_run {
-        let (write, effect) = new_write(format!("berth image show {name}"));
-        let ByteAmount(Bytes(virtual_size_bytes)) = spec.virtual_size;
-        let Metadata { labels, annotations, .. } = manifest.metadata;
-        let spec = Some(v1::ImageSpec { sha256: spec.sha256, virtual_size_bytes });
-        let question = v1::CreateImageRequest { write, name, labels, annotations, spec };
-        send!(session, &effect, image::service_client, create_image, question)?;
     }
     Ok(Change::Created)
 }
@@ -284,7 +235,7 @@ pub(super) async fn apply_network(
         return unchanged_or_error("Network", &name, &changes);
     }
     if !options.dry_run {
-        let (write, effect) = new_write(format!("berth network show {name} --project {project}"));
+        let (write, effect) = plain_write(None, format!("berth network show {name} --project {project}"));
         let upstreams = spec.dns_upstreams.iter().flatten().map(ToString::to_string).collect();
         let dns = Some(v1::DnsConfig { upstreams, search: spec.dns_search.unwrap_or_default() });
         let (v4, v6) = (spec.v4.unwrap_or_default(), spec.v6.unwrap_or_default());
@@ -316,7 +267,7 @@ pub(super) async fn apply_secret(
         (Some(_), Some(_)) => return Err(wrong("it has both data and binaryData").hint("remove one of the two")),
     };
     let exists = secret_exists(session, &name).await?;
-    let (write, effect) = new_write(format!("berth secret list --project {project}"));
+    let (write, effect) = plain_write(None, format!("berth secret list --project {project}"));
     if !exists {
         if !options.dry_run {
             let question = v1::CreateSecretRequest { write, project, name, labels: manifest.metadata.labels, data };
@@ -363,10 +314,14 @@ pub(super) async fn apply_volume(
     let consistency = session.consistency();
     let question = v1::GetVolumeRequest { consistency, project: project.clone(), name: name.clone() };
     let current = none_if_not_found(send!(session, &RequestKind::Read, volume::service_client, get_volume, question))?;
-    let (write, effect) = new_write(volume::check_command(&project, &name));
+    let (write, effect) = plain_write(None, volume::check_command(&project, &name));
     let Some(current) = current else {
         if !options.dry_run {
             let Metadata { labels, annotations, .. } = manifest.metadata;
+            let storage_class = spec.storage_class.unwrap_or_default();
+            if !storage_class.is_empty() {
+                pool::require_support(session).await?;
+            }
             let spec = Some(v1::VolumeSpec {
                 size_bytes: size_bytes.unwrap_or_default(),
                 image: spec.image.unwrap_or_default(),
@@ -374,13 +329,26 @@ pub(super) async fn apply_volume(
                 bandwidth_limit_bytes,
                 ..v1::VolumeSpec::default()
             });
-            let question = v1::CreateVolumeRequest { write, project, name, labels, annotations, spec };
-            send!(session, &effect, volume::service_client, create_volume, question)?;
+            let question = v1::CreateVolumeRequest {
+                write,
+                project,
+                name,
+                labels,
+                annotations,
+                spec,
+                storage_class,
+                ..v1::CreateVolumeRequest::default()
+            };
+            let answer = send!(session, &effect, volume::service_client, create_volume, question)?;
+            if let Some(job) = answer.volume.and_then(|volume| volume.job) {
+                Box::pin(job::wait::finish(session, job.into(), JobWaitArgs::default())).await?;
+            }
         }
         return Ok(Change::Created);
     };
     let current = VolumeView::from(require_field(current.volume, "volume")?);
     let changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
+    check_class(&current, spec.storage_class.as_deref())?;
     let is_fixed = |change: &&Difference| change.field.starts_with("spec.image");
     let mut fixed: Vec<_> = changes.iter().filter(is_fixed).cloned().collect();
     fixed.extend(immutable_label_differences(&manifest.metadata, &current.metadata.labels));
@@ -393,4 +361,13 @@ pub(super) async fn apply_volume(
         send!(session, &effect, volume::service_client, update_volume, question)?;
     }
     Ok(Change::Updated(changes))
+}
+
+/// A manifest starts no move, because that may copy data for hours.
+pub(super) fn check_class(volume: &VolumeView, desired: Option<&str>) -> Result<(), Failure> {
+    let Some(class) = desired.filter(|class| *class != volume.spec.storage_class) else { return Ok(()) };
+    let command = command_in(&volume.metadata.project, &format!("volume move {} --class {class}", volume.name()));
+    Err(Failure::failed(format!("volume {} exists, and its storage class is not {class:?}", volume.name()))
+        .code("BE-2001")
+        .hint(format!("move it with '{command}'")))
 }

@@ -4,11 +4,12 @@ use berth_proto::v1;
 use serde_json::{Value, json};
 
 use super::difference::{Difference, differences};
-use super::objects::{none_if_not_found, send};
+use super::objects::check_class;
 use super::{AppliedObject, Change, Options, Outcome};
 use crate::client::RequestKind;
+use crate::commands::request::{command_in, none_if_not_found, send};
 use crate::commands::vm::{plan_vms, service_client, update};
-use crate::commands::{Session, WriteOptions, require_field};
+use crate::commands::{Session, WriteOptions, pool, require_field, volume};
 use crate::failure::Failure;
 use crate::manifest::{Metadata, VmManifest};
 use crate::view::VmView;
@@ -45,10 +46,16 @@ pub(super) async fn apply(
     let current = none_if_not_found(send!(session, &RequestKind::Read, service_client, get_vm, question))?;
     let (fields, metadata, missing_user_data) =
         (manifest.specified_fields(), manifest.metadata.clone(), manifest.user_data_warning());
+    if current.is_some() {
+        check_boot_disk(session, &manifest).await?;
+    }
     let request = manifest.into_request(&project);
     let Some(current) = current else {
         if let Some(warning) = missing_user_data {
             session.printer.print_note(&warning);
+        }
+        if request.boot_disk.is_some() {
+            pool::require_support(session).await?;
         }
         if options.dry_run {
             return Ok(Change::Planned(Box::new(request)));
@@ -72,6 +79,22 @@ pub(super) async fn apply(
         Box::pin(execute(session, options, &current, &changes, &metadata, spec)).await?;
     }
     Ok(Change::Updated(changes.differences))
+}
+
+/// Fails if the boot disk of an existing VM differs from the manifest.
+async fn check_boot_disk(session: &mut Session<'_>, manifest: &VmManifest) -> Result<(), Failure> {
+    let (name, class, keep) =
+        (&manifest.metadata.name, manifest.spec.storage_class.as_deref(), manifest.spec.keep_disk);
+    if class.is_none() && keep.is_none() {
+        return Ok(());
+    }
+    let disk = volume::read::get(session, format!("vm/{name}")).await?;
+    check_class(&disk, class)?;
+    let Some(keep) = keep.filter(|keep| *keep != disk.status.delete_protected) else { return Ok(()) };
+    let verb = if keep { "protect" } else { "unprotect" };
+    Err(Failure::failed(format!("VM {name} exists, and a manifest cannot change its keepDisk"))
+        .code("BE-2001")
+        .hint(format!("use '{}'", command_in(&disk.metadata.project, &format!("volume {verb} vm/{name}")))))
 }
 
 fn compare(
@@ -309,6 +332,7 @@ fn uses(request: &v1::CreateVmRequest, kind: &str, name: &str) -> bool {
         "Project" => request.project == name,
         "InstanceType" => spec.instance_type == name,
         "Preference" => spec.preference == name,
+        "Pool" | "StorageClass" => request.boot_disk.as_ref().is_some_and(|disk| disk.storage_class == name),
         "Image" => spec.image == name,
         "Network" => spec.nics.iter().flat_map(|nics| &nics.nics).any(|nic| nic.network == name),
         "Secret" => spec.user_data_secret == name,

@@ -15,6 +15,17 @@ use crate::view::{HostView, ListView};
 const PAGE_SIZE: u32 = 100;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
+    let (hosts, revision) = fetch(&mut session).await?;
+    if hosts.is_empty() && session.global.output == Output::Table {
+        session.printer.print_note("no hosts have joined the cluster yet");
+    }
+    let list = ListView::new("Host", revision, hosts);
+    session.print(&list, |style| render::host::list(&list.items, style))?;
+    Ok(ExitStatus::Ok)
+}
+
+/// All hosts, and the revision of the state that they are from.
+pub(in crate::commands) async fn fetch(session: &mut Session<'_>) -> Result<(Vec<HostView>, u64), Failure> {
     let mut hosts: Vec<HostView> = Vec::new();
     let mut page_token = String::new();
     let revision = loop {
@@ -31,10 +42,5 @@ pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitSta
             break answer.revision;
         }
     };
-    if hosts.is_empty() && session.global.output == Output::Table {
-        session.printer.print_note("no hosts have joined the cluster yet");
-    }
-    let list = ListView::new("Host", revision, hosts);
-    session.print(&list, |style| render::host::list(&list.items, style))?;
-    Ok(ExitStatus::Ok)
+    Ok((hosts, revision))
 }

@@ -1,108 +1,131 @@
 //! `berth image create`.
+//!
+//! In release 0.1, `--file` only registered the digest of a file, which operators copied to the hosts before or afterwards.
+//! So a file that hosts can use as it is keeps its digest, and is registered whenever an upload is needless or impossible.
 
-use std::fs::File;
-use std::io::{self, Read as _, Seek as _};
-use std::path::Path;
-
-use berth_model::image::{ImageSpec, Sha256Digest};
+use berth_model::image::ImageSpec;
 use berth_proto::v1;
-use sha2::{Digest as _, Sha256};
 
-use super::super::{Session, WriteOptions, require_field};
-use super::service_client;
+use super::file::ImageFile;
+use super::{get, service_client, upload};
 use crate::args::image::Create;
+use crate::commands::request::{none_if_rejected, plain_write, qualified_secret, send};
+use crate::commands::{Session, host, job, require_field};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::ImageView;
-
-/// Takes digest and size from the file or from the arguments.
-pub(in crate::commands) fn build_spec(create: &Create) -> Result<ImageSpec, Failure> {
-    match (&create.file, create.sha256, create.size) {
-        (Some(path), _, _) => read_image_spec(path),
-        (None, Some(sha256), Some(virtual_size)) => Ok(ImageSpec { sha256, virtual_size }),
-        (None, _, _) => Err(Failure::usage("use --file, or --sha256 and --size")),
-    }
-}
-
-/// Checks the file as hosts do before they use it, so that the operator learns earlier.
-fn read_image_spec(path: &Path) -> Result<ImageSpec, Failure> {
-    let name = path.display();
-    let failed = |error: io::Error| Failure::failed(format!("cannot read the image {name}: {error}"));
-    let mut file = if path == Path::new("-") {
-        // The format is detected from several places of the file.
-        let mut copy = tempfile::tempfile().map_err(failed)?;
-        io::copy(&mut io::stdin(), &mut copy).and_then(|_| copy.rewind()).map_err(failed)?;
-        copy
-    } else {
-        File::open(path).map_err(failed)?
-    };
-    let header = berth_diskformat::read_image_header(&file).map_err(|error| {
-        Failure::failed(format!("hosts would reject the image {name}: {error}"))
-            .code("BE-6002")
-            .hint("check that it is an uncompressed disk image; to convert one: qemu-img convert -O qcow2 SOURCE FILE")
-    })?;
-    let mut hash = Sha256::new();
-    let mut buffer = vec![0; 1 << 20];
-    loop {
-        match file.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(count) => hash.update(&buffer[..count]),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(failed(error)),
-        }
-    }
-    Ok(ImageSpec { sha256: Sha256Digest(hash.finalize().into()), virtual_size: header.virtual_size })
-}
+use crate::render;
+use crate::view::{ImageView, JobView};
 
 pub(in crate::commands) async fn run(
     mut session: Session<'_>,
     create: Create,
-    spec: ImageSpec,
+    file: Option<ImageFile>,
 ) -> Result<ExitStatus, Failure> {
-    let check = format!("berth image show {}", create.name);
-    let WriteOptions { write, request_kind: effect } =
-        WriteOptions::new(create.request_id.as_deref(), None, None, check);
-    let question = v1::CreateImageRequest {
-        write: Some(write),
-        name: create.name,
+    let session = &mut session;
+    match (file, create.sha256.zip(create.size)) {
+        (Some(file), _) => Box::pin(create_from_file(session, &create, &file)).await?,
+        (None, Some((sha256, virtual_size))) => register(session, &create, ImageSpec { sha256, virtual_size }).await?,
+        (None, None) => {
+            let job = start_import(session, &create, None).await?;
+            finish_import(session, &create, job).await?;
+        }
+    }
+    Ok(ExitStatus::Ok)
+}
+
+async fn create_from_file(session: &mut Session<'_>, create: &Create, file: &ImageFile) -> Result<(), Failure> {
+    if create.no_upload {
+        let spec = file.spec().map_err(|failure| failure.hint("omit --no-upload, so that a host converts it"))?;
+        return register(session, create, spec).await;
+    }
+    if let Ok(spec) = file.spec()
+        && !needs_upload(session, &create.name, spec).await?
+    {
+        return register(session, create, spec).await;
+    }
+    let job = match (start_import(session, create, Some(file)).await, file.spec()) {
+        (Ok(job), _) => job,
+        (Err(failure), Ok(spec))
+            if failure.status() == ExitStatus::Failed && failure.code_text() != Some("BE-2001") =>
+        {
+            register(session, create, spec).await?;
+            session.printer.print_note(&format!("warning: the file was not uploaded: {failure}"));
+            return Ok(());
+        }
+        (Err(failure), _) => return Err(failure),
+    };
+    Box::pin(upload::run(session, &job, file)).await?;
+    finish_import(session, create, job).await
+}
+
+/// Whether a host could receive the file, and none has it.
+async fn needs_upload(session: &mut Session<'_>, name: &str, spec: ImageSpec) -> Result<bool, Failure> {
+    // A repeated command sends the same request as the first: it continues the upload, and may have the same request ID.
+    if let Some(image) = none_if_rejected(get(session, name).await)? {
+        return Ok(image.status.import.is_some());
+    }
+    let Some((hosts, _)) = none_if_rejected(host::list::fetch(session).await)? else { return Ok(true) };
+    let alive: Vec<_> = hosts.iter().filter(|host| host.status.liveness == "Alive").collect();
+    let (sha256, mut copies) = (spec.sha256.to_string(), alive.iter().flat_map(|host| &host.status.images));
+    Ok(!alive.is_empty() && !copies.any(|copy| copy.sha256 == sha256 && copy.refused.is_none()))
+}
+
+async fn register(session: &mut Session<'_>, create: &Create, spec: ImageSpec) -> Result<(), Failure> {
+    let (write, kind) = plain_write(create.request_id.as_deref(), format!("berth image show {}", create.name));
+    let request = v1::CreateImageRequest {
+        write,
+        name: create.name.clone(),
         spec: Some(v1::ImageSpec { sha256: spec.sha256.to_string(), virtual_size_bytes: spec.virtual_size.0 }),
         ..v1::CreateImageRequest::default()
     };
-    let answer = session
-        .client
-        .call(
-            &effect,
-            question,
-            |channel, question| async move { service_client(channel).create_image(question).await },
-        )
-        .await?;
+    let answer = send!(session, &kind, service_client, create_image, request)?;
     let image = ImageView::from(require_field(answer.image, "image")?);
     if image.status.copies.is_empty() {
         session.printer.print_note(&format!(
-            "no host has reported the image file yet; copy it to the image directory of each host, with the file name {}. \
+            "no host has reported the image file yet; copy it to the image directory of a host, with the file name {}. \
              A host reports a new file after about 2 seconds, plus the time to verify its digest",
             image.spec.sha256
         ));
     }
-    let name = image.metadata.name.clone();
-    session.print(&image, |_| format!("created image {name}: sha256 {}, size {}\n", spec.sha256, spec.virtual_size))?;
-    Ok(ExitStatus::Ok)
+    session.print(&image, |_| created_line(&image))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+async fn start_import(
+    session: &mut Session<'_>,
+    create: &Create,
+    file: Option<&ImageFile>,
+) -> Result<JobView, Failure> {
+    let (write, kind) = plain_write(create.request_id.as_deref(), format!("berth image show {}", create.name));
+    let checksum = match file {
+        Some(file) => format!("sha256:{}", file.sha256),
+        None => create.checksum.as_ref().map(ToString::to_string).unwrap_or_default(),
+    };
+    let request = v1::ImportImageRequest {
+        write,
+        name: create.name.clone(),
+        urls: create.urls.clone(),
+        registry: create.registry.clone().unwrap_or_default(),
+        upload_size_bytes: file.map_or(0, |file| file.size),
+        checksum,
+        secret: create
+            .secret
+            .clone()
+            .map(|secret| qualified_secret(&session.global.project, secret))
+            .unwrap_or_default(),
+        ..v1::ImportImageRequest::default()
+    };
+    job::from_answer(send!(session, &kind, service_client, import_image, request)?)
+}
 
-    #[test]
-    fn raw_image_and_its_digest_are_read() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("disk.raw");
-        berth_diskformat::testing::create_raw_disk(&path, 8);
-        let spec = read_image_spec(&path).unwrap();
-        assert_eq!(spec.virtual_size.0, 8 * 512);
-        assert_eq!(spec.sha256, Sha256Digest(Sha256::digest(std::fs::read(&path).unwrap()).into()));
-        std::fs::write(&path, "<html>").unwrap();
-        let failure = read_image_spec(&path).unwrap_err();
-        assert!(failure.to_string().starts_with("hosts would reject the image"), "{failure}");
+async fn finish_import(session: &mut Session<'_>, create: &Create, job: JobView) -> Result<(), Failure> {
+    let job = job::wait::finish(session, job, create.waiting).await?;
+    if let Some(file) = job.status.received.as_ref().filter(|_| create.checksum.is_none() && !create.urls.is_empty()) {
+        session.printer.print_note(&format!("no checksum was given; the downloaded file has sha256:{}", file.sha256));
     }
+    let image = get(session, &create.name).await?;
+    session.print(&image, |_| if job.is_running() { render::job::summary(&job) } else { created_line(&image) })
+}
+
+fn created_line(image: &ImageView) -> String {
+    format!("created image {}: sha256 {}, size {}\n", image.metadata.name, image.spec.sha256, image.spec.virtual_size)
 }

@@ -25,7 +25,9 @@ pub(in crate::commands) async fn run(
         )
         .await?;
     if session.global.output == Output::Table {
-        session.printer.print_data(&format!("deleted image {name}; its files on the hosts remain\n"))?;
+        session
+            .printer
+            .print_data(&format!("deleted image {name}; hosts keep its file until they need the space\n"))?;
     }
     Ok(ExitStatus::Ok)
 }

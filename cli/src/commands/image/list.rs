@@ -18,7 +18,12 @@ pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitSta
     let mut images: Vec<ImageView> = Vec::new();
     let mut page_token = String::new();
     let revision = loop {
-        let question = v1::ListImagesRequest { consistency: session.consistency(), page_size: PAGE_SIZE, page_token };
+        let question = v1::ListImagesRequest {
+            consistency: session.consistency(),
+            page_size: PAGE_SIZE,
+            page_token,
+            include_unfinished: true,
+        };
         let answer = session
             .client
             .call(&RequestKind::Read, question, |channel, question| async move {
@@ -32,7 +37,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitSta
         }
     };
     if images.is_empty() && session.global.output == Output::Table {
-        session.printer.print_note("there are no images; register one with 'berth image create'");
+        session.printer.print_note("there are no images; import one with 'berth image create'");
     }
     let list = ListView::new("Image", revision, images);
     session.print(&list, |style| render::image::list(&list.items, style))?;

@@ -7,8 +7,9 @@ use berth_model::vm::VmSpec;
 use berth_proto::v1;
 use tokio::time::Instant;
 
-use super::super::{Session, WriteOptions, capacity, require_field};
+use super::super::{Session, WriteOptions, capacity, job, pool, require_field};
 use super::{ready, service_client, status_line, wait_for_effect};
+use crate::args::job::JobWaitArgs;
 use crate::args::vm::{Create, VmSpecArgs};
 use crate::client::RequestKind;
 use crate::cloud_config::syntax_warning;
@@ -18,7 +19,7 @@ use crate::input;
 use crate::manifest::{self, VmManifest};
 use crate::render;
 use crate::view::capacity::ExplanationView;
-use crate::view::{ListView, VmView};
+use crate::view::{ListView, MetaView, VmView};
 use crate::wait::{self, Goal};
 
 /// Builds the requests from the arguments or the manifest. Also returns warnings about them.
@@ -51,7 +52,7 @@ pub(in crate::commands) fn build_requests(
     }
 }
 
-pub(super) fn to_millis(span: std::time::Duration) -> u64 {
+pub(in crate::commands) fn to_millis(span: std::time::Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -62,6 +63,9 @@ fn build_request(name: String, project: &str, create: &Create) -> Result<v1::Cre
         cpus,
         memory,
         disk_size,
+        class,
+        keep_disk,
+        boot_volume,
         volumes,
         user_data,
         user_data_secret,
@@ -96,6 +100,11 @@ fn build_request(name: String, project: &str, create: &Create) -> Result<v1::Cre
     create.placement.put_into(&mut asked);
     create.cards.put_into(&mut asked);
     let protection = create.protect.then(|| (Meta::DELETE_PROTECTION_LABEL.to_owned(), "true".to_owned()));
+    let boot_disk = v1::BootDiskOptions {
+        storage_class: class.clone().unwrap_or_default(),
+        keep: *keep_disk,
+        volume: boot_volume.clone().unwrap_or_default(),
+    };
     Ok(v1::CreateVmRequest {
         write: None,
         project: project.to_owned(),
@@ -104,6 +113,7 @@ fn build_request(name: String, project: &str, create: &Create) -> Result<v1::Cre
         annotations: annotations.iter().cloned().collect(),
         spec: Some(asked),
         dry_run: false,
+        boot_disk: Some(boot_disk).filter(|options| *options != v1::BootDiskOptions::default()),
     })
 }
 
@@ -131,6 +141,9 @@ pub(in crate::commands) async fn run(
 ) -> Result<ExitStatus, Failure> {
     for warning in &warnings {
         session.printer.print_note(warning);
+    }
+    if requests.iter().any(|request| request.boot_disk.is_some()) {
+        pool::require_support(&mut session).await?;
     }
     if create.dry_run {
         return dry_run(session, requests).await;
@@ -167,7 +180,13 @@ pub(in crate::commands) async fn run(
     let mut vms = Vec::with_capacity(count);
     let end = Instant::now() + create.waiting.wait_timeout;
     for answer in answers {
-        let vm = wait_for_effect(&mut session, answer, creation_goal, create.waiting).await?;
+        let metadata = MetaView::from(require_field(answer.vm.as_ref(), "VM")?.meta.clone());
+        let result = wait_for_effect(&mut session, answer, creation_goal, create.waiting).await;
+        // If a job could not write the boot disk, it has removed the VM and knows why.
+        if result.as_ref().is_err_and(|failure| failure.code_text() == Some("BE-2002")) {
+            job::wait::finish_creation(&mut session, &metadata, JobWaitArgs::default()).await?;
+        }
+        let vm = result?;
         if let (Some(vm), Some(readiness)) = (&vm, create.wait_for)
             && creation_goal(vm) == Goal::Running
         {
@@ -257,7 +276,7 @@ pub(in crate::commands) async fn plan_vms(
     Ok((plans, revision))
 }
 
-fn print_warnings(session: &mut Session<'_>, warnings: &[String]) {
+pub(super) fn print_warnings(session: &mut Session<'_>, warnings: &[String]) {
     for warning in warnings {
         session.printer.print_note(&format!("warning: {warning}"));
     }

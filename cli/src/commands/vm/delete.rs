@@ -3,21 +3,29 @@
 use berth_proto::v1;
 
 use super::super::confirm::{can_ask, confirm};
-use super::super::{Session, WriteOptions};
+use super::super::{Session, WriteOptions, volume};
 use super::{get, print_changed, service_client, wait_for_effect, write_options};
 use crate::args::Output;
 use crate::args::vm::DeleteArgs;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::view::MetaView;
 use crate::wait::Goal;
 
 /// Waits until the host has reported the VM gone.
 pub(in crate::commands) async fn run(mut session: Session<'_>, delete: DeleteArgs) -> Result<ExitStatus, Failure> {
     let DeleteArgs { change, yes } = delete;
+    session.require_fresh_reads();
+    let boot_disk = volume::read::find_boot_disk(&mut session, &change.name).await?;
     // Scripts that were written before there was a question run without a terminal.
     if !yes && can_ask() {
         let vm = get(&mut session, change.name.clone()).await?;
-        let what = format!("this deletes VM {}, which is {}, and its disk", change.name, vm.status.phase);
+        let disk = match &boot_disk {
+            Some(disk) if disk.status.delete_protected => "but keeps its boot disk as a volume",
+            Some(_) => "and its disk",
+            None => "and its disk, unless that is to be kept",
+        };
+        let what = format!("this deletes VM {}, which is {}, {disk}", change.name, vm.status.phase);
         confirm(&mut session, &what, yes).await?;
     }
     let project = session.global.project.clone();
@@ -36,9 +44,22 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, delete: DeleteArg
     match left {
         Some(vm) => print_changed(&mut session, &vm)?,
         None if session.global.output == Output::Table => {
-            session.printer.print_data(&format!("deleted VM {name}\n"))?;
+            let kept = match boot_disk.filter(|disk| disk.status.delete_protected) {
+                Some(disk) => describe_kept_disk(&mut session, &disk.metadata).await,
+                None => String::new(),
+            };
+            session.printer.print_data(&format!("deleted VM {name}{kept}\n"))?;
         }
         None => {}
     }
     Ok(ExitStatus::Ok)
+}
+
+/// The disk gets its name as a volume only when the VM is gone.
+async fn describe_kept_disk(session: &mut Session<'_>, disk: &MetaView) -> String {
+    let volumes = volume::read::fetch(session, &disk.project, false).await.map(|list| list.items).unwrap_or_default();
+    match volumes.iter().find(|volume| volume.metadata.uid == disk.uid) {
+        Some(volume) => format!("; its boot disk is now the volume {}", volume.metadata.name),
+        None => "; see 'berth volume list' for its boot disk".into(),
+    }
 }

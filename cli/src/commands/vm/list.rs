@@ -1,9 +1,12 @@
 //! `berth vm list`.
 
+use std::collections::HashMap;
+
 use berth_proto::v1;
 use tonic::Response;
 
-use super::super::Session;
+use super::super::request::none_if_rejected;
+use super::super::{Session, volume};
 use super::service_client;
 use crate::args::Output;
 use crate::args::vm::List;
@@ -19,7 +22,18 @@ const PAGE_SIZE: u32 = 500;
 pub(in crate::commands) async fn run(mut session: Session<'_>, list: List) -> Result<ExitStatus, Failure> {
     let List { all_projects, selector } = list;
     let project = if all_projects { String::new() } else { session.global.project.clone() };
-    let (vms, revision) = fetch(&mut session, project.clone(), selector).await?;
+    let (mut vms, revision) = fetch(&mut session, project.clone(), selector).await?;
+    // Only the export pays for a second list.
+    if session.global.output == Output::Yaml
+        && let Some(disks) = none_if_rejected(volume::read::fetch(&mut session, &project, true).await)?
+    {
+        let disks: HashMap<_, _> = disks.items.iter().map(|disk| (&disk.metadata.uid, disk)).collect();
+        for vm in &mut vms {
+            if let Some(disk) = disks.get(&vm.metadata.uid) {
+                vm.spec.add_boot_disk(disk);
+            }
+        }
+    }
     if vms.is_empty() && session.global.output == Output::Table {
         let place = if all_projects { "any project".into() } else { format!("project {project}") };
         session.printer.print_note(&format!("there are no VMs in {place}"));

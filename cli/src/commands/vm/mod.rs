@@ -2,6 +2,7 @@
 
 pub(super) mod adopt;
 pub(super) mod agent;
+pub(super) mod clone;
 pub(super) mod console;
 pub(super) mod create;
 pub(super) mod delete;
@@ -14,6 +15,7 @@ pub(super) mod list;
 pub(super) mod nic;
 pub(super) mod pause;
 mod ready;
+pub(super) mod relocate;
 pub(super) mod rename;
 pub(super) mod reset;
 pub(super) mod restart;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::super::Session;
+use super::super::{Session, volume};
 use super::{agent, events, get};
 use crate::args::Output;
 use crate::exit::ExitStatus;
@@ -29,7 +29,10 @@ struct VmWithGuestView {
 const MAX_SHOWN_CHANGES: u32 = 5;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, name: String) -> Result<ExitStatus, Failure> {
-    let vm = get(&mut session, name).await?;
+    let mut vm = get(&mut session, name).await?;
+    if let Some(disk) = volume::read::find_boot_disk(&mut session, &vm.metadata.name).await? {
+        vm.spec.add_boot_disk(&disk);
+    }
     // With --stale, the guest is not asked, because that needs a ticket from the leader.
     let guest = if vm.status.phase == "Running" && !session.global.stale {
         let asked = agent::request_guest_info(&mut session, vm.metadata.name.clone(), Some(GUEST_INFO_TIMEOUT));

@@ -1,10 +1,12 @@
-//! `berth volume resize`, `limit` and `delete`.
+//! `berth volume resize`, `limit`, `move`, `protect`, `unprotect` and `delete`.
 
 use berth_proto::v1;
 
-use super::super::{Session, WriteOptions, require_field};
+use super::super::request::send;
+use super::super::{Session, WriteOptions, job, require_field};
 use super::{service_client, write_options};
 use crate::args::Output;
+use crate::args::job::JobWaitArgs;
 use crate::args::volume::VolumeWriteArgs;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -20,6 +22,10 @@ pub(super) async fn update(
 ) -> Result<ExitStatus, Failure> {
     let project = session.global.project.clone();
     let WriteOptions { write, request_kind: effect } = write_options(said, &project, &name);
+    // The controller's hint is about an option of `berth vm update`.
+    let hint = name
+        .strip_prefix("vm/")
+        .map(|vm| format!("stop the VM first, or use 'berth vm update {vm} --disk-size SIZE --restart'"));
     let question = v1::UpdateVolumeRequest { write: Some(write), project, name, ..asked };
     let answer =
         session
@@ -27,11 +33,50 @@ pub(super) async fn update(
             .call(&effect, question, |channel, question| async move {
                 service_client(channel).update_volume(question).await
             })
-            .await?;
+            .await
+            .map_err(|failure| match hint {
+                Some(hint) if failure.code_text() == Some("BE-2015") => failure.hint(hint),
+                _ => failure,
+            })?;
     let volume = VolumeView::from(require_field(answer.volume, "volume")?);
     session.print(&volume, |_| {
-        let (name, size) = (&volume.metadata.name, volume.spec.size);
+        let (name, size) = (volume.name(), volume.spec.size);
         format!("updated volume {name}: size {size}, {}\n", render::volume::limits(&volume.spec))
+    })?;
+    Ok(ExitStatus::Ok)
+}
+
+pub(super) async fn relocate(
+    mut session: Session<'_>,
+    name: String,
+    class: Option<String>,
+    host: Option<String>,
+    write_args: VolumeWriteArgs,
+    waiting: JobWaitArgs,
+) -> Result<ExitStatus, Failure> {
+    let project = session.global.project.clone();
+    let WriteOptions { write, request_kind } = write_options(write_args, &project, &name);
+    let (storage_class, host) = (class.unwrap_or_default(), host.unwrap_or_default());
+    let request = v1::MoveVolumeRequest { write: Some(write), project, name, storage_class, host };
+    let job = job::from_answer(send!(session, &request_kind, service_client, move_volume, request)?)?;
+    let job = job::wait::finish(&mut session, job, waiting).await?;
+    session.print(&job, |_| render::job::summary(&job))?;
+    Ok(ExitStatus::Ok)
+}
+
+pub(super) async fn protect(
+    mut session: Session<'_>,
+    name: String,
+    delete_protected: bool,
+    write_args: VolumeWriteArgs,
+) -> Result<ExitStatus, Failure> {
+    let project = session.global.project.clone();
+    let WriteOptions { write, request_kind } = write_options(write_args, &project, &name);
+    let request = v1::ProtectVolumeRequest { write: Some(write), project, name, delete_protected };
+    let answer = send!(session, &request_kind, service_client, protect_volume, request)?;
+    let volume = VolumeView::from(require_field(answer.volume, "volume")?);
+    session.print(&volume, |_| {
+        format!("from now on, volume {} is {}\n", volume.name(), render::volume::protection(&volume))
     })?;
     Ok(ExitStatus::Ok)
 }

@@ -2,15 +2,20 @@
 
 use berth_proto::v1;
 
-use super::super::{Session, WriteOptions, require_field};
-use super::{check_command, service_client};
+use super::super::{Session, WriteOptions, job, pool, require_field};
+use super::{check_command, read, service_client};
 use crate::args::volume::Create;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::VolumeView;
+use crate::render;
+use crate::view::{JobView, VolumeView};
 
 pub(super) async fn run(mut session: Session<'_>, create: Create) -> Result<ExitStatus, Failure> {
-    let Create { name, size, image, limits, labels, request_id } = create;
+    let Create { name, size, image, from_volume, from_snapshot, class, limits, labels, request_id, waiting } = create;
+    let is_copy = from_volume.is_some() || from_snapshot.is_some();
+    if is_copy || class.is_some() {
+        pool::require_support(&mut session).await?;
+    }
     let project = session.global.project.clone();
     let WriteOptions { write, request_kind: effect } =
         WriteOptions::new(request_id.as_deref(), None, None, check_command(&project, &name));
@@ -27,6 +32,9 @@ pub(super) async fn run(mut session: Session<'_>, create: Create) -> Result<Exit
         name,
         labels: labels.into_iter().collect(),
         spec: Some(spec),
+        storage_class: class.unwrap_or_default(),
+        from_volume: from_volume.unwrap_or_default(),
+        from_snapshot: from_snapshot.unwrap_or_default(),
         ..v1::CreateVolumeRequest::default()
     };
     let answer =
@@ -36,10 +44,25 @@ pub(super) async fn run(mut session: Session<'_>, create: Create) -> Result<Exit
                 service_client(channel).create_volume(question).await
             })
             .await?;
-    let volume = VolumeView::from(require_field(answer.volume, "volume")?);
+    let mut volume = VolumeView::from(require_field(answer.volume, "volume")?);
+    let job = match volume.status.job.clone() {
+        Some(job) => Some(job::wait::finish(&mut session, *job, waiting).await?),
+        // It may have ended before the answer was sent.
+        None if is_copy => job::wait::finish_creation(&mut session, &volume.metadata, waiting).await?,
+        None => None,
+    };
+    if job.as_ref().is_some_and(JobView::has_succeeded) {
+        volume = read::get(&mut session, volume.name()).await?;
+    }
     session.print(&volume, |_| {
-        let (name, size) = (&volume.metadata.name, volume.spec.size);
-        format!("created volume {name} of {size}; it uses no disk space until it is first attached to a VM\n")
+        let (name, size, pool) = (&volume.metadata.name, volume.spec.size, &volume.status.pool);
+        match &job {
+            Some(job) if job.is_running() => render::job::summary(job),
+            Some(job) => format!("created volume {name} of {size} in pool {pool}\n{}", render::job::methods(job)),
+            None => {
+                format!("created volume {name} of {size}; it uses no disk space until it is first attached to a VM\n")
+            }
+        }
     })?;
     Ok(ExitStatus::Ok)
 }

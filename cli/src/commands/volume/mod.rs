@@ -2,12 +2,13 @@
 
 mod change;
 mod create;
-mod read;
+pub(super) mod read;
 
 use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::volume_service_client::VolumeServiceClient;
 
+use super::request::command_in;
 use super::{Session, WriteOptions, history};
 use crate::args::volume::{Verb, VolumeWriteArgs};
 use crate::client::MAX_RESPONSE_BYTES;
@@ -20,11 +21,7 @@ pub(super) fn service_client(channel: Channel) -> VolumeServiceClient<Channel> {
 
 /// The command that shows a volume.
 pub(super) fn check_command(project: &str, name: &str) -> String {
-    if project == "default" {
-        format!("berth volume show {name}")
-    } else {
-        format!("berth --project {project} volume show {name}")
-    }
+    command_in(project, &format!("volume show {name}"))
 }
 
 fn write_options(said: VolumeWriteArgs, project: &str, name: &str) -> WriteOptions {
@@ -35,7 +32,7 @@ fn write_options(said: VolumeWriteArgs, project: &str, name: &str) -> WriteOptio
 pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     match verb {
         Verb::Create(create) => create::run(session, create).await,
-        Verb::List { all_projects } => read::list(session, all_projects).await,
+        Verb::List { all_projects, boot_disks } => read::list(session, all_projects, boot_disks).await,
         Verb::Show { name, revision: None } => read::show(session, name).await,
         Verb::Show { name, revision: Some(revision) } => {
             history::show_at_revision(session, v1::ObjectKind::Volume, name, revision).await
@@ -52,6 +49,11 @@ pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, 
             };
             change::update(session, name, asked, writing).await
         }
+        Verb::Move { name, class, host, writing, waiting } => {
+            change::relocate(session, name, class, host, writing, waiting).await
+        }
+        Verb::Protect { name, writing } => change::protect(session, name, true, writing).await,
+        Verb::Unprotect { name, writing } => change::protect(session, name, false, writing).await,
         Verb::Delete { name, writing } => change::delete(session, name, writing).await,
     }
 }

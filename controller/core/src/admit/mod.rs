@@ -6,17 +6,21 @@
 mod account;
 mod catalog;
 mod host;
+mod import;
 mod network;
 mod network_config;
 mod orphan;
+mod pool;
 mod project;
 mod resize;
 mod rules;
 mod secret;
 mod seed_data;
+mod snapshot;
 mod spec;
 mod user_data;
 mod vm;
+mod vm_copy;
 mod volume;
 
 use std::collections::BTreeMap;
@@ -31,16 +35,21 @@ pub use account::{
 };
 pub use catalog::{create_instance_type, create_preference, delete_instance_type, delete_preference};
 pub use host::{HostTarget, UpdateHost, confirm_dead, find_host, remove_host, update_host};
+pub use import::{ImportImage, import_image};
 pub use network::{CreateNetwork, attach_nic, create_network, delete_network, detach_nic, find_network};
 pub use orphan::{OrphanTarget, resolve_orphan_target};
+pub use pool::{CreatePool, CreateStorageClass, create_pool, create_storage_class, update_pool};
 pub use project::{CreateProject, UpdateProject, create_project, delete_project, find_project, update_project};
+pub(crate) use secret::decrypt_secret;
 pub use secret::{CreateSecret, create_secret, delete_secret, find_secret, update_secret};
 pub(crate) use seed_data::seed_warnings;
+pub use snapshot::{CreateSnapshot, create_snapshot, find_snapshot, find_snapshot_disk};
 pub(crate) use vm::preview_spec;
-pub use vm::{CreateVm, UpdateVm, create_vm, delete_vm, rename_vm, update_vm};
+pub use vm::{BootDiskRequest, CreateVm, UpdateVm, create_vm, delete_vm, rename_vm, update_vm};
+pub use vm_copy::{CloneVm, clone_vm, move_vm};
 pub use volume::{
     CreateVolume, DiskRequest, UpdateVolume, attach_disk, create_volume, delete_volume, detach_disk, find_volume,
-    update_volume,
+    move_volume, update_volume,
 };
 
 use crate::error::Error;
@@ -58,6 +67,22 @@ pub struct Target {
 }
 
 impl Target {
+    /// Without preconditions.
+    pub fn named(project: &str, name: &str) -> Self {
+        Self { project: project.into(), name: name.into(), ..Self::default() }
+    }
+
+    /// Checks that the object which has the name now is the one that the client means.
+    pub(crate) fn check_uid(&self, kind: &str, meta: &Meta) -> Result<(), Error> {
+        let (name, expected, found) = (&meta.name, &self.expected_uid, meta.uid);
+        if expected.is_empty() || found.as_str() == expected {
+            return Ok(());
+        }
+        let message = format!("{kind} {name:?} has another uid than requested: expected {expected}, found {found}");
+        Err(Error::new(crate::ErrorKind::Conflict, "BE-2003", message)
+            .hint("it was probably deleted and created again; read it, then repeat the request if it still applies"))
+    }
+
     pub(crate) fn precondition(&self) -> Precondition {
         Precondition { revision: self.expected_revision.map(Revision) }
     }
@@ -83,17 +108,7 @@ pub fn find_vm<'a>(view: &'a Cluster, target: &Target) -> Result<&'a std::sync::
         Error::new(crate::ErrorKind::NotFound, "BE-2002", format!("there is no VM {name:?} in project {project:?}"))
             .hint("'berth vm list' shows the existing ones")
     })?;
-    if !target.expected_uid.is_empty() && vm.meta.uid.as_str() != target.expected_uid {
-        return Err(Error::new(
-            crate::ErrorKind::Conflict,
-            "BE-2003",
-            format!(
-                "VM {name:?} has another uid than requested: expected {}, found {}",
-                target.expected_uid, vm.meta.uid
-            ),
-        )
-        .hint("it was probably deleted and created again; read it, then repeat the request if it still applies"));
-    }
+    target.check_uid("VM", &vm.meta)?;
     Ok(vm)
 }
 

@@ -97,7 +97,7 @@ pub fn delete_secret(view: &Cluster, target: &Target) -> Result<Body, Error> {
 }
 
 /// Decrypts a secret for a VM that uses it.
-pub(super) fn decrypt_secret(view: &Cluster, project: &Name, called: &str, seal: &dyn Seal) -> Result<UserData, Error> {
+pub(crate) fn decrypt_secret(view: &Cluster, project: &Name, called: &str, seal: &dyn Seal) -> Result<UserData, Error> {
     let secret = find_by_name(view, project, &parse_name("secret name", called)?)?;
     let opened = seal.open(&secret.data, secret.meta.uid.as_str().as_bytes());
     opened.map_err(|why| sealing_error("the secret could not be decrypted", why))

@@ -296,6 +296,11 @@ pub(super) fn find_image(view: &Cluster, wanted: &str) -> Result<ImageRef, Error
     }
     let found = view.images.get(wanted).ok_or_else(|| {
         let shown = truncated(wanted);
+        if let Some(import) = view.import_of_image(wanted) {
+            let state = if import.is_running() { "has not ended yet" } else { "has failed" };
+            return Error::invalid("BE-1005", format!("the import of image {shown:?} {state}"))
+                .hint(format!("see 'berth image show {shown}'"));
+        }
         Error::invalid("BE-1005", format!("unknown image {shown:?}"))
             .hint("'berth image list' shows the existing ones, 'berth image create' creates one")
     })?;

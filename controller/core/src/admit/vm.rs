@@ -6,12 +6,14 @@ use berth_model::image::ImageRef;
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::placement::Rules;
 use berth_model::vm::{DeviceDemand, GuestDns, NicSpec, Performance, RunStrategy, Vm, VmSpec};
+use berth_model::volume::VolumeSource;
 use berth_model::{Bytes, Meta, Name, Uid, VmUid};
+use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
 use berth_state::{Body, Cluster, Precondition};
 
 use super::{
-    DiskRequest, Target, check_labels, find_vm, network, parse_name, parse_project, resize, rules, seed_data, spec,
-    volume,
+    DiskRequest, Target, check_labels, find_vm, network, parse_name, parse_project, pool, resize, rules, seed_data,
+    spec, volume,
 };
 use crate::error::{Error, ErrorKind};
 use crate::ports::Seal;
@@ -50,6 +52,7 @@ pub struct CreateVm {
     pub image: String,
     /// Size of the boot disk in bytes; none means the virtual size of the image.
     pub disk_size: Option<u64>,
+    pub boot_disk: BootDiskRequest,
     pub disks: Vec<DiskRequest>,
     /// Run strategy; the default is `Always`.
     pub run_strategy: Option<RunStrategy>,
@@ -64,6 +67,17 @@ pub struct CreateVm {
     pub network_config: Option<Vec<u8>>,
 }
 
+/// Where the boot disk of a new VM is stored.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BootDiskRequest {
+    /// Empty means the default.
+    pub storage_class: String,
+    /// Whether it stays as a volume when the VM is deleted.
+    pub keep: bool,
+    /// Name of a free volume that becomes the boot disk; excludes an image and a class.
+    pub volume: String,
+}
+
 impl std::fmt::Debug for CreateVm {
     /// Omits everything that may contain user data.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -76,10 +90,11 @@ pub fn create_vm(view: &Cluster, request: &CreateVm, random: u128, seal: &dyn Se
     let project = parse_project(&request.project)?;
     check_labels("labels", &request.labels, 63)?;
     check_labels("annotations", &request.annotations, 16 * 1024)?;
-    let image = spec::find_image(view, &request.image)?;
+    let (boot, image, default_size) = resolve_boot_disk(view, request)?;
     let uid = VmUid(Uid::from_bits(random));
     let disks = volume::resolve_disks(view, &project, &request.disks)?;
     let mut spec = VmSpec { disks, ..build_spec(view, request, image)? };
+    spec.disk_size = request.disk_size.map_or(default_size, Bytes);
     spec.user_data = seed_data::admit(view, &project, request, spec.guest.seed, seal)?
         .map(|plain| seal.seal(&plain, uid.0.as_str().as_bytes()).map_err(seed_data::sealing_error))
         .transpose()?;
@@ -90,14 +105,33 @@ pub fn create_vm(view: &Cluster, request: &CreateVm, random: u128, seal: &dyn Se
     }
     let meta = Meta::new(project.clone(), name.clone(), uid.0, view.last_entry_time);
     network::check_nics_available(view, &Vm::new(meta, spec.clone()), &spec.nics)?;
-    Ok(Body::CreateVm {
-        uid,
-        project,
-        name,
-        labels: request.labels.clone(),
-        annotations: request.annotations.clone(),
-        spec: Box::new(spec),
-    })
+    let (labels, annotations, spec) = (request.labels.clone(), request.annotations.clone(), Box::new(spec));
+    if request.boot_disk == BootDiskRequest::default() && view.default_class().is_none() {
+        return Ok(Body::CreateVm { uid, project, name, labels, annotations, spec });
+    }
+    Ok(StorageCommand::CreateVm { vm: NewObject { uid: uid.0, project, name, labels, annotations }, spec, boot }.into())
+}
+
+/// The boot disk with its image, and its size unless the request has one.
+fn resolve_boot_disk(view: &Cluster, request: &CreateVm) -> Result<(BootDisk, ImageRef, Bytes), Error> {
+    let BootDiskRequest { storage_class, keep, volume } = &request.boot_disk;
+    let boot =
+        BootDisk { content: BootContent::Image, class: pool::find_class(view, storage_class)?, is_retained: *keep };
+    if volume.is_empty() {
+        let image = spec::find_image(view, &request.image)?;
+        let size = image.virtual_size;
+        return Ok((boot, image, size));
+    }
+    if !request.image.is_empty() || boot.class.is_some() {
+        return Err(Error::invalid("BE-1007", "boot_disk.volume excludes an image and a storage class"));
+    }
+    let volume = volume::find_volume(view, &Target::named(&request.project, volume))?;
+    let VolumeSource::Image(image) = &volume.spec.source else {
+        let message =
+            format!("volume {:?} cannot be a boot disk, because it was not made from an image", volume.meta.name);
+        return Err(Error::invalid("BE-1007", message));
+    };
+    Ok((BootDisk { content: BootContent::Volume(volume.uid()), ..boot }, image.clone(), volume.spec.size))
 }
 
 /// Project and spec of VMs like this one, for questions about capacity. The name does not matter, and the image is

@@ -1,14 +1,19 @@
 //! Admission of volumes, and of attaching them to VMs.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_model::vm::VmSpec;
 use berth_model::volume::{Disk, DiskBus, IoLimits, Volume, VolumeSource, VolumeSpec};
-use berth_model::{Bytes, Name, Uid, VolumeUid};
+use berth_model::{Bytes, HostUid, Name, Uid, VolumeUid};
+use berth_state::storage::{NewObject, StorageCommand, VolumeContent};
 use berth_state::{Body, Cluster, Precondition, Rejection};
 
-use super::{Target, check_labels, find_vm, parse_name, parse_project, spec};
+use super::{
+    CreateVm, Target, UpdateVm, check_labels, find_snapshot, find_snapshot_disk, find_vm, parse_name, parse_project,
+    pool, spec,
+};
 use crate::error::{Error, ErrorKind};
 
 /// Request to create a volume; not validated.
@@ -20,11 +25,16 @@ pub struct CreateVolume {
     pub labels: BTreeMap<String, String>,
     /// Free-form data for programs; selectors ignore it.
     pub annotations: BTreeMap<String, String>,
-    /// Size in bytes; 0 takes the size of the image.
+    /// Size in bytes; 0 takes the size of the source.
     pub size: u64,
     /// Name of the image to copy; empty creates a blank volume.
     pub image: String,
     pub limits: IoLimits,
+    /// Empty means that of the source, or else the default.
+    pub storage_class: String,
+    /// The volume to copy; with `from_snapshot`, which of its disks.
+    pub from_volume: String,
+    pub from_snapshot: String,
 }
 
 /// Request to grow a volume or change its limits; unset fields stay as they are.
@@ -49,17 +59,13 @@ pub struct DiskRequest {
     pub read_only: bool,
 }
 
-/// Finds a volume by name and checks the UID that the client expects.
-pub fn find_volume<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<Volume>, Error> {
-    let project = parse_project(&target.project)?;
-    let volume = find_by_name(view, &project, "volume name", &target.name)?;
-    if !target.expected_uid.is_empty() && volume.meta.uid.as_str() != target.expected_uid {
-        let (expected, held) = (&target.expected_uid, &volume.meta.uid);
-        let message =
-            format!("volume {:?} has another uid than requested: expected {expected}, found {held}", volume.meta.name);
-        return Err(Error::new(ErrorKind::Conflict, "BE-2003", message)
-            .hint("it was probably deleted and created again; read it, then repeat the request if it still applies"));
-    }
+/// Finds a volume by name, or a boot disk by `vm/NAME`, and checks the UID that the client expects.
+pub fn find_volume<'a>(view: &'a Cluster, target: &Target) -> Result<Cow<'a, Volume>, Error> {
+    let volume = match target.name.strip_prefix("vm/") {
+        Some(vm) => view.boot_disk(find_vm(view, &Target::named(&target.project, vm))?),
+        None => Cow::Borrowed(&**find_by_name(view, &parse_project(&target.project)?, "volume name", &target.name)?),
+    };
+    target.check_uid("volume", &volume.meta)?;
     Ok(volume)
 }
 
@@ -76,39 +82,58 @@ pub fn create_volume(view: &Cluster, request: &CreateVolume, random: u128) -> Re
     let project = parse_project(&request.project)?;
     check_labels("labels", &request.labels, 63)?;
     check_labels("annotations", &request.annotations, 16 * 1024)?;
-    let source = if request.image.is_empty() {
-        VolumeSource::Blank
-    } else {
-        VolumeSource::Image(spec::find_image(view, &request.image)?)
-    };
-    let size = match &source {
-        VolumeSource::Blank if request.size == 0 => {
+    let (content, source, source_size) = find_content(view, request)?;
+    let size = match (&source, source_size) {
+        (_, None) if request.size == 0 => {
             return Err(Error::invalid("BE-1012", "spec.size_bytes is missing")
                 .hint("give a size, such as 20GiB, or an image to create the volume from"));
         }
-        VolumeSource::Blank => Bytes(request.size),
-        VolumeSource::Image(image) if request.size == 0 => {
-            Bytes(image.virtual_size.0.next_multiple_of(VolumeSpec::SIZE_ALIGNMENT.0))
-        }
-        VolumeSource::Image(image) => spec::resolve_disk_size(Some(request.size), image)?,
+        (_, Some(size)) if request.size == 0 => Bytes(size.0.next_multiple_of(VolumeSpec::SIZE_ALIGNMENT.0)),
+        (VolumeSource::Blank, _) => Bytes(request.size),
+        (VolumeSource::Image(image), _) => spec::resolve_disk_size(Some(request.size), image)?,
     };
-    check_size(view, size)?;
+    let class = pool::find_class(view, &request.storage_class)?;
+    let is_default = content == VolumeContent::Spec && class.is_none() && view.default_class().is_none();
+    check_size(view, size, is_default)?;
     check_limits(&request.limits)?;
     if view.volume_by_name(&project, &name).is_some() {
         return Err(Rejection::NameTaken { kind: "volume".into(), name: name.to_string() }.into());
     }
-    Ok(Body::CreateVolume {
-        uid: VolumeUid(Uid::from_bits(random)),
-        project,
-        name,
-        labels: request.labels.clone(),
-        annotations: request.annotations.clone(),
-        spec: VolumeSpec { size, source, limits: request.limits },
-    })
+    let (uid, labels, annotations) = (Uid::from_bits(random), request.labels.clone(), request.annotations.clone());
+    let spec = VolumeSpec { size, source, limits: request.limits };
+    if is_default {
+        return Ok(Body::CreateVolume { uid: VolumeUid(uid), project, name, labels, annotations, spec });
+    }
+    let volume = NewObject { uid, project, name, labels, annotations };
+    Ok(StorageCommand::CreateVolume { volume, spec, class, content }.into())
 }
 
-/// Validates the size of a volume, and that at least one host has a large enough pool.
-fn check_size(view: &Cluster, size: Bytes) -> Result<(), Error> {
+/// What a new volume is copied from, with the image and the size of that source.
+fn find_content(view: &Cluster, request: &CreateVolume) -> Result<(VolumeContent, VolumeSource, Option<Bytes>), Error> {
+    let named = |name| Target::named(&request.project, name);
+    match (request.image.as_str(), request.from_volume.as_str(), request.from_snapshot.as_str()) {
+        ("", "", "") => Ok((VolumeContent::Spec, VolumeSource::Blank, None)),
+        (image, "", "") => {
+            let image = spec::find_image(view, image)?;
+            let size = Some(image.virtual_size);
+            Ok((VolumeContent::Spec, VolumeSource::Image(image), size))
+        }
+        ("", volume, "") => {
+            let volume = find_volume(view, &named(volume))?;
+            Ok((VolumeContent::Volume(volume.uid()), volume.spec.source.clone(), Some(volume.spec.size)))
+        }
+        ("", volume, snapshot) => {
+            let snapshot = find_snapshot(view, &named(snapshot))?;
+            let disk = find_snapshot_disk(snapshot, volume)?;
+            let content = VolumeContent::Snapshot { name: snapshot.meta.name.clone(), volume: disk.volume };
+            Ok((content, disk.spec.source.clone(), Some(disk.spec.size)))
+        }
+        _ => Err(Error::invalid("BE-1007", "spec.image excludes from_volume and from_snapshot")),
+    }
+}
+
+/// Validates the size of a volume. For the built-in pool, also that at least one host has a large enough one.
+fn check_size(view: &Cluster, size: Bytes, is_in_built_in_pool: bool) -> Result<(), Error> {
     if size < VolumeSpec::MIN_SIZE
         || size > VmSpec::MAX_DISK_SIZE
         || !size.0.is_multiple_of(VolumeSpec::SIZE_ALIGNMENT.0)
@@ -122,7 +147,7 @@ fn check_size(view: &Cluster, size: Bytes) -> Result<(), Error> {
     }
     let largest = view.hosts.values().max_by_key(|host| host.inventory.pool.capacity);
     match largest {
-        Some(host) if host.inventory.pool.capacity < size => Err(Error::new(
+        Some(host) if is_in_built_in_pool && host.inventory.pool.capacity < size => Err(Error::new(
             ErrorKind::Precondition,
             "BE-3005",
             format!(
@@ -136,7 +161,7 @@ fn check_size(view: &Cluster, size: Bytes) -> Result<(), Error> {
 }
 
 /// Checks I/O limits. With lower ones, a guest would take the disk for broken.
-fn check_limits(limits: &IoLimits) -> Result<(), Error> {
+pub(super) fn check_limits(limits: &IoLimits) -> Result<(), Error> {
     const MIN_IOPS: u64 = 10;
     const MIN_BANDWIDTH: Bytes = Bytes(64 << 10);
     /// Maximum that libvirt accepts.
@@ -161,9 +186,17 @@ pub fn update_volume(view: &Cluster, target: &Target, request: &UpdateVolume) ->
             .hint("give size_bytes, iops_limit or bandwidth_limit_bytes"));
     }
     let held = find_volume(view, target)?;
+    if let Some(vm) = held.holder.filter(|_| held.is_boot_disk()).and_then(|vm| view.vms.get(&vm)) {
+        if iops.or(bandwidth).is_some() {
+            return Err(Error::invalid("BE-1007", "a boot disk cannot have I/O limits"));
+        }
+        let new_values = CreateVm { disk_size: size, ..CreateVm::default() };
+        let request = UpdateVm { fields: vec!["disk_size_bytes".into()], new_values };
+        return super::update_vm(view, &Target::named(&target.project, vm.meta.name.as_str()), &request);
+    }
     let size = size.map(Bytes);
     if let Some(size) = size {
-        check_size(view, size)?;
+        check_size(view, size, held.storage.pool.is_none())?;
     }
     let limit =
         |asked: Option<u64>, held: Option<u64>| asked.map_or(held, |asked| Some(asked).filter(|asked| *asked > 0));
@@ -180,7 +213,36 @@ pub fn update_volume(view: &Cluster, target: &Target, request: &UpdateVolume) ->
 
 /// Apply checks whether a VM uses the volume.
 pub fn delete_volume(view: &Cluster, target: &Target) -> Result<Body, Error> {
-    Ok(Body::DeleteVolume { volume: find_volume(view, target)?.uid(), expect: target.precondition() })
+    let volume = find_volume(view, target)?;
+    if volume.is_boot_disk() {
+        let (name, reason) = (view.volume_label(&volume), "it is a boot disk, which is deleted with its VM".into());
+        return Err(Rejection::VolumeOperationRejected { name, action: "deleted".into(), reason }.into());
+    }
+    Ok(Body::DeleteVolume { volume: volume.uid(), expect: target.precondition() })
+}
+
+/// An empty `class` keeps the pool, an empty `host` the host.
+pub fn move_volume(view: &Cluster, target: &Target, class: &str, host: &str, random: u128) -> Result<Body, Error> {
+    if class.is_empty() && host.is_empty() {
+        return Err(Error::invalid("BE-1012", "the request names neither a storage class nor a host"));
+    }
+    Ok(StorageCommand::MoveVolume {
+        job: Uid::from_bits(random),
+        volume: find_volume(view, target)?.uid(),
+        class: pool::find_class(view, class)?,
+        host: find_host_uid(view, host)?,
+        expect: target.precondition(),
+    }
+    .into())
+}
+
+/// None for an empty text.
+pub(super) fn find_host_uid(view: &Cluster, text: &str) -> Result<Option<HostUid>, Error> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let host = view.host_by_name(&parse_name("host", text)?);
+    Ok(Some(host.ok_or_else(|| Rejection::NotFound { kind: "host".into(), name: text.into() })?.uid()))
 }
 
 /// Finds the volumes of a new VM. Apply checks whether other VMs use them.

@@ -43,7 +43,7 @@ impl Control {
 
     /// Proposes a change for which the VM may have to be stopped. If it was stopped just before, its host is given a
     /// moment to confirm this.
-    async fn change_stopped_vm(
+    pub(super) async fn change_stopped_vm(
         &self,
         caller: &Caller,
         target: &Target,

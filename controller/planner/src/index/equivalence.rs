@@ -246,12 +246,12 @@ fn check_guest_support(host: &Host, needed: GuestSupport) -> Result<(), Refusal>
 
 fn check_image(host: &Host, (sha256, virtual_size): (Sha256Digest, Bytes)) -> Result<(), Refusal> {
     match host.images.get(&sha256) {
-        None => Err(Refusal::ImageMissing),
         Some(ImageOnHost::Refused { reason }) => Err(Refusal::ImageRefused(reason.clone())),
         Some(ImageOnHost::Verified { virtual_size: found }) if *found != virtual_size => {
             Err(Refusal::ImageSize { expected: virtual_size, found: *found })
         }
-        Some(ImageOnHost::Verified { .. }) => Ok(()),
+        // Whether a missing image can be fetched depends on other hosts, and is checked with the volumes.
+        Some(ImageOnHost::Verified { .. }) | None => Ok(()),
     }
 }
 

@@ -12,6 +12,7 @@ fn candidate(name: &str, vms_on_host: u32) -> Candidate {
         node_count: 1,
         cache_count: 1,
         vms_on_host,
+        must_fetch_image: false,
         leftover_cpu: 4000,
         name: name.parse().unwrap(),
     }

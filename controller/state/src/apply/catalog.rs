@@ -101,10 +101,11 @@ pub(super) fn create_image(
     labels: &BTreeMap<String, String>,
     spec: ImageSpec,
 ) -> Result<Outcome, Rejection> {
-    if cluster.images.contains_key(name) {
+    if cluster.images.contains_key(name) || cluster.import_of_image(name.as_str()).is_some_and(|job| job.is_running()) {
         return Err(Rejection::NameTaken { kind: "image".into(), name: name.to_string() });
     }
     let meta = Meta { labels: labels.clone(), ..Meta::new(Name::default_project(), name.clone(), uid.0, at) };
+    super::storage::forget_import(cluster, changes, name);
     cluster.put_image(changes, Image { meta, spec });
     Ok(Outcome::Image(uid))
 }
@@ -115,6 +116,9 @@ pub(super) fn delete_image(
     name: &Name,
 ) -> Result<Outcome, Rejection> {
     let Some(image) = cluster.images.get(name) else {
+        if super::storage::forget_import(cluster, changes, name) {
+            return Ok(Outcome::Done);
+        }
         return Err(Rejection::NotFound { kind: "image".into(), name: name.to_string() });
     };
     let digest = image.spec.sha256;
@@ -122,6 +126,7 @@ pub(super) fn delete_image(
     if let Some(vm) = cluster.vms.values().find(|vm| vm.spec.images().any(is_this)) {
         return Err(Rejection::ImageInUse { name: name.clone(), vm: vm.meta.name.to_string() });
     }
+    super::storage::forget_import(cluster, changes, name);
     cluster.remove_image(changes, name);
     Ok(Outcome::Done)
 }

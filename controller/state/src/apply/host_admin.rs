@@ -97,6 +97,7 @@ pub(super) fn confirm_dead(
         let (name, liveness) = (host.meta.name.to_string(), host.liveness.to_string());
         return Err(Rejection::HostAlive { name, liveness });
     }
+    super::storage::abandon_host(cluster, changes, &host);
     let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
     let vms: Vec<Vm> = cluster.vms_on(uid).map(|vm| Vm::clone(vm)).collect();
     if vms.is_empty() && host.liveness == Liveness::Lost && host.awaiting_report_since.is_none() {
@@ -161,6 +162,12 @@ pub(super) fn remove(
     }
     let bound = cluster.vms_on(uid).count();
     let volumes = cluster.volumes.values().filter(|volume| volume.host == Some(uid)).count();
+    let snapshots = cluster
+        .storage
+        .snapshots
+        .values()
+        .filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.host == Some(uid)))
+        .count();
     let files = host.evictions.iter().filter(|held| held.is_for_volume()).count();
     let why = if bound > 0 {
         format!("{bound} VMs are placed on it")
@@ -175,6 +182,8 @@ pub(super) fn remove(
         format!("it last reported {} orphans", host.orphans.len())
     } else if volumes > 0 {
         format!("{volumes} volumes are stored on it")
+    } else if snapshots > 0 {
+        format!("{snapshots} snapshots are stored on it")
     } else if files > 0 {
         format!("its daemon must first remove the files of {files} volumes that were deleted")
     } else {
@@ -188,6 +197,7 @@ pub(super) fn remove(
         cluster.remove_orphan_placement(uid, vm);
     }
     cluster.remove_host(changes, uid);
+    super::storage::forget_host(cluster, changes, &host);
     credential::revoke_identity(cluster, changes, at, &Actor { role: ActorRole::Host, name })?;
     Ok(Outcome::Host(uid))
 }

@@ -13,11 +13,13 @@ mod project;
 mod resize;
 mod sealing;
 mod secret;
+mod storage;
 mod vm;
 mod volume;
 
 pub use network::{preview_network, preview_nics};
 pub use power::{is_confirmed_down, stays_down};
+pub(crate) use storage::release_boot_disk;
 
 use berth_model::{Revision, Timestamp};
 
@@ -133,6 +135,7 @@ fn dispatch(
         Body::CreateVm { uid, project, name, labels, annotations, spec } => {
             vm::create(cluster, changes, at, &vm::NewVm { uid: *uid, project, name, labels, annotations, spec })
         }
+        Body::Storage(command) => storage::execute(cluster, changes, command),
         Body::SetRun { vm, run, expect } => power::set_run_strategy(cluster, changes, *vm, *run, *expect),
         Body::RestartVm { vm, force, expect } => power::restart(cluster, changes, *vm, *force, *expect),
         Body::StartVm { vm, expect } => power::start(cluster, changes, *vm, *expect),

@@ -115,7 +115,7 @@ pub(super) fn adopt(
         return Err(Rejection::DoesNotFit(shortage));
     }
     volume::check_readopt(cluster, uid, host, &adopted.meta.project, &holding.disks)?;
-    if let Some(obstacle) = cluster.volume_obstacle(uid, &adopted.spec.disks, &target) {
+    if let Some(obstacle) = cluster.volume_obstacle(&adopted, &target) {
         let (name, why) = (target.meta.name.to_string(), format!("it {obstacle}"));
         return Err(Rejection::PlacementBlockedByHost { name, reason: why });
     }
@@ -220,6 +220,7 @@ fn place_vm(
     for disk in &vm.spec.disks {
         volume::set_owner(cluster, changes, disk.volume, Some(vm.uid()), Some(host));
     }
+    volume::set_owner(cluster, changes, berth_model::VolumeUid(vm.meta.uid), Some(vm.uid()), Some(host));
     // The domain may be what an eviction left there. From now on the new placement controls it.
     let listing =
         cluster.hosts.get(&host).filter(|host| host.evictions.iter().any(|held| held.vm == vm.uid())).cloned();

@@ -72,6 +72,7 @@ pub(super) fn delete(
         .iter()
         .filter(|(_, amount)| *amount > 0)
         .map(|(what, amount)| format!("{what}: {}", what.format_amount(*amount)))
+        .chain(cluster.snapshots_by_name(Some(name), None).next().map(|first| format!("snapshot {}", first.meta.name)))
         .collect();
     if !holds.is_empty() {
         return Err(Rejection::ProjectInUse { name: name.clone(), contents: holds.join(", ") });
@@ -84,6 +85,7 @@ pub(super) fn delete(
         cluster.remove_network(changes, network);
     }
     super::account::remove_project_grants(cluster, changes, name);
+    super::storage::forget_project(cluster, changes, name);
     cluster.remove_project(changes, name);
     Ok(Outcome::Done)
 }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use berth_model::vm::{Assignment, Resources, Vm, VmSpec};
 use berth_model::{Timestamp, VmUid};
 
-use super::network;
 use super::power::{check_confirmed_down, power_under_strategy};
 use super::vm::{check_resources_match_spec, find_undeleted_vm};
+use super::{network, storage};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::ledger::HostBookings;
@@ -39,6 +39,7 @@ pub(super) fn resize(
     if spec.disk_size < vm.spec.disk_size {
         return refused("a disk cannot become smaller");
     }
+    storage::check_spec_change(cluster, &vm, &spec)?;
     let host = cluster
         .hosts
         .get(&held.host)
@@ -58,6 +59,7 @@ pub(super) fn resize(
     vm.assignment = Some(Assignment { resources: resources.clone(), ..held });
     vm.spec = spec;
     vm.meta.generation = vm.meta.generation.next();
+    storage::follow_size(cluster, changes, &vm);
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))
 }

@@ -29,6 +29,10 @@ pub(super) fn check_sealing_key(cluster: &Cluster, body: &Body) -> Result<(), Re
         Body::CreateVm { spec, .. } | Body::SetSpec { spec, .. } | Body::ResizeVm { spec, .. } => {
             spec.user_data.as_ref()
         }
+        Body::Storage(command) => match &**command {
+            crate::storage::StorageCommand::CreateVm { spec, .. } => spec.user_data.as_ref(),
+            _ => None,
+        },
         Body::CreateSecret { data, .. } | Body::UpdateSecret { data, .. } => Some(data),
         Body::KeepAuthority { issuer } | Body::ReplaceAuthority { issuer, .. } => Some(&issuer.key),
         Body::ReplaceSealingKey { wrapped_key: handed, .. } => Some(handed),

@@ -15,6 +15,8 @@ mod requests;
 mod resize;
 mod sealing;
 mod secrets;
+mod storage;
+mod storage_histories;
 mod vms;
 mod volumes;
 

@@ -7,7 +7,7 @@ use berth_model::host::{Host, Inventory, Liveness, Overcommit, PciAddress, PciId
 use berth_model::vm::{Assignment, NodePages, NumaPolicy, Resources, SmtPolicy, Unplaced, Vm, VmSpec};
 use berth_model::{Epoch, Generation, HostUid, Meta, Name, Timestamp, VmUid, VolumeUid};
 
-use super::{check_revision, network, volume};
+use super::{check_revision, network, storage, volume};
 use crate::cluster::{Cluster, UnfencedReason};
 use crate::command::Precondition;
 use crate::ledger::HostBookings;
@@ -123,6 +123,7 @@ pub(super) fn set_spec(
             vm.assignment = Some(Assignment { resources, ..held.clone() });
         }
     }
+    storage::check_spec_change(cluster, &before, spec)?;
     if !has_nics {
         let cards = network::plan_nics(cluster, at, &vm, wanted, network::current_nics(cluster, &vm))?;
         vm.nics = cards.commit(cluster, changes);
@@ -131,6 +132,7 @@ pub(super) fn set_spec(
     vm.spec = spec.clone();
     vm.meta.generation = vm.meta.generation.next();
     super::power::request_confirmation(cluster, &before, &mut vm);
+    storage::follow_size(cluster, changes, &vm);
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))
 }
@@ -228,6 +230,7 @@ pub(super) fn delete(
         return Ok(Outcome::Vm(uid));
     }
     check_revision("VM", &vm.meta.name, vm.meta.revision, expect)?;
+    storage::check_no_job(cluster, VolumeUid(uid.0))?;
     super::host_admin::delete_disks_after_eviction(cluster, changes, uid);
     if vm.assignment.is_none() {
         cluster.remove_vm(changes, uid);
@@ -281,12 +284,13 @@ pub(super) fn assign(
     if let Some(shortage) = cluster.occupied_resources(host).shortage(&target.inventory, resources) {
         return Err(Rejection::DoesNotFit(shortage));
     }
-    if let Some(obstacle) = cluster.volume_obstacle(uid, &vm.spec.disks, target) {
+    if let Some(obstacle) = cluster.volume_obstacle(&vm, target) {
         return Err(not_taking(&format!("it {obstacle}")));
     }
     let mut vm = Vm::clone(&*vm);
     vm.unplaced = None;
     vm.observed = None;
+    volume::set_owner(cluster, changes, VolumeUid(uid.0), Some(uid), Some(host));
     for disk in &vm.spec.disks {
         volume::set_owner(cluster, changes, disk.volume, Some(uid), Some(host));
     }

@@ -1,8 +1,7 @@
 //! Commands about volumes (invariant: One writer per volume).
 //!
 //! A volume belongs to a VM from the command that attaches it until the VM is gone, or until its host, after it
-//! received the order to detach the volume, reports that the domain no longer has it. Volumes never leave their host.
-//! So evicted VMs that may still use a volume are looked up there.
+//! received the order to detach the volume, reports that the domain no longer has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +10,7 @@ use berth_model::vm::{DetachingDevice, Vm};
 use berth_model::volume::{Disk, DiskBus, IoLimits, Volume, VolumeSpec};
 use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
 
-use super::{check_revision, hotplug, vm};
+use super::{check_revision, hotplug, storage, vm};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::outcome::{Change, Outcome, Rejection};
@@ -32,7 +31,7 @@ pub(super) fn create(
     new: &NewVolume<'_>,
 ) -> Result<Outcome, Rejection> {
     let taken = |kind: &str, name: String| Err(Rejection::NameTaken { kind: kind.into(), name });
-    if cluster.volume_by_name(new.project, new.name).is_some() {
+    if cluster.is_volume_name_taken(new.project, new.name, new.uid) {
         return taken("volume", new.name.to_string());
     }
     // A host distinguishes the files of VMs and of volumes only by UID.
@@ -88,8 +87,13 @@ pub(super) fn update(
         let why = format!("it has {}, and a smaller disk would lose data", held.spec.size);
         return Err(volume_rejection(&held, &format!("made {} large", spec.size), why));
     }
+    if held.is_boot_disk() {
+        return Err(volume_rejection(&held, "changed", "it is a boot disk, whose size is a setting of its VM".into()));
+    }
     let more = spec.size.saturating_sub(held.spec.size);
-    if let Some(host) = held.host.and_then(|host| cluster.hosts.get(&host)) {
+    if cluster.has_storage_jobs() {
+        storage::check_growth(cluster, &held, spec.size)?;
+    } else if let Some(host) = held.host.and_then(|host| cluster.hosts.get(&host)) {
         let free = cluster.free_for_volumes(host);
         if more > free {
             let why = format!("host {} has {free} left for volumes", host.meta.name);
@@ -110,7 +114,8 @@ pub(super) fn update(
     Ok(Outcome::Volume(uid))
 }
 
-/// Deletes a volume. Its file is removed like an evicted VM: by an entry that stays until the host reports it gone.
+/// Deletes a volume. A file at the default location is removed like an evicted VM, which daemons of every release do: by
+/// an entry that stays until the host reports it gone. Other files are removed by a job.
 pub(super) fn delete(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
@@ -121,14 +126,21 @@ pub(super) fn delete(
     if let Some(holder) = held.holder {
         return Err(volume_in_use_error(cluster, &held, holder));
     }
-    if let Some(host) = held.host.and_then(|host| cluster.hosts.get(&host).cloned()) {
-        if cluster.may_have_stale_writer(&host, uid, None) {
-            let why = format!(
-                "a VM that ran on host {} may still write to it; wait until the host reports again",
-                host.meta.name
-            );
-            return Err(volume_rejection(&held, "deleted", why));
-        }
+    storage::check_no_job(cluster, uid)?;
+    if held.is_delete_protected() && cluster.has_storage_jobs() {
+        let why = "it is protected; 'berth volume unprotect' removes the protection";
+        return Err(volume_rejection(&held, "deleted", why.into()));
+    }
+    if let Some(host) = cluster.stale_writer_of(&held, None) {
+        let why = format!(
+            "a VM that ran on host {} may still write to it; wait until the host reports again",
+            host.meta.name
+        );
+        return Err(volume_rejection(&held, "deleted", why));
+    }
+    if let Some(file) = cluster.volume_file(&held).filter(|_| !held.storage.is_at_default_location()) {
+        storage::delete_file(cluster, changes, &held.meta.project, file);
+    } else if let Some(host) = held.host.and_then(|host| cluster.hosts.get(&host).cloned()) {
         let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
         let stamp = Stamp { incarnation, epoch: Epoch(cluster.revision.next().0) };
         let mut host = Host::clone(&host);
@@ -168,6 +180,7 @@ pub(super) fn attach(
             format!("VM {} has it; detach it first", vm.meta.name),
         ));
     }
+    storage::check_no_job(cluster, VolumeUid(uid.0))?;
     let disk = disk_from_volume(cluster, uid, &vm.meta.project, wish)?;
     vm.spec.disks.push(disk);
     if let Some(excess) = vm.spec.exceeded_machine_limit() {
@@ -177,7 +190,7 @@ pub(super) fn attach(
     let host = vm.assignment.as_ref().map(|held| held.host);
     if let Some(target) = host.and_then(|host| cluster.hosts.get(&host)) {
         // Only the new volume can be an obstacle, because the others are already stored there.
-        if let Some(obstacle) = cluster.volume_obstacle(uid, &vm.spec.disks, target) {
+        if let Some(obstacle) = cluster.volume_obstacle(&vm, target) {
             let volume = find_volume(cluster, wanted, Precondition::default())?;
             let why = format!("the VM's host {} {obstacle}", target.meta.name);
             return Err(volume_rejection(&volume, &format!("attached to VM {}", vm.meta.name), why));
@@ -205,6 +218,7 @@ pub(super) fn detach(
         let name = cluster.volumes.get(&volume).map_or_else(|| volume.to_string(), |held| held.meta.name.to_string());
         return Err(Rejection::NotFound { kind: format!("disk of VM {}", vm.meta.name), name });
     };
+    storage::check_no_job(cluster, VolumeUid(uid.0))?;
     vm.spec.disks.remove(at);
     hotplug::count_device_change(&mut vm);
     if vm.assignment.is_some() {
@@ -222,8 +236,9 @@ fn disk_from_volume(cluster: &Cluster, vm: VmUid, project: &Name, wish: DiskRequ
     if volume.meta.project != *project {
         return Err(Rejection::NotFound { kind: "volume".into(), name: volume.meta.name.to_string() });
     }
+    storage::check_no_job(cluster, wish.volume)?;
     match volume.holder {
-        Some(holder) if holder != vm => Err(volume_in_use_error(cluster, &volume, holder)),
+        Some(holder) if holder != vm || volume.is_boot_disk() => Err(volume_in_use_error(cluster, &volume, holder)),
         Some(_) | None => Ok(Disk {
             volume: wish.volume,
             name: volume.meta.name,
@@ -253,7 +268,8 @@ pub(super) fn disks_of_new_vm(
     asked.iter().map(disk).collect()
 }
 
-/// Sets the VM that has a volume. `host` is where the volume is stored from now on, unless it already has a host.
+/// Sets the VM that has a volume. `host` is where the volume is stored from now on, unless it already has a host
+/// or its pool is shared.
 pub(super) fn set_owner(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
@@ -262,7 +278,9 @@ pub(super) fn set_owner(
     host: Option<HostUid>,
 ) {
     if let Some(held) = cluster.volumes.get(&uid) {
-        let volume = Volume { holder, host: held.host.or(host), ..Volume::clone(held) };
+        let is_local = !cluster.is_shared_pool(held.storage.pool_name());
+        let mut volume = Volume { holder, host: held.host.or(host).filter(|_| is_local), ..Volume::clone(held) };
+        volume.storage.next_host = None;
         if volume != **held {
             cluster.put_volume(changes, volume);
         }

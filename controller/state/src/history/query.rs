@@ -8,6 +8,7 @@ use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::network::Network;
 use berth_model::project::Project;
 use berth_model::secret::Secret;
+use berth_model::storage::{Job, Pool, Snapshot, StorageClass};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{Actor, Name, Revision, Timestamp};
@@ -55,6 +56,10 @@ pub enum StoredObject {
     Token(Box<Token>),
     Authority(Box<Authority>),
     Secret(Box<Secret>),
+    Pool(Box<Pool>),
+    StorageClass(Box<StorageClass>),
+    Snapshot(Box<Snapshot>),
+    Job(Box<Job>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -84,6 +89,10 @@ impl PastObject {
             StoredObject::Token(held) => &held.meta,
             StoredObject::Authority(held) => &held.meta,
             StoredObject::Secret(held) => &held.meta,
+            StoredObject::Pool(pool) => &pool.meta,
+            StoredObject::StorageClass(class) => &class.meta,
+            StoredObject::Snapshot(snapshot) => &snapshot.meta,
+            StoredObject::Job(job) => &job.meta,
         };
         meta.created_at
     }
@@ -254,6 +263,10 @@ pub fn object_at(
         StoredObject::Token(token) => token.meta.revision = its_revision,
         StoredObject::Authority(authority) => authority.meta.revision = its_revision,
         StoredObject::Secret(secret) => secret.meta.revision = its_revision,
+        StoredObject::Pool(pool) => pool.meta.revision = its_revision,
+        StoredObject::StorageClass(class) => class.meta.revision = its_revision,
+        StoredObject::Snapshot(snapshot) => snapshot.meta.revision = its_revision,
+        StoredObject::Job(job) => job.meta.revision = its_revision,
     }
     Ok(Some(PastObject { object, created_by_change: by, ended_by_change: ended }))
 }
@@ -269,6 +282,16 @@ pub(super) fn find_current<'a>(cluster: &'a Cluster, asked: &ObjectKey<'_>) -> O
         ObjectKind::Account => cluster.accounts.get(asked.name).map(|held| ObjectRef::Account(held)),
         ObjectKind::Role => cluster.roles.get(asked.name).map(|held| ObjectRef::Role(held)),
         ObjectKind::Secret => cluster.secret(asked.project, asked.name).map(|held| ObjectRef::Secret(held)),
+        ObjectKind::Pool => cluster.storage.pools.get(asked.name).map(|pool| ObjectRef::Pool(pool)),
+        ObjectKind::StorageClass => cluster.storage.classes.get(asked.name).map(|class| ObjectRef::StorageClass(class)),
+        ObjectKind::Snapshot => {
+            cluster.snapshot(asked.project, asked.name).map(|snapshot| ObjectRef::Snapshot(snapshot))
+        }
+        ObjectKind::Job => {
+            let job =
+                asked.name.as_str().parse::<berth_model::Uid>().ok().and_then(|uid| cluster.storage.jobs.get(&uid));
+            job.filter(|job| job.meta.project == *asked.project).map(|job| ObjectRef::Job(job))
+        }
         ObjectKind::Token => cluster.tokens.get(asked.name).map(|held| ObjectRef::Token(held)),
         ObjectKind::Authority => cluster
             .authority

@@ -48,6 +48,7 @@ enum Body {
         addresses: Vec<Option<[u8; 4]>>,
         body: Box<Self>,
     },
+    Storage(Box<super::storage::Command>),
 }
 
 /// Whether version 1 cannot represent the batch, or members that know only version 1 must not read beyond it.
@@ -93,6 +94,7 @@ impl StoredForm<command::Body> for Body {
             command::Body::RenameVm { vm, name, expect } => {
                 Self::RenameVm { vm, name, expect: StoredForm::to_stored(expect) }
             }
+            command::Body::Storage(command) => Self::Storage(Box::new(StoredForm::to_stored(*command))),
             earlier => Self::Earlier(Box::new(StoredForm::to_stored(earlier))),
         };
         if addresses.iter().all(Option::is_none) {
@@ -112,6 +114,7 @@ impl StoredForm<command::Body> for Body {
                 expect: expect.into_model(),
             },
             Self::RenameVm { vm, name, expect } => command::Body::RenameVm { vm, name, expect: expect.into_model() },
+            Self::Storage(command) => command::Body::Storage(Box::new((*command).into_model())),
             Self::Earlier(earlier) => (*earlier).into_model(),
             Self::WithAddresses { addresses, body } => {
                 let mut body: command::Body = (*body).into_model();

@@ -7,6 +7,7 @@
 
 mod batch_v2;
 mod seed_data;
+mod storage;
 mod stored;
 mod v1;
 mod v2;
@@ -26,10 +27,12 @@ use berth_model::project::Project;
 use berth_model::secret::Secret;
 use berth_model::session::PlacedVm;
 use berth_model::vm::Vm;
-use berth_model::volume::Volume;
 use berth_model::{HostUid, RequestId};
 
 pub use seed_data::{decode_seed_data, encode_seed_data};
+pub(crate) use storage::{
+    encode_class, encode_disk_snapshot, encode_job, encode_pool, encode_pools_on_host, encode_volume,
+};
 
 use crate::cluster::Cluster;
 use crate::command::{Batch, Body};
@@ -61,6 +64,11 @@ mod kind {
     pub(super) const SNAPSHOT_AUTHORITY: u16 = 0x0212;
     pub(super) const SNAPSHOT_ACCESS_LOG: u16 = 0x0213;
     pub(super) const SNAPSHOT_SECRET: u16 = 0x0214;
+    pub(super) const SNAPSHOT_POOL: u16 = 0x0215;
+    pub(super) const SNAPSHOT_STORAGE_CLASS: u16 = 0x0216;
+    pub(super) const SNAPSHOT_DISK_SNAPSHOT: u16 = 0x0217;
+    pub(super) const SNAPSHOT_JOB: u16 = 0x0218;
+    pub(super) const SNAPSHOT_POOLS_ON_HOST: u16 = 0x0219;
     pub(super) const SNAPSHOT_END: u16 = 0x02ff;
     /// Within an encrypted value.
     pub(super) const SEED_DATA: u16 = 0x0501;
@@ -171,7 +179,9 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<Cluster, RecordError> {
             }
             break;
         }
-        if !v2::insert_v2_record(&mut cluster, record.kind, &record.body)? {
+        if !v2::insert_v2_record(&mut cluster, record.kind, &record.body)?
+            && !storage::insert_object(&mut cluster, record.kind, &record.body)?
+        {
             v1::insert_object(&mut cluster, record.kind, &record.body)?;
         }
         records += 1;
@@ -283,10 +293,6 @@ pub(crate) fn encode_authority(authority: Authority) -> Vec<u8> {
 
 pub(crate) fn encode_secret(secret: Secret) -> Vec<u8> {
     v1::encode_secret(secret)
-}
-
-pub(crate) fn encode_volume(volume: Volume) -> Vec<u8> {
-    v1::encode_volume(volume)
 }
 
 /// Bytes of a proposal for the digest.

@@ -1,6 +1,7 @@
 //! Stored records stay readable: golden files with every record, and with every variant of every enum.
 
 pub(super) mod samples;
+mod storage;
 
 use std::sync::Arc;
 

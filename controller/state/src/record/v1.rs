@@ -1,6 +1,7 @@
 //! Version 1 of every record, as release 0.1 wrote it. Golden tests fix the bytes: they never change.
 
 mod history;
+mod partial;
 mod snapshot;
 
 use std::collections::BTreeMap;
@@ -29,9 +30,10 @@ pub(super) use history::{
     decode_body, decode_history, decode_orphan_placement, encode_account, encode_answered_request, encode_authority,
     encode_history, encode_host, encode_image, encode_instance_type, encode_network, encode_orphan_placement,
     encode_other_state, encode_preference, encode_project, encode_proposal, encode_role, encode_secret, encode_token,
-    encode_vm, encode_volume,
+    encode_vm, to_postcard,
 };
 
+pub(super) use partial::{NicSpec, Report, Volume};
 pub(super) use snapshot::{decode_snapshot_end, encode_snapshot_end, insert_object, write_objects};
 
 pub(super) const VERSION: u16 = 1;
@@ -97,7 +99,11 @@ stored_enum! {
         NoSuchDevice(device: PciAddress),
         DeviceTaken { device: PciAddress, by: VmUid },
     }
-    Outcome = outcome::Outcome { Done, Vm(uid: VmUid), Image(uid: ImageUid), Host(uid: HostUid), Volume(uid: VolumeUid) }
+    Outcome = outcome::Outcome {
+        Done, Vm(uid: VmUid), Image(uid: ImageUid), Host(uid: HostUid), Volume(uid: VolumeUid),
+        // Only since cluster version 2.
+        Job(uid: Uid),
+    }
     Rejection = outcome::Rejection {
         AlreadyBootstrapped,
         NotBootstrapped,
@@ -143,6 +149,9 @@ stored_enum! {
         TokenRefused { reason: Text },
         AuthorityUnchanged { reason: Text },
         SealedWithOldKey,
+        // Only since cluster version 2.
+        StorageRefused { reason: String },
+        JobRunning { job: Uid, description: String },
     }
     Body = command::Body {
         Bootstrap { cluster: ClusterId, version: u32 },
@@ -223,7 +232,7 @@ stored_enum! {
         },
         UpdateSecret { uid: Uid, project: Name, name: Name, size: Bytes, data: Sealed, expect: Expect },
         DeleteSecret { project: Name, name: Name, expect: Expect },
-    }; later { RaiseClusterVersion, ResizeVm, RenameVm }
+    }; later { RaiseClusterVersion, ResizeVm, RenameVm, Storage }
 }
 
 stored_struct! {
@@ -349,7 +358,6 @@ stored_struct! {
     }
     IoLimits = model::volume::IoLimits { iops: Option<u64>, bandwidth: Option<Bytes> }
     VolumeSpec = model::volume::VolumeSpec { size: Bytes, source: VolumeSource, limits: IoLimits }
-    Volume = model::volume::Volume { meta: Meta, spec: VolumeSpec, host: Option<HostUid>, holder: Option<VmUid> }
     Disk = model::volume::Disk { volume: VolumeUid, name: Name, bus: DiskBus, read_only: bool, spec: VolumeSpec }
     VmSpec = model::vm::VmSpec {
         instance_type: Option<Name>,
@@ -515,71 +523,12 @@ impl StoredForm<MacAddress> for [u8; 6] {
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::record) struct Selector(Vec<Requirement>);
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(in crate::record) struct NicSpec {
-    network: Name,
-    mac: Option<[u8; 6]>,
-}
-
-/// Without the requested address: a VM's record never has one, and a command that has one is written in version 2.
-impl StoredForm<model::vm::NicSpec> for NicSpec {
-    fn to_stored(living: model::vm::NicSpec) -> Self {
-        let model::vm::NicSpec { network, mac, v4: _ } = living;
-        Self { network, mac: StoredForm::to_stored(mac) }
-    }
-    fn into_model(self) -> model::vm::NicSpec {
-        let Self { network, mac } = self;
-        model::vm::NicSpec { network, mac: mac.into_model(), v4: None }
-    }
-}
-
 impl StoredForm<placement::Selector> for Selector {
     fn to_stored(living: placement::Selector) -> Self {
         Self(StoredForm::to_stored(living.0))
     }
     fn into_model(self) -> placement::Selector {
         placement::Selector(self.0.into_model())
-    }
-}
-
-/// Orphan placements have a command of their own, and are not part of this record.
-#[derive(Debug, Serialize, Deserialize)]
-pub(in crate::record) struct Report {
-    number: u64,
-    full: bool,
-    inventory: Option<Inventory>,
-    conditions: Option<Vec<Condition>>,
-    images: Vec<(Sha256Digest, Option<ImageOnHost>)>,
-    vms: Vec<(VmUid, VmReport)>,
-    orphans: Option<Vec<Orphan>>,
-}
-
-impl StoredForm<model::session::Report> for Report {
-    fn to_stored(living: model::session::Report) -> Self {
-        let model::session::Report { number, full, inventory, conditions, images, vms, orphans, orphan_placements: _ } =
-            living;
-        Self {
-            number,
-            full,
-            inventory: StoredForm::to_stored(inventory),
-            conditions: StoredForm::to_stored(conditions),
-            images: StoredForm::to_stored(images),
-            vms: StoredForm::to_stored(vms),
-            orphans: StoredForm::to_stored(orphans),
-        }
-    }
-    fn into_model(self) -> model::session::Report {
-        let Self { number, full, inventory, conditions, images, vms, orphans } = self;
-        model::session::Report {
-            number,
-            full,
-            inventory: inventory.into_model(),
-            conditions: conditions.into_model(),
-            images: images.into_model(),
-            vms: vms.into_model(),
-            orphans: orphans.into_model(),
-            orphan_placements: Vec::new(),
-        }
     }
 }
 

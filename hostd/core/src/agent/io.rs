@@ -12,6 +12,7 @@ use berth_model::{BootId, Name, VmUid};
 
 use crate::backend::{BackendError, ObservedDomain};
 use crate::clock::BootTime;
+use crate::history::FullPool;
 use crate::ledger::{EntryRefusal, LedgerRecord};
 use crate::session::ConnectionId;
 use crate::step::Step;
@@ -67,6 +68,8 @@ pub enum Input {
     Conditions(Vec<Condition>),
     /// All image files that were checked so far.
     Images(BTreeMap<Sha256Digest, ImageOnHost>),
+    /// A guest is paused because a pool is full. Repeated every few seconds while that lasts.
+    PoolFull(VmUid, FullPool),
     /// The machine is shutting down or rebooting. Answered by [`Output::VmsShutDown`].
     HostShutdown,
     /// The daemon is stopping: no more steps and no session. VMs keep running.

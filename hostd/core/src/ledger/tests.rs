@@ -1,4 +1,5 @@
 use berth_model::session::{Absent, DesiredEntry};
+use berth_model::storage::VmStorage;
 use berth_model::{BootId, Incarnation, Stamp, Term};
 use proptest::prelude::*;
 
@@ -49,7 +50,8 @@ fn ended_placement_cannot_return() {
 #[test]
 fn entry_for_another_host_is_rejected() {
     let host = "host2".parse().unwrap();
-    let other = Present { host, desired: desired_vm(1, 5), seed_data: SeedData::default() };
+    let other =
+        Present { host, desired: desired_vm(1, 5), seed_data: SeedData::default(), storage: VmStorage::default() };
     let accepted = empty_ledger().accept_desired_set(&[DesiredEntry::Present(Box::new(other))]);
     assert!(matches!(accepted.refused[..], [EntryRefusal::OtherHost { .. }]));
 }

@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use berth_model::Bytes;
 use berth_model::image::ImageOnHost;
 use berth_model::session::{Absent, DesiredEntry};
+use berth_model::storage::VmStorage;
 use berth_model::testing::{empty_volume_spec, volume_uid};
 use berth_model::vm::{DomainState, StopReason};
 use berth_model::volume::{Disk, DiskBus};
@@ -22,6 +23,7 @@ use crate::testing::{
 struct Host {
     entries: BTreeMap<VmUid, LedgerEntry>,
     orphaned: BTreeMap<VmUid, DesiredVm>,
+    storage: BTreeMap<VmUid, VmStorage>,
     start_lease: StartLease,
     scan: Option<Scan>,
     images: Option<BTreeMap<Sha256Digest, ImageOnHost>>,
@@ -37,6 +39,7 @@ impl Host {
         Self {
             entries: ledger.entries().clone(),
             orphaned: BTreeMap::new(),
+            storage: ledger.entries().keys().map(|vm| (*vm, VmStorage::default())).collect(),
             start_lease: StartLease { expires_at: Some(BootTime::from_millis(100_000)), desired_set_confirmed: true },
             scan: Some(Scan::new(10, Some(cluster()), domains)),
             images: Some(images()),
@@ -56,6 +59,7 @@ impl Host {
             cluster: Some(cluster()),
             entries: &self.entries,
             orphaned: &self.orphaned,
+            storage: &self.storage,
             seed_data: &BTreeMap::new(),
             start_lease: self.start_lease,
             host_shuts_down: false,
@@ -130,6 +134,7 @@ fn domain_without_entry_is_only_an_orphan() {
         cluster: Some(cluster()),
         entries: &host.entries,
         orphaned: &host.orphaned,
+        storage: &host.storage,
         seed_data: &BTreeMap::new(),
         start_lease: host.start_lease,
         host_shuts_down: false,
@@ -371,4 +376,37 @@ fn domain_spec_matches_placement() {
     assert_eq!(domain.resources, placed.resources);
     assert_eq!((domain.cpus, domain.memory, domain.page_size), (1, placed.memory, placed.tuning.pages));
     assert_eq!(domain.metadata, crate::testing::domain_metadata(1, 5));
+}
+
+#[test]
+fn disks_are_opened_only_when_located_and_without_job() {
+    let mut with_volume = desired_vm(1, 5);
+    let (name, spec) = ("data".parse().unwrap(), empty_volume_spec(Bytes::gib(1)));
+    with_volume.placed.disks = vec![Disk { volume: volume_uid(1), name, bus: DiskBus::Virtio, read_only: false, spec }];
+    for (entry, domain, step) in [
+        (always_entry(1, 5), stopped_domain(1, 5), "prepare"),
+        (restarted_entry(1, 5, 1), running_domain(1, 5), "shutdown"),
+        (present_entry(with_volume), running_domain(1, 5), "plug"),
+    ] {
+        let mut host = Host::new(&[entry], vec![domain]);
+        assert_eq!(host.step_names(), [step]);
+        host.storage.get_mut(&vm(1)).unwrap().job = Some("job".parse().unwrap());
+        assert_eq!((host.step_names(), host.note_reason()), (vec![], Some("StorageJob")), "{step}");
+        host.storage.clear();
+        assert_eq!((host.step_names(), host.note_reason()), (vec![], Some("AwaitsPermission")), "{step}");
+    }
+}
+
+#[test]
+fn guest_resumes_when_its_pool_has_space_again() {
+    let host = |has_space, is_pause_requested| {
+        let mut desired = desired_vm(1, 5);
+        desired.power.paused = is_pause_requested;
+        let full_pool = Some(crate::history::FullPool { volume: volume_uid(1), has_space });
+        Host::new(&[present_entry(desired)], vec![observed_domain(1, 5, DomainState::Paused)])
+            .with_progress(VmProgress { full_pool, ..VmProgress::default() })
+    };
+    assert_eq!((host(false, false).step_names(), host(false, false).note_reason()), (vec![], Some("PoolFull")));
+    assert_eq!(host(true, false).step_names(), ["resume"]);
+    assert_eq!(host(true, true).plan().steps, []);
 }

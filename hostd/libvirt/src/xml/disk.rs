@@ -31,12 +31,59 @@ pub struct VolumeFile {
     pub path: PathBuf,
     /// The backing image, if the volume was created from one.
     pub base_image: Option<BaseImage>,
+    pub kind: DiskKind,
+    /// In bytes: 512 or 4096.
+    pub sector_size: u32,
+    pub io_support: HostIoSupport,
+}
+
+/// How the data of a disk is stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskKind {
+    Qcow2File,
+    /// A logical volume or a LUN.
+    RawDevice,
+}
+
+impl DiskKind {
+    fn format(self) -> &'static str {
+        match self {
+            Self::Qcow2File => DiskFormat::Qcow2.name(),
+            Self::RawDevice => DiskFormat::Raw.name(),
+        }
+    }
+
+    fn disk(self) -> Element {
+        Element::new("disk").attr(
+            "type",
+            match self {
+                Self::Qcow2File => "file",
+                Self::RawDevice => "block",
+            },
+        )
+    }
+
+    fn source(self, path: &Path) -> Result<Element, RenderError> {
+        match self {
+            Self::Qcow2File => source(path),
+            Self::RawDevice => Ok(Element::new("source").attr("dev", require_absolute(path)?)),
+        }
+    }
+}
+
+/// Renders the target of a mirror. QEMU needs the size of the source, so only `length` bytes of a larger device are used.
+pub(crate) fn mirror_target(file: &VolumeFile, length: Option<u64>) -> Result<String, RenderError> {
+    let slice = |length| Element::new("slice").attr("type", "storage").attr("offset", 0).attr("size", length);
+    let source =
+        file.kind.source(&file.path)?.children(length.map(|length| Element::new("slices").child(slice(length))));
+    let driver = Element::new("driver").attr("type", file.kind.format());
+    Ok(file.kind.disk().child(driver).child(source).child(backing(file.base_image.as_ref())?).render()?)
 }
 
 /// I/O features that work on this host.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HostIoSupport {
-    /// Whether `O_DIRECT` works in the volumes directory.
+    /// Whether `O_DIRECT` works in the disk's pool.
     pub direct_io: bool,
     /// Whether the kernel accepts `io_uring` requests.
     pub io_uring: bool,
@@ -53,10 +100,10 @@ impl HostIoSupport {
         }
     }
 
-    fn driver(self, capabilities: &Capabilities) -> Element {
+    fn driver(self, kind: DiskKind, capabilities: &Capabilities) -> Element {
         Element::new("driver")
             .attr("name", "qemu")
-            .attr("type", DiskFormat::Qcow2.name())
+            .attr("type", kind.format())
             .attr("cache", if self.direct_io { "none" } else { "writeback" })
             .attr("io", self.io_mode(capabilities))
             .attr("discard", "unmap")
@@ -93,12 +140,11 @@ pub(crate) struct DiskSlot<'a> {
 pub(crate) fn volume_disk(
     disk: &Disk,
     file: &VolumeFile,
-    access: HostIoSupport,
     capabilities: &Capabilities,
     seat: DiskSlot<'_>,
 ) -> Result<Element, RenderError> {
     let features = capabilities.disk;
-    let driver = access.driver(capabilities);
+    let driver = file.io_support.driver(file.kind, capabilities);
     let (bus, driver) = match disk.bus {
         DiskBus::Virtio => {
             let driver = driver.attr_if(features.iothread && seat.iothread > 0, "iothread", seat.iothread).attr_if(
@@ -110,17 +156,25 @@ pub(crate) fn volume_disk(
         }
         DiskBus::Scsi => ("scsi", driver),
     };
-    Ok(Element::new("disk")
-        .attr("type", "file")
+    Ok(file
+        .kind
+        .disk()
         .attr("device", "disk")
         .child(driver)
-        .child(source(&file.path)?)
+        .child(file.kind.source(&file.path)?)
         .child(backing(file.base_image.as_ref())?)
         .child(Element::new("target").attr("dev", seat.target).attr("bus", bus))
+        .children(block_io(file.sector_size))
         .children(io_tune(disk.spec.limits))
         .children(disk.read_only.then(|| Element::new("readonly")))
         .child(Element::with_text("serial", disk.volume))
         .child(Element::new("alias").attr("name", alias(disk.volume))))
+}
+
+fn block_io(sector_size: u32) -> Option<Element> {
+    let element =
+        Element::new("blockio").attr("logical_block_size", sector_size).attr("physical_block_size", sector_size);
+    (sector_size != 512).then_some(element)
 }
 
 fn io_tune(limits: IoLimits) -> Option<Element> {
@@ -184,20 +238,22 @@ pub(super) fn main_disk(
     if !features.queues && spec.queues > 1 {
         degraded.push(format!("The disk has one queue instead of {}: QEMU does not support more.", spec.queues));
     }
-    let driver = files.io_support.driver(capabilities).attr_if(iothreads.for_main_disk == 1, "iothread", 1).attr_if(
-        features.queues,
-        "queues",
-        spec.queues,
-    );
+    let driver = files
+        .io_support
+        .driver(files.disk_kind, capabilities)
+        .attr_if(iothreads.for_main_disk == 1, "iothread", 1)
+        .attr_if(features.queues, "queues", spec.queues);
     let mapped = (1..=iothreads.for_main_disk).map(|id| Element::new("iothread").attr("id", id));
     let driver = driver.children((iothreads.for_main_disk > 1).then(|| Element::new("iothreads").children(mapped)));
-    Ok(Element::new("disk")
-        .attr("type", "file")
+    Ok(files
+        .disk_kind
+        .disk()
         .attr("device", "disk")
         .child(driver)
-        .child(source(&files.disk)?)
+        .child(files.disk_kind.source(&files.disk)?)
         .child(backing(files.base_image.as_ref())?)
         .child(Element::new("target").attr("dev", "vda").attr("bus", "virtio"))
+        .children(block_io(files.sector_size))
         .child(Element::with_text("serial", spec.metadata.vm))
         .child(Element::new("boot").attr("order", 1)))
 }

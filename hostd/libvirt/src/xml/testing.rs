@@ -98,6 +98,7 @@ pub(crate) fn pinned_spec(accelerator: Accelerator, threads: &[u32], memory: &[(
         devices: Vec::new(),
         pcie_ports: 2,
         accelerator,
+        locations: berth_host::step::DiskLocations::new(),
         seed_data: SeedData::default(),
     }
 }
@@ -130,6 +131,8 @@ pub(crate) fn files() -> VmFiles {
             path: Path::new("/var/lib/berth/images").join(Sha256Digest([7; 32]).to_string()),
             format: DiskFormat::Qcow2,
         }),
+        disk_kind: super::DiskKind::Qcow2File,
+        sector_size: 512,
         io_support: HostIoSupport { direct_io: true, io_uring: true },
         volumes: Vec::new(),
         nvram: "/var/lib/berth/volumes/0123456789abcdefghjk.nvram".into(),

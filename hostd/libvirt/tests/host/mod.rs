@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 
 use berth_host::step::{DomainMetadata, DomainSpec};
 use berth_libvirt::{
-    BaseImage, Capabilities, DiskFormat, HostIoSupport, LibvirtBackend, Options, TapDevices, TpmStatePolicy, VmFiles,
+    BaseImage, Capabilities, DiskFormat, DiskKind, HostIoSupport, LibvirtBackend, Options, TapDevices, TpmStatePolicy,
+    VmFiles,
 };
 use berth_model::host::{NodeId, ThreadId};
 use berth_model::image::Sha256Digest;
@@ -130,6 +131,8 @@ impl TestLibvirt {
         let files = VmFiles {
             disk,
             base_image: Some(BaseImage { path: base, format: DiskFormat::Raw }),
+            disk_kind: DiskKind::Qcow2File,
+            sector_size: 512,
             io_support: HostIoSupport { direct_io: true, io_uring: true },
             volumes: Vec::new(),
             nvram: self.root.join("files").join(format!("{vm}.nvram")),
@@ -233,6 +236,7 @@ fn spec(vm: VmUid) -> DomainSpec {
         devices: Vec::new(),
         pcie_ports: 8,
         accelerator: Accelerator::Tcg,
+        locations: berth_host::step::DiskLocations::new(),
         seed_data: SeedData::default(),
     }
 }

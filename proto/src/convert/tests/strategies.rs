@@ -580,11 +580,8 @@ pub(super) fn desired_entry() -> BoxedStrategy<DesiredEntry> {
         vendor_data,
         network_config,
     });
-    let present = (uid(), desired, seed_data).prop_map(|(host, desired, seed_data)| Present {
-        host: HostUid(host),
-        desired,
-        seed_data,
-    });
+    let present = (uid(), desired, seed_data, super::host_storage::vm_storage())
+        .prop_map(|(host, desired, seed_data, storage)| Present { host: HostUid(host), desired, seed_data, storage });
     prop_oneof![
         present.prop_map(|present| DesiredEntry::Present(Box::new(present))),
         (uid(), stamp(), any::<bool>()).prop_map(|(vm, stamp, with_disk)| DesiredEntry::Absent(Absent {

@@ -17,7 +17,9 @@ fn install_on(release: &str) {
         shell.arg(root.path()).args(["bash", "-ec", script]).env("DEBIAN_FRONTEND", "noninteractive");
         shell
     };
-    let [unpack, verify, install] = &documented_commands("Without a network")[..] else { panic!("three commands") };
+    let [unpack, verify, install] = &documented_commands("install.md", "Without a network")[..] else {
+        panic!("three commands")
+    };
     // No service starts, and dpkg does not wait for the disk.
     output(&mut offline(
         "printf '#!/bin/sh\\nexit 101\\n' > /usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d

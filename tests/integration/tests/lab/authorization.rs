@@ -76,10 +76,11 @@ fn invalid_write() -> v1::Write {
     v1::Write { request_id: "none".to_owned(), ..v1::Write::default() }
 }
 
-/// Every method, with its audience and a request for an object in the project.
+/// Every method, with its audience and a request for an object in the project. `jobs` has a job of each project.
 #[expect(clippy::too_many_lines, reason = "a table with a row for each method")]
 #[expect(clippy::needless_update, reason = "some rows set all fields of a request")]
-fn method_cases(project: &str, unique: &str) -> Vec<MethodCase> {
+fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> Vec<MethodCase> {
+    let job = jobs.get(project).cloned().unwrap_or_default();
     let (write, project) = (conflicting_write(), project.to_owned());
     let (vm, volume, network) = (|| "web".to_owned(), || "data".to_owned(), || "lan".to_owned());
     let new = || format!("new-{unique}");
@@ -172,6 +173,30 @@ fn method_cases(project: &str, unique: &str) -> Vec<MethodCase> {
             Operators,
             DeleteVolumeRequest { write: Some(write.clone()), project: project.clone(), name: volume() }
         ),
+        of_vm!("VmService/MoveVm", Operators, MoveVmRequest),
+        row!("VmService/CloneVm", Operators, CloneVmRequest { project: project.clone() }),
+        of_vm!("VolumeService/MoveVolume", Operators, MoveVolumeRequest),
+        of_vm!("VolumeService/ProtectVolume", Operators, ProtectVolumeRequest),
+        row!("SnapshotService/CreateSnapshot", Operators, CreateSnapshotRequest { project: project.clone() }),
+        row!("SnapshotService/GetSnapshot", Readers, GetSnapshotRequest { project: project.clone(), name: new() }),
+        row!("SnapshotService/ListSnapshots", Readers, ListSnapshotsRequest { project: project.clone() }),
+        of_vm!("SnapshotService/RestoreSnapshot", Operators, RestoreSnapshotRequest),
+        of_vm!("SnapshotService/DeleteSnapshot", Operators, DeleteSnapshotRequest),
+        row!("SnapshotService/ExportSnapshot", Operators, ExportSnapshotRequest { project: project.clone() }),
+        row!("JobService/GetJob", Readers, GetJobRequest { project: project.clone(), name: job.clone() }),
+        row!("JobService/ListJobs", Readers, ListJobsRequest { project: project.clone() }),
+        row!("JobService/CancelJob", Operators, CancelJobRequest { project: project.clone(), name: job.clone() }),
+        row!("PoolService/CreatePool", ClusterAdmins, CreatePoolRequest {}),
+        row!("PoolService/GetPool", ClusterReaders, GetPoolRequest { name: "local".to_owned() }),
+        row!("PoolService/ListPools", ClusterReaders, ListPoolsRequest {}),
+        row!("PoolService/UpdatePool", ClusterAdmins, UpdatePoolRequest { name: new() }),
+        row!("PoolService/DeletePool", ClusterAdmins, DeletePoolRequest { name: new() }),
+        row!("PoolService/CreateStorageClass", ClusterOperators, CreateStorageClassRequest {}),
+        row!("PoolService/ListStorageClasses", Members, ListStorageClassesRequest {}),
+        row!("PoolService/UpdateStorageClass", ClusterOperators, UpdateStorageClassRequest { name: new() }),
+        row!("PoolService/DeleteStorageClass", ClusterOperators, DeleteStorageClassRequest { name: new() }),
+        row!("ImageService/ImportImage", ClusterOperators, ImportImageRequest {}),
+        row!("ImageService/UploadImage", ClusterOperators, UploadImageRequest {}),
         row!("NetworkService/ListNetworks", Readers, ListNetworksRequest { project: project.clone() }),
         row!("NetworkService/GetNetwork", Readers, GetNetworkRequest { project: project.clone(), name: network() }),
         row!("NetworkService/CreateNetwork", Admins, CreateNetworkRequest { project: project.clone(), name: new() }),
@@ -379,15 +404,17 @@ fn method_cases(project: &str, unique: &str) -> Vec<MethodCase> {
 fn methods() -> Vec<String> {
     let files = prost_types::FileDescriptorSet::decode(berth_proto::DESCRIPTORS).unwrap().file;
     let services = files.iter().flat_map(|file| &file.service);
-    // These services are served by hosts, only to controllers.
-    let served = services
-        .filter(|service| !["HostAccessService", "HostSystemService", "HostUsageService"].contains(&service.name()));
+    // These services are served by hosts.
+    let of_hosts =
+        ["HostAccessService", "HostStorageService", "HostSystemService", "HostTransferService", "HostUsageService"];
+    let served = services.filter(|service| !of_hosts.contains(&service.name()));
     served.flat_map(|of| of.method.iter().map(|method| format!("{}/{}", of.name(), method.name()))).collect()
 }
 
 #[test]
 fn every_api_method_has_a_row() {
-    let mut rows: Vec<String> = method_cases("own", "x").into_iter().map(|(method, ..)| method.to_owned()).collect();
+    let mut rows: Vec<String> =
+        method_cases("own", "x", &BTreeMap::new()).into_iter().map(|(method, ..)| method.to_owned()).collect();
     let mut methods = methods();
     rows.sort();
     methods.sort();
@@ -398,11 +425,13 @@ fn every_api_method_has_a_row() {
 async fn roles_allow_only_the_listed_methods() {
     let world = World::up(0).await;
     world.create_image_without_file().await;
-    let cli = world.cli();
+    let (cli, mut jobs) = (world.cli(), BTreeMap::new());
     for project in ["own", "foreign"] {
         cli.run_ok(&["project", "create", project]).await;
         cli.run_ok(&["network", "create", "lan", "--project", project]).await;
         cli.run_ok(&["volume", "create", "data", "--size", "1MiB", "--project", project]).await;
+        let job = cli.run_json(&["volume", "move", "data", "--class", "local", "--project", project]).await;
+        jobs.insert(project, job["metadata"]["uid"].as_str().unwrap().to_owned());
         let vm = ["vm", "create", "web", "--image", "tiny", "--cpus", "1", "--memory", "64MiB", "--no-wait"];
         cli.run_ok(&[&vm[..], &["--project", project]].concat()).await;
     }
@@ -419,7 +448,7 @@ async fn roles_allow_only_the_listed_methods() {
         cli.run_ok(&["account", "create", &called, "--role", &format!("{role}{project}")]).await;
         let api = world.api_as("c1", &world.issue_credentials(Role::Operator, &called));
         for project in ["own", "foreign"] {
-            for (method, who, request) in method_cases(project, role) {
+            for (method, who, request) in method_cases(project, role, &jobs) {
                 let answer = call_for_first_message(&api, method, request).await;
                 let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
                 if is_denied == who.allows_role(role, project == "own") {
@@ -431,7 +460,7 @@ async fn roles_allow_only_the_listed_methods() {
     // Without a role, with a certificate of the wrong role, and without an account.
     for (sort, name) in [(Role::Operator, "nobody"), (Role::Operator, "unknown"), (Role::Scraper, "s1")] {
         let api = world.api_as("c1", &world.issue_credentials(sort, name));
-        for (method, who, request) in method_cases("own", name) {
+        for (method, who, request) in method_cases("own", name, &jobs) {
             let answer = call_for_first_message(&api, method, request).await;
             let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
             let is_served = who == Audience::Anyone || who == Audience::AllUsers && sort == Role::Operator;
@@ -447,7 +476,7 @@ async fn roles_allow_only_the_listed_methods() {
     let none = [parts[0], parts[1], &"0".repeat(parts[2].len()), parts[3]].join(".");
     let by_token = world.anonymous_api("c1", Some(token));
     for project in ["own", "foreign"] {
-        for (method, who, request) in method_cases(project, "token") {
+        for (method, who, request) in method_cases(project, "token", &jobs) {
             let answer = call_for_first_message(&by_token, method, request).await;
             let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
             if is_denied == who.allows_role("admin", project == "own") {
@@ -456,7 +485,7 @@ async fn roles_allow_only_the_listed_methods() {
         }
     }
     for shown in [None, Some("berth"), Some(none.as_str())] {
-        for (method, who, request) in method_cases("own", "stranger") {
+        for (method, who, request) in method_cases("own", "stranger", &jobs) {
             // Connections of anonymous clients are closed after some seconds.
             let answer = call_for_first_message(&world.anonymous_api("c1", shown), method, request).await;
             let code = answer.as_ref().err().map(tonic::Status::code);

@@ -62,6 +62,7 @@ async fn debian_guest_applies_user_data_and_runs_agent() {
     check_guest_agent(&cli).await;
     check_file_system_freeze(&cli).await;
     check_volume_by_uid(&cli).await;
+    check_frozen_snapshots(&cli, &world).await;
     let id = uid(&world.api("c1").vm("deb").await.unwrap());
     check_memory_return(&cli, &world.host("h1").vm_domain(&id)).await;
     let words = ["vm", "ssh", "debian@deb", "--identity", &key, "--", "hostname; sudo id -u"];
@@ -131,14 +132,34 @@ async fn check_file_system_freeze(cli: &Cli) {
     assert_eq!(cli.run_json(&["vm", "agent", "deb", "info"]).await["frozen"], false);
 }
 
+/// Snapshots and backups freeze the guest, and so contain what it has not flushed yet.
+async fn check_frozen_snapshots(cli: &Cli, world: &World) {
+    let dir = world.lab().state_dir().join("vault");
+    std::fs::create_dir(&dir).unwrap();
+    cli.run_ok(&["pool", "create", "vault", "--kind", "backup-directory", "--path", dir.to_str().unwrap()]).await;
+    cli.run_ok(&["vm", "disk", "attach", "deb", "data"]).await;
+    exec(cli, &["sh", "-c", "until mount /dev/disk/by-label/data /mnt; do sleep 0.1; done"]).await;
+    for kind in ["snapshot", "backup"] {
+        exec(cli, &["sh", "-c", &format!("echo {kind} > /mnt/note")]).await;
+        let saved = cli.run_json(&[kind, "create", kind, "--volume", "data", "--freeze", "60s"]).await;
+        assert_eq!(saved["status"]["consistency"], "frozen", "{saved:#}");
+        assert_eq!(cli.run_json(&["vm", "agent", "deb", "info"]).await["frozen"], false);
+        let read = format!(
+            "berth {kind} export {kind} {kind} >&2; qemu-img convert {kind} raw; /sbin/debugfs -R 'cat note' raw"
+        );
+        assert_eq!(cli.run_script(world.lab().state_dir(), &read).await.out, format!("{kind}\n"));
+    }
+}
+
 /// The guest finds a volume by its UID.
 async fn check_volume_by_uid(cli: &Cli) {
     cli.run_ok(&["volume", "create", "data", "--size", "64MiB"]).await;
     let volume = cli.run_json(&["volume", "show", "data"]).await["metadata"]["uid"].as_str().unwrap().to_owned();
     let known = format!("/dev/disk/by-id/virtio-{volume}");
     cli.run_ok(&["vm", "disk", "attach", "deb", "data"]).await;
-    let sees =
-        format!("until [ -b {known} ]; do sleep 0.1; done; mkfs.ext4 -q {known}; blkid -o value -s TYPE {known}");
+    let sees = format!(
+        "until [ -b {known} ]; do sleep 0.1; done; mkfs.ext4 -q -L data {known}; blkid -o value -s TYPE {known}"
+    );
     assert_eq!(exec(cli, &["sh", "-c", &sees]).await, "ext4\n");
     cli.run_ok(&["vm", "disk", "detach", "deb", "data"]).await;
     exec(cli, &["sh", "-c", &format!("while [ -e {known} ]; do sleep 0.1; done")]).await;

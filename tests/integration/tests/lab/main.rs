@@ -29,6 +29,7 @@ mod placement;
 mod ports;
 mod projects;
 mod scripts;
+mod storage;
 mod upgrade;
 mod usage;
 mod validation;

@@ -31,7 +31,7 @@ use crate::apply::apply;
 use crate::cluster::{Cluster, ClusterInfo};
 use crate::command::{Batch, Body, Command, HostFacts, HostPatch, NewNetwork, Precondition};
 use crate::invariants::check_invariants;
-use crate::outcome::{Change, ObjectVersions};
+use crate::outcome::Change;
 use crate::record;
 use crate::testing::{actor_for, create_vm_command, create_volume_command, host_facts};
 
@@ -548,47 +548,8 @@ proptest! {
 
 fn check_change_revisions(change: &Change) -> Result<(), TestCaseError> {
     let revision = change.revision;
-    let (before, after) = match &change.object {
-        ObjectVersions::Vm { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Host { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Image { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Preference { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Network { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Volume { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::InstanceType { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Account { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Role { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Token { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Secret { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Authority { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-        ObjectVersions::Project { before, after } => {
-            (before.as_ref().map(|held| held.meta.revision), after.as_ref().map(|held| held.meta.revision))
-        }
-    };
+    let (before, after) = crate::history::before_and_after(&change.object);
+    let [before, after] = [before, after].map(|object| object.map(|object| object.meta().revision));
     prop_assert!(before.is_some() || after.is_some());
     prop_assert!(before.is_none_or(|before| before < revision));
     prop_assert!(after.is_none_or(|after| after == revision));

@@ -712,7 +712,7 @@ pub(super) fn cluster_with_all_objects() -> Cluster {
     cluster.put_preference(changes, Preference { meta: testing::meta(vm_uid(8).0, "db"), spec: preference() });
     let meta = testing::meta(volume_uid(1).0, "data");
     let (host, holder) = (Some(host_uid(1)), Some(vm_uid(1)));
-    cluster.put_volume(changes, Volume { meta, spec: volume_specs()[0].clone(), host, holder });
+    cluster.put_volume(changes, Volume { host, holder, ..Volume::new(meta, volume_specs()[0].clone()) });
     let proposal = Proposal { vm: vm_uid(1), from: host_uid(1), to: host_uid(2), reason: "spread".into(), since: NOW };
     cluster.put_move_proposals([Arc::new(proposal)].into_iter().collect());
     let spec = BUILT_IN_INSTANCE_TYPES[0].1;

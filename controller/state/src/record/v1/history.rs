@@ -6,16 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Actor, Authority, Host, Image, Info, InstanceType, Network, PlacedVm, Preference, Project, Proposal,
-    RecordError, RememberedRequest, Role, Secret, StoredForm, Token, Vm, Volume, stored_enum, stored_struct,
+    RecordError, RememberedRequest, Role, Secret, StoredForm, Token, Vm, stored_enum, stored_struct,
 };
 use crate::cluster::Cluster;
 use crate::history::{self, StoredObject};
+use crate::record::storage;
 use crate::requests;
 use berth_model as model;
 
 stored_enum! {
     ObjectKind = history::ObjectKind {
         Vm, Host, Image, InstanceType, Preference, Volume, Network, Project, Account, Role, Token, Authority, Secret,
+        // Only since cluster version 2.
+        Pool, StorageClass, Snapshot, Job,
     }
 }
 
@@ -49,7 +52,7 @@ struct OtherState {
     history_head: [u8; 32],
 }
 
-fn to_postcard<T: Serialize>(value: &T) -> Vec<u8> {
+pub(in crate::record) fn to_postcard<T: Serialize>(value: &T) -> Vec<u8> {
     // The bytes are short-lived, and most objects are smaller than this.
     postcard::to_extend(value, Vec::with_capacity(1024)).expect("encoding these values into memory cannot fail")
 }
@@ -117,10 +120,6 @@ pub(in crate::record) fn encode_secret(held: model::secret::Secret) -> Vec<u8> {
     to_postcard(&Secret::to_stored(held))
 }
 
-pub(in crate::record) fn encode_volume(held: model::volume::Volume) -> Vec<u8> {
-    to_postcard(&Volume::to_stored(held))
-}
-
 pub(in crate::record) fn encode_proposal(held: &model::placement::Proposal) -> Vec<u8> {
     to_postcard(&Proposal::to_stored(held.clone()))
 }
@@ -137,7 +136,11 @@ pub(in crate::record) fn decode_body(kind: history::ObjectKind, body: &[u8]) -> 
         history::ObjectKind::Image => StoredObject::Image(read::<Image, _>(body)?),
         history::ObjectKind::Network => StoredObject::Network(read::<Network, _>(body)?),
         history::ObjectKind::Preference => StoredObject::Preference(read::<Preference, _>(body)?),
-        history::ObjectKind::Volume => StoredObject::Volume(read::<Volume, _>(body)?),
+        history::ObjectKind::Volume => StoredObject::Volume(Box::new(storage::decode_volume(body)?)),
+        history::ObjectKind::Pool => StoredObject::Pool(read::<storage::Pool, _>(body)?),
+        history::ObjectKind::StorageClass => StoredObject::StorageClass(read::<storage::StorageClass, _>(body)?),
+        history::ObjectKind::Snapshot => StoredObject::Snapshot(read::<storage::Snapshot, _>(body)?),
+        history::ObjectKind::Job => StoredObject::Job(read::<storage::Job, _>(body)?),
         history::ObjectKind::Project => StoredObject::Project(read::<Project, _>(body)?),
         history::ObjectKind::Account => StoredObject::Account(read::<Account, _>(body)?),
         history::ObjectKind::Role => StoredObject::Role(read::<Role, _>(body)?),

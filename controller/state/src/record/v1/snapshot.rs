@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Authority, Host, Image, InstanceType, LogHead, Network, Preference, Project, Proposal, RecordError,
-    RememberedRequest, RequestId, Role, Secret, StoredForm, Token, VERSION, Vm, Volume, encode_record, kind,
+    RememberedRequest, RequestId, Role, Secret, StoredForm, Token, VERSION, Vm, encode_record, kind,
 };
 use crate::cluster::Cluster;
+use crate::record::storage;
 use crate::requests::AnsweredRequest;
 
 /// Last record of a snapshot, with the number of records between the first one and this one.
@@ -74,7 +75,8 @@ pub(in crate::record) fn write_objects(cluster: &Cluster, out: &mut dyn Write) -
         put(encode_record::<Secret, _>(kind::SNAPSHOT_SECRET, model::secret::Secret::clone(secret)))?;
     }
     for volume in cluster.volumes.values() {
-        put(encode_record::<Volume, _>(kind::SNAPSHOT_VOLUME, model::volume::Volume::clone(volume)))?;
+        let body = storage::encode_volume(model::volume::Volume::clone(volume));
+        put(berth_frame::encode(kind::SNAPSHOT_VOLUME, VERSION, &body).map_err(Into::into))?;
     }
     for proposal in &cluster.move_proposals {
         put(encode_record::<Proposal, _>(kind::SNAPSHOT_PROPOSAL, placement::Proposal::clone(proposal)))?;
@@ -166,7 +168,7 @@ pub(in crate::record) fn insert_object(
             cluster.secrets.insert(key, Arc::new(living));
         }
         kind::SNAPSHOT_VOLUME => {
-            let living: model::volume::Volume = berth_frame::decode_body::<Volume>(record_kind, body)?.into_model();
+            let living = storage::decode_volume(body)?;
             cluster.index_volume(None, Some(&living));
             cluster.volumes.insert(living.uid(), Arc::new(living));
         }

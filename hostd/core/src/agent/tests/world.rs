@@ -488,7 +488,7 @@ impl World {
                     domain.affinity = Some(floats.clone());
                 }
             }
-            Step::Plug { vm, device } => {
+            Step::Plug { vm, device, .. } => {
                 if let Some(domain) = self.domains.get_mut(vm).filter(|domain| domain.state.is_active()) {
                     assert!(domain.devices.iter().all(|held| held.key() != device.key()), "plugged twice");
                     domain.devices.push(device.as_observed());

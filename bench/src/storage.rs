@@ -1,0 +1,91 @@
+//! Benchmarks of images: an import, a clone and the first boot from it, each compared with the plain tools.
+//!
+//! Berth's times are those that a client sees, except for the clone, which is a step of a VM's start. Berth syncs what
+//! it writes, so the plain tools are measured with and without a sync. The two sides take turns.
+
+mod boot;
+mod import;
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::real::{Image, RealCluster};
+use crate::reaper;
+use crate::report::Report;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Print each metric as a line of JSON on standard output
+    #[arg(long)]
+    json: bool,
+    /// Use less data and one round, for a quick look during development
+    #[arg(long)]
+    quick: bool,
+    /// Guest image, in the format of ./x image tiny --json
+    #[arg(long, env = "BERTH_IMAGE_TINY")]
+    image: Image,
+    /// Directory for the cluster's files; needs 20 GiB
+    #[arg(long, default_value = "target/bench-storage")]
+    dir: PathBuf,
+}
+
+const HOST_MIB: u64 = 2048;
+const IMAGE_BYTES: u64 = 2 << 30;
+
+pub(crate) fn run(args: &Args) -> Result<()> {
+    if reaper::run_as_reaper()? {
+        return Ok(());
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let mut report = Report::of("storage", args.json);
+    runtime.block_on(async {
+        let stop = berth_telemetry::shutdown_signal().context("cannot install signal handlers")?;
+        tokio::select! {
+            done = measure(args, &mut report) => done,
+            () = stop.cancelled() => Err(anyhow::anyhow!("interrupted")),
+        }
+    })?;
+    report.print()
+}
+
+async fn measure(args: &Args, report: &mut Report) -> Result<()> {
+    // Cloud images are about half full.
+    let (rounds, data_bytes) = if args.quick { (1, IMAGE_BYTES / 16) } else { (5, IMAGE_BYTES / 2) };
+    let cluster = RealCluster::up(&args.dir, HOST_MIB, &args.image).await?;
+    let raw = cluster.folder().join("image.raw");
+    create_image(&args.image.path, &raw, data_bytes)?;
+    report.progress("the cluster and the image are ready");
+    let image = import::measure(&cluster, &raw, rounds, report).await?;
+    boot::measure(&cluster, &image, &raw, rounds, report).await?;
+    cluster.down().await
+}
+
+/// The guest's disk, followed by this machine's programs, which compress as those in a real image do.
+fn create_image(guest: &Path, raw: &Path, mut data_bytes: u64) -> Result<()> {
+    timed(Command::new("qemu-img").args(["convert", "-O", "raw"]).args([guest, raw]))?;
+    let mut file = File::options().write(true).open(raw)?;
+    file.seek(SeekFrom::End(0))?;
+    while data_bytes > 0 {
+        for entry in fs::read_dir("/usr/bin")? {
+            let entry = entry?;
+            if entry.file_type()?.is_file() {
+                data_bytes -= io::copy(&mut File::open(entry.path())?.take(data_bytes), &mut file)?;
+            }
+        }
+    }
+    file.set_len(IMAGE_BYTES)?;
+    Ok(file.sync_all()?)
+}
+
+/// Runs a command and returns its duration in seconds.
+fn timed(command: &mut Command) -> Result<f64> {
+    let started = Instant::now();
+    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(started.elapsed().as_secs_f64())
+}

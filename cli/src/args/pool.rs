@@ -1,0 +1,145 @@
+//! Arguments of `berth pool` and `berth storageclass`.
+
+use std::time::Duration;
+
+use berth_model::Bytes;
+use clap::{ArgAction, Args, Subcommand};
+
+use super::ObjectArgs;
+use super::volume::IoLimitArgs;
+use crate::view::pool::POOL_KINDS;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum Verb {
+    /// Create a pool, and wait until the hosts have checked it
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create(Create),
+    /// List pools with their space
+    #[command(alias = "ls")]
+    List,
+    /// Show a pool, and its state and capabilities on each host
+    Show {
+        /// Name of the pool
+        name: String,
+    },
+    /// Change the overcommit of a pool, or add LUNs to it
+    Update {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// Limit for the sizes of all disks together, relative to the capacity: 150%
+        #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit, required_unless_present = "devices")]
+        overcommit: Option<u32>,
+        /// LUN to add, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data
+        #[arg(long = "device", value_name = "ID")]
+        devices: Vec<String>,
+    },
+    /// Delete a pool that no volume, snapshot or storage class uses
+    #[command(alias = "rm")]
+    Delete(ObjectArgs),
+}
+
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  berth pool create fast --kind directory --path /srv/nvme
+  berth pool create nfs --kind shared-directory --path /mnt/nfs
+  berth pool create thin --kind lvm-thin --thin-pool vg0/vms
+  berth pool create san --kind block --device wwn-0x6001405a --device wwn-0x6001405b
+  berth pool create vault --kind backup-directory --path /mnt/backups
+  berth pool create offsite --kind s3 --url https://s3.example/backups --secret s3-keys";
+
+#[derive(Args, Debug)]
+pub(crate) struct Create {
+    /// Name of the pool, a DNS label
+    pub(crate) name: String,
+    /// What stores the data
+    #[arg(long, value_parser = POOL_KINDS)]
+    pub(crate) kind: String,
+    /// For the kinds of directories: its absolute path, the same on every host
+    #[arg(long, value_name = "DIR")]
+    pub(crate) path: Option<String>,
+    /// For lvm-thin: volume group and thin pool
+    #[arg(long, value_name = "GROUP/POOL")]
+    pub(crate) thin_pool: Option<String>,
+    /// For block: a LUN, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data
+    #[arg(long = "device", value_name = "ID")]
+    pub(crate) devices: Vec<String>,
+    /// For s3: address of the bucket, perhaps followed by a prefix
+    #[arg(long)]
+    pub(crate) url: Option<String>,
+    /// For s3: secret with the access key and the secret key, as NAME or PROJECT/NAME
+    #[arg(long, value_name = "NAME")]
+    pub(crate) secret: Option<String>,
+    /// For s3: region of the bucket [default: us-east-1]
+    #[arg(long)]
+    pub(crate) region: Option<String>,
+    /// Limit for the sizes of all disks together, relative to the capacity [default: 400%]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit)]
+    pub(crate) overcommit: Option<u32>,
+    /// Return as soon as the cluster has accepted the request
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    /// Maximum time to wait for the hosts
+    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse, default_value = "1m")]
+    pub(crate) wait_timeout: Duration,
+    /// Request ID, a UUIDv7; requests with the same ID are executed only once
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<String>,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum ClassVerb {
+    /// Create a storage class; its I/O limits apply to new volumes that have none
+    Create {
+        /// Name of the class, a DNS label
+        name: String,
+        /// Pool in which its volumes are stored
+        #[arg(long, value_name = "NAME")]
+        pool: String,
+        /// Use it for new volumes and boot disks that name no class
+        #[arg(long)]
+        default: bool,
+        /// Maximum size of a volume: 500GiB
+        #[arg(long, value_name = "AMOUNT")]
+        max_size: Option<Bytes>,
+        #[command(flatten)]
+        limits: IoLimitArgs,
+        /// Request ID, a UUIDv7; requests with the same ID are executed only once
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<String>,
+    },
+    /// List storage classes, and the pools that serve as one
+    #[command(alias = "ls")]
+    List,
+    /// Make a storage class the default, or end that
+    Update {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// Whether new volumes and boot disks that name no class get this one
+        #[arg(long, value_name = "true|false", action = ArgAction::Set, required = true, hide_possible_values = true)]
+        default: bool,
+    },
+    /// Delete a storage class; its volumes stay where they are
+    #[command(alias = "rm")]
+    Delete(ObjectArgs),
+}
+
+/// The percent sign is required, because `4` could also be a ratio. The cluster checks the range.
+fn parse_overcommit(text: &str) -> Result<u32, String> {
+    text.strip_suffix('%')
+        .and_then(|digits| digits.trim().parse().ok())
+        .filter(|percent| *percent > 0)
+        .ok_or_else(|| "use a percentage above 0, such as 400%".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overcommit_is_a_percentage() {
+        assert_eq!(parse_overcommit("400%"), Ok(400));
+        for text in ["4", "0%", "-1%", "1.5%", "%"] {
+            assert!(parse_overcommit(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Arguments of `berth snapshot` and `berth backup`, which have the same verbs.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::ObjectArgs;
+use super::job::JobWaitArgs;
+use super::vm::{CloneArgs, parse_key_value};
+
+pub(super) const SNAPSHOT_EXAMPLES: &str = "\
+Examples:
+  berth snapshot create before-upgrade --vm web-1
+  berth vm stop web-1 && berth snapshot restore before-upgrade
+  berth snapshot clone before-upgrade web-test
+  berth snapshot export before-upgrade web-1.qcow2 --volume vm/web-1";
+
+pub(super) const BACKUP_EXAMPLES: &str = "\
+Examples:
+  berth pool create vault --kind backup-directory --path /mnt/backups
+  berth backup create web-1-monday --vm web-1
+  berth backup clone web-1-monday web-2";
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum Verb {
+    /// Save the data of a volume or of all disks of a VM, also while it runs
+    Create(Create),
+    /// List them with their sources and sizes
+    #[command(alias = "ls")]
+    List {
+        /// Include those of all projects
+        #[arg(short = 'A', long)]
+        all_projects: bool,
+    },
+    /// Show one with its disks, and how consistent their data is
+    Show {
+        /// Name of the snapshot or backup
+        name: String,
+    },
+    /// Replace the data of the original disks; their VM must be stopped. On a terminal, this asks for confirmation
+    Restore {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        waiting: JobWaitArgs,
+    },
+    /// Create a new VM from a saved VM; for one disk, use 'berth volume create --from-snapshot'
+    Clone {
+        /// Name of the snapshot or backup
+        name: String,
+        #[command(flatten)]
+        clone: CloneArgs,
+    },
+    /// Download one disk as a qcow2 file that needs no other file
+    Export(Export),
+    /// Delete one with its data; on a terminal, this asks for confirmation
+    #[command(alias = "rm")]
+    Delete {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("source").args(["vm", "volume"]).required(true))]
+pub(crate) struct Create {
+    /// Name of the snapshot or backup, a DNS label
+    pub(crate) name: String,
+    /// VM whose boot disk and volumes are saved
+    #[arg(long, value_name = "NAME")]
+    pub(crate) vm: Option<String>,
+    /// Volume that is saved; vm/NAME is the boot disk of a VM
+    #[arg(long, value_name = "NAME")]
+    pub(crate) volume: Option<String>,
+    /// Pool to store it in [default: that of each disk; for a backup, the only backup pool]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) pool: Option<String>,
+    /// How long the guest's file systems may stay frozen, at most 60s; 0 does not freeze them [default: 10s]
+    #[arg(long, value_name = "SPAN", value_parser = parse_freeze)]
+    pub(crate) freeze: Option<Duration>,
+    /// Label to add; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    pub(crate) labels: Vec<(String, String)>,
+    /// Request ID, a UUIDv7; requests with the same ID are executed only once
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<String>,
+    #[command(flatten)]
+    pub(crate) waiting: JobWaitArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Export {
+    /// Name of the snapshot or backup
+    pub(crate) name: String,
+    /// File to write; it appears when it is complete and verified
+    #[arg(value_parser = crate::input::parse_regular_path)]
+    pub(crate) file: PathBuf,
+    /// Which disk, if there are several; vm/NAME is the boot disk
+    #[arg(long, value_name = "NAME")]
+    pub(crate) volume: Option<String>,
+    /// Replace the file if it exists
+    #[arg(long)]
+    pub(crate) force: bool,
+}
+
+fn parse_freeze(text: &str) -> Result<Duration, String> {
+    if matches!(text, "0" | "0s" | "0ms") { Ok(Duration::ZERO) } else { crate::duration::parse(text) }
+}

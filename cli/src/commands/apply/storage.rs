@@ -1,0 +1,165 @@
+//! Creates and updates pools, storage classes and images. It waits for them, because later objects need them.
+
+use berth_model::Bytes;
+use berth_model::storage::Checksum;
+use berth_proto::v1;
+use serde_json::json;
+
+use super::difference::{Difference, differences};
+use super::objects::{to_json, unchanged_or_error};
+use super::{Change, Options};
+use crate::args::job::JobWaitArgs;
+use crate::commands::request::{none_if_not_found, plain_write, qualified_secret, send};
+use crate::commands::{Session, image, job, pool, storageclass};
+use crate::failure::Failure;
+use crate::manifest::{ByteAmount, ImageManifest, ImageSpec, Metadata, PoolManifest, StorageClassManifest};
+
+pub(super) async fn apply_pool(
+    session: &mut Session<'_>,
+    options: Options,
+    manifest: PoolManifest,
+) -> Result<Change, Failure> {
+    let (name, mut spec) = (manifest.metadata.name.to_string(), manifest.spec);
+    // The same form as the cluster stores, so that an unchanged manifest has no differences.
+    spec.secret = spec.secret.map(|secret| qualified_secret(&session.global.project, secret));
+    for location in [&mut spec.path, &mut spec.url].into_iter().flatten() {
+        location.truncate(location.trim_end_matches('/').len());
+    }
+    spec.thin_pool = spec.thin_pool.map(|pool| pool.trim_start_matches("/dev/").to_owned());
+    spec.devices = spec.devices.iter().map(|device| device.trim_start_matches("/dev/disk/by-id/").to_owned()).collect();
+    spec.devices.sort();
+    spec.devices.dedup();
+    let (write, kind) = plain_write(None, pool::check_command(&name));
+    let Some(current) = none_if_not_found(pool::get(session, &name).await)? else {
+        let spec = spec.to_wire(true).map_err(|why| Failure::failed(format!("Pool {name}: {why}")).code("BE-1007"))?;
+        if !options.dry_run {
+            let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
+            send!(session, &kind, pool::service_client, create_pool, request)?;
+            pool::wait_until_checked(session, &name, options.wait_timeout).await?;
+        }
+        return Ok(Change::Created);
+    };
+    let changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
+    let keeps_devices = current.spec.devices.iter().all(|device| spec.devices.contains(device));
+    let is_mutable = |field: &str| field == "spec.overcommitPercent" || field == "spec.devices" && keeps_devices;
+    reject_immutable("Pool", &name, &changes, is_mutable)?;
+    if changes.is_empty() {
+        return Ok(Change::Unchanged);
+    }
+    if !options.dry_run {
+        let request = v1::UpdatePoolRequest {
+            write,
+            name,
+            overcommit_percent: spec.overcommit_percent,
+            add_devices: spec.devices,
+        };
+        send!(session, &kind, pool::service_client, update_pool, request)?;
+    }
+    Ok(Change::Updated(changes))
+}
+
+pub(super) async fn apply_class(
+    session: &mut Session<'_>,
+    options: Options,
+    manifest: StorageClassManifest,
+) -> Result<Change, Failure> {
+    let (name, spec) = (manifest.metadata.name.to_string(), manifest.spec);
+    let (write, kind) = plain_write(None, storageclass::CHECK_COMMAND.into());
+    if let Some(current) =
+        storageclass::fetch(session).await?.items.into_iter().find(|class| class.metadata.name == name)
+    {
+        let changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
+        if changes.is_empty() && (!current.status.implicit || manifest.status.implicit) {
+            return Ok(Change::Unchanged);
+        }
+        if !current.status.implicit {
+            reject_immutable("StorageClass", &name, &changes, |field| field == "spec.default")?;
+            if !options.dry_run {
+                let request = v1::UpdateStorageClassRequest { write, name, is_default: spec.default == Some(true) };
+                send!(session, &kind, pool::service_client, update_storage_class, request)?;
+            }
+            return Ok(Change::Updated(changes));
+        }
+    }
+    if !options.dry_run {
+        let request = v1::CreateStorageClassRequest { write, name, spec: Some(spec.into()) };
+        send!(session, &kind, pool::service_client, create_storage_class, request)?;
+    }
+    Ok(Change::Created)
+}
+
+fn reject_immutable(
+    kind: &str,
+    name: &str,
+    changes: &[Difference],
+    is_mutable: impl Fn(&str) -> bool,
+) -> Result<(), Failure> {
+    let immutable: Vec<_> = changes.iter().filter(|change| !is_mutable(&change.field)).cloned().collect();
+    unchanged_or_error(kind, name, &immutable).map(drop)
+}
+
+/// An import that runs is awaited, and one that has failed is repeated.
+pub(super) async fn apply_image(
+    session: &mut Session<'_>,
+    options: Options,
+    manifest: ImageManifest,
+) -> Result<Change, Failure> {
+    let Metadata { name, labels, annotations, .. } = manifest.metadata;
+    let name = name.to_string();
+    let invalid = |why: &str| Failure::failed(format!("Image {name}: {why}")).code("BE-1007");
+    manifest.spec.check().map_err(invalid)?;
+    let ImageSpec { sha256, virtual_size, url, mirrors, registry, checksum, secret } = manifest.spec;
+    let checksum =
+        checksum.map(|text| text.parse::<Checksum>()).transpose().map_err(|error| invalid(&error.to_string()))?;
+    let checksum = checksum.map(|checksum| checksum.to_string());
+    let current = none_if_not_found(image::get(session, &name).await)?.filter(|image| !image.spec.sha256.is_empty());
+    let (write, kind) = plain_write(None, format!("berth image show {name}"));
+    if let Some((sha256, size @ ByteAmount(Bytes(virtual_size_bytes)))) = sha256.zip(virtual_size) {
+        if let Some(current) = current {
+            let desired = json!({ "sha256": sha256, "virtualSize": size });
+            return unchanged_or_error("Image", &name, &differences("spec", &desired, &to_json(&current.spec)?));
+        }
+        if !options.dry_run {
+            let spec = Some(v1::ImageSpec { sha256, virtual_size_bytes });
+            let request = v1::CreateImageRequest { write, name, labels, annotations, spec };
+            send!(session, &kind, image::service_client, create_image, request)?;
+        }
+        return Ok(Change::Created);
+    }
+    if !annotations.is_empty() {
+        return Err(invalid("an imported image cannot have annotations; use labels"));
+    }
+    if let Some(current) = current {
+        let import = current.status.import.as_deref();
+        // The cluster does not show the query of a URL, which may be a credential.
+        let address = url.as_deref().and_then(|url| url.trim().split('?').next()).map(|url| url.replace(' ', "%20"));
+        let source = address.as_deref().or_else(|| Some(registry.as_deref()?.trim().trim_start_matches("docker://")));
+        let field = if url.is_some() { "spec.url" } else { "spec.registry" };
+        let mut changes = differences(field, &json!(source), &json!(import.map(|job| &job.spec.source)));
+        let received =
+            import.and_then(|job| job.status.received.as_ref()).map(|file| format!("sha256:{}", file.sha256));
+        if checksum.is_some() && checksum != received {
+            changes.extend(differences(
+                "spec.checksum",
+                &json!(checksum),
+                &json!(import.map(|job| &job.spec.checksum)),
+            ));
+        }
+        return unchanged_or_error("Image", &name, &changes);
+    }
+    if !options.dry_run {
+        let request = v1::ImportImageRequest {
+            write,
+            name,
+            labels,
+            urls: url.into_iter().chain(mirrors).collect(),
+            registry: registry.unwrap_or_default(),
+            upload_size_bytes: 0,
+            checksum: checksum.unwrap_or_default(),
+            secret: secret.map(|secret| qualified_secret(&session.global.project, secret)).unwrap_or_default(),
+        };
+        let job = job::from_answer(send!(session, &kind, image::service_client, import_image, request)?)?;
+        job::wait::finish(session, job, JobWaitArgs::default()).await?;
+    }
+    Ok(Change::Created)
+}

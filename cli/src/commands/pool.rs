@@ -1,0 +1,148 @@
+//! `berth pool`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use berth_proto::v1;
+use berth_proto::v1::pool_service_client::PoolServiceClient;
+use tokio::time::Instant;
+
+use super::request::{none_if_rejected, object_write, plain_write, qualified_secret, send};
+use super::{Session, host, require_field};
+use crate::args::pool::{Create, Verb};
+use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
+use crate::exit::ExitStatus;
+use crate::failure::Failure;
+use crate::render;
+use crate::view::pool::PoolSpecView;
+use crate::view::{ListView, PoolView};
+
+/// Hosts check a new pool within a few seconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Many hosts usually have the same problem, and `berth pool show` lists all.
+const MAX_SHOWN_PROBLEMS: usize = 10;
+
+pub(super) fn service_client(channel: Channel) -> PoolServiceClient<Channel> {
+    PoolServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+pub(super) fn check_command(name: &str) -> String {
+    format!("berth pool show {name}")
+}
+
+pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
+    match verb {
+        Verb::Create(args) => create(&mut session, args).await?,
+        Verb::List => {
+            let request = v1::ListPoolsRequest { consistency: session.consistency() };
+            let answer = send!(session, &RequestKind::Read, service_client, list_pools, request)?;
+            let list = ListView::new("Pool", answer.revision, answer.pools.into_iter().map(PoolView::from).collect());
+            session.print(&list, |style| render::pool::list(&list.items, style))?;
+        }
+        Verb::Show { name } => {
+            let pool = get(&mut session, &name).await?;
+            session.print(&pool, |style| render::pool::show(&pool, style))?;
+        }
+        Verb::Update { object, overcommit, devices } => {
+            let (write, kind) = object_write(&object, check_command(&object.name));
+            let request = v1::UpdatePoolRequest {
+                write,
+                name: object.name,
+                overcommit_percent: overcommit,
+                add_devices: devices,
+            };
+            let pool = from_answer(send!(session, &kind, service_client, update_pool, request)?)?;
+            session.print(&pool, |_| format!("updated pool {}\n", pool.metadata.name))?;
+        }
+        Verb::Delete(object) => {
+            let (write, kind) = object_write(&object, check_command(&object.name));
+            let request = v1::DeletePoolRequest { write, name: object.name.clone() };
+            send!(session, &kind, service_client, delete_pool, request)?;
+            session.print_text(&format!("deleted pool {}\n", object.name))?;
+        }
+    }
+    Ok(ExitStatus::Ok)
+}
+
+/// Fails if the controller is of release 0.1, which would ignore the storage options of a new VM or volume.
+pub(super) async fn require_support(session: &mut Session<'_>) -> Result<(), Failure> {
+    match super::storageclass::fetch(session).await {
+        Err(failure) if failure.status() != ExitStatus::Denied => Err(failure),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+fn from_answer(answer: v1::PoolAnswer) -> Result<PoolView, Failure> {
+    require_field(answer.pool, "pool").map(PoolView::from)
+}
+
+pub(super) async fn get(session: &mut Session<'_>, name: &str) -> Result<PoolView, Failure> {
+    let request = v1::GetPoolRequest { consistency: session.consistency(), name: name.into() };
+    from_answer(send!(session, &RequestKind::Read, service_client, get_pool, request)?)
+}
+
+async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> {
+    let Create {
+        name,
+        kind,
+        path,
+        thin_pool,
+        devices,
+        url,
+        secret,
+        region,
+        overcommit,
+        no_wait,
+        wait_timeout,
+        request_id,
+    } = args;
+    let secret = secret.map(|secret| qualified_secret(&session.global.project, secret));
+    let spec = PoolSpecView { kind, path, thin_pool, devices, url, region, secret, overcommit_percent: overcommit };
+    let spec = spec
+        .to_wire(false)
+        .map_err(|why| Failure::usage(why).hint("see the examples in 'berth pool create --help'"))?;
+    let (write, kind) = plain_write(request_id.as_deref(), check_command(&name));
+    let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
+    let pool = from_answer(send!(session, &kind, service_client, create_pool, request)?)?;
+    if no_wait {
+        return session.print(&pool, |_| format!("created pool {name}\n"));
+    }
+    let pool = wait_until_checked(session, &name, wait_timeout).await?;
+    let (ready, all) = (pool.status.ready_hosts, pool.status.hosts.len());
+    session.print(&pool, |_| format!("created pool {name}; {ready} of {all} hosts can use it\n"))
+}
+
+/// Waits until the hosts that are alive have checked a new pool. Fails if there are hosts, and none can use it.
+pub(super) async fn wait_until_checked(
+    session: &mut Session<'_>,
+    name: &str,
+    timeout: Duration,
+) -> Result<PoolView, Failure> {
+    session.require_fresh_reads();
+    let (hosts, _) = none_if_rejected(host::list::fetch(session).await)?.unwrap_or_default();
+    let offline: BTreeSet<_> =
+        hosts.iter().filter(|host| host.status.liveness != "Alive").map(|host| &host.metadata.name).collect();
+    let started = Instant::now();
+    let pool = loop {
+        let pool = get(session, name).await?;
+        if pool.status.hosts.iter().all(|host| host.checked || offline.contains(&host.host))
+            || started.elapsed() >= timeout
+        {
+            break pool;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let problems =
+        pool.status.hosts.iter().filter(|host| !host.ready).take(MAX_SHOWN_PROBLEMS).map(render::pool::problem);
+    if pool.status.ready_hosts == 0 && !pool.status.hosts.is_empty() {
+        let failure = Failure::failed(format!("pool {name} was created, but no host can use it")).hint(format!(
+            "hosts keep checking it: remove the cause and see '{}', or run 'berth pool delete {name}'",
+            check_command(name)
+        ));
+        return Err(problems.fold(failure, Failure::note));
+    }
+    for problem in problems {
+        session.printer.print_note(&format!("warning: pool {name} is not ready on {problem}"));
+    }
+    Ok(pool)
+}

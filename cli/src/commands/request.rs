@@ -1,0 +1,62 @@
+//! Shorthands for requests.
+
+use berth_proto::v1;
+
+use super::WriteOptions;
+use crate::args::ObjectArgs;
+use crate::client::RequestKind;
+use crate::exit::ExitStatus;
+use crate::failure::Failure;
+
+/// Sends a request with a method of a service.
+macro_rules! send {
+    ($session:expr, $kind:expr, $service:path, $method:ident, $request:expr) => {
+        $session
+            .client
+            .call($kind, $request, |channel, request| async move { $service(channel).$method(request).await })
+            .await
+    };
+}
+pub(super) use send;
+
+/// The answer, or none if the object or its project does not exist.
+pub(super) fn none_if_not_found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match answer {
+        Ok(answer) => Ok(Some(answer)),
+        Err(failure) if matches!(failure.code_text(), Some("BE-2002" | "BE-2050")) => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// For details that a command can do without: none if they do not exist, the user may not read them, or the controller is
+/// too old to know them.
+pub(super) fn none_if_rejected<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match answer {
+        Err(failure) if matches!(failure.status(), ExitStatus::Failed | ExitStatus::Denied) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+/// A change without preconditions. `check` is the command that shows whether it was executed.
+pub(super) fn plain_write(request_id: Option<&str>, check: String) -> (Option<v1::Write>, RequestKind) {
+    let WriteOptions { write, request_kind } = WriteOptions::new(request_id, None, None, check);
+    (Some(write), request_kind)
+}
+
+/// A change of an existing object.
+pub(super) fn object_write(object: &ObjectArgs, check: String) -> (Option<v1::Write>, RequestKind) {
+    let ObjectArgs { name: _, expected_uid, expected_revision, request_id } = object;
+    let WriteOptions { write, request_kind } =
+        WriteOptions::new(request_id.as_deref(), expected_uid.clone(), *expected_revision, check);
+    (Some(write), request_kind)
+}
+
+/// A command line for a hint.
+pub(super) fn command_in(project: &str, arguments: &str) -> String {
+    if project == "default" { format!("berth {arguments}") } else { format!("berth --project {project} {arguments}") }
+}
+
+/// A secret as `PROJECT/NAME`, for objects that belong to no project.
+pub(super) fn qualified_secret(project: &str, secret: String) -> String {
+    if secret.contains('/') { secret } else { format!("{project}/{secret}") }
+}

@@ -1,0 +1,124 @@
+//! `berth snapshot` and `berth backup`. A backup is a snapshot in a backup pool, so only `create` and `list` differ.
+
+mod export;
+
+use berth_proto::v1;
+use berth_proto::v1::snapshot_service_client::SnapshotServiceClient;
+
+use super::confirm::{can_ask, confirm};
+use super::request::{command_in, object_write, plain_write, send};
+use super::vm::clone::{self, Source};
+use super::vm::create::to_millis;
+use super::{Session, job, require_field};
+use crate::args::Output;
+use crate::args::snapshot::{Create, Verb};
+use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
+use crate::exit::ExitStatus;
+use crate::failure::Failure;
+use crate::render;
+use crate::render::snapshot::{consistency, noun, stored_size, title};
+use crate::view::{ListView, SnapshotView};
+
+/// Number of snapshots per request.
+const PAGE_SIZE: u32 = 500;
+
+fn service_client(channel: Channel) -> SnapshotServiceClient<Channel> {
+    SnapshotServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+pub(super) async fn run(mut session: Session<'_>, verb: Verb, is_backup: bool) -> Result<ExitStatus, Failure> {
+    let project = session.global.project.clone();
+    match verb {
+        Verb::Create(args) => create(&mut session, args, is_backup).await?,
+        Verb::List { all_projects } => list(&mut session, all_projects, is_backup).await?,
+        Verb::Show { name } => {
+            let snapshot = get(&mut session, &name).await?;
+            session.print(&snapshot, |style| render::snapshot::show(&snapshot, style))?;
+        }
+        Verb::Restore { object, yes, waiting } => {
+            if !yes && can_ask() {
+                let snapshot = get(&mut session, &object.name).await?;
+                let (title, time) = (title(&snapshot), snapshot.metadata.created_at);
+                confirm(&mut session, &format!("this restores {title}; all data written since {time} is lost"), yes)
+                    .await?;
+            }
+            let (write, kind) = object_write(&object, command_in(&project, "job list"));
+            let request = v1::RestoreSnapshotRequest { write, project, name: object.name };
+            let job = job::from_answer(send!(session, &kind, service_client, restore_snapshot, request)?)?;
+            let job = job::wait::finish(&mut session, job, waiting).await?;
+            session.print(&job, |_| render::job::summary(&job))?;
+        }
+        Verb::Clone { name, clone } => return Box::pin(clone::run(session, Source::Snapshot(name), clone)).await,
+        Verb::Export(args) => Box::pin(export::run(&mut session, args)).await?,
+        Verb::Delete { object, yes } => {
+            if !yes && can_ask() {
+                let snapshot = get(&mut session, &object.name).await?;
+                confirm(&mut session, &format!("this deletes {}", title(&snapshot)), yes).await?;
+            }
+            let (write, kind) = object_write(&object, command_in(&project, &format!("{} list", noun(is_backup))));
+            let request = v1::DeleteSnapshotRequest { write, project, name: object.name.clone() };
+            send!(session, &kind, service_client, delete_snapshot, request)?;
+            session.print_text(&format!("deleted {} {}\n", noun(is_backup), object.name))?;
+        }
+    }
+    Ok(ExitStatus::Ok)
+}
+
+async fn get(session: &mut Session<'_>, name: &str) -> Result<SnapshotView, Failure> {
+    let (consistency, project) = (session.consistency(), session.global.project.clone());
+    let request = v1::GetSnapshotRequest { consistency, project, name: name.into() };
+    let answer = send!(session, &RequestKind::Read, service_client, get_snapshot, request)?;
+    require_field(answer.snapshot, "snapshot").map(SnapshotView::from)
+}
+
+async fn create(session: &mut Session<'_>, args: Create, is_backup: bool) -> Result<(), Failure> {
+    let Create { name, vm, volume, pool, freeze, labels, request_id, waiting } = args;
+    let project = session.global.project.clone();
+    let (write, kind) =
+        plain_write(request_id.as_deref(), command_in(&project, &format!("{} show {name}", noun(is_backup))));
+    let request = v1::CreateSnapshotRequest {
+        write,
+        project,
+        name: name.clone(),
+        labels: labels.into_iter().collect(),
+        vm: vm.unwrap_or_default(),
+        volume: volume.unwrap_or_default(),
+        pool: pool.unwrap_or_default(),
+        backup: is_backup,
+        freeze_ms: freeze.map(to_millis),
+    };
+    let job = job::from_answer(send!(session, &kind, service_client, create_snapshot, request)?)?;
+    let job = job::wait::finish(session, job, waiting).await?;
+    let snapshot = get(session, &name).await?;
+    session.print(&snapshot, |_| {
+        if job.is_running() {
+            return render::job::summary(&job);
+        }
+        let (title, stored, methods) = (title(&snapshot), stored_size(&snapshot), render::job::methods(&job));
+        format!("created {title}: {stored} stored\n{methods}consistency: {}\n", consistency(&snapshot))
+    })
+}
+
+async fn list(session: &mut Session<'_>, all_projects: bool, is_backup: bool) -> Result<(), Failure> {
+    let project = if all_projects { String::new() } else { session.global.project.clone() };
+    let (mut snapshots, mut page_token) = (Vec::new(), String::new());
+    let revision = loop {
+        let (consistency, project) = (session.consistency(), project.clone());
+        let request = v1::ListSnapshotsRequest { consistency, project, page_size: PAGE_SIZE, page_token };
+        let answer = send!(session, &RequestKind::Read, service_client, list_snapshots, request)?;
+        snapshots.extend(
+            answer.snapshots.into_iter().filter(|snapshot| snapshot.backup == is_backup).map(SnapshotView::from),
+        );
+        page_token = answer.next_page_token;
+        if page_token.is_empty() {
+            break answer.revision;
+        }
+    };
+    if snapshots.is_empty() && session.global.output == Output::Table {
+        let place = if all_projects { "any project".into() } else { format!("project {project}") };
+        let noun = noun(is_backup);
+        session.printer.print_note(&format!("there are no {noun}s in {place}; create one with 'berth {noun} create'"));
+    }
+    let list = ListView::new("Snapshot", revision, snapshots);
+    session.print(&list, |style| render::snapshot::list(&list.items, all_projects, style))
+}

@@ -1,0 +1,171 @@
+//! Uploads, exports and waits for jobs, against a controller that fails as each test prescribes.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use berth_model::image::Sha256Digest;
+use berth_proto::status::to_status;
+use berth_proto::v1;
+use clap::Parser as _;
+use prost::Message;
+use sha2::{Digest as _, Sha256};
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::{Code, Request, Response, Status};
+
+use crate::args::Args;
+use crate::client::testing::{new_authority, start_catch_all};
+use crate::failure::Failure;
+use crate::printer::Printer;
+use crate::released::{RawCodec, write_config};
+
+/// The method that must be called next, and the messages of its response.
+type Step = (&'static str, Vec<Result<Vec<u8>, Status>>);
+
+const MIB: u64 = 1 << 20;
+
+fn answer(method: &'static str, message: &impl Message) -> Step {
+    (method, vec![Ok(message.encode_to_vec())])
+}
+
+fn error(method: &'static str, grpc: Code, code: &'static str) -> Step {
+    (method, vec![Err(to_status(grpc, code, "not now".to_owned(), None))])
+}
+
+fn job(method: &'static str, phase: v1::JobPhase) -> Step {
+    let (description, failure) = ("import image x".into(), "the pool\u{1b} is full".into());
+    let job = v1::Job { phase: phase.into(), description, failure, ..v1::Job::default() };
+    answer(method, &v1::JobAnswer { job: Some(job), ..v1::JobAnswer::default() })
+}
+
+fn image(method: &'static str) -> Step {
+    answer(method, &v1::ImageAnswer { image: Some(v1::Image::default()), ..v1::ImageAnswer::default() })
+}
+
+fn digest(data: &[u8]) -> String {
+    Sha256Digest(Sha256::digest(data).into()).to_string()
+}
+
+/// Runs a command, in which `FILE` stands for `file`, and checks that it calls exactly these methods. Returns its requests.
+async fn run(command: &str, file: &Path, steps: Vec<Step>) -> Result<Vec<Vec<u8>>, Failure> {
+    let expected: Vec<_> = steps.iter().map(|(method, _)| *method).collect();
+    let (steps, calls) = (Arc::new(Mutex::new(VecDeque::from(steps))), Arc::new(Mutex::new(Vec::new())));
+    let recorded = Arc::clone(&calls);
+    let service = tower::service_fn(move |call: http::Request<Body>| {
+        let method = call.uri().path().rsplit('/').next().unwrap().to_owned();
+        let (_, messages) = steps.lock().unwrap().pop_front().unwrap_or_else(|| error("", Code::Aborted, "BE-9001"));
+        let calls = Arc::clone(&calls);
+        let respond = tower::service_fn(move |request: Request<Vec<u8>>| {
+            calls.lock().unwrap().push((method.clone(), request.into_inner()));
+            std::future::ready(Ok::<_, Status>(Response::new(tokio_stream::iter(messages.clone()))))
+        });
+        async move { Ok::<_, Infallible>(tonic::server::Grpc::new(RawCodec).server_streaming(respond, call).await) }
+    });
+    let (dir, authority) = (tempfile::tempdir().unwrap(), new_authority());
+    write_config(dir.path(), &authority, &start_catch_all(&authority, |_| service).await);
+    let config = dir.path().join("config.yaml");
+    let words = command.split(' ').map(|word| if word == "FILE" { file.to_str().unwrap() } else { word });
+    let args = Args::try_parse_from(["berth", "--config", config.to_str().unwrap()].into_iter().chain(words)).unwrap();
+    let result = Box::pin(super::run(args, &mut Printer::to_memory().0)).await;
+    let (methods, requests): (Vec<_>, Vec<_>) = recorded.lock().unwrap().drain(..).unzip();
+    assert_eq!(methods, expected, "{result:?}");
+    result.map(|_| requests)
+}
+
+#[tokio::test]
+async fn wait_outlasts_an_outage_and_reports_the_failure() {
+    let outage = error("GetJob", Code::Unavailable, "BE-5001");
+    let steps = vec![job("GetJob", v1::JobPhase::Running), outage, job("GetJob", v1::JobPhase::Failed)];
+    let failure = run("job wait j1", Path::new(""), steps).await.unwrap_err();
+    assert_eq!(failure.render(false), "error[BE-6040]: cannot import image x: the pool  is full\n");
+}
+
+#[tokio::test]
+async fn upload_continues_where_the_host_says() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let content: Vec<u8> = [0x1f, 0x8b].into_iter().chain((0..251).cycle().take(2 << 20)).collect();
+    std::fs::write(&file, &content).unwrap();
+    let received = |received_bytes| answer("UploadImage", &v1::UploadImageResponse { received_bytes });
+    let steps = vec![
+        job("ImportImage", v1::JobPhase::Running),
+        received(MIB),
+        error("UploadImage", Code::Unavailable, "BE-6040"),
+        job("GetJob", v1::JobPhase::Running),
+        received(2 * MIB),
+        received(2 * MIB + 2),
+        job("GetJob", v1::JobPhase::Succeeded),
+        image("GetImage"),
+    ];
+    let requests = run("image create x --file FILE", file.path(), steps).await.unwrap();
+    let import = v1::ImportImageRequest::decode(&*requests[0]).unwrap();
+    assert_eq!(import.checksum, format!("sha256:{}", digest(&content)));
+    let [first, last] = [2, 5].map(|step| v1::UploadImageRequest::decode(&*requests[step]).unwrap());
+    assert_eq!((first.offset, last.offset), (MIB, 2 * MIB));
+    assert_eq!(digest(&[first.data, last.data].concat()), digest(&content[1 << 20..]));
+}
+
+#[tokio::test]
+async fn file_is_registered_if_upload_is_needless_or_impossible() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("disk.raw");
+    berth_diskformat::testing::create_raw_disk(&path, 8);
+    let sha256 = digest(&std::fs::read(&path).unwrap());
+    let empty = v1::Host { liveness: v1::Liveness::Alive.into(), ..v1::Host::default() };
+    let copy = v1::ImageOnHost { found: Some(v1::image_on_host::Found::VerifiedVirtualSizeBytes(4096)) };
+    let with_file = v1::Host { images: [(sha256.clone(), copy)].into(), ..empty.clone() };
+    let old_release = ("ImportImage", vec![Err(Status::unimplemented(""))]);
+    for (hosts, import) in [(vec![], None), (vec![with_file], None), (vec![empty], Some(old_release))] {
+        let hosts = answer("ListHosts", &v1::ListHostsResponse { hosts, ..v1::ListHostsResponse::default() });
+        let mut steps = vec![error("GetImage", Code::NotFound, "BE-2002"), hosts];
+        steps.extend(import.into_iter().chain([image("CreateImage")]));
+        let request = run("image create x --file FILE", &path, steps).await.unwrap().pop().unwrap();
+        assert_eq!(v1::CreateImageRequest::decode(&*request).unwrap().spec.unwrap().sha256, sha256);
+    }
+}
+
+#[tokio::test]
+async fn storage_options_are_not_sent_to_release_0_1() {
+    for command in ["vm create x --image x --keep-disk", "volume create x --size 1GiB --from-volume y"] {
+        let steps = vec![("ListStorageClasses", vec![Err(Status::unimplemented(""))])];
+        assert_eq!(run(command, Path::new(""), steps).await.unwrap_err().code_text(), Some("BE-5062"));
+    }
+}
+
+/// One stream for each pair of the data that it sends and the whole file that it announces.
+fn export_steps(streams: &[(&str, &str)]) -> Vec<Step> {
+    let snapshot = v1::SnapshotAnswer { snapshot: Some(v1::Snapshot::default()), ..v1::SnapshotAnswer::default() };
+    let streams = streams.iter().map(|&(data, whole)| {
+        let (size_bytes, sha256) = (whole.len() as u64, digest(whole.as_bytes()));
+        answer("ExportSnapshot", &v1::ExportChunk { progress: None, data: data.into(), size_bytes, sha256 })
+    });
+    [answer("GetSnapshot", &snapshot)].into_iter().chain(streams).collect()
+}
+
+#[tokio::test]
+async fn export_resumes_and_starts_over_for_a_new_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("disk.qcow2");
+    let steps = export_steps(&[("12345", "123456"), ("", "abcd"), ("ab", "abcd"), ("cd", "abcd")]);
+    let requests = run("snapshot export s FILE", &path, steps).await.unwrap();
+    let offsets: Vec<_> =
+        requests[1..].iter().map(|bytes| v1::ExportSnapshotRequest::decode(&**bytes).unwrap().offset).collect();
+    assert_eq!(offsets, [0, 5, 0, 2]);
+    assert_eq!(std::fs::read(&path).unwrap(), b"abcd");
+}
+
+#[tokio::test]
+async fn export_replaces_a_file_only_if_forced_and_verified() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("disk.qcow2");
+    std::fs::write(&path, "old").unwrap();
+    assert!(
+        run("snapshot export s FILE", &path, Vec::new()).await.unwrap_err().to_string().ends_with("already exists")
+    );
+    let damaged = run("snapshot export s FILE --force", &path, export_steps(&[("abXd", "abcd")])).await;
+    assert_eq!(damaged.unwrap_err().code_text(), Some("BE-6040"));
+    assert_eq!((std::fs::read(&path).unwrap(), dir.path().read_dir().unwrap().count()), (b"old".into(), 1));
+    run("snapshot export s FILE --force", &path, export_steps(&[("abcd", "abcd")])).await.unwrap();
+    assert_eq!(std::fs::read(&path).unwrap(), b"abcd");
+}

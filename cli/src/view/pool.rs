@@ -1,0 +1,237 @@
+//! Pools and storage classes. Manifests use the same specs, so that output can be applied.
+
+use berth_model::Bytes;
+use berth_proto::v1;
+use serde::{Deserialize, Serialize};
+
+use super::{API_VERSION, MetaView};
+use crate::manifest::ByteAmount;
+
+pub(crate) const POOL_KINDS: [&str; 6] =
+    ["directory", "shared-directory", "lvm-thin", "block", "backup-directory", "s3"];
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PoolView {
+    api_version: &'static str,
+    kind: &'static str,
+    pub(crate) metadata: MetaView,
+    pub(crate) spec: PoolSpecView,
+    pub(crate) status: PoolStatusView,
+}
+
+#[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct PoolSpecView {
+    pub(crate) kind: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) path: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) thin_pool: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) devices: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) region: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) secret: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) overcommit_percent: Option<u32>,
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PoolStatusView {
+    pub(crate) shared: bool,
+    pub(crate) ready_hosts: u32,
+    #[serde(flatten)]
+    pub(crate) space: Option<SpaceView>,
+    /// Empty in a list of pools.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) hosts: Vec<PoolHostView>,
+}
+
+#[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SpaceView {
+    /// 0 if the store does not report it.
+    #[serde(rename = "capacityBytes")]
+    pub(crate) capacity: u64,
+    #[serde(rename = "freeBytes")]
+    pub(crate) free: u64,
+    #[serde(rename = "bookedBytes")]
+    pub(crate) booked: u64,
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PoolHostView {
+    pub(crate) host: String,
+    pub(crate) ready: bool,
+    pub(crate) checked: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) reason: String,
+    #[serde(flatten)]
+    pub(crate) space: Option<SpaceView>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) file_system: String,
+    pub(crate) capabilities: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) devices: Vec<LunView>,
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LunView {
+    pub(crate) name: String,
+    pub(crate) size: ByteAmount,
+}
+
+impl PoolSpecView {
+    pub(crate) fn location(&self) -> Option<&str> {
+        self.path.as_deref().or(self.thin_pool.as_deref()).or(self.url.as_deref())
+    }
+
+    /// Checks that the settings fit the kind. Messages name fields of a manifest, or else options.
+    pub(crate) fn to_wire(&self, is_manifest: bool) -> Result<v1::StoragePoolSpec, String> {
+        let Self { kind, path, thin_pool, devices, url, region, secret, overcommit_percent } = self.clone();
+        if !POOL_KINDS.contains(&kind.as_str()) {
+            return Err(format!("the kind is one of {}, not {kind:?}", POOL_KINDS.join(", ")));
+        }
+        let settings = [
+            ("path", "--path", path.is_some(), kind.ends_with("directory")),
+            ("thinPool", "--thin-pool", thin_pool.is_some(), kind == "lvm-thin"),
+            ("devices", "--device", !devices.is_empty(), kind == "block"),
+            ("url", "--url", url.is_some(), kind == "s3"),
+            ("secret", "--secret", secret.is_some(), kind == "s3"),
+            ("region", "--region", region.is_some(), kind == "s3" && region.is_some()),
+        ];
+        if let Some((field, option, is_set, _)) =
+            settings.into_iter().find(|(.., is_set, is_needed)| is_set != is_needed)
+        {
+            let name = if is_manifest { field } else { option };
+            return Err(format!("a pool of the kind {kind} {} {name}", if is_set { "takes no" } else { "needs" }));
+        }
+        Ok(v1::StoragePoolSpec {
+            kind,
+            location: self.location().unwrap_or_default().to_owned(),
+            devices,
+            region: region.unwrap_or_default(),
+            secret: secret.unwrap_or_default(),
+            overcommit_percent: overcommit_percent.unwrap_or_default(),
+        })
+    }
+}
+
+impl From<v1::StoragePoolSpec> for PoolSpecView {
+    fn from(wire: v1::StoragePoolSpec) -> Self {
+        let v1::StoragePoolSpec { kind, location, devices, region, secret, overcommit_percent } = wire;
+        let [location, region, secret] =
+            [location, region, secret].map(|text| Some(text).filter(|text| !text.is_empty()));
+        let (path, thin_pool, url) = match kind.as_str() {
+            "lvm-thin" => (None, location, None),
+            "s3" => (None, None, location),
+            _ => (location, None, None),
+        };
+        Self { kind, path, thin_pool, devices, url, region, secret, overcommit_percent: Some(overcommit_percent) }
+    }
+}
+
+impl From<v1::PoolSpace> for SpaceView {
+    fn from(v1::PoolSpace { capacity_bytes, free_bytes, booked_bytes }: v1::PoolSpace) -> Self {
+        Self { capacity: capacity_bytes, free: free_bytes, booked: booked_bytes }
+    }
+}
+
+impl From<v1::PoolHost> for PoolHostView {
+    fn from(wire: v1::PoolHost) -> Self {
+        let v1::PoolHost { host, ready, checked, reason, space, file_system, capabilities, devices } = wire;
+        let to_lun = |v1::PoolDevice { name, size_bytes }| LunView { name, size: ByteAmount(Bytes(size_bytes)) };
+        let (space, devices) = (space.map(Into::into), devices.into_iter().map(to_lun).collect());
+        Self { host, ready, checked, reason, space, file_system, capabilities, devices }
+    }
+}
+
+impl From<v1::StoragePool> for PoolView {
+    fn from(wire: v1::StoragePool) -> Self {
+        let v1::StoragePool { meta, spec, shared, ready_hosts, space, hosts } = wire;
+        let (space, hosts) = (space.map(Into::into), hosts.into_iter().map(Into::into).collect());
+        Self {
+            api_version: API_VERSION,
+            kind: "Pool",
+            metadata: meta.into(),
+            spec: spec.unwrap_or_default().into(),
+            status: PoolStatusView { shared, ready_hosts, space, hosts },
+        }
+    }
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct StorageClassView {
+    api_version: &'static str,
+    kind: &'static str,
+    pub(crate) metadata: MetaView,
+    pub(crate) spec: StorageClassSpecView,
+    pub(crate) status: StorageClassStatusView,
+}
+
+#[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct StorageClassSpecView {
+    pub(crate) pool: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) default: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) max_size: Option<ByteAmount>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) iops_limit: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) bandwidth_limit: Option<ByteAmount>,
+}
+
+#[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(default)]
+pub(crate) struct StorageClassStatusView {
+    /// Whether this is a pool that no class names.
+    pub(crate) implicit: bool,
+}
+
+impl From<StorageClassSpecView> for v1::StorageClassSpec {
+    fn from(spec: StorageClassSpecView) -> Self {
+        let StorageClassSpecView { pool, default, max_size, iops_limit, bandwidth_limit } = spec;
+        let [max_size_bytes, bandwidth_limit_bytes] =
+            [max_size, bandwidth_limit].map(|amount| amount.map(|ByteAmount(Bytes(bytes))| bytes));
+        Self { pool, is_default: default.unwrap_or_default(), max_size_bytes, iops_limit, bandwidth_limit_bytes }
+    }
+}
+
+impl From<v1::StorageClass> for StorageClassView {
+    fn from(v1::StorageClass { meta, spec, implicit }: v1::StorageClass) -> Self {
+        let v1::StorageClassSpec { pool, is_default, max_size_bytes, iops_limit, bandwidth_limit_bytes } =
+            spec.unwrap_or_default();
+        let [max_size, bandwidth_limit] =
+            [max_size_bytes, bandwidth_limit_bytes].map(|bytes| bytes.map(Bytes).map(ByteAmount));
+        Self {
+            api_version: API_VERSION,
+            kind: "StorageClass",
+            metadata: meta.into(),
+            spec: StorageClassSpecView { pool, default: Some(is_default), max_size, iops_limit, bandwidth_limit },
+            status: StorageClassStatusView { implicit },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_must_fit_the_kind_of_pool() {
+        let empty = PoolSpecView { kind: "lvm-thin".into(), overcommit_percent: Some(200), ..PoolSpecView::default() };
+        assert_eq!(empty.to_wire(false).unwrap_err(), "a pool of the kind lvm-thin needs --thin-pool");
+        let complete = PoolSpecView { thin_pool: Some("vg0/vms".into()), ..empty };
+        assert_eq!(PoolSpecView::from(complete.to_wire(false).unwrap()), complete);
+        let mixed = PoolSpecView { region: Some("north".into()), ..complete };
+        assert_eq!(mixed.to_wire(true).unwrap_err(), "a pool of the kind lvm-thin takes no region");
+    }
+}

@@ -1,0 +1,227 @@
+//! Admission of pools and storage classes.
+
+use berth_model::storage::{PoolKind, PoolSpec, StorageClassSpec};
+use berth_model::volume::{IoLimits, VolumeSpec};
+use berth_model::{Bytes, Name, Uid};
+use berth_state::storage::{NewObject, StorageCommand};
+use berth_state::{Body, Cluster};
+
+use super::import::{parse_secret, parse_url};
+use super::{Target, parse_name, truncated, volume};
+use crate::error::Error;
+
+/// Request to create a pool; not validated.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct CreatePool {
+    pub name: String,
+    pub kind: String,
+    /// A path, `GROUP/POOL` or a URL, depending on the kind.
+    pub location: String,
+    pub devices: Vec<String>,
+    pub region: String,
+    pub secret: String,
+    /// 0 means the default.
+    pub overcommit_percent: u32,
+}
+
+/// Request to create a storage class; not validated.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct CreateStorageClass {
+    pub name: String,
+    pub pool: String,
+    pub is_default: bool,
+    pub max_size: Option<Bytes>,
+    pub limits: IoLimits,
+}
+
+/// Leaves space for file names within the limit of a backing file's name in qcow2.
+const MAX_PATH_BYTES: usize = 512;
+
+fn invalid(field: &str, value: &str, problem: &str) -> Error {
+    Error::invalid("BE-1060", format!("{field} {:?} {problem}", truncated(value)))
+}
+
+pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result<Body, Error> {
+    let CreatePool { name, kind, location, devices, region, secret, overcommit_percent } = request;
+    let pool = NewObject::new(Uid::from_bits(random), Name::default_project(), parse_name("pool name", name)?);
+    let kind = match kind.to_ascii_lowercase().as_str() {
+        "directory" => PoolKind::Directory { path: parse_path(location)? },
+        "shared-directory" => PoolKind::SharedDirectory { path: parse_path(location)? },
+        "backup-directory" => PoolKind::BackupDirectory { path: parse_path(location)? },
+        "lvm-thin" => {
+            let parts = location.trim_start_matches("/dev/").split_once('/');
+            let (group, thin_pool) = parts
+                .filter(|(group, thin_pool)| is_word(group, "+_.-") && is_word(thin_pool, "+_.-"))
+                .ok_or_else(|| invalid("spec.location", location, "is not a thin pool of the form GROUP/POOL"))?;
+            PoolKind::LvmThin { volume_group: group.into(), thin_pool: thin_pool.into() }
+        }
+        "block" if devices.is_empty() => return Err(Error::invalid("BE-1012", "spec.devices is missing")),
+        "block" => PoolKind::Block { devices: parse_devices(devices)? },
+        "s3" => {
+            let url = parse_url("spec.location", location)?.trim_end_matches('/').to_owned();
+            if url.matches('/').count() < 3 || url.contains('?') {
+                return Err(invalid("spec.location", &url, "is not of the form https://SERVER/BUCKET"));
+            }
+            let region = if region.is_empty() { "us-east-1" } else { region };
+            if !is_word(region, "_-") {
+                return Err(invalid("spec.region", region, "is not the name of a region"));
+            }
+            let secret = parse_secret(view, secret)?.ok_or_else(|| {
+                Error::invalid("BE-1012", "spec.secret is missing").hint("store the keys with 'berth secret create'")
+            })?;
+            PoolKind::S3 { url, region: region.into(), secret }
+        }
+        _ => {
+            return Err(invalid("spec.kind", kind, "is unknown")
+                .hint("use directory, shared-directory, lvm-thin, block, backup-directory or s3"));
+        }
+    };
+    let (is_block, is_s3) = (matches!(kind, PoolKind::Block { .. }), matches!(kind, PoolKind::S3 { .. }));
+    let misplaced = [
+        ("location", is_block && !location.is_empty()),
+        ("devices", !is_block && !devices.is_empty()),
+        ("region", !is_s3 && !region.is_empty()),
+        ("secret", !is_s3 && !secret.is_empty()),
+    ];
+    if let Some((field, _)) = misplaced.iter().find(|(_, is_misplaced)| *is_misplaced) {
+        return Err(Error::invalid(
+            "BE-1060",
+            format!("spec.{field} does not apply to a pool of the kind {}", kind.name()),
+        ));
+    }
+    let overcommit_percent = match *overcommit_percent {
+        0 => PoolSpec::DEFAULT_OVERCOMMIT_PERCENT,
+        percent => check_overcommit(percent)?,
+    };
+    Ok(StorageCommand::CreatePool { pool, spec: PoolSpec { kind, overcommit_percent } }.into())
+}
+
+pub fn update_pool(target: &Target, overcommit_percent: Option<u32>, add_devices: &[String]) -> Result<Body, Error> {
+    Ok(StorageCommand::UpdatePool {
+        name: parse_name("pool name", &target.name)?,
+        overcommit_percent: overcommit_percent.map(check_overcommit).transpose()?,
+        add_devices: parse_devices(add_devices)?,
+        expect: target.precondition(),
+    }
+    .into())
+}
+
+pub fn create_storage_class(request: &CreateStorageClass, random: u128) -> Result<Body, Error> {
+    let CreateStorageClass { name, pool, is_default, max_size, limits } = request.clone();
+    let class = NewObject::new(Uid::from_bits(random), Name::default_project(), parse_name("class name", &name)?);
+    volume::check_limits(&limits)?;
+    if let Some(size) = max_size.filter(|size| *size < VolumeSpec::MIN_SIZE) {
+        return Err(Error::invalid("BE-1006", format!("spec.max_size_bytes: {size} is smaller than any volume"))
+            .hint("a number without a unit is in bytes; write 500GiB, for example"));
+    }
+    let spec = StorageClassSpec { pool: parse_name("spec.pool", &pool)?, is_default, max_size, limits };
+    Ok(StorageCommand::CreateClass { class, spec }.into())
+}
+
+/// Finds a class, or a pool that serves as one; none for an empty text.
+pub(super) fn find_class(view: &Cluster, text: &str) -> Result<Option<Name>, Error> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let name = parse_name("storage class", text)?;
+    if view.class_spec(&name).is_some() {
+        return Ok(Some(name));
+    }
+    let problem = match view.pool(&name) {
+        Some(pool) if pool.spec.kind.is_for_backups() => "is a pool for backups",
+        Some(_) => "is a pool that can be used only through its classes",
+        None => "does not exist",
+    };
+    Err(invalid("storage class", text, problem).hint("'berth storageclass list' shows the existing ones"))
+}
+
+fn check_overcommit(percent: u32) -> Result<u32, Error> {
+    /// Less than this is probably meant as a factor.
+    const MIN_PERCENT: u32 = 50;
+    let max = PoolSpec::MAX_OVERCOMMIT_PERCENT;
+    if (MIN_PERCENT..=max).contains(&percent) {
+        return Ok(percent);
+    }
+    Err(Error::invalid("BE-1060", format!("overcommit_percent: {percent} is not from {MIN_PERCENT} to {max}"))
+        .hint("100 books no more than the capacity, 400 four times as much"))
+}
+
+/// An absolute path in one spelling, so that two pools with the same directory are noticed.
+fn parse_path(text: &str) -> Result<String, Error> {
+    let parts: Vec<&str> = text.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
+    if !text.starts_with('/') || parts.is_empty() || parts.contains(&"..") {
+        return Err(invalid("spec.location", text, "is not the absolute path of a directory, such as /mnt/vms"));
+    }
+    if text.len() > MAX_PATH_BYTES || text.contains(char::is_control) {
+        return Err(invalid(
+            "spec.location",
+            text,
+            &format!("has control characters or more than {MAX_PATH_BYTES} bytes"),
+        ));
+    }
+    Ok(format!("/{}", parts.join("/")))
+}
+
+fn parse_devices(texts: &[String]) -> Result<Vec<String>, Error> {
+    let parse = |text: &String| match text.trim_start_matches("/dev/disk/by-id/") {
+        name if is_word(name, "#+-.:=@_") => Ok(name.to_owned()),
+        _ => Err(invalid("device", text, "is not a name in /dev/disk/by-id")
+            .hint("names such as /dev/sdb differ between hosts; use one such as wwn-0x6001405…")),
+    };
+    let devices: std::collections::BTreeSet<String> = texts.iter().map(parse).collect::<Result<_, _>>()?;
+    Ok(devices.into_iter().collect())
+}
+
+/// Whether a text has only letters, digits and these signs, and cannot be taken for an option or a path.
+fn is_word(text: &str, signs: &str) -> bool {
+    text.len() <= 127
+        && text.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '_')
+        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || signs.contains(letter))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn admit(kind: &str, location: &str, devices: &[&str]) -> Result<PoolKind, String> {
+        let devices = devices.iter().map(ToString::to_string).collect();
+        let request = CreatePool {
+            name: "p".into(),
+            kind: kind.into(),
+            location: location.into(),
+            devices,
+            ..CreatePool::default()
+        };
+        let Body::Storage(command) = create_pool(&Cluster::default(), &request, 1).map_err(|error| error.message)?
+        else {
+            panic!()
+        };
+        let StorageCommand::CreatePool { spec, .. } = *command else { panic!() };
+        Ok(spec.kind)
+    }
+
+    #[test]
+    fn locations_are_normalised() {
+        assert_eq!(admit("Directory", "/mnt//vms/./", &[]), Ok(PoolKind::Directory { path: "/mnt/vms".into() }));
+        let block = admit("block", "", &["/dev/disk/by-id/wwn-0x1", "wwn-0x1"]);
+        assert_eq!(block, Ok(PoolKind::Block { devices: vec!["wwn-0x1".into()] }));
+    }
+
+    #[test]
+    fn invalid_pool_names_the_field() {
+        for (kind, location, devices, expected) in [
+            ("directory", "vms", &[][..], "spec.location"),
+            ("directory", "/mnt/../etc", &[], "spec.location"),
+            ("directory", "/mnt/a\nb", &[], "spec.location"),
+            ("directory", "/mnt", &["wwn-0x1"], "spec.devices"),
+            ("lvm-thin", "--all/thin", &[], "spec.location"),
+            ("block", "", &["/dev/sdb"], "device"),
+            ("s3", "https://s3.example/", &[], "spec.location"),
+            ("s3", "https://s3.example/bucket", &[], "spec.secret"),
+            ("rbd", "", &[], "spec.kind"),
+        ] {
+            let message = admit(kind, location, devices).unwrap_err();
+            assert!(message.starts_with(expected), "{kind} {location}: {message}");
+        }
+    }
+}

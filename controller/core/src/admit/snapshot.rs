@@ -1,0 +1,86 @@
+//! Admission of snapshots and backups.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use berth_model::storage::{Job, Snapshot, SnapshotDisk};
+use berth_model::{Millis, Name, Uid};
+use berth_state::storage::{NewObject, SnapshotSource, StorageCommand};
+use berth_state::{Body, Cluster};
+
+use super::{Target, check_labels, find_vm, find_volume, parse_name, parse_project, truncated};
+use crate::error::{Error, ErrorKind};
+
+/// Request for a snapshot or backup of either a VM or a volume; not validated.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct CreateSnapshot {
+    /// Name of the project; empty means the default project.
+    pub project: String,
+    pub name: String,
+    pub labels: BTreeMap<String, String>,
+    pub vm: String,
+    pub volume: String,
+    /// Empty means the pool of each disk, or the only backup pool.
+    pub pool: String,
+    pub is_backup: bool,
+    pub freeze: Option<Millis>,
+}
+
+pub fn create_snapshot(view: &Cluster, request: &CreateSnapshot, random: u128) -> Result<Body, Error> {
+    let CreateSnapshot { project, name, labels, vm, volume, pool, is_backup, freeze } = request;
+    check_labels("labels", labels, 63)?;
+    let snapshot = NewObject::new(Uid::from_bits(random), parse_project(project)?, parse_name("snapshot name", name)?);
+    let source = match (vm.is_empty(), volume.is_empty()) {
+        (false, true) => SnapshotSource::Vm(find_vm(view, &Target::named(project, vm))?.uid()),
+        (true, false) => SnapshotSource::Volume(find_volume(view, &Target::named(project, volume))?.uid()),
+        _ => return Err(Error::invalid("BE-1012", "name either a VM or a volume")),
+    };
+    let freeze = freeze.unwrap_or(Job::DEFAULT_FREEZE);
+    if freeze > Job::MAX_FREEZE {
+        return Err(Error::invalid("BE-1007", format!("freeze_ms: {} is more than {}", freeze.0, Job::MAX_FREEZE.0)));
+    }
+    let (snapshot, pool) = (NewObject { labels: labels.clone(), ..snapshot }, choose_pool(view, pool, *is_backup)?);
+    Ok(StorageCommand::CreateSnapshot { snapshot, source, pool, freeze }.into())
+}
+
+fn choose_pool(view: &Cluster, text: &str, is_backup: bool) -> Result<Option<Name>, Error> {
+    let pools = view.pools().filter(|pool| pool.spec.kind.is_for_backups() == is_backup);
+    let names: Vec<&str> = pools.map(|pool| pool.meta.name.as_str()).collect();
+    let message = match (text, &names[..]) {
+        ("", _) if !is_backup => return Ok(None),
+        ("", [only]) => return parse_name("pool", only).map(Some),
+        _ if names.contains(&text) => return parse_name("pool", text).map(Some),
+        (_, []) => {
+            return Err(Error::invalid("BE-1060", "there is no pool for backups")
+                .hint("create one with 'berth pool create NAME --kind backup-directory' or '--kind s3'"));
+        }
+        ("", _) => "there are several pools for backups".to_owned(),
+        _ => format!("there is no pool {:?} for {}", truncated(text), if is_backup { "backups" } else { "snapshots" }),
+    };
+    Err(Error::invalid("BE-1060", message).hint(format!("name one of {}", names.join(", "))))
+}
+
+/// Finds a snapshot or backup by name, and checks the UID that the client expects.
+pub fn find_snapshot<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<Snapshot>, Error> {
+    let (project, name) = (parse_project(&target.project)?, parse_name("snapshot name", &target.name)?);
+    let snapshot = view.snapshot(&project, &name).ok_or_else(|| {
+        let message = format!("there is no snapshot or backup {name:?} in project {project:?}");
+        Error::new(ErrorKind::NotFound, "BE-2002", message)
+            .hint("'berth snapshot list' and 'berth backup list' show the existing ones")
+    })?;
+    target.check_uid("snapshot", &snapshot.meta)?;
+    Ok(snapshot)
+}
+
+/// Finds a disk of a snapshot by its label; an empty text means its only disk.
+pub fn find_snapshot_disk<'a>(snapshot: &'a Snapshot, text: &str) -> Result<&'a SnapshotDisk, Error> {
+    let is_meant =
+        |disk: &&SnapshotDisk| text.is_empty() && snapshot.disks.len() == 1 || snapshot.label_of(disk) == text;
+    snapshot.disks.iter().find(is_meant).ok_or_else(|| {
+        let labels: Vec<String> = snapshot.disks.iter().map(|disk| snapshot.label_of(disk)).collect();
+        let problem =
+            if text.is_empty() { "several disks".to_owned() } else { format!("no disk {:?}", truncated(text)) };
+        Error::invalid("BE-1007", format!("{:?} has {problem}", snapshot.meta.name))
+            .hint(format!("name one of these volumes: {}", labels.join(", ")))
+    })
+}

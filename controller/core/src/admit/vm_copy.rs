@@ -1,0 +1,92 @@
+//! Admission of clones of VMs, and of moves to another host.
+
+use std::collections::BTreeMap;
+
+use berth_model::vm::{RunStrategy, Vm, VmSpec};
+use berth_model::{Bytes, HostUid, Uid, VolumeUid};
+use berth_planner::PlannerIndex;
+use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
+use berth_state::{Body, Cluster};
+
+use super::{Target, check_labels, find_snapshot, find_vm, parse_name, parse_project, pool, resize, volume};
+use crate::error::{Error, ErrorKind};
+
+/// Request to copy either a VM or a snapshot of one; not validated.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct CloneVm {
+    /// Name of the project; empty means the default project.
+    pub project: String,
+    /// Name of the new VM.
+    pub name: String,
+    pub labels: BTreeMap<String, String>,
+    pub from_vm: String,
+    pub from_snapshot: String,
+    pub storage_class: String,
+    /// None means that of the source.
+    pub run_strategy: Option<RunStrategy>,
+}
+
+pub fn clone_vm(view: &Cluster, request: &CloneVm, random: u128) -> Result<Body, Error> {
+    let CloneVm { project, name, labels, from_vm, from_snapshot, storage_class, run_strategy } = request;
+    check_labels("labels", labels, 63)?;
+    let vm = NewObject::new(Uid::from_bits(random), parse_project(project)?, parse_name("VM name", name)?);
+    let (original, content) = match (from_vm.is_empty(), from_snapshot.is_empty()) {
+        (false, true) => {
+            let original = find_vm(view, &Target::named(project, from_vm))?;
+            (&original.spec, BootContent::Vm(original.uid()))
+        }
+        (true, false) => {
+            let snapshot = find_snapshot(view, &Target::named(project, from_snapshot))?;
+            let original = snapshot.vm.as_ref().ok_or_else(|| {
+                Error::invalid("BE-1007", format!("{:?} is of one volume, and not of a VM", snapshot.meta.name))
+                    .hint("'berth volume create --from-snapshot' makes a volume from it")
+            })?;
+            (&original.spec, BootContent::Snapshot(snapshot.meta.name.clone()))
+        }
+        _ => return Err(Error::invalid("BE-1012", "name either a VM or a snapshot to copy")),
+    };
+    // The disks have the effects of the user data, and cloud-init would run it again in a new instance.
+    let run = run_strategy.unwrap_or(original.run);
+    let mut spec = VmSpec { run, user_data: None, disks: Vec::new(), ..original.clone() };
+    for nic in &mut spec.nics {
+        nic.mac = None;
+    }
+    let boot = BootDisk { content, class: pool::find_class(view, storage_class)?, is_retained: false };
+    let vm = NewObject { labels: labels.clone(), ..vm };
+    Ok(StorageCommand::CreateVm { vm, spec: Box::new(spec), boot }.into())
+}
+
+/// An empty `host` means the best other one.
+pub fn move_vm(view: &Cluster, target: &Target, host: &str, random: u128) -> Result<Body, Error> {
+    let vm = find_vm(view, target)?;
+    resize::check_stop_confirmed(vm)?;
+    let host = choose_host(view, vm, volume::find_host_uid(view, host)?)?;
+    Ok(StorageCommand::MoveVm { job: Uid::from_bits(random), vm: vm.uid(), host, expect: target.precondition() }.into())
+}
+
+/// Asks the planner where the VM could run if its disks were not stored anywhere yet.
+fn choose_host(view: &Cluster, vm: &Vm, requested: Option<HostUid>) -> Result<HostUid, Error> {
+    let mut unbound = view.clone();
+    for volume in view.stored_volumes_of(vm) {
+        let mut volume = volume.clone();
+        if volume.host.is_some() && volume.host == requested {
+            volume.spec.size = Bytes(0);
+        }
+        (volume.host, volume.storage.next_host) = (None, None);
+        unbound.volumes.insert(volume.uid(), volume.into());
+    }
+    let current = vm.assignment.as_ref().map(|assignment| assignment.host);
+    let current = current.or_else(|| view.volumes.get(&VolumeUid(vm.meta.uid))?.host);
+    let explanation = berth_planner::explain(&unbound, &mut PlannerIndex::default(), vm);
+    let hosts = explanation.hosts.iter().filter_map(|(name, result)| Some((view.host_by_name(name)?, result)));
+    let hosts: Vec<_> = hosts
+        .filter(|(host, _)| requested.map_or_else(|| Some(host.uid()) != current, |uid| host.uid() == uid))
+        .collect();
+    let best = hosts.iter().filter_map(|(host, result)| Some((result.as_ref().ok()?, host.uid()))).min();
+    best.map(|(_, host)| host).ok_or_else(|| {
+        let refusal =
+            hosts.iter().find_map(|(host, result)| Some(format!("host {} {}", host.meta.name, result.as_ref().err()?)));
+        let reason = refusal.unwrap_or_else(|| "no other host can take it now".into());
+        Error::new(ErrorKind::Precondition, "BE-2032", format!("VM {:?} cannot be moved: {reason}", vm.meta.name))
+    })
+}

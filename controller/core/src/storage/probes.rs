@@ -1,0 +1,117 @@
+//! Decides how hosts check their pools (invariant: A shared pool is proven).
+//!
+//! In each round, one host that has a shared directory writes a fresh value into it, and the others must read that
+//! value. So neither an empty mount point nor a copy of the directory is taken for the pool.
+
+use std::collections::BTreeMap;
+
+use berth_model::host::{Host, Liveness};
+use berth_model::storage::{Pool, PoolKind, PoolOnHost, PoolProbe, ShareProof};
+use berth_model::{Bytes, HostUid, Uid};
+use berth_state::Cluster;
+
+use super::limit_text;
+
+/// Hosts that are asked to write, one after the other, before a pool counts as unavailable in a round.
+const MAX_WRITERS: usize = 4;
+
+/// What the leader knows about shared pools, all by the UID of the pool.
+#[derive(Debug, Default)]
+pub struct ProbeRound {
+    number: usize,
+    /// The values that were written in this round.
+    written: BTreeMap<Uid, Uid>,
+    /// Why no host could write in this round.
+    failures: BTreeMap<Uid, String>,
+    /// The host that wrote last. After an outage of the share, it is the one that is known to have had the original.
+    last_writers: BTreeMap<Uid, HostUid>,
+}
+
+const fn is_shared_directory(pool: &Pool) -> bool {
+    matches!(pool.spec.kind, PoolKind::SharedDirectory { .. } | PoolKind::BackupDirectory { .. })
+}
+
+impl ProbeRound {
+    /// Starts the next round.
+    pub fn advance(&mut self) {
+        self.number += 1;
+        self.written.clear();
+        self.failures.clear();
+    }
+
+    /// The hosts that may write the value or the marker of a pool, in the order in which to ask them.
+    pub fn writers<'a>(&self, view: &'a Cluster, pool: &Pool) -> Vec<&'a Host> {
+        if !is_shared_directory(pool) && (pool.is_initialised || !pool.spec.kind.is_shared()) {
+            return Vec::new();
+        }
+        let last = self.last_writers.get(&pool.meta.uid).copied();
+        let is_proven = |host: &&Host| Some(host.uid()) == last || view.pool_space(pool, host).is_ok();
+        let mut hosts: Vec<&Host> = view.hosts.values().map(AsRef::as_ref).collect();
+        if hosts.iter().any(is_proven) {
+            hosts.retain(is_proven);
+        }
+        hosts.retain(|host| host.liveness == Liveness::Alive);
+        hosts.sort_by_key(|host| &host.meta.name);
+        // A pool that few hosts of a large cluster have is found in a later round.
+        if hosts.len() > MAX_WRITERS {
+            let first = self.number * MAX_WRITERS % hosts.len();
+            hosts.rotate_left(first);
+        }
+        hosts.sort_by_key(|host| Some(host.uid()) != last);
+        hosts.truncate(MAX_WRITERS);
+        hosts
+    }
+
+    /// What a writer is asked, without the secret.
+    pub fn write_probe(pool: &Pool, value: Uid) -> PoolProbe {
+        let proof = is_shared_directory(pool).then_some(ShareProof::Write(value));
+        PoolProbe { pool: pool.to_ref(), may_initialise: !pool.is_initialised, proof, secret: None }
+    }
+
+    /// Records the answer of a writer. Returns whether it has written.
+    pub fn record_write(&mut self, pool: &Pool, host: &Host, value: Uid, state: &PoolOnHost) -> bool {
+        if let PoolOnHost::Unavailable { reason } = state {
+            self.failures.entry(pool.meta.uid).or_insert_with(|| format!("on host {}: {reason}", host.meta.name));
+            return false;
+        }
+        self.written.insert(pool.meta.uid, value);
+        self.last_writers.insert(pool.meta.uid, host.uid());
+        true
+    }
+
+    /// What a host is asked after the writers, without the secret; or its state, if asking cannot show anything.
+    pub fn probe(&self, view: &Cluster, pool: &Pool, host: &Host) -> Result<PoolProbe, PoolOnHost> {
+        let written = self.written.get(&pool.meta.uid).copied();
+        if written.is_none() {
+            if let Some(reason) = self.failures.get(&pool.meta.uid) {
+                return Err(PoolOnHost::Unavailable { reason: reason.clone() });
+            }
+            if is_shared_directory(pool) {
+                let reason = "no host that is known to have the directory answers".into();
+                return Err(view.pool_on_host(pool, host.uid()).cloned().unwrap_or(PoolOnHost::Unavailable { reason }));
+            }
+        }
+        // A local directory that should have disks and has no marker is not mounted.
+        let may_initialise = !pool.spec.kind.is_shared() && view.booked_in_pool(pool, host.uid()) == Bytes(0);
+        let proof = written.filter(|_| is_shared_directory(pool)).map(ShareProof::Expect);
+        Ok(PoolProbe { pool: pool.to_ref(), may_initialise, proof, secret: None })
+    }
+}
+
+/// Limits what a host can put into the log about a pool.
+pub fn limit_pool_state(pool: &Pool, mut state: PoolOnHost) -> PoolOnHost {
+    match &mut state {
+        PoolOnHost::Unavailable { reason } => limit_text(reason),
+        PoolOnHost::Ready { space, capabilities, devices } => {
+            limit_text(&mut capabilities.file_system);
+            let own = if let PoolKind::Block { devices } = &pool.spec.kind { &devices[..] } else { &[] };
+            devices.retain(|(device, _)| own.contains(device));
+            devices.truncate(own.len());
+            // The inventory of the host has the space of the built-in pool.
+            if pool.spec.kind == PoolKind::Local {
+                *space = berth_model::host::StoragePool::default();
+            }
+        }
+    }
+    state
+}

@@ -1,0 +1,119 @@
+//! Turns a job into work for a host.
+
+use berth_model::host::Host;
+use berth_model::storage::{
+    CopyMode, CopyTask, DiskCopy, DiskFile, DiskLocation, Job, JobAction, JobResult, Peer, SnapshotConsistency, Work,
+};
+use berth_model::{Millis, Uid};
+use berth_state::Cluster;
+
+use super::limit_text;
+
+/// The host that works on a job, and its work; none while the job must wait. `peer` permits the first host to read a
+/// disk from the second.
+pub fn job_task<'a>(
+    view: &'a Cluster,
+    job: &Job,
+    peer: impl Fn(&Host, &Host, &DiskLocation) -> Option<Peer>,
+) -> Option<(&'a Host, Work)> {
+    let host: &Host = match job.host {
+        Some(host) => view.hosts.get(&host).filter(|host| view.runs_tasks(host))?,
+        None => host_for_file(view, job.files().next()?)?,
+    };
+    if waits_for_series(view, job) {
+        return None;
+    }
+    let mode = match &job.action {
+        JobAction::Import { request, .. } => {
+            let (source, checksum) = (request.source.clone(), request.checksum.clone());
+            let management_subnets = view.reserved_subnets.iter().copied().collect();
+            return Some((host, Work::Import { source, checksum, management_subnets }));
+        }
+        JobAction::Delete { file } => return Some((host, Work::Delete(view.locate(file)?))),
+        JobAction::Snapshot { freeze } => CopyMode::PointInTime { freeze: *freeze },
+        JobAction::Fill { .. } => CopyMode::PointInTime { freeze: Job::DEFAULT_FREEZE },
+        JobAction::Restore => CopyMode::PointInTime { freeze: Millis(0) },
+        JobAction::Move { .. } | JobAction::MoveVm => CopyMode::Move,
+    };
+    let copy_task = |copy: &DiskCopy| {
+        let source = match &copy.source {
+            Some(file) => Some(view.locate(file)?),
+            None => None,
+        };
+        let remote =
+            source.as_ref().and_then(|source| Some((source, source.file.host.filter(|uid| *uid != host.uid())?)));
+        // A job whose source host was removed is cancelled, and reads nothing.
+        let from = match remote.and_then(|(source, uid)| Some((source, view.hosts.get(&uid)?))) {
+            Some((source, owner)) => Some(peer(host, owner, source)?),
+            None => None,
+        };
+        Some(CopyTask {
+            source,
+            source_volume: copy.source_volume,
+            from,
+            target: view.locate(&copy.target)?,
+            is_snapshot: copy.target_volume.is_none(),
+            parent: latest_backup(view, job, &copy.target),
+        })
+    };
+    let copies = job.copies.iter().map(copy_task).collect::<Option<_>>()?;
+    Some((host, Work::Copy { vm: job.vm.filter(|_| job.vm_host == job.host), mode, copies }))
+}
+
+/// What the old host of a VM must do before the VM is moved.
+pub fn firmware_task<'a>(view: &'a Cluster, job: &Job) -> Option<(&'a Host, Work)> {
+    let vm = view.vms.get(&job.vm.filter(|_| job.action == JobAction::MoveVm && !job.is_cancelled)?)?;
+    let disk = view.locate(&view.volume_file(&view.boot_disk(vm))?)?;
+    Some((view.hosts.get(&job.vm_host?)?, Work::SaveFirmware { vm: vm.uid(), disk }))
+}
+
+/// A host that can open a file now, preferably one that has its image.
+pub fn host_for_file<'a>(view: &'a Cluster, file: &DiskFile) -> Option<&'a Host> {
+    let pool = view.pool(&file.pool)?;
+    let can_open = |host: &&Host| {
+        file.host.is_none_or(|uid| uid == host.uid()) && view.runs_tasks(host) && view.pool_space(pool, host).is_ok()
+    };
+    let lacks_image = |host: &&Host| file.image.is_some_and(|image| !host.images.contains_key(&image));
+    view.hosts.values().map(AsRef::as_ref).filter(can_open).min_by_key(lacks_image)
+}
+
+/// The backups of a volume share their data, and a removal must not take what a running backup relies on. So jobs that
+/// write to one series run in their order. Cancelling a job gives it a later revision, but it keeps its turn.
+fn waits_for_series(view: &Cluster, job: &Job) -> bool {
+    let series_of = |job: &Job| -> Vec<_> {
+        let written = job.files().filter(|file| job.copies.iter().all(|copy| copy.source.as_ref() != Some(file)));
+        written.filter_map(|file| Some((file.pool.clone(), file.series?))).collect()
+    };
+    let (own, turn) = (series_of(job), |job: &Job| (!job.is_cancelled, job.meta.revision));
+    !own.is_empty()
+        && view
+            .running_jobs()
+            .any(|other| turn(other) < turn(job) && series_of(other).iter().any(|series| own.contains(series)))
+}
+
+fn latest_backup(view: &Cluster, job: &Job, target: &DiskFile) -> Option<Uid> {
+    target.series?;
+    let ready = view.snapshots_by_name(Some(&job.meta.project), None).filter(|snapshot| snapshot.is_ready());
+    let files = ready.flat_map(|snapshot| snapshot.disks.iter().map(|disk| (snapshot.meta.revision, &disk.file)));
+    let same_series = files.filter(|(_, file)| file.series == target.series && file.pool == target.pool);
+    same_series.max_by_key(|(revision, _)| *revision).map(|(_, file)| file.id)
+}
+
+/// Limits what a host can put into the log with the result of a job.
+pub fn limit_result(job: &Job, mut result: JobResult) -> JobResult {
+    match &mut result {
+        JobResult::Done => {}
+        JobResult::Failed { message } => limit_text(message),
+        JobResult::Imported(image) => limit_text(&mut image.source_format),
+        JobResult::Copied { disks, consistency } => {
+            disks.truncate(job.copies.len());
+            for disk in disks {
+                limit_text(&mut disk.provenance.reason);
+            }
+            if let SnapshotConsistency::Crash { reason } = consistency {
+                limit_text(reason);
+            }
+        }
+    }
+    result
+}

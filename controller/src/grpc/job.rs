@@ -1,0 +1,95 @@
+//! API service for jobs. Progress is not replicated: the controller that answers asks the host.
+
+use std::time::Duration;
+
+use berth_control::Answer;
+use berth_model::access::Right;
+use berth_model::storage::{Job, JobResult};
+use berth_proto::convert::job_to_wire;
+use berth_proto::v1;
+use berth_proto::v1::job_service_server::JobService;
+use berth_state::{Cluster, Outcome};
+use tonic::{Request, Response, Status};
+
+use super::{ServiceContext, caller, error, page};
+
+pub(super) struct Service(pub(super) ServiceContext);
+
+/// Well within the time that a response may take.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+
+pub(super) fn to_wire(view: &Cluster, job: &Job) -> v1::Job {
+    job_to_wire(job, job.host.and_then(|host| view.hosts.get(&host)).map(|host| &host.meta.name))
+}
+
+pub(super) async fn with_progress(context: &ServiceContext, view: &Cluster, job: &Job) -> v1::Job {
+    let progress = match job.host.and_then(|host| view.hosts.get(&host)).filter(|_| job.is_running()) {
+        Some(host) if view.runs_tasks(host) => {
+            context.storage_hosts.progress(host, job.task_id()).await.map(Into::into)
+        }
+        Some(host) => {
+            Some(v1::JobProgress { phase: format!("waiting for host {}", host.meta.name), ..Default::default() })
+        }
+        None => None,
+    };
+    v1::Job { progress, ..to_wire(view, job) }
+}
+
+pub(super) fn answer(answer: &Answer, request_id: String) -> Response<v1::JobAnswer> {
+    let job = if let Outcome::Job(uid) = answer.outcome { answer.view.storage.jobs.get(&uid) } else { None };
+    Response::new(v1::JobAnswer {
+        job: job.map(|job| to_wire(&answer.view, job)),
+        revision: answer.revision.0,
+        request_id,
+    })
+}
+
+#[tonic::async_trait]
+impl JobService for Service {
+    async fn get_job(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::JobAnswer>, Status> {
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let (_, first) = reader.find_job(&request.project, &request.name).map_err(error::status)?;
+        let mut states = self.0.cluster_handle.state_changes();
+        let ended = states.wait_for(|view| view.storage.jobs.get(&first.meta.uid).is_none_or(|job| !job.is_running()));
+        let wait = Duration::from_millis(request.wait_ms.into()).min(MAX_WAIT);
+        drop(self.0.shutdown.run_until_cancelled(tokio::time::timeout(wait, ended)).await);
+        let view = self.0.cluster_handle.applied_state();
+        let job = match view.storage.jobs.get(&first.meta.uid) {
+            Some(job) => with_progress(&self.0, &view, job).await,
+            // A removal is forgotten when it succeeds, and an import when its image is deleted.
+            None => {
+                let result = if first.files().next().is_some() {
+                    JobResult::Done
+                } else {
+                    JobResult::Failed { message: "its image was deleted".into() }
+                };
+                to_wire(
+                    &view,
+                    &Job { end: first.end.clone().or(Some((view.last_entry_time, result))), ..Job::clone(first) },
+                )
+            }
+        };
+        Ok(Response::new(v1::JobAnswer { job: Some(job), revision: view.revision.0, request_id: String::new() }))
+    }
+
+    async fn list_jobs(&self, request: Request<v1::ListJobsRequest>) -> Result<Response<v1::ListJobsResponse>, Status> {
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let project = page::parse_project(&request.project)?;
+        let (view, projects) = reader.authorise_list(Right::VolumeRead, project.as_ref()).map_err(error::status)?;
+        let jobs = view.storage.jobs.values().filter(|job| {
+            job.meta.uid.as_str() > request.page_token.as_str()
+                && projects.contains(&job.meta.project)
+                && project.as_ref().is_none_or(|project| *project == job.meta.project)
+        });
+        let (jobs, next_page_token) = page::take(jobs, request.page_size, |job| job.meta.uid.to_string());
+        let jobs = jobs.into_iter().map(|job| to_wire(view, job)).collect();
+        Ok(Response::new(v1::ListJobsResponse { jobs, next_page_token, revision: view.revision.0 }))
+    }
+
+    async fn cancel_job(&self, request: Request<v1::CancelJobRequest>) -> Result<Response<v1::JobAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("CancelJob", request)?;
+        let target = caller::target(request.write.as_ref(), &request.project, &request.name);
+        let done = self.0.cluster_handle.cancel_job(&caller, &target).await.map_err(error::status)?;
+        Ok(answer(&done, id))
+    }
+}

@@ -1,0 +1,225 @@
+//! API service for pools and storage classes.
+
+use berth_control::admit::{self, CreatePool, CreateStorageClass};
+use berth_control::{Answer, Error, ErrorKind};
+use berth_model::access::Right;
+use berth_model::host::{Host, Liveness};
+use berth_model::storage::{Pool, PoolKind, PoolOnHost, StorageClassSpec};
+use berth_model::volume::IoLimits;
+use berth_model::{Bytes, Meta};
+use berth_proto::v1;
+use berth_proto::v1::pool_service_server::PoolService;
+use berth_state::Cluster;
+use tonic::{Request, Response, Status};
+
+use super::{ServiceContext, caller, error};
+
+pub(super) struct Service(pub(super) ServiceContext);
+
+pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
+    let kind = &pool.spec.kind;
+    let mut spec = v1::StoragePoolSpec {
+        kind: kind.name().into(),
+        overcommit_percent: pool.spec.overcommit_percent,
+        ..Default::default()
+    };
+    match kind.clone() {
+        PoolKind::Local => {}
+        PoolKind::Directory { path } | PoolKind::SharedDirectory { path } | PoolKind::BackupDirectory { path } => {
+            spec.location = path
+        }
+        PoolKind::LvmThin { volume_group, thin_pool } => spec.location = format!("{volume_group}/{thin_pool}"),
+        PoolKind::Block { devices } => spec.devices = devices,
+        PoolKind::S3 { url, region, secret } => {
+            (spec.location, spec.region, spec.secret) = (url, region, format!("{}/{}", secret.project, secret.name));
+        }
+    }
+    let mut hosts: Vec<_> = view.hosts.values().map(|host| host_to_wire(view, pool, host)).collect();
+    hosts.sort_by(|a, b| a.host.cmp(&b.host));
+    let mut spaces = hosts.iter().filter_map(|host| host.space);
+    let add = |a: v1::PoolSpace, b: v1::PoolSpace| v1::PoolSpace {
+        capacity_bytes: a.capacity_bytes.saturating_add(b.capacity_bytes),
+        free_bytes: a.free_bytes.saturating_add(b.free_bytes),
+        booked_bytes: a.booked_bytes.saturating_add(b.booked_bytes),
+    };
+    let space = if kind.is_shared() { spaces.next() } else { spaces.reduce(add) };
+    let ready_hosts = hosts.iter().map(|host| u32::from(host.ready)).sum();
+    v1::StoragePool {
+        meta: Some((&pool.meta).into()),
+        spec: Some(spec),
+        shared: kind.is_shared(),
+        ready_hosts,
+        space,
+        hosts,
+    }
+}
+
+fn host_to_wire(view: &Cluster, pool: &Pool, host: &Host) -> v1::PoolHost {
+    let state = view.pool_on_host(pool, host.uid());
+    let mut wire = v1::PoolHost { host: host.meta.name.to_string(), checked: state.is_some(), ..Default::default() };
+    match (view.pool_space(pool, host), state) {
+        _ if host.liveness != Liveness::Alive => wire.reason = "the host sends no heartbeats".into(),
+        (Ok(space), _) => {
+            let booked_bytes = view.booked_in_pool(pool, host.uid()).0;
+            wire.ready = true;
+            wire.space =
+                Some(v1::PoolSpace { capacity_bytes: space.capacity.0, free_bytes: space.free.0, booked_bytes });
+        }
+        (Err(_), Some(PoolOnHost::Unavailable { reason })) => wire.reason.clone_from(reason),
+        (Err(_), _) => wire.reason = "the host has not checked it yet".into(),
+    }
+    if let Some(PoolOnHost::Ready { capabilities, devices, .. }) = state {
+        let kind = &pool.spec.kind;
+        let all = [
+            ("shared", kind.is_shared()),
+            ("reflink", capabilities.reflink),
+            ("thin", capabilities.thin),
+            ("direct-io", capabilities.direct_io),
+            ("snapshots", !kind.is_for_backups() && !matches!(kind, PoolKind::Block { .. })),
+            ("online-grow", !kind.is_for_backups() && !matches!(kind, PoolKind::Block { .. })),
+        ];
+        wire.capabilities = all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.into()).collect();
+        wire.file_system.clone_from(&capabilities.file_system);
+        wire.devices =
+            devices.iter().map(|(name, size)| v1::PoolDevice { name: name.clone(), size_bytes: size.0 }).collect();
+    }
+    wire
+}
+
+pub(super) fn class_to_wire(meta: &Meta, spec: &StorageClassSpec) -> v1::StorageClass {
+    let StorageClassSpec { pool, is_default, max_size, limits: IoLimits { iops, bandwidth } } = spec;
+    let spec = v1::StorageClassSpec {
+        pool: pool.to_string(),
+        is_default: *is_default,
+        max_size_bytes: max_size.map(|size| size.0),
+        iops_limit: *iops,
+        bandwidth_limit_bytes: bandwidth.map(|bytes| bytes.0),
+    };
+    v1::StorageClass { meta: Some(meta.into()), spec: Some(spec), implicit: false }
+}
+
+fn pool_answer(answer: &Answer, name: &str, request_id: String) -> Response<v1::PoolAnswer> {
+    let pool = answer.view.pools().find(|pool| pool.meta.name.as_str() == name).map(|pool| to_wire(&answer.view, pool));
+    Response::new(v1::PoolAnswer { pool, revision: answer.revision.0, request_id })
+}
+
+fn class_answer(answer: &Answer, name: &str, request_id: String) -> Response<v1::StorageClassAnswer> {
+    let storage_class = answer.view.storage.classes.get(name).map(|class| class_to_wire(&class.meta, &class.spec));
+    Response::new(v1::StorageClassAnswer { storage_class, revision: answer.revision.0, request_id })
+}
+
+#[tonic::async_trait]
+impl PoolService for Service {
+    async fn create_pool(&self, request: Request<v1::CreatePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("CreatePool", request)?;
+        let v1::StoragePoolSpec { kind, location, devices, region, secret, overcommit_percent } =
+            request.spec.ok_or_else(|| error::missing("spec"))?;
+        let request = CreatePool { name: request.name, kind, location, devices, region, secret, overcommit_percent };
+        let done = self.0.cluster_handle.create_pool(&caller, &request).await.map_err(error::status)?;
+        Ok(pool_answer(&done, &request.name, id))
+    }
+
+    async fn get_pool(&self, request: Request<v1::GetPoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let view = reader.authorise_cluster_wide(Right::HostRead).map_err(error::status)?;
+        let name = admit::parse_name("pool name", &request.name).map_err(error::status)?;
+        let pool = view.pool(&name).ok_or_else(|| {
+            let missing = Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no pool {name:?}"));
+            error::status(missing.hint("'berth pool list' shows the existing ones"))
+        })?;
+        Ok(Response::new(v1::PoolAnswer {
+            pool: Some(to_wire(view, pool)),
+            revision: view.revision.0,
+            request_id: String::new(),
+        }))
+    }
+
+    async fn list_pools(
+        &self,
+        request: Request<v1::ListPoolsRequest>,
+    ) -> Result<Response<v1::ListPoolsResponse>, Status> {
+        let (reader, _) = caller::parse_read_request(&self.0, request).await?;
+        let view = reader.authorise_cluster_wide(Right::HostRead).map_err(error::status)?;
+        let pools = view.pools().map(|pool| v1::StoragePool { hosts: Vec::new(), ..to_wire(view, pool) }).collect();
+        Ok(Response::new(v1::ListPoolsResponse { pools, revision: view.revision.0 }))
+    }
+
+    async fn update_pool(&self, request: Request<v1::UpdatePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("UpdatePool", request)?;
+        let target = caller::target(request.write.as_ref(), "", &request.name);
+        let done = self
+            .0
+            .cluster_handle
+            .update_pool(&caller, &target, request.overcommit_percent, &request.add_devices)
+            .await
+            .map_err(error::status)?;
+        Ok(pool_answer(&done, &request.name, id))
+    }
+
+    async fn delete_pool(&self, request: Request<v1::DeletePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("DeletePool", request)?;
+        let target = caller::target(request.write.as_ref(), "", &request.name);
+        let done = self.0.cluster_handle.delete_pool(&caller, &target).await.map_err(error::status)?;
+        Ok(pool_answer(&done, &request.name, id))
+    }
+
+    async fn create_storage_class(
+        &self,
+        request: Request<v1::CreateStorageClassRequest>,
+    ) -> Result<Response<v1::StorageClassAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("CreateStorageClass", request)?;
+        let v1::StorageClassSpec { pool, is_default, max_size_bytes, iops_limit, bandwidth_limit_bytes } =
+            request.spec.ok_or_else(|| error::missing("spec"))?;
+        let (max_size, limits) =
+            (max_size_bytes.map(Bytes), super::volume::io_limits(iops_limit, bandwidth_limit_bytes));
+        let request = CreateStorageClass { name: request.name, pool, is_default, max_size, limits };
+        let done = self.0.cluster_handle.create_storage_class(&caller, &request).await.map_err(error::status)?;
+        Ok(class_answer(&done, &request.name, id))
+    }
+
+    async fn list_storage_classes(
+        &self,
+        request: Request<v1::ListStorageClassesRequest>,
+    ) -> Result<Response<v1::ListStorageClassesResponse>, Status> {
+        let (reader, _) = caller::parse_read_request(&self.0, request).await?;
+        let view = reader.authorise_any_role().map_err(error::status)?;
+        // A class replaces the pool that has its name.
+        let pools = view.pools().map(|pool| (&pool.meta.name, (&pool.meta, true)));
+        let classes = view.storage.classes.iter().map(|(name, class)| (name, (&class.meta, false)));
+        let all: std::collections::BTreeMap<_, _> = pools.chain(classes).collect();
+        let storage_classes = all
+            .into_iter()
+            .filter_map(|(name, (meta, implicit))| {
+                let mut spec = view.class_spec(name)?;
+                spec.is_default |= meta.uid == Pool::local().meta.uid && view.default_class().is_none();
+                Some(v1::StorageClass { implicit, ..class_to_wire(meta, &spec) })
+            })
+            .collect();
+        Ok(Response::new(v1::ListStorageClassesResponse { storage_classes, revision: view.revision.0 }))
+    }
+
+    async fn update_storage_class(
+        &self,
+        request: Request<v1::UpdateStorageClassRequest>,
+    ) -> Result<Response<v1::StorageClassAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("UpdateStorageClass", request)?;
+        let target = caller::target(request.write.as_ref(), "", &request.name);
+        let done = self
+            .0
+            .cluster_handle
+            .set_default_storage_class(&caller, &target, request.is_default)
+            .await
+            .map_err(error::status)?;
+        Ok(class_answer(&done, &request.name, id))
+    }
+
+    async fn delete_storage_class(
+        &self,
+        request: Request<v1::DeleteStorageClassRequest>,
+    ) -> Result<Response<v1::StorageClassAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("DeleteStorageClass", request)?;
+        let target = caller::target(request.write.as_ref(), "", &request.name);
+        let done = self.0.cluster_handle.delete_storage_class(&caller, &target).await.map_err(error::status)?;
+        Ok(class_answer(&done, &request.name, id))
+    }
+}

@@ -1,0 +1,128 @@
+//! API service for snapshots and backups.
+
+use berth_control::admit::{self, CreateSnapshot, Target};
+use berth_model::Millis;
+use berth_model::access::Right;
+use berth_model::storage::{Snapshot, SnapshotConsistency, SnapshotDisk};
+use berth_proto::v1;
+use berth_proto::v1::snapshot_service_server::SnapshotService;
+use berth_state::Cluster;
+use tonic::{Request, Response, Status};
+
+use super::{ServiceContext, caller, error, export, job, page, vm_wire};
+
+pub(super) struct Service(pub(super) ServiceContext);
+
+pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
+    let disk_to_wire = |disk: &SnapshotDisk| v1::SnapshotDisk {
+        volume: snapshot.label_of(disk),
+        size_bytes: disk.spec.size.0,
+        stored_bytes: disk.stored.0,
+        pool: disk.file.pool.to_string(),
+        host: disk
+            .file
+            .host
+            .and_then(|host| view.hosts.get(&host))
+            .map(|host| host.meta.name.to_string())
+            .unwrap_or_default(),
+        provenance: disk.provenance.as_ref().map(Into::into),
+    };
+    let (consistency, reason) = match &snapshot.consistency {
+        None => ("", ""),
+        Some(SnapshotConsistency::Offline) => ("offline", ""),
+        Some(SnapshotConsistency::Frozen) => ("frozen", ""),
+        Some(SnapshotConsistency::Crash { reason }) => ("crash", reason.as_str()),
+    };
+    v1::Snapshot {
+        meta: Some((&snapshot.meta).into()),
+        vm: snapshot.vm.as_ref().map(|vm| vm.name.to_string()).unwrap_or_default(),
+        disks: snapshot.disks.iter().map(disk_to_wire).collect(),
+        ready: snapshot.is_ready(),
+        backup: snapshot.is_backup(),
+        consistency: consistency.into(),
+        consistency_reason: reason.into(),
+    }
+}
+
+#[tonic::async_trait]
+impl SnapshotService for Service {
+    type ExportSnapshotStream = export::ExportStream;
+
+    async fn create_snapshot(
+        &self,
+        request: Request<v1::CreateSnapshotRequest>,
+    ) -> Result<Response<v1::JobAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("CreateSnapshot", request)?;
+        let v1::CreateSnapshotRequest { write: _, project, name, labels, vm, volume, pool, backup, freeze_ms } =
+            request;
+        let request = CreateSnapshot {
+            project,
+            name,
+            labels,
+            vm,
+            volume,
+            pool,
+            is_backup: backup,
+            freeze: freeze_ms.map(Millis),
+        };
+        let done = self.0.cluster_handle.create_snapshot(&caller, &request).await.map_err(error::status)?;
+        Ok(job::answer(&done, id))
+    }
+
+    async fn get_snapshot(
+        &self,
+        request: Request<v1::GetSnapshotRequest>,
+    ) -> Result<Response<v1::SnapshotAnswer>, Status> {
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let project = admit::parse_project(&request.project).map_err(error::status)?;
+        let view = reader.authorise_in_project(Right::VolumeRead, &project).map_err(error::status)?;
+        let snapshot =
+            admit::find_snapshot(view, &Target::named(&request.project, &request.name)).map_err(error::status)?;
+        let snapshot = Some(to_wire(view, snapshot));
+        Ok(Response::new(v1::SnapshotAnswer { snapshot, revision: view.revision.0, request_id: String::new() }))
+    }
+
+    async fn list_snapshots(
+        &self,
+        request: Request<v1::ListSnapshotsRequest>,
+    ) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let project = page::parse_project(&request.project)?;
+        let (view, projects) = reader.authorise_list(Right::VolumeRead, project.as_ref()).map_err(error::status)?;
+        let after = vm_wire::parse_page_token(&request.page_token)?;
+        let snapshots = view
+            .snapshots_by_name(project.as_ref(), after.as_ref())
+            .filter(|snapshot| projects.contains(&snapshot.meta.project));
+        let (snapshots, next_page_token) =
+            page::take(snapshots, request.page_size, |snapshot| page::token_of(&snapshot.meta));
+        let snapshots = snapshots.into_iter().map(|snapshot| to_wire(view, snapshot)).collect();
+        Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token, revision: view.revision.0 }))
+    }
+
+    async fn restore_snapshot(
+        &self,
+        request: Request<v1::RestoreSnapshotRequest>,
+    ) -> Result<Response<v1::JobAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("RestoreSnapshot", request)?;
+        let target = caller::target(request.write.as_ref(), &request.project, &request.name);
+        let done = self.0.cluster_handle.restore_snapshot(&caller, &target).await.map_err(error::status)?;
+        Ok(job::answer(&done, id))
+    }
+
+    async fn delete_snapshot(
+        &self,
+        request: Request<v1::DeleteSnapshotRequest>,
+    ) -> Result<Response<v1::SnapshotAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("DeleteSnapshot", request)?;
+        let target = caller::target(request.write.as_ref(), &request.project, &request.name);
+        let done = self.0.cluster_handle.delete_snapshot(&caller, &target).await.map_err(error::status)?;
+        Ok(Response::new(v1::SnapshotAnswer { snapshot: None, revision: done.revision.0, request_id: id }))
+    }
+
+    async fn export_snapshot(
+        &self,
+        request: Request<v1::ExportSnapshotRequest>,
+    ) -> Result<Response<Self::ExportSnapshotStream>, Status> {
+        export::start(&self.0, request).await.map(Response::new)
+    }
+}

@@ -1,0 +1,81 @@
+//! Keeps the record of a boot disk in step with its VM.
+
+use berth_model::vm::{Vm, VmSpec};
+use berth_model::volume::Volume;
+use berth_model::{Name, VolumeUid};
+
+use super::{check_no_job, copy, find_volume, job};
+use crate::apply::vm::find_undeleted_vm;
+use crate::{Change, Cluster, Outcome, Precondition, Rejection};
+
+/// Checks what a new spec means for the boot disk. Changes nothing.
+pub(in crate::apply) fn check_spec_change(cluster: &Cluster, vm: &Vm, spec: &VmSpec) -> Result<(), Rejection> {
+    if !cluster.has_storage_jobs() || (spec.disk_size, &spec.image) == (vm.spec.disk_size, &vm.spec.image) {
+        return Ok(());
+    }
+    let uid = VolumeUid(vm.meta.uid);
+    check_no_job(cluster, uid)?;
+    if cluster.volumes.contains_key(&uid) && (spec.image != vm.spec.image || spec.disk_size < vm.spec.disk_size) {
+        return Err(Rejection::InvalidVmState {
+            name: vm.meta.name.to_string(),
+            action: "changed in this way".into(),
+            reason: "its boot disk exists, and can neither shrink nor get another image".into(),
+        });
+    }
+    copy::check_growth(cluster, &find_volume(cluster, uid, Precondition::default())?, spec.disk_size)
+}
+
+/// Gives the record of the boot disk, if it has one, the size in the VM's spec.
+pub(in crate::apply) fn follow_size(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) {
+    let stored = cluster.volumes.get(&VolumeUid(vm.meta.uid));
+    if let Some(volume) = stored.filter(|volume| volume.spec.size != vm.spec.disk_size) {
+        let mut volume = Volume::clone(volume);
+        volume.spec.size = vm.spec.disk_size;
+        cluster.put_volume(changes, volume);
+    }
+}
+
+/// Deletes the boot disk of a VM that is gone, or makes it a free volume.
+pub(crate) fn release(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) {
+    let Some(volume) = cluster.volumes.get(&VolumeUid(vm.meta.uid)) else { return };
+    let mut volume = Volume::clone(volume);
+    cluster.remove_volume(changes, volume.uid());
+    if volume.storage.is_retained {
+        let has_generated_name = volume.meta.name == Volume::boot_disk_of(vm).meta.name;
+        if let Ok(name) = format!("{}-boot", vm.meta.name).parse::<Name>()
+            && has_generated_name
+            && cluster.volume_by_name(&vm.meta.project, &name).is_none()
+        {
+            volume.meta.name = name;
+        }
+        volume.storage.next_host = None;
+        cluster.put_volume(changes, Volume { holder: None, ..volume });
+    } else if let Some(file) = cluster.volume_file(&volume) {
+        job::delete_file(cluster, changes, &vm.meta.project, file);
+    }
+}
+
+pub(super) fn protect(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    uid: VolumeUid,
+    is_protected: bool,
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
+    let before = find_volume(cluster, uid, expect)?;
+    let mut volume = before.clone();
+    if let Some(vm) = volume.holder.filter(|_| volume.is_boot_disk()) {
+        // The host of a deleted VM may have removed the file already.
+        find_undeleted_vm(cluster, vm, Precondition::default())?;
+        volume.storage.is_retained = is_protected;
+    }
+    if is_protected {
+        volume.meta.labels.insert(Volume::DELETE_PROTECTION_LABEL.into(), "true".into());
+    } else {
+        volume.meta.labels.remove(Volume::DELETE_PROTECTION_LABEL);
+    }
+    if volume != before {
+        cluster.put_volume(changes, volume);
+    }
+    Ok(Outcome::Volume(uid))
+}

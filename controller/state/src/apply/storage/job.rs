@@ -1,0 +1,268 @@
+//! Starts and ends jobs. The end of a job is one command: it switches to all new files, or to none.
+
+use std::collections::BTreeMap;
+
+use berth_model::host::{Eviction, Host};
+use berth_model::image::Image;
+use berth_model::storage::{CopiedDisk, DiskFile, Job, JobAction, JobResult, Snapshot};
+use berth_model::vm::Vm;
+use berth_model::volume::Volume;
+use berth_model::{Bytes, HostUid, Meta, Name, Stamp, Uid, VolumeUid};
+
+use super::{copy, derive_uid, not_found, refused};
+use crate::{Change, Cluster, Outcome, Rejection};
+
+/// The leader asks about each running job every few seconds.
+const MAX_RUNNING_JOBS: usize = 2000;
+/// Ended jobs are kept so that clients can read their results.
+const MAX_ENDED_JOBS: usize = 2000;
+
+pub(super) fn new(cluster: &Cluster, uid: Uid, project: &Name, action: JobAction, description: String) -> Job {
+    let name = uid.as_str().parse().unwrap_or_else(|_| project.clone());
+    Job {
+        meta: Meta::new(project.clone(), name, uid, cluster.last_entry_time),
+        action,
+        description,
+        host: None,
+        vm: None,
+        vm_host: None,
+        snapshot: None,
+        copies: Vec::new(),
+        is_cancelled: false,
+        end: None,
+    }
+}
+
+pub(super) fn start(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job) -> Result<Outcome, Rejection> {
+    let uid = job.meta.uid;
+    if cluster.storage.jobs.contains_key(&uid) {
+        return Err(Rejection::NameTaken { kind: "job".into(), name: uid.to_string() });
+    }
+    if cluster.running_jobs().filter(|job| !is_delete(job)).count() >= MAX_RUNNING_JOBS {
+        return Err(refused(format!("{MAX_RUNNING_JOBS} jobs are running; try again when some have ended")));
+    }
+    cluster.set_job(changes, uid, Some(job));
+    Ok(Outcome::Job(uid))
+}
+
+const fn is_delete(job: &Job) -> bool {
+    matches!(job.action, JobAction::Delete { .. })
+}
+
+/// Starts the job that removes a file. It stays until a host has done so.
+pub(in crate::apply) fn delete_file(cluster: &mut Cluster, changes: &mut Vec<Change>, project: &Name, file: DiskFile) {
+    let (uid, host) = (derive_uid(file.id, "delete", 0), file.host);
+    if host.is_none_or(|host| cluster.hosts.contains_key(&host)) {
+        let description = format!("remove disk {} from pool {}", file.id, file.pool);
+        let job = Job { host, ..new(cluster, uid, project, JobAction::Delete { file }, description) };
+        cluster.set_job(changes, uid, Some(job));
+    }
+}
+
+fn find(cluster: &Cluster, uid: Uid) -> Result<Job, Rejection> {
+    cluster.storage.jobs.get(&uid).map(|job| Job::clone(job)).ok_or_else(|| not_found("job", uid))
+}
+
+/// A job that copies ends only when its host has stopped, because only the host knows which file a guest uses.
+pub(super) fn cancel(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: Uid) -> Result<Outcome, Rejection> {
+    let job = find(cluster, uid)?;
+    if job.is_running() && !job.is_cancelled {
+        let job = Job { is_cancelled: true, ..job };
+        if job.copies.is_empty() {
+            fail(cluster, changes, job, "it was cancelled".into());
+        } else {
+            cluster.set_job(changes, uid, Some(job));
+        }
+    }
+    Ok(Outcome::Job(uid))
+}
+
+pub(super) fn finish(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    uid: Uid,
+    host: HostUid,
+    result: &JobResult,
+) -> Result<Outcome, Rejection> {
+    let job = find(cluster, uid)?;
+    if !job.is_running() || job.host.is_some_and(|own| own != host) {
+        return Err(refused(format!("job {uid} no longer runs on that host")));
+    }
+    match (&job.action, result) {
+        (_, JobResult::Failed { message }) => {
+            fail(cluster, changes, job, message.clone());
+            return Ok(Outcome::Job(uid));
+        }
+        (JobAction::Delete { .. }, JobResult::Done) => {
+            cluster.set_job(changes, uid, None);
+            return Ok(Outcome::Done);
+        }
+        (JobAction::Import { image, .. }, JobResult::Imported(imported)) => {
+            let meta = Meta { name: image.clone(), ..job.meta.clone() };
+            cluster.put_image(changes, Image { meta, spec: imported.spec });
+        }
+        (JobAction::Snapshot { .. }, JobResult::Copied { disks, consistency }) if disks.len() == job.copies.len() => {
+            let key = snapshot_key(cluster, &job).ok_or_else(|| not_found("snapshot of job", uid))?;
+            let mut snapshot = Snapshot::clone(&cluster.storage.snapshots[&key]);
+            snapshot.consistency = Some(consistency.clone());
+            for (disk, copied) in snapshot.disks.iter_mut().zip(disks) {
+                (disk.stored, disk.provenance) = (copied.stored.min(disk.stored), Some(copied.provenance.clone()));
+            }
+            cluster.set_snapshot(changes, key, Some(snapshot));
+        }
+        (
+            JobAction::Fill { .. } | JobAction::Restore | JobAction::Move { .. } | JobAction::MoveVm,
+            JobResult::Copied { disks, .. },
+        ) if disks.len() == job.copies.len() => switch_volumes(cluster, changes, &job, disks),
+        _ => return Err(refused(format!("the result does not fit job {uid}"))),
+    }
+    if job.action == JobAction::MoveVm {
+        leave_host(cluster, changes, &job);
+    }
+    end(cluster, changes, job, result.clone());
+    Ok(Outcome::Job(uid))
+}
+
+fn snapshot_key(cluster: &Cluster, job: &Job) -> Option<(Name, Name)> {
+    Some((job.meta.project.clone(), job.snapshot.clone()?)).filter(|key| cluster.storage.snapshots.contains_key(key))
+}
+
+/// The volume with another file.
+pub(super) fn with_file(cluster: &Cluster, mut volume: Volume, file: &DiskFile) -> Volume {
+    let has_overlays = cluster.pool(&file.pool).is_some_and(|pool| pool.spec.kind.has_overlays());
+    volume.host = file.host;
+    volume.storage.set_pool(&file.pool);
+    volume.storage.file = Some(file.id);
+    volume.storage.device.clone_from(&file.device);
+    volume.storage.is_standalone = file.image.is_none() || !has_overlays;
+    volume
+}
+
+fn switch_volumes(cluster: &mut Cluster, changes: &mut Vec<Change>, job: &Job, disks: &[CopiedDisk]) {
+    for (copy, copied) in job.copies.iter().zip(disks) {
+        let Some(before) = copy.target_volume.and_then(|uid| cluster.volumes.get(&uid)) else { continue };
+        let old_file = cluster.volume_file(before).filter(|file| file.id != copy.target.id);
+        let mut volume = with_file(cluster, Volume::clone(before), &copy.target);
+        volume.storage.provenance = Some(copied.provenance.clone());
+        if let JobAction::Move { class: Some(class) } = &job.action {
+            volume.storage.class = Some(class.clone());
+        }
+        cluster.put_volume(changes, volume);
+        if let Some(file) = old_file {
+            delete_file(cluster, changes, &job.meta.project, file);
+        }
+    }
+}
+
+/// Ends the placement of a moved VM. It is placed on the job's host once the old one has reported it gone.
+fn leave_host(cluster: &mut Cluster, changes: &mut Vec<Change>, job: &Job) {
+    let Some(mut vm) = job.vm.and_then(|uid| cluster.vms.get(&uid)).map(|vm| Vm::clone(vm)) else { return };
+    if let Some(boot_disk) = cluster.volume(VolumeUid(vm.meta.uid)) {
+        let mut boot_disk = boot_disk.into_owned();
+        boot_disk.storage.next_host = job.host;
+        cluster.put_volume(changes, boot_disk);
+    }
+    let Some(assignment) = vm.assignment.clone() else { return };
+    if let Some(host) = cluster.hosts.get(&assignment.host) {
+        let mut host = Host::clone(host);
+        let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
+        let (stamp, volumes) = (Stamp { incarnation, epoch: assignment.epoch }, vm.all_volumes().collect());
+        host.evictions.push(Eviction {
+            vm: vm.uid(),
+            stamp,
+            resources: assignment.resources,
+            volumes,
+            with_disk: true,
+        });
+        host.evictions.sort_by_key(|eviction| eviction.vm);
+        cluster.put_host(changes, host);
+    }
+    vm.evict();
+    crate::apply::hotplug::free_detached_volumes(cluster, changes, &std::mem::take(&mut vm.detaching));
+    cluster.put_vm(changes, |_| vm);
+}
+
+/// Ends a job, and removes everything that it was creating.
+fn fail(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, message: String) {
+    match job.action {
+        JobAction::Fill { new_vm } => {
+            for volume in job.copies.iter().filter_map(|copy| copy.target_volume) {
+                cluster.remove_volume(changes, volume);
+            }
+            if let Some(vm) = new_vm {
+                cluster.remove_vm(changes, vm);
+            }
+        }
+        JobAction::Snapshot { .. } => {
+            if let Some(key) = snapshot_key(cluster, &job) {
+                cluster.set_snapshot(changes, key, None);
+            }
+        }
+        JobAction::Import { .. }
+        | JobAction::Restore
+        | JobAction::Move { .. }
+        | JobAction::MoveVm
+        | JobAction::Delete { .. } => {}
+    }
+    for copy in &job.copies {
+        delete_file(cluster, changes, &job.meta.project, copy.target.clone());
+    }
+    end(cluster, changes, job, JobResult::Failed { message });
+}
+
+pub(super) fn end(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, result: JobResult) {
+    let job = Job { end: Some((cluster.last_entry_time, result)), ..job };
+    cluster.set_job(changes, job.meta.uid, Some(job));
+    let ended = &cluster.storage.index.ended_jobs;
+    if let Some((_, oldest)) = ended.get_min().filter(|_| ended.len() > MAX_ENDED_JOBS).copied() {
+        cluster.set_job(changes, oldest, None);
+    }
+}
+
+/// Ends or cancels the jobs that need a host which an operator has declared dead.
+pub(in crate::apply) fn abandon_host(cluster: &mut Cluster, changes: &mut Vec<Change>, host: &Host) {
+    let dead = Some(host.uid());
+    let has_file_there = |job: &Job| job.files().any(|file| file.host == dead);
+    let is_affected = |job: &Job| !is_delete(job) && (job.host == dead || job.vm_host == dead || has_file_there(job));
+    let jobs: Vec<Job> = cluster.running_jobs().filter(|job| is_affected(job)).map(|job| Job::clone(job)).collect();
+    for job in jobs {
+        let shared_target = job.copies.first().map(|copy| &copy.target).filter(|file| file.host.is_none());
+        let host_to_ask = match shared_target {
+            _ if job.host != dead => job.host,
+            // The guest may have switched to the target. Another host can see whether it is complete; without one, the
+            // job waits for this host.
+            Some(target) if matches!(job.action, JobAction::Move { .. }) => {
+                copy::choose_host(cluster, None, &BTreeMap::from([(&target.pool, Bytes(0))])).ok().or(dead)
+            }
+            // The same holds for a local target, which only this host can see.
+            None if matches!(job.action, JobAction::Move { .. }) && job.vm_host == dead => dead,
+            Some(_) | None => None,
+        };
+        if host_to_ask.is_some() {
+            let vm_host = job.vm_host.filter(|vm_host| Some(*vm_host) != dead);
+            let job = Job { host: host_to_ask, vm_host, is_cancelled: true, ..job };
+            cluster.set_job(changes, job.meta.uid, Some(job));
+        } else {
+            fail(cluster, changes, job, format!("host {} was declared dead", host.meta.name));
+        }
+    }
+}
+
+/// Forgets a host that has been removed from the cluster, with the jobs that wait for it.
+pub(in crate::apply) fn forget_host(cluster: &mut Cluster, changes: &mut Vec<Change>, host: &Host) {
+    abandon_host(cluster, changes, host);
+    let jobs: Vec<Job> =
+        cluster.running_jobs().filter(|job| job.host == Some(host.uid())).map(|job| Job::clone(job)).collect();
+    for job in jobs {
+        fail(cluster, changes, job, format!("host {} was removed", host.meta.name));
+    }
+    cluster.set_pools_on_host(host.uid(), Vec::new());
+}
+
+/// Removes the ended jobs of a project, so that a later project with its name does not see them.
+pub(in crate::apply) fn forget_project(cluster: &mut Cluster, changes: &mut Vec<Change>, project: &Name) {
+    let ended = cluster.storage.jobs.values().filter(|job| job.meta.project == *project && !job.is_running());
+    for uid in ended.map(|job| job.meta.uid).collect::<Vec<_>>() {
+        cluster.set_job(changes, uid, None);
+    }
+}

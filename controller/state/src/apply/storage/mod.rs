@@ -1,0 +1,107 @@
+//! Commands about pools, copies of disks and jobs (invariant: Jobs write only new files).
+
+mod boot_disk;
+mod copy;
+mod create;
+mod import;
+mod job;
+mod pool;
+mod replace;
+mod snapshot;
+
+use berth_model::volume::Volume;
+use berth_model::{Uid, VolumeUid};
+
+pub(crate) use boot_disk::release as release_boot_disk;
+pub(super) use boot_disk::{check_spec_change, follow_size};
+pub(super) use copy::check_growth;
+pub(super) use import::forget as forget_import;
+pub(super) use job::{abandon_host, delete_file, forget_host, forget_project};
+
+use super::check_revision;
+use crate::hash::sha256;
+use crate::storage::StorageCommand;
+use crate::{Change, Cluster, Outcome, Precondition, Rejection};
+
+/// Executes a command, and undoes it if it is rejected: each copy is checked against what those before it have booked.
+pub(super) fn execute(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    command: &StorageCommand,
+) -> Result<Outcome, Rejection> {
+    let (before, first_change) = (cluster.clone(), changes.len());
+    dispatch(cluster, changes, command).inspect_err(|_| {
+        *cluster = before;
+        changes.truncate(first_change);
+    })
+}
+
+fn dispatch(cluster: &mut Cluster, changes: &mut Vec<Change>, command: &StorageCommand) -> Result<Outcome, Rejection> {
+    match command {
+        StorageCommand::CreatePool { pool, spec } => pool::create(cluster, changes, pool, spec),
+        StorageCommand::UpdatePool { name, overcommit_percent, add_devices, expect } => {
+            pool::update(cluster, changes, name, *overcommit_percent, add_devices, *expect)
+        }
+        StorageCommand::DeletePool { name, expect } => pool::delete(cluster, changes, name, *expect),
+        StorageCommand::NotePools { host, pools } => pool::store_probes(cluster, changes, *host, pools),
+        StorageCommand::CreateClass { class, spec } => pool::create_class(cluster, changes, class, spec),
+        StorageCommand::SetDefaultClass { name, is_default, expect } => {
+            pool::set_default_class(cluster, changes, name, *is_default, *expect)
+        }
+        StorageCommand::DeleteClass { name, expect } => pool::delete_class(cluster, changes, name, *expect),
+        StorageCommand::ImportImage { image, request } => import::start(cluster, changes, image, request),
+        StorageCommand::CreateVolume { volume, spec, class, content } => {
+            create::volume(cluster, changes, volume, spec, class.as_ref(), content)
+        }
+        StorageCommand::CreateVm { vm, spec, boot } => create::vm(cluster, changes, vm, spec, boot),
+        StorageCommand::ProtectVolume { volume, is_protected, expect } => {
+            boot_disk::protect(cluster, changes, *volume, *is_protected, *expect)
+        }
+        StorageCommand::MoveVolume { job, volume, class, host, expect } => {
+            replace::move_volume(cluster, changes, *job, *volume, (class.as_ref(), *host), *expect)
+        }
+        StorageCommand::MoveVm { job, vm, host, expect } => {
+            replace::move_vm(cluster, changes, *job, *vm, *host, *expect)
+        }
+        StorageCommand::CreateSnapshot { snapshot, source, pool, freeze } => {
+            snapshot::create(cluster, changes, snapshot, *source, pool.as_ref(), *freeze)
+        }
+        StorageCommand::RestoreSnapshot { job, project, name, expect } => {
+            replace::restore(cluster, changes, *job, project, name, *expect)
+        }
+        StorageCommand::DeleteSnapshot { project, name, expect } => {
+            snapshot::delete(cluster, changes, project, name, *expect)
+        }
+        StorageCommand::CancelJob { job } => job::cancel(cluster, changes, *job),
+        StorageCommand::FinishJob { job, host, result } => job::finish(cluster, changes, *job, *host, result),
+    }
+}
+
+/// Rejects a change of a volume while a job works on it. With the UID of a VM: on any of its disks.
+pub(super) fn check_no_job(cluster: &Cluster, volume: VolumeUid) -> Result<(), Rejection> {
+    match cluster.job_of_volume(volume) {
+        Some(job) => Err(Rejection::JobRunning { job: job.meta.uid, description: job.description.clone() }),
+        None => Ok(()),
+    }
+}
+
+/// Finds a volume or a boot disk.
+pub(super) fn find_volume(cluster: &Cluster, uid: VolumeUid, expect: Precondition) -> Result<Volume, Rejection> {
+    let volume = cluster.volume(uid).ok_or_else(|| not_found("volume", uid))?;
+    check_revision("volume", &volume.meta.name, volume.meta.revision, expect)?;
+    Ok(volume.into_owned())
+}
+
+fn not_found(kind: &str, name: impl std::fmt::Display) -> Rejection {
+    Rejection::NotFound { kind: kind.into(), name: name.to_string() }
+}
+
+fn refused(reason: impl Into<String>) -> Rejection {
+    Rejection::StorageRefused { reason: reason.into() }
+}
+
+/// A further UID that is as unique as `seed`, and the same on every member.
+fn derive_uid(seed: Uid, purpose: &str, number: usize) -> Uid {
+    let hash = sha256(|hasher| hasher.update(format!("{seed}/{purpose}/{number}").as_bytes()));
+    Uid::from_bits(u128::from_le_bytes(hash.as_chunks::<16>().0[0]))
+}

@@ -1,0 +1,103 @@
+//! Creates and deletes snapshots and backups.
+
+use std::sync::Arc;
+
+use berth_model::storage::{JobAction, PoolKind, Snapshot, SnapshotDisk, SnapshotVm};
+use berth_model::vm::VmSpec;
+use berth_model::{Millis, Name, VolumeUid};
+
+use super::copy::{self, CopyRequest};
+use super::{check_revision, find_volume, job, not_found, pool, refused};
+use crate::apply::vm::find_undeleted_vm;
+use crate::storage::{NewObject, SnapshotSource};
+use crate::{Change, Cluster, Outcome, Precondition, Rejection};
+
+/// Finds a snapshot that is completely written.
+pub(super) fn find_ready<'a>(
+    cluster: &'a Cluster,
+    project: &Name,
+    name: &Name,
+    expect: Precondition,
+) -> Result<&'a Arc<Snapshot>, Rejection> {
+    let snapshot = cluster.snapshot(project, name).ok_or_else(|| not_found("snapshot", name))?;
+    check_revision("snapshot", name, snapshot.meta.revision, expect)?;
+    if !snapshot.is_ready() {
+        check_unused(cluster, project, name)?;
+    }
+    Ok(snapshot)
+}
+
+fn check_unused(cluster: &Cluster, project: &Name, name: &Name) -> Result<(), Rejection> {
+    match cluster.running_jobs().find(|job| job.meta.project == *project && job.snapshot.as_ref() == Some(name)) {
+        Some(job) => Err(Rejection::JobRunning { job: job.meta.uid, description: job.description.clone() }),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn create(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    new: &NewObject,
+    source: SnapshotSource,
+    target: Option<&Name>,
+    freeze: Millis,
+) -> Result<Outcome, Rejection> {
+    if cluster.snapshot(&new.project, &new.name).is_some() {
+        return Err(Rejection::NameTaken { kind: "snapshot or backup".into(), name: new.name.to_string() });
+    }
+    let (vm, uids) = match source {
+        SnapshotSource::Volume(volume) => (None, vec![volume]),
+        SnapshotSource::Vm(uid) => {
+            let vm = find_undeleted_vm(cluster, uid, Precondition::default())?;
+            let uids = [VolumeUid(uid.0)].into_iter().chain(vm.spec.disks.iter().map(|disk| disk.volume)).collect();
+            let spec = VmSpec { user_data: None, ..vm.spec.clone() };
+            (Some(SnapshotVm { uid, name: vm.meta.name.clone(), spec }), uids)
+        }
+    };
+    let is_backup = target.and_then(|name| cluster.pool(name)).is_some_and(|pool| pool.spec.kind.is_for_backups());
+    let description = format!("create {} {}", if is_backup { "backup" } else { "snapshot" }, new.name);
+    let mut job = job::new(cluster, new.uid, &new.project, JobAction::Snapshot { freeze }, description);
+    job.snapshot = Some(new.name.clone());
+    let (mut volumes, mut requests) = (Vec::new(), Vec::new());
+    for uid in uids {
+        let volume = find_volume(cluster, uid, Precondition::default())?;
+        let file = copy::claim(cluster, &mut job, &volume)?.ok_or_else(|| {
+            refused(format!("volume {} has no data yet, because no VM has used it", cluster.volume_label(&volume)))
+        })?;
+        let pool = target.unwrap_or(&file.pool).clone();
+        if matches!(pool::find(cluster, &pool)?.spec.kind, PoolKind::Block { .. }) {
+            return Err(refused(format!("the LUNs of pool {pool} hold no snapshots; name another pool for it")));
+        }
+        requests.push(CopyRequest { pool, ..CopyRequest::of(file, Some(uid)) });
+        volumes.push(volume);
+    }
+    copy::plan(cluster, &mut job, requests)?;
+    let disks = volumes.into_iter().zip(&job.copies).map(|(volume, copy)| SnapshotDisk {
+        volume: volume.uid(),
+        name: volume.meta.name,
+        stored: volume.spec.size,
+        spec: volume.spec,
+        file: copy.target.clone(),
+        provenance: None,
+    });
+    let snapshot =
+        Snapshot { meta: new.to_meta(cluster.last_entry_time), vm, disks: disks.collect(), consistency: None };
+    cluster.set_snapshot(changes, (new.project.clone(), new.name.clone()), Some(snapshot));
+    job::start(cluster, changes, job)
+}
+
+pub(super) fn delete(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    project: &Name,
+    name: &Name,
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
+    let snapshot = Arc::clone(find_ready(cluster, project, name, expect)?);
+    check_unused(cluster, project, name)?;
+    cluster.set_snapshot(changes, (project.clone(), name.clone()), None);
+    for disk in &snapshot.disks {
+        job::delete_file(cluster, changes, project, disk.file.clone());
+    }
+    Ok(Outcome::Done)
+}

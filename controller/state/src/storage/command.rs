@@ -1,0 +1,288 @@
+//! Commands about pools, classes, copies of disks and jobs, with the rights that they need. All need cluster version 2.
+
+use std::collections::BTreeMap;
+
+use berth_model::access::Right;
+use berth_model::storage::{
+    ImageImport, JobAction, JobResult, PoolKind, PoolOnHost, PoolSpec, SecretRef, StorageClassSpec,
+};
+use berth_model::vm::VmSpec;
+use berth_model::volume::VolumeSpec;
+use berth_model::{HostUid, Meta, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
+
+use crate::{Cluster, Precondition};
+
+/// Identity of an object that a command creates.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewObject {
+    pub uid: Uid,
+    pub project: Name,
+    pub name: Name,
+    pub labels: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
+}
+
+impl NewObject {
+    /// Without labels and annotations.
+    pub const fn new(uid: Uid, project: Name, name: Name) -> Self {
+        Self { uid, project, name, labels: BTreeMap::new(), annotations: BTreeMap::new() }
+    }
+
+    pub fn to_meta(&self, at: Timestamp) -> Meta {
+        let Self { uid, project, name, labels, annotations } = self.clone();
+        Meta { labels, annotations, ..Meta::new(project, name, uid, at) }
+    }
+}
+
+/// First data of a new volume. Sources are in the same project.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum VolumeContent {
+    /// Zeros or an image, as its spec says.
+    Spec,
+    Volume(VolumeUid),
+    /// The disk of a snapshot that was taken of this volume.
+    Snapshot {
+        name: Name,
+        volume: VolumeUid,
+    },
+}
+
+/// First data of the disks of a new VM. Sources are in the same project.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BootContent {
+    /// The image in its spec.
+    Image,
+    /// This free volume becomes its boot disk.
+    Volume(VolumeUid),
+    /// Copies of all disks of this VM.
+    Vm(VmUid),
+    /// Copies of all disks of this snapshot of a VM.
+    Snapshot(Name),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BootDisk {
+    pub content: BootContent,
+    /// None: where the source is, or else the default.
+    pub class: Option<Name>,
+    /// Whether it stays as a volume when the VM is deleted.
+    pub is_retained: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SnapshotSource {
+    Volume(VolumeUid),
+    Vm(VmUid),
+}
+
+/// `job` is the UID of the job that a command starts.
+#[derive(Clone, PartialEq, Debug)]
+pub enum StorageCommand {
+    CreatePool {
+        pool: NewObject,
+        spec: PoolSpec,
+    },
+    UpdatePool {
+        name: Name,
+        overcommit_percent: Option<u32>,
+        add_devices: Vec<String>,
+        expect: Precondition,
+    },
+    /// An operator deletes a pool that contains nothing.
+    DeletePool {
+        name: Name,
+        expect: Precondition,
+    },
+    /// The leader has asked a host about all pools. None is listed if its daemon runs no tasks.
+    NotePools {
+        host: HostUid,
+        pools: Vec<(Uid, PoolOnHost)>,
+    },
+    CreateClass {
+        class: NewObject,
+        spec: StorageClassSpec,
+    },
+    SetDefaultClass {
+        name: Name,
+        is_default: bool,
+        expect: Precondition,
+    },
+    /// An operator deletes a class. Volumes that were created with it stay where they are.
+    DeleteClass {
+        name: Name,
+        expect: Precondition,
+    },
+    ImportImage {
+        image: NewObject,
+        request: ImageImport,
+    },
+    /// Like [`crate::Body::CreateVolume`], with a class or as a copy.
+    CreateVolume {
+        volume: NewObject,
+        spec: VolumeSpec,
+        class: Option<Name>,
+        content: VolumeContent,
+    },
+    /// Like [`crate::Body::CreateVm`], with another boot disk than the default.
+    CreateVm {
+        vm: NewObject,
+        spec: Box<VmSpec>,
+        boot: BootDisk,
+    },
+    /// A protected volume cannot be deleted, and a protected boot disk stays when its VM is deleted.
+    ProtectVolume {
+        volume: VolumeUid,
+        is_protected: bool,
+        expect: Precondition,
+    },
+    MoveVolume {
+        job: Uid,
+        volume: VolumeUid,
+        class: Option<Name>,
+        host: Option<HostUid>,
+        expect: Precondition,
+    },
+    MoveVm {
+        job: Uid,
+        vm: VmUid,
+        host: HostUid,
+        expect: Precondition,
+    },
+    /// Without a pool, each disk is copied within its own.
+    CreateSnapshot {
+        snapshot: NewObject,
+        source: SnapshotSource,
+        pool: Option<Name>,
+        freeze: Millis,
+    },
+    RestoreSnapshot {
+        job: Uid,
+        project: Name,
+        name: Name,
+        expect: Precondition,
+    },
+    DeleteSnapshot {
+        project: Name,
+        name: Name,
+        expect: Precondition,
+    },
+    CancelJob {
+        job: Uid,
+    },
+    /// The leader has the result of a job from this host.
+    FinishJob {
+        job: Uid,
+        host: HostUid,
+        result: JobResult,
+    },
+}
+
+impl StorageCommand {
+    /// Name in logs, metrics and history.
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::CreatePool { .. } => "CreatePool",
+            Self::UpdatePool { .. } => "UpdatePool",
+            Self::DeletePool { .. } => "DeletePool",
+            Self::NotePools { .. } => "NotePools",
+            Self::CreateClass { .. } => "CreateStorageClass",
+            Self::SetDefaultClass { .. } => "SetDefaultStorageClass",
+            Self::DeleteClass { .. } => "DeleteStorageClass",
+            Self::ImportImage { .. } => "ImportImage",
+            Self::CreateVolume { .. } => "CreateVolume",
+            Self::CreateVm { .. } => "CreateVm",
+            Self::ProtectVolume { .. } => "ProtectVolume",
+            Self::MoveVolume { .. } => "MoveVolume",
+            Self::MoveVm { .. } => "MoveVm",
+            Self::CreateSnapshot { .. } => "CreateSnapshot",
+            Self::RestoreSnapshot { .. } => "RestoreSnapshot",
+            Self::DeleteSnapshot { .. } => "DeleteSnapshot",
+            Self::CancelJob { .. } => "CancelJob",
+            Self::FinishJob { .. } => "FinishJob",
+        }
+    }
+
+    /// Project in which it creates something that counts against the quota.
+    pub(crate) const fn growing_project(&self) -> Option<&Name> {
+        match self {
+            Self::CreateVolume { volume: new, .. }
+            | Self::CreateVm { vm: new, .. }
+            | Self::CreateSnapshot { snapshot: new, .. } => Some(&new.project),
+            _ => None,
+        }
+    }
+
+    /// Rights that it needs, each in a project or in the whole cluster. None: no operator may send it.
+    ///
+    /// A copy gives access to the data, so it needs the right to use volumes. Whatever reads or replaces the disk of a
+    /// VM needs the right to change that VM.
+    pub(crate) fn required_rights(&self, cluster: &Cluster) -> Option<Vec<(Right, Option<Name>)>> {
+        let within = |project: &Name, rights: &[Right]| -> Vec<_> {
+            rights.iter().map(|right| (*right, Some(project.clone()))).collect()
+        };
+        let of_volume = |uid: VolumeUid, right| match cluster.volume(uid) {
+            Some(volume) if volume.holder.is_some() => within(&volume.meta.project, &[right, Right::VmUpdate]),
+            Some(volume) => within(&volume.meta.project, &[right]),
+            None => Vec::new(),
+        };
+        let with_secret = |right, secret: Option<&SecretRef>| -> Vec<_> {
+            let secret = secret.map(|secret| (Right::SecretUse, Some(secret.project.clone())));
+            [(right, None)].into_iter().chain(secret).collect()
+        };
+        Some(match self {
+            Self::NotePools { .. } | Self::FinishJob { .. } => return None,
+            Self::CreatePool { spec: PoolSpec { kind: PoolKind::S3 { secret, .. }, .. }, .. } => {
+                with_secret(Right::ClusterUpdate, Some(secret))
+            }
+            Self::CreatePool { .. } | Self::UpdatePool { .. } | Self::DeletePool { .. } => {
+                vec![(Right::ClusterUpdate, None)]
+            }
+            Self::CreateClass { .. } | Self::SetDefaultClass { .. } | Self::DeleteClass { .. } => {
+                vec![(Right::CatalogUpdate, None)]
+            }
+            Self::ImportImage { request, .. } => with_secret(Right::ImageUpdate, request.secret.as_ref()),
+            Self::CreateVolume { volume, content, .. } => {
+                let reading = match content {
+                    VolumeContent::Spec => Vec::new(),
+                    VolumeContent::Volume(source) => of_volume(*source, Right::VolumeUse),
+                    VolumeContent::Snapshot { .. } => within(&volume.project, &[Right::VolumeUse]),
+                };
+                [within(&volume.project, &[Right::VolumeCreate]), reading].concat()
+            }
+            Self::CreateVm { vm, boot, .. } => {
+                let more: &[Right] = match boot.content {
+                    BootContent::Image => &[],
+                    // The volume is deleted with the VM.
+                    BootContent::Volume(_) => &[Right::VolumeUse, Right::VolumeDelete],
+                    BootContent::Vm(_) => &[Right::VolumeCreate, Right::VolumeUse, Right::VmUpdate],
+                    BootContent::Snapshot(_) => &[Right::VolumeCreate, Right::VolumeUse],
+                };
+                within(&vm.project, &[&[Right::VmCreate], more].concat())
+            }
+            Self::ProtectVolume { volume, .. } | Self::MoveVolume { volume, .. } => {
+                of_volume(*volume, Right::VolumeUpdate)
+            }
+            Self::MoveVm { vm, .. } => of_volume(VolumeUid(vm.0), Right::VolumeUpdate),
+            Self::CreateSnapshot { snapshot, source, .. } => {
+                let (SnapshotSource::Volume(VolumeUid(uid)) | SnapshotSource::Vm(VmUid(uid))) = *source;
+                [within(&snapshot.project, &[Right::VolumeCreate]), of_volume(VolumeUid(uid), Right::VolumeUse)]
+                    .concat()
+            }
+            // It discards the present data.
+            Self::RestoreSnapshot { project, name, .. } => {
+                let disks = cluster.snapshot(project, name).into_iter().flat_map(|snapshot| &snapshot.disks);
+                let replacing = disks.flat_map(|disk| of_volume(disk.volume, Right::VolumeDelete));
+                within(project, &[Right::VolumeUpdate]).into_iter().chain(replacing).collect()
+            }
+            Self::DeleteSnapshot { project, .. } => within(project, &[Right::VolumeDelete]),
+            Self::CancelJob { job } => {
+                match cluster.storage.jobs.get(job).map(|job| (&job.action, &job.meta.project)) {
+                    Some((JobAction::Import { .. }, _)) => vec![(Right::ImageUpdate, None)],
+                    Some((JobAction::Delete { .. }, _)) => vec![(Right::ClusterUpdate, None)],
+                    Some((_, project)) => within(project, &[Right::VolumeUpdate]),
+                    None => Vec::new(),
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,324 @@
+//! Pools, storage classes, snapshots and jobs in the replicated state, with their indices (decision 13).
+
+mod capacity;
+mod command;
+mod images;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use berth_model::image::Sha256Digest;
+use berth_model::storage::{
+    DiskFile, DiskLocation, Job, JobAction, Pool, PoolOnHost, Snapshot, StorageClass, StorageClassSpec, VmStorage,
+};
+use berth_model::vm::Vm;
+use berth_model::volume::{IoLimits, Volume};
+use berth_model::{Bytes, HostUid, Name, Revision, Uid, VmUid, VolumeUid};
+use imbl::{OrdMap, OrdSet};
+
+pub use command::{BootContent, BootDisk, NewObject, SnapshotSource, StorageCommand, VolumeContent};
+
+use crate::cluster::{Cluster, iter_by_name};
+use crate::digest::DigestTag;
+use crate::history::ObjectRef;
+use crate::outcome::{Change, ObjectVersions};
+use crate::record;
+
+/// The part of the state that is about storage, apart from volumes and images.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Storage {
+    /// The built-in pool is here only after an operator has changed it.
+    pub(crate) pools: OrdMap<Name, Arc<Pool>>,
+    pub classes: OrdMap<Name, Arc<StorageClass>>,
+    /// By project and name.
+    pub snapshots: OrdMap<(Name, Name), Arc<Snapshot>>,
+    /// Running jobs, the latest that have ended, and the import of each image.
+    pub jobs: OrdMap<Uid, Arc<Job>>,
+    /// What each host found, by the UID of the pool. Only hosts whose daemon runs tasks are listed.
+    pub pools_on_hosts: OrdMap<HostUid, Arc<Vec<(Uid, PoolOnHost)>>>,
+    pub(crate) index: StorageIndex,
+}
+
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(crate) struct StorageIndex {
+    /// Total size of the disks in each pool, by host unless the pool is shared.
+    booked: OrdMap<(Option<HostUid>, Name), Bytes>,
+    running_jobs: OrdSet<Uid>,
+    /// Without imports, in the order in which they ended.
+    pub(crate) ended_jobs: OrdSet<(Revision, Uid)>,
+    /// The running job that has locked a volume.
+    job_by_volume: OrdMap<VolumeUid, Uid>,
+    import_by_image: OrdMap<Name, Uid>,
+    /// Hosts that have verified their copy.
+    hosts_by_image: OrdMap<Sha256Digest, OrdSet<HostUid>>,
+}
+
+impl Storage {
+    pub(crate) fn objects(&self) -> impl Iterator<Item = ObjectRef<'_>> {
+        let pools = self.pools.values().map(|pool| ObjectRef::Pool(pool));
+        let classes = self.classes.values().map(|class| ObjectRef::StorageClass(class));
+        let snapshots = self.snapshots.values().map(|snapshot| ObjectRef::Snapshot(snapshot));
+        pools.chain(classes).chain(snapshots).chain(self.jobs.values().map(|job| ObjectRef::Job(job)))
+    }
+}
+
+impl StorageIndex {
+    pub(crate) fn update_snapshot(&mut self, before: Option<&Snapshot>, after: Option<&Snapshot>) {
+        for disk in before.iter().flat_map(|snapshot| &snapshot.disks) {
+            self.book(disk.file.host, &disk.file.pool, disk.stored, u64::wrapping_sub);
+        }
+        for disk in after.iter().flat_map(|snapshot| &snapshot.disks) {
+            self.book(disk.file.host, &disk.file.pool, disk.stored, u64::wrapping_add);
+        }
+    }
+
+    pub(crate) fn update_job(&mut self, before: Option<&Job>, after: Option<&Job>) {
+        if let Some(job) = before {
+            self.ended_jobs.remove(&(job.meta.revision, job.meta.uid));
+            if let JobAction::Import { image, .. } = &job.action {
+                self.import_by_image.remove(image);
+            }
+            if self.running_jobs.remove(&job.meta.uid).is_some() {
+                for volume in job.locked_volumes() {
+                    self.job_by_volume.remove(&volume);
+                }
+                self.book_replacements(job, u64::wrapping_sub);
+            }
+        }
+        if let Some(job) = after {
+            if let JobAction::Import { image, .. } = &job.action {
+                self.import_by_image.insert(image.clone(), job.meta.uid);
+            } else if !job.is_running() {
+                self.ended_jobs.insert((job.meta.revision, job.meta.uid));
+            }
+            if job.is_running() {
+                self.running_jobs.insert(job.meta.uid);
+                self.job_by_volume.extend(job.locked_volumes().map(|volume| (volume, job.meta.uid)));
+                self.book_replacements(job, u64::wrapping_add);
+            }
+        }
+    }
+
+    /// While a volume is moved or restored, it has two files.
+    fn book_replacements(&mut self, job: &Job, change: fn(u64, u64) -> u64) {
+        if matches!(job.action, JobAction::Move { .. } | JobAction::MoveVm | JobAction::Restore) {
+            for file in job.copies.iter().map(|copy| &copy.target) {
+                self.book(file.host, &file.pool, file.size, change);
+            }
+        }
+    }
+}
+
+impl Cluster {
+    /// Whether the cluster version has pools and jobs.
+    pub fn has_storage_jobs(&self) -> bool {
+        self.info.is_some_and(|info| info.version >= 2)
+    }
+
+    pub fn pool(&self, name: &Name) -> Option<&Pool> {
+        let stored = self.storage.pools.get(name).map(AsRef::as_ref);
+        stored.or_else(|| (*name == Pool::local().meta.name).then(Pool::local))
+    }
+
+    /// The built-in pool, then the others by name.
+    pub fn pools(&self) -> impl Iterator<Item = &Pool> {
+        let local = &Pool::local().meta.name;
+        let others = self.storage.pools.values().map(AsRef::as_ref).filter(move |pool| pool.meta.name != *local);
+        self.pool(local).into_iter().chain(others)
+    }
+
+    pub fn is_shared_pool(&self, name: &Name) -> bool {
+        self.pool(name).is_some_and(|pool| pool.spec.kind.is_shared())
+    }
+
+    /// The settings of a class. A pool for disks that no class names serves as a class without limits.
+    pub fn class_spec(&self, name: &Name) -> Option<StorageClassSpec> {
+        if let Some(class) = self.storage.classes.get(name) {
+            return Some(class.spec.clone());
+        }
+        let has_class = self.storage.classes.values().any(|class| class.spec.pool == *name);
+        self.pool(name).filter(|pool| !has_class && !pool.spec.kind.is_for_backups())?;
+        Some(StorageClassSpec { pool: name.clone(), is_default: false, max_size: None, limits: IoLimits::default() })
+    }
+
+    pub fn default_class(&self) -> Option<&Name> {
+        self.storage.classes.values().find(|class| class.spec.is_default).map(|class| &class.meta.name)
+    }
+
+    /// A volume, or the boot disk of the VM with this UID. A boot disk has a record of its own only if it differs from
+    /// the default, which saves an object for most VMs.
+    pub fn volume(&self, uid: VolumeUid) -> Option<Cow<'_, Volume>> {
+        let stored = self.volumes.get(&uid).map(|volume| Cow::Borrowed(&**volume));
+        stored.or_else(|| self.vms.get(&VmUid(uid.0)).map(|vm| Cow::Owned(Volume::boot_disk_of(vm))))
+    }
+
+    pub fn boot_disk(&self, vm: &Vm) -> Cow<'_, Volume> {
+        self.volume(VolumeUid(vm.meta.uid)).unwrap_or_else(|| Cow::Owned(Volume::boot_disk_of(vm)))
+    }
+
+    /// Those disks of a VM that have a record: the boot disk first.
+    pub fn stored_volumes_of<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Volume> {
+        let attached = vm.spec.disks.iter().map(|disk| disk.volume);
+        let all = [VolumeUid(vm.meta.uid)].into_iter().chain(attached);
+        all.filter_map(|uid| self.volumes.get(&uid)).map(AsRef::as_ref)
+    }
+
+    /// How users name a volume: a boot disk is `vm/NAME`.
+    pub fn volume_label(&self, volume: &Volume) -> String {
+        match self.vms.get(&VmUid(volume.meta.uid)) {
+            Some(vm) => format!("vm/{}", vm.meta.name),
+            None => volume.meta.name.to_string(),
+        }
+    }
+
+    /// The file of a volume; none in a local pool until a VM first needs it.
+    pub fn volume_file(&self, volume: &Volume) -> Option<DiskFile> {
+        let pool = volume.storage.pool_name();
+        (volume.host.is_some() || self.is_shared_pool(pool)).then(|| DiskFile {
+            pool: pool.clone(),
+            host: volume.host,
+            id: volume.storage.file.unwrap_or(volume.meta.uid),
+            device: volume.storage.device.clone(),
+            series: None,
+            size: volume.spec.size,
+            image: volume.required_image().map(|image| image.sha256),
+            is_created_on_use: volume.storage.provenance.is_none(),
+        })
+    }
+
+    /// A pool is not deleted while a file refers to it, so this fails only for a file from an older state.
+    pub fn locate(&self, file: &DiskFile) -> Option<DiskLocation> {
+        Some(DiskLocation { pool: self.pool(&file.pool)?.to_ref(), file: file.clone() })
+    }
+
+    /// What the host of a VM must know about its disks.
+    pub fn vm_storage(&self, vm: &Vm) -> VmStorage {
+        let elsewhere = self.stored_volumes_of(vm).filter(|volume| !volume.storage.is_at_default_location());
+        let location = |volume: &Volume| Some((volume.uid(), self.locate(&self.volume_file(volume)?)?));
+        let job = self.job_of_volume(VolumeUid(vm.meta.uid)).map(|job| job.meta.uid);
+        VmStorage { locations: elsewhere.filter_map(location).collect(), job }
+    }
+
+    /// Whether the file that a host has under the UID of this VM must stay when the VM is removed there.
+    pub fn keeps_boot_disk(&self, vm: VmUid, host: HostUid) -> bool {
+        self.volumes.get(&VolumeUid(vm.0)).is_some_and(|volume| {
+            volume.storage.is_retained && volume.storage.is_at_default_location() && volume.host == Some(host)
+        })
+    }
+
+    /// Every file that a volume with a record, a snapshot or a running job refers to. Visits all of them.
+    pub(crate) fn all_files(&self) -> impl Iterator<Item = DiskFile> {
+        let volumes = self.volumes.values().filter_map(|volume| self.volume_file(volume));
+        let snapshots = self.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks).map(|disk| &disk.file);
+        volumes.chain(snapshots.chain(self.running_jobs().flat_map(|job| job.files())).cloned())
+    }
+
+    pub fn snapshot(&self, project: &Name, name: &Name) -> Option<&Arc<Snapshot>> {
+        self.storage.snapshots.get(&(project.clone(), name.clone()))
+    }
+
+    /// Snapshots of one project or of all, sorted by project and name, after the given key.
+    pub fn snapshots_by_name<'a>(
+        &'a self,
+        project: Option<&'a Name>,
+        after: Option<&'a (Name, Name)>,
+    ) -> impl Iterator<Item = &'a Arc<Snapshot>> + 'a {
+        iter_by_name(&self.storage.snapshots, project, after)
+    }
+
+    pub fn running_jobs(&self) -> impl Iterator<Item = &Arc<Job>> {
+        self.storage.index.running_jobs.iter().filter_map(|uid| self.storage.jobs.get(uid))
+    }
+
+    /// The running job that works on a volume. For a boot disk: on any disk of its VM.
+    pub fn job_of_volume(&self, volume: VolumeUid) -> Option<&Arc<Job>> {
+        self.storage.jobs.get(self.storage.index.job_by_volume.get(&volume)?)
+    }
+
+    /// The latest import under this name, whether it runs, failed or created the image.
+    pub fn import_of_image(&self, image: &str) -> Option<&Arc<Job>> {
+        self.storage.jobs.get(self.storage.index.import_by_image.get(image)?)
+    }
+
+    /// Names of the images that have an import, in ascending order.
+    pub fn imported_image_names(&self) -> impl Iterator<Item = &Name> {
+        self.storage.index.import_by_image.keys()
+    }
+
+    /// Stores or removes a pool at the next revision.
+    pub(crate) fn set_pool(&mut self, changes: &mut Vec<Change>, name: &Name, pool: Option<Pool>) {
+        let revision = self.next_revision();
+        let after = pool.map(|mut pool| {
+            pool.meta.revision = revision;
+            Arc::new(pool)
+        });
+        let before = replace(&mut self.storage.pools, name.clone(), after.clone());
+        changes.push(Change { revision, object: ObjectVersions::Pool { before, after } });
+    }
+
+    /// Stores or removes a storage class at the next revision.
+    pub(crate) fn set_class(&mut self, changes: &mut Vec<Change>, name: &Name, class: Option<StorageClass>) {
+        let revision = self.next_revision();
+        let after = class.map(|mut class| {
+            class.meta.revision = revision;
+            Arc::new(class)
+        });
+        let before = replace(&mut self.storage.classes, name.clone(), after.clone());
+        changes.push(Change { revision, object: ObjectVersions::StorageClass { before, after } });
+    }
+
+    /// Stores or removes a snapshot at the next revision.
+    pub(crate) fn set_snapshot(&mut self, changes: &mut Vec<Change>, key: (Name, Name), snapshot: Option<Snapshot>) {
+        let revision = self.next_revision();
+        let after = snapshot.map(|mut snapshot| {
+            snapshot.meta.revision = revision;
+            Arc::new(snapshot)
+        });
+        let before = replace(&mut self.storage.snapshots, key, after.clone());
+        self.storage.index.update_snapshot(before.as_deref(), after.as_deref());
+        changes.push(Change { revision, object: ObjectVersions::Snapshot { before, after } });
+    }
+
+    /// Stores or removes a job at the next revision.
+    pub(crate) fn set_job(&mut self, changes: &mut Vec<Change>, uid: Uid, job: Option<Job>) {
+        let revision = self.next_revision();
+        let after = job.map(|mut job| {
+            job.meta.revision = revision;
+            Arc::new(job)
+        });
+        let before = replace(&mut self.storage.jobs, uid, after.clone());
+        self.storage.index.update_job(before.as_deref(), after.as_deref());
+        changes.push(Change { revision, object: ObjectVersions::Job { before, after } });
+    }
+
+    /// Stores what a host found. This changes no object, and so takes no revision.
+    pub(crate) fn set_pools_on_host(&mut self, host: HostUid, pools: Vec<(Uid, PoolOnHost)>) {
+        let after = (!pools.is_empty()).then(|| Arc::new(pools));
+        if let Some(after) = &after {
+            self.digest_sum.add(DigestTag::PoolsOnHost, &[&record::encode_pools_on_host(host, after)]);
+        }
+        if let Some(before) = replace(&mut self.storage.pools_on_hosts, host, after) {
+            self.digest_sum.remove(DigestTag::PoolsOnHost, &[&record::encode_pools_on_host(host, &before)]);
+        }
+    }
+
+    /// Computes the indices from scratch.
+    pub(crate) fn rebuild_storage_index(&self) -> StorageIndex {
+        let mut index = StorageIndex::default();
+        for vm in self.vms.values().filter(|vm| !self.volumes.contains_key(&VolumeUid(vm.meta.uid))) {
+            index.book_boot_disk(vm, u64::wrapping_add);
+        }
+        self.volumes.values().for_each(|volume| index.book_volume(volume, u64::wrapping_add));
+        self.storage.snapshots.values().for_each(|snapshot| index.update_snapshot(None, Some(snapshot)));
+        self.storage.jobs.values().for_each(|job| index.update_job(None, Some(job)));
+        self.hosts.values().for_each(|host| index.update_images(None, Some(host)));
+        index
+    }
+}
+
+fn replace<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) -> Option<V> {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    }
+}

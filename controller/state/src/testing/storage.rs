@@ -1,0 +1,100 @@
+//! A small cluster with pools, and the commands that start and end jobs.
+
+use berth_model::host::StoragePool;
+use berth_model::storage::{
+    CopiedDisk, CopyMethod, Job, JobAction, JobResult, PoolCapabilities, PoolKind, PoolOnHost, PoolSpec, Provenance,
+    SnapshotConsistency,
+};
+use berth_model::testing::{MachineShape, empty_volume_spec, host_uid, name, volume_uid};
+use berth_model::{Bytes, Millis, Name, Uid, VolumeUid};
+
+use super::World;
+use crate::storage::{NewObject, SnapshotSource, StorageCommand, VolumeContent};
+use crate::{Body, Precondition};
+
+/// Capacity of every pool but the built-in one, and of each LUN.
+pub const POOL_CAPACITY: Bytes = Bytes::gib(10);
+
+/// An object of the default project, whose UID is its name.
+pub fn new_object(called: &str) -> NewObject {
+    NewObject::new(called.parse().expect("a short name is also a valid UID"), Name::default_project(), name(called))
+}
+
+/// Command that creates volume number `number` of 1 GiB, named `data-` and its number.
+pub fn create_volume_in(number: u32, class: &str, content: VolumeContent) -> Body {
+    let volume = NewObject { uid: volume_uid(number.into()).0, ..new_object(&format!("data-{number}")) };
+    let spec = empty_volume_spec(Bytes::gib(1));
+    StorageCommand::CreateVolume { volume, spec, class: Some(name(class)), content }.into()
+}
+
+/// Command that creates a snapshot, whose job has its name as UID.
+pub fn create_snapshot(called: &str, source: SnapshotSource, pool: Option<&str>) -> Body {
+    StorageCommand::CreateSnapshot { snapshot: new_object(called), source, pool: pool.map(name), freeze: Millis(0) }
+        .into()
+}
+
+/// Command that starts the job with this UID.
+pub fn move_volume(job: &str, volume: VolumeUid, class: &str) -> Body {
+    let (job, expect) = (new_object(job).uid, Precondition::default());
+    StorageCommand::MoveVolume { job, volume, class: Some(name(class)), host: None, expect }.into()
+}
+
+/// Command with which the host of a job reports its success or failure.
+pub fn finish_job(job: &Job, succeeds: bool) -> Body {
+    let provenance = Provenance { method: CopyMethod::FullCopy, reason: "ext4 has no reflinks".into() };
+    let result = match job.action {
+        _ if !succeeds => JobResult::Failed { message: "the pool is full".into() },
+        JobAction::Delete { .. } => JobResult::Done,
+        _ => JobResult::Copied {
+            disks: vec![CopiedDisk { provenance, stored: Bytes::mib(5) }; job.copies.len()],
+            consistency: SnapshotConsistency::Offline,
+        },
+    };
+    StorageCommand::FinishJob { job: job.meta.uid, host: job.host.unwrap_or_else(|| host_uid(1)), result }.into()
+}
+
+impl World {
+    /// Hosts 1 and 2, both with the pools `fast` (local), `nfs`, `san` (two LUNs) and `vault` (backups).
+    pub fn with_pools() -> Self {
+        let mut world = Self::new();
+        for (called, kind) in [
+            ("fast", PoolKind::Directory { path: "/srv/fast".into() }),
+            ("nfs", PoolKind::SharedDirectory { path: "/mnt/nfs".into() }),
+            ("san", PoolKind::Block { devices: vec!["lun-1".into(), "lun-2".into()] }),
+            ("vault", PoolKind::BackupDirectory { path: "/mnt/vault".into() }),
+        ] {
+            let spec = PoolSpec { kind, overcommit_percent: 100 };
+            world.apply_ok(StorageCommand::CreatePool { pool: new_object(called), spec }.into());
+        }
+        for number in [1, 2] {
+            world.add_host(number, MachineShape::with_cores(8).inventory());
+            world.note_pools(number, POOL_CAPACITY);
+        }
+        world
+    }
+
+    /// Host number `number` has all pools, with this much free space in each.
+    pub fn note_pools(&mut self, number: u32, free: Bytes) {
+        let state = |kind: &PoolKind| PoolOnHost::Ready {
+            space: StoragePool { capacity: POOL_CAPACITY, free },
+            capabilities: PoolCapabilities::default(),
+            devices: match kind {
+                PoolKind::Block { devices } => devices.iter().map(|lun| (lun.clone(), POOL_CAPACITY)).collect(),
+                _ => Vec::new(),
+            },
+        };
+        let pools = self.cluster.pools().map(|pool| (pool.meta.uid, state(&pool.spec.kind))).collect();
+        self.apply_ok(StorageCommand::NotePools { host: host_uid(number.into()), pools }.into());
+    }
+
+    pub fn job(&self, uid: &str) -> &Job {
+        &self.cluster.storage.jobs[&uid.parse::<Uid>().expect("it is a UID")]
+    }
+
+    /// Ends the jobs that run now, but not those that this starts.
+    pub fn finish_jobs(&mut self, succeeds: bool) {
+        for body in self.cluster.running_jobs().map(|job| finish_job(job, succeeds)).collect::<Vec<_>>() {
+            self.apply_ok(body);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! What a VM waits for before it gets its disks: their locations, their images, and the end of a storage job.
+
+use berth_model::image::{ImageOnHost, Sha256Digest};
+use berth_model::session::DesiredVm;
+use berth_model::storage::{DiskLocation, Pool, VmStorage};
+use berth_model::volume::{Disk, VolumeSource};
+use berth_model::{Name, VmUid, VolumeUid};
+
+use super::{HostPlan, VmContext};
+use crate::device::{Device, ObservedDevice};
+use crate::step::DiskLocations;
+
+/// Reason and message of a note.
+type Blocker = (&'static str, String);
+
+impl VmContext<'_> {
+    /// The locations of a VM's disks, if a step may open them now. `action` says what waits otherwise.
+    pub(super) fn disk_locations(&self, vm: VmUid, action: &str) -> Result<&DiskLocations, Blocker> {
+        match self.desired.storage.get(&vm) {
+            None => Err(("AwaitsPermission", format!("{action} once a controller has sent where its disks are"))),
+            Some(VmStorage { job: Some(job), .. }) => {
+                Err(("StorageJob", format!("{action} when storage job {job} has ended")))
+            }
+            Some(VmStorage { locations, job: None }) => Ok(locations),
+        }
+    }
+
+    /// Removes the disks that must stay as they are from both lists. Returns the locations of the others.
+    pub(super) fn postpone_disk_changes(
+        &self,
+        vm: VmUid,
+        wanted: &mut Vec<Device>,
+        attached: &mut Vec<ObservedDevice>,
+        plan: &mut HostPlan,
+    ) -> Option<&DiskLocations> {
+        match self.disk_locations(vm, "its volumes will be attached and detached") {
+            Ok(locations) => {
+                wanted.retain(|device| {
+                    let Device::Disk(disk) = device else { return true };
+                    let is_new = !attached.contains(&device.as_observed());
+                    let error = is_new.then(|| self.volume_image_error(disk, locations)).flatten();
+                    let Some((reason, message)) = error else { return true };
+                    plan.add_note(vm, reason, message);
+                    false
+                });
+                Some(locations)
+            }
+            Err((reason, message)) => {
+                let disks = wanted.extract_if(.., |device| device.key().volume().is_some());
+                let mut disks: Vec<_> = disks.map(|device| device.as_observed()).collect();
+                disks.sort_unstable();
+                let attached: Vec<_> = attached.extract_if(.., |device| device.key().volume().is_some()).collect();
+                if disks != attached {
+                    plan.add_note(vm, reason, message);
+                }
+                None
+            }
+        }
+    }
+
+    pub(super) fn full_pool_text(&self, desired_vm: &DesiredVm, volume: VolumeUid) -> String {
+        let location =
+            self.desired.storage.get(&desired_vm.placed.vm).and_then(|storage| storage.locations.get(&volume));
+        let pool = location.map_or_else(|| &Pool::local().meta.name, |location| &location.pool.name);
+        let disk = desired_vm.placed.disks.iter().find(|disk| disk.volume == volume);
+        let disk = disk.map_or_else(|| "its boot disk".to_owned(), |disk| format!("volume {}", disk.name));
+        format!("pool {pool} is full, so {disk} cannot be written; the VM resumes by itself when there is free space")
+    }
+
+    pub(super) fn find_image_error(&self, desired_vm: &DesiredVm, locations: &DiskLocations) -> Option<Blocker> {
+        let vm = &desired_vm.placed;
+        self.disk_image_error(locations.get(&VolumeUid(vm.vm.0)), Some((&vm.image_name, vm.image)))
+            .or_else(|| vm.guest.media.iter().find_map(|image| self.image_error(image.name.as_str(), image.sha256)))
+            .or_else(|| vm.disks.iter().find_map(|disk| self.volume_image_error(disk, locations)))
+    }
+
+    fn volume_image_error(&self, disk: &Disk, locations: &DiskLocations) -> Option<Blocker> {
+        let original = match &disk.spec.source {
+            VolumeSource::Blank => None,
+            VolumeSource::Image(image) => Some((&image.name, image.sha256)),
+        };
+        self.disk_image_error(locations.get(&disk.volume), original)
+    }
+
+    /// `original` is the image that the disk was created from. Its location says whether it still needs one.
+    fn disk_image_error(
+        &self,
+        location: Option<&DiskLocation>,
+        original: Option<(&Name, Sha256Digest)>,
+    ) -> Option<Blocker> {
+        let digest = match location {
+            Some(DiskLocation { pool, file }) => {
+                file.image.filter(|_| pool.kind.has_overlays() || file.is_created_on_use)?
+            }
+            None => original?.1,
+        };
+        match original {
+            Some((name, original)) if original == digest => self.image_error(name.as_str(), digest),
+            _ => self.image_error(&digest.to_string(), digest),
+        }
+    }
+
+    fn image_error(&self, name: &str, digest: Sha256Digest) -> Option<Blocker> {
+        match self.observed.images.map(|images| images.get(&digest)) {
+            None => Some(("ImagesUnknown", "the host has not scanned its images_dir yet".into())),
+            Some(None) => Some((
+                "ImageMissing",
+                format!(
+                    "image {name} is not on this host yet; it is fetched from another host; if none has it, import it again or \
+                     copy the file {digest} to images_dir"
+                ),
+            )),
+            Some(Some(ImageOnHost::Refused { reason })) => {
+                Some(("ImageRefused", format!("image {name}, file {digest}: {reason}")))
+            }
+            Some(Some(ImageOnHost::Verified { .. })) => None,
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Serves the disks of a running guest over NBD as they were at one moment, with the blocks that changed since a backup.
+//!
+//! The dirty bitmaps are managed through QEMU's monitor. libvirt's checkpoints belong to a domain, whereas these bitmaps
+//! belong to a volume, and follow it to another VM or host.
+
+use std::path::{Path, PathBuf};
+
+use berth_host::backend::BackendError;
+use berth_model::VmUid;
+use roxmltree::Document;
+use serde_json::{Value, json};
+use virt::domain::Domain;
+
+use crate::block::{LiveDisk, monitor, query_device, unexpected};
+use crate::element::Element;
+use crate::execute::LibvirtBackend;
+use crate::ffi::block as ffi;
+use crate::inspect::{DomainAccessError, array_items};
+use crate::metadata::child;
+use crate::xml::disk::DiskKind;
+
+/// Bitmaps with other names belong to other programs.
+pub const BITMAP_PREFIX: &str = "berth-";
+/// Name of the bitmap in an export.
+const EXPORTED_BITMAP: &str = "changes";
+
+/// A disk to back up.
+#[derive(Clone, Debug)]
+pub struct BackupDisk {
+    pub disk: LiveDisk,
+    /// A new file for the old data of the blocks that the guest overwrites in the meantime. libvirt removes it.
+    pub scratch_file: PathBuf,
+    /// Name of the bitmap that records the changes from now on.
+    pub bitmap: String,
+    /// Name of the bitmap of the previous backup.
+    pub parent_bitmap: Option<String>,
+}
+
+/// Where a disk can be read.
+#[derive(Clone, Debug)]
+pub struct BackupExport {
+    pub socket: PathBuf,
+    pub name: String,
+    /// The bitmap of changed blocks; `None` if that of the previous backup is missing or incomplete.
+    pub bitmap: Option<String>,
+}
+
+impl LibvirtBackend {
+    /// Returns one export for each disk. They exist until [`Self::end_backup`], which is also needed after an error.
+    pub fn begin_backup(&self, vm: VmUid, disks: Vec<BackupDisk>) -> Result<Vec<BackupExport>, BackendError> {
+        self.run_on_disks(vm, "starting a backup of", move |domain| {
+            let socket = socket_directory(domain)?.join("backup");
+            // A new bitmap starts before the moment of the backup and the old one is read after it, so neither misses a write.
+            let mut parents = Vec::new();
+            for BackupDisk { disk, bitmap, parent_bitmap, .. } in &disks {
+                let (node, kept) = remove_bitmaps(domain, disk, |name| Some(name) == parent_bitmap.as_deref())?;
+                let is_persistent = disk.kind == DiskKind::Qcow2File;
+                monitor(
+                    domain,
+                    "block-dirty-bitmap-add",
+                    &json!({ "node": node, "name": bitmap, "persistent": is_persistent }),
+                )?;
+                parents.push(kept.first().map(|name| json!({ "node": node, "name": name })));
+            }
+            ffi::begin_backup(domain, &backup_element(&socket, &disks).render().map_err(unexpected)?)?;
+            let export = |(BackupDisk { disk, scratch_file, .. }, parent): (&BackupDisk, Option<Value>)| {
+                let name = match &parent {
+                    Some(parent) => export_with_bitmap(domain, scratch_file, parent)?,
+                    None => disk.name.clone(),
+                };
+                Ok(BackupExport { socket: socket.clone(), name, bitmap: parent.map(|_| EXPORTED_BITMAP.into()) })
+            };
+            disks.iter().zip(parents).map(export).collect()
+        })
+    }
+
+    /// Asks for the end of a backup. Returns whether the domain has none any more.
+    pub fn end_backup(&self, vm: VmUid) -> Result<bool, BackendError> {
+        self.run_on_disks(vm, "ending the backup of", |domain| {
+            let has_backup = ffi::has_backup(domain)?;
+            if has_backup {
+                ffi::abort_domain_job(domain)?;
+            }
+            Ok(!has_backup)
+        })
+    }
+}
+
+/// Removes our bitmaps of a disk, except complete ones that `keep` accepts. Returns QEMU's node and the kept bitmaps.
+pub(crate) fn remove_bitmaps(
+    domain: &Domain,
+    disk: &LiveDisk,
+    keep: impl Fn(&str) -> bool,
+) -> Result<(Value, Vec<String>), DomainAccessError> {
+    let device = query_device(domain, disk)?;
+    let (node, mut kept) = (&device["inserted"]["node-name"], Vec::new());
+    for bitmap in array_items(&device["inserted"]["dirty-bitmaps"]) {
+        let Some(name) = bitmap["name"].as_str().filter(|name| name.starts_with(BITMAP_PREFIX)) else { continue };
+        if keep(name) && bitmap["inconsistent"] != true && bitmap["recording"] == true {
+            kept.push(name.to_owned());
+        } else {
+            monitor(domain, "block-dirty-bitmap-remove", &json!({ "node": node, "name": name }))?;
+        }
+    }
+    Ok((node.clone(), kept))
+}
+
+/// Adds a second export of a disk, with a copy of the bitmap `parent`. Both end with the backup. Returns its name.
+fn export_with_bitmap(domain: &Domain, scratch_file: &Path, parent: &Value) -> Result<String, DomainAccessError> {
+    let file_name = scratch_file.file_name().unwrap_or_default().to_string_lossy();
+    let exports = monitor(domain, "query-block-exports", &json!({}))?;
+    let nodes = monitor(domain, "query-named-block-nodes", &json!({ "flat": true }))?;
+    let scratch =
+        array_items(&nodes).filter(|node| node["file"].as_str().is_some_and(|file| file.contains(&*file_name)));
+    let node = scratch
+        .map(|node| &node["node-name"])
+        .find(|node| array_items(&exports).any(|export| export["node-name"] == **node));
+    let node = node.ok_or_else(|| unexpected(format!("QEMU does not export {file_name}")))?;
+    monitor(domain, "block-dirty-bitmap-add", &json!({ "node": node, "name": EXPORTED_BITMAP, "disabled": true }))?;
+    monitor(
+        domain,
+        "block-dirty-bitmap-merge",
+        &json!({ "node": node, "target": EXPORTED_BITMAP, "bitmaps": [parent] }),
+    )?;
+    let name = format!("berth-{}", node.as_str().unwrap_or_default());
+    let export = json!({ "type": "nbd", "id": name, "name": name, "node-name": node, "bitmaps": [EXPORTED_BITMAP] });
+    monitor(domain, "block-export-add", &export)?;
+    Ok(name)
+}
+
+fn backup_element(socket: &Path, disks: &[BackupDisk]) -> Element {
+    let disk = |backup: &BackupDisk| {
+        let scratch = Element::new("scratch").attr("file", backup.scratch_file.display());
+        Element::new("disk").attr("name", &backup.disk.name).attr("backup", "yes").attr("type", "file").child(scratch)
+    };
+    Element::new("domainbackup")
+        .attr("mode", "pull")
+        .child(Element::new("server").attr("transport", "unix").attr("socket", socket.display()))
+        .child(Element::new("disks").children(disks.iter().map(disk)))
+}
+
+/// The directory of the guest agent's socket. It belongs to this QEMU, and security drivers let it create sockets there.
+fn socket_directory(domain: &Domain) -> Result<PathBuf, DomainAccessError> {
+    let xml = domain.get_xml_desc(0)?;
+    let document = Document::parse(&xml).map_err(unexpected)?;
+    let source = ["devices", "channel", "source"].into_iter().try_fold(document.root_element(), child);
+    let directory = source.and_then(|source| Path::new(source.attribute("path")?).parent());
+    directory
+        .map(Path::to_owned)
+        .ok_or_else(|| unexpected("it has no directory for sockets; stop the VM for its backup"))
+}

@@ -1,0 +1,210 @@
+//! The disks of a running guest, and mirrors of them.
+//!
+//! A mirror copies a disk and then repeats every write in its target. If the target fails, only the mirror ends. libvirt
+//! starts it, so that QEMU gets access to the target under every security driver.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use berth_host::backend::BackendError;
+use berth_model::{Bytes, VmUid, VolumeUid};
+use roxmltree::{Document, Node};
+use serde_json::{Value, json};
+use virt::domain::Domain;
+use virt_sys as sys;
+
+use crate::execute::{LibvirtBackend, find_domain};
+use crate::ffi::block as ffi;
+use crate::inspect::{DomainAccessError, Qmp, array_items};
+use crate::metadata::child;
+use crate::xml::disk::{self, DiskKind, VolumeFile};
+
+/// Pausing a guest and ending a mirror both wait for the disks.
+const CALL_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// A disk or CD of a running domain.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LiveDisk {
+    /// Name in the domain, such as `vda`.
+    pub name: String,
+    /// Its serial number.
+    pub volume: Option<VolumeUid>,
+    pub path: PathBuf,
+    pub kind: DiskKind,
+    /// The image below it.
+    pub image: Option<PathBuf>,
+    pub is_read_only: bool,
+    /// The target of its mirror, if it has one.
+    pub mirror: Option<PathBuf>,
+    /// Whether that mirror has copied everything once.
+    pub is_mirror_ready: bool,
+    /// Name of its device in QEMU.
+    alias: String,
+}
+
+/// A domain whose QEMU exists.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LiveDomain {
+    pub is_paused: bool,
+    pub disks: Vec<LiveDisk>,
+}
+
+impl LibvirtBackend {
+    /// `None` if the VM is not running.
+    pub fn live_domain(&self, vm: VmUid) -> Result<Option<LiveDomain>, BackendError> {
+        let result = self.run_on_disks(vm, "listing the disks of", |domain| {
+            let disks = read_disks(domain)?;
+            // Read last, because a domain that has stopped shows the disks of its definition.
+            let (state, _) = domain.get_state()?;
+            Ok((state != sys::VIR_DOMAIN_SHUTOFF)
+                .then_some(LiveDomain { is_paused: state != sys::VIR_DOMAIN_RUNNING, disks }))
+        });
+        match result {
+            Err(BackendError::Failed { reason: "NotRunning", .. }) => Ok(None),
+            other => other,
+        }
+    }
+
+    /// The disk whose lack of space has paused the guest.
+    pub fn disk_without_space(&self, vm: VmUid) -> Result<Option<LiveDisk>, BackendError> {
+        self.run_on_disks(vm, "reading the disk errors of", |domain| {
+            if domain.get_state()? != (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_IOERROR.cast_signed()) {
+                return Ok(None);
+            }
+            for disk in read_disks(domain)? {
+                if query_device(domain, &disk)?["io-status"] == "nospace" {
+                    return Ok(Some(disk));
+                }
+            }
+            Ok(None)
+        })
+    }
+
+    /// The size that the guest sees.
+    pub fn disk_size(&self, vm: VmUid, disk: &LiveDisk) -> Result<Bytes, BackendError> {
+        let name = disk.name.clone();
+        self.run_on_disks(vm, "reading the size of a disk of", move |domain| {
+            Ok(Bytes(domain.get_block_info(&name, 0)?.capacity))
+        })
+    }
+
+    /// Pauses the guest, which also completes and flushes its writes, or resumes it. Fails if it is not running.
+    pub fn set_paused(&self, vm: VmUid, is_paused: bool) -> Result<(), BackendError> {
+        self.run_on_disks(vm, if is_paused { "pausing" } else { "resuming" }, move |domain| {
+            match (domain.get_state()?.0, is_paused) {
+                (sys::VIR_DOMAIN_RUNNING, true) => drop(domain.suspend()?),
+                (sys::VIR_DOMAIN_PAUSED, false) => drop(domain.resume()?),
+                _ => {}
+            }
+            Ok(())
+        })
+    }
+
+    /// Starts a mirror into an empty disk. If that has an image, it must be the image of the source, and is not copied.
+    pub fn start_mirror(
+        &self,
+        vm: VmUid,
+        disk: &LiveDisk,
+        target: VolumeFile,
+        target_size: Bytes,
+    ) -> Result<(), BackendError> {
+        let name = disk.name.clone();
+        self.run_on_disks(vm, "copying a disk of", move |domain| {
+            let size = domain.get_block_info(&name, 0)?.capacity;
+            let xml = disk::mirror_target(&target, (size < target_size.0).then_some(size)).map_err(unexpected)?;
+            // With synchronous writes, a mirror catches up with any guest.
+            let flags = sys::VIR_DOMAIN_BLOCK_COPY_REUSE_EXT
+                | sys::VIR_DOMAIN_BLOCK_COPY_TRANSIENT_JOB
+                | sys::VIR_DOMAIN_BLOCK_COPY_SYNCHRONOUS_WRITES;
+            let shallow = if target.base_image.is_some() { sys::VIR_DOMAIN_BLOCK_COPY_SHALLOW } else { 0 };
+            Ok(ffi::start_copy(domain, &name, &xml, flags | shallow)?)
+        })
+    }
+
+    /// Copied and total bytes of a mirror; `None` if it has ended.
+    pub fn mirror_progress(&self, vm: VmUid, disk: &LiveDisk) -> Result<Option<(u64, u64)>, BackendError> {
+        let name = disk.name.clone();
+        self.run_on_disks(vm, "copying a disk of", move |domain| Ok(ffi::job_progress(domain, &name)?))
+    }
+
+    /// Ends a mirror. With `switch`, the guest uses the target from then on.
+    pub fn end_mirror(&self, vm: VmUid, disk: &LiveDisk, switch: bool) -> Result<(), BackendError> {
+        let (name, flags) = (disk.name.clone(), if switch { sys::VIR_DOMAIN_BLOCK_JOB_ABORT_PIVOT } else { 0 });
+        self.run_on_disks(vm, "ending the copy of a disk of", move |domain| Ok(ffi::end_job(domain, &name, flags)?))
+    }
+
+    /// Fails with the reason `NotRunning` if the VM is not running, or stops in the meantime.
+    pub(crate) fn run_on_disks<T: Send + 'static>(
+        &self,
+        vm: VmUid,
+        verb: &str,
+        work: impl FnOnce(&Domain) -> Result<T, DomainAccessError> + Send + 'static,
+    ) -> Result<T, BackendError> {
+        let (link, cluster, operation) =
+            (self.block_connection.clone(), self.options().cluster, format!("{verb} VM {vm}"));
+        self.block_connection.call(CALL_TIMEOUT, move |connection| {
+            let not_running = || BackendError::Failed {
+                reason: "NotRunning",
+                operation: operation.clone(),
+                message: "it is not running".into(),
+            };
+            let domain = find_domain(connection, &link, cluster, vm, &operation)?.ok_or_else(not_running)?.domain;
+            let has_stopped = || matches!(domain.is_active(), Ok(false));
+            if has_stopped() {
+                return Err(not_running());
+            }
+            work(&domain).map_err(|error| {
+                if has_stopped() { not_running() } else { error.into_backend_error(&link, &operation) }
+            })
+        })
+    }
+}
+
+pub(crate) fn unexpected(error: impl std::fmt::Display) -> DomainAccessError {
+    DomainAccessError::Unexpected(error.to_string())
+}
+
+fn read_disks(domain: &Domain) -> Result<Vec<LiveDisk>, DomainAccessError> {
+    let xml = domain.get_xml_desc(0)?;
+    let document = Document::parse(&xml).map_err(unexpected)?;
+    let devices = child(document.root_element(), "devices").into_iter().flat_map(|devices| devices.children());
+    Ok(devices.filter(|device| device.has_tag_name("disk")).filter_map(parse_disk).collect())
+}
+
+fn parse_disk(disk: Node<'_, '_>) -> Option<LiveDisk> {
+    let path_of = |node: Node<'_, '_>| {
+        let source = child(node, "source")?;
+        source.attribute("file").or_else(|| source.attribute("dev")).map(PathBuf::from)
+    };
+    let mirror = child(disk, "mirror");
+    Some(LiveDisk {
+        name: child(disk, "target")?.attribute("dev")?.into(),
+        volume: child(disk, "serial").and_then(|serial| serial.text()?.parse().ok()),
+        path: path_of(disk)?,
+        kind: if disk.attribute("type") == Some("block") { DiskKind::RawDevice } else { DiskKind::Qcow2File },
+        image: child(disk, "backingStore").and_then(path_of),
+        is_read_only: child(disk, "readonly").is_some(),
+        mirror: mirror.and_then(path_of),
+        is_mirror_ready: mirror.is_some_and(|mirror| mirror.attribute("ready") == Some("yes")),
+        alias: child(disk, "alias")?.attribute("name")?.into(),
+    })
+}
+
+pub(crate) fn find_disk(domain: &Domain, name: &str) -> Result<LiveDisk, DomainAccessError> {
+    read_disks(domain)?
+        .into_iter()
+        .find(|disk| disk.name == name)
+        .ok_or_else(|| unexpected(format!("it has no disk {name}")))
+}
+
+pub(crate) fn monitor(domain: &Domain, command: &str, arguments: &Value) -> Result<Value, DomainAccessError> {
+    Qmp { domain }.execute(command, arguments).map_err(DomainAccessError::Unexpected)
+}
+
+/// What QEMU's `query-block` says about a disk.
+pub(crate) fn query_device(domain: &Domain, disk: &LiveDisk) -> Result<Value, DomainAccessError> {
+    let devices = monitor(domain, "query-block", &json!({}))?;
+    let is_disk =
+        |device: &&Value| device["qdev"].as_str().is_some_and(|path| path.split('/').any(|part| part == disk.alias));
+    array_items(&devices).find(is_disk).cloned().ok_or_else(|| unexpected(format!("QEMU has no disk {}", disk.name)))
+}

@@ -1,0 +1,62 @@
+//! libvirt's functions for mirrors and backups.
+
+use std::ffi::{CString, c_int};
+use std::ptr;
+
+use virt::domain::Domain;
+use virt::error::Error;
+use virt_sys as sys;
+
+fn c_string(text: &str) -> CString {
+    CString::new(text).expect("XML and the names in it contain no zero byte")
+}
+
+fn check(result: c_int) -> Result<(), Error> {
+    if result < 0 { Err(Error::last_error()) } else { Ok(()) }
+}
+
+pub(crate) fn start_copy(domain: &Domain, disk: &str, target_xml: &str, flags: u32) -> Result<(), Error> {
+    let (disk, xml) = (c_string(disk), c_string(target_xml));
+    // SAFETY: both strings are valid during the call, and there are no parameters.
+    check(unsafe { sys::virDomainBlockCopy(domain.as_ptr(), disk.as_ptr(), xml.as_ptr(), ptr::null_mut(), 0, flags) })
+}
+
+/// Ends the job of a disk, and waits for that.
+pub(crate) fn end_job(domain: &Domain, disk: &str, flags: u32) -> Result<(), Error> {
+    let disk = c_string(disk);
+    // SAFETY: the string is valid during the call.
+    check(unsafe { sys::virDomainBlockJobAbort(domain.as_ptr(), disk.as_ptr(), flags) })
+}
+
+/// Done and total bytes of the job of a disk; `None` if it has none.
+pub(crate) fn job_progress(domain: &Domain, disk: &str) -> Result<Option<(u64, u64)>, Error> {
+    let disk = c_string(disk);
+    let mut info = sys::virDomainBlockJobInfo { type_: 0, bandwidth: 0, cur: 0, end: 0 };
+    // SAFETY: the string is valid during the call, and libvirt fills the structure.
+    let found = unsafe { sys::virDomainGetBlockJobInfo(domain.as_ptr(), disk.as_ptr(), &raw mut info, 0) };
+    check(found).map(|()| (found > 0).then_some((info.cur, info.end)))
+}
+
+pub(crate) fn begin_backup(domain: &Domain, xml: &str) -> Result<(), Error> {
+    let xml = c_string(xml);
+    // SAFETY: the string is valid during the call; null means that no checkpoint is created.
+    check(unsafe { sys::virDomainBackupBegin(domain.as_ptr(), xml.as_ptr(), ptr::null(), 0) })
+}
+
+pub(crate) fn has_backup(domain: &Domain) -> Result<bool, Error> {
+    // SAFETY: the domain is valid.
+    let xml = unsafe { sys::virDomainBackupGetXMLDesc(domain.as_ptr(), 0) };
+    if xml.is_null() {
+        let error = Error::last_error();
+        return if error.code() == virt::error::ErrorNumber::NoDomainBackup { Ok(false) } else { Err(error) };
+    }
+    // SAFETY: the text came from libvirt's malloc and is freed once.
+    unsafe { super::free(xml.cast()) };
+    Ok(true)
+}
+
+/// Asks for the end of the job of a whole domain, such as a backup.
+pub(crate) fn abort_domain_job(domain: &Domain) -> Result<(), Error> {
+    // SAFETY: the domain is valid.
+    check(unsafe { sys::virDomainAbortJob(domain.as_ptr()) })
+}

@@ -1,0 +1,243 @@
+//! Writes, restores and deletes backups.
+//!
+//! Each backup starts a dirty bitmap in its volume, named after it. The next one reads only the blocks in the bitmap of its
+//! parent. That bitmap stays until the backup after it, so a failed backup does not make the next one a full one.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use berth_backup::{Access, BackupId, Control, Credentials, Export, Location, NbdServer, Parent, Repository};
+use berth_hoststorage::disk::{Content, Disk};
+use berth_libvirt::backup::{BITMAP_PREFIX, BackupDisk};
+use berth_libvirt::killpoint::reached;
+use berth_model::session::UserData;
+use berth_model::storage::{
+    CopiedDisk, CopyMethod, CopyTask, DiskLocation, JobResult, PoolKind, PoolRef, Provenance, SnapshotConsistency,
+};
+use berth_model::{Bytes, Millis, Uid, VmUid};
+
+use super::copy::full_copy;
+use super::tasks::{Entry, Tasks};
+
+/// A backup of a running guest ends before its scratch files fill their pool, which would pause the guest.
+const MIN_SCRATCH_SPACE: Bytes = Bytes::mib(32);
+
+/// One disk that is ready to be read.
+struct Input<'a> {
+    export: &'a Export,
+    /// Of the blocks that changed since the parent.
+    bitmap: Option<String>,
+    firmware: Option<&'a [u8]>,
+}
+
+impl Tasks {
+    pub(super) fn repository(&self, pool: &PoolRef, secret: Option<&UserData>) -> Result<Repository> {
+        let location = match pool.kind.clone() {
+            PoolKind::BackupDirectory { path } => Location::Directory(path.into()),
+            PoolKind::S3 { url, region, secret: name } => {
+                let secret = secret
+                    .with_context(|| format!("the secret {} of pool {} is missing; create it", name.name, pool.name))?;
+                Location::S3 {
+                    url,
+                    region,
+                    credentials: Credentials::parse(&secret.0)?,
+                    http: self.config.images.http_settings(),
+                }
+            }
+            PoolKind::Local
+            | PoolKind::Directory { .. }
+            | PoolKind::SharedDirectory { .. }
+            | PoolKind::LvmThin { .. }
+            | PoolKind::Block { .. } => bail!("pool {} holds no backups", pool.name),
+        };
+        Ok(Repository::new(location, pool.uid))
+    }
+
+    fn open_backup(&self, entry: &Entry, location: &DiskLocation) -> Result<(Repository, BackupId)> {
+        let series = location.file.series.context("the backup names no volume")?.0;
+        Ok((
+            self.repository(&location.pool, entry.task().secret.as_ref())?,
+            BackupId { series, backup: location.file.id },
+        ))
+    }
+
+    pub(super) fn delete_backup(&self, entry: &Entry, location: &DiskLocation) -> Result<()> {
+        let (repository, id) = self.open_backup(entry, location)?;
+        Ok(repository.delete(id, &entry.monitor.is_cancelled)?)
+    }
+
+    /// Restores a backup into the disk that `create` makes for its size. Returns its firmware state.
+    pub(super) fn restore(
+        &self,
+        entry: &Entry,
+        backup: &DiskLocation,
+        create: impl FnOnce(Bytes) -> Result<Content>,
+    ) -> Result<Option<Vec<u8>>> {
+        let (repository, id) = self.open_backup(entry, backup)?;
+        let description = repository.describe(id)?;
+        let server = NbdServer::start(&create(description.size)?.options, &self.nbd_socket(entry)?, Access::ReadWrite)?;
+        let progress = |done, total| {
+            entry.monitor.report("restoring", done, Some(total));
+            reached("backup: restoring");
+        };
+        repository.restore(
+            id,
+            Some(description.sha256),
+            server.export(),
+            Control { cancel: &entry.monitor.is_cancelled, progress: &progress },
+        )?;
+        server.stop()?;
+        Ok(description.attachment)
+    }
+
+    /// Each attempt writes all disks again, so that they are of one moment.
+    pub(super) fn back_up(
+        &self,
+        entry: &Entry,
+        vm: Option<VmUid>,
+        freeze: Millis,
+        copies: &[CopyTask],
+    ) -> Result<JobResult> {
+        let attached = self.attached_disks(entry, vm)?;
+        let (mut results, mut live, mut requests) = (vec![None; copies.len()], Vec::new(), Vec::new());
+        for (copy, result) in copies.iter().zip(&mut results) {
+            let location = copy
+                .source
+                .as_ref()
+                .filter(|source| !source.pool.kind.is_for_backups())
+                .context("only a disk can be backed up")?;
+            if copy.from.is_some() {
+                let (content, firmware) = self.stage_from_peer(entry, location)?;
+                *result = Some(self.back_up_offline(entry, copy, &content, None, firmware.as_deref())?);
+                continue;
+            }
+            let source = self.open_source(entry, location, copy.source_volume.is_none())?;
+            let firmware = self.firmware_of(vm, copy, &source)?;
+            let (bitmap, parent_bitmap) = (bitmap_name(copy.target.file.id), copy.parent.map(bitmap_name));
+            if let Some(disk) = attached.iter().find(|disk| disk.path == source.path && !disk.is_read_only) {
+                let scratch_file = source.scratch_path();
+                let _ = std::fs::remove_file(&scratch_file); // exists only after a power cut
+                requests.push(BackupDisk { disk: disk.clone(), scratch_file, bitmap, parent_bitmap });
+                live.push((copy, source, firmware, result));
+                continue;
+            }
+            let content = source.content()?;
+            // A disk that takes no bitmap, because its pool is full or a guest reads it, still gets its backup.
+            let has_parent = copy.source_volume.is_some()
+                && !source.is_device()
+                && source.start_bitmap(&bitmap, parent_bitmap.as_deref()).unwrap_or(false);
+            reached("backup: started");
+            let _lock = source.lock()?;
+            *result = Some(self.back_up_offline(
+                entry,
+                copy,
+                &content,
+                parent_bitmap.filter(|_| has_parent),
+                firmware.as_deref(),
+            )?);
+        }
+        let consistency = match vm.filter(|_| !live.is_empty()) {
+            None => SnapshotConsistency::Offline,
+            Some(vm) => self.with_guest(vm, |guest| {
+                guest.note(|interference| {
+                    interference.scratch_files.extend(requests.iter().map(|disk| disk.scratch_file.clone()));
+                })?;
+                let (exports, consistency) =
+                    guest.freeze_for(freeze, |_| Ok(self.storage.libvirt.begin_backup(vm, requests)?))?;
+                reached("backup: started");
+                guest.thaw()?;
+                let (sources, outputs): (Vec<_>, Vec<_>) =
+                    live.into_iter().map(|(copy, source, firmware, result)| (source, (copy, firmware, result))).unzip();
+                for ((copy, firmware, result), export) in outputs.into_iter().zip(exports) {
+                    let input = Input {
+                        export: &Export { socket: export.socket, name: export.name },
+                        bitmap: export.bitmap,
+                        firmware: firmware.as_deref(),
+                    };
+                    *result = Some(self.write_backup(entry, copy, input, &sources)?);
+                }
+                Ok(consistency)
+            })?,
+        };
+        let result = self
+            .store_result(entry, JobResult::Copied { disks: results.into_iter().flatten().collect(), consistency })?;
+        reached("backup: recorded");
+        Ok(result)
+    }
+
+    fn back_up_offline(
+        &self,
+        entry: &Entry,
+        copy: &CopyTask,
+        content: &Content,
+        bitmap: Option<String>,
+        firmware: Option<&[u8]>,
+    ) -> Result<CopiedDisk> {
+        let server = NbdServer::start(
+            &content.options,
+            &self.nbd_socket(entry)?,
+            Access::ReadOnly { bitmap: bitmap.as_deref() },
+        )?;
+        let written = self.write_backup(entry, copy, Input { export: server.export(), bitmap, firmware }, &[])?;
+        server.stop()?;
+        Ok(written)
+    }
+
+    /// `live_disks` have scratch files in the meantime.
+    fn write_backup(
+        &self,
+        entry: &Entry,
+        copy: &CopyTask,
+        input: Input<'_>,
+        live_disks: &[Disk],
+    ) -> Result<CopiedDisk> {
+        let (repository, id) = self.open_backup(entry, &copy.target)?;
+        let parent = copy.parent.zip(input.bitmap).map(|(backup, bitmap)| Parent { backup, bitmap });
+        let is_full = AtomicBool::new(false);
+        let progress = |done, total| {
+            entry.monitor.report("backing up", done, Some(total));
+            reached("backup: writing");
+            if live_disks
+                .iter()
+                .any(|disk| disk.pool.directory().free_bytes().is_ok_and(|free| free < MIN_SCRATCH_SPACE.0))
+            {
+                is_full.store(true, Ordering::Relaxed);
+                entry.monitor.cancel();
+            }
+        };
+        let summary = repository.backup(
+            id,
+            input.export,
+            parent.as_ref(),
+            input.firmware,
+            Control { cancel: &entry.monitor.is_cancelled, progress: &progress },
+        );
+        ensure!(
+            !is_full.into_inner(),
+            "no space is left for what the guest overwrites during the backup; free some space, or stop the VM"
+        );
+        let summary = summary?;
+        reached("backup: written");
+        let provenance = match (summary.incremental, copy.parent, parent) {
+            (true, ..) => Provenance {
+                method: CopyMethod::Incremental,
+                reason: format!("{} were read for the changes since the previous backup", summary.read),
+            },
+            (false, None, _) => full_copy("it is the first backup of the volume in this pool".into()),
+            (false, Some(_), None) => {
+                full_copy("the changes since the previous backup are unknown, as after a crash, move or restore".into())
+            }
+            (false, Some(_), Some(_)) => full_copy("the previous backup is missing or does not fit the volume".into()),
+        };
+        Ok(CopiedDisk { provenance, stored: summary.stored })
+    }
+
+    fn nbd_socket(&self, entry: &Entry) -> Result<PathBuf> {
+        Ok(entry.create_work_dir(&self.config.run_dir)?.join("nbd"))
+    }
+}
+
+fn bitmap_name(backup: Uid) -> String {
+    format!("{BITMAP_PREFIX}{backup}")
+}

@@ -1,0 +1,241 @@
+//! The task that writes new disks. Its result is read from the records of the targets, so every attempt, daemon and host
+//! finds the same.
+
+use std::fs::File;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use berth_hoststorage::StorageError;
+use berth_hoststorage::disk::{Content, Disk, Sidecar, mark_moved};
+use berth_hoststorage::format::ImageFormat;
+use berth_libvirt::block::LiveDisk;
+use berth_libvirt::killpoint::reached;
+use berth_model::storage::{
+    CopyMethod, CopyMode, CopyTask, DiskLocation, JobResult, Provenance, SnapshotConsistency, Work,
+};
+use berth_model::vm::VmSpec;
+use berth_model::{VmUid, VolumeUid};
+use berth_proto::v1;
+use berth_proto::v1::host_read_request::Subject;
+
+use super::live::LiveCopy;
+use super::lock;
+use super::record::{self, Record};
+use super::tasks::{Entry, Tasks, Waiting};
+use crate::random::random;
+
+impl Tasks {
+    pub(super) fn copy(
+        &self,
+        entry: &Entry,
+        vm: Option<VmUid>,
+        mode: CopyMode,
+        copies: &[CopyTask],
+    ) -> Result<JobResult> {
+        let guest_lock = vm.map(|vm| self.guest_lock(vm));
+        let _guard = guest_lock.as_deref().map(lock);
+        if let Some(vm) = vm {
+            self.release_guest(vm);
+        }
+        if copies.iter().any(|copy| copy.target.pool.kind.is_for_backups()) {
+            let CopyMode::PointInTime { freeze } = mode else { bail!("a volume cannot be moved to a backup pool") };
+            return self.back_up(entry, vm, freeze, copies);
+        }
+        if let Some(result) = self.recorded_result(mode, copies)? {
+            return Ok(result);
+        }
+        let attached = self.attached_disks(entry, vm)?;
+        let written = self.write_targets(entry, vm, mode, copies, &attached);
+        if let Some(result) = self.recorded_result(mode, copies)? {
+            return Ok(result);
+        }
+        for copy in copies {
+            // At once, because guests may need the space. The leader has it deleted in any case.
+            let _ = self.storage.disk(&copy.target).and_then(|target| target.remove());
+        }
+        written?;
+        bail!(Waiting("another attempt, because the guest stopped during the copy".into()))
+    }
+
+    /// The result, if all targets are complete and of one moment.
+    fn recorded_result(&self, mode: CopyMode, copies: &[CopyTask]) -> Result<Option<JobResult>> {
+        let read = || -> Result<_> {
+            let (mut disks, mut moment, mut consistency) = (Vec::new(), None, SnapshotConsistency::Offline);
+            for copy in copies {
+                let target = self.storage.disk(&copy.target)?;
+                let Some(record) =
+                    Record::read(&target)?.filter(|record| *moment.get_or_insert(record.moment) == record.moment)
+                else {
+                    return Ok(None);
+                };
+                disks.push(record.to_result(&target)?);
+                consistency = record.consistency();
+            }
+            Ok(Some(JobResult::Copied { disks, consistency }))
+        };
+        read().map_err(|error| match (mode, copies) {
+            // A guest may have switched to the target, so the move must not fail without knowing.
+            (CopyMode::Move, [CopyTask { from: None, target, .. }]) => {
+                Waiting(format!("pool {}: {error}", target.pool.name)).into()
+            }
+            _ => error,
+        })
+    }
+
+    /// The disks of the running guest, once the agent leaves them to this task.
+    pub(super) fn attached_disks(&self, entry: &Entry, vm: Option<VmUid>) -> Result<Vec<LiveDisk>> {
+        entry.monitor.check()?;
+        let Some(vm) = vm else { return Ok(Vec::new()) };
+        ensure!(self.jobs.borrow().get(&vm) == Some(&entry.id), Waiting("the VM".into()));
+        Ok(self.storage.libvirt.live_domain(vm)?.map(|live| live.disks).unwrap_or_default())
+    }
+
+    /// Opens a disk of this host for reading: creates it if this is its first use, and verifies it if it has a checksum.
+    pub(super) fn open_source(&self, entry: &Entry, location: &DiskLocation, needs_checksum: bool) -> Result<Disk> {
+        let disk = self.storage.disk_with_image(location)?;
+        if disk.is_uncreated()? {
+            disk.fill(&entry.monitor)?;
+        }
+        let is_verified = record::verify(&disk, || Ok(disk.checksum(&entry.monitor)?))?;
+        // The record of a LUN is on the host that wrote it.
+        ensure!(
+            is_verified || !needs_checksum || location.file.device.is_some(),
+            "the checksum of the snapshot {} is missing; use another snapshot",
+            disk.path.display()
+        );
+        Ok(disk)
+    }
+
+    /// The firmware state that a copy of this disk includes.
+    pub(super) fn firmware_of(&self, vm: Option<VmUid>, copy: &CopyTask, source: &Disk) -> Result<Option<Vec<u8>>> {
+        if let Some(vm) = vm.filter(|vm| copy.source_volume == Some(VolumeUid(vm.0))) {
+            self.storage.save_firmware(vm, source)?;
+        }
+        Ok(source.read_sidecar(Sidecar::Firmware)?)
+    }
+
+    fn write_targets(
+        &self,
+        entry: &Entry,
+        vm: Option<VmUid>,
+        mode: CopyMode,
+        copies: &[CopyTask],
+        attached: &[LiveDisk],
+    ) -> Result<()> {
+        let monitor = &entry.monitor;
+        let mut targets =
+            copies.iter().map(|copy| self.storage.disk_with_image(&copy.target)).collect::<Result<Vec<_>, _>>()?;
+        targets.iter().try_for_each(Disk::remove)?;
+        reached("copy: begun");
+        let (mut provenances, mut live) = (Vec::new(), Vec::new());
+        for (copy, target) in copies.iter().zip(&mut targets) {
+            monitor.report("copying", 0, None);
+            if copy.source.is_none() {
+                self.storage.load_image(target)?;
+            }
+            let target = &*target;
+            let (provenance, firmware) = match (&copy.source, &copy.from) {
+                (None, _) => (target.fill(monitor)?, None),
+                (Some(source), _) if source.pool.kind.is_for_backups() => {
+                    let firmware = self.restore(entry, source, |size| {
+                        target.create_empty(size.max(copy.target.file.size), monitor)?;
+                        Ok(target.content()?)
+                    })?;
+                    (full_copy("it was restored from a backup".into()), firmware)
+                }
+                (Some(source), Some(peer)) => (
+                    full_copy(format!("the source is on host {}", peer.name)),
+                    self.copy_from_peer(entry, source, target)?,
+                ),
+                (Some(location), None) => {
+                    let source = self.open_source(entry, location, copy.source_volume.is_none())?;
+                    if mode == CopyMode::Move && location.file.is_created_on_use {
+                        mark_moved(source.pool.directory(), location.file.id, Some(&copy.target.file));
+                    }
+                    let disk = attached.iter().find(|disk| disk.path == source.path);
+                    if let (CopyMode::Move, Some(vm), Some(disk)) = (mode, vm, disk) {
+                        ensure!(copies.len() == 1, "the VM is running; stop it, or move its volumes one by one");
+                        return self.move_live(
+                            entry,
+                            vm,
+                            &LiveCopy { source, disk, target, method: CopyMethod::FullCopy },
+                        );
+                    }
+                    let firmware = self.firmware_of(vm, copy, &source)?;
+                    if let Some(disk) = disk.filter(|disk| !disk.is_read_only) {
+                        let provenance = target.choose_method(&source)?;
+                        live.push(LiveCopy { source, disk, target, method: provenance.method });
+                        (provenance, firmware)
+                    } else {
+                        (target.copy_from(&source, monitor)?, firmware)
+                    }
+                }
+            };
+            if let Some(firmware) = firmware {
+                target.write_sidecar(Sidecar::Firmware, &firmware)?;
+            }
+            provenances.push(provenance);
+        }
+        let consistency = match (vm, mode) {
+            (Some(vm), CopyMode::PointInTime { freeze }) if !live.is_empty() => {
+                self.copy_live(entry, vm, freeze, &live)?
+            }
+            _ => SnapshotConsistency::Offline,
+        };
+        reached("copy: written");
+        let moment = random();
+        for ((copy, target), provenance) in copies.iter().zip(&targets).zip(provenances) {
+            let mut record = Record::new(moment, provenance, consistency.clone());
+            record.checksum = copy.is_snapshot.then(|| target.checksum(monitor)).transpose()?;
+            record.write(target)?;
+            reached("copy: recorded");
+        }
+        Ok(())
+    }
+
+    /// Returns the firmware state of the source.
+    fn copy_from_peer(&self, entry: &Entry, source: &DiskLocation, target: &Disk) -> Result<Option<Vec<u8>>> {
+        if source.pool.kind.has_overlays() && !target.is_device() && source.file.image == target.location.file.image {
+            let end = self.receive_disk(entry, source, &target.create_file()?)?;
+            if end.size == 0 {
+                target.remove()?;
+                target.fill(&entry.monitor)?;
+            }
+            target.adopt_copy()?;
+            return Ok(end.firmware);
+        }
+        let (content, firmware) = self.stage_from_peer(entry, source)?;
+        target.fill_from(&content, &entry.monitor)?;
+        Ok(firmware)
+    }
+
+    /// Receives a disk into the built-in pool, from where it can be converted. Also returns its firmware state.
+    pub(super) fn stage_from_peer(&self, entry: &Entry, source: &DiskLocation) -> Result<(Content, Option<Vec<u8>>)> {
+        let is_qcow2 = source.pool.kind.has_overlays();
+        let image = source.file.image.filter(|_| is_qcow2 || source.file.is_created_on_use);
+        let image =
+            image.map(|digest| self.storage.images.verified_image(digest, &entry.monitor.is_cancelled)).transpose()?;
+        let path = entry.create_work_dir(&self.config.volumes_dir)?.join("received");
+        let end =
+            self.receive_disk(entry, source, &File::create(&path).map_err(StorageError::io("creating", &path))?)?;
+        let content = match (end.size, &image) {
+            (0, None) => Content::create_file(&path, source.file.size),
+            (0, Some(image)) => Content::of_file(&image.path, image.format, None),
+            _ if is_qcow2 => Content::of_file(&path, ImageFormat::Qcow2, image.as_ref()),
+            _ => Content::of_file(&path, ImageFormat::Raw, None),
+        };
+        Ok((content?, end.firmware))
+    }
+
+    fn receive_disk(&self, entry: &Entry, source: &DiskLocation, file: &File) -> Result<v1::HostReadChunk> {
+        // From the latest request, because the first tickets may have expired while other disks were copied.
+        let copies = if let Work::Copy { copies, .. } = entry.task().work { copies } else { Vec::new() };
+        let peer = copies.into_iter().find(|copy| copy.source.as_ref() == Some(source)).and_then(|copy| copy.from);
+        let peer = peer.context("the task no longer names the host of its source")?;
+        // A full qcow2 file is larger than its disk.
+        self.receive(entry, &peer, Subject::Disk(source.into()), file, 2 * VmSpec::MAX_DISK_SIZE.0)
+    }
+}
+
+pub(super) const fn full_copy(reason: String) -> Provenance {
+    Provenance { method: CopyMethod::FullCopy, reason }
+}

@@ -1,0 +1,39 @@
+//! Writes a disk into one qcow2 file in the built-in pool, for a client to download.
+
+use std::fs::File;
+
+use anyhow::Result;
+use berth_hoststorage::disk::Content;
+use berth_hoststorage::images::digest_of_file;
+use berth_model::Uid;
+use berth_model::image::Sha256Digest;
+use berth_model::storage::DiskLocation;
+
+use super::tasks::{Entry, Tasks};
+
+const FILE_NAME: &str = "export.qcow2";
+
+impl Tasks {
+    pub(super) fn export(&self, entry: &Entry, location: &DiskLocation) -> Result<()> {
+        entry.monitor.check()?;
+        let path = entry.create_work_dir(&self.config.volumes_dir)?.join(FILE_NAME);
+        if location.pool.kind.is_for_backups() {
+            self.restore(entry, location, |size| Ok(Content::create_file(&path, size)?))?;
+        } else {
+            let disk = self.open_source(entry, location, false)?;
+            let _lock = disk.lock()?;
+            disk.content()?.export(&path, location.file.size, &entry.monitor)?;
+        }
+        entry.monitor.report("verifying", 0, None);
+        let digest = digest_of_file(&path, &entry.monitor.is_cancelled)?;
+        entry.export_digest.get_or_init(|| digest);
+        Ok(())
+    }
+
+    /// The file of a finished export, with its digest.
+    pub fn open_export(&self, task: Uid) -> Option<(File, Sha256Digest)> {
+        let entry = self.entry(task)?;
+        let digest = *entry.export_digest.get()?;
+        Some((File::open(entry.work_dir(&self.config.volumes_dir).join(FILE_NAME)).ok()?, digest))
+    }
+}

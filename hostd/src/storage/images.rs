@@ -1,0 +1,233 @@
+//! Tasks that add and remove images.
+
+use std::fs::File;
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use berth_hoststorage::StorageError;
+use berth_hoststorage::directory::Directory;
+use berth_hoststorage::images::digest_of_file;
+use berth_hoststorage::overlay::backing_images;
+use berth_import::{AddressGuard, ImportError, Job, Phase, Progress, Settings, Source, Step};
+use berth_libvirt::killpoint::reached;
+use berth_model::Uid;
+use berth_model::image::{ImageSpec, Sha256Digest};
+use berth_model::storage::{Checksum, DiskLocation, ImageSource, ImportedImage, JobResult, Peer, PoolKind, Work};
+use berth_proto::v1::host_read_request::Subject;
+use ipnet::IpNet;
+
+use super::lock;
+use super::tasks::{Entry, Tasks, Waiting};
+use crate::known_controllers::ControllersFile;
+
+impl Tasks {
+    /// Returns `None` while an upload is incomplete.
+    pub(super) fn import(
+        &self,
+        entry: &Entry,
+        source: &ImageSource,
+        checksum: Option<&Checksum>,
+        management: &[IpNet],
+    ) -> Result<Option<JobResult>> {
+        entry.monitor.check()?;
+        let (work_dir, limit) = (entry.work_dir(&self.config.images_dir), self.config.images.max_size);
+        let source = match source.clone() {
+            ImageSource::Urls(urls) => Source::Url { urls },
+            ImageSource::Registry(reference) => Source::Registry { reference },
+            ImageSource::Upload { size } => {
+                ensure!(
+                    size <= limit,
+                    "the file is larger than {limit}; if that is intended, raise images.max_size in hostd.toml"
+                );
+                let mut is_closed = lock(&entry.is_upload_closed);
+                let received = berth_import::upload_length(&work_dir)?;
+                if received < size.0 {
+                    entry.monitor.report("uploading", received, Some(size.0));
+                    return Ok(None);
+                }
+                *is_closed = true;
+                Source::Upload { size: size.0 }
+            }
+        };
+        entry.monitor.report("starting", 0, None);
+        let secret = entry.task().secret;
+        let job = Job {
+            source,
+            checksum: checksum
+                .map(|checksum| checksum.to_string().parse())
+                .transpose()
+                .map_err(|error| anyhow!("{error}"))?,
+            secret: secret.as_ref().map(|secret| &secret.0[..]),
+            work_dir: &work_dir,
+            cancel: &entry.monitor.is_cancelled,
+            progress: &|Progress { phase, done, total }| {
+                let phase = match phase {
+                    Phase::Downloading => "downloading",
+                    Phase::Unpacking => "unpacking",
+                    Phase::Converting => "converting",
+                    Phase::Verifying => "verifying",
+                };
+                entry.monitor.report(phase, done, total);
+            },
+            reached: &|step| {
+                reached(match step {
+                    Step::Receiving => "import: receiving",
+                    Step::Received => "import: received",
+                    Step::Converting => "import: converting",
+                    Step::Converted => "import: converted",
+                });
+            },
+        };
+        let image = match berth_import::import(
+            &job,
+            &Settings { guard: self.address_guard(management)?, ..self.import_settings() },
+        ) {
+            Err(ImportError::Busy) => bail!(Waiting("the converter of an earlier attempt".into())),
+            other => other?,
+        };
+        self.storage.images.add(&image.path, image.sha256, &entry.monitor.is_cancelled)?;
+        reached("import: stored");
+        self.storage.images_changed.notify_one();
+        let format = image.source_format.name();
+        let imported = ImportedImage {
+            spec: ImageSpec { sha256: image.sha256, virtual_size: image.virtual_size },
+            source_sha256: image.source_sha256,
+            source_size: image.source_size,
+            source_format: image
+                .compression
+                .map_or_else(|| format.to_owned(), |compression| format!("{format}, {}", compression.name())),
+        };
+        let result = self.store_result(entry, JobResult::Imported(imported))?;
+        reached("import: recorded");
+        Ok(Some(result))
+    }
+
+    /// Appends to an upload if `offset` is its length. Returns the new length; `None` if there is no such upload. Blocks.
+    pub fn write_upload(&self, task: Uid, offset: u64, data: &[u8]) -> Result<Option<u64>> {
+        let Some(entry) = self.entry(task) else { return Ok(None) };
+        let Work::Import { source: ImageSource::Upload { size }, .. } = entry.task().work else { return Ok(None) };
+        let is_closed = lock(&entry.is_upload_closed);
+        if let Some(JobResult::Failed { message }) = &*entry.result.borrow() {
+            bail!("{message}");
+        }
+        if *is_closed {
+            return Ok(Some(size.0));
+        }
+        let work_dir = entry.work_dir(&self.config.images_dir);
+        let mut received = berth_import::upload_length(&work_dir)?;
+        if offset == received && !data.is_empty() {
+            ensure!(received + data.len() as u64 <= size.0, "the upload is longer than the announced {} bytes", size.0);
+            received = berth_import::append_upload(&work_dir, offset, data, &self.import_settings())?;
+            reached("import: uploading");
+            entry.monitor.report("uploading", received, Some(size.0));
+        }
+        if received == size.0 {
+            entry.wake.notify_one();
+        }
+        Ok(Some(received))
+    }
+
+    fn import_settings(&self) -> Settings {
+        let images = &self.config.images;
+        Settings {
+            http: images.http_settings(),
+            max_size: images.max_size,
+            reserve: images.min_free,
+            ..Settings::default()
+        }
+    }
+
+    /// Also refuses this host and the controllers, in whichever network they are.
+    fn address_guard(&self, management: &[IpNet]) -> Result<AddressGuard> {
+        let own = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
+            let address = interface.address?;
+            address
+                .as_sockaddr_in()
+                .map(|v4| IpAddr::from(v4.ip()))
+                .or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+        });
+        let learned = ControllersFile::in_dir(&self.config.data_dir).load().controllers;
+        let controllers = self
+            .config
+            .controllers
+            .iter()
+            .chain(&learned)
+            .filter_map(|address| Some(address.parse::<SocketAddr>().ok()?.ip()));
+        let subnets = management.iter().chain(&self.config.management).copied();
+        Ok(AddressGuard {
+            management: own.chain(controllers).map(IpNet::from).chain(subnets).collect(),
+            allowed: self.config.images.allowed_sources.clone(),
+        })
+    }
+
+    pub(super) fn fetch_image(&self, entry: &Entry, digest: Sha256Digest, from: &Peer) -> Result<()> {
+        let (images, stop) = (&self.storage.images, &entry.monitor.is_cancelled);
+        if images.verified_image(digest, stop).is_err() {
+            let dir = Directory::open(&entry.create_work_dir(&self.config.images_dir)?)?;
+            let path = dir.path_of("image");
+            let file = File::create(&path).map_err(StorageError::io("creating", &path))?;
+            let space = dir.free_bytes()?.saturating_sub(self.config.images.min_free.0);
+            let received = self.receive(entry, from, Subject::Image(digest.to_string()), &file, space);
+            // Without waiting, because the leader knows other hosts that have it.
+            received.map_err(|error| {
+                anyhow!(
+                    "cannot fetch the image: {}",
+                    error.downcast().map_or_else(|error| error.to_string(), |Waiting(peer)| peer)
+                )
+            })?;
+            reached("fetch: received");
+            entry.monitor.report("verifying", 0, None);
+            ensure!(
+                digest_of_file(&path, stop)? == digest,
+                "host {} sent a file with another digest; check its copy of the image",
+                from.name
+            );
+            images.add(&path, digest, stop)?;
+            reached("fetch: stored");
+        }
+        self.storage.images_changed.notify_one();
+        Ok(())
+    }
+
+    pub(super) fn remove_images(&self, entry: &Entry, digests: &[Sha256Digest]) -> Result<()> {
+        entry.monitor.check()?;
+        let storage = &self.storage;
+        let mut used = backing_images(storage.pools.local().directory())?;
+        let pools: Vec<_> = lock(&self.known_pools).values().map(|(pool, _)| pool.clone()).collect();
+        // A disk in a shared pool needs its image only on the host that runs it.
+        for pool in pools
+            .iter()
+            .filter(|pool| matches!(pool.kind, PoolKind::Directory { .. }))
+            .flat_map(|pool| storage.pools.open(pool))
+        {
+            used.extend(backing_images(pool.directory())?);
+        }
+        for domain in storage.libvirt.scan()? {
+            let disks = storage.libvirt.live_domain(domain.metadata.vm)?.into_iter().flat_map(|live| live.disks);
+            used.extend(disks.map(|disk| disk.image.unwrap_or(disk.path)));
+        }
+        for digest in digests {
+            let is_needed = |entry: &Entry| entry.result.borrow().is_none() && needs_image(&entry.task().work, *digest);
+            if !used.iter().any(|path| path.ends_with(digest.to_string()))
+                && !lock(&self.entries).values().any(|entry| is_needed(entry))
+            {
+                storage.images.remove(*digest)?;
+            }
+        }
+        storage.images_changed.notify_one();
+        Ok(())
+    }
+}
+
+fn needs_image(work: &Work, digest: Sha256Digest) -> bool {
+    let has_it = |disk: &DiskLocation| disk.file.image == Some(digest);
+    match work {
+        Work::Copy { copies, .. } => copies.iter().any(|copy| copy.source.iter().chain([&copy.target]).any(has_it)),
+        Work::Export(disk) => has_it(disk),
+        Work::Import { .. }
+        | Work::FetchImage { .. }
+        | Work::RemoveImages(_)
+        | Work::SaveFirmware { .. }
+        | Work::Delete(_) => false,
+    }
+}

@@ -1,0 +1,131 @@
+//! Copies and moves the disks of a running guest.
+//!
+//! Disks that cannot share their blocks are mirrored first. Then the guest is paused for a moment, in which the others are
+//! cloned and the mirrors end. QEMU's backup jobs would need no pause, but they fail the guest's writes if a target is full.
+//!
+//! A move is decided by the record of its target, which is written after the switch and before the guest resumes. Until
+//! then both disks have the same data, so no write is lost whichever process dies.
+
+use std::thread;
+
+use anyhow::{Result, bail, ensure};
+use berth_hoststorage::disk::Disk;
+use berth_libvirt::block::LiveDisk;
+use berth_libvirt::killpoint::reached;
+use berth_model::storage::{CopyMethod, SnapshotConsistency};
+use berth_model::{Millis, VmUid};
+
+use super::POLL_INTERVAL;
+use super::copy::full_copy;
+use super::guest::Guest;
+use super::record::Record;
+use super::tasks::{Entry, Tasks, Waiting};
+use crate::random::random;
+
+/// Number of polls for which a paused guest waits for its mirrors: about 10 s.
+const MAX_PAUSED_POLLS: u32 = 50;
+
+/// A disk of a running guest and its target.
+pub(super) struct LiveCopy<'a> {
+    pub(super) source: Disk,
+    pub(super) disk: &'a LiveDisk,
+    pub(super) target: &'a Disk,
+    pub(super) method: CopyMethod,
+}
+
+impl Tasks {
+    pub(super) fn copy_live(
+        &self,
+        entry: &Entry,
+        vm: VmUid,
+        freeze: Millis,
+        copies: &[LiveCopy<'_>],
+    ) -> Result<SnapshotConsistency> {
+        let (clones, mirrors): (Vec<_>, Vec<_>) = copies.iter().partition(|copy| copy.method == CopyMethod::Reflink);
+        let consistency = self.with_guest(vm, |guest| {
+            self.start_mirrors(entry, guest, &mirrors)?;
+            reached("live copy: started");
+            self.wait_for_mirrors(entry, vm, &mirrors, false)?;
+            let ((), consistency) = guest.freeze_for(freeze, Guest::pause)?;
+            reached("live copy: paused");
+            self.wait_for_mirrors(entry, vm, &mirrors, true)?;
+            mirrors.iter().try_for_each(|copy| self.storage.libvirt.end_mirror(vm, copy.disk, false))?;
+            clones.iter().try_for_each(|copy| copy.target.pool.clone_disk(&copy.source, &copy.target.location.file))?;
+            // Fails unless QEMU has lived and stayed paused until now.
+            self.wait_for_mirrors(entry, vm, &[], true)?;
+            reached("live copy: captured");
+            Ok(consistency)
+        })?;
+        copies.iter().try_for_each(|copy| copy.target.adopt_copy())?;
+        Ok(consistency)
+    }
+
+    /// Only the record of the target tells whether the disk was moved.
+    pub(super) fn move_live(&self, entry: &Entry, vm: VmUid, copy: &LiveCopy<'_>) -> Result<()> {
+        // If this host were lost after the switch, no other could find the record.
+        ensure!(
+            copy.target.location.file.device.is_none(),
+            "a volume cannot be moved to a block pool while its VM runs; stop the VM first"
+        );
+        self.with_guest(vm, |guest| {
+            self.start_mirrors(entry, guest, &[copy])?;
+            reached("move: started");
+            self.wait_for_mirrors(entry, vm, &[copy], false)?;
+            guest.pause()?;
+            reached("move: paused");
+            self.wait_for_mirrors(entry, vm, &[copy], true)?;
+            let consistency = SnapshotConsistency::Crash { reason: "the guest kept running".into() };
+            let record = Record::new(random(), full_copy("it was mirrored while its VM ran".into()), consistency);
+            guest.note(|interference| interference.switch = Some((copy.target.location.clone(), record)))?;
+            self.storage.libvirt.end_mirror(vm, copy.disk, true)?;
+            reached("move: switched");
+            Ok(())
+        })
+    }
+
+    fn start_mirrors(&self, entry: &Entry, guest: &mut Guest<'_>, copies: &[&LiveCopy<'_>]) -> Result<()> {
+        let libvirt = &self.storage.libvirt;
+        for LiveCopy { source, disk, target, .. } in copies {
+            ensure!(
+                target.backing().is_none() || target.backing() == source.backing(),
+                "the target has another image than its source"
+            );
+            target.create_empty(libvirt.disk_size(guest.vm, disk)?, &entry.monitor)?;
+            guest.note(|interference| interference.mirrors.push(target.path.clone()))?;
+            libvirt.start_mirror(guest.vm, disk, self.storage.volume_file(target)?, target.content()?.size)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the mirrors have copied everything once, or, for a paused guest, until nothing is left.
+    fn wait_for_mirrors(&self, entry: &Entry, vm: VmUid, copies: &[&LiveCopy<'_>], is_paused: bool) -> Result<()> {
+        let (libvirt, mut polls) = (&self.storage.libvirt, 0);
+        loop {
+            entry.monitor.check()?;
+            let Some(live) = libvirt.live_domain(vm)?.filter(|live| live.is_paused || !is_paused) else {
+                bail!(Waiting("another attempt, because the guest was stopped or resumed".into()));
+            };
+            let (mut done, mut total, mut are_ready) = (0, 0, true);
+            for LiveCopy { disk, target, .. } in copies {
+                let Some(progress) = libvirt.mirror_progress(vm, disk)? else {
+                    bail!(
+                        "QEMU could not write the copy; check whether pool {} is full or has failed",
+                        target.location.pool.name
+                    );
+                };
+                (done, total) = (done + progress.0, total + progress.1);
+                are_ready &= live.disks.iter().any(|current| current.name == disk.name && current.is_mirror_ready);
+            }
+            if are_ready && (done == total || !is_paused) {
+                return Ok(());
+            }
+            entry.monitor.report("copying", done, Some(total));
+            polls += 1;
+            ensure!(
+                !is_paused || polls < MAX_PAUSED_POLLS,
+                "the target is too slow to finish while the guest is paused; try again later"
+            );
+            thread::sleep(POLL_INTERVAL * polls.min(10));
+        }
+    }
+}

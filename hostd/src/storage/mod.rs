@@ -1,0 +1,207 @@
+//! The storage of this host: the disks of its VMs, and the [`tasks`] that controllers send.
+
+mod backup;
+mod copy;
+mod export;
+mod firmware;
+pub(crate) mod full_pools;
+mod guest;
+mod images;
+mod live;
+mod probe;
+mod record;
+pub mod tasks;
+pub(crate) mod transfer;
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use berth_host::step::{DiskLocations, DomainSpec};
+use berth_hoststorage::StorageError;
+use berth_hoststorage::disk::{self, Disk};
+use berth_hoststorage::format::ImageFormat;
+use berth_hoststorage::images::Images;
+use berth_hoststorage::monitor::Monitor;
+use berth_hoststorage::pool::Pools;
+use berth_libvirt::{BaseImage, DiskFormat, DiskKind, HostIoSupport, LibvirtBackend, VolumeFile};
+use berth_model::image::Sha256Digest;
+use berth_model::storage::{DiskFile, DiskLocation, Pool, PoolKind};
+use berth_model::volume::{self, VolumeSource};
+use berth_model::{Bytes, Uid, VmUid, VolumeUid};
+use tokio::sync::Notify;
+
+use crate::backend::Paths;
+
+/// A pool whose probe takes this long is not used, so that steps and tasks do not all hang in it.
+const HUNG_POOL_AFTER: Duration = Duration::from_secs(10);
+/// How long a stopping daemon waits for jobs to resume and thaw their guests.
+const INTERRUPTION_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What steps and tasks share. Calls block.
+#[derive(Debug)]
+pub struct HostStorage {
+    pub(crate) images: Images,
+    pub(crate) pools: Pools,
+    /// Notified when a task has added or removed an image.
+    pub(crate) images_changed: Notify,
+    libvirt: LibvirtBackend,
+    paths: Paths,
+    io_uring: bool,
+    /// For the work of steps; cancelled when the daemon stops.
+    daemon: Monitor,
+    /// When each running probe began, by pool.
+    running_probes: Mutex<HashMap<Uid, Instant>>,
+    /// VMs that a job is pausing or freezing, and whether they ran before.
+    interrupted_vms: Mutex<HashMap<VmUid, bool>>,
+    /// VMs that the last scan found paused.
+    paused_vms: Mutex<HashSet<VmUid>>,
+}
+
+impl HostStorage {
+    /// The directories of images and volumes must exist.
+    pub fn open(paths: &Paths, libvirt: LibvirtBackend) -> Result<Self, StorageError> {
+        Ok(Self {
+            images: Images::open(&paths.images, &paths.image_scan_cache)?,
+            pools: Pools::new(&paths.volumes)?,
+            images_changed: Notify::new(),
+            libvirt,
+            paths: paths.clone(),
+            io_uring: berth_hostsys::io_uring::is_available(Path::new("/")),
+            daemon: Monitor::default(),
+            running_probes: Mutex::default(),
+            interrupted_vms: Mutex::default(),
+            paused_vms: Mutex::default(),
+        })
+    }
+
+    pub(crate) const fn is_stopping(&self) -> &AtomicBool {
+        &self.daemon.is_cancelled
+    }
+
+    /// Cancels what steps can repeat, and waits until no job keeps a guest paused or frozen.
+    pub(crate) async fn stop(&self) {
+        self.is_stopping().store(true, Ordering::SeqCst);
+        let started = Instant::now();
+        while !lock(&self.interrupted_vms).is_empty() && started.elapsed() < INTERRUPTION_DRAIN_TIMEOUT {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(crate) fn image(&self, digest: Sha256Digest) -> Result<BaseImage, StorageError> {
+        self.images.verified_image(digest, self.is_stopping()).map(|image| to_libvirt_image(&image))
+    }
+
+    /// Creates, checks or grows the boot disk of a VM that is not running.
+    pub(crate) fn prepare_boot_disk(&self, domain: &DomainSpec) -> Result<VolumeFile, StorageError> {
+        let vm = domain.metadata.vm;
+        let disk = self.prepare(VolumeUid(vm.0), Some(domain.image), domain.disk_size, &domain.locations)?;
+        self.install_firmware(vm, &disk)?;
+        self.volume_file(&disk)
+    }
+
+    /// Creates, checks or grows a volume that no guest is using.
+    pub(crate) fn prepare_volume(
+        &self,
+        volume: &volume::Disk,
+        locations: &DiskLocations,
+    ) -> Result<VolumeFile, StorageError> {
+        let image = match &volume.spec.source {
+            VolumeSource::Blank => None,
+            VolumeSource::Image(image) => Some(image.sha256),
+        };
+        self.volume_file(&self.prepare(volume.volume, image, volume.spec.size, locations)?)
+    }
+
+    /// Grows the device of an attached volume. QEMU grows files itself.
+    pub(crate) fn grow_device(&self, volume: &volume::Disk, locations: &DiskLocations) -> Result<(), StorageError> {
+        let location = locate(volume.volume, None, volume.spec.size, locations);
+        if location.pool.kind.has_overlays() { Ok(()) } else { self.disk(&location)?.grow() }
+    }
+
+    fn prepare(
+        &self,
+        volume: VolumeUid,
+        image: Option<Sha256Digest>,
+        size: Bytes,
+        locations: &DiskLocations,
+    ) -> Result<Disk, StorageError> {
+        let location = locate(volume, image, size, locations);
+        let disk = self.disk_with_image(&location)?;
+        disk.prepare(&self.daemon)?;
+        if location.pool.kind != PoolKind::Local || location.file.id != volume.0 {
+            disk::mark_moved(self.pools.local().directory(), volume.0, Some(&location.file));
+        }
+        Ok(disk)
+    }
+
+    fn disk(&self, location: &DiskLocation) -> Result<Disk, StorageError> {
+        if lock(&self.running_probes).get(&location.pool.uid).is_some_and(|began| began.elapsed() > HUNG_POOL_AFTER) {
+            return Err(StorageError::Pool(probe::no_answer_text(&location.pool)));
+        }
+        Disk::new(&self.pools, location)
+    }
+
+    /// With its image, unless it is a device that has the image's data already.
+    fn disk_with_image(&self, location: &DiskLocation) -> Result<Disk, StorageError> {
+        let mut disk = self.disk(location)?;
+        if !disk.is_device() || location.file.is_created_on_use {
+            self.load_image(&mut disk)?;
+        }
+        Ok(disk)
+    }
+
+    fn load_image(&self, disk: &mut Disk) -> Result<(), StorageError> {
+        disk.image = disk
+            .location
+            .file
+            .image
+            .map(|digest| self.images.verified_image(digest, self.is_stopping()))
+            .transpose()?;
+        Ok(())
+    }
+
+    fn volume_file(&self, disk: &Disk) -> Result<VolumeFile, StorageError> {
+        Ok(VolumeFile {
+            path: disk.path.clone(),
+            base_image: disk.backing().map(to_libvirt_image),
+            kind: if disk.is_device() { DiskKind::RawDevice } else { DiskKind::Qcow2File },
+            sector_size: disk.sector_size(),
+            io_support: HostIoSupport { direct_io: disk.pool.capabilities()?.direct_io, io_uring: self.io_uring },
+        })
+    }
+}
+
+/// The location of a disk of at least `size`. `image` counts only for a disk that is not listed.
+fn locate(volume: VolumeUid, image: Option<Sha256Digest>, size: Bytes, locations: &DiskLocations) -> DiskLocation {
+    if let Some(DiskLocation { pool, file }) = locations.get(&volume).cloned() {
+        return DiskLocation { pool, file: DiskFile { size: size.max(file.size), ..file } };
+    }
+    let pool = Pool::local().to_ref();
+    let file = DiskFile {
+        pool: pool.name.clone(),
+        host: None,
+        id: volume.0,
+        device: None,
+        series: None,
+        size,
+        image,
+        is_created_on_use: true,
+    };
+    DiskLocation { pool, file }
+}
+
+fn to_libvirt_image(image: &berth_hoststorage::images::BaseImage) -> BaseImage {
+    let format = match image.format {
+        ImageFormat::Qcow2 => DiskFormat::Qcow2,
+        ImageFormat::Raw => DiskFormat::Raw,
+    };
+    BaseImage { path: image.path.clone(), format }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,67 @@
+//! Checks pools within a time limit. A pool that hangs blocks one thread, however often it is asked for.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use berth_model::host::StoragePool;
+use berth_model::storage::{PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::lock;
+use super::tasks::Tasks;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the answer of an S3 store counts, because each request may cost money.
+const S3_PROBE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The last successful probe of a pool. Locked while the next one runs.
+pub(super) type LastProbe = Arc<tokio::sync::Mutex<Option<(PoolProbe, Instant, PoolOnHost)>>>;
+
+impl Tasks {
+    pub async fn probe_pool(self: Arc<Self>, probe: PoolProbe) -> PoolOnHost {
+        let (pool, no_answer) = (probe.pool.uid, no_answer_text(&probe.pool));
+        let last =
+            Arc::clone(&lock(&self.known_pools).entry(pool).or_insert_with(|| (probe.pool.clone(), Arc::default())).1);
+        let answer = timeout(PROBE_TIMEOUT, async {
+            let mut last = last.lock_owned().await;
+            spawn_blocking(move || {
+                if let (PoolKind::S3 { .. }, Some((request, time, state))) = (&probe.pool.kind, &*last)
+                    && *request == probe
+                    && time.elapsed() < S3_PROBE_INTERVAL
+                {
+                    return Ok(state.clone());
+                }
+                lock(&self.storage.running_probes).insert(pool, Instant::now());
+                let state = self.pool_state(&probe);
+                lock(&self.storage.running_probes).remove(&pool);
+                state.inspect(|state| *last = Some((probe, Instant::now(), state.clone())))
+            })
+            .await?
+        });
+        match answer.await {
+            Ok(Ok(state)) => state,
+            Ok(Err(error)) => PoolOnHost::Unavailable { reason: error.to_string() },
+            Err(_) => PoolOnHost::Unavailable { reason: no_answer },
+        }
+    }
+
+    fn pool_state(&self, probe: &PoolProbe) -> Result<PoolOnHost> {
+        let state = if let PoolKind::S3 { .. } = probe.pool.kind {
+            let capabilities = PoolCapabilities { thin: true, ..PoolCapabilities::default() };
+            PoolOnHost::Ready { space: StoragePool::default(), capabilities, devices: Vec::new() }
+        } else {
+            self.storage.pools.probe(probe)?.state()?
+        };
+        if probe.pool.kind.is_for_backups() {
+            let repository = self.repository(&probe.pool, probe.secret.as_ref())?;
+            if probe.may_initialise { repository.write_marker() } else { repository.check_marker() }?;
+        }
+        Ok(state)
+    }
+}
+
+pub(super) fn no_answer_text(pool: &PoolRef) -> String {
+    format!("pool {} does not answer; check its server or its disks", pool.name)
+}

@@ -1,0 +1,74 @@
+//! The record beside a disk that says that a job has written it completely.
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use berth_hoststorage::disk::{Disk, Sidecar};
+use berth_model::image::Sha256Digest;
+use berth_model::storage::{CopiedDisk, Provenance, SnapshotConsistency};
+use berth_proto::v1;
+use serde::{Deserialize, Serialize};
+
+/// Stored as JSON for as long as the disk exists, so fields may be added but not changed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// Random, and the same for disks that were copied at one moment.
+    pub(super) moment: u64,
+    /// Only of a snapshot, because other disks change.
+    pub(super) checksum: Option<Sha256Digest>,
+    method: String,
+    reason: String,
+    consistency: Consistency,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Consistency {
+    Offline,
+    Frozen,
+    Crash(String),
+}
+
+impl Record {
+    pub(super) fn new(moment: u64, provenance: Provenance, consistency: SnapshotConsistency) -> Self {
+        let consistency = match consistency {
+            SnapshotConsistency::Offline => Consistency::Offline,
+            SnapshotConsistency::Frozen => Consistency::Frozen,
+            SnapshotConsistency::Crash { reason } => Consistency::Crash(reason),
+        };
+        Self { moment, checksum: None, method: provenance.method.name().into(), reason: provenance.reason, consistency }
+    }
+
+    pub(super) fn read(disk: &Disk) -> Result<Option<Self>> {
+        let record = disk.read_sidecar(Sidecar::Record)?.map(|json| serde_json::from_slice(&json)).transpose();
+        record.map_err(|error| anyhow!("the record beside {} is damaged: {error}", disk.path.display()))
+    }
+
+    pub(super) fn write(&self, disk: &Disk) -> Result<()> {
+        disk.sync()?;
+        Ok(disk.write_sidecar(Sidecar::Record, &serde_json::to_vec(self)?)?)
+    }
+
+    pub(super) fn consistency(&self) -> SnapshotConsistency {
+        match self.consistency.clone() {
+            Consistency::Offline => SnapshotConsistency::Offline,
+            Consistency::Frozen => SnapshotConsistency::Frozen,
+            Consistency::Crash(reason) => SnapshotConsistency::Crash { reason },
+        }
+    }
+
+    pub(super) fn to_result(&self, disk: &Disk) -> Result<CopiedDisk> {
+        let stored_bytes = disk.pool.stored(&disk.location.file)?.0;
+        let result = v1::HostCopiedDisk { method: self.method.clone(), reason: self.reason.clone(), stored_bytes };
+        result.try_into().context("the record of the copy names an unknown method")
+    }
+}
+
+/// Compares a disk with its stored checksum. Returns whether it has one.
+pub(super) fn verify(disk: &Disk, compute: impl FnOnce() -> Result<Sha256Digest>) -> Result<bool> {
+    let Some(expected) = Record::read(disk)?.and_then(|record| record.checksum) else { return Ok(false) };
+    ensure!(
+        compute()? == expected,
+        "the snapshot {} is damaged: its checksum has changed; use another snapshot",
+        disk.path.display()
+    );
+    Ok(true)
+}

@@ -1,0 +1,377 @@
+//! Runs the tasks that controllers send, each once, and remembers their results.
+//!
+//! A task is a series of attempts, each of which starts from what is on disk. One that lacks something, such as an image or
+//! the rest of an upload, ends with `Waiting` and gives up its slot. So waiting takes no thread, and the code that
+//! continues after a crash is the code that runs every day.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use anyhow::Result;
+use berth_host::backend::BackendError;
+use berth_hoststorage::StorageError;
+use berth_hoststorage::directory::Directory;
+use berth_hoststorage::monitor::Monitor;
+use berth_model::image::Sha256Digest;
+use berth_model::storage::{JobResult, PoolRef, Progress, Task, TaskStatus, Work};
+use berth_model::{Uid, VmUid};
+use berth_pki::Credentials;
+use berth_proto::v1;
+use prost::Message as _;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::probe::LastProbe;
+use super::{HostStorage, lock};
+use crate::config::Config;
+
+/// How long a request waits for the end of its task.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// First and longest pause between two attempts.
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// A task that no controller has asked for during this time is forgotten, unless it is at work.
+const TASK_LIFETIME: Duration = Duration::from_secs(3600);
+/// How long the files of forgotten tasks are kept.
+const FILE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+/// Each takes about a kilobyte. Further ones start when their request is repeated later.
+const MAX_TASKS: usize = 50_000;
+/// Followed by the ID of the task, in the names of work directories and stored results.
+const FILE_PREFIX: &str = ".task-";
+const QUEUED: &str = "queued";
+
+/// Ends an attempt that is repeated later.
+#[derive(Debug, thiserror::Error)]
+#[error("waiting for {0}")]
+pub(super) struct Waiting(pub(super) String);
+
+/// Schedules the thaw of a guest after a time, or with `None` cancels that.
+pub type ThawScheduler = Box<dyn Fn(VmUid, Option<Duration>) -> io::Result<()> + Send + Sync>;
+
+/// What tasks need from the daemon.
+#[derive(Debug)]
+pub struct Dependencies {
+    pub storage: Arc<HostStorage>,
+    pub config: Config,
+    /// See [`berth_host::agent::Agent::storage_jobs`].
+    pub jobs: watch::Receiver<BTreeMap<VmUid, Uid>>,
+}
+
+/// The tasks of this host.
+pub struct Tasks {
+    pub(super) storage: Arc<HostStorage>,
+    pub(super) config: Config,
+    pub(super) jobs: watch::Receiver<BTreeMap<VmUid, Uid>>,
+    pub(super) credentials: Credentials,
+    pub(super) schedule_thaw: ThawScheduler,
+    pub(super) known_pools: Mutex<HashMap<Uid, (PoolRef, LastProbe)>>,
+    /// Held by whoever works on the guest of a VM.
+    pub(super) guest_locks: Mutex<HashMap<VmUid, Arc<Mutex<()>>>>,
+    /// When the bandwidth limit allows the next bytes to another host.
+    pub(super) next_transfer: Mutex<Instant>,
+    pub(super) entries: Mutex<HashMap<Uid, Arc<Entry>>>,
+    /// For each [`Queue`].
+    slots: [Semaphore; 5],
+}
+
+impl fmt::Debug for Tasks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tasks").finish_non_exhaustive()
+    }
+}
+
+/// Tasks wait only for others of their kind.
+enum Queue {
+    Imports,
+    Fetches,
+    Copies,
+    Backups,
+    Quick,
+}
+
+impl Queue {
+    fn of(work: &Work) -> Self {
+        match work {
+            Work::Import { .. } => Self::Imports,
+            Work::FetchImage { .. } => Self::Fetches,
+            Work::Copy { copies, .. } if copies.iter().any(|copy| copy.target.pool.kind.is_for_backups()) => {
+                Self::Backups
+            }
+            Work::Copy { copies, .. }
+                if copies.iter().all(|copy| copy.source.is_none() && copy.target.pool.kind.has_overlays()) =>
+            {
+                Self::Quick
+            }
+            Work::Copy { .. } | Work::Export(_) => Self::Copies,
+            Work::Delete(disk) if disk.pool.kind.is_for_backups() => Self::Backups,
+            Work::Delete(_) | Work::RemoveImages(_) | Work::SaveFirmware { .. } => Self::Quick,
+        }
+    }
+}
+
+/// A known task.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) id: Uid,
+    pub(super) monitor: Monitor,
+    pub(super) cancelled: CancellationToken,
+    /// Starts the next attempt at once.
+    pub(super) wake: Notify,
+    pub(super) result: watch::Sender<Option<JobResult>>,
+    pub(super) export_digest: OnceLock<Sha256Digest>,
+    /// Whether the work directory takes no more uploads. Locked while it gets one.
+    pub(super) is_upload_closed: Mutex<bool>,
+    /// The latest request, which has the freshest tickets.
+    request: Mutex<Task>,
+    last_use: Mutex<Instant>,
+}
+
+impl Entry {
+    pub(super) fn task(&self) -> Task {
+        lock(&self.request).clone()
+    }
+
+    fn status(&self) -> TaskStatus {
+        self.result.borrow().clone().map_or_else(|| TaskStatus::Running(self.monitor.progress()), TaskStatus::Ended)
+    }
+
+    fn is_abandoned(&self) -> bool {
+        lock(&self.last_use).elapsed() > TASK_LIFETIME
+    }
+
+    /// The task's directory below `parent`, which may not exist.
+    pub(super) fn work_dir(&self, parent: &Path) -> PathBuf {
+        parent.join(file_name(self.id))
+    }
+
+    pub(super) fn create_work_dir(&self, parent: &Path) -> Result<PathBuf> {
+        let dir = self.work_dir(parent);
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(StorageError::io("creating", &dir))?;
+        Ok(dir)
+    }
+}
+
+impl Tasks {
+    /// Also releases the guests that an earlier daemon was working on. Must be called within a tokio runtime.
+    pub fn start(dependencies: Dependencies, credentials: Credentials, schedule_thaw: ThawScheduler) -> Arc<Self> {
+        let Dependencies { storage, config, jobs } = dependencies;
+        let slots = std::array::from_fn(|_| Semaphore::new(config.storage_tasks.into()));
+        let tasks = Arc::new(Self {
+            storage,
+            config,
+            jobs,
+            credentials,
+            schedule_thaw,
+            known_pools: Mutex::default(),
+            guest_locks: Mutex::default(),
+            next_transfer: Mutex::new(Instant::now()),
+            entries: Mutex::default(),
+            slots,
+        });
+        tasks.recover_guests();
+        let weak = Arc::downgrade(&tasks);
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(CLEANUP_INTERVAL).await;
+                let Some(tasks) = weak.upgrade() else { return };
+                let _ = spawn_blocking(move || tasks.remove_expired()).await;
+            }
+        });
+        tasks
+    }
+
+    /// Starts a task unless it is known, and waits a moment for its end.
+    pub async fn run(self: &Arc<Self>, task: Task) -> TaskStatus {
+        let discards_export = task.is_cancelled && matches!(task.work, Work::Export(_));
+        let Some(entry) = self.register(task) else {
+            return TaskStatus::Running(Progress { phase: QUEUED.into(), ..Progress::default() });
+        };
+        let has_ended = timeout(ANSWER_TIMEOUT, entry.result.subscribe().wait_for(Option::is_some)).await.is_ok();
+        if has_ended && discards_export {
+            let (tasks, entry) = (Arc::clone(self), Arc::clone(&entry));
+            let _ = spawn_blocking(move || tasks.remove_work_dirs(&entry)).await;
+        }
+        entry.status()
+    }
+
+    pub fn status(&self, id: Uid) -> Option<TaskStatus> {
+        self.entry(id).map(|entry| entry.status())
+    }
+
+    pub(super) fn entry(&self, id: Uid) -> Option<Arc<Entry>> {
+        lock(&self.entries).get(&id).cloned().inspect(|entry| *lock(&entry.last_use) = Instant::now())
+    }
+
+    fn register(self: &Arc<Self>, task: Task) -> Option<Arc<Entry>> {
+        let mut entries = lock(&self.entries);
+        let is_new = !entries.contains_key(&task.id);
+        if is_new && entries.len() >= MAX_TASKS {
+            return None;
+        }
+        let entry = Arc::clone(entries.entry(task.id).or_insert_with(|| {
+            Arc::new(Entry {
+                id: task.id,
+                monitor: Monitor::default(),
+                cancelled: CancellationToken::new(),
+                wake: Notify::new(),
+                result: watch::Sender::new(None),
+                export_digest: OnceLock::new(),
+                is_upload_closed: Mutex::new(false),
+                request: Mutex::new(task.clone()),
+                last_use: Mutex::new(Instant::now()),
+            })
+        }));
+        if task.is_cancelled {
+            entry.monitor.cancel();
+            entry.cancelled.cancel();
+            entry.wake.notify_one();
+        }
+        *lock(&entry.request) = task;
+        *lock(&entry.last_use) = Instant::now();
+        if is_new {
+            entry.monitor.report(QUEUED, 0, None);
+            tokio::spawn(Arc::clone(self).repeat_attempts(Arc::clone(&entry)));
+        }
+        Some(entry)
+    }
+
+    async fn repeat_attempts(self: Arc<Self>, entry: Arc<Entry>) {
+        let mut delay = RETRY_DELAYS.0;
+        while !entry.is_abandoned() {
+            // A cancelled task only cleans up, and needs no slot for that.
+            let slot =
+                entry.cancelled.run_until_cancelled(self.slots[Queue::of(&entry.task().work) as usize].acquire()).await;
+            let (tasks, current) = (Arc::clone(&self), Arc::clone(&entry));
+            match spawn_blocking(move || tasks.attempt(&current)).await {
+                Ok(Some(result)) => return drop(entry.result.send_replace(Some(result))),
+                Ok(None) => {}
+                // Not a failure, which would promise that no guest has switched to a target.
+                Err(_) => entry.monitor.report("BE-9001: the task panicked and is repeated", 0, None),
+            }
+            drop(slot);
+            let _ = timeout(delay, entry.wake.notified()).await;
+            delay = (delay * 2).min(RETRY_DELAYS.1);
+        }
+        lock(&self.entries).remove(&entry.id);
+    }
+
+    /// Returns `None` if the task has to wait.
+    fn attempt(&self, entry: &Entry) -> Option<JobResult> {
+        let result = match self.execute(entry) {
+            Ok(Some(result)) => result,
+            Ok(None) => return None,
+            Err(_) if self.storage.daemon.check().is_err() => return None,
+            Err(error) => {
+                if let Some(phase) = waiting_phase(&error) {
+                    entry.monitor.report(&phase, 0, None);
+                    return None;
+                }
+                tracing::warn!(task = %entry.id, %error, "storage task failed");
+                JobResult::Failed { message: error.to_string() }
+            }
+        };
+        if entry.export_digest.get().is_none() {
+            self.remove_work_dirs(entry);
+        }
+        Some(result)
+    }
+
+    fn execute(&self, entry: &Entry) -> Result<Option<JobResult>> {
+        if let Some(result) = self.stored_result(entry) {
+            return Ok(Some(result));
+        }
+        match &entry.task().work {
+            Work::Import { source, checksum, management_subnets } => {
+                return self.import(entry, source, checksum.as_ref(), management_subnets);
+            }
+            Work::Copy { vm, mode, copies } => return self.copy(entry, *vm, *mode, copies).map(Some),
+            Work::FetchImage { digest, from } => self.fetch_image(entry, *digest, from)?,
+            Work::RemoveImages(digests) => self.remove_images(entry, digests)?,
+            Work::SaveFirmware { vm, disk } => self.storage.save_firmware(*vm, &self.storage.disk(disk)?)?,
+            Work::Delete(disk) if disk.pool.kind.is_for_backups() => self.delete_backup(entry, disk)?,
+            Work::Delete(disk) => self.storage.disk(disk)?.remove()?,
+            Work::Export(disk) => self.export(entry, disk)?,
+        }
+        Ok(Some(JobResult::Done))
+    }
+
+    /// For results that the next daemon could not find out from the files.
+    pub(super) fn store_result(&self, entry: &Entry, result: JobResult) -> Result<JobResult> {
+        let bytes = v1::HostTaskStatus::from(&TaskStatus::Ended(result.clone())).encode_to_vec();
+        Directory::open(&self.config.data_dir)?.write(&format!("{}.result", file_name(entry.id)), &bytes)?;
+        Ok(result)
+    }
+
+    fn stored_result(&self, entry: &Entry) -> Option<JobResult> {
+        let bytes = fs::read(self.config.data_dir.join(format!("{}.result", file_name(entry.id)))).ok()?;
+        match v1::HostTaskStatus::decode(&*bytes).ok()?.try_into().ok()? {
+            TaskStatus::Ended(result) => Some(result),
+            TaskStatus::Running(_) => None,
+        }
+    }
+
+    fn work_dir_parents(&self) -> [&PathBuf; 3] {
+        [&self.config.images_dir, &self.config.volumes_dir, &self.config.run_dir]
+    }
+
+    fn remove_work_dirs(&self, entry: &Entry) {
+        *lock(&entry.is_upload_closed) = true;
+        for parent in self.work_dir_parents() {
+            let _ = fs::remove_dir_all(entry.work_dir(parent)); // what is left expires
+        }
+    }
+
+    fn remove_expired(&self) {
+        let expired: Vec<_> = lock(&self.entries)
+            .extract_if(|_, entry| entry.result.borrow().is_some() && entry.is_abandoned())
+            .collect();
+        for (_, entry) in expired {
+            self.remove_work_dirs(&entry);
+        }
+        lock(&self.guest_locks).retain(|_, guest| Arc::strong_count(guest) > 1);
+        for file in self
+            .work_dir_parents()
+            .into_iter()
+            .chain([&self.config.data_dir])
+            .flat_map(fs::read_dir)
+            .flatten()
+            .flatten()
+        {
+            let task = file
+                .file_name()
+                .to_str()
+                .and_then(|name| name.strip_prefix(FILE_PREFIX)?.split('.').next()?.parse::<Uid>().ok());
+            let age = || file.metadata().ok()?.modified().ok()?.elapsed().ok();
+            if task.is_some_and(|task| !lock(&self.entries).contains_key(&task))
+                && age() > Some(FILE_LIFETIME)
+                && let Err(error) = fs::remove_file(file.path()).or_else(|_| fs::remove_dir_all(file.path()))
+            {
+                tracing::warn!(path = %file.path().display(), %error, "cannot remove the files of an old task");
+            }
+        }
+    }
+}
+
+fn file_name(task: Uid) -> String {
+    format!("{FILE_PREFIX}{task}")
+}
+
+/// What a task waits for, if this error is likely to pass.
+fn waiting_phase(error: &anyhow::Error) -> Option<String> {
+    match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(BackendError::Unreachable { .. } | BackendError::Failed { reason: "NotRunning", .. }), _) => {
+            Some(format!("waiting for libvirt: {error}"))
+        }
+        (_, Some(StorageError::UnusableImage { digest, missing: true, .. })) => {
+            Some(format!("waiting for image {digest}"))
+        }
+        _ => error.is::<Waiting>().then(|| error.to_string()),
+    }
+}

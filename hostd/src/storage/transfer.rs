@@ -1,0 +1,168 @@
+//! Sends images and disks to other hosts, and receives them: the stored bytes without zeros, and then their checksum.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use berth_hoststorage::disk::{Sidecar, mark_moved};
+use berth_hoststorage::sparse::{self, BlockHasher, Blocks};
+use berth_libvirt::killpoint::reached;
+use berth_model::Bytes;
+use berth_model::image::Sha256Digest;
+use berth_model::storage::{DiskLocation, Peer};
+use berth_pki::{Credentials, ExpectedPeer, Role};
+use berth_proto::v1;
+use berth_proto::v1::host_read_request::Subject;
+use berth_proto::v1::host_transfer_service_client::HostTransferServiceClient;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::tasks::{Entry, Tasks, Waiting};
+use super::{lock, record};
+use crate::connection;
+
+/// Chunks of 64 KiB between disk and network: enough to keep both busy.
+pub(crate) const QUEUE_LENGTH: usize = 32;
+/// A peer that sends nothing for this time counts as unreachable.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// While a device has only zeros, an empty chunk after this many bytes shows the progress.
+const EMPTY_CHUNK_DISTANCE: u64 = 16 << 20;
+/// A sender may catch up on this much time, because a thread sleeps longer than it asks for.
+const BURST: Duration = Duration::from_millis(20);
+
+pub(crate) type ChunkSender = mpsc::Sender<Result<v1::HostReadChunk, Status>>;
+
+impl Tasks {
+    /// Blocks.
+    pub(crate) fn send_image(&self, digest: Sha256Digest, chunks: &ChunkSender) -> Result<()> {
+        let (size, checksum) = self.send_blocks(&File::open(self.storage.image(digest)?.path)?, chunks)?;
+        send_end(chunks, size, checksum, None)
+    }
+
+    /// A disk that waits for its first use is sent as an empty file. Blocks.
+    pub(crate) fn send_disk(&self, location: &DiskLocation, chunks: &ChunkSender) -> Result<()> {
+        // The reader describes the pool. Its marker ties that to the ticket, and a LUN has none.
+        ensure!(location.file.device.is_none(), "a LUN is not read through another host");
+        let disk = self.storage.disk(location)?;
+        if disk.is_uncreated()? {
+            return send_end(chunks, 0, BlockHasher::default().finish(0), None);
+        }
+        let (size, checksum) = self.send_blocks(&disk.lock()?, chunks)?;
+        ensure!(size > 0, "the file {} is empty", disk.path.display());
+        record::verify(&disk, || Ok(checksum))?;
+        if location.file.is_created_on_use {
+            mark_moved(disk.pool.directory(), location.file.id, None);
+        }
+        send_end(chunks, size, checksum, disk.read_sidecar(Sidecar::Firmware)?)
+    }
+
+    fn send_blocks(&self, file: &File, chunks: &ChunkSender) -> Result<(u64, Sha256Digest)> {
+        let (size, mut hasher) = (sparse::length_of(file)?, BlockHasher::default());
+        for block in Blocks::new(file, size) {
+            let (offset, data) = block?;
+            if !data.is_empty() || offset.is_multiple_of(EMPTY_CHUNK_DISTANCE) {
+                hasher.update(offset, &data);
+                self.limit_bandwidth(data.len() as u64);
+                chunks.blocking_send(Ok(v1::HostReadChunk { offset, data, size, checksum: None, firmware: None }))?;
+            }
+        }
+        Ok((size, hasher.finish(size)))
+    }
+
+    fn limit_bandwidth(&self, bytes: u64) {
+        let (now, mut next) = (Instant::now(), lock(&self.next_transfer));
+        *next = now.max(*next) + Duration::from_nanos(bytes * 1_000_000_000 / self.config.images.transfer_bandwidth.0);
+        let pause = (*next - now).saturating_sub(BURST);
+        drop(next);
+        std::thread::sleep(pause);
+    }
+
+    /// Fills an empty file with at most `max_size` bytes, and returns the last chunk.
+    pub(super) fn receive(
+        &self,
+        entry: &Entry,
+        peer: &Peer,
+        subject: Subject,
+        file: &File,
+        max_size: u64,
+    ) -> Result<v1::HostReadChunk> {
+        let crash_point = if matches!(subject, Subject::Image(_)) { "fetch: receiving" } else { "copy: receiving" };
+        let (sender, mut chunks) = mpsc::channel(QUEUE_LENGTH);
+        let reading = Box::pin(read_from(peer.clone(), subject, self.credentials.clone(), sender.clone()));
+        tokio::spawn(entry.cancelled.clone().run_until_cancelled_owned(async move {
+            if let Err(status) = reading.await {
+                let _ = sender.send(Err(status)).await;
+            }
+        }));
+        let (host, mut hasher) = (&peer.name, BlockHasher::default());
+        let phase = format!("receiving from host {host}");
+        loop {
+            let chunk = chunks.blocking_recv().unwrap_or_else(|| Err(Status::unavailable("the transfer ended early")));
+            entry.monitor.check()?;
+            let chunk = match chunk {
+                Ok(chunk) => chunk,
+                Err(status)
+                    if matches!(
+                        status.code(),
+                        Code::FailedPrecondition | Code::InvalidArgument | Code::Unimplemented
+                    ) =>
+                {
+                    bail!("host {host}: {}", status.message())
+                }
+                // That includes a used or expired ticket, because the leader sends new ones.
+                Err(status) => bail!(Waiting(format!("host {host}: {}", status.message()))),
+            };
+            ensure!(
+                chunk.size <= max_size,
+                "the file of host {host} has {}, but there is space for only {}",
+                Bytes(chunk.size),
+                Bytes(max_size)
+            );
+            ensure!(
+                chunk.offset.saturating_add(chunk.data.len() as u64) <= chunk.size,
+                "host {host} sent data beyond the end of its file"
+            );
+            file.write_all_at(&chunk.data, chunk.offset)
+                .map_err(|error| anyhow!("cannot store the data of host {host}: {error}"))?;
+            hasher.update(chunk.offset, &chunk.data);
+            reached(crash_point);
+            entry.monitor.report(&phase, chunk.offset, Some(chunk.size));
+            if let Some(checksum) = &chunk.checksum {
+                ensure!(
+                    *checksum == hasher.finish(chunk.size).to_string(),
+                    "the data of host {host} arrived with a wrong checksum; try again"
+                );
+                file.set_len(chunk.size)?;
+                file.sync_all()?;
+                return Ok(chunk);
+            }
+        }
+    }
+}
+
+fn send_end(chunks: &ChunkSender, size: u64, checksum: Sha256Digest, firmware: Option<Vec<u8>>) -> Result<()> {
+    Ok(chunks.blocking_send(Ok(v1::HostReadChunk {
+        offset: size,
+        data: Vec::new(),
+        size,
+        checksum: Some(checksum.to_string()),
+        firmware,
+    }))?)
+}
+
+async fn read_from(peer: Peer, subject: Subject, credentials: Credentials, chunks: ChunkSender) -> Result<(), Status> {
+    let stalled = |_| Status::unavailable(format!("it sent nothing for {} s", STALL_TIMEOUT.as_secs()));
+    let expected = ExpectedPeer::with_name(Role::Host, peer.name.as_str());
+    let (channel, _) = connection::connect(&peer.address, &credentials, expected).await.map_err(Status::unavailable)?;
+    let mut client = HostTransferServiceClient::new(channel);
+    let request = v1::HostReadRequest { ticket: peer.ticket, subject: Some(subject) };
+    let mut stream = timeout(STALL_TIMEOUT, client.read(request)).await.map_err(stalled)??.into_inner();
+    while let Some(chunk) = timeout(STALL_TIMEOUT, stream.message()).await.map_err(stalled)?? {
+        if chunks.send(Ok(chunk)).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,326 @@
+//! One disk in an open pool, and copies of disks that no guest writes to.
+//!
+//! A copy is written under its final name, because QEMU may switch to it and a LUN has no other. It is complete only once
+//! its [`Sidecar::Record`] exists.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use berth_diskformat::ImageFormat;
+use berth_model::image::Sha256Digest;
+use berth_model::storage::{CopyMethod, DiskFile, DiskLocation, Provenance};
+use berth_model::{Bytes, Uid, VmUid};
+use nix::fcntl::OFlag;
+
+use crate::directory::Directory;
+use crate::images::BaseImage;
+use crate::monitor::Monitor;
+use crate::overlay::{check_header, file_name};
+use crate::pool::{Pool, Pools};
+use crate::sparse::{self, BlockHasher, Blocks};
+use crate::{StorageError, qemu_img};
+
+/// A small file that belongs to a disk.
+#[derive(Clone, Copy, Debug)]
+pub enum Sidecar {
+    /// Says that a job has written the disk completely.
+    Record,
+    /// UEFI variables and TPM state of a boot disk.
+    Firmware,
+}
+
+impl Sidecar {
+    fn name(self, disk: Uid) -> String {
+        match self {
+            Self::Record => format!("{disk}.json"),
+            Self::Firmware => format!("{disk}.firmware"),
+        }
+    }
+
+    pub(crate) fn remove_all(dir: &Directory, disk: Uid) -> Result<(), StorageError> {
+        dir.remove_written(&scratch_name(disk))?;
+        [Self::Record, Self::Firmware].into_iter().try_for_each(|sidecar| dir.remove_written(&sidecar.name(disk)))
+    }
+}
+
+/// A disk, whether it exists or not.
+#[derive(Debug)]
+pub struct Disk {
+    pub location: DiskLocation,
+    pub pool: Box<dyn Pool>,
+    pub path: PathBuf,
+    /// The image of its location. The caller sets it before it creates the disk or reads what a guest sees.
+    pub image: Option<BaseImage>,
+}
+
+/// What a guest sees of a disk.
+#[derive(Debug)]
+pub struct Content {
+    /// Opens it in QEMU's tools.
+    pub options: String,
+    /// Differs from the size in the state if the disk was not grown yet, or is a device that LVM has rounded up.
+    pub size: Bytes,
+}
+
+impl Content {
+    /// Of a file outside of any pool. A qcow2 file must have `image` below it and nothing else.
+    pub fn of_file(path: &Path, format: ImageFormat, image: Option<&BaseImage>) -> Result<Self, StorageError> {
+        let file = File::open(path).map_err(StorageError::io("opening", path))?;
+        let size = match format {
+            ImageFormat::Qcow2 => check_header(&file, path, image)?.virtual_size,
+            ImageFormat::Raw => Bytes(sparse::length_of(&file).map_err(StorageError::io("reading", path))?),
+        };
+        Ok(Self { options: qemu_img::file_options(path, format, image), size })
+    }
+
+    /// Creates an empty qcow2 file outside of any pool.
+    pub fn create_file(path: &Path, size: Bytes) -> Result<Self, StorageError> {
+        qemu_img::run("create", ["-q", "-f", "qcow2", &path.to_string_lossy(), &size.0.to_string()])?;
+        Self::of_file(path, ImageFormat::Qcow2, None)
+    }
+
+    /// Writes it into a new qcow2 file that needs no image.
+    pub fn export(&self, path: &Path, size: Bytes, monitor: &Monitor) -> Result<(), StorageError> {
+        qemu_img::convert(
+            &self.options,
+            &Self::create_file(path, size.max(self.size))?.options,
+            true,
+            self.size,
+            monitor,
+        )
+    }
+}
+
+impl Disk {
+    pub fn new(pools: &Pools, location: &DiskLocation) -> Result<Self, StorageError> {
+        let pool = pools.open(&location.pool)?;
+        Ok(Self { path: pool.path(&location.file)?, location: location.clone(), pool, image: None })
+    }
+
+    /// Otherwise it is a qcow2 file.
+    pub const fn is_device(&self) -> bool {
+        !self.location.pool.kind.has_overlays()
+    }
+
+    /// The image that it is an overlay on.
+    pub fn backing(&self) -> Option<&BaseImage> {
+        self.image.as_ref().filter(|_| !self.is_device())
+    }
+
+    /// Whether it waits for its first use. Any other missing disk is an error.
+    pub fn is_uncreated(&self) -> Result<bool, StorageError> {
+        match self.pool.activate(&self.location.file)? {
+            false if !self.location.file.is_created_on_use => Err(StorageError::DiskMissing(self.path.clone())),
+            true => Ok(false),
+            false => {
+                let (dir, marker) = (self.pool.directory(), moved_marker(self.location.file.id));
+                match dir.read(&marker)?.map(|place| String::from_utf8_lossy(&place).into_owned()) {
+                    Some(place) if place != place_of(&self.location.file) => {
+                        Err(StorageError::DiskMoved { place, marker: dir.path_of(&marker) })
+                    }
+                    _ => Ok(true),
+                }
+            }
+        }
+    }
+
+    /// Creates it at its first use, or checks and grows it. No guest may be using it.
+    pub fn prepare(&self, monitor: &Monitor) -> Result<(), StorageError> {
+        if self.is_uncreated()? {
+            self.pool.create(&self.location.file, self.image.as_ref(), monitor)
+        } else {
+            self.grow()
+        }
+    }
+
+    pub fn grow(&self) -> Result<(), StorageError> {
+        self.pool.grow(&self.location.file, self.backing())
+    }
+
+    /// Creates it as the target of a copy.
+    pub fn create_empty(&self, size: Bytes, monitor: &Monitor) -> Result<(), StorageError> {
+        self.pool.create(&DiskFile { size, ..self.location.file.clone() }, self.backing(), monitor)
+    }
+
+    /// Creates the file for a copy of another qcow2 file, which needs [`Self::adopt_copy`] afterwards.
+    pub fn create_file(&self) -> Result<File, StorageError> {
+        let name = file_name(VmUid(self.location.file.id));
+        self.pool.directory().create_new(&name, OFlag::empty()).map_err(StorageError::io("creating", &self.path))
+    }
+
+    /// Checks a copy of all bytes of another disk, and removes the dirty bitmaps of that disk from it.
+    pub fn adopt_copy(&self) -> Result<(), StorageError> {
+        if !self.is_device() {
+            self.content()?;
+            // The lowest of the header's autoclear features says whether there are bitmaps.
+            let mut features = [0];
+            self.open()?.read_exact_at(&mut features, 95).map_err(StorageError::io("reading", &self.path))?;
+            if features[0] & 1 != 0 {
+                qemu_img::remove_bitmaps(&self.path, |_| false)?;
+            }
+        }
+        self.grow()
+    }
+
+    pub fn open(&self) -> Result<File, StorageError> {
+        let name = file_name(VmUid(self.location.file.id));
+        let file = if self.is_device() { File::open(&self.path) } else { self.pool.directory().open_file(&name) };
+        file.map_err(StorageError::io("opening", &self.path))
+    }
+
+    /// Opens it for reading. No QEMU can write to it until the file is closed.
+    pub fn lock(&self) -> Result<File, StorageError> {
+        let file = self.open()?;
+        let is_unused = sparse::exclude_writers(&file).map_err(StorageError::io("locking", &self.path))?;
+        if is_unused { Ok(file) } else { Err(StorageError::InUse(self.path.clone())) }
+    }
+
+    pub fn content(&self) -> Result<Content, StorageError> {
+        let file = self.open()?;
+        if !self.is_device() {
+            return Content::of_file(&self.path, ImageFormat::Qcow2, self.backing());
+        }
+        let size = sparse::length_of(&file).map_err(StorageError::io("reading", &self.path))?;
+        Ok(Content { options: qemu_img::device_options(&self.path), size: Bytes(size) })
+    }
+
+    /// Size of the sectors for which its image, or else the disk itself, was partitioned.
+    pub fn sector_size(&self) -> u32 {
+        let file = self.backing().map_or_else(|| self.open().ok(), |image| File::open(&image.path).ok());
+        file.and_then(|file| berth_diskformat::sector_size(&file).ok()).unwrap_or(512)
+    }
+
+    /// Creates it with the data of its image, or with zeros.
+    pub fn fill(&self, monitor: &Monitor) -> Result<Provenance, StorageError> {
+        self.pool.create(&self.location.file, self.image.as_ref(), monitor)?;
+        let (method, reason) = match (&self.image, self.is_device()) {
+            (None, _) => (CopyMethod::Blank, "it has no source".into()),
+            (Some(_), false) => (CopyMethod::Overlay, "it stores only what differs from its image".into()),
+            (Some(_), true) => {
+                (CopyMethod::FullCopy, format!("{} pools have no overlays", self.location.pool.kind.name()))
+            }
+        };
+        Ok(Provenance { method, reason })
+    }
+
+    /// Creates it with this content.
+    pub fn fill_from(&self, content: &Content, monitor: &Monitor) -> Result<(), StorageError> {
+        self.create_empty(content.size.max(self.location.file.size), monitor)?;
+        qemu_img::convert(&content.options, &self.content()?.options, self.backing().is_none(), content.size, monitor)
+    }
+
+    /// How it can get the data of `source`.
+    pub fn choose_method(&self, source: &Disk) -> Result<Provenance, StorageError> {
+        let (method, reason) = match self.pool.clone_obstacle(source)? {
+            Some(obstacle) => (CopyMethod::FullCopy, obstacle),
+            None if self.backing() != source.backing() => {
+                (CopyMethod::FullCopy, "it includes the data of the image".into())
+            }
+            None if self.is_device() => (CopyMethod::Reflink, "the source is in the same thin pool".into()),
+            None => (CopyMethod::Reflink, format!("{} has reflinks", self.pool.capabilities()?.file_system)),
+        };
+        Ok(Provenance { method, reason })
+    }
+
+    /// Creates it as a copy. Fails if a guest may write to the source.
+    pub fn copy_from(&self, source: &Disk, monitor: &Monitor) -> Result<Provenance, StorageError> {
+        let _lock = source.lock()?;
+        let provenance = self.choose_method(source)?;
+        if provenance.method == CopyMethod::Reflink {
+            self.pool.clone_disk(source, &self.location.file)?;
+        } else if !self.is_device() && !source.is_device() && self.backing() == source.backing() {
+            let (file, failed) = (self.create_file()?, |error| StorageError::io("writing", &self.path)(error));
+            let length = source
+                .read_blocks("copying", monitor, |offset, block| file.write_all_at(block, offset).map_err(failed))?;
+            file.set_len(length).and_then(|()| file.sync_all()).map_err(failed)?;
+        } else {
+            self.fill_from(&source.content()?, monitor)?;
+        }
+        self.adopt_copy().map(|()| provenance)
+    }
+
+    /// Of its stored bytes. Its image has a digest of its own.
+    pub fn checksum(&self, monitor: &Monitor) -> Result<Sha256Digest, StorageError> {
+        let mut hasher = BlockHasher::default();
+        let length = self.read_blocks("verifying", monitor, |offset, block| {
+            hasher.update(offset, block);
+            Ok(())
+        })?;
+        Ok(hasher.finish(length))
+    }
+
+    /// Returns the length of the file.
+    fn read_blocks(
+        &self,
+        phase: &str,
+        monitor: &Monitor,
+        mut receive: impl FnMut(u64, &[u8]) -> Result<(), StorageError>,
+    ) -> Result<u64, StorageError> {
+        let (file, failed) = (self.open()?, |error| StorageError::io("reading", &self.path)(error));
+        let length = sparse::length_of(&file).map_err(failed)?;
+        for block in Blocks::new(&file, length) {
+            let (offset, block) = block.map_err(failed)?;
+            monitor.check()?;
+            monitor.report(phase, offset, Some(length));
+            receive(offset, &block)?;
+        }
+        Ok(length)
+    }
+
+    /// Starts a dirty bitmap in a qcow2 file, and removes all others but `parent`. Returns whether that one is complete.
+    pub fn start_bitmap(&self, name: &str, parent: Option<&str>) -> Result<bool, StorageError> {
+        let has_parent = qemu_img::remove_bitmaps(&self.path, |found| Some(found) == parent)?;
+        qemu_img::change_bitmap(&self.path, "--add", name).map(|()| has_parent)
+    }
+
+    /// Where QEMU keeps overwritten data during a backup.
+    pub fn scratch_path(&self) -> PathBuf {
+        self.pool.directory().path_of(&scratch_name(self.location.file.id))
+    }
+
+    pub fn sync(&self) -> Result<(), StorageError> {
+        self.open()?.sync_all().map_err(StorageError::io("syncing", &self.path))
+    }
+
+    pub fn read_sidecar(&self, sidecar: Sidecar) -> Result<Option<Vec<u8>>, StorageError> {
+        self.pool.directory().read(&sidecar.name(self.location.file.id))
+    }
+
+    pub fn write_sidecar(&self, sidecar: Sidecar, content: &[u8]) -> Result<(), StorageError> {
+        self.pool.directory().write(&sidecar.name(self.location.file.id), content)
+    }
+
+    /// Fails if a guest writes to it. A missing disk is no error.
+    pub fn remove(&self) -> Result<(), StorageError> {
+        if let Err(error @ StorageError::InUse(_)) = self.lock() {
+            return Err(error);
+        }
+        Sidecar::remove_all(self.pool.directory(), self.location.file.id)?;
+        self.pool.remove(&self.location.file)
+    }
+}
+
+/// Notes that the data of a disk is also in `target`, or on another host. Once the disk is gone, it is not created again,
+/// even if controllers that were restored from a backup ask for that.
+pub fn mark_moved(dir: &Directory, disk: Uid, target: Option<&DiskFile>) {
+    let (name, place) = (moved_marker(disk), target.map_or_else(|| "another host".into(), place_of).into_bytes());
+    // Not an error, because a full pool must not keep its disks from leaving.
+    if dir.read(&name).ok().flatten().as_ref() != Some(&place)
+        && let Err(error) = dir.write(&name, &place)
+    {
+        tracing::warn!(%disk, %error, "cannot note where the disk has moved");
+    }
+}
+
+pub(crate) fn moved_marker(disk: Uid) -> String {
+    format!("{disk}.moved")
+}
+
+fn place_of(file: &DiskFile) -> String {
+    format!("disk {} in pool {}", file.id, file.pool)
+}
+
+fn scratch_name(disk: Uid) -> String {
+    format!(".{disk}.scratch")
+}

@@ -1,0 +1,189 @@
+//! Pools of qcow2 files in a directory, local or shared.
+
+use std::collections::HashMap;
+use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use berth_model::storage::{DiskFile, PoolCapabilities, PoolOnHost, PoolProbe, ShareProof};
+use berth_model::{Bytes, VmUid, VolumeUid};
+use nix::fcntl::OFlag;
+use nix::sys::statfs::{self, fstatfs};
+use nix::sys::statvfs::FsFlags;
+use rustix::fs::ioctl_ficlone;
+
+use super::Pool;
+use crate::StorageError;
+use crate::directory::{Directory, unique_name};
+use crate::disk::Disk;
+use crate::images::BaseImage;
+use crate::monitor::Monitor;
+use crate::overlay::{DiskDirectory, file_name};
+
+/// By path, device and type of the file system, so that another mount is tried again.
+pub(super) type CapabilityCache = Mutex<HashMap<(PathBuf, u64, &'static str), PoolCapabilities>>;
+
+#[derive(Debug)]
+pub(super) struct DirectoryPool {
+    pub(super) disks: Arc<DiskDirectory>,
+    pub(super) cache: Arc<CapabilityCache>,
+}
+
+impl DirectoryPool {
+    pub(super) fn open(path: &Path, probe: &PoolProbe, cache: Arc<CapabilityCache>) -> Result<Self, StorageError> {
+        let unusable = |problem: &str| {
+            StorageError::Pool(format!("the directory {} of pool {} {problem}", path.display(), probe.pool.name))
+        };
+        let disks = DiskDirectory::open(path).map_err(|error| match error {
+            StorageError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
+                unusable("does not exist; create or mount it")
+            }
+            other => other,
+        })?;
+        let (dir, marker) = (disks.directory(), format!(".berth-pool-{}", probe.pool.uid));
+        if fstatfs(dir).is_ok_and(|status| status.flags().contains(FsFlags::ST_RDONLY)) {
+            return Err(unusable(
+                "is read-only; mount it writable below /srv or /mnt, or add it to ReadWritePaths of berth-hostd.service",
+            ));
+        }
+        // In place, because NFS shows new content at the next open, but a new file only later.
+        let write = |value: &str| {
+            let written = dir.open_or_create(&marker).and_then(|mut file| {
+                file.write_all(format!("{value:20}\n").as_bytes())?;
+                file.sync_all()
+            });
+            written.map_err(StorageError::io("writing", dir.path_of(&marker)))
+        };
+        let content = match dir.read(&marker)? {
+            Some(content) => content,
+            None if probe.may_initialise => write("").map(|()| Vec::new())?,
+            None => {
+                return Err(unusable(&format!(
+                    "has no marker {marker}; check that the right file system is mounted there"
+                )));
+            }
+        };
+        match probe.proof {
+            Some(ShareProof::Write(value)) => write(value.as_str())?,
+            Some(ShareProof::Expect(value)) if content.trim_ascii() != value.as_str().as_bytes() => {
+                return Err(unusable(
+                    "lacks what another host has just written; mount the shared file system there, not a copy",
+                ));
+            }
+            Some(ShareProof::Expect(_)) | None => {}
+        }
+        Ok(Self { disks: Arc::new(disks), cache })
+    }
+
+    fn try_capabilities(&self, file_system: &str) -> Result<PoolCapabilities, StorageError> {
+        const HOLE_BYTES: u64 = 16 << 20;
+        let (dir, direct_io) = (self.directory(), self.disks.can_use_direct_io()?);
+        let unnamed_file = || {
+            let name = unique_name("probe");
+            let file = dir.create_new(&name, OFlag::empty())?;
+            dir.remove(&name).map(|_| file)
+        };
+        let probe = || {
+            let (mut original, copy) = (unnamed_file()?, unnamed_file()?);
+            original.write_all(&[1; 4096])?;
+            let reflink = match ioctl_ficlone(&copy, &original) {
+                Err(error @ rustix::io::Errno::NOSPC) => return Err(error.into()),
+                other => other.is_ok(),
+            };
+            original.set_len(HOLE_BYTES)?;
+            let thin = original.metadata()?.blocks() * 512 < HOLE_BYTES;
+            Ok(PoolCapabilities { file_system: file_system.into(), reflink, thin, direct_io })
+        };
+        probe().map_err(StorageError::io("writing to", dir.path()))
+    }
+}
+
+impl Pool for DirectoryPool {
+    fn state(&self) -> Result<PoolOnHost, StorageError> {
+        Ok(PoolOnHost::Ready { space: self.disks.pool()?, capabilities: self.capabilities()?, devices: Vec::new() })
+    }
+
+    fn capabilities(&self) -> Result<PoolCapabilities, StorageError> {
+        let (dir, file_system) = (self.directory(), file_system_name(self.directory()));
+        let key = (dir.path().to_owned(), device_of(dir)?, file_system);
+        let cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = cache().get(&key) {
+            return Ok(known.clone());
+        }
+        match self.try_capabilities(file_system) {
+            Ok(found) => Ok(cache().entry(key).or_insert(found).clone()),
+            // A full pool stays available, so that disks can be moved away or deleted.
+            Err(error) if error.reason() == "NoSpace" => {
+                Ok(PoolCapabilities { file_system: file_system.into(), thin: true, ..PoolCapabilities::default() })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn directory(&self) -> &Directory {
+        self.disks.directory()
+    }
+
+    fn path(&self, file: &DiskFile) -> Result<PathBuf, StorageError> {
+        Ok(self.disks.volume_path(VolumeUid(file.id)))
+    }
+
+    fn activate(&self, file: &DiskFile) -> Result<bool, StorageError> {
+        self.disks.exists(VmUid(file.id))
+    }
+
+    fn create(&self, file: &DiskFile, image: Option<&BaseImage>, _: &Monitor) -> Result<(), StorageError> {
+        self.disks.ensure_volume(VolumeUid(file.id), image, file.size).map(drop)
+    }
+
+    fn grow(&self, file: &DiskFile, image: Option<&BaseImage>) -> Result<(), StorageError> {
+        self.disks.grow(VmUid(file.id), image, file.size).map(drop)
+    }
+
+    fn clone_obstacle(&self, source: &Disk) -> Result<Option<String>, StorageError> {
+        if source.is_device() || device_of(source.pool.directory())? != device_of(self.directory())? {
+            return Ok(Some("source and target are not on the same file system".into()));
+        }
+        let PoolCapabilities { file_system, reflink, .. } = self.capabilities()?;
+        Ok((!reflink).then(|| format!("{file_system} has no reflinks")))
+    }
+
+    fn clone_disk(&self, source: &Disk, target: &DiskFile) -> Result<(), StorageError> {
+        let original = source.open()?;
+        let copy = self.directory().create_new(&file_name(VmUid(target.id)), OFlag::empty());
+        copy.and_then(|copy| Ok(ioctl_ficlone(copy, original)?)).map_err(StorageError::io("cloning", &source.path))
+    }
+
+    fn stored(&self, file: &DiskFile) -> Result<Bytes, StorageError> {
+        let path = self.path(file)?;
+        Ok(Bytes(path.symlink_metadata().map_err(StorageError::io("reading the metadata of", &path))?.blocks() * 512))
+    }
+
+    fn remove(&self, file: &DiskFile) -> Result<(), StorageError> {
+        self.disks.remove_disk(VmUid(file.id)).map(drop)
+    }
+}
+
+fn device_of(dir: &Directory) -> Result<u64, StorageError> {
+    let status = nix::sys::stat::fstat(dir).map_err(io::Error::from);
+    Ok(status.map_err(StorageError::io("reading the metadata of", dir.path()))?.st_dev)
+}
+
+fn file_system_name(dir: &Directory) -> &'static str {
+    let names = [
+        (statfs::EXT4_SUPER_MAGIC, "ext4"),
+        (statfs::XFS_SUPER_MAGIC, "xfs"),
+        (statfs::BTRFS_SUPER_MAGIC, "btrfs"),
+        (statfs::NFS_SUPER_MAGIC, "nfs"),
+        (statfs::TMPFS_MAGIC, "tmpfs"),
+        (statfs::OVERLAYFS_SUPER_MAGIC, "overlayfs"),
+        (statfs::FUSE_SUPER_MAGIC, "fuse"),
+        (statfs::OCFS2_SUPER_MAGIC, "ocfs2"),
+        (statfs::FsType(0x00c3_6400), "cephfs"),
+        (statfs::FsType(0x0116_1970), "gfs2"),
+        (statfs::FsType(0x2fc1_2fc1), "zfs"),
+    ];
+    let found = fstatfs(dir).map(|status| status.filesystem_type());
+    names.into_iter().find(|(kind, _)| found == Ok(*kind)).map_or("an unknown file system", |(_, name)| name)
+}

@@ -1,0 +1,121 @@
+//! The kinds of pools that hold disks, behind one trait. Another kind, such as Ceph RBD, is one more implementation.
+//!
+//! A pool is opened for each use, which checks its marker: an empty mount point is never taken for the pool.
+
+mod block;
+mod directory;
+mod lvm;
+
+use std::fmt::Debug;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use berth_model::Bytes;
+use berth_model::storage::{DiskFile, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
+
+use crate::StorageError;
+use crate::directory::Directory;
+use crate::disk::Disk;
+use crate::images::BaseImage;
+use crate::monitor::Monitor;
+use crate::overlay::DiskDirectory;
+use block::BlockPool;
+use directory::{CapabilityCache, DirectoryPool};
+use lvm::ThinPool;
+
+/// An open pool. Calls block.
+pub trait Pool: Debug + Send + Sync {
+    /// Always [`PoolOnHost::Ready`].
+    fn state(&self) -> Result<PoolOnHost, StorageError>;
+
+    fn capabilities(&self) -> Result<PoolCapabilities, StorageError>;
+
+    /// Holds the small files that belong to its disks, and temporary files.
+    fn directory(&self) -> &Directory;
+
+    /// The file or device of a disk, whether it exists or not.
+    fn path(&self, file: &DiskFile) -> Result<PathBuf, StorageError>;
+
+    /// Makes the path of a disk usable. Returns whether the disk exists.
+    fn activate(&self, file: &DiskFile) -> Result<bool, StorageError>;
+
+    /// Creates a disk that reads as its image, or as zeros.
+    fn create(&self, file: &DiskFile, image: Option<&BaseImage>, monitor: &Monitor) -> Result<(), StorageError>;
+
+    /// Checks an existing disk, and grows it to its size. Only a device may be in use by a guest.
+    fn grow(&self, file: &DiskFile, image: Option<&BaseImage>) -> Result<(), StorageError>;
+
+    /// Why a disk of this pool cannot share its blocks with `source`; `None` if it can.
+    fn clone_obstacle(&self, source: &Disk) -> Result<Option<String>, StorageError>;
+
+    /// Creates a disk that shares its blocks with `source`.
+    fn clone_disk(&self, source: &Disk, target: &DiskFile) -> Result<(), StorageError>;
+
+    /// Space that a disk takes, including shared blocks.
+    fn stored(&self, file: &DiskFile) -> Result<Bytes, StorageError>;
+
+    /// A missing disk is no error.
+    fn remove(&self, file: &DiskFile) -> Result<(), StorageError>;
+}
+
+/// Opens the pools of this host.
+#[derive(Debug)]
+pub struct Pools {
+    local: Arc<DiskDirectory>,
+    capabilities: Arc<CapabilityCache>,
+}
+
+impl Pools {
+    /// `volumes_dir` is the built-in pool, and must exist.
+    pub fn new(volumes_dir: &Path) -> Result<Self, StorageError> {
+        Ok(Self { local: Arc::new(DiskDirectory::open(volumes_dir)?), capabilities: Arc::default() })
+    }
+
+    pub fn local(&self) -> &DiskDirectory {
+        &self.local
+    }
+
+    pub fn open(&self, pool: &PoolRef) -> Result<Box<dyn Pool>, StorageError> {
+        self.probe(&PoolProbe { pool: pool.clone(), may_initialise: false, proof: None, secret: None })
+    }
+
+    /// Opens a pool, and first writes its marker or checks a proof if the request says so.
+    pub fn probe(&self, probe: &PoolProbe) -> Result<Box<dyn Pool>, StorageError> {
+        let (local, cache) = (Arc::clone(&self.local), Arc::clone(&self.capabilities));
+        Ok(match &probe.pool.kind {
+            PoolKind::Local if probe.pool.uid == berth_model::storage::Pool::local().meta.uid => {
+                Box::new(DirectoryPool { disks: local, cache })
+            }
+            PoolKind::Directory { path } | PoolKind::SharedDirectory { path } | PoolKind::BackupDirectory { path } => {
+                Box::new(DirectoryPool::open(Path::new(path), probe, cache)?)
+            }
+            PoolKind::LvmThin { volume_group, thin_pool } => {
+                Box::new(ThinPool::open(volume_group, thin_pool, probe, local)?)
+            }
+            PoolKind::Block { devices } => Box::new(BlockPool { devices: devices.clone(), local }),
+            PoolKind::Local | PoolKind::S3 { .. } => {
+                return Err(StorageError::Pool(format!("pool {} holds no disks", probe.pool.name)));
+            }
+        })
+    }
+}
+
+/// Free space for the disk at this path; `None` for a LUN, whose array does not tell it.
+pub fn free_space_for(path: &Path) -> Result<Option<Bytes>, StorageError> {
+    match path.parent() {
+        Some(parent) if path.is_file() => {
+            let free =
+                Directory::open(parent)?.free_bytes().map_err(StorageError::io("reading the free space of", parent))?;
+            Ok(Some(Bytes(free)))
+        }
+        _ if path.starts_with(block::DEVICE_DIR) => Ok(None),
+        _ => lvm::free_space_for(path).map(Some),
+    }
+}
+
+/// Copies an image to a device that reads as zeros.
+fn write_image(image: Option<&BaseImage>, device: &Path, monitor: &Monitor) -> Result<(), StorageError> {
+    use crate::qemu_img::{convert, device_options, file_options};
+    let Some(image) = image else { return Ok(()) };
+    convert(&file_options(&image.path, image.format, None), &device_options(device), true, image.virtual_size, monitor)
+}

@@ -1,0 +1,116 @@
+//! Where the data of one disk is stored: as the state knows it, and as a host receives it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Pool, PoolRef};
+use crate::image::Sha256Digest;
+use crate::{Bytes, HostUid, Name, Uid, VolumeUid};
+
+/// The data of a volume, a snapshot or a backup: a file, a logical volume, a LUN or a manifest.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskFile {
+    pub pool: Name,
+    /// None in a shared pool.
+    pub host: Option<HostUid>,
+    /// Names it within the pool. Every copy gets a new one.
+    pub id: Uid,
+    /// In a block pool: the LUN.
+    pub device: Option<String>,
+    /// In a backup pool: the volume, whose backups share their data.
+    pub series: Option<VolumeUid>,
+    /// Size of the disk in the guest. A file that is smaller is grown before it is used.
+    pub size: Bytes,
+    /// The image below it. In a pool without overlays: the image that it is filled with when it is created.
+    pub image: Option<Sha256Digest>,
+    /// Whether the host creates it at its first use. Otherwise a job has written it, and a missing file is an error.
+    pub is_created_on_use: bool,
+}
+
+/// A disk with everything that a host needs to open it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskLocation {
+    pub pool: PoolRef,
+    pub file: DiskFile,
+}
+
+/// Where the disks of a VM are. A host keeps this in memory only, and so opens no disk before a leader has sent it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct VmStorage {
+    /// By volume; the boot disk has the UID of the VM. A disk that is not listed is in the built-in pool, is named after
+    /// its UID, and is created at its first use.
+    pub locations: BTreeMap<VolumeUid, DiskLocation>,
+    /// The job that works on its disks. Until it has ended, the VM is not started and gets no further disk.
+    pub job: Option<Uid>,
+}
+
+/// How a disk got its data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CopyMethod {
+    /// Nothing was copied: it began empty.
+    Blank,
+    /// It stores only what differs from its image.
+    Overlay,
+    /// It shares blocks with the original, in the file system or in LVM.
+    Reflink,
+    FullCopy,
+    /// Only the blocks that changed since the previous backup were read.
+    Incremental,
+}
+
+impl CopyMethod {
+    /// Name in the API and in output.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Blank => "blank",
+            Self::Overlay => "overlay",
+            Self::Reflink => "reflink",
+            Self::FullCopy => "full-copy",
+            Self::Incremental => "incremental",
+        }
+    }
+}
+
+/// How a disk got its data, and why in this way.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Provenance {
+    pub method: CopyMethod,
+    /// Such as `ext4 has no reflinks`.
+    pub reason: String,
+}
+
+/// Where and how a volume is stored. Volumes of release 0.1 have the default.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct VolumeStorage {
+    /// None: the built-in pool.
+    pub pool: Option<Name>,
+    pub class: Option<Name>,
+    /// None: the UID of the volume.
+    pub file: Option<Uid>,
+    /// In a block pool: the LUN.
+    pub device: Option<String>,
+    /// Whether it contains the data of its image, and so does not need the image.
+    pub is_standalone: bool,
+    /// Present once a job has written the file.
+    pub provenance: Option<Provenance>,
+    /// Of a boot disk: whether it stays as a volume when its VM is deleted.
+    pub is_retained: bool,
+    /// Of a boot disk: the host to which its VM was moved, until the VM is placed there.
+    pub next_host: Option<HostUid>,
+}
+
+impl VolumeStorage {
+    pub fn pool_name(&self) -> &Name {
+        self.pool.as_ref().unwrap_or_else(|| &Pool::local().meta.name)
+    }
+
+    pub fn set_pool(&mut self, pool: &Name) {
+        self.pool = (*pool != Pool::local().meta.name).then(|| pool.clone());
+    }
+
+    /// Whether its file is where a host looks without being told: in the built-in pool, named after the volume.
+    pub const fn is_at_default_location(&self) -> bool {
+        self.pool.is_none() && self.file.is_none()
+    }
+}

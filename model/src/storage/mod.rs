@@ -1,0 +1,19 @@
+//! Where disks are stored, and the work that copies them (decision 13).
+//!
+//! Every volume, snapshot and backup is a [`DiskFile`] in a [`Pool`], and depends on nothing but an image. A [`Job`] in
+//! the replicated state never changes a file: it writes new ones, and one command then switches to them. The leader
+//! sends the [`Task`]s of a job to a host until it has a result.
+
+mod file;
+mod import;
+mod job;
+mod pool;
+mod snapshot;
+mod task;
+
+pub use file::{CopyMethod, DiskFile, DiskLocation, Provenance, VmStorage, VolumeStorage};
+pub use import::{Checksum, ChecksumError, ImageImport, ImageSource, ImportedImage, SecretRef};
+pub use job::{CopiedDisk, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
+pub use pool::{Pool, PoolCapabilities, PoolKind, PoolOnHost, PoolRef, PoolSpec, StorageClass, StorageClassSpec};
+pub use snapshot::{Snapshot, SnapshotDisk, SnapshotVm};
+pub use task::{CopyMode, CopyTask, Peer, PoolProbe, Progress, ShareProof, Task, TaskStatus, Work};

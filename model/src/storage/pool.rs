@@ -1,0 +1,179 @@
+//! Pools, in which disks are stored, and storage classes, by which users choose one.
+
+use std::sync::LazyLock;
+
+use serde::{Deserialize, Serialize};
+
+use super::SecretRef;
+use crate::host::StoragePool;
+use crate::volume::IoLimits;
+use crate::{Bytes, Meta, Name, Timestamp, Uid};
+
+/// What stores the data of a pool. Paths are absolute, and the same on every host.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum PoolKind {
+    /// The volume directory of each host. Only the built-in pool has this kind.
+    Local,
+    /// Another directory of each host.
+    Directory { path: String },
+    /// One file system that several hosts have mounted.
+    SharedDirectory { path: String },
+    /// A thin pool of LVM on each host.
+    LvmThin { volume_group: String, thin_pool: String },
+    /// LUNs that several hosts can reach. Each holds one volume.
+    Block {
+        /// Names in `/dev/disk/by-id`.
+        devices: Vec<String>,
+    },
+    /// Backups in a file system that several hosts have mounted.
+    BackupDirectory { path: String },
+    /// Backups in an S3-compatible store.
+    S3 {
+        /// `https://server/bucket`, perhaps followed by a prefix.
+        url: String,
+        region: String,
+        /// Contains the access key and the secret key.
+        secret: SecretRef,
+    },
+}
+
+impl PoolKind {
+    /// Name in the API and in output.
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Local | Self::Directory { .. } => "directory",
+            Self::SharedDirectory { .. } => "shared-directory",
+            Self::LvmThin { .. } => "lvm-thin",
+            Self::Block { .. } => "block",
+            Self::BackupDirectory { .. } => "backup-directory",
+            Self::S3 { .. } => "s3",
+        }
+    }
+
+    /// Whether all hosts that have the pool see the same data.
+    pub const fn is_shared(&self) -> bool {
+        match self {
+            Self::Local | Self::Directory { .. } | Self::LvmThin { .. } => false,
+            Self::SharedDirectory { .. } | Self::Block { .. } | Self::BackupDirectory { .. } | Self::S3 { .. } => true,
+        }
+    }
+
+    /// Whether its disks are qcow2 files, which can be overlays on an image.
+    pub const fn has_overlays(&self) -> bool {
+        matches!(self, Self::Local | Self::Directory { .. } | Self::SharedDirectory { .. })
+    }
+
+    /// Whether it stores backups, which no VM can use as a disk.
+    pub const fn is_for_backups(&self) -> bool {
+        matches!(self, Self::BackupDirectory { .. } | Self::S3 { .. })
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PoolSpec {
+    pub kind: PoolKind,
+    /// The sizes of all disks together may be this many percent of the capacity.
+    pub overcommit_percent: u32,
+}
+
+impl PoolSpec {
+    /// Most boot disks use a small part of their size, because their image holds the rest.
+    pub const DEFAULT_OVERCOMMIT_PERCENT: u32 = 400;
+    pub const MAX_OVERCOMMIT_PERCENT: u32 = 10_000;
+    /// A pool with less free space takes no new disks. The rest is for the guests that write to it already.
+    pub const MIN_FREE_PERCENT: u64 = 5;
+
+    /// Total size of the disks that a pool of this capacity takes.
+    pub const fn bookable(&self, capacity: Bytes) -> Bytes {
+        Bytes(capacity.0.saturating_mul(self.overcommit_percent as u64) / 100)
+    }
+}
+
+/// A pool in the replicated state. It belongs to no project.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Pool {
+    pub meta: Meta,
+    pub spec: PoolSpec,
+    /// Whether a host has written the marker of a shared pool. That happens once, so that an empty mount point is never
+    /// taken for the pool.
+    pub is_initialised: bool,
+}
+
+impl Pool {
+    /// The built-in pool, until an operator changes it.
+    pub fn local() -> &'static Self {
+        static LOCAL: LazyLock<Pool> = LazyLock::new(|| {
+            let name = "local".parse().expect("the name of the built-in pool is valid");
+            let uid = "pool-local".parse().expect("the UID of the built-in pool is valid");
+            Pool {
+                meta: Meta::new(Name::default_project(), name, uid, Timestamp::default()),
+                spec: PoolSpec { kind: PoolKind::Local, overcommit_percent: PoolSpec::DEFAULT_OVERCOMMIT_PERCENT },
+                is_initialised: true,
+            }
+        });
+        &LOCAL
+    }
+
+    pub fn local_name() -> Name {
+        Self::local().meta.name.clone()
+    }
+
+    pub fn to_ref(&self) -> PoolRef {
+        PoolRef { uid: self.meta.uid, name: self.meta.name.clone(), kind: self.spec.kind.clone() }
+    }
+}
+
+/// What a host needs to open a pool.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PoolRef {
+    /// Part of the name of the pool's marker.
+    pub uid: Uid,
+    pub name: Name,
+    pub kind: PoolKind,
+}
+
+/// What a host found out about a pool by trying it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PoolCapabilities {
+    /// Such as `xfs` or `nfs`; empty for a pool without one.
+    pub file_system: String,
+    /// Whether a copy can share its blocks with the original.
+    pub reflink: bool,
+    /// Whether only written blocks take space.
+    pub thin: bool,
+    pub direct_io: bool,
+}
+
+/// A pool as one host sees it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PoolOnHost {
+    Ready {
+        /// The capacity is 0 if the store does not tell it.
+        space: StoragePool,
+        capabilities: PoolCapabilities,
+        /// The LUNs of a block pool that this host can reach, with their sizes.
+        devices: Vec<(String, Bytes)>,
+    },
+    Unavailable {
+        /// A sentence with cause and remedy.
+        reason: String,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StorageClassSpec {
+    pub pool: Name,
+    /// Whether volumes and boot disks that name no class get this one. At most one class is the default.
+    pub is_default: bool,
+    /// Maximum size of a volume; none: no limit of its own.
+    pub max_size: Option<Bytes>,
+    /// I/O limits of new volumes that have none.
+    pub limits: IoLimits,
+}
+
+/// A storage class in the replicated state. It belongs to no project.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StorageClass {
+    pub meta: Meta,
+    pub spec: StorageClassSpec,
+}

@@ -1,0 +1,62 @@
+//! Snapshots: the data of a volume, or of all disks of a VM, at one moment. A backup is a snapshot in a backup pool.
+
+use super::{DiskFile, Provenance, SnapshotConsistency};
+use crate::vm::VmSpec;
+use crate::volume::VolumeSpec;
+use crate::{Bytes, Meta, Name, VmUid, VolumeUid};
+
+/// A snapshot in the replicated state. It stays usable when its volumes and its VM are deleted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Snapshot {
+    pub meta: Meta,
+    /// None for a snapshot of one volume.
+    pub vm: Option<SnapshotVm>,
+    /// For a VM, the boot disk comes first.
+    pub disks: Vec<SnapshotDisk>,
+    /// None until its job has ended.
+    pub consistency: Option<SnapshotConsistency>,
+}
+
+/// The VM of a snapshot, from which another one can be made.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotVm {
+    pub uid: VmUid,
+    pub name: Name,
+    /// Without user data.
+    pub spec: VmSpec,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotDisk {
+    pub volume: VolumeUid,
+    /// Name of the volume at that time.
+    pub name: Name,
+    pub spec: VolumeSpec,
+    pub file: DiskFile,
+    /// Space that it takes; its whole size until it is written.
+    pub stored: Bytes,
+    /// None until it is written.
+    pub provenance: Option<Provenance>,
+}
+
+impl Snapshot {
+    pub const fn is_ready(&self) -> bool {
+        self.consistency.is_some()
+    }
+
+    pub fn is_backup(&self) -> bool {
+        self.disks.iter().any(|disk| disk.file.series.is_some())
+    }
+
+    /// How users name one of its disks: the boot disk of its VM is `vm/NAME`.
+    pub fn label_of(&self, disk: &SnapshotDisk) -> String {
+        match self.vm.as_ref().filter(|vm| vm.uid.0 == disk.volume.0) {
+            Some(vm) => format!("vm/{}", vm.name),
+            None => disk.name.to_string(),
+        }
+    }
+
+    pub fn stored(&self) -> Bytes {
+        self.disks.iter().fold(Bytes(0), |sum, disk| sum.saturating_add(disk.stored))
+    }
+}

@@ -1,0 +1,124 @@
+//! What controllers ask of a host's storage, and what the host answers.
+
+use ipnet::IpNet;
+
+use super::{Checksum, DiskLocation, ImageSource, JobResult, PoolRef};
+use crate::image::Sha256Digest;
+use crate::session::UserData;
+use crate::{Bytes, Millis, Name, Uid, VmUid, VolumeUid};
+
+/// Work for a host. It is sent again and again until it has a result, also to a daemon that has restarted and by a new
+/// leader, and has the same effect as if it ran once.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Task {
+    pub id: Uid,
+    pub work: Work,
+    /// Data of the secret that the image source or the S3 pool names.
+    pub secret: Option<UserData>,
+    /// Whether to end the work as soon as possible. A move that has switched to its target still succeeds.
+    pub is_cancelled: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Work {
+    /// Downloads an image or waits for its upload, converts it, and stores it under its digest.
+    Import {
+        source: ImageSource,
+        checksum: Option<Checksum>,
+        /// Sources in these subnets are refused, unless the host's configuration allows them.
+        management_subnets: Vec<IpNet>,
+    },
+    /// Copies an image from another host.
+    FetchImage { digest: Sha256Digest, from: Peer },
+    /// Removes those of these images that the host has imported or fetched itself, and that none of its disks uses.
+    RemoveImages(Vec<Sha256Digest>),
+    /// Stores the UEFI variables and the TPM state of a VM beside its boot disk. Copies of the disk include them.
+    SaveFirmware { vm: VmUid, disk: DiskLocation },
+    Copy {
+        /// The VM on this host that may be using the sources. The work begins when the VM's entry in the desired set
+        /// names this task as its job, because from then on the VM is not started.
+        vm: Option<VmUid>,
+        mode: CopyMode,
+        copies: Vec<CopyTask>,
+    },
+    /// Removes a disk, also one that was written only in part. A missing disk is no error, but a missing pool is.
+    Delete(DiskLocation),
+    /// Writes a disk with its image into one qcow2 file, which a controller can then read.
+    Export(DiskLocation),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CopyMode {
+    /// All targets have the data of one moment, and a guest keeps using the sources.
+    PointInTime {
+        /// How long the guest's file systems may stay frozen; 0: they are not frozen.
+        freeze: Millis,
+    },
+    /// A running guest switches to the target.
+    Move,
+}
+
+/// One disk to write.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CopyTask {
+    /// None: the target is filled with its image, or with zeros.
+    pub source: Option<DiskLocation>,
+    /// The volume that the source belongs to, which is its serial number in the VM.
+    pub source_volume: Option<VolumeUid>,
+    /// The other host that has the source. No guest uses it there.
+    pub from: Option<Peer>,
+    /// At least as large as the source. Its image is that of the source, or none: then it gets the image's data too.
+    pub target: DiskLocation,
+    /// Whether the target is a snapshot, which gets a checksum.
+    pub is_snapshot: bool,
+    /// For a backup: ID of the latest earlier backup of the volume in this pool.
+    pub parent: Option<Uid>,
+}
+
+/// Another host, with the permission to read one image or disk from it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Peer {
+    pub name: Name,
+    /// `address:port` of its daemon.
+    pub address: String,
+    pub ticket: Vec<u8>,
+}
+
+/// How far a task is.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Progress {
+    /// What the host is doing, such as `downloading`.
+    pub phase: String,
+    pub done: Bytes,
+    /// None if it is not known.
+    pub total: Option<Bytes>,
+    pub bytes_per_second: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TaskStatus {
+    /// Also while it waits for something that may come back, such as another host or libvirt.
+    Running(Progress),
+    Ended(JobResult),
+}
+
+/// Request to check a pool on a host.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PoolProbe {
+    pub pool: PoolRef,
+    /// Whether to write the pool's marker if it is missing. Otherwise a pool without its marker is unavailable.
+    pub may_initialise: bool,
+    /// For directories that hosts share.
+    pub proof: Option<ShareProof>,
+    /// Data of the secret of an S3 pool.
+    pub secret: Option<UserData>,
+}
+
+/// A fresh value shows that two hosts have the same directory, and not a copy of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ShareProof {
+    /// Store this value in the pool.
+    Write(Uid),
+    /// The pool is unavailable unless it has this value, which another host has just written.
+    Expect(Uid),
+}

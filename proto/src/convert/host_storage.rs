@@ -1,0 +1,447 @@
+//! Conversions of disk locations, tasks and pool probes, which controllers send to hosts.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use berth_model::host::StoragePool;
+use berth_model::image::ImageSpec;
+use berth_model::session::UserData;
+use berth_model::storage::{
+    CopiedDisk, CopyMethod, CopyMode, CopyTask, DiskFile, DiskLocation, ImageSource, ImportedImage, JobResult, Peer,
+    PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef, Progress, Provenance, SecretRef, ShareProof,
+    SnapshotConsistency, Task, TaskStatus, VmStorage, Work,
+};
+use berth_model::{Bytes, Millis};
+
+use super::{ConvertError, convert_each, convert_optional, convert_required, each_to_wire, parse_each, parse_field};
+use crate::v1;
+use crate::v1::host_copied::Consistency;
+use crate::v1::host_copy::Mode;
+use crate::v1::host_import::Source;
+use crate::v1::host_pool_probe::Proof;
+use crate::v1::host_pool_ref::Kind;
+use crate::v1::host_pool_state::State;
+use crate::v1::host_task::Work as WireWork;
+use crate::v1::host_task_status::Status;
+
+const NO_DETAILS: v1::HostNoDetails = v1::HostNoDetails {};
+
+fn to_text(value: Option<impl ToString>) -> Option<String> {
+    value.map(|value| value.to_string())
+}
+
+fn to_names(items: &[impl ToString]) -> v1::HostNames {
+    v1::HostNames { items: items.iter().map(ToString::to_string).collect() }
+}
+
+fn parse_optional<T: FromStr<Err: Display>>(text: Option<String>, field: &str) -> Result<Option<T>, ConvertError> {
+    text.map(|text| parse_field(&text, field)).transpose()
+}
+
+fn required<T>(value: Option<T>, field: &str) -> Result<T, ConvertError> {
+    value.ok_or_else(|| ConvertError::missing(field))
+}
+
+impl From<&PoolRef> for v1::HostPoolRef {
+    fn from(pool: &PoolRef) -> Self {
+        let PoolRef { uid, name, kind } = pool;
+        let kind = match kind.clone() {
+            PoolKind::Local => Kind::Local(NO_DETAILS),
+            PoolKind::Directory { path } => Kind::Directory(path),
+            PoolKind::SharedDirectory { path } => Kind::SharedDirectory(path),
+            PoolKind::LvmThin { volume_group, thin_pool } => {
+                Kind::LvmThin(v1::HostThinPool { volume_group, thin_pool })
+            }
+            PoolKind::Block { devices } => Kind::Block(v1::HostNames { items: devices }),
+            PoolKind::BackupDirectory { path } => Kind::BackupDirectory(path),
+            PoolKind::S3 { url, region, secret: SecretRef { project, name } } => Kind::S3(v1::HostBucket {
+                url,
+                region,
+                secret_project: project.to_string(),
+                secret_name: name.to_string(),
+            }),
+        };
+        Self { uid: uid.to_string(), name: name.to_string(), kind: Some(kind) }
+    }
+}
+
+impl TryFrom<v1::HostPoolRef> for PoolRef {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostPoolRef) -> Result<Self, ConvertError> {
+        let v1::HostPoolRef { uid, name, kind } = wire;
+        let kind = match required(kind, "kind")? {
+            Kind::Local(_) => PoolKind::Local,
+            Kind::Directory(path) => PoolKind::Directory { path },
+            Kind::SharedDirectory(path) => PoolKind::SharedDirectory { path },
+            Kind::LvmThin(v1::HostThinPool { volume_group, thin_pool }) => {
+                PoolKind::LvmThin { volume_group, thin_pool }
+            }
+            Kind::Block(names) => PoolKind::Block { devices: names.items },
+            Kind::BackupDirectory(path) => PoolKind::BackupDirectory { path },
+            Kind::S3(v1::HostBucket { url, region, secret_project, secret_name }) => {
+                let project = parse_field(&secret_project, "s3.secret_project")?;
+                let name = parse_field(&secret_name, "s3.secret_name")?;
+                PoolKind::S3 { url, region, secret: SecretRef { project, name } }
+            }
+        };
+        Ok(Self { uid: parse_field(&uid, "uid")?, name: parse_field(&name, "name")?, kind })
+    }
+}
+
+impl From<&DiskLocation> for v1::HostDiskLocation {
+    fn from(location: &DiskLocation) -> Self {
+        let DiskLocation { pool, file } = location;
+        let DiskFile { pool: _, host, id, device, series, size, image, is_created_on_use } = file;
+        Self {
+            pool: Some(pool.into()),
+            host: to_text(*host),
+            id: id.to_string(),
+            device: device.clone(),
+            series: to_text(*series),
+            size_bytes: size.0,
+            image: to_text(*image),
+            is_created_on_use: *is_created_on_use,
+        }
+    }
+}
+
+impl TryFrom<v1::HostDiskLocation> for DiskLocation {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostDiskLocation) -> Result<Self, ConvertError> {
+        let v1::HostDiskLocation { pool, host, id, device, series, size_bytes, image, is_created_on_use } = wire;
+        let pool: PoolRef = convert_required(pool, "pool")?;
+        let file = DiskFile {
+            pool: pool.name.clone(),
+            host: parse_optional(host, "host")?,
+            id: parse_field(&id, "id")?,
+            device,
+            series: parse_optional(series, "series")?,
+            size: Bytes(size_bytes),
+            image: parse_optional(image, "image")?,
+            is_created_on_use,
+        };
+        Ok(Self { pool, file })
+    }
+}
+
+impl From<&VmStorage> for v1::HostVmStorage {
+    fn from(storage: &VmStorage) -> Self {
+        let VmStorage { locations, job } = storage;
+        let locations = locations.iter().map(|(volume, location)| (volume.to_string(), location.into())).collect();
+        Self { locations, job: to_text(*job) }
+    }
+}
+
+impl TryFrom<v1::HostVmStorage> for VmStorage {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostVmStorage) -> Result<Self, ConvertError> {
+        let v1::HostVmStorage { locations, job } = wire;
+        let locations = locations.into_iter().map(|(volume, location)| {
+            Ok((parse_field(&volume, "locations")?, convert_required(Some(location), "locations")?))
+        });
+        Ok(Self { locations: locations.collect::<Result<_, ConvertError>>()?, job: parse_optional(job, "job")? })
+    }
+}
+
+impl From<&Peer> for v1::HostPeer {
+    fn from(peer: &Peer) -> Self {
+        let Peer { name, address, ticket } = peer.clone();
+        Self { name: name.to_string(), address, ticket }
+    }
+}
+
+impl TryFrom<v1::HostPeer> for Peer {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostPeer) -> Result<Self, ConvertError> {
+        let v1::HostPeer { name, address, ticket } = wire;
+        Ok(Self { name: parse_field(&name, "name")?, address, ticket })
+    }
+}
+
+impl From<&CopyTask> for v1::HostDiskCopy {
+    fn from(copy: &CopyTask) -> Self {
+        let CopyTask { source, source_volume, from, target, parent, is_snapshot } = copy;
+        Self {
+            source: source.as_ref().map(Into::into),
+            source_volume: to_text(*source_volume),
+            from: from.as_ref().map(Into::into),
+            target: Some(target.into()),
+            parent: to_text(*parent),
+            is_snapshot: *is_snapshot,
+        }
+    }
+}
+
+impl TryFrom<v1::HostDiskCopy> for CopyTask {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostDiskCopy) -> Result<Self, ConvertError> {
+        let v1::HostDiskCopy { source, source_volume, from, target, parent, is_snapshot } = wire;
+        Ok(Self {
+            source: convert_optional(source, "source")?,
+            source_volume: parse_optional(source_volume, "source_volume")?,
+            from: convert_optional(from, "from")?,
+            target: convert_required(target, "target")?,
+            parent: parse_optional(parent, "parent")?,
+            is_snapshot,
+        })
+    }
+}
+
+impl From<&Task> for v1::HostTask {
+    fn from(task: &Task) -> Self {
+        let Task { id, work, secret, is_cancelled } = task;
+        let work = match work {
+            Work::Import { source, checksum, management_subnets } => WireWork::Import(v1::HostImport {
+                source: Some(match source {
+                    ImageSource::Urls(urls) => Source::Urls(to_names(urls)),
+                    ImageSource::Registry(reference) => Source::Registry(reference.clone()),
+                    ImageSource::Upload { size } => Source::UploadBytes(size.0),
+                }),
+                checksum: to_text(checksum.as_ref()),
+                management_subnets: to_names(management_subnets).items,
+            }),
+            Work::FetchImage { digest, from } => {
+                WireWork::FetchImage(v1::HostFetchImage { sha256: digest.to_string(), from: Some(from.into()) })
+            }
+            Work::RemoveImages(digests) => WireWork::RemoveImages(to_names(digests)),
+            Work::SaveFirmware { vm, disk } => {
+                WireWork::SaveFirmware(v1::HostSaveFirmware { vm: vm.to_string(), disk: Some(disk.into()) })
+            }
+            Work::Copy { vm, mode, copies } => WireWork::Copy(v1::HostCopy {
+                vm: to_text(*vm),
+                mode: Some(match mode {
+                    CopyMode::PointInTime { freeze } => Mode::FreezeMs(freeze.0),
+                    CopyMode::Move => Mode::Switch(NO_DETAILS),
+                }),
+                copies: each_to_wire(copies),
+            }),
+            Work::Delete(disk) => WireWork::Delete(disk.into()),
+            Work::Export(disk) => WireWork::Export(disk.into()),
+        };
+        let secret = secret.as_ref().map(|data| data.0.clone());
+        Self { id: id.to_string(), secret, is_cancelled: *is_cancelled, work: Some(work) }
+    }
+}
+
+impl TryFrom<v1::HostTask> for Task {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostTask) -> Result<Self, ConvertError> {
+        let v1::HostTask { id, secret, is_cancelled, work } = wire;
+        let work = match required(work, "work")? {
+            WireWork::Import(v1::HostImport { source, checksum, management_subnets }) => Work::Import {
+                source: match required(source, "import.source")? {
+                    Source::Urls(urls) => ImageSource::Urls(urls.items),
+                    Source::Registry(reference) => ImageSource::Registry(reference),
+                    Source::UploadBytes(size) => ImageSource::Upload { size: Bytes(size) },
+                },
+                checksum: parse_optional(checksum, "import.checksum")?,
+                management_subnets: parse_each(&management_subnets, "import.management_subnets")?,
+            },
+            WireWork::FetchImage(v1::HostFetchImage { sha256, from }) => Work::FetchImage {
+                digest: parse_field(&sha256, "fetch_image.sha256")?,
+                from: convert_required(from, "fetch_image.from")?,
+            },
+            WireWork::RemoveImages(digests) => Work::RemoveImages(parse_each(&digests.items, "remove_images")?),
+            WireWork::SaveFirmware(v1::HostSaveFirmware { vm, disk }) => Work::SaveFirmware {
+                vm: parse_field(&vm, "save_firmware.vm")?,
+                disk: convert_required(disk, "save_firmware.disk")?,
+            },
+            WireWork::Copy(v1::HostCopy { vm, mode, copies }) => Work::Copy {
+                vm: parse_optional(vm, "copy.vm")?,
+                mode: match required(mode, "copy.mode")? {
+                    Mode::FreezeMs(freeze) => CopyMode::PointInTime { freeze: Millis(freeze) },
+                    Mode::Switch(_) => CopyMode::Move,
+                },
+                copies: convert_each(copies, "copy.copies")?,
+            },
+            WireWork::Delete(disk) => Work::Delete(convert_required(Some(disk), "delete")?),
+            WireWork::Export(disk) => Work::Export(convert_required(Some(disk), "export")?),
+        };
+        Ok(Self { id: parse_field(&id, "id")?, work, secret: secret.map(UserData), is_cancelled })
+    }
+}
+
+impl From<&CopiedDisk> for v1::HostCopiedDisk {
+    fn from(disk: &CopiedDisk) -> Self {
+        let CopiedDisk { provenance: Provenance { method, reason }, stored } = disk;
+        Self { method: method.name().into(), reason: reason.clone(), stored_bytes: stored.0 }
+    }
+}
+
+impl TryFrom<v1::HostCopiedDisk> for CopiedDisk {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostCopiedDisk) -> Result<Self, ConvertError> {
+        let v1::HostCopiedDisk { method, reason, stored_bytes } = wire;
+        let methods = [
+            CopyMethod::Blank,
+            CopyMethod::Overlay,
+            CopyMethod::Reflink,
+            CopyMethod::FullCopy,
+            CopyMethod::Incremental,
+        ];
+        let known = methods.into_iter().find(|known| known.name() == method);
+        let method = known.ok_or_else(|| ConvertError::new("method", "is unknown"))?;
+        Ok(Self { provenance: Provenance { method, reason }, stored: Bytes(stored_bytes) })
+    }
+}
+
+impl From<&TaskStatus> for v1::HostTaskStatus {
+    fn from(status: &TaskStatus) -> Self {
+        let status = match status.clone() {
+            TaskStatus::Running(Progress { phase, done, total, bytes_per_second }) => {
+                Status::Running(v1::HostProgress {
+                    phase,
+                    done_bytes: done.0,
+                    total_bytes: total.map(|total| total.0),
+                    bytes_per_second,
+                })
+            }
+            TaskStatus::Ended(JobResult::Done) => Status::Done(NO_DETAILS),
+            TaskStatus::Ended(JobResult::Imported(ImportedImage {
+                spec,
+                source_sha256,
+                source_size,
+                source_format,
+            })) => Status::Imported(v1::HostImported {
+                sha256: spec.sha256.to_string(),
+                virtual_size_bytes: spec.virtual_size.0,
+                source_sha256: source_sha256.to_string(),
+                source_size_bytes: source_size.0,
+                source_format,
+            }),
+            TaskStatus::Ended(JobResult::Copied { disks, consistency }) => Status::Copied(v1::HostCopied {
+                disks: each_to_wire(&disks),
+                consistency: Some(match consistency {
+                    SnapshotConsistency::Offline => Consistency::Offline(NO_DETAILS),
+                    SnapshotConsistency::Frozen => Consistency::Frozen(NO_DETAILS),
+                    SnapshotConsistency::Crash { reason } => Consistency::Crash(reason),
+                }),
+            }),
+            TaskStatus::Ended(JobResult::Failed { message }) => Status::Failed(message),
+        };
+        Self { status: Some(status) }
+    }
+}
+
+impl TryFrom<v1::HostTaskStatus> for TaskStatus {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostTaskStatus) -> Result<Self, ConvertError> {
+        let v1::HostTaskStatus { status } = wire;
+        Ok(match required(status, "status")? {
+            Status::Running(v1::HostProgress { phase, done_bytes, total_bytes, bytes_per_second }) => {
+                Self::Running(Progress {
+                    phase,
+                    done: Bytes(done_bytes),
+                    total: total_bytes.map(Bytes),
+                    bytes_per_second,
+                })
+            }
+            Status::Done(_) => Self::Ended(JobResult::Done),
+            Status::Imported(v1::HostImported {
+                sha256,
+                virtual_size_bytes,
+                source_sha256,
+                source_size_bytes,
+                source_format,
+            }) => Self::Ended(JobResult::Imported(ImportedImage {
+                spec: ImageSpec {
+                    sha256: parse_field(&sha256, "imported.sha256")?,
+                    virtual_size: Bytes(virtual_size_bytes),
+                },
+                source_sha256: parse_field(&source_sha256, "imported.source_sha256")?,
+                source_size: Bytes(source_size_bytes),
+                source_format,
+            })),
+            Status::Copied(v1::HostCopied { disks, consistency }) => Self::Ended(JobResult::Copied {
+                disks: convert_each(disks, "copied.disks")?,
+                consistency: match required(consistency, "copied.consistency")? {
+                    Consistency::Offline(_) => SnapshotConsistency::Offline,
+                    Consistency::Frozen(_) => SnapshotConsistency::Frozen,
+                    Consistency::Crash(reason) => SnapshotConsistency::Crash { reason },
+                },
+            }),
+            Status::Failed(message) => Self::Ended(JobResult::Failed { message }),
+        })
+    }
+}
+
+impl From<&PoolProbe> for v1::HostPoolProbe {
+    fn from(probe: &PoolProbe) -> Self {
+        let PoolProbe { pool, may_initialise, proof, secret } = probe;
+        let proof = proof.map(|proof| match proof {
+            ShareProof::Write(value) => Proof::Write(value.to_string()),
+            ShareProof::Expect(value) => Proof::Expect(value.to_string()),
+        });
+        let secret = secret.as_ref().map(|data| data.0.clone());
+        Self { pool: Some(pool.into()), may_initialise: *may_initialise, secret, proof }
+    }
+}
+
+impl TryFrom<v1::HostPoolProbe> for PoolProbe {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostPoolProbe) -> Result<Self, ConvertError> {
+        let v1::HostPoolProbe { pool, may_initialise, secret, proof } = wire;
+        let proof = match proof {
+            None => None,
+            Some(Proof::Write(value)) => Some(ShareProof::Write(parse_field(&value, "write")?)),
+            Some(Proof::Expect(value)) => Some(ShareProof::Expect(parse_field(&value, "expect")?)),
+        };
+        Ok(Self { pool: convert_required(pool, "pool")?, may_initialise, proof, secret: secret.map(UserData) })
+    }
+}
+
+impl From<&PoolOnHost> for v1::HostPoolState {
+    fn from(pool: &PoolOnHost) -> Self {
+        let state = match pool.clone() {
+            PoolOnHost::Ready { space: StoragePool { capacity, free }, capabilities, devices } => {
+                let PoolCapabilities { file_system, reflink, thin, direct_io } = capabilities;
+                let devices =
+                    devices.into_iter().map(|(name, size)| v1::HostLun { name, size_bytes: size.0 }).collect();
+                State::Ready(v1::HostReadyPool {
+                    capacity_bytes: capacity.0,
+                    free_bytes: free.0,
+                    file_system,
+                    reflink,
+                    thin,
+                    direct_io,
+                    devices,
+                })
+            }
+            PoolOnHost::Unavailable { reason } => State::Unavailable(reason),
+        };
+        Self { state: Some(state) }
+    }
+}
+
+impl TryFrom<v1::HostPoolState> for PoolOnHost {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostPoolState) -> Result<Self, ConvertError> {
+        let v1::HostPoolState { state } = wire;
+        Ok(match required(state, "state")? {
+            State::Ready(v1::HostReadyPool {
+                capacity_bytes,
+                free_bytes,
+                file_system,
+                reflink,
+                thin,
+                direct_io,
+                devices,
+            }) => Self::Ready {
+                space: StoragePool { capacity: Bytes(capacity_bytes), free: Bytes(free_bytes) },
+                capabilities: PoolCapabilities { file_system, reflink, thin, direct_io },
+                devices: devices.into_iter().map(|lun| (lun.name, Bytes(lun.size_bytes))).collect(),
+            },
+            State::Unavailable(reason) => Self::Unavailable { reason },
+        })
+    }
+}

@@ -1,0 +1,71 @@
+//! A file system that holds a pool and the images of its host becomes full.
+
+use berth_integration::{World, tiny_image};
+
+use super::guest::Guest;
+use super::{
+    assert_refused, berth, configure_images, create_vm, file_names, try_berth, wait_for_output, wait_until_no_job_runs,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn guest_pauses_while_its_pool_is_full() {
+    let world = &World::up(1).await;
+    let dir = world.host("h1").path("");
+    let on_host = |script: &str| {
+        world.lab().exec_in("h1", &["sh", "-ec", &format!("cd {}; {script}", dir.display())]).unwrap().trim().to_owned()
+    };
+    // Leaves this many KiB free.
+    let fill = |kib: u32| {
+        on_host(&format!(
+            "rm -f small/ballast; sync -f small; free=$(df --output=avail small | tail -n 1); \
+                          fallocate -l $((free - {kib}))K small/ballast"
+        ))
+    };
+    on_host(
+        "truncate -s 600M small.img; mkfs.ext4 -q -m 0 small.img; mkdir small; mount -o loop small.img small; \
+         mkdir small/pool small/images; mount --bind small/images images",
+    );
+    configure_images(world, "min_free = '1MiB'");
+    let upload = |name: &str, file: &std::path::Path| format!("image create {name} --file {}", file.display());
+    berth(world, &upload("tiny", &tiny_image().path)).await;
+    berth(world, &format!("pool create small --kind directory --path {}", dir.join("small/pool").display())).await;
+    berth(world, "volume create data --size 256MiB --class small").await;
+    berth(world, &format!("{} --volume data", create_vm("db", "h1"))).await;
+    let db = Guest::log_in(world, "db").await;
+    let device = db.device("data").await;
+    let write = |mib: u32| format!("yes | head -c {} | dd of={device} bs=1M seek=2 conv=fsync 2>/dev/null", mib << 20);
+    db.run(&write(48)).await;
+    let checksum = db.write_random("data").await;
+    let other = dir.join("other.raw");
+    std::fs::write(&other, [&[0; 510][..], &[0x55, 0xaa], &vec![1; (48 << 20) - 512]].concat()).unwrap();
+
+    // There is space to begin, but not to finish. The guest is not harmed.
+    fill(40 << 10);
+    assert_refused(world, &upload("other", &other), "BE-6040", "space").await;
+    assert_refused(world, "snapshot create first --volume data", "BE-6040", "is full").await;
+    try_berth(world, "snapshot show first").await.assert_failed(1, "BE-2002");
+    wait_until_no_job_runs(world).await;
+    assert_eq!(on_host("ls -A small/images | wc -l; ls small/pool | wc -l"), "1\n1");
+
+    // New disks are refused before a guest is affected.
+    fill(4 << 10);
+    wait_for_output(world, "pool show small --output json", "\"free\": 0").await;
+    assert_refused(world, "volume create copy --from-volume data", "BE-2032", "keeps the last 5 %").await;
+    berth(world, "volume create more --size 1MiB --class small").await;
+    assert_refused(world, "vm disk attach db more", "BE-2031", "keeps the last 5 %").await;
+
+    let make_space = async {
+        wait_for_output(world, "vm show db", "pool small is full, so volume data cannot be written").await;
+        assert!(berth(world, "vm list").await.contains("Paused"));
+        on_host("rm small/ballast");
+    };
+    let overflow = write(64);
+    tokio::join!(db.run(&overflow), make_space);
+    assert_eq!(db.checksum("data").await, checksum);
+    assert_eq!(db.run(&format!("dd if={device} bs=1M skip=65 count=1 2>/dev/null | uniq -c")).await, "524288 y");
+
+    wait_for_output(world, "vm list", "Running").await;
+    berth(world, "snapshot create first --volume data").await;
+    berth(world, &upload("other", &other)).await;
+    assert_eq!(file_names(&dir.join("volumes"), ".qcow2").len(), 1, "only the boot disk is in the built-in pool");
+}
