@@ -82,7 +82,14 @@ impl ImageService for Service {
                 let chunk = v1::HostUploadChunk { task: job.task_id().to_string(), offset, data };
                 let written =
                     self.0.storage_hosts.call(host, |mut client| async move { client.write_upload(chunk).await }).await;
-                written.map_err(|status| error::host_unavailable(&host.meta.name, &status))?.received
+                let explain = |status: Status| match status.code() {
+                    Code::FailedPrecondition | Code::InvalidArgument => {
+                        let message = format!("host {} cannot store the upload: {}", host.meta.name, status.message());
+                        to_status(Code::FailedPrecondition, "BE-6040", message, None)
+                    }
+                    _ => error::host_unavailable(&host.meta.name, &status),
+                };
+                written.map_err(explain)?.received
             }
             (Some((_, JobResult::Failed { message })), _) => {
                 return Err(to_status(Code::FailedPrecondition, "BE-6040", message.clone(), None));

@@ -26,7 +26,7 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
     match kind.clone() {
         PoolKind::Local => {}
         PoolKind::Directory { path } | PoolKind::SharedDirectory { path } | PoolKind::BackupDirectory { path } => {
-            spec.location = path
+            spec.location = path;
         }
         PoolKind::LvmThin { volume_group, thin_pool } => spec.location = format!("{volume_group}/{thin_pool}"),
         PoolKind::Block { devices } => spec.devices = devices,

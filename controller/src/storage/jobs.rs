@@ -12,6 +12,7 @@ use berth_pki::ticket::Right;
 use berth_state::Cluster;
 use berth_state::storage::StorageCommand;
 use tokio::time::sleep;
+use tonic::Status;
 
 use super::{RETRY_DELAY, StorageHosts, Workers, fresh_uid, next_change};
 
@@ -61,7 +62,8 @@ impl JobRunner {
                 return self.cancel_download(&view).await;
             };
             if let Err(error) = self.advance(&view, job).await {
-                let error = error.to_string();
+                let error =
+                    error.downcast_ref::<Status>().map_or_else(|| error.to_string(), |status| status.message().into());
                 if error != last_error {
                     tracing::warn!(job = %uid, "the job to {} waits: {error}", job.description);
                 }

@@ -214,6 +214,11 @@ fn run(context: Context<'_>) -> Result<Imported, ImportError> {
     convert::convert(context, &received)
 }
 
+/// Whether a directory has data from which an import can continue.
+pub fn can_resume(work_dir: &Path) -> bool {
+    work_dir::is_current(work_dir).unwrap_or(false)
+}
+
 /// How many bytes of an upload have arrived.
 pub fn upload_length(work_dir: &Path) -> Result<u64, ImportError> {
     Ok(if work_dir::is_current(work_dir)? { work_dir::length(&work_dir.join(SOURCE))? } else { 0 })

@@ -20,6 +20,15 @@ use super::lock;
 use super::tasks::{Entry, Tasks, Waiting};
 use crate::known_controllers::ControllersFile;
 
+#[derive(Debug)]
+pub(super) enum UploadState {
+    Open,
+    /// The work directory takes no more data.
+    Closed,
+    /// A part could not be stored, which ends the task with this message.
+    Failed(String),
+}
+
 impl Tasks {
     /// Returns `None` while an upload is incomplete.
     pub(super) fn import(
@@ -39,13 +48,16 @@ impl Tasks {
                     size <= limit,
                     "the file is larger than {limit}; if that is intended, raise images.max_size in hostd.toml"
                 );
-                let mut is_closed = lock(&entry.is_upload_closed);
+                let mut upload = lock(&entry.upload);
+                if let UploadState::Failed(message) = &*upload {
+                    bail!("{message}");
+                }
                 let received = berth_import::upload_length(&work_dir)?;
                 if received < size.0 {
                     entry.monitor.report("uploading", received, Some(size.0));
                     return Ok(None);
                 }
-                *is_closed = true;
+                *upload = UploadState::Closed;
                 Source::Upload { size: size.0 }
             }
         };
@@ -106,18 +118,25 @@ impl Tasks {
     pub fn write_upload(&self, task: Uid, offset: u64, data: &[u8]) -> Result<Option<u64>> {
         let Some(entry) = self.entry(task) else { return Ok(None) };
         let Work::Import { source: ImageSource::Upload { size }, .. } = entry.task().work else { return Ok(None) };
-        let is_closed = lock(&entry.is_upload_closed);
+        let mut upload = lock(&entry.upload);
         if let Some(JobResult::Failed { message }) = &*entry.result.borrow() {
             bail!("{message}");
         }
-        if *is_closed {
-            return Ok(Some(size.0));
+        match &*upload {
+            UploadState::Open => {}
+            UploadState::Closed => return Ok(Some(size.0)),
+            UploadState::Failed(message) => bail!("{message}"),
         }
         let work_dir = entry.work_dir(&self.config.images_dir);
         let mut received = berth_import::upload_length(&work_dir)?;
         if offset == received && !data.is_empty() {
             ensure!(received + data.len() as u64 <= size.0, "the upload is longer than the announced {} bytes", size.0);
-            received = berth_import::append_upload(&work_dir, offset, data, &self.import_settings())?;
+            received =
+                berth_import::append_upload(&work_dir, offset, data, &self.import_settings()).inspect_err(|error| {
+                    // At once, because the data may take space that guests need.
+                    *upload = UploadState::Failed(error.to_string());
+                    entry.wake.notify_one();
+                })?;
             reached("import: uploading");
             entry.monitor.report("uploading", received, Some(size.0));
         }

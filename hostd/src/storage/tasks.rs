@@ -28,6 +28,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::images::UploadState;
 use super::probe::LastProbe;
 use super::{HostStorage, lock};
 use crate::config::Config;
@@ -126,8 +127,8 @@ pub(super) struct Entry {
     pub(super) wake: Notify,
     pub(super) result: watch::Sender<Option<JobResult>>,
     pub(super) export_digest: OnceLock<Sha256Digest>,
-    /// Whether the work directory takes no more uploads. Locked while it gets one.
-    pub(super) is_upload_closed: Mutex<bool>,
+    /// Locked while the work directory gets a part of an upload.
+    pub(super) upload: Mutex<UploadState>,
     /// The latest request, which has the freshest tickets.
     request: Mutex<Task>,
     last_use: Mutex<Instant>,
@@ -159,7 +160,8 @@ impl Entry {
 }
 
 impl Tasks {
-    /// Also releases the guests that an earlier daemon was working on. Must be called within a tokio runtime.
+    /// Also releases the guests that an earlier daemon was working on, and removes what it wrote in vain. Must be called
+    /// within a tokio runtime.
     pub fn start(dependencies: Dependencies, credentials: Credentials, schedule_thaw: ThawScheduler) -> Arc<Self> {
         let Dependencies { storage, config, jobs } = dependencies;
         let slots = std::array::from_fn(|_| Semaphore::new(config.storage_tasks.into()));
@@ -175,6 +177,7 @@ impl Tasks {
             entries: Mutex::default(),
             slots,
         });
+        tasks.remove_unknown_files(|path| path.is_dir() && !berth_import::can_resume(path));
         tasks.recover_guests();
         let weak = Arc::downgrade(&tasks);
         tokio::spawn(async move {
@@ -223,7 +226,7 @@ impl Tasks {
                 wake: Notify::new(),
                 result: watch::Sender::new(None),
                 export_digest: OnceLock::new(),
-                is_upload_closed: Mutex::new(false),
+                upload: Mutex::new(UploadState::Open),
                 request: Mutex::new(task.clone()),
                 last_use: Mutex::new(Instant::now()),
             })
@@ -322,7 +325,7 @@ impl Tasks {
     }
 
     fn remove_work_dirs(&self, entry: &Entry) {
-        *lock(&entry.is_upload_closed) = true;
+        *lock(&entry.upload) = UploadState::Closed;
         for parent in self.work_dir_parents() {
             let _ = fs::remove_dir_all(entry.work_dir(parent)); // what is left expires
         }
@@ -336,24 +339,21 @@ impl Tasks {
             self.remove_work_dirs(&entry);
         }
         lock(&self.guest_locks).retain(|_, guest| Arc::strong_count(guest) > 1);
-        for file in self
-            .work_dir_parents()
-            .into_iter()
-            .chain([&self.config.data_dir])
-            .flat_map(fs::read_dir)
-            .flatten()
-            .flatten()
-        {
-            let task = file
-                .file_name()
-                .to_str()
-                .and_then(|name| name.strip_prefix(FILE_PREFIX)?.split('.').next()?.parse::<Uid>().ok());
-            let age = || file.metadata().ok()?.modified().ok()?.elapsed().ok();
+        let age = |path: &Path| path.metadata().ok()?.modified().ok()?.elapsed().ok();
+        self.remove_unknown_files(|path| age(path) > Some(FILE_LIFETIME));
+    }
+
+    /// Removes work directories and results of tasks that this daemon does not know.
+    fn remove_unknown_files(&self, is_useless: impl Fn(&Path) -> bool) {
+        let dirs = self.work_dir_parents().into_iter().chain([&self.config.data_dir]);
+        for path in dirs.flat_map(fs::read_dir).flatten().flatten().map(|file| file.path()) {
+            let name = path.file_stem().and_then(|name| name.to_str());
+            let task = name.and_then(|name| name.strip_prefix(FILE_PREFIX)?.parse::<Uid>().ok());
             if task.is_some_and(|task| !lock(&self.entries).contains_key(&task))
-                && age() > Some(FILE_LIFETIME)
-                && let Err(error) = fs::remove_file(file.path()).or_else(|_| fs::remove_dir_all(file.path()))
+                && is_useless(&path)
+                && let Err(error) = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path))
             {
-                tracing::warn!(path = %file.path().display(), %error, "cannot remove the files of an old task");
+                tracing::warn!(path = %path.display(), %error, "cannot remove the files of an old task");
             }
         }
     }

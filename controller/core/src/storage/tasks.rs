@@ -1,5 +1,7 @@
 //! Turns a job into work for a host.
 
+use std::net::SocketAddr;
+
 use berth_model::host::Host;
 use berth_model::storage::{
     CopyMode, CopyTask, DiskCopy, DiskFile, DiskLocation, Job, JobAction, JobResult, Peer, SnapshotConsistency, Work,
@@ -26,7 +28,8 @@ pub fn job_task<'a>(
     let mode = match &job.action {
         JobAction::Import { request, .. } => {
             let (source, checksum) = (request.source.clone(), request.checksum.clone());
-            let management_subnets = view.reserved_subnets.iter().copied().collect();
+            let hosts = view.hosts.values().filter_map(|host| Some(host.address.parse::<SocketAddr>().ok()?.ip()));
+            let management_subnets = view.reserved_subnets.iter().copied().chain(hosts.map(Into::into)).collect();
             return Some((host, Work::Import { source, checksum, management_subnets }));
         }
         JobAction::Delete { file } => return Some((host, Work::Delete(view.locate(file)?))),

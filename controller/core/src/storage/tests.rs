@@ -5,7 +5,7 @@ use std::sync::Arc;
 use berth_model::host::{Liveness, StoragePool};
 use berth_model::image::ImageOnHost;
 use berth_model::session::Report;
-use berth_model::storage::{PoolOnHost, ShareProof, Work};
+use berth_model::storage::{ImageImport, ImageSource, PoolOnHost, ShareProof, Work};
 use berth_model::testing::{IMAGE_SIZE, MachineShape, digest, full_report, host_uid, name, vm_spec, volume_uid};
 use berth_model::{Bytes, Name};
 use berth_state::Precondition;
@@ -79,6 +79,18 @@ fn shared_directory_must_show_the_value_just_written() {
     round.advance();
     assert!(!round.record_write(pool, writer, value, &PoolOnHost::Unavailable { reason: "it hangs".into() }));
     assert_eq!(round.probe(view, pool, reader), Err(PoolOnHost::Unavailable { reason: "on host h1: it hangs".into() }));
+}
+
+#[test]
+fn import_may_not_reach_other_hosts() {
+    let mut world = World::with_pools();
+    let request = ImageImport { source: ImageSource::Urls(vec!["http://a".into()]), checksum: None, secret: None };
+    world.apply_ok(StorageCommand::ImportImage { image: new_object("new"), request }.into());
+    let Some((_, Work::Import { management_subnets, .. })) = job_task(&world.cluster, world.job("new"), |_, _, _| None)
+    else {
+        panic!("the import has no task")
+    };
+    assert!(management_subnets.contains(&"10.0.0.2/32".parse().unwrap()), "{management_subnets:?}");
 }
 
 #[test]

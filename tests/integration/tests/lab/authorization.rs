@@ -186,12 +186,16 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
         row!("JobService/GetJob", Readers, GetJobRequest { project: project.clone(), name: job.clone() }),
         row!("JobService/ListJobs", Readers, ListJobsRequest { project: project.clone() }),
         row!("JobService/CancelJob", Operators, CancelJobRequest { project: project.clone(), name: job.clone() }),
-        row!("PoolService/CreatePool", ClusterAdmins, CreatePoolRequest {}),
+        row!("PoolService/CreatePool", ClusterAdmins, CreatePoolRequest { spec: Some(v1::StoragePoolSpec::default()) }),
         row!("PoolService/GetPool", ClusterReaders, GetPoolRequest { name: "local".to_owned() }),
         row!("PoolService/ListPools", ClusterReaders, ListPoolsRequest {}),
         row!("PoolService/UpdatePool", ClusterAdmins, UpdatePoolRequest { name: new() }),
         row!("PoolService/DeletePool", ClusterAdmins, DeletePoolRequest { name: new() }),
-        row!("PoolService/CreateStorageClass", ClusterOperators, CreateStorageClassRequest {}),
+        row!(
+            "PoolService/CreateStorageClass",
+            ClusterOperators,
+            CreateStorageClassRequest { spec: Some(v1::StorageClassSpec::default()) }
+        ),
         row!("PoolService/ListStorageClasses", Members, ListStorageClassesRequest {}),
         row!("PoolService/UpdateStorageClass", ClusterOperators, UpdateStorageClassRequest { name: new() }),
         row!("PoolService/DeleteStorageClass", ClusterOperators, DeleteStorageClassRequest { name: new() }),

@@ -124,8 +124,9 @@ fn deleting_vm_keeps_its_volumes() {
 }
 
 #[test]
-fn volume_pool_is_not_overbooked() {
+fn pool_is_not_overbooked_in_cluster_version_1() {
     let (mut world, host, vm, data) = world_with_volume();
+    world.cluster.info.as_mut().unwrap().version = 1;
     let mut small = MachineShape::with_cores(4).inventory();
     small.pool = StoragePool::with_rounded_free(Bytes::gib(2), Bytes::gib(2));
     world.apply_ok(report_host_command(1, full_report(small)));

@@ -14,10 +14,7 @@ use nix::unistd::Pid;
 
 use super::guest::Guest;
 use super::server::FileServer;
-use super::{
-    berth, berth_json, configure_images, create_shared_pool, create_vm, file_names, shell, try_berth,
-    wait_until_no_job_runs,
-};
+use super::{berth, berth_json, create_shared_pool, create_vm, file_names, shell, try_berth, wait_until_no_job_runs};
 
 /// All points that this test reaches, by the first part of their names.
 const POINTS: [(&str, &[&str]); 6] = [
@@ -77,7 +74,6 @@ struct Killer<'a> {
 async fn run(victim: Victim, repeats_points: bool) {
     let world = &World::up(2).await;
     let server = FileServer::start(world, fs::read(&tiny_image().path).unwrap()).await;
-    configure_images(world, &server.permission());
     let killer = Killer { world, victim, repeats_points, kills: RefCell::default() };
     for host in world.hosts() {
         fs::create_dir(killer.points_dir(&host)).unwrap();
@@ -146,7 +142,7 @@ async fn run_jobs(killer: &Killer<'_>, url: &str) {
         ("restored", false),
     ] {
         killer.complete(&format!("snapshot export {name} {}/export.qcow2 --force", dir.display()), "").await;
-        let found = shell(dir, "qemu-img convert -f qcow2 export.qcow2 raw; head -c 2M raw | sha256sum");
+        let found = shell(dir, "qemu-img convert -f qcow2 export.qcow2 raw; head -c 2M raw | md5sum");
         assert_eq!(found.trim(), checksum, "{name}");
         let numbers = shell(dir, &format!("dd if=raw skip={FIRST_SECTOR} status=none | tr -d '\\0'"));
         let count = numbers.lines().count();

@@ -4,7 +4,7 @@ use berth_integration::{World, tiny_image};
 
 use super::guest::Guest;
 use super::{
-    assert_refused, berth, configure_images, create_vm, file_names, try_berth, wait_for_output, wait_until_no_job_runs,
+    assert_refused, berth, configure_hosts, create_vm, file_names, try_berth, wait_for_output, wait_until_no_job_runs,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -22,33 +22,33 @@ async fn guest_pauses_while_its_pool_is_full() {
         ))
     };
     on_host(
-        "truncate -s 600M small.img; mkfs.ext4 -q -m 0 small.img; mkdir small; mount -o loop small.img small; \
+        "truncate -s 400M small.img; mkfs.ext4 -q -m 0 small.img; mkdir small; mount -o loop small.img small; \
          mkdir small/pool small/images; mount --bind small/images images",
     );
-    configure_images(world, "min_free = '1MiB'");
+    configure_hosts(world, "images.min_free = '1MiB'");
     let upload = |name: &str, file: &std::path::Path| format!("image create {name} --file {}", file.display());
     berth(world, &upload("tiny", &tiny_image().path)).await;
     berth(world, &format!("pool create small --kind directory --path {}", dir.join("small/pool").display())).await;
     berth(world, "volume create data --size 256MiB --class small").await;
     berth(world, &format!("{} --volume data", create_vm("db", "h1"))).await;
     let db = Guest::log_in(world, "db").await;
-    let device = db.device("data").await;
-    let write = |mib: u32| format!("yes | head -c {} | dd of={device} bs=1M seek=2 conv=fsync 2>/dev/null", mib << 20);
-    db.run(&write(48)).await;
-    let checksum = db.write_random("data").await;
+    db.write_random("data").await;
+    db.write_copies("data", 40).await;
     let other = dir.join("other.raw");
-    std::fs::write(&other, [&[0; 510][..], &[0x55, 0xaa], &vec![1; (48 << 20) - 512]].concat()).unwrap();
+    std::fs::write(&other, [&[0; 510][..], &[0x55, 0xaa], &vec![1; (28 << 20) - 512]].concat()).unwrap();
 
     // There is space to begin, but not to finish. The guest is not harmed.
-    fill(40 << 10);
+    fill(26 << 10);
     assert_refused(world, &upload("other", &other), "BE-6040", "space").await;
+    wait_until_no_job_runs(world).await;
+    fill(70 << 10);
     assert_refused(world, "snapshot create first --volume data", "BE-6040", "is full").await;
     try_berth(world, "snapshot show first").await.assert_failed(1, "BE-2002");
     wait_until_no_job_runs(world).await;
     assert_eq!(on_host("ls -A small/images | wc -l; ls small/pool | wc -l"), "1\n1");
 
     // New disks are refused before a guest is affected.
-    fill(4 << 10);
+    fill(2 << 10);
     wait_for_output(world, "pool show small --output json", "\"free\": 0").await;
     assert_refused(world, "volume create copy --from-volume data", "BE-2032", "keeps the last 5 %").await;
     berth(world, "volume create more --size 1MiB --class small").await;
@@ -59,10 +59,10 @@ async fn guest_pauses_while_its_pool_is_full() {
         assert!(berth(world, "vm list").await.contains("Paused"));
         on_host("rm small/ballast");
     };
-    let overflow = write(64);
-    tokio::join!(db.run(&overflow), make_space);
-    assert_eq!(db.checksum("data").await, checksum);
-    assert_eq!(db.run(&format!("dd if={device} bs=1M skip=65 count=1 2>/dev/null | uniq -c")).await, "524288 y");
+    let checksum = db.write_random("data").await;
+    tokio::join!(db.write_copies("data", 48), make_space);
+    let last = format!("dd if={} bs=2M skip=47 count=1 2>/dev/null | md5sum", db.device("data").await);
+    assert_eq!(db.run(&format!("echo 3 >/proc/sys/vm/drop_caches; {last}")).await, checksum);
 
     wait_for_output(world, "vm list", "Running").await;
     berth(world, "snapshot create first --volume data").await;

@@ -47,13 +47,20 @@ impl<'a> Guest<'a> {
     pub(super) async fn write_random(&self, volume: &str) -> String {
         let device = self.device(volume).await;
         let write = format!("dd if=/tmp/data of={device} bs=1M conv=fsync 2>/dev/null");
-        self.run(&format!("head -c 2097152 /dev/urandom >/tmp/data; {write} && sha256sum </tmp/data")).await
+        self.run(&format!("dd if=/dev/urandom of=/tmp/data bs=1M count=2 2>/dev/null; {write} && md5sum </tmp/data"))
+            .await
+    }
+
+    /// Overwrites the start of a volume with this many copies of the last random data.
+    pub(super) async fn write_copies(&self, volume: &str, count: u32) {
+        let write = format!("dd if=/tmp/data of={} bs=2M seek=$n conv=fsync 2>/dev/null", self.device(volume).await);
+        self.run(&format!("n=0; while [ $n -lt {count} ] && {write}; do n=$((n+1)); done; [ $n = {count} ]")).await;
     }
 
     /// The checksum of the first 2 MiB of a volume, read from the disk.
     pub(super) async fn checksum(&self, volume: &str) -> String {
         let device = self.device(volume).await;
-        self.run(&format!("echo 3 >/proc/sys/vm/drop_caches; head -c 2097152 {device} | sha256sum")).await
+        self.run(&format!("echo 3 >/proc/sys/vm/drop_caches; dd if={device} bs=1M count=2 2>/dev/null | md5sum")).await
     }
 
     async fn type_until(&self, line: &str, text: &str) -> String {

@@ -60,11 +60,11 @@ async fn create_shared_pool(world: &World, name: &str, kind: &str) -> PathBuf {
     path
 }
 
-/// Restarts all daemons with these settings in the table `images`.
-fn configure_images(world: &World, settings: &str) {
+/// Restarts all daemons with further settings.
+fn configure_hosts(world: &World, settings: &str) {
     for host in world.hosts() {
         let path = world.lab().config_path(&host).unwrap();
-        std::fs::write(&path, format!("{}\n[images]\n{settings}\n", std::fs::read_to_string(&path).unwrap())).unwrap();
+        std::fs::write(&path, format!("{settings}\n{}", std::fs::read_to_string(&path).unwrap())).unwrap();
         world.stop(&host);
         world.start(&host);
     }

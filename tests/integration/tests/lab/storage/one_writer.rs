@@ -1,7 +1,7 @@
 //! Two hosts want one volume in a shared pool (invariant: One writer per volume). Three things protect it: the
 //! replicated state, the start lease, and QEMU's lock on the file. Each is tested while the others have no effect.
 
-use berth_integration::{World, request};
+use berth_integration::{World, request, wait_until};
 use berth_proto::v1;
 
 use super::{berth, create_shared_pool, create_vm, wait_for_output};
@@ -35,7 +35,7 @@ async fn each_protection_alone_keeps_one_writer() {
 
     // QEMU's lock: an operator wrongly confirms that the host is dead, so the state gives the volume away.
     world.lab().disconnect(first).unwrap();
-    wait_for_output(world, &format!("host show {first}"), "Lost").await;
+    wait_for_output(world, &format!("host show {first}"), "Suspect").await;
     berth(world, &format!("host confirm-dead {first} --yes-i-am-sure {first}")).await;
     for line in [format!("vm disk detach {old} data"), format!("vm disk attach {new} data"), format!("vm start {new}")]
     {
@@ -45,11 +45,14 @@ async fn each_protection_alone_keeps_one_writer() {
     assert!(qemu.is_running());
 
     // The lease: the lock ends with the first QEMU, whose host still believes that it has the volume.
+    wait_until("the first host has lost its session", DOMAIN_CHANGE_TIMEOUT, async || {
+        let log = std::fs::read_to_string(world.lab().log_path(first).unwrap()).unwrap();
+        if log.contains("did not answer 3 heartbeats") { Ok(()) } else { Err(log) }
+    })
+    .await;
     qemu.kill9();
     c1.wait_for_phase(&new, v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT * 2).await;
     berth(world, &format!("vm stop {new} --force")).await;
-    world.stop(first);
-    world.start(first);
     world.lab().reconnect(first).unwrap();
     wait_for_output(world, &format!("host show {first}"), "Alive").await;
     let log = world.lab().exec_in(first, &["cat", &format!("/var/log/libvirt/qemu/berth-{old_uid}.log")]).unwrap();

@@ -43,9 +43,9 @@ impl FileServer {
         format!("http://{}/disk.img", self.address)
     }
 
-    /// The setting that lets hosts import from it, although it is in their management network.
-    pub(super) fn permission(&self) -> String {
-        format!("allowed_sources = ['{}/32']", self.address.ip())
+    /// Its address as a list of subnets in `hostd.toml`.
+    pub(super) fn subnets(&self) -> String {
+        format!("['{}/32']", self.address.ip())
     }
 
     pub(super) fn request_count(&self) -> u32 {

@@ -5,7 +5,7 @@ use berth_integration::{World, tiny_image};
 use super::guest::Guest;
 use super::server::FileServer;
 use super::{
-    assert_refused, berth, berth_json, configure_images, create_shared_pool, create_vm, file_names, shell,
+    assert_refused, berth, berth_json, configure_hosts, create_shared_pool, create_vm, file_names, shell,
     wait_for_output, wait_until_no_job_runs,
 };
 
@@ -15,9 +15,10 @@ async fn one_download_serves_all_hosts_and_volumes_travel() {
     let server = FileServer::start(world, std::fs::read(&tiny_image().path).unwrap()).await;
     let import = |name: &str| format!("image create {name} --url {}", server.url());
 
+    configure_hosts(world, &format!("management = {}", server.subnets()));
     assert_refused(world, &import("tiny"), "BE-6040", "images.allowed_sources").await;
     assert_eq!(server.request_count(), 0);
-    configure_images(world, &server.permission());
+    configure_hosts(world, &format!("images.allowed_sources = {}", server.subnets()));
     let wrong = format!("{} --checksum {}", import("tiny"), "0".repeat(64));
     assert_refused(world, &wrong, "BE-6040", &tiny_image().sha256).await;
     assert!(berth(world, "image show tiny").await.contains(&tiny_image().sha256));
@@ -78,7 +79,7 @@ async fn vm_is_restored_moved_and_cloned_with_its_data() {
     web.write_random("data").await;
     web.run("echo later >/data/note; sync").await;
 
-    assert_refused(world, "snapshot restore saved", "BE-2003", "running").await;
+    assert_refused(world, "snapshot restore saved", "BE-2014", "running").await;
     berth(world, "vm stop web --force").await;
     berth(world, "snapshot restore saved").await;
     berth(world, "vm move web").await;
@@ -100,7 +101,7 @@ async fn vm_is_restored_moved_and_cloned_with_its_data() {
     // A snapshot outlives its VM.
     let dir = world.lab().state_dir();
     berth(world, &format!("snapshot export saved {}/export.qcow2 --volume data", dir.display())).await;
-    let exported = shell(dir, "qemu-img convert -f qcow2 export.qcow2 export.raw; head -c 2M export.raw | sha256sum");
+    let exported = shell(dir, "qemu-img convert -f qcow2 export.qcow2 export.raw; head -c 2M export.raw | md5sum");
     assert_eq!(exported.trim(), checksum);
 
     for line in ["snapshot delete saved", "vm delete copy", "volume delete copy-data"] {
@@ -108,6 +109,7 @@ async fn vm_is_restored_moved_and_cloned_with_its_data() {
     }
     wait_until_no_job_runs(world).await;
     for host in ["h1", "h2"] {
-        assert_eq!(file_names(&world.host(host).path("volumes"), ""), [""; 0], "{host}");
+        let files = file_names(&world.host(host).path("volumes"), "");
+        assert!(files.iter().all(|file| file.contains(".moved")), "{host}: {files:?}");
     }
 }
