@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use berth_model::host::Host;
-use berth_model::image::ImageOnHost;
+use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::vm::{SmtPolicy, Vm};
 use berth_model::{HostUid, Name};
 
@@ -72,7 +72,7 @@ struct ScoreKey {
     /// Whether the key is exact. Otherwise it is a lower bound of the exact key.
     is_exact: bool,
     row: usize,
-    /// Known only in an exact key.
+    /// Already a part of `tie_break_values`.
     must_fetch_image: bool,
 }
 
@@ -146,7 +146,7 @@ pub(crate) fn choose_host(
     if index.view.unfenced_reason(vm.uid()).is_some() {
         return None;
     }
-    let mut look = HostSearch::new(index, ask, mode)?;
+    let mut look = HostSearch::new(index, vm, ask, mode)?;
     let mut unseen = index.emptiest_first().peekable();
     let mut heap: BinaryHeap<Reverse<ScoreKey>> = BinaryHeap::new();
     let mut berths = BTreeMap::new();
@@ -174,6 +174,8 @@ pub(crate) fn choose_host(
 struct HostSearch<'a> {
     index: &'a PlannerIndex,
     prepared_vm: &'a PreparedVm<'a>,
+    /// The images that the VM needs.
+    images: Vec<Sha256Digest>,
     tie_breaker: TieBreaker,
     host_fits: &'a [HostFit],
     /// Needs of the VM on hosts of the class that was seen last.
@@ -188,7 +190,7 @@ struct HostSearch<'a> {
 
 impl<'a> HostSearch<'a> {
     /// None if there is no host, or if the rules exclude all topology domains.
-    fn new(index: &'a PlannerIndex, ask: &'a PreparedVm<'a>, mode: TieBreaker) -> Option<Self> {
+    fn new(index: &'a PlannerIndex, vm: &Vm, ask: &'a PreparedVm<'a>, mode: TieBreaker) -> Option<Self> {
         let PreparedVm { demand, equivalence_class: shape, rules } = ask;
         let shape = index.equivalence_class_at(*shape);
         let cost = rules.min_cost()?;
@@ -215,6 +217,7 @@ impl<'a> HostSearch<'a> {
         Some(Self {
             index,
             prepared_vm: ask,
+            images: index.view.required_images(vm).map(|image| image.sha256).collect(),
             tie_breaker: mode,
             host_fits: &shape.host_fits,
             class_demand: of_sort,
@@ -256,6 +259,8 @@ impl<'a> HostSearch<'a> {
         }
         let cost = rules.cost(index, row)?;
         let (nodes, caches) = min_nodes_and_caches(demand, brief, pages);
+        // Known here, so that a new image does not make the search allocate on every host.
+        let must_fetch_image = self.images.iter().any(|image| !index.rows[row].host.images.contains_key(image));
         Some(ScoreKey {
             untolerated_taints: standing.untolerated_taints,
             skew: cost.skew,
@@ -265,12 +270,12 @@ impl<'a> HostSearch<'a> {
             tie_break_values: tie_break_values(
                 self.tie_breaker,
                 brief.vm_count,
-                false,
+                must_fetch_image,
                 brief.free_shared_cpu.saturating_sub(taken),
             ),
             name_rank: index.name_ranks[row],
             is_exact: false,
-            must_fetch_image: false,
+            must_fetch_image,
             row,
         })
     }

@@ -96,6 +96,22 @@ fn smaller_of_equally_filled_hosts_is_preferred() {
 }
 
 #[test]
+fn host_with_the_image_is_preferred_but_not_required() {
+    let mut world = World::with_pools();
+    let lose_image =
+        |host| report_host_command(host, Report { number: 2, images: vec![(digest(1), None)], ..Report::default() });
+    world.apply_ok(lose_image(1));
+    let vms = [1, 2].map(|number| world.add_vm(number, vm_spec(1, Bytes::mib(64))));
+    plan_and_apply(&mut world);
+    assert_eq!(vms.map(|vm| host_of(&world, vm)), [host_uid(2), host_uid(1)]);
+
+    world.apply_ok(lose_image(2));
+    let waiting = world.add_vm(3, vm_spec(1, Bytes::mib(64)));
+    plan_and_apply(&mut world);
+    assert_eq!(world.current_vm(waiting).assignment, None, "no host could fetch the image");
+}
+
+#[test]
 fn older_vm_is_placed_first() {
     let mut world = World::new();
     let first = world.add_vm(7, vm_spec(4, Bytes::mib(128)));

@@ -22,7 +22,7 @@ const SET_UP: &str = "
     ln -sf /dev/vda /dev/disk/by-id/root
     mount -t tmpfs tmpfs /srv/export
     mount -t nfsd nfsd /proc/fs/nfsd
-    exports -o rw,no_root_squash,fsid=0 127.0.0.1:/srv/export
+    exportfs -o rw,no_root_squash,fsid=0 127.0.0.1:/srv/export
     rpc.mountd -N 3 > /dev/null 2>&1
     rpc.nfsd -N 3 --grace-time 10 --lease-time 10
     mount -t nfs4 127.0.0.1:/ /mnt/nfs";
