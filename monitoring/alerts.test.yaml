@@ -126,6 +126,18 @@ tests:
               runbook: docs/runbooks/BerthOrphans.md
   - interval: 1m
     input_series:
+      - { series: 'berth_pool_used_percent{instance="c1:7442",job="berth-controller",pool="nfs"}', values: '91x10' }
+      - { series: 'berth_pool_used_percent{instance="c1:7442",job="berth-controller",pool="local"}', values: '80x10' }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: BerthPoolNearlyFull
+        exp_alerts:
+          - exp_labels: { severity: warning, pool: nfs }
+            exp_annotations:
+              summary: 'Pool nfs is nearly full'
+              runbook: docs/runbooks/BerthPoolNearlyFull.md
+  - interval: 1m
+    input_series:
       - { series: 'up{instance="h1:7443",job="berth-hostd"}', values: '0x10' }
     alert_rule_test:
       - eval_time: 6m

@@ -91,6 +91,14 @@ groups:
         annotations:
           summary: 'Hosts run orphans: VMs that the cluster does not know'
           runbook: docs/runbooks/BerthOrphans.md
+      - alert: BerthPoolNearlyFull
+        expr: 'max by (pool) (berth_pool_used_percent) >= 90'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Pool {{ $labels.pool }} is nearly full'
+          runbook: docs/runbooks/BerthPoolNearlyFull.md
   - name: berth-hosts
     rules:
       - alert: BerthHostDaemonDown

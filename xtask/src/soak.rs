@@ -58,7 +58,7 @@ enum Part {
     Life,
     /// Run slow guest tests: Debian with user data, the maximum of devices, device passthrough on an emulated host. Needs root
     Guests,
-    /// Kill daemon, leader and converter at each step of each storage job; use LVM, LUNs and NFS on an emulated host. Needs root
+    /// Fill a pool, kill processes at each step of each job, and use LVM, LUNs and NFS on emulated hosts. Needs root
     Storage,
     /// Install with cargo from git, and as Debian packages on emulated servers with systemd, as the manual says. Needs root
     Install,
@@ -188,6 +188,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::integration_tests("pass-through", "binary(metal)"),
         ],
         Part::Storage => vec![
+            Phase::integration_tests("full pool", "test(/^storage::full_pool::/)"),
             Phase::integration_tests("killed daemon", "test(each_job_survives_daemon)"),
             Phase::integration_tests("killed leader", "test(each_job_survives_leader)"),
             Phase::integration_tests("killed converter", "test(each_job_survives_converter)"),

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use berth_model::host::Liveness;
+use berth_model::storage::Pool;
 use berth_model::vm::VmPhase;
-use berth_model::{Millis, Timestamp};
+use berth_model::{Millis, Name, Timestamp};
 use berth_state::Cluster;
 
 use crate::handle::Control;
@@ -24,6 +25,8 @@ pub struct ClusterMetrics {
     pub orphans: u64,
     /// Longest time that a pending VM has waited for a host.
     pub longest_wait: Millis,
+    /// Used space of each pool on the host where it is fullest; 0 if no host knows its size.
+    pub pool_used_percent: BTreeMap<Name, u64>,
 }
 
 const PHASES: [VmPhase; 10] = [
@@ -51,6 +54,7 @@ impl ClusterMetrics {
             overbooked_hosts: 0,
             orphans: 0,
             longest_wait: Millis::default(),
+            pool_used_percent: view.pools().map(|pool| (pool.meta.name.clone(), used_percent(view, pool))).collect(),
         };
         for vm in view.vms.values() {
             let phase = status::phase_of(view, vm);
@@ -70,6 +74,15 @@ impl ClusterMetrics {
         }
         figures
     }
+}
+
+fn used_percent(view: &Cluster, pool: &Pool) -> u64 {
+    let alive = view.hosts.values().filter(|host| host.liveness == Liveness::Alive);
+    let spaces = alive.filter_map(|host| view.pool_space(pool, host).ok());
+    spaces
+        .filter_map(|space| space.capacity.saturating_sub(space.free).0.checked_div(space.capacity.0 / 100))
+        .max()
+        .unwrap_or(0)
 }
 
 /// What this member did as the leader. Clones share their counters.
@@ -123,6 +136,14 @@ mod tests {
     use berth_state::testing::World;
 
     use super::*;
+
+    #[test]
+    fn pool_is_as_full_as_on_its_fullest_host() {
+        let mut world = World::with_pools();
+        world.note_pools(2, Bytes::gib(1));
+        let used = ClusterMetrics::of(&world.cluster, world.now).pool_used_percent;
+        assert_eq!((used["local"], used["fast"]), (0, 90));
+    }
 
     #[test]
     fn metrics_count_vms_by_phase_and_longest_wait() {

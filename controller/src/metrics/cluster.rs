@@ -36,6 +36,7 @@ impl Collector for ClusterCollector {
             overbooked_hosts: overbooked,
             orphans,
             longest_wait,
+            pool_used_percent,
         } = self.0.cluster_metrics();
         encode_counts_by_label(encoder, "berth_vms", "VMs by phase", "phase", &vms)?;
         encode_counts_by_label(
@@ -45,6 +46,8 @@ impl Collector for ClusterCollector {
             "liveness",
             &hosts,
         )?;
+        let help = "Used space of a pool, on the host where it is fullest";
+        encode_counts_by_label(encoder, "berth_pool_used_percent", help, "pool", &pool_used_percent)?;
         let sessions = u64::try_from(self.0.host_session_count()).unwrap_or(u64::MAX);
         let wait = longest_wait.0 / 1000;
         let gauges = [

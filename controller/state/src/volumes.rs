@@ -89,10 +89,13 @@ impl fmt::Display for VolumeObstacle {
             Self::PoolUnavailable { pool, reason } => write!(f, "cannot use pool {pool}: {reason}"),
             Self::PoolFull { pool, free, capacity } => write!(
                 f,
-                "has only {free} of {capacity} free in pool {pool}, and keeps the last {} % for running guests",
+                "has only {} of {} free in pool {pool}, and keeps the last {} % for running guests",
+                rounded(*free),
+                rounded(*capacity),
                 PoolSpec::MIN_FREE_PERCENT
             ),
             Self::PoolBooked { pool, requested, unbooked, bookable } => {
+                let (unbooked, bookable) = (rounded(*unbooked), rounded(*bookable));
                 write!(f, "has {unbooked} of {bookable} left to book in pool {pool}, but {requested} are needed")
             }
             Self::Job { description } => write!(f, "must wait for the job to {description}"),
@@ -102,6 +105,12 @@ impl fmt::Display for VolumeObstacle {
             }
         }
     }
+}
+
+/// Rounds down to whole GiB, or MiB if it is small, because the sizes of file systems are odd numbers of bytes.
+const fn rounded(size: Bytes) -> Bytes {
+    let unit = if size.0 < Bytes::gib(10).0 { Bytes::mib(1).0 } else { Bytes::gib(1).0 };
+    Bytes(size.0 / unit * unit)
 }
 
 impl Cluster {

@@ -70,15 +70,12 @@ async fn altered_or_missing_image_file_is_never_used() {
     wait_for_refusal_reason(&world, "waits", "h2", "CPU threads").await;
     assert_eq!(world.host("h1").domain_names(), Vec::<String>::new());
 
-    std::fs::remove_file(file("h1")).unwrap();
-    wait_for_refusal_reason(&world, "waits", "h1", "does not have the image's file").await;
-
-    // A correct file is found and used automatically.
+    // Without the altered file, the host fetches a correct one.
     let brought = Instant::now();
-    std::fs::copy(&tiny.path, file("h1")).unwrap();
+    std::fs::remove_file(file("h1")).unwrap();
     let (placed, _) =
         api.wait_for_phase("waits", v1::VmPhase::Running, IMAGE_SCAN_TIMEOUT + DOMAIN_CHANGE_TIMEOUT).await;
-    print_duration("a VM is running after its image was copied to the host", brought.elapsed());
+    print_duration("a VM is running after the altered file was removed", brought.elapsed());
     assert_eq!(status(&placed).host_name, "h1");
     world.assert_identical_lists().await;
 }

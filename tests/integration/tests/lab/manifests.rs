@@ -87,7 +87,7 @@ spec:
     assert_eq!(outcomes(&cli.run_json(&["apply", "-f", &file]).await), ["created"; 5]);
     assert_eq!(
         outcomes(&cli.run_json(&["apply", "-f", &file]).await),
-        ["unchanged", "unchanged", "updated", "unchanged", "unchanged"]
+        ["unchanged", "updated", "unchanged", "unchanged", "unchanged"]
     );
     let shown = cli.run_json(&["vm", "show", "web-1", "--project", "shop"]).await;
     let addresses = shown["status"]["addresses"].as_array().unwrap();

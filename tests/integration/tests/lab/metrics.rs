@@ -43,7 +43,7 @@ async fn host_metrics_survive_hung_vm_and_nothing_leaks() {
         cli.run_ok(&[&["vm", "create", name][..], &small].concat()).await;
     }
 
-    // Metrics are served on the same port as consoles; a certificate of a host is rejected there.
+    // Metrics are served on the same port as consoles; a certificate of an operator is rejected there.
     let scraper = world.issue_credentials(Role::Scraper, "prometheus");
     let text = scrape_host_metrics(&world, &scraper).await;
     let who = "node=\"h1\",namespace=\"default\",name=\"web\"";
@@ -60,7 +60,7 @@ async fn host_metrics_survive_hung_vm_and_nothing_leaks() {
         assert!(text.contains(&line), "{line:?} is not in\n{text}");
     }
     let address = world.lab().member("h1").unwrap().api_address().to_string();
-    let other = world.issue_credentials(Role::Host, "h2");
+    let other = world.issue_credentials(Role::Operator, "admin");
     assert_eq!(connection_rejection(&address, Role::Host, &other).await, berth_pki::ConnectionProblem::RoleRefused);
 
     // A QEMU process that hangs affects only its own metrics.

@@ -31,7 +31,7 @@ async fn assert_cluster_works(world: &World, [old, new]: [&Cli; 2], leader: &str
         assert_eq!(cli.run_json(&["vm", "show", "kept"]).await["metadata"]["labels"][release], round);
     }
     let [seen_by_old, seen_by_new] = [old.run_json(&["volume", "list"]).await, new.run_json(&["volume", "list"]).await];
-    assert_eq!(seen_by_old["items"], seen_by_new["items"]);
+    assert_eq!(seen_by_old["items"], without_new_keys(seen_by_new["items"].clone()));
     let written = world.api(leader).revision().await;
     for api in world.apis() {
         wait_until("each member has the changes", Duration::from_secs(20), async || match api.local_revision().await {
@@ -40,6 +40,17 @@ async fn assert_cluster_works(world: &World, [old, new]: [&Cli; 2], leader: &str
         })
         .await;
     }
+}
+
+/// A list of volumes without the keys that release 0.1 does not print.
+fn without_new_keys(mut volumes: Value) -> Value {
+    for volume in volumes.as_array_mut().unwrap() {
+        volume["status"]
+            .as_object_mut()
+            .unwrap()
+            .retain(|key, _| !["pool", "method", "methodReason"].contains(&&**key));
+    }
+    volumes
 }
 
 /// Replaces a label of the VM `kept` by the next one until `stop`. A lost change leaves a label behind. Returns the last one.
@@ -97,6 +108,8 @@ async fn cluster_of_release_0_1_is_upgraded_while_vms_run() {
     let raised = new.run_json(&["cluster", "raise-version"]).await;
     assert_eq!((&raised["clusterVersion"], &raised["previousVersion"]), (&Value::from(2), &Value::from(1)));
     assert_cluster_works(&world, [old, new], "c2", "raised").await;
+    // A disk that the old daemon created takes part in jobs.
+    new.run_ok(&["snapshot", "create", "upgraded", "--vm", "kept"]).await;
     stop.store(true, Ordering::Relaxed);
     let last = load.await.unwrap();
     println!("figure: last change during the upgrade: {last}");

@@ -1,11 +1,24 @@
 //! A file system that holds a pool and the images of its host becomes full.
 
-use berth_integration::{World, tiny_image};
+use std::ops::Range;
+
+use berth_integration::{World, tiny_image, wait_until};
 
 use super::guest::Guest;
 use super::{
-    assert_refused, berth, configure_hosts, create_vm, file_names, try_berth, wait_for_output, wait_until_no_job_runs,
+    assert_refused, berth, berth_json, configure_hosts, create_vm, file_names, try_berth, wait_for_output,
+    wait_until_no_job_runs,
 };
+use crate::DOMAIN_CHANGE_TIMEOUT;
+
+/// Waits until the leader knows that this many MiB are free in the pool.
+async fn wait_for_free_space(world: &World, mebibytes: Range<u64>) {
+    wait_until("the pool has the expected free space", DOMAIN_CHANGE_TIMEOUT, async || {
+        let space = berth_json(world, "pool show small").await["status"]["space"].clone();
+        if mebibytes.contains(&(space["freeBytes"].as_u64().unwrap() >> 20)) { Ok(()) } else { Err(space.to_string()) }
+    })
+    .await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn guest_pauses_while_its_pool_is_full() {
@@ -42,6 +55,7 @@ async fn guest_pauses_while_its_pool_is_full() {
     assert_refused(world, &upload("other", &other), "BE-6040", "space").await;
     wait_until_no_job_runs(world).await;
     fill(70 << 10);
+    wait_for_free_space(world, 50..80).await;
     assert_refused(world, "snapshot create first --volume data", "BE-6040", "is full").await;
     try_berth(world, "snapshot show first").await.assert_failed(1, "BE-2002");
     wait_until_no_job_runs(world).await;
@@ -49,7 +63,7 @@ async fn guest_pauses_while_its_pool_is_full() {
 
     // New disks are refused before a guest is affected.
     fill(2 << 10);
-    wait_for_output(world, "pool show small --output json", "\"free\": 0").await;
+    wait_for_free_space(world, 0..4).await;
     assert_refused(world, "volume create copy --from-volume data", "BE-2032", "keeps the last 5 %").await;
     berth(world, "volume create more --size 1MiB --class small").await;
     assert_refused(world, "vm disk attach db more", "BE-2031", "keeps the last 5 %").await;
@@ -65,6 +79,7 @@ async fn guest_pauses_while_its_pool_is_full() {
     assert_eq!(db.run(&format!("echo 3 >/proc/sys/vm/drop_caches; {last}")).await, checksum);
 
     wait_for_output(world, "vm list", "Running").await;
+    wait_for_free_space(world, 100..400).await;
     berth(world, "snapshot create first --volume data").await;
     berth(world, &upload("other", &other)).await;
     assert_eq!(file_names(&dir.join("volumes"), ".qcow2").len(), 1, "only the boot disk is in the built-in pool");
