@@ -178,6 +178,20 @@ impl World {
         Host::new(&self.lab, name)
     }
 
+    /// Restarts all host daemons with further settings.
+    ///
+    /// # Panics
+    /// When a daemon does not accept them.
+    pub fn configure_hosts(&self, settings: &str) {
+        for host in self.hosts() {
+            let path = self.lab.config_path(&host).expect("the host is in the lab");
+            let earlier = std::fs::read_to_string(&path).expect("the host has a configuration");
+            std::fs::write(path, format!("{settings}\n{earlier}")).expect("the configuration is writable");
+            self.stop(&host);
+            self.start(&host);
+        }
+    }
+
     /// Creates the image `tiny` without a file. Sufficient for tests in which no VM runs.
     ///
     /// # Panics

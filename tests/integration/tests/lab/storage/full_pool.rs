@@ -6,15 +6,14 @@ use berth_integration::{World, tiny_image, wait_until};
 
 use super::guest::Guest;
 use super::{
-    assert_refused, berth, berth_json, configure_hosts, create_vm, file_names, try_berth, wait_for_output,
-    wait_until_no_job_runs,
+    assert_refused, berth, berth_json, create_vm, file_names, try_berth, wait_for_output, wait_until_no_job_runs,
 };
 use crate::DOMAIN_CHANGE_TIMEOUT;
 
 /// Waits until the leader knows that this many MiB are free in the pool.
 async fn wait_for_free_space(world: &World, mebibytes: Range<u64>) {
     wait_until("the pool has the expected free space", DOMAIN_CHANGE_TIMEOUT, async || {
-        let space = berth_json(world, "pool show small").await["status"]["space"].clone();
+        let space = berth_json(world, "pool show small").await["status"].clone();
         if mebibytes.contains(&(space["freeBytes"].as_u64().unwrap() >> 20)) { Ok(()) } else { Err(space.to_string()) }
     })
     .await;
@@ -38,7 +37,7 @@ async fn guest_pauses_while_its_pool_is_full() {
         "truncate -s 400M small.img; mkfs.ext4 -q -m 0 small.img; mkdir small; mount -o loop small.img small; \
          mkdir small/pool small/images; mount --bind small/images images",
     );
-    configure_hosts(world, "images.min_free = '1MiB'");
+    world.configure_hosts("images.min_free = '1MiB'");
     let upload = |name: &str, file: &std::path::Path| format!("image create {name} --file {}", file.display());
     berth(world, &upload("tiny", &tiny_image().path)).await;
     berth(world, &format!("pool create small --kind directory --path {}", dir.join("small/pool").display())).await;

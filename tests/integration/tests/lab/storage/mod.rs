@@ -60,16 +60,6 @@ async fn create_shared_pool(world: &World, name: &str, kind: &str) -> PathBuf {
     path
 }
 
-/// Restarts all daemons with further settings.
-fn configure_hosts(world: &World, settings: &str) {
-    for host in world.hosts() {
-        let path = world.lab().config_path(&host).unwrap();
-        std::fs::write(&path, format!("{settings}\n{}", std::fs::read_to_string(&path).unwrap())).unwrap();
-        world.stop(&host);
-        world.start(&host);
-    }
-}
-
 /// Runs a script in a directory, and returns its output.
 fn shell(dir: &Path, script: &str) -> String {
     let output = Command::new("sh").args(["-ec", script]).current_dir(dir).output().unwrap();

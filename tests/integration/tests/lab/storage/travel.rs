@@ -5,8 +5,8 @@ use berth_integration::{World, tiny_image};
 use super::guest::Guest;
 use super::server::FileServer;
 use super::{
-    assert_refused, berth, berth_json, configure_hosts, create_shared_pool, create_vm, file_names, shell,
-    wait_for_output, wait_until_no_job_runs,
+    assert_refused, berth, berth_json, create_shared_pool, create_vm, file_names, shell, wait_for_output,
+    wait_until_no_job_runs,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -15,10 +15,10 @@ async fn one_download_serves_all_hosts_and_volumes_travel() {
     let server = FileServer::start(world, std::fs::read(&tiny_image().path).unwrap()).await;
     let import = |name: &str| format!("image create {name} --url {}", server.url());
 
-    configure_hosts(world, &format!("management = {}", server.subnets()));
+    world.configure_hosts(&format!("management = {}", server.subnets()));
     assert_refused(world, &import("tiny"), "BE-6040", "images.allowed_sources").await;
     assert_eq!(server.request_count(), 0);
-    configure_hosts(world, &format!("images.allowed_sources = {}", server.subnets()));
+    world.configure_hosts(&format!("images.allowed_sources = {}", server.subnets()));
     let wrong = format!("{} --checksum {}", import("tiny"), "0".repeat(64));
     assert_refused(world, &wrong, "BE-6040", &tiny_image().sha256).await;
     assert!(berth(world, "image show tiny").await.contains(&tiny_image().sha256));
