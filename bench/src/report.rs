@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Instant;
 
+use anyhow::Context as _;
 use serde::Serialize;
 
 /// Whether a higher or lower value is better.
@@ -97,6 +98,19 @@ impl Report {
         // Three decimals are more than the precision of these measurements.
         let value = (value * 1000.0).round() / 1000.0;
         self.metrics.push(Metric { bench: self.bench, name: name.into(), value, unit, better });
+    }
+
+    /// Runs the measurements on one worker thread, unless a signal ends them, and prints the result.
+    pub(crate) fn measure_and_print(
+        mut self,
+        measure: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        runtime.block_on(async {
+            let stop = berth_telemetry::shutdown_signal().context("cannot install signal handlers")?;
+            stop.run_until_cancelled(measure(&mut self)).await.context("interrupted")?
+        })?;
+        self.print()
     }
 
     /// Prints all results as lines of JSON or as a table.

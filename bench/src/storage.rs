@@ -26,6 +26,9 @@ pub(crate) struct Args {
     /// Use less data and one round, for a quick look during development
     #[arg(long)]
     quick: bool,
+    /// Number of rounds [default: 5, or 1 with --quick]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: Option<u32>,
     /// Guest image, in the format of ./x image tiny --json
     #[arg(long, env = "BERTH_IMAGE_TINY")]
     image: Image,
@@ -41,21 +44,13 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if reaper::run_as_reaper()? {
         return Ok(());
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let mut report = Report::of("storage", args.json);
-    runtime.block_on(async {
-        let stop = berth_telemetry::shutdown_signal().context("cannot install signal handlers")?;
-        tokio::select! {
-            done = measure(args, &mut report) => done,
-            () = stop.cancelled() => Err(anyhow::anyhow!("interrupted")),
-        }
-    })?;
-    report.print()
+    Report::of("storage", args.json).measure_and_print(async |report| measure(args, report).await)
 }
 
 async fn measure(args: &Args, report: &mut Report) -> Result<()> {
     // Cloud images are about half full.
     let (rounds, data_bytes) = if args.quick { (1, IMAGE_BYTES / 16) } else { (5, IMAGE_BYTES / 2) };
+    let rounds = args.rounds.unwrap_or(rounds);
     let cluster = RealCluster::up(&args.dir, HOST_MIB, &args.image).await?;
     let raw = cluster.folder().join("image.raw");
     create_image(&args.image.path, &raw, data_bytes)?;

@@ -43,16 +43,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if reaper::run_as_reaper()? {
         return Ok(());
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let mut report = Report::of("vm-start", args.json);
-    runtime.block_on(async {
-        let stop = berth_telemetry::shutdown_signal().context("cannot install signal handlers")?;
-        tokio::select! {
-            done = measure(args, &mut report) => done,
-            () = stop.cancelled() => Err(anyhow::anyhow!("interrupted")),
-        }
-    })?;
-    report.print()
+    Report::of("vm-start", args.json).measure_and_print(async |report| measure(args, report).await)
 }
 
 async fn measure(args: &Args, report: &mut Report) -> Result<()> {

@@ -31,7 +31,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Interference {
-    /// Targets of mirrors.
+    /// The files that QEMU may be mirroring disks to.
     pub(super) mirrors: Vec<PathBuf>,
     /// If the guest has switched to this disk, it needs this record before the guest may write.
     pub(super) switch: Option<(DiskLocation, Record)>,

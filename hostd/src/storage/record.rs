@@ -39,7 +39,7 @@ impl Record {
 
     pub(super) fn read(disk: &Disk) -> Result<Option<Self>> {
         let record = disk.read_sidecar(Sidecar::Record)?.map(|json| serde_json::from_slice(&json)).transpose();
-        record.map_err(|error| anyhow!("the record beside {} is damaged: {error}", disk.path.display()))
+        record.map_err(|error| anyhow!("the record of disk {} is damaged: {error}", disk.path.display()))
     }
 
     pub(super) fn write(&self, disk: &Disk) -> Result<()> {

@@ -78,7 +78,7 @@ pub struct Tasks {
     /// When the bandwidth limit allows the next bytes to another host.
     pub(super) next_transfer: Mutex<Instant>,
     pub(super) entries: Mutex<HashMap<Uid, Arc<Entry>>>,
-    /// For each [`Queue`].
+    /// Limit how many tasks of each [`Queue`] work at the same time.
     slots: [Semaphore; 5],
 }
 
@@ -117,7 +117,7 @@ impl Queue {
     }
 }
 
-/// A known task.
+/// A task that a controller has sent, with its progress or its result.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) id: Uid,

@@ -35,7 +35,7 @@ const BURST: Duration = Duration::from_millis(20);
 pub(crate) type ChunkSender = mpsc::Sender<Result<v1::HostReadChunk, Status>>;
 
 impl Tasks {
-    /// Blocks.
+    /// Blocks until the whole file is sent.
     pub(crate) fn send_image(&self, digest: Sha256Digest, chunks: &ChunkSender) -> Result<()> {
         let (size, checksum) = self.send_blocks(&File::open(self.storage.image(digest)?.path)?, chunks)?;
         send_end(chunks, size, checksum, None)

@@ -13,7 +13,8 @@ use crate::trust::TestAuthority;
 
 /// The machine runs no udev.
 const SET_UP: &str = "
-    modprobe --all dm-thin-pool sd_mod nfsd nfsv4
+    modprobe --all dm-thin-pool virtio_scsi sd_mod nfsd nfsv4
+    timeout 60 sh -c 'until [ -b /dev/sda ]; do sleep 0.1; done'
     echo 'activation { udev_sync=0 udev_rules=0 monitoring=0 } global { thin_check_executable=\"\" }' > /etc/lvm/lvm.conf
     vgcreate group /dev/vdb
     lvcreate --type thin-pool --size 200M --name thin group
@@ -30,8 +31,9 @@ const SET_UP: &str = "
 const BOOT: &str = "
     truncate -s 300M lvm
     yes | head -c 32M > lun
-    timeout 900 qemu-system-x86_64 -nodefaults -display none -no-reboot -accel tcg -cpu max -machine q35 -smp 2 -m 2G \
-        -drive if=virtio,snapshot=on,file=$image -drive if=virtio,format=raw,file=lvm \
+    timeout 900 qemu-system-x86_64 -nodefaults -display none -no-reboot -accel tcg -cpu max,la57=off -machine q35 -smp 2 -m 2G \
+        -drive if=none,id=root,snapshot=on,file=$image -device virtio-blk-pci,drive=root,bootindex=0 \
+        -drive if=none,id=lvm,format=raw,file=lvm -device virtio-blk-pci,drive=lvm \
         -device virtio-scsi-pci,addr=10 -drive if=none,id=lun,format=raw,file=lun -device scsi-hd,drive=lun \
         -virtfs local,path=given,mount_tag=given,security_model=none,readonly=on -serial file:console -serial file:output
     cat output";
