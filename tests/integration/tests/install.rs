@@ -16,6 +16,8 @@ ip address add 10.0.0.1/32 dev lo
 ln -s /given/*.deb /root
 cd /root
 trap 'journalctl --no-pager --lines 60 --unit "berth-*"; systemctl --no-pager --failed' ERR
+# Under emulation on a shared CPU, a controller can need more than the usual 30 s for an answer.
+berth() { command berth --timeout 5m "$@"; }
 wait_until() {
     for _ in $(seq 200); do
         ! "$@" > /dev/null 2>&1 || return 0
@@ -70,7 +72,6 @@ kill -0 "$qemu"
 
 /// Prepares a thin pool and a LUN, for which the manual's commands then change the unit.
 const STORAGE_PREPARATION: &str = r#"
-berth vm delete web-1
 truncate -s 1G lvm.img
 vgcreate group "$(losetup --find --show lvm.img)"
 lvcreate --type thin-pool --size 800M --name thin group
@@ -81,10 +82,11 @@ mkdir /srv/files /srv/vault
 
 /// The converter, LVM, LUNs and backups work within the restrictions of the unit.
 const STORAGE_CHECKS: &str = r"
-head -c 8M /dev/urandom > disk.raw
-mkfs.ext4 -q -E nodiscard disk.raw
+{ head -c 512 /dev/zero; head -c 8M /dev/urandom; } > disk.raw
+printf '\x55\xaa' | dd of=disk.raw bs=1 seek=510 conv=notrunc
 qemu-img convert -O vmdk disk.raw disk.vmdk
 gzip disk.vmdk
+wait_until sh -c 'berth pool show local --output json | grep fileSystem'
 berth image create disk --file disk.vmdk.gz
 berth pool create files --kind directory --path /srv/files
 berth pool create vault --kind backup-directory --path /srv/vault
@@ -105,7 +107,7 @@ wait_until sh -c '! lvs | grep berth-'
 ";
 
 /// The five commands of the manual. The token in the `join` command is replaced by the one that the command before printed.
-fn first_cluster() -> String {
+fn first_cluster() -> Vec<String> {
     let commands = documented_commands("install.md", "The first cluster");
     assert_eq!(commands.len(), 5, "{commands:?}");
     let run = |command: &String| {
@@ -137,19 +139,20 @@ fn install_on(image: &str) {
     let scratch = tempfile::tempdir().unwrap();
     let prometheus = scratch.path().join("prometheus.yml");
     std::fs::write(&prometheus, documented_prometheus_config()).unwrap();
-    let script = [PREPARATION, &first_cluster(), QUICK_CHECKS, SLOW_CHECKS].concat();
+    let script = [PREPARATION, &first_cluster().concat(), QUICK_CHECKS, SLOW_CHECKS].concat();
     run_on_server(image, &script, &[packages(), vec![prometheus]].concat());
 }
 
 #[test]
 fn five_commands_start_a_vm_under_systemd() {
-    run_on_server("server-13", &[PREPARATION, &first_cluster(), QUICK_CHECKS].concat(), &packages());
+    run_on_server("server-13", &[PREPARATION, &first_cluster().concat(), QUICK_CHECKS].concat(), &packages());
 }
 
 #[test]
 fn pools_and_imports_work_under_systemd() {
     let allow_devices = documented_commands("pools.md", "Kinds").join("\n");
-    let script = [PREPARATION, &first_cluster(), STORAGE_PREPARATION, &allow_devices, STORAGE_CHECKS].concat();
+    let script =
+        [PREPARATION, &first_cluster()[..4].concat(), STORAGE_PREPARATION, &allow_devices, STORAGE_CHECKS].concat();
     run_on_server("server-13", &script, &packages());
 }
 
