@@ -281,6 +281,8 @@ pub(crate) const fn rejection_name(why: &Rejection) -> &'static str {
         Rejection::TokenRefused { .. } => "TokenRefused",
         Rejection::AuthorityUnchanged { .. } => "AuthorityStays",
         Rejection::SealedWithOldKey => "SealedBefore",
+        Rejection::StorageRefused { .. } => "StorageRefused",
+        Rejection::JobRunning { .. } => "JobRunning",
     }
 }
 
