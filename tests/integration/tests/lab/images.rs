@@ -46,7 +46,8 @@ async fn altered_or_missing_image_file_is_never_used() {
         world.start(&host);
     }
     let path = tiny.path.display().to_string();
-    cli.run_ok(&["image", "create", "tiny", "--file", &path]).await;
+    // An upload may go to h1, and would replace its file with a correct one.
+    cli.run_ok(&["image", "create", "tiny", "--file", &path, "--no-upload"]).await;
 
     // The status of the host and of the image show the rejected file.
     world.wait_for_verified_image("h2", &tiny.sha256).await;
