@@ -83,6 +83,8 @@ pub(crate) struct CertificateParams<'a> {
     pub(crate) identity: &'a Identity,
     /// Address of a controller or host, for clients that check names.
     pub(crate) address: Option<&'a str>,
+    /// More addresses, which a controller shares with the others.
+    pub(crate) shared_addresses: &'a [String],
     /// Certificate signing request, with the public key of the owner.
     pub(crate) request: &'a [u8],
     pub(crate) validity: Validity,
@@ -107,8 +109,10 @@ pub(crate) fn issue_with_authority(
     view: &Cluster,
     wanted: &CertificateParams<'_>,
 ) -> Result<(String, String), IssueError> {
-    let &CertificateParams { identity: who, address, request, validity, issued_at_revision: epoch } = wanted;
-    let names = address.map(|at| San::for_server(who.name(), at)).unwrap_or_default();
+    let &CertificateParams { identity: who, address, shared_addresses, request, validity, issued_at_revision: epoch } =
+        wanted;
+    let mut names = address.map(|at| San::for_server(who.name(), at)).unwrap_or_default();
+    names.extend(shared_addresses.iter().map(|shared| San::from_address(shared)));
     let mut certificate = authority.issue_for_request(request, who, &names, validity, epoch.0)?;
     let held = view.authority.as_ref();
     certificate.push_str(&held.map(|held| held.cross_signed_chain()).unwrap_or_default());
@@ -271,8 +275,13 @@ pub(crate) async fn wait_until_caught_up(control: &Control) {
     }
 }
 
-/// Trusts the cluster's authorities, and renews this member's own certificate when it is time.
-pub(crate) async fn maintain_own_certificate(control: Control, credentials: Credentials, address: String) {
+/// Trusts the cluster's authorities, and renews this member's own certificate when it is time, or when it lacks one of the
+/// shared addresses. `addresses` are its own and those.
+pub(crate) async fn maintain_own_certificate(
+    control: Control,
+    credentials: Credentials,
+    addresses: (String, Vec<String>),
+) {
     let mut seen = None;
     // A member that has just started does not know the current state yet.
     while let Some(held) = wait_for_authority_change(&control, seen.as_ref()).await {
@@ -287,12 +296,13 @@ pub(crate) async fn maintain_own_certificate(control: Control, credentials: Cred
                 }
             });
         seen = Some(held);
-        if follows && !credentials.needs_renewal(SystemTime::now()) {
+        let has_all_names = addresses.1.iter().all(|shared| credentials.is_valid_at(shared));
+        if follows && has_all_names && !credentials.needs_renewal(SystemTime::now()) {
             continue;
         }
         let view = control.applied_state();
-        let (credentials, control, address) = (credentials.clone(), control.clone(), address.clone());
-        let renewed = tokio::task::spawn_blocking(move || renew(&control, &view, &credentials, &address)).await;
+        let (credentials, control, addresses) = (credentials.clone(), control.clone(), addresses.clone());
+        let renewed = tokio::task::spawn_blocking(move || renew(&control, &view, &credentials, &addresses)).await;
         match renewed.context("the renewal panicked").flatten() {
             Ok(()) => tracing::info!("renewed the certificate of this controller"),
             Err(error) => {
@@ -315,11 +325,17 @@ async fn wait_for_authority_change(
     }
 }
 
-fn renew(control: &Control, view: &Arc<Cluster>, credentials: &Credentials, address: &str) -> anyhow::Result<()> {
+fn renew(
+    control: &Control,
+    view: &Arc<Cluster>,
+    credentials: &Credentials,
+    (address, shared_addresses): &(String, Vec<String>),
+) -> anyhow::Result<()> {
     let request = CertificateRequest::generate()?;
     let wanted = CertificateParams {
         identity: credentials.identity(),
         address: Some(address),
+        shared_addresses,
         request: request.der(),
         validity: default_validity(Role::Controller),
         issued_at_revision: view.revision,

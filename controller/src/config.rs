@@ -4,6 +4,7 @@
 
 mod login;
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -32,6 +33,10 @@ pub struct Config {
     pub raft_listen: String,
     /// Address under which operators and hosts reach this controller, if it differs from `api_listen`. Default `api_listen`.
     pub api_address: Option<String>,
+    /// DNS names and addresses that lead to any controller, for clients of the Kubernetes API, which know only one address; the
+    /// same on every controller. Each is `name` or `name:port`, and is put into this controller's certificate.
+    #[serde(default)]
+    pub api_names: Vec<String>,
     /// Address under which other controllers reach this controller, if it differs from `raft_listen`. Default `raft_listen`.
     pub raft_address: Option<String>,
     /// Address on which metrics are served, as `address:port`. Without it, no metrics are served.
@@ -104,6 +109,27 @@ impl Config {
             .map_err(|error| anyhow::Error::msg(berth_model::text::explain_parse_error(&error.to_string(), text)))
     }
 
+    /// The `api_names`, each with a port.
+    pub fn shared_addresses(&self) -> Vec<String> {
+        let port = self.api_address().rsplit_once(':').map_or("", |(_, port)| port);
+        let with_port = |name: &String| match name.parse() {
+            Ok(IpAddr::V6(address)) => format!("[{address}]:{port}"),
+            _ if name.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']')) => name.clone(),
+            _ => format!("{name}:{port}"),
+        };
+        self.api_names.iter().map(|name| with_port(&name.trim().to_ascii_lowercase())).collect()
+    }
+
+    fn check_api_names(&self) -> anyhow::Result<()> {
+        for (name, address) in self.api_names.iter().zip(self.shared_addresses()) {
+            let (host, port) = address.rsplit_once(':').unwrap_or_default();
+            let is_dns_name = host.split('.').all(|label| label.parse::<Name>().is_ok());
+            let is_valid = address.parse::<SocketAddr>().is_ok() || is_dns_name && port.parse::<u16>().is_ok();
+            ensure!(is_valid, "`api_names` has {name:?}; write a DNS name or an IP address, with or without a port");
+        }
+        Ok(())
+    }
+
     /// Rejects values with which the controller cannot start.
     fn check_paths_and_ports(&self) -> anyhow::Result<()> {
         let Tls { ca, cert, key } = &self.tls;
@@ -128,6 +154,7 @@ impl Config {
 
     fn check(&self) -> anyhow::Result<()> {
         self.check_paths_and_ports()?;
+        self.check_api_names()?;
         self.login.as_ref().map_or(Ok(()), OidcConfig::check)?;
         let Some(bootstrap) = &self.bootstrap else {
             ensure!(

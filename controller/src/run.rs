@@ -55,7 +55,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let (publisher, views) = Publisher::new();
     let key = SealingKeyFile::load(config.sealing_key.clone(), views.cluster.clone())
         .with_context(|| format!("cannot load the sealing key {}", config.sealing_key.display()))?;
-    let halt = Halt::new();
+    let (halt, journal) = (Halt::new(), berth_kube::Journal::default());
     let links = Arc::new(TlsConnector(credentials.clone()));
     let mut options = berth_raft::Options::new(config.id(), &config.data_dir, config.bootstrap_members(), links);
     options.max_payload_bytes = MAX_LOG_ENTRY_BYTES;
@@ -65,12 +65,14 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         let (address, door) =
             (config.raft_listen.clone(), credentials.acceptor_config(AllowedRoles::only([Role::Controller])));
         let (halt, commands) = (halt.clone(), metrics.register(metrics::register_applied_commands));
-        let stop = raft_stop.clone().cancelled_owned();
+        let (stop, journal) = (raft_stop.clone().cancelled_owned(), journal.clone());
         async move {
             let listener = bind(&address).await?;
             // The process survives a failure of its disk: it reports the error, and takes part again when there is space.
             let machine = move || {
-                ClusterStateMachine::new(publisher.clone(), halt.clone()).with_command_counter(commands.clone())
+                ClusterStateMachine::new(publisher.clone(), halt.clone())
+                    .with_journal(journal.clone())
+                    .with_command_counter(commands.clone())
             };
             let (log, service) = berth_raft::open_supervised(options, machine).await?;
             let limits = AcceptLimits { max_handshakes: MAX_PEER_HANDSHAKES, ..AcceptLimits::default() };
@@ -94,8 +96,8 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     if first.is_some_and(|member| member.id == config.id()) {
         tokio::spawn(packaged_images::register(control.clone()));
     }
-    let address = config.api_address().to_owned();
-    let renewing = tokio::spawn(authority::maintain_own_certificate(control.clone(), credentials.clone(), address));
+    let addresses = (config.api_address().to_owned(), config.shared_addresses());
+    let renewing = tokio::spawn(authority::maintain_own_certificate(control.clone(), credentials.clone(), addresses));
 
     let peers = PeerConnector::new(credentials.clone());
     let storage_hosts = crate::storage::StorageHosts::new(peers.clone());
@@ -119,7 +121,8 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     .context("cannot start the thread that writes the access log")?;
     let logins = config.login.as_ref().map(OidcLogin::start).transpose()?;
     let pulse = LoopMonitor::default();
-    let clients = berth_pki::accept_any(api, credentials.acceptor_config_with_anonymous(), AcceptLimits::default());
+    let clients =
+        berth_pki::accept_any(api, credentials.acceptor_config_with_anonymous().with_http1(), AcceptLimits::default());
     let shared = grpc::ServiceContext {
         storage_hosts,
         cluster_handle: control,
@@ -131,6 +134,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         credentials,
         updates_dir: config.data_dir.join(berth_raft::EXTRA_DIR).join("updates"),
         own_member: config.own_member(),
+        shared_addresses: config.shared_addresses(),
         store_limit,
         health: health::watch_log_health(log.clone(), shutdown.clone(), pulse.clone()),
         request_counter: RequestMetricsLayer(metrics.register(ApiMetrics::new)),
@@ -138,7 +142,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     };
     tracing::info!(name = %config.name, api = config.api_listen, raft = config.raft_listen, "controller is up");
     supervisor::notify_ready(vec![("log", pulse)]);
-    let serving = grpc::serve(shared, clients);
+    let serving = grpc::serve(shared, journal, clients);
     tokio::pin!(serving);
     let outcome = tokio::select! {
         ended = &mut serving => ended.context("the API stopped"),

@@ -4,6 +4,7 @@
 use std::io::{Read, Write};
 
 use berth_control::Publisher;
+use berth_kube::Journal;
 use berth_raft::{BoxError, Entry, StateMachine};
 use berth_state::{Cluster, apply, record};
 use bytes::Bytes;
@@ -15,13 +16,25 @@ use crate::divergence::Halt;
 pub(crate) struct ClusterStateMachine {
     cluster: Cluster,
     publisher: Publisher,
+    journal: Journal,
     halt: Halt,
     applied_commands: Counter,
 }
 
 impl ClusterStateMachine {
     pub(crate) fn new(publisher: Publisher, halt: Halt) -> Self {
-        Self { cluster: Cluster::default(), publisher, halt, applied_commands: Counter::default() }
+        Self {
+            cluster: Cluster::default(),
+            publisher,
+            journal: Journal::default(),
+            halt,
+            applied_commands: Counter::default(),
+        }
+    }
+
+    /// Records all changes for the watches of the Kubernetes API.
+    pub(crate) fn with_journal(self, journal: Journal) -> Self {
+        Self { journal, ..self }
     }
 
     /// Counts every applied command with this counter.
@@ -49,6 +62,7 @@ impl StateMachine for ClusterStateMachine {
             let answer = record::encode_command_answers(&applied)
                 .unwrap_or_else(|why| panic!("the answer to log entry {} cannot be encoded: {why}", entry.index));
             answers.push(Bytes::from(answer));
+            self.journal.record(&self.cluster, &changes);
             all_changes.extend(changes);
         }
         self.publisher.publish(&self.cluster, &all_changes);
@@ -65,6 +79,7 @@ impl StateMachine for ClusterStateMachine {
 
     fn restore(&mut self, from: &mut dyn Read) -> Result<(), BoxError> {
         self.cluster = record::read_snapshot(from)?;
+        self.journal.reset(&self.cluster);
         self.publisher.publish_snapshot(&self.cluster);
         Ok(())
     }

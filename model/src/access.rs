@@ -82,12 +82,18 @@ rights! {
     NetworkDelete = "network.delete" in Project,
     /// Give VMs NICs in networks.
     NetworkUse = "network.use" in Project,
-    /// See which secrets exist. Nobody can read their data.
+    /// See which secrets of `berth secret` exist. Nobody can read their data.
     SecretRead = "secret.read" in Project,
     /// Create, replace and delete secrets.
     SecretUpdate = "secret.update" in Project,
     /// Use the data of secrets in VMs.
     SecretUse = "secret.use" in Project,
+    /// Read the Secrets of the Kubernetes API, with their data.
+    SecretReveal = "secret.reveal" in Project,
+    /// See ConfigMaps, and the instance types and preferences of a namespace.
+    ConfigRead = "config.read" in Project,
+    /// Create, change and delete these, and Events.
+    ConfigUpdate = "config.update" in Project,
     /// See the quota and the usage of a project.
     ProjectRead = "project.read" in Project,
     /// See who changed what, and objects at earlier revisions.
@@ -157,6 +163,7 @@ impl Right {
                 | Self::VolumeRead
                 | Self::NetworkRead
                 | Self::SecretRead
+                | Self::ConfigRead
                 | Self::ProjectRead
                 | Self::HistoryRead
                 | Self::MemberRead
@@ -164,6 +171,16 @@ impl Right {
                 | Self::ClusterRead
                 | Self::AccountRead
         )
+    }
+
+    /// Whether release 0.1 does not know it.
+    pub const fn is_since_version_2(self) -> bool {
+        matches!(self, Self::SecretReveal | Self::ConfigRead | Self::ConfigUpdate)
+    }
+
+    /// Whether the role `operator` has it.
+    pub const fn is_for_operators(self) -> bool {
+        matches!(self.scope(), Scope::Project) && !self.is_admin_only()
     }
 
     /// Whether it is reserved for administrators of a project or of the cluster.
@@ -199,7 +216,7 @@ pub type RightFilter = fn(Right) -> bool;
 /// change.
 pub const BUILT_IN_ROLES: [(&str, RightFilter); 6] = [
     ("viewer", |right| matches!(right.scope(), Scope::Project) && right.is_read()),
-    ("operator", |right| matches!(right.scope(), Scope::Project) && !right.is_admin_only()),
+    ("operator", Right::is_for_operators),
     ("admin", |right| matches!(right.scope(), Scope::Project)),
     ("cluster-viewer", Right::is_read),
     ("cluster-operator", |right| !right.is_admin_only()),
@@ -210,6 +227,11 @@ pub const BUILT_IN_ROLES: [(&str, RightFilter); 6] = [
 pub fn built_in_role_rights(name: &Name) -> Option<BTreeSet<Right>> {
     let (_, has) = BUILT_IN_ROLES.into_iter().find(|(built_in, _)| *built_in == name.as_str())?;
     Some(Right::ALL.iter().copied().filter(|right| has(*right)).collect())
+}
+
+/// Rights of the role `operator`, which are the most that a service account can have.
+pub fn operator_rights() -> impl Iterator<Item = Right> {
+    Right::ALL.iter().copied().filter(|right| right.is_for_operators())
 }
 
 /// A role that an operator created.

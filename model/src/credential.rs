@@ -77,6 +77,8 @@ pub enum SealedOwner {
     },
     /// Private key of the CA.
     Authority,
+    /// Body of an object of the Kubernetes API.
+    Kube(crate::kube::KubeKey),
 }
 
 /// A value that was sealed again with a new key.

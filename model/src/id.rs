@@ -44,6 +44,12 @@ impl Uid {
         Self { bytes, length: 20 }
     }
 
+    /// The bits from which [`Uid::from_bits`] makes this UID; none if it was not made that way.
+    pub fn to_bits(self) -> Option<u128> {
+        let digit = |byte: &u8| Self::ALPHABET.iter().position(|letter| letter == byte);
+        self.bytes.iter().try_fold(0, |bits, byte| Some(bits << 5 | digit(byte)? as u128))
+    }
+
     /// Two numbers that sort like the text. Large maps are searched by UID all the time, and numbers are compared
     /// without a function call.
     #[inline]

@@ -78,9 +78,15 @@ pub struct ImageSpec {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Image {
-    /// Images belong to no project: `meta.project` is the default one.
+    /// `meta.project` is the default one, unless it has [`Image::PRIVATE_LABEL`].
     pub meta: Meta,
     pub spec: ImageSpec,
+}
+
+impl Image {
+    /// Label of an image that was imported for a DataVolume or a container disk. It belongs to `meta.project`: others do
+    /// not see it, and cannot guess its name.
+    pub const PRIVATE_LABEL: &str = "berth.dev/private";
 }
 
 /// The image of a VM, stored by value. If its name later stands for another image, existing VMs do not change.

@@ -15,6 +15,7 @@ pub mod host;
 pub mod id;
 pub mod image;
 pub mod instancetype;
+pub mod kube;
 pub mod meta;
 pub mod name;
 pub mod network;

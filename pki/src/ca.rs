@@ -110,7 +110,7 @@ impl San {
     }
 
     /// The IP address or DNS name in `address:port`.
-    pub(crate) fn from_address(address: &str) -> Self {
+    pub fn from_address(address: &str) -> Self {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
         host.parse().map_or_else(|_| Self::Dns(host.to_owned()), Self::Ip)

@@ -150,6 +150,11 @@ impl TlsConnection {
         Self { tls, peer: Peer::Anonymous(guest) }
     }
 
+    /// Whether the client chose HTTP/2 in the handshake.
+    pub fn is_http2(&self) -> bool {
+        self.tls.get_ref().1.alpn_protocol() == Some(b"h2")
+    }
+
     /// Fails if the peer must be disconnected.
     fn check_peer(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         match &mut self.peer {

@@ -210,6 +210,17 @@ pub(crate) enum Command {
     Token(token::Verb),
     /// Log in to a cluster, with a join token (--token) or through its identity provider (--sso)
     Login(token::Login),
+    /// Print a configuration for kubectl, virtctl and other clients of the Kubernetes API
+    ///
+    /// It contains your certificate and key, or the token of --token, and has the project of --project as its namespace.
+    Kubeconfig {
+        /// Address at which clients reach the controllers [default: the first of their `api_names`, or the first controller]
+        #[arg(long, value_name = "HOST:PORT")]
+        server: Option<String>,
+        /// Write it to this file, which only you can read
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
     /// Manage networks, the subnets of a project
     #[command(subcommand)]
     Network(network::Verb),

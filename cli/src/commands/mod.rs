@@ -14,6 +14,7 @@ mod host;
 mod image;
 mod instancetype;
 mod job;
+mod kubeconfig;
 mod login;
 mod man;
 mod network;
@@ -144,6 +145,9 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         Command::Apply(apply) => {
             let objects = apply::read_manifests(&apply, &global.project)?;
             Box::pin(apply::run(Session::open(global, printer)?, apply, objects)).await
+        }
+        Command::Kubeconfig { server, file } => {
+            Box::pin(kubeconfig::run(Session::open(global, printer)?, server, file.as_deref())).await
         }
         Command::Edit { kind, name, restart } => {
             Box::pin(edit::run(Session::open(global, printer)?, kind, name, restart)).await

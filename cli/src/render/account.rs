@@ -136,7 +136,12 @@ mod tests {
     fn missing_roles_are_explained() {
         let of = |accounts_decide, grants| {
             let actor = "operator/ada".to_owned();
-            whoami(&WhoAmIView::from(v1::WhoAmIResponse { actor, grants, accounts_decide, allowed: false }))
+            whoami(&WhoAmIView::from(v1::WhoAmIResponse {
+                actor,
+                grants,
+                accounts_decide,
+                ..v1::WhoAmIResponse::default()
+            }))
         };
         assert!(of(false, Vec::new()).contains("there are no accounts yet"));
         assert!(of(true, Vec::new()).contains("none"));

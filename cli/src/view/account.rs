@@ -59,7 +59,7 @@ pub(crate) struct WhoAmIView {
 
 impl From<v1::WhoAmIResponse> for WhoAmIView {
     fn from(wire: v1::WhoAmIResponse) -> Self {
-        let v1::WhoAmIResponse { actor, grants, accounts_decide, allowed } = wire;
+        let v1::WhoAmIResponse { actor, grants, accounts_decide, allowed, ca: _, api_names: _ } = wire;
         Self { actor, roles: format_grants(grants), accounts_decide, allowed }
     }
 }

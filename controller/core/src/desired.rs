@@ -147,6 +147,7 @@ pub fn affected_hosts(change: &Change) -> impl Iterator<Item = (HostUid, Changed
         | ObjectVersions::StorageClass { .. }
         | ObjectVersions::Snapshot { .. }
         | ObjectVersions::Job { .. }
+        | ObjectVersions::Kube { .. }
         | ObjectVersions::Secret { .. }
         | ObjectVersions::Network { .. }
         | ObjectVersions::Volume { .. } => [None, None],

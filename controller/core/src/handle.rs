@@ -2,6 +2,7 @@
 
 mod account;
 mod catalog;
+mod draft;
 mod host;
 mod network;
 mod project;
@@ -11,6 +12,7 @@ mod vm;
 mod vm_plan;
 mod volume;
 
+pub use draft::Draft;
 pub use vm_plan::PlannedVm;
 
 use std::sync::Arc;

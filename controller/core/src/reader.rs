@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use berth_model::access::{Account, Right};
-use berth_model::{Actor, Name, Timestamp};
+use berth_model::image::Image;
+use berth_model::{Actor, Meta, Name, Timestamp};
 use berth_state::{Cluster, Rejection};
 
 use crate::error::Error;
@@ -43,6 +44,12 @@ impl Reader {
     /// Whether the caller has this right in a project, or, without one, in the whole cluster.
     pub fn allows(&self, right: Right, project: Option<&Name>) -> bool {
         self.view.is_allowed(&self.actor, right, project)
+    }
+
+    /// Whether the caller may know of the image or import with this metadata.
+    pub fn may_see_image(&self, meta: &Meta) -> bool {
+        !meta.labels.contains_key(Image::PRIVATE_LABEL)
+            || self.may_read_history(Right::VolumeRead, &meta.project, meta.created_at)
     }
 
     /// The caller's account, if there is one.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::{Actor, ActorRole, ClusterId, HostUid, Millis, Revision, Timestamp};
+use berth_model::{Actor, ClusterId, HostUid, Millis, Revision, Timestamp};
 use berth_planner::{Budget, PlannerIndex, QueuePosition};
 use berth_state::{Batch, Body, Cluster, Command, PlanningBasis};
 use ipnet::IpNet;
@@ -91,8 +91,7 @@ pub fn next_proposal(bodies: &mut Vec<Body>) -> Option<Vec<Body>> {
 
 /// Turns commands of the leader into a log entry.
 pub fn build_leader_batch(bodies: Vec<Body>, at: Timestamp) -> Batch {
-    let actor = Actor { role: ActorRole::Controller, name: "leader".into() };
-    let commands = bodies.into_iter().map(|body| Command { request: None, actor: actor.clone(), body }).collect();
+    let commands = bodies.into_iter().map(|body| Command { request: None, actor: Actor::leader(), body }).collect();
     Batch { proposed_at: at, commands }
 }
 

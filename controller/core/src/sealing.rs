@@ -1,5 +1,6 @@
 //! Replacement of the sealing key, and encryption of all sealed values with the new one.
 
+use berth_model::Uid;
 use berth_model::credential::{ResealedValue, SealedOwner};
 use berth_state::{Body, Cluster};
 
@@ -14,7 +15,7 @@ pub const WRAPPED_KEY_CONTEXT: &[u8] = b"sealing key";
 /// space in a log entry.
 const MAX_RESEAL_BYTES: usize = 1 << 20;
 /// Size of the data stored with each value, in bytes, at most.
-const MAX_VALUE_OVERHEAD_BYTES: usize = 256;
+const MAX_VALUE_OVERHEAD_BYTES: usize = 512;
 
 fn wrap_key_error(why: String) -> Error {
     let message = "the new sealing key cannot be encrypted for the other controllers; the sealing key was not replaced";
@@ -28,6 +29,7 @@ fn reseal_error(of: &SealedOwner, why: &str) -> Error {
     let what = match of {
         SealedOwner::Vm { vm } => format!("the user data of VM {vm}"),
         SealedOwner::Secret { project, name } => format!("secret {project}/{name}"),
+        SealedOwner::Kube(key) => format!("the Kubernetes object {key}"),
         SealedOwner::Authority => "the private key of the certificate authority".to_owned(),
     };
     let message = format!(
@@ -36,11 +38,17 @@ fn reseal_error(of: &SealedOwner, why: &str) -> Error {
     Error::new(ErrorKind::Internal, "BE-9001", message)
 }
 
+/// Encryption context of the body of a Kubernetes object. It differs from that of the user data of a VM with this UID.
+pub fn kube_context(uid: Uid) -> Vec<u8> {
+    format!("kube {uid}").into_bytes()
+}
+
 /// Encryption context of a sealed value.
 fn encryption_context(view: &Cluster, of: &SealedOwner) -> Option<Vec<u8>> {
     Some(match of {
         SealedOwner::Vm { vm } => vm.0.as_str().as_bytes().to_vec(),
         SealedOwner::Secret { project, name } => view.secret(project, name)?.meta.uid.as_str().as_bytes().to_vec(),
+        SealedOwner::Kube(key) => kube_context(view.kube.get(key)?.meta.uid),
         SealedOwner::Authority => AUTHORITY_CONTEXT.to_vec(),
     })
 }

@@ -14,10 +14,14 @@ use berth_model::{Condition, ConditionStatus, Timestamp};
 use berth_state::Cluster;
 
 pub fn derive_vm_status(view: &Cluster, vm: &Vm) -> VmStatus {
-    let host = vm.assignment.as_ref().and_then(|held| view.hosts.get(&held.host));
-    let (phase, message) = phase_and_message(vm, host.map(AsRef::as_ref));
+    vm_status_on(vm, vm.assignment.as_ref().and_then(|held| view.hosts.get(&held.host)).map(AsRef::as_ref))
+}
+
+/// The status of a VM that is placed on this host, or on none.
+pub fn vm_status_on(vm: &Vm, host: Option<&Host>) -> VmStatus {
+    let (phase, message) = phase_and_message(vm, host);
     let mut conditions = vec![placed_condition(vm), ready_condition(vm, phase, &message)];
-    conditions.extend(accelerated_condition(vm, host.map(AsRef::as_ref)));
+    conditions.extend(accelerated_condition(vm, host));
     conditions.extend(degraded_condition(vm));
     conditions.extend(last_run_condition(vm));
     conditions.sort_by(|a, b| a.kind.cmp(&b.kind));
@@ -137,7 +141,7 @@ fn finished_text(run: RunStrategy, reason: StopReason) -> String {
 }
 
 /// How a run ended.
-pub(crate) const fn stop_reason_text(reason: StopReason) -> &'static str {
+pub const fn stop_reason_text(reason: StopReason) -> &'static str {
     match reason {
         StopReason::NeverStarted => "it has not started yet",
         StopReason::GuestShutdown => "its guest shut itself down",

@@ -71,6 +71,7 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
             | ObjectVersions::StorageClass { .. }
             | ObjectVersions::Snapshot { .. }
             | ObjectVersions::Job { .. }
+            | ObjectVersions::Kube { .. }
             | ObjectVersions::Secret { .. }
             | ObjectVersions::Network { .. }
             | ObjectVersions::Volume { .. } => {}

@@ -76,6 +76,7 @@ fn issue_from_own_state(config: &Config) -> anyhow::Result<berth_pki::IssuedCert
     let wanted = CertificateParams {
         identity: &who,
         address: Some(config.api_address()),
+        shared_addresses: &config.shared_addresses(),
         request: request.der(),
         validity: default_validity(Role::Controller),
         issued_at_revision: view.revision,

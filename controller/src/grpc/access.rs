@@ -2,7 +2,8 @@
 //!
 //! Any controller can do this, and it stores nothing: if it fails, the client reconnects through another one.
 
-use std::pin::Pin;
+use std::future::ready;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use berth_control::{Consistency, Control, admit};
@@ -23,6 +24,8 @@ use crate::access_log::AccessLogEntry;
 
 pub(super) struct Service(pub(super) ServiceContext);
 
+type Output = Pin<Box<dyn Stream<Item = Result<v1::AttachOutput, Status>> + Send>>;
+
 /// Pieces of input that may wait for the host, each of at most 64 KiB: a slow host slows the client down.
 const MAX_QUEUED_INPUTS: usize = 8;
 
@@ -40,14 +43,13 @@ const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 #[tonic::async_trait]
 impl AccessService for Service {
-    type AttachStream = Pin<Box<dyn Stream<Item = Result<v1::AttachOutput, Status>> + Send>>;
+    type AttachStream = Output;
 
     async fn attach(
         &self,
         request: Request<Streaming<v1::AttachInput>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let caller = caller::actor(&request)?;
-        let (actor, from) = (caller.to_string(), auth::client_address(&request));
+        let (caller, from) = (caller::actor(&request)?, auth::client_address(&request));
         let mut typed = request.into_inner();
         let first = tokio::time::timeout(FIRST_INPUT_TIMEOUT, typed.message()).await;
         let first = first.map_err(|_| error::missing("the first message, which is required within 10 seconds,"))??;
@@ -55,7 +57,27 @@ impl AccessService for Service {
         let Some(v1::attach_input::Input::Target(target)) = first else {
             return Err(error::missing("the target in the first message"));
         };
-        let v1::AttachTarget { project, name, expected_uid, door } = target;
+        let typed = typed
+            .take_while(|piece| ready(piece.is_ok()))
+            .filter_map(|piece| ready(piece.ok().and_then(|piece| piece.input)));
+        self.open(caller, from, target, typed).await.map(Response::new)
+    }
+
+    async fn operate(&self, request: Request<v1::OperateRequest>) -> Result<Response<v1::OperateResponse>, Status> {
+        self.execute(caller::actor(&request)?, auth::client_address(&request), request.into_inner()).await
+    }
+}
+
+impl Service {
+    /// Connects a client at the address `from` to an endpoint of a VM.
+    pub(super) async fn open(
+        &self,
+        caller: Actor,
+        from: String,
+        target: v1::AttachTarget,
+        typed: impl Stream<Item = v1::attach_input::Input> + Send + 'static,
+    ) -> Result<Output, Status> {
+        let (actor, v1::AttachTarget { project, name, expected_uid, door }) = (caller.to_string(), target);
         let right = match door.as_ref().and_then(|door| door.door.as_ref()) {
             Some(v1::door::Door::Console(door)) if door.read_only || door.log => v1::TicketRight::ConsoleRead,
             Some(v1::door::Door::Console(_)) => v1::TicketRight::Console,
@@ -82,13 +104,17 @@ impl AccessService for Service {
                 () = revoked => {}
             }
         });
-        Ok(Response::new(Box::pin(output)))
+        Ok(Box::pin(output))
     }
 
-    async fn operate(&self, request: Request<v1::OperateRequest>) -> Result<Response<v1::OperateResponse>, Status> {
-        let caller = caller::actor(&request)?;
-        let (actor, from) = (caller.to_string(), auth::client_address(&request));
-        let v1::OperateRequest { project, name, expected_uid, operation, within_ms } = request.into_inner();
+    pub(super) async fn execute(
+        &self,
+        caller: Actor,
+        from: String,
+        request: v1::OperateRequest,
+    ) -> Result<Response<v1::OperateResponse>, Status> {
+        let (actor, v1::OperateRequest { project, name, expected_uid, operation, within_ms }) =
+            (caller.to_string(), request);
         let asked = operation.as_ref().and_then(|operation| operation.operation.as_ref());
         let right = ticket_right_for(asked.ok_or_else(|| error::missing("operation"))?);
         let ask = v1::IssueTicketRequest { project, name, expected_uid, right: right.into(), actor: actor.clone() };
@@ -112,9 +138,7 @@ impl AccessService for Service {
             Err(_) => Err(outcome_unknown_status("the host did not respond in time")),
         }
     }
-}
 
-impl Service {
     /// Records in the access log that a client got access to a VM.
     fn record_access(&self, actor: &str, from: String, method: &str, about: String) {
         let (actor, method, outcome) = (actor.to_owned(), method.to_owned(), "ok".to_owned());
@@ -195,14 +219,15 @@ fn outcome_unknown_status(message: &str) -> Status {
 }
 
 /// Forwards the client's input until either side closes. The host then sees the end of the input.
-async fn forward_input(mut typed: Streaming<v1::AttachInput>, sender: mpsc::Sender<v1::HostAttachInput>) {
+async fn forward_input(typed: impl Stream<Item = v1::attach_input::Input>, sender: mpsc::Sender<v1::HostAttachInput>) {
     use v1::attach_input::Input as Typed;
     use v1::host_attach_input::Input;
-    while let Ok(Some(piece)) = typed.message().await {
-        let input = match piece.input {
-            Some(Typed::Data(data)) => Input::Data(data),
-            Some(Typed::Finished(finished)) => Input::Finished(finished),
-            Some(Typed::Target(_)) | None => continue,
+    let mut typed = pin!(typed);
+    while let Some(piece) = typed.next().await {
+        let input = match piece {
+            Typed::Data(data) => Input::Data(data),
+            Typed::Finished(finished) => Input::Finished(finished),
+            Typed::Target(_) => continue,
         };
         if sender.send(v1::HostAttachInput { input: Some(input) }).await.is_err() {
             return;

@@ -138,12 +138,14 @@ impl AccountService for Service {
                 reader.allows(right, project.map_err(error::status)?.as_ref())
             }
         };
-        let own = reader.own_account();
+        let (own, authority) = (reader.own_account(), self.0.cluster_handle.applied_state().authority.clone());
         Ok(Response::new(v1::WhoAmIResponse {
             actor: reader.actor().to_string(),
             grants: own.iter().flat_map(|account| &account.grants).map(grant_to_wire).collect(),
             accounts_decide: reader.has_accounts(),
             allowed,
+            ca: authority.and_then(|authority| authority.trusted_certificates()).unwrap_or_default(),
+            api_names: self.0.shared_addresses.clone(),
         }))
     }
 }

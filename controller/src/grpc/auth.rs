@@ -95,7 +95,7 @@ type TokenUse = (usize, [u8; 32]);
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl TokenConnections {
-    fn record_token_use(&self, standing: &AnonymousHandle, token: &Token) {
+    pub(super) fn record_token_use(&self, standing: &AnonymousHandle, token: &Token) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.entry((standing.id(), token.secret_hash())).or_insert_with(|| (standing.clone(), token.name.clone()));
     }

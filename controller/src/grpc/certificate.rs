@@ -61,7 +61,14 @@ impl Service {
         validity: Validity,
         epoch: Revision,
     ) -> Result<v1::Certificate, Status> {
-        let wanted = CertificateParams { identity: who, address, request, validity, issued_at_revision: epoch };
+        let wanted = CertificateParams {
+            identity: who,
+            address,
+            shared_addresses: &[],
+            request,
+            validity,
+            issued_at_revision: epoch,
+        };
         let (ca, certificate) = authority::issue(&self.0.cluster_handle, view, &wanted).map_err(issue_error_status)?;
         Ok(v1::Certificate { ca, certificate })
     }

@@ -66,6 +66,7 @@ impl ObjectSelection {
             Ok(v1::ObjectKind::StorageClass) => Some(ObjectKind::StorageClass),
             Ok(v1::ObjectKind::Snapshot) => Some(ObjectKind::Snapshot),
             Ok(v1::ObjectKind::Job) => Some(ObjectKind::Job),
+            Ok(v1::ObjectKind::Kube) => Some(ObjectKind::Kube),
             Err(_) => return Err(error::missing("kind, with a value that this controller knows,")),
         };
         let project = if kind.is_some_and(ObjectKind::is_in_project) { project } else { "" };
@@ -111,6 +112,7 @@ fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
         ObjectKind::StorageClass => v1::ObjectKind::StorageClass,
         ObjectKind::Snapshot => v1::ObjectKind::Snapshot,
         ObjectKind::Job => v1::ObjectKind::Job,
+        ObjectKind::Kube => v1::ObjectKind::Kube,
     };
     v1::HistoryRecord {
         revision: revision.0,
@@ -267,6 +269,10 @@ impl HistoryService for Service {
         let (Some(kind), Some(name)) = (names.kind, names.name.clone()) else {
             return Err(error::missing("kind or name"));
         };
+        if kind == ObjectKind::Kube {
+            let problem = berth_proto::ConvertError::new("kind", "earlier versions of Kubernetes objects are not kept");
+            return Err(error::malformed(&problem));
+        }
         let view = if kind.is_in_project() {
             reader.authorise_in_project(Right::HistoryRead, &names.project)
         } else {

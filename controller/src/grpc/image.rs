@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_control::admit::{CreateImage, ImportImage};
 use berth_control::{Answer, Consistency, ErrorKind};
+use berth_model::Name;
 use berth_model::access::Right;
 use berth_model::storage::{ImageSource, JobAction, JobResult};
 use berth_proto::convert::image_to_wire;
@@ -122,8 +123,13 @@ impl ImageService for Service {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
         let unfinished = view.imported_image_names().filter(|_| request.include_unfinished);
-        let names: BTreeSet<_> =
-            view.images.keys().chain(unfinished).filter(|name| name.as_str() > request.page_token.as_str()).collect();
+        let is_visible = |name: &Name| {
+            let meta = view.images.get(name).map(|image| &image.meta);
+            meta.or_else(|| view.import_of_image(name.as_str()).map(|job| &job.meta))
+                .is_some_and(|meta| reader.may_see_image(meta))
+        };
+        let names = view.images.keys().chain(unfinished).filter(|name| name.as_str() > request.page_token.as_str());
+        let names: BTreeSet<_> = names.filter(|name| is_visible(name)).collect();
         let (names, next_page_token) = page::take(names.into_iter(), request.page_size, ToString::to_string);
         let images = names.into_iter().filter_map(|name| to_wire(view, name.as_str())).collect();
         Ok(Response::new(v1::ListImagesResponse { images, next_page_token, revision: view.revision.0 }))

@@ -32,7 +32,7 @@ const MAX_CALLS_PER_SECOND: f64 = 4000.0;
 const MAX_TRACKED_CALLERS: usize = 4096;
 
 /// Maximum time until the response to a call begins.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for operations in guests, which may take ten minutes themselves.
 const OPERATION_RESPONSE_TIMEOUT: Duration = Duration::from_secs(660);
 const OPERATE_METHOD: &str = "/berth.v1.AccessService/Operate";
@@ -42,10 +42,12 @@ const UPDATE_METHOD: &str = "/berth.v1.SystemService/InstallUpdate";
 
 /// Identity whose calls are counted together.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-enum CallerKey {
+pub(super) enum CallerKey {
     Certificate(Role, String),
     /// Hash of the token: the map must not contain secrets.
     Token([u8; 32]),
+    /// The name of a service account, or of an account that uses the Kubernetes API with a token.
+    Actor(String),
     Anonymous,
 }
 
@@ -122,7 +124,7 @@ impl RateLimitLayer {
     }
 
     /// Admits one call. The permit must be held for as long as the call or its stream lasts.
-    fn admit(&self, caller: &CallerKey, now: Instant) -> Result<tokio::sync::OwnedSemaphorePermit, Status> {
+    pub(super) fn admit(&self, caller: &CallerKey, now: Instant) -> Result<tokio::sync::OwnedSemaphorePermit, Status> {
         let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
         if callers.len() >= MAX_TRACKED_CALLERS && !callers.contains_key(caller) {
             callers.retain(|_, account| !account.is_idle());

@@ -3,6 +3,8 @@
 //!
 //! Every connection uses TLS. The caller is identified by its certificate or by a token in the call, and its role is checked on
 //! every call. Anonymous clients can use only the service that issues certificates, and the health check.
+//!
+//! The Kubernetes API shares the port, the authentication and the limits; see the module `kube`.
 
 mod access;
 mod account;
@@ -20,6 +22,7 @@ mod host;
 mod image;
 mod instancetype;
 mod job;
+mod kube;
 mod limits;
 mod network;
 mod page;
@@ -68,8 +71,9 @@ use berth_proto::v1::usage_service_server::UsageServiceServer;
 use berth_proto::v1::vm_service_server::VmServiceServer;
 use berth_proto::v1::volume_service_server::VolumeServiceServer;
 use berth_raft::{Handle, Member};
-use futures::{Stream, StreamExt};
+use futures::Stream;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 
@@ -79,7 +83,7 @@ use crate::metrics::RequestMetricsLayer;
 use crate::oidc_login::OidcLogin;
 use crate::peers::PeerConnector;
 use crate::sealing::SealingKeyFile;
-use auth::{AuthenticatedCaller, Connection, RoleInterceptor, TokenConnections};
+use auth::{AuthenticatedCaller, RoleInterceptor, TokenConnections};
 
 /// Converts operators' requests to what the services pass on to [`Control`].
 pub mod requests {
@@ -102,6 +106,8 @@ pub(crate) struct ServiceContext {
     pub(crate) storage_hosts: crate::storage::StorageHosts,
     /// This member as configured. Its current addresses are in the membership.
     pub(crate) own_member: Member,
+    /// Addresses that lead to any controller, as `host:port`.
+    pub(crate) shared_addresses: Vec<String>,
     pub(crate) request_counter: RequestMetricsLayer,
     /// Key that decrypts the cluster's secrets. Controllers that join receive it.
     pub(crate) sealing_key: SealingKeyFile,
@@ -131,9 +137,10 @@ const OPERATOR_ROLES: &[Role] = &[Role::Operator];
 /// Roles that may request the status of the controllers: a follower passes the request on to the leader.
 const STATUS_ROLES: &[Role] = &[Role::Operator, Role::Controller];
 
-/// Serves the API until the program stops.
+/// Serves both APIs until the program stops.
 pub(crate) async fn serve(
     context: ServiceContext,
+    journal: berth_kube::Journal,
     incoming: impl Stream<Item = io::Result<AcceptedAny>> + Send + 'static,
 ) -> Result<(), tonic::transport::Error> {
     let shutdown = context.shutdown.clone();
@@ -158,13 +165,17 @@ pub(crate) async fn serve(
             InterceptedService::new($server::new($service).max_decoding_message_size($limit), guard($roles))
         };
     }
-    let limit = MAX_OPERATOR_REQUEST_BYTES;
+    let (limit, rate_limits) =
+        (MAX_OPERATOR_REQUEST_BYTES, limits::RateLimitLayer::with_access_log(context.access_log.clone()));
+    let kube = kube::Server::new(context.clone(), journal, by_token.clone(), rate_limits.clone());
+    let _reconciler = AbortOnDropHandle::new(tokio::spawn(kube.api().run()));
     Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
         .max_concurrent_streams(Some(256))
+        .layer(kube.clone())
         .layer(context.request_counter.clone())
-        .layer(limits::RateLimitLayer::with_access_log(context.access_log.clone()))
+        .layer(rate_limits)
         .layer(tower::util::MapResponseLayer::new(error::add_size_limit_code))
         .add_service(guarded!(VmServiceServer, vm::Service::new(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(VolumeServiceServer, volume::Service(context.clone()), OPERATOR_ROLES, limit))
@@ -195,7 +206,7 @@ pub(crate) async fn serve(
         .add_service(guarded!(AgentServiceServer, agent::Service(context.clone()), &[Role::Host], AGENT_MESSAGE_LIMIT))
         .add_service(health_service)
         .add_service(InterceptedService::new(reflection, guard(&Role::ALL)))
-        .serve_with_incoming_shutdown(incoming.map(|accepted| accepted.map(Connection)), shutdown.cancelled_owned())
+        .serve_with_incoming_shutdown(kube.take_http1(incoming), shutdown.cancelled_owned())
         .await
 }
 

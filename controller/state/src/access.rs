@@ -35,8 +35,12 @@ impl Cluster {
         match actor.role {
             ActorRole::Controller => true,
             ActorRole::Host => false,
-            // As long as there are no accounts, a certificate of the cluster's CA is enough.
-            ActorRole::Operator => self.accounts.is_empty() || self.has_granted_right(actor, right, project),
+            ActorRole::Operator => match actor.as_service_account() {
+                // The Kubernetes API narrows this to what its RoleBindings permit.
+                Some((own, _)) => right.is_for_operators() && project.is_some_and(|project| project.as_str() == own),
+                // As long as there are no accounts, a certificate of the cluster's CA is enough.
+                None => self.accounts.is_empty() || self.has_granted_right(actor, right, project),
+            },
         }
     }
 
@@ -55,7 +59,9 @@ impl Cluster {
             ActorRole::Host => false,
             ActorRole::Operator => {
                 let account = self.accounts.get(actor.name.as_str());
-                self.accounts.is_empty() || account.is_some_and(|account| !account.grants.is_empty())
+                self.accounts.is_empty()
+                    || account.is_some_and(|account| !account.grants.is_empty())
+                    || actor.as_service_account().is_some()
             }
         }
     }
@@ -110,9 +116,11 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::NoteAccesses { .. }
         | Body::Reseal { .. }
         | Body::ForgetSealingKey
+        | Body::Transaction { .. }
         | Body::ReportHost { .. }
         | Body::NoteHoldings { .. } => return None,
         Body::Storage(command) => command.required_rights(cluster)?,
+        Body::Kube(command) => command.required_rights(cluster)?,
         Body::CreateVm { project, .. } => within(Right::VmCreate, Some(project)),
         // The run strategy needs another right than the rest of the spec.
         Body::SetSpec { vm, spec, .. } | Body::ResizeVm { vm, spec, .. }
@@ -305,7 +313,8 @@ pub(crate) struct AccessGuard {
 impl AccessGuard {
     /// None if the caller may use every resource, which is the usual case.
     pub(crate) fn before_command(cluster: &Cluster, command: &Command) -> Option<Self> {
-        if command.actor.role != ActorRole::Operator || cluster.accounts.is_empty() {
+        let has_all_rights = cluster.accounts.is_empty() && command.actor.as_service_account().is_none();
+        if command.actor.role != ActorRole::Operator || has_all_rights {
             return None;
         }
         let rights = required_rights(cluster, &command.actor, &command.body)?;

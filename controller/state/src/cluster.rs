@@ -23,6 +23,7 @@ use ipnet::IpNet;
 use crate::digest::{Checkpoint, Digest, DigestTag};
 use crate::history::History;
 use crate::ipam::Ipam;
+use crate::kube::KubeObjects;
 use crate::ledger::HostBookings;
 use crate::outcome::{Change, ObjectVersions};
 use crate::record;
@@ -78,6 +79,7 @@ pub struct Cluster {
     pub secrets: OrdMap<(Name, Name), Arc<Secret>>,
     pub volumes: OrdMap<VolumeUid, Arc<Volume>>,
     pub storage: Storage,
+    pub kube: KubeObjects,
     /// What hosts remember of their orphans, by host and VM.
     pub orphan_placements: OrdMap<(HostUid, VmUid), Arc<PlacedVm>>,
     /// Moves that would improve the cluster, in the planner's order.

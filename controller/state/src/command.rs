@@ -19,6 +19,7 @@ use berth_model::{
 };
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
+use crate::kube::KubeCommand;
 use crate::storage::StorageCommand;
 
 /// Content of one log entry.
@@ -472,6 +473,17 @@ pub enum Body {
         public_key_hash: Sha256Hash,
     },
     Storage(Box<StorageCommand>),
+    Kube(Box<KubeCommand>),
+    /// A controller executes all of these, or none. Each needs the rights of its own actor.
+    Transaction {
+        steps: Vec<Command>,
+    },
+}
+
+impl From<KubeCommand> for Body {
+    fn from(command: KubeCommand) -> Self {
+        Self::Kube(Box::new(command))
+    }
 }
 
 impl From<StorageCommand> for Body {
@@ -560,6 +572,24 @@ impl Body {
             Self::NoteAccesses { .. } => "NoteAccesses",
             Self::RaiseClusterVersion { .. } => "RaiseClusterVersion",
             Self::Storage(command) => command.name(),
+            Self::Kube(command) => command.name(),
+            Self::Transaction { .. } => "Transaction",
+        }
+    }
+
+    /// The precondition of a command that writes a whole object as admission has read it.
+    pub fn precondition_mut(&mut self) -> Option<&mut Precondition> {
+        match self {
+            Self::SetSpec { expect, .. } | Self::ResizeVm { expect, .. } | Self::UpdateVolume { expect, .. } => {
+                Some(expect)
+            }
+            Self::Kube(command) => {
+                let (KubeCommand::Put { expect, .. }
+                | KubeCommand::NoteProgress { expect, .. }
+                | KubeCommand::Remove { expect, .. }) = &mut **command;
+                Some(expect)
+            }
+            _ => None,
         }
     }
 
@@ -595,9 +625,16 @@ impl Body {
         }
         match self {
             Self::Bootstrap { .. } => 0,
+            Self::CreateRole { rights, .. } | Self::UpdateRole { rights, .. }
+                if rights.iter().any(|right| right.is_since_version_2()) =>
+            {
+                2
+            }
             Self::ResizeVm { .. }
             | Self::RenameVm { .. }
             | Self::Storage(_)
+            | Self::Kube(_)
+            | Self::Transaction { .. }
             | Self::CreateToken { purpose: TokenPurpose::JoinHosts { .. }, .. } => 2,
             Self::CreateVm { .. }
             | Self::SetRun { .. }

@@ -51,6 +51,7 @@ pub(crate) enum DigestTag {
     Snapshot = 23,
     Job = 24,
     PoolsOnHost = 25,
+    KubeObject = 26,
 }
 
 /// Digest of a state, or of a part of it.
@@ -182,7 +183,8 @@ impl Cluster {
         let secrets = self.secrets.values().map(|secret| ObjectRef::Secret(secret));
         let authority = self.authority.iter().map(|authority| ObjectRef::Authority(authority));
         let names = images.chain(types).chain(preferences).chain(projects).chain(accounts).chain(roles).chain(tokens);
-        let volumes = volumes.chain(self.storage.objects());
+        let volumes =
+            volumes.chain(self.storage.objects()).chain(self.kube.all().map(|object| ObjectRef::Kube(object)));
         for held in vms.chain(hosts).chain(names).chain(networks).chain(volumes).chain(secrets).chain(authority) {
             add_object(&mut sum, &held, &held.encode_body());
             replace_sealed_value(&mut sum, None, Some(&held));

@@ -26,6 +26,7 @@ use berth_model::credential::{Authority, Token};
 use berth_model::host::Host;
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
+use berth_model::kube::KubeObject;
 use berth_model::network::Network;
 use berth_model::project::Project;
 use berth_model::secret::Secret;
@@ -65,13 +66,14 @@ pub enum ObjectKind {
     StorageClass,
     Snapshot,
     Job,
+    Kube,
 }
 
 impl ObjectKind {
     /// Whether such objects belong to projects. The others belong to the cluster.
     pub const fn is_in_project(self) -> bool {
         match self {
-            Self::Vm | Self::Network | Self::Volume | Self::Secret | Self::Snapshot | Self::Job => true,
+            Self::Vm | Self::Network | Self::Volume | Self::Secret | Self::Snapshot | Self::Job | Self::Kube => true,
             Self::Pool
             | Self::StorageClass
             | Self::Host
@@ -106,6 +108,7 @@ impl ObjectKind {
             Self::StorageClass => "storageclass",
             Self::Snapshot => "snapshot",
             Self::Job => "job",
+            Self::Kube => "kube",
         }
     }
 }
@@ -299,6 +302,7 @@ pub(crate) enum ObjectRef<'a> {
     StorageClass(&'a StorageClass),
     Snapshot(&'a Snapshot),
     Job(&'a Job),
+    Kube(&'a KubeObject),
 }
 
 impl<'a> ObjectRef<'a> {
@@ -321,6 +325,7 @@ impl<'a> ObjectRef<'a> {
             Self::StorageClass(_) => ObjectKind::StorageClass,
             Self::Snapshot(_) => ObjectKind::Snapshot,
             Self::Job(_) => ObjectKind::Job,
+            Self::Kube(_) => ObjectKind::Kube,
         }
     }
 
@@ -343,6 +348,7 @@ impl<'a> ObjectRef<'a> {
             Self::StorageClass(_) => DigestTag::StorageClass,
             Self::Snapshot(_) => DigestTag::Snapshot,
             Self::Job(_) => DigestTag::Job,
+            Self::Kube(_) => DigestTag::KubeObject,
         }
     }
 
@@ -365,6 +371,7 @@ impl<'a> ObjectRef<'a> {
             Self::StorageClass(class) => &class.meta,
             Self::Snapshot(snapshot) => &snapshot.meta,
             Self::Job(job) => &job.meta,
+            Self::Kube(object) => &object.meta,
         }
     }
 
@@ -373,6 +380,7 @@ impl<'a> ObjectRef<'a> {
             Self::Vm(vm) => vm.spec.user_data.as_ref(),
             Self::Authority(authority) => authority.issuer.as_ref().map(|issuer| &issuer.key),
             Self::Secret(secret) => Some(&secret.data),
+            Self::Kube(object) => Some(&object.body),
             Self::Host(_)
             | Self::Image(_)
             | Self::InstanceType(_)
@@ -429,6 +437,15 @@ impl<'a> ObjectRef<'a> {
                 ..Snapshot::clone(snapshot)
             }),
             Self::Job(job) => record::encode_job(Job { meta: without_revision(&job.meta), ..Job::clone(job) }),
+            Self::Kube(object) => record::encode_kube_object(KubeObject {
+                meta: without_revision(&object.meta),
+                kind: object.kind,
+                name: object.name.clone(),
+                owner_uids: object.owner_uids.clone(),
+                author: object.author.clone(),
+                progress: object.progress.clone(),
+                body: redact_sealed(&object.body),
+            }),
             Self::Secret(held) => record::encode_secret(Secret {
                 meta: without_revision(&held.meta),
                 size: held.size,
@@ -552,6 +569,9 @@ pub(crate) fn before_and_after(object: &ObjectVersions) -> (Option<ObjectRef<'_>
         }
         ObjectVersions::Job { before, after } => {
             (before.as_deref().map(ObjectRef::Job), after.as_deref().map(ObjectRef::Job))
+        }
+        ObjectVersions::Kube { before, after } => {
+            (before.as_deref().map(ObjectRef::Kube), after.as_deref().map(ObjectRef::Kube))
         }
         ObjectVersions::Secret { before, after } => {
             (before.as_deref().map(ObjectRef::Secret), after.as_deref().map(ObjectRef::Secret))

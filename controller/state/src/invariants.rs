@@ -88,6 +88,9 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     if cluster.recount_usage() != cluster.usage {
         broken.push("the usage of projects differs from the sum of their objects".into());
     }
+    if cluster.kube.rebuilt() != cluster.kube {
+        broken.push("the indices of Kubernetes objects differ from the objects".into());
+    }
     if recomputed != cluster.bookings {
         broken.push("the ledger differs from the sum of the assignments".into());
     }

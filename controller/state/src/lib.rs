@@ -18,6 +18,7 @@ mod hash;
 pub mod history;
 pub mod invariants;
 pub mod ipam;
+pub mod kube;
 pub mod ledger;
 pub mod outcome;
 mod projects;

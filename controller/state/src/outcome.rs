@@ -7,6 +7,7 @@ use berth_model::credential::{Authority, Token};
 use berth_model::host::Host;
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
+use berth_model::kube::KubeObject;
 use berth_model::network::Network;
 use berth_model::project::{Project, QuotaResource};
 use berth_model::secret::Secret;
@@ -270,6 +271,7 @@ pub enum ObjectVersions {
     StorageClass { before: Option<Arc<StorageClass>>, after: Option<Arc<StorageClass>> },
     Snapshot { before: Option<Arc<Snapshot>>, after: Option<Arc<Snapshot>> },
     Job { before: Option<Arc<Job>>, after: Option<Arc<Job>> },
+    Kube { before: Option<Arc<KubeObject>>, after: Option<Arc<KubeObject>> },
 }
 
 /// A changed object and its revision.

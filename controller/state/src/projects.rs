@@ -21,8 +21,9 @@ fn usage_of(held: &ObjectRef<'_>) -> Option<Usage> {
         ObjectRef::Snapshot(snapshot) => Some(Usage::of_snapshot(snapshot.stored())),
         ObjectRef::Network(_) => Some(Usage::of_network()),
         ObjectRef::Secret(secret) => Some(Usage::of_secret(secret.size)),
-        // These belong to the cluster.
+        // These belong to the cluster, or have a limit of their own.
         ObjectRef::Host(_)
+        | ObjectRef::Kube(_)
         | ObjectRef::Image(_)
         | ObjectRef::InstanceType(_)
         | ObjectRef::Preference(_)
@@ -110,6 +111,8 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::DeleteToken { .. }
         | Body::Join { .. }
         | Body::NoteAccesses { .. }
+        | Body::Kube(_)
+        | Body::Transaction { .. }
         | Body::RaiseClusterVersion { .. } => None,
     }
 }

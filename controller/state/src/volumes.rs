@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use berth_model::host::{Eviction, Host, Liveness};
+use berth_model::kube::KubeKind;
 use berth_model::session::PlacedVm;
 use berth_model::storage::{Pool, PoolSpec};
 use berth_model::vm::Vm;
@@ -118,11 +119,13 @@ impl Cluster {
         self.volume_uids_by_name.get(&(project.clone(), name.clone())).and_then(|uid| self.volumes.get(uid))
     }
 
-    /// Whether a volume has this name, or a boot disk that may get a record later.
+    /// Whether a volume has this name, a boot disk that may get a record later, or a DataVolume that waits for its image.
     pub(crate) fn is_volume_name_taken(&self, project: &Name, name: &Name, uid: VolumeUid) -> bool {
         let vm = name.as_str().strip_prefix("boot-").and_then(|uid| uid.parse::<VmUid>().ok());
         let is_reserved = vm.is_some_and(|vm| vm.0 != uid.0 && self.vms.contains_key(&vm));
-        is_reserved && self.has_storage_jobs() || self.volume_by_name(project, name).is_some()
+        is_reserved && self.has_storage_jobs()
+            || self.volume_by_name(project, name).is_some()
+            || self.kube.reserves(&[KubeKind::DataVolume, KubeKind::PersistentVolumeClaim], project, name, uid.0)
     }
 
     /// Volumes of one project or of all, sorted by project and name, after the given key.

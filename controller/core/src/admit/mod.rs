@@ -45,7 +45,7 @@ pub use secret::{CreateSecret, create_secret, delete_secret, find_secret, update
 pub(crate) use seed_data::seed_warnings;
 pub use snapshot::{CreateSnapshot, create_snapshot, find_snapshot, find_snapshot_disk};
 pub(crate) use vm::preview_spec;
-pub use vm::{BootDiskRequest, CreateVm, UpdateVm, create_vm, delete_vm, rename_vm, update_vm};
+pub use vm::{BootDiskRequest, CreateVm, UpdateVm, check_vm, create_vm, delete_vm, rename_vm, update_vm};
 pub use vm_copy::{CloneVm, clone_vm, move_vm};
 pub use volume::{
     CreateVolume, DiskRequest, UpdateVolume, attach_disk, create_volume, delete_volume, detach_disk, find_volume,
@@ -148,7 +148,7 @@ fn truncated(text: &str) -> String {
 }
 
 /// Whether the text is a valid label value: letters and digits, with `-`, `_` and `.` between them.
-fn is_label_word(text: &str, limit: usize) -> bool {
+pub fn is_label_word(text: &str, limit: usize) -> bool {
     !text.is_empty()
         && text.len() <= limit
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
@@ -157,7 +157,7 @@ fn is_label_word(text: &str, limit: usize) -> bool {
 }
 
 /// Whether the text is a valid key: `[prefix/]name`.
-fn is_label_key(key: &str) -> bool {
+pub fn is_label_key(key: &str) -> bool {
     let (prefix, base) = key.split_once('/').map_or((None, key), |(prefix, base)| (Some(prefix), base));
     is_label_word(base, 63) && prefix.is_none_or(|prefix| is_label_word(prefix, 253))
 }

@@ -150,6 +150,13 @@ pub(crate) fn preview_spec(view: &Cluster, request: &CreateVm) -> Result<(Name, 
     Ok((project, spec))
 }
 
+/// Validates a request whose image and volumes may not exist yet.
+pub fn check_vm(view: &Cluster, request: &CreateVm, seal: &dyn Seal) -> Result<(), Error> {
+    check_labels("labels", &request.labels, 63)?;
+    let spec = build_spec(view, request, crate::capacity::placeholder_image())?;
+    seed_data::admit(view, &parse_project(&request.project)?, request, spec.guest.seed, seal).map(drop)
+}
+
 /// Builds the spec without user data and volumes.
 fn build_spec(view: &Cluster, request: &CreateVm, image: ImageRef) -> Result<VmSpec, Error> {
     let disk_size = spec::resolve_disk_size(request.disk_size, &image)?;

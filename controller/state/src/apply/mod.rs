@@ -6,6 +6,7 @@ mod credential;
 mod host;
 mod host_admin;
 mod hotplug;
+mod kube;
 mod network;
 mod orphan;
 mod power;
@@ -88,13 +89,36 @@ fn execute(
     let bounded = QuotaGuard::before_command(cluster, &command.body)?;
     let first = changes.len();
     let outcome = dispatch(cluster, command, at, changes);
-    history::update_derived_state(cluster, command, at, &changes[first..]);
+    // The steps of a transaction have recorded their own changes.
+    if !matches!(command.body, Body::Transaction { .. }) {
+        history::update_derived_state(cluster, command, at, &changes[first..]);
+    }
     let permitted = restrained.map_or(Ok(()), |held| held.undo_if_denied(cluster, &command.actor, &changes[first..]));
     if let Err(refusal) = permitted.and_then(|()| bounded.map_or(Ok(()), |bounded| bounded.undo_if_exceeded(cluster))) {
         changes.truncate(first);
         return Err(refusal);
     }
     outcome
+}
+
+/// Executes all steps, or undoes those before the first that is rejected.
+fn execute_steps(
+    cluster: &mut Cluster,
+    steps: &[Command],
+    at: Timestamp,
+    changes: &mut Vec<Change>,
+) -> Result<Outcome, Rejection> {
+    let (before, first) = ((steps.len() > 1).then(|| cluster.clone()), changes.len());
+    for step in steps {
+        if let Err(rejection) = execute(cluster, step, at, changes) {
+            if let Some(before) = before {
+                *cluster = before;
+                changes.truncate(first);
+            }
+            return Err(rejection);
+        }
+    }
+    Ok(Outcome::Done)
 }
 
 /// Rejects a command that needs a higher cluster version. Also called before a command is proposed, because members of
@@ -136,6 +160,8 @@ fn dispatch(
             vm::create(cluster, changes, at, &vm::NewVm { uid: *uid, project, name, labels, annotations, spec })
         }
         Body::Storage(command) => storage::execute(cluster, changes, command),
+        Body::Kube(command) => kube::execute(cluster, changes, command),
+        Body::Transaction { steps } => execute_steps(cluster, steps, at, changes),
         Body::SetRun { vm, run, expect } => power::set_run_strategy(cluster, changes, *vm, *run, *expect),
         Body::RestartVm { vm, force, expect } => power::restart(cluster, changes, *vm, *force, *expect),
         Body::StartVm { vm, expect } => power::start(cluster, changes, *vm, *expect),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_model::kube::{KubeKey, KubeKind};
 use berth_model::project::{Project, Quota, QuotaResource};
 use berth_model::{Meta, Name, Timestamp, Uid};
 
@@ -73,6 +74,7 @@ pub(super) fn delete(
         .filter(|(_, amount)| *amount > 0)
         .map(|(what, amount)| format!("{what}: {}", what.format_amount(*amount)))
         .chain(cluster.snapshots_by_name(Some(name), None).next().map(|first| format!("snapshot {}", first.meta.name)))
+        .chain((cluster.kube.size_in(name) > 0).then(|| "objects of the Kubernetes API".to_owned()))
         .collect();
     if !holds.is_empty() {
         return Err(Rejection::ProjectInUse { name: name.clone(), contents: holds.join(", ") });
@@ -86,6 +88,10 @@ pub(super) fn delete(
     }
     super::account::remove_project_grants(cluster, changes, name);
     super::storage::forget_project(cluster, changes, name);
+    let namespace = KubeKey::new(KubeKind::Namespace, name, name.as_str());
+    if cluster.kube.get(&namespace).is_some() {
+        cluster.set_kube_object(changes, &namespace, None);
+    }
     cluster.remove_project(changes, name);
     Ok(Outcome::Done)
 }

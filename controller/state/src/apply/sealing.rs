@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use berth_model::credential::{Authority, ResealedValue, SealedOwner, SealingKey};
+use berth_model::kube::KubeObject;
 use berth_model::secret::Secret;
 use berth_model::vm::Vm;
 use berth_model::{Sealed, Timestamp};
@@ -14,6 +15,7 @@ use berth_model::{Sealed, Timestamp};
 use super::credential::change_authority;
 use crate::cluster::Cluster;
 use crate::command::Body;
+use crate::kube::KubeCommand;
 use crate::outcome::{Change, Outcome, Rejection};
 
 fn unchanged_error(why: &str) -> Rejection {
@@ -32,6 +34,10 @@ pub(super) fn check_sealing_key(cluster: &Cluster, body: &Body) -> Result<(), Re
         Body::Storage(command) => match &**command {
             crate::storage::StorageCommand::CreateVm { spec, .. } => spec.user_data.as_ref(),
             _ => None,
+        },
+        Body::Kube(command) => match &**command {
+            KubeCommand::Put { object, .. } => Some(&object.body),
+            KubeCommand::NoteProgress { .. } | KubeCommand::Remove { .. } => None,
         },
         Body::CreateSecret { data, .. } | Body::UpdateSecret { data, .. } => Some(data),
         Body::KeepAuthority { issuer } | Body::ReplaceAuthority { issuer, .. } => Some(&issuer.key),
@@ -82,6 +88,12 @@ pub(super) fn store_resealed_values(
                     cluster.put_secret(changes, Secret { data: data.clone(), ..Secret::clone(&held) });
                 }
             }
+            SealedOwner::Kube(key) => {
+                if let Some(object) = cluster.kube.get(key).filter(|object| is_same(&object.body)) {
+                    let object = KubeObject { body: data.clone(), ..KubeObject::clone(object) };
+                    cluster.set_kube_object(changes, key, Some(object));
+                }
+            }
             SealedOwner::Authority => {
                 let issuer = cluster.authority.as_ref().and_then(|held| held.issuer.as_ref());
                 if issuer.is_some_and(|issuer| is_same(&issuer.key)) {
@@ -130,6 +142,7 @@ impl Cluster {
             |meta: &berth_model::Meta| SealedOwner::Secret { project: meta.project.clone(), name: meta.name.clone() };
         let secrets = self.secrets.values().map(move |held| (of_secret(&held.meta), &held.data));
         let issuer = self.authority.iter().filter_map(|held| held.issuer.as_ref());
-        vms.chain(secrets).chain(issuer.map(|issuer| (SealedOwner::Authority, &issuer.key)))
+        let objects = self.kube.all().map(|object| (SealedOwner::Kube(object.key()), &object.body));
+        vms.chain(secrets).chain(objects).chain(issuer.map(|issuer| (SealedOwner::Authority, &issuer.key)))
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_model::host::{Host, Inventory, Liveness, Overcommit, PciAddress, PciId, ThreadId, ThreadSet};
+use berth_model::kube::KubeKind;
 use berth_model::vm::{Assignment, NodePages, NumaPolicy, Resources, SmtPolicy, Unplaced, Vm, VmSpec};
 use berth_model::{Epoch, Generation, HostUid, Meta, Name, Timestamp, VmUid, VolumeUid};
 
@@ -31,7 +32,7 @@ pub(super) fn create(
     at: Timestamp,
     new: &NewVm<'_>,
 ) -> Result<Outcome, Rejection> {
-    if cluster.vm_by_name(new.project, new.name).is_some() {
+    if is_name_taken(cluster, new.project, new.name, new.uid) {
         return Err(Rejection::NameTaken { kind: "VM".into(), name: new.name.to_string() });
     }
     if cluster.vms.contains_key(&new.uid) || cluster.volumes.contains_key(&VolumeUid(new.uid.0)) {
@@ -54,6 +55,12 @@ pub(super) fn create(
     Ok(Outcome::Vm(new.uid))
 }
 
+/// A VM of the Kubernetes API has its name while it waits for its disks.
+fn is_name_taken(cluster: &Cluster, project: &Name, name: &Name, uid: VmUid) -> bool {
+    cluster.vm_by_name(project, name).is_some()
+        || cluster.kube.reserves(&[KubeKind::VirtualMachine], project, name, uid.0)
+}
+
 /// Renames a VM that is stopped or waits for a host: a running guest and its domain keep the old name.
 pub(super) fn rename(
     cluster: &mut Cluster,
@@ -66,8 +73,12 @@ pub(super) fn rename(
     if vm.meta.name == *name {
         return Ok(Outcome::Vm(uid));
     }
-    if cluster.vm_by_name(&vm.meta.project, name).is_some() {
+    if is_name_taken(cluster, &vm.meta.project, name, uid) {
         return Err(Rejection::NameTaken { kind: "VM".into(), name: name.to_string() });
+    }
+    if cluster.kube.find(KubeKind::VirtualMachine, &vm.meta.project, vm.meta.name.as_str()).is_some() {
+        let reason = "it is managed through the Kubernetes API, where names never change".into();
+        return Err(Rejection::InvalidVmState { name: vm.meta.name.to_string(), action: "renamed".into(), reason });
     }
     super::power::check_confirmed_down(&vm, "renamed")?;
     vm.meta.name = name.clone();

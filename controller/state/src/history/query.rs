@@ -292,6 +292,8 @@ pub(super) fn find_current<'a>(cluster: &'a Cluster, asked: &ObjectKey<'_>) -> O
                 asked.name.as_str().parse::<berth_model::Uid>().ok().and_then(|uid| cluster.storage.jobs.get(&uid));
             job.filter(|job| job.meta.project == *asked.project).map(|job| ObjectRef::Job(job))
         }
+        // The history has neither their bodies nor their whole names.
+        ObjectKind::Kube => None,
         ObjectKind::Token => cluster.tokens.get(asked.name).map(|held| ObjectRef::Token(held)),
         ObjectKind::Authority => cluster
             .authority

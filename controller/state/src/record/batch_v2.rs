@@ -49,6 +49,8 @@ enum Body {
         body: Box<Self>,
     },
     Storage(Box<super::storage::Command>),
+    Kube(Box<super::kube::Command>),
+    Transaction(Vec<Command>),
 }
 
 /// Whether version 1 cannot represent the batch, or members that know only version 1 must not read beyond it.
@@ -62,22 +64,22 @@ pub(super) fn is_needed(batch: &command::Batch) -> bool {
 
 pub(super) fn encode(batch: &command::Batch) -> Result<Vec<u8>, RecordError> {
     let command::Batch { proposed_at: at, commands } = batch.clone();
-    let commands = commands.into_iter().map(|command::Command { request, actor, body }| Command {
-        request,
-        actor: StoredForm::to_stored(actor),
-        body: StoredForm::to_stored(body),
-    });
-    Ok(berth_frame::encode_value(kind::BATCH, VERSION, &Batch { at, commands: commands.collect() })?)
+    Ok(berth_frame::encode_value(kind::BATCH, VERSION, &Batch { at, commands: StoredForm::to_stored(commands) })?)
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<command::Batch, RecordError> {
     let Batch { at, commands } = berth_frame::decode_value(kind::BATCH, VERSION, bytes)?;
-    let commands = commands.into_iter().map(|Command { request, actor, body }| command::Command {
-        request,
-        actor: actor.into_model(),
-        body: body.into_model(),
-    });
-    Ok(command::Batch { proposed_at: at, commands: commands.collect() })
+    Ok(command::Batch { proposed_at: at, commands: commands.into_model() })
+}
+
+impl StoredForm<command::Command> for Command {
+    fn to_stored(command::Command { request, actor, body }: command::Command) -> Self {
+        Self { request, actor: StoredForm::to_stored(actor), body: StoredForm::to_stored(body) }
+    }
+
+    fn into_model(self) -> command::Command {
+        command::Command { request: self.request, actor: self.actor.into_model(), body: self.body.into_model() }
+    }
 }
 
 impl StoredForm<command::Body> for Body {
@@ -95,6 +97,8 @@ impl StoredForm<command::Body> for Body {
                 Self::RenameVm { vm, name, expect: StoredForm::to_stored(expect) }
             }
             command::Body::Storage(command) => Self::Storage(Box::new(StoredForm::to_stored(*command))),
+            command::Body::Kube(command) => Self::Kube(Box::new(StoredForm::to_stored(*command))),
+            command::Body::Transaction { steps } => Self::Transaction(StoredForm::to_stored(steps)),
             earlier => Self::Earlier(Box::new(StoredForm::to_stored(earlier))),
         };
         if addresses.iter().all(Option::is_none) {
@@ -115,6 +119,8 @@ impl StoredForm<command::Body> for Body {
             },
             Self::RenameVm { vm, name, expect } => command::Body::RenameVm { vm, name, expect: expect.into_model() },
             Self::Storage(command) => command::Body::Storage(Box::new((*command).into_model())),
+            Self::Kube(command) => command::Body::Kube(Box::new((*command).into_model())),
+            Self::Transaction(steps) => command::Body::Transaction { steps: steps.into_model() },
             Self::Earlier(earlier) => (*earlier).into_model(),
             Self::WithAddresses { addresses, body } => {
                 let mut body: command::Body = (*body).into_model();

@@ -78,6 +78,8 @@ stored_enum! {
         ImageUpdate, CatalogUpdate, HostRead, HostUpdate, HostRemove, HostConfirmDead, HostOrphans, ClusterRead,
         ClusterUpdate, ClusterBackup, AccountRead, AccountUpdate, HostAdd,
         SecretRead, SecretUpdate, SecretUse,
+        // Only since cluster version 2.
+        SecretReveal, ConfigRead, ConfigUpdate,
     }
     Purpose = model::credential::TokenPurpose {
         Account { account: Name },
@@ -85,7 +87,11 @@ stored_enum! {
         // Only since cluster version 2, which release 0.1 does not read.
         JoinHosts { count: u32, used_by: Vec<[u8; 32]> },
     }
-    Holder = model::credential::SealedOwner { Vm { vm: VmUid }, Secret { project: Name, name: Name }, Authority }
+    Holder = model::credential::SealedOwner {
+        Vm { vm: VmUid }, Secret { project: Name, name: Name }, Authority,
+        // Only since cluster version 2.
+        Kube(key: super::kube::Key),
+    }
     VolumeSource = model::volume::VolumeSource { Blank, Image(image: ImageRef) }
     Liveness = model::host::Liveness { Alive, Suspect, Lost }
     ImageOnHost = model::image::ImageOnHost { Verified { virtual_size: Bytes }, Refused { reason: String } }
@@ -232,7 +238,7 @@ stored_enum! {
         },
         UpdateSecret { uid: Uid, project: Name, name: Name, size: Bytes, data: Sealed, expect: Expect },
         DeleteSecret { project: Name, name: Name, expect: Expect },
-    }; later { RaiseClusterVersion, ResizeVm, RenameVm, Storage }
+    }; later { RaiseClusterVersion, ResizeVm, RenameVm, Storage, Kube, Transaction }
 }
 
 stored_struct! {

@@ -44,7 +44,7 @@ pub(crate) fn release(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm)
         let has_generated_name = volume.meta.name == Volume::boot_disk_of(vm).meta.name;
         if let Ok(name) = format!("{}-boot", vm.meta.name).parse::<Name>()
             && has_generated_name
-            && cluster.volume_by_name(&vm.meta.project, &name).is_none()
+            && !cluster.is_volume_name_taken(&vm.meta.project, &name, volume.uid())
         {
             volume.meta.name = name;
         }

@@ -18,7 +18,7 @@ stored_enum! {
     ObjectKind = history::ObjectKind {
         Vm, Host, Image, InstanceType, Preference, Volume, Network, Project, Account, Role, Token, Authority, Secret,
         // Only since cluster version 2.
-        Pool, StorageClass, Snapshot, Job,
+        Pool, StorageClass, Snapshot, Job, Kube,
     }
 }
 
@@ -141,6 +141,9 @@ pub(in crate::record) fn decode_body(kind: history::ObjectKind, body: &[u8]) -> 
         history::ObjectKind::StorageClass => StoredObject::StorageClass(read::<storage::StorageClass, _>(body)?),
         history::ObjectKind::Snapshot => StoredObject::Snapshot(read::<storage::Snapshot, _>(body)?),
         history::ObjectKind::Job => StoredObject::Job(read::<storage::Job, _>(body)?),
+        history::ObjectKind::Kube => {
+            return Err(RecordError::Incomplete("the history does not keep the bodies of Kubernetes objects".into()));
+        }
         history::ObjectKind::Project => StoredObject::Project(read::<Project, _>(body)?),
         history::ObjectKind::Account => StoredObject::Account(read::<Account, _>(body)?),
         history::ObjectKind::Role => StoredObject::Role(read::<Role, _>(body)?),

@@ -1,0 +1,145 @@
+//! The Kubernetes and KubeVirt API, for kubectl, virtctl and the controllers of guest clusters (decision 14).
+//!
+//! What a client sends is stored as it is, sealed, beside Berth's own VM or volume. What it reads is computed from both,
+//! and Berth's own object wins where they differ. All changes go through [`Control`], so admission, rights and quotas
+//! are those of the gRPC API.
+
+mod access;
+mod journal;
+mod json;
+mod list;
+mod patch;
+mod quantity;
+mod reconcile;
+mod resource;
+mod route;
+mod schema;
+mod show;
+mod source;
+mod status;
+mod subresource;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod token;
+mod translate;
+mod watch;
+mod wire;
+mod write;
+
+use std::sync::Arc;
+
+use berth_control::{Consistency, Control};
+use berth_model::Actor;
+use bytes::Bytes;
+use http::Request;
+use http_body_util::BodyExt as _;
+use http_body_util::combinators::UnsyncBoxBody;
+use percent_encoding::percent_decode_str;
+use tokio_util::sync::CancellationToken;
+
+pub use journal::Journal;
+pub use status::Status;
+pub use subresource::guest::{GuestEndpoint, GuestFileSystem, GuestInfo, GuestOperation, Guests};
+pub use wire::response::Response;
+
+use status::Result;
+use wire::body::MAX_BODY_BYTES;
+use wire::request::Call;
+
+pub type RequestBody = UnsyncBoxBody<Bytes, std::io::Error>;
+
+/// A client that has proved who it is.
+#[derive(Clone, Debug)]
+pub struct Client {
+    pub actor: Actor,
+    /// Its address and port, for the access log.
+    pub address: String,
+    /// The token of a ServiceAccount. Streams end when it is no longer valid.
+    token: Option<token::Token>,
+}
+
+impl Client {
+    /// An account, by its certificate or token.
+    pub const fn account(actor: Actor, address: String) -> Self {
+        Self { actor, address, token: None }
+    }
+}
+
+/// The API of one controller. Cheap to clone.
+#[derive(Clone)]
+pub struct Api {
+    control: Control,
+    journal: Journal,
+    guests: Arc<dyn Guests>,
+    pinned_views: Arc<list::PinnedViews>,
+    /// Ends watches.
+    shutdown: CancellationToken,
+}
+
+impl std::fmt::Debug for Api {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Api").finish_non_exhaustive()
+    }
+}
+
+impl Api {
+    /// The journal must get every log entry before `control` shows it. [`Api::run`] must run too.
+    pub fn new(control: Control, journal: Journal, guests: Arc<dyn Guests>, shutdown: CancellationToken) -> Self {
+        Self { control, journal, guests, pinned_views: Arc::default(), shutdown }
+    }
+
+    /// The ServiceAccount that has this token; none if it is not valid.
+    pub async fn service_account(&self, token: &str, address: String) -> Result<Option<Client>> {
+        let Some(token) = token::Token::parse(token) else { return Ok(None) };
+        // It may have been created through another controller a moment ago.
+        for consistency in [Consistency::Stale, Consistency::Linearizable] {
+            let view = self.control.view(consistency).await?;
+            if let Some(actor) = token.verify(&view, self.control.seal(), self.control.now()) {
+                return Ok(Some(Client { actor, address, token: Some(token) }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Answers a request. `client` is none if it has no valid credentials.
+    pub async fn handle(&self, client: Option<Client>, request: Request<RequestBody>) -> Response {
+        Box::pin(self.try_handle(client, request)).await.unwrap_or_else(|status| status.to_response())
+    }
+
+    async fn try_handle(&self, client: Option<Client>, request: Request<RequestBody>) -> Result<Response> {
+        let (mut parts, body) = request.into_parts();
+        let segments = parts.uri.path().split('/').filter(|segment| !segment.is_empty());
+        let segments: Vec<_> = segments.map(|segment| percent_decode_str(segment).decode_utf8_lossy()).collect();
+        let segments: Vec<&str> = segments.iter().map(AsRef::as_ref).collect();
+        if let Some(answer) = self.answer_public(&segments) {
+            return answer;
+        }
+        let client = client.ok_or_else(|| Status::new(401, "Unauthorized"))?;
+        if parts.headers.keys().any(|name| name.as_str().starts_with("impersonate-")) {
+            return Err(Status::new(403, "impersonation is not supported; use a token of that account instead"));
+        }
+        let call = Call {
+            client,
+            method: parts.method,
+            headers: parts.headers,
+            query: form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()).into_owned().collect(),
+            body: read_body(body).await?,
+        };
+        self.route(&call, &segments, parts.extensions.remove()).await
+    }
+}
+
+async fn read_body(mut body: RequestBody) -> Result<Bytes> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| Status::bad_request(format!("cannot read the body: {error}")))?;
+        let Ok(data) = frame.into_data() else { continue };
+        if bytes.len() + data.len() > MAX_BODY_BYTES {
+            return Err(Status::new(413, format!("Request entity too large: limit is {MAX_BODY_BYTES}")));
+        }
+        bytes.extend_from_slice(&data);
+    }
+    Ok(bytes.into())
+}

@@ -1,0 +1,129 @@
+//! Does what stored objects ask for: creates their VMs and volumes as soon as that is possible, and removes what was
+//! deleted or has lost its owners.
+//!
+//! [`advance`] is a function of the state. A request calls it for the object that it writes, and the leader whenever
+//! something has changed. So nothing must be remembered, and a new leader just goes on.
+
+pub(crate) mod deletion;
+mod image;
+mod leader;
+pub(crate) mod secret;
+mod vm;
+mod volume;
+
+use berth_control::{Draft, Error, ErrorKind};
+use berth_model::Actor;
+use berth_model::kube::{KubeKey, KubeKind, KubeObject, KubeProgress};
+use berth_state::Rejection;
+use berth_state::kube::KubeCommand;
+use serde_json::Value;
+
+use crate::show::vm::{PROVISIONING, UNSCHEDULABLE};
+use crate::show::volume::FAILED;
+use crate::source::Body;
+use crate::status::{Result, Status};
+use crate::write::store::precondition;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Mode {
+    /// A client waits, and is told if its object can never work.
+    Request,
+    /// That becomes a part of the object's status.
+    Background,
+}
+
+/// Why an object cannot get further now.
+#[derive(Debug)]
+enum Blocked {
+    /// A reason in UpperCamelCase, and a sentence.
+    Waiting(&'static str, String),
+    Refused(Status),
+}
+
+type Step<T = ()> = Result<T, Blocked>;
+
+impl From<Status> for Blocked {
+    fn from(status: Status) -> Self {
+        Self::Refused(status)
+    }
+}
+
+impl From<Error> for Blocked {
+    fn from(error: Error) -> Self {
+        match error.kind {
+            _ if error.code == "BE-3001" => Self::Waiting(UNSCHEDULABLE, error.message),
+            ErrorKind::Precondition | ErrorKind::NotFound | ErrorKind::Conflict | ErrorKind::Unavailable => {
+                Self::Waiting(PROVISIONING, error.message)
+            }
+            _ => Self::Refused(error.into()),
+        }
+    }
+}
+
+impl From<Rejection> for Blocked {
+    fn from(rejection: Rejection) -> Self {
+        Error::from(rejection).into()
+    }
+}
+
+/// Whether a new object stands for something that must be created.
+pub(crate) fn needs_provisioning(kind: KubeKind, object: &Value) -> bool {
+    match kind {
+        KubeKind::VirtualMachine | KubeKind::DataVolume | KubeKind::PersistentVolumeClaim => true,
+        KubeKind::Secret => object["type"] == secret::TOKEN_TYPE,
+        _ => false,
+    }
+}
+
+/// Adds the commands that bring an object as far as it can get now.
+pub(crate) fn advance(draft: &mut Draft, key: &KubeKey, mode: Mode) -> Result<()> {
+    let Some(stored) = draft.view().kube.get(key).cloned() else { return Ok(()) };
+    if !stored.meta.is_deleting() && deletion::is_garbage(draft, &stored) {
+        return deletion::begin(draft, &Actor::leader(), KubeObject::clone(&stored));
+    }
+    if stored.is_settled() && stored.progress.obstacle.is_none() {
+        return Ok(());
+    }
+    let mut progress = stored.progress.clone();
+    let result = if stored.meta.is_deleting() {
+        deletion::finish(draft, &stored)
+    } else {
+        provision(draft, &stored, &mut progress)
+    };
+    progress.obstacle = match result {
+        Ok(()) => None,
+        Err(Blocked::Waiting(reason, message)) => Some((reason.to_owned(), message)),
+        Err(Blocked::Refused(status)) if mode == Mode::Request => return Err(status),
+        Err(Blocked::Refused(status)) => Some((FAILED.to_owned(), status.message)),
+    };
+    note_progress(draft, key, progress)
+}
+
+pub(crate) fn note_progress(draft: &mut Draft, key: &KubeKey, progress: KubeProgress) -> Result<()> {
+    let Some(expect) =
+        draft.view().kube.get(key).filter(|stored| stored.progress != progress).map(|stored| precondition(stored))
+    else {
+        return Ok(());
+    };
+    Ok(draft.push(&Actor::leader(), KubeCommand::NoteProgress { key: key.clone(), progress, expect })?)
+}
+
+fn provision(draft: &mut Draft, stored: &KubeObject, progress: &mut KubeProgress) -> Step {
+    let object = Body::open(draft.seal(), stored)?.object;
+    match stored.kind {
+        KubeKind::VirtualMachine if progress.is_created => return vm::update(draft, stored, &object, progress),
+        KubeKind::VirtualMachine => progress.applied_size = Some(vm::create(draft, stored, &object)?),
+        KubeKind::DataVolume | KubeKind::PersistentVolumeClaim if !progress.is_created => {
+            volume::create(draft, stored, &object)?
+        }
+        KubeKind::Secret if !progress.is_created => secret::add_token(draft, stored, object)?,
+        _ => {}
+    }
+    progress.is_created = true;
+    Ok(())
+}
+
+/// The random bits from which admission makes the UID of this object again.
+fn uid_bits(stored: &KubeObject) -> u128 {
+    stored.meta.uid.to_bits().expect("the UID of a new object is made from random bits")
+}

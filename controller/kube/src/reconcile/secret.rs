@@ -1,0 +1,52 @@
+//! Reads Secrets for VMs and imports, and puts tokens into those of ServiceAccounts.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use berth_control::Draft;
+use berth_model::Actor;
+use berth_model::access::Right;
+use berth_model::kube::{KubeAction, KubeKind, KubeObject};
+use serde_json::Value;
+
+use super::{Blocked, Step};
+use crate::json::{Json as _, shortened};
+use crate::show::vm::PROVISIONING;
+use crate::source::Body;
+use crate::token;
+use crate::write::store::{put, seal};
+
+pub(crate) const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
+pub(crate) const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.name";
+
+/// The data of a Secret.
+pub(super) struct SecretData(Value);
+
+impl SecretData {
+    /// Opens a Secret for the object that names it.
+    pub(super) fn open(draft: &Draft, user: &KubeObject, name: &str) -> Step<Self> {
+        let (view, project) = (draft.view(), &user.meta.project);
+        view.authorise(&user.author, Right::SecretUse, Some(project))?;
+        let missing = || Blocked::Waiting(PROVISIONING, format!("it waits for the Secret {:?}", shortened(name)));
+        let secret = view.kube.find(KubeKind::Secret, project, name).ok_or_else(missing)?;
+        Ok(Self(Body::open(draft.seal(), secret)?.object.remove("data")))
+    }
+
+    /// The value of the first of these keys that it has.
+    pub(super) fn get(&self, keys: &[&str]) -> Option<Vec<u8>> {
+        keys.iter().find_map(|key| BASE64_STANDARD.decode(self.0[key].as_str()?).ok())
+    }
+}
+
+pub(super) fn add_token(draft: &mut Draft, stored: &KubeObject, mut secret: Value) -> Step {
+    let (view, project) = (draft.view(), &stored.meta.project);
+    let name = secret["metadata"]["annotations"][ACCOUNT_ANNOTATION].text();
+    let missing = || Blocked::Waiting(PROVISIONING, format!("it waits for the ServiceAccount {:?}", shortened(name)));
+    let account = view.kube.find(KubeKind::ServiceAccount, project, name).ok_or_else(missing)?;
+    let token = token::issue(draft.seal(), account, None, Some(stored))?;
+    let ca = view.authority.as_ref().and_then(|authority| authority.trusted_certificates()).unwrap_or_default();
+    for (key, value) in [("token", token), ("ca.crt", ca), ("namespace", project.to_string())] {
+        secret["data"][key] = BASE64_STANDARD.encode(value).into();
+    }
+    secret["metadata"]["annotations"]["kubernetes.io/service-account.uid"] = account.meta.uid.as_str().into();
+    let body = seal(draft, stored.meta.uid, &Body { object: secret, ..Body::default() })?;
+    Ok(put(draft, &Actor::leader(), KubeAction::Update, KubeObject { body, ..stored.clone() })?)
+}

@@ -1,0 +1,187 @@
+//! Creates the VM of a VirtualMachine once its disks and Secrets exist, and gives it later changes when it can take them.
+
+use std::sync::Arc;
+
+use berth_control::Draft;
+use berth_control::admit::{self, BootDiskRequest, CreateVm, DiskRequest, UpdateVm};
+use berth_model::kube::{KubeKind, KubeObject, KubeProgress};
+use berth_model::vm::{SeedFormat, Vm};
+use berth_model::volume::{Disk, VolumeSource};
+use berth_model::{Actor, Bytes, VmUid};
+use berth_state::apply::is_confirmed_down;
+use berth_state::{Body, Precondition};
+use serde_json::{Value, json};
+
+use super::secret::SecretData;
+use super::{Blocked, Step, image, uid_bits, volume};
+use crate::json::Json as _;
+use crate::resource::Resource;
+use crate::show::owner_reference;
+use crate::show::vm::{DATA_VOLUME_ERROR, IMAGE_PULL_ERROR, PROVISIONING};
+use crate::show::volume::IMPORT_FAILED;
+use crate::source::{Family, Key};
+use crate::translate::disks::DiskSource;
+use crate::translate::vm::{DISKS, Machine, machine};
+use crate::wire::request::Target;
+use crate::write::store::Change;
+
+const USER_DATA_KEYS: [&str; 2] = ["userdata", "userData"];
+const NETWORK_DATA_KEYS: [&str; 2] = ["networkdata", "networkData"];
+
+/// Returns the CPUs and memory that the VM got.
+pub(super) fn create(draft: &mut Draft, stored: &KubeObject, object: &Value) -> Step<(u32, Bytes)> {
+    let project = &stored.meta.project;
+    let Machine { mut request, disks, .. } =
+        machine(draft.view(), draft.seal(), (project, &stored.name), object, None)?;
+    create_data_volumes(draft, stored, object)?;
+    match &disks.boot {
+        DiskSource::Volume(name) => {
+            if volume::ready(draft.view(), project, name)?.spec.source == VolumeSource::Blank {
+                return Err(Blocked::Waiting(
+                    DATA_VOLUME_ERROR,
+                    format!("volume {name} cannot be a boot disk: it was not made from an image"),
+                ));
+            }
+            // Its DataVolume decides whether it is deleted with the VM.
+            request.boot_disk = BootDiskRequest { volume: name.clone(), keep: true, ..BootDiskRequest::default() };
+        }
+        source @ DiskSource::Image(_) => request.image = image_name(draft, stored, source)?,
+    }
+    request.media = disks.media.iter().map(|source| image_name(draft, stored, source)).collect::<Step<_>>()?;
+    for disk in &disks.attached {
+        volume::ready(draft.view(), project, &disk.volume_name)?;
+    }
+    request.disks = disks.attached;
+    if let Some((_, source)) = disks.cloud_init.filter(|_| request.tuning.guest.seed != Some(SeedFormat::Ignition)) {
+        read_secrets(draft, stored, &source, &mut request)?;
+    }
+    draft.push(&stored.author, admit::create_vm(draft.view(), &request, uid_bits(stored), draft.seal())?)?;
+    let vm = find(draft, stored)?;
+    Ok((vm.spec.cpus, vm.spec.memory))
+}
+
+fn find(draft: &Draft, stored: &KubeObject) -> Step<Arc<Vm>> {
+    let vm = draft.view().vms.get(&VmUid(stored.meta.uid)).filter(|vm| !vm.meta.is_deleting());
+    vm.cloned().ok_or_else(|| Blocked::Waiting(PROVISIONING, "the VM is being deleted".into()))
+}
+
+fn create_data_volumes(draft: &mut Draft, stored: &KubeObject, object: &Value) -> Step {
+    let (project, uid) = (&stored.meta.project, stored.meta.uid);
+    for template in object["spec"]["dataVolumeTemplates"].items() {
+        let name = template["metadata"]["name"].text();
+        // A VM that was deleted and created again must not get the disk of the previous one.
+        let previous = draft.view().kube.find(KubeKind::DataVolume, project, name);
+        if previous.is_some_and(|previous| super::deletion::is_garbage(draft, previous)) {
+            return Err(Blocked::Waiting(
+                PROVISIONING,
+                format!("it waits until the previous DataVolume {name} is deleted"),
+            ));
+        }
+        if (Key { family: Family::Volume, project: project.clone(), name: name.to_owned() })
+            .source(draft.view())
+            .is_some()
+        {
+            continue;
+        }
+        let owners = [owner_reference(Resource::VirtualMachine, &stored.name, uid)];
+        let mut data_volume = json!({"metadata": {"name": name, "ownerReferences": owners}, "spec": template["spec"]});
+        for map in ["labels", "annotations"] {
+            data_volume["metadata"].set(map, template["metadata"][map].clone());
+        }
+        let target = Target::new(Resource::DataVolume, project, name);
+        Change { actor: &stored.author, manager: Some("berth"), target: &target, current: None }
+            .store(draft, &mut data_volume)?;
+    }
+    Ok(())
+}
+
+/// The image for a container disk or a CD.
+fn image_name(draft: &mut Draft, stored: &KubeObject, source: &DiskSource) -> Step<String> {
+    match source {
+        DiskSource::Image(source) => image::ensure(draft, stored, source).map_err(|blocked| match blocked {
+            Blocked::Waiting(IMPORT_FAILED, message) => Blocked::Waiting(IMAGE_PULL_ERROR, message),
+            Blocked::Waiting(_, message) => Blocked::Waiting(PROVISIONING, message),
+            refused @ Blocked::Refused(_) => refused,
+        }),
+        DiskSource::Volume(name) => {
+            let volume = volume::ready(draft.view(), &stored.meta.project, name)?;
+            let missing = || {
+                Blocked::Waiting(
+                    DATA_VOLUME_ERROR,
+                    format!("volume {name} cannot be a CD: it was not made from an image"),
+                )
+            };
+            volume::image_of(draft.view(), &volume).ok_or_else(missing)
+        }
+    }
+}
+
+fn read_secrets(draft: &Draft, stored: &KubeObject, source: &Value, request: &mut CreateVm) -> Step {
+    let missing =
+        |name: &str, key: &str| Blocked::Waiting(PROVISIONING, format!("the Secret {name:?} has no key {key}"));
+    if let Some(name) = source["secretRef"]["name"].as_str() {
+        let secret = SecretData::open(draft, stored, name)?;
+        request.user_data = Some(secret.get(&USER_DATA_KEYS).ok_or_else(|| missing(name, USER_DATA_KEYS[0]))?);
+        request.network_config = request.network_config.take().or_else(|| secret.get(&NETWORK_DATA_KEYS));
+    }
+    if let Some(name) = source["networkDataSecretRef"]["name"].as_str() {
+        let data = SecretData::open(draft, stored, name)?.get(&NETWORK_DATA_KEYS);
+        request.network_config = Some(data.ok_or_else(|| missing(name, NETWORK_DATA_KEYS[0]))?);
+    }
+    Ok(())
+}
+
+/// Applies the pending fields, and completes a restart that was to apply them.
+pub(super) fn update(draft: &mut Draft, stored: &KubeObject, object: &Value, progress: &mut KubeProgress) -> Step {
+    let vm = find(draft, stored)?;
+    let result = apply_pending(draft, stored, object, &vm, progress);
+    // The VM is started again even if it could not get its changes.
+    if progress.is_restarting && is_confirmed_down(&vm) {
+        progress.is_restarting = false;
+        draft.push(&Actor::leader(), Body::StartVm { vm: vm.uid(), expect: Precondition::default() })?;
+    }
+    result
+}
+
+fn apply_pending(draft: &mut Draft, stored: &KubeObject, object: &Value, vm: &Vm, progress: &mut KubeProgress) -> Step {
+    let Machine { request, disks, .. } =
+        machine(draft.view(), draft.seal(), (&stored.meta.project, &stored.name), object, Some(vm))?;
+    let target = admit::Target::named(stored.meta.project.as_str(), &stored.name);
+    let mut disks_result = Ok(());
+    if progress.pending_fields.contains(DISKS) {
+        disks_result =
+            create_data_volumes(draft, stored, object).and_then(|()| replace_disks(draft, stored, vm, &disks.attached));
+        progress.pending_fields.retain(|field| field != DISKS || disks_result.is_err());
+    }
+    let fields: Vec<_> = progress.pending_fields.iter().filter(|field| *field != DISKS).cloned().collect();
+    if !fields.is_empty() {
+        let admitted = admit::update_vm(draft.view(), &target, &UpdateVm { fields, new_values: request });
+        admitted.and_then(|body| draft.push(&stored.author, body)).map_err(|error| match Blocked::from(error) {
+            Blocked::Waiting(..) if !is_confirmed_down(vm) => {
+                Blocked::Waiting(PROVISIONING, "it gets its changes when it is restarted or stopped".into())
+            }
+            blocked => blocked,
+        })?;
+        let vm = find(draft, stored)?;
+        progress.pending_fields.retain(|field| field == DISKS);
+        progress.applied_size = Some((vm.spec.cpus, vm.spec.memory));
+    }
+    disks_result
+}
+
+fn replace_disks(draft: &mut Draft, stored: &KubeObject, vm: &Vm, wanted: &[DiskRequest]) -> Step {
+    let target = admit::Target::named(stored.meta.project.as_str(), &stored.name);
+    let is_same = |disk: &Disk, request: &DiskRequest| {
+        disk.name.as_str() == request.volume_name && (disk.bus, disk.read_only) == (request.bus, request.read_only)
+    };
+    for disk in vm.spec.disks.iter().filter(|disk| !wanted.iter().any(|request| is_same(disk, request))) {
+        draft.push(&stored.author, admit::detach_disk(draft.view(), &target, disk.name.as_str())?)?;
+    }
+    // One volume that is not ready must not hold up the others.
+    let missing = wanted.iter().filter(|request| !vm.spec.disks.iter().any(|disk| is_same(disk, request)));
+    let attach = |request: &DiskRequest| -> Step {
+        volume::ready(draft.view(), &stored.meta.project, &request.volume_name)?;
+        Ok(draft.push(&stored.author, admit::attach_disk(draft.view(), &target, request)?)?)
+    };
+    missing.map(attach).collect::<Vec<_>>().into_iter().collect()
+}

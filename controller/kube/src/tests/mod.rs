@@ -1,0 +1,1 @@
+//! Tests of the whole API, on a controller in memory.

@@ -1,0 +1,11 @@
+//! The forms in which clients send and get objects.
+
+pub(crate) mod body;
+pub(crate) mod discovery;
+pub(crate) mod filter;
+pub(crate) mod openapi;
+mod protobuf;
+pub(crate) mod request;
+pub(crate) mod response;
+pub(crate) mod table;
+pub(crate) mod validate;

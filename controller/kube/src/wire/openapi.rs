@@ -1,0 +1,128 @@
+//! OpenAPI 3 documents. kubectl learns from them that the server validates fields, how to merge lists, and what
+//! `kubectl explain` prints.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::discovery::{groups, resources_in};
+use crate::json::{Json as _, to_bytes};
+use crate::patch::Patch;
+use crate::resource::Resource;
+use crate::schema::{Field, Merge, Type, definition};
+
+/// By their paths below `/openapi/v3`; the index has the empty one.
+static DOCUMENTS: LazyLock<BTreeMap<String, Bytes>> = LazyLock::new(|| {
+    let (mut documents, mut index) = (BTreeMap::new(), json!({}));
+    for (group, version) in groups().into_iter().filter(|(group, _)| resources_in(group).next().is_some()) {
+        let path = if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") };
+        let bytes = build(group, &path).to_string();
+        let hash = crate::show::hash(&bytes);
+        index[&path] = json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={hash:X}")});
+        documents.insert(path, bytes.into());
+    }
+    documents.insert(String::new(), to_bytes(&json!({"paths": index})).into());
+    documents
+});
+
+pub(crate) fn document(path: &str) -> Option<Bytes> {
+    DOCUMENTS.get(path).cloned()
+}
+
+fn build(group: &str, prefix: &str) -> Value {
+    let (mut paths, mut schemas) = (json!({}), json!({}));
+    for resource in resources_in(group) {
+        add_definition(&mut schemas, resource.kind());
+        schemas[resource.kind()]["x-kubernetes-group-version-kind"] = json!([group_version_kind(resource)]);
+        let namespace = if resource.is_namespaced() { "namespaces/{namespace}/" } else { "" };
+        let collection = format!("/{prefix}/{namespace}{}", resource.plural());
+        let object = format!("{collection}/{{name}}");
+        for verb in resource.verbs() {
+            let (path, method) = match *verb {
+                "list" => (&collection, "get"),
+                "create" => (&collection, "post"),
+                "get" | "patch" | "delete" => (&object, *verb),
+                "update" => (&object, "put"),
+                _ => continue,
+            };
+            paths[path][method] = operation(resource, verb, path);
+        }
+    }
+    let info = json!({"title": "Berth", "version": env!("CARGO_PKG_VERSION")});
+    json!({"openapi": "3.0.0", "info": info, "paths": paths, "components": {"schemas": schemas}})
+}
+
+fn group_version_kind(resource: Resource) -> Value {
+    json!({"group": resource.group(), "version": resource.version(), "kind": resource.kind()})
+}
+
+fn operation(resource: Resource, verb: &str, path: &str) -> Value {
+    let mut operation = json!({"x-kubernetes-group-version-kind": group_version_kind(resource), "responses": {"200": {"description": "OK"}}});
+    for name in ["namespace", "name"].into_iter().filter(|name| path.contains(&format!("{{{name}}}"))) {
+        operation["parameters"]
+            .push(json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}}));
+    }
+    let media_types: Vec<_> = match verb {
+        "create" | "update" => vec!["application/json", "application/yaml"],
+        "patch" => Patch::media_types(resource).collect(),
+        _ => return operation,
+    };
+    for name in ["dryRun", "fieldManager", "fieldValidation"] {
+        operation["parameters"].push(json!({"name": name, "in": "query", "schema": {"type": "string"}}));
+    }
+    for media_type in media_types {
+        operation["requestBody"]["content"][media_type] = json!({"schema": reference(resource.kind())});
+    }
+    operation
+}
+
+/// Adds a type, and all that it contains.
+fn add_definition(schemas: &mut Value, name: &str) {
+    if schemas.get(name).is_some() {
+        return;
+    }
+    let definition = definition(name);
+    schemas[name] = json!({"type": "object", "description": definition.description});
+    for field in &definition.fields {
+        schemas[name]["properties"][field.name] = property(field);
+        if let Some(inner) = field.kind.object_name() {
+            add_definition(schemas, inner);
+        }
+    }
+}
+
+fn property(field: &Field) -> Value {
+    let mut property = schema_of(&field.kind);
+    property.set("description", field.description);
+    match field.merge {
+        Merge::Replace => return property,
+        Merge::ByValue => property.set("x-kubernetes-list-type", "set"),
+        Merge::ByKey(key) => {
+            property.set("x-kubernetes-list-type", "map");
+            property.set("x-kubernetes-list-map-keys", vec![key]);
+            property.set("x-kubernetes-patch-merge-key", key);
+        }
+    }
+    property.set("x-kubernetes-patch-strategy", "merge");
+    property
+}
+
+fn reference(name: &str) -> Value {
+    json!({"$ref": format!("#/components/schemas/{name}")})
+}
+
+fn schema_of(kind: &Type) -> Value {
+    match kind {
+        Type::String | Type::Quantity => json!({"type": "string"}),
+        Type::Integer => json!({"type": "integer", "format": "int64"}),
+        Type::Boolean => json!({"type": "boolean"}),
+        Type::Bytes => json!({"type": "string", "format": "byte"}),
+        Type::Time | Type::MicroTime => json!({"type": "string", "format": "date-time"}),
+        Type::Fields | Type::Any => json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
+        Type::List(items) => json!({"type": "array", "items": schema_of(items)}),
+        Type::Map(values) => json!({"type": "object", "additionalProperties": schema_of(values)}),
+        Type::Object(name) => json!({"allOf": [reference(name)]}),
+    }
+}

@@ -1,0 +1,168 @@
+//! Defaults and rules of single kinds, apart from VMs. Few defaults are added, because some clients write an object
+//! again and again until it comes back as they sent it.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use berth_control::Draft;
+use berth_control::admit::{self, UpdateVolume};
+use berth_model::Name;
+use berth_model::kube::{KubeAction, KubeKind};
+use serde_json::Value;
+
+use super::store::Change;
+use crate::access::{cluster_role, is_own_service_account};
+use crate::json::{Json as _, shortened};
+use crate::quantity;
+use crate::reconcile::secret::{ACCOUNT_ANNOTATION, TOKEN_TYPE};
+use crate::resource::Resource;
+use crate::source::{Source, VolumeSource};
+use crate::status::{Result, Status};
+use crate::translate::volume::{self, requested_size};
+
+const MAX_DATA_BYTES: usize = 1 << 20;
+const RBAC_GROUP: &str = Resource::Role.group();
+
+/// Brings what a client sent into the form in which it is stored.
+pub(super) fn convert(resource: Resource, object: &mut Value) {
+    if resource == Resource::Secret {
+        for (key, text) in object.remove("stringData").entries() {
+            object["data"][key] = BASE64_STANDARD.encode(text.text()).into();
+        }
+    }
+}
+
+pub(super) fn add_defaults(resource: Resource, object: &mut Value) {
+    match resource {
+        Resource::Secret if object["type"].is_blank() => object["type"] = "Opaque".into(),
+        Resource::Namespace => {
+            object["metadata"]["labels"]["kubernetes.io/metadata.name"] = object["metadata"]["name"].clone()
+        }
+        Resource::RoleBinding if object["roleRef"]["apiGroup"].is_blank() => {
+            object["roleRef"]["apiGroup"] = RBAC_GROUP.into()
+        }
+        _ => {}
+    }
+}
+
+/// `old` is null for a new object. Returns warnings.
+pub(super) fn check(draft: &Draft, change: Change<'_>, old: &Value, new: &Value) -> Result<Vec<String>> {
+    let project = change.target.namespace.clone().unwrap_or_else(Name::default_project);
+    let keep =
+        |field: &str| if old.is_null() || old[field] == new[field] { Ok(()) } else { Err(Status::immutable(field)) };
+    match change.target.resource {
+        resource @ (Resource::Secret | Resource::ConfigMap) => {
+            check_data(resource, new)?;
+            keep("type")?;
+            if old["immutable"].is_true() {
+                ["immutable", "data", "binaryData"].into_iter().try_for_each(keep)?;
+            }
+            if new["type"] == TOKEN_TYPE {
+                check_token_secret(draft, change, &project, old, new)?;
+            }
+        }
+        Resource::Role => {
+            let is_incomplete =
+                |rule: &Value| ["verbs", "apiGroups", "resources"].iter().any(|list| rule[list].is_blank());
+            if let Some(index) = new["rules"].items().iter().position(is_incomplete) {
+                return Err(Status::invalid(&format!("rules[{index}]"), "a rule needs verbs, apiGroups and resources"));
+            }
+        }
+        Resource::RoleBinding => return keep("roleRef").and_then(|()| check_binding(&project, new)),
+        Resource::Instancetype | Resource::ClusterInstancetype => {
+            if new["spec"]["cpu"]["guest"].as_u64().is_none_or(|cpus| cpus == 0) {
+                return Err(Status::required("spec.cpu.guest"));
+            }
+            quantity::parse(&new["spec"]["memory"]["guest"]).ok_or_else(|| Status::required("spec.memory.guest"))?;
+        }
+        Resource::DataVolume if old.is_null() => drop(volume::data_volume(&new["spec"], "spec")?),
+        Resource::DataVolume => keep("spec")?,
+        Resource::Claim if old.is_null() => drop(volume::claim(&new["spec"], "spec")?),
+        Resource::Claim => {
+            // What the server has filled in may be missing in a manifest that is applied again.
+            let mut settings = new["spec"].entries().filter(|(name, _)| *name != "resources");
+            if let Some((name, _)) = settings.find(|(name, value)| old["spec"][name] != **value) {
+                return Err(Status::immutable(&format!("spec.{name}")));
+            }
+        }
+        _ => {}
+    }
+    Ok(Vec::new())
+}
+
+fn check_data(resource: Resource, object: &Value) -> Result<()> {
+    let mut size = 0;
+    for map in ["data", "binaryData"] {
+        let is_base64 = resource == Resource::Secret || map == "binaryData";
+        for (key, value) in object[map].entries() {
+            let is_plain = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+            if !is_plain || !(1..=253).contains(&key.len()) || key == "." || key.starts_with("..") {
+                return Err(Status::invalid(
+                    map,
+                    format!("{:?}: a key has only letters, digits, '-', '_' and '.'", shortened(key)),
+                ));
+            }
+            size += if is_base64 { value.text().trim_end_matches('=').len() * 3 / 4 } else { value.text().len() };
+        }
+    }
+    if size > MAX_DATA_BYTES {
+        Err(Status::invalid("data", format!("must have at most {MAX_DATA_BYTES} bytes")))
+    } else {
+        Ok(())
+    }
+}
+
+/// Whoever gets a token can act as its ServiceAccount.
+fn check_token_secret(draft: &Draft, change: Change<'_>, project: &Name, old: &Value, new: &Value) -> Result<()> {
+    let field = format!("metadata.annotations[{ACCOUNT_ANNOTATION}]");
+    let [old_account, account] = [old, new].map(|secret| &secret["metadata"]["annotations"][ACCOUNT_ANNOTATION]);
+    if account.is_blank() {
+        return Err(Status::required(&field));
+    }
+    if !old.is_null() {
+        return if old_account == account { Ok(()) } else { Err(Status::immutable(&field)) };
+    }
+    let rights = KubeKind::ServiceAccount.required_rights(KubeAction::Update);
+    Ok(rights.into_iter().try_for_each(|right| draft.view().authorise(change.actor, right, Some(project)))?)
+}
+
+fn check_binding(project: &Name, binding: &Value) -> Result<Vec<String>> {
+    let role = &binding["roleRef"];
+    if role["name"].is_blank()
+        || role["apiGroup"] != RBAC_GROUP
+        || !["Role", "ClusterRole"].contains(&role["kind"].text())
+    {
+        return Err(Status::invalid(
+            "roleRef",
+            format!("it must name a Role or ClusterRole of the group {RBAC_GROUP}"),
+        ));
+    }
+    let mut warnings = Vec::new();
+    if role["kind"] == "ClusterRole" && cluster_role(role["name"].text()).is_none() {
+        warnings.push("roleRef permits nothing: the only ClusterRoles are view, edit and admin".to_owned());
+    }
+    if !binding["subjects"].items().iter().all(|subject| is_own_service_account(subject, project)) {
+        warnings.push(
+            "only ServiceAccounts of this namespace get the role; for accounts, use 'berth account update'".to_owned(),
+        );
+    }
+    Ok(warnings)
+}
+
+/// Gives the volume of a claim the size that is requested now.
+pub(super) fn grow_volume(draft: &mut Draft, change: Change<'_>, claim: &Value) -> Result<()> {
+    let Some(Source::Volume(VolumeSource { volume: Some(volume), .. })) = change.current.map(|current| &current.source)
+    else {
+        return Ok(());
+    };
+    let field = "spec.resources.requests.storage";
+    match requested_size(&claim["spec"]) {
+        Some(size) if size < volume.spec.size => {
+            Err(Status::invalid(field, "field can not be less than previous value"))
+        }
+        Some(size) if size > volume.spec.size => {
+            let target = admit::Target::named(volume.meta.project.as_str(), volume.meta.name.as_str());
+            let request = UpdateVolume { size: Some(size.0), ..UpdateVolume::default() };
+            Ok(draft.push(change.actor, admit::update_volume(draft.view(), &target, &request)?)?)
+        }
+        _ => Ok(()),
+    }
+}

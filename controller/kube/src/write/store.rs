@@ -1,0 +1,252 @@
+//! Stores an object that fits its schema.
+
+use berth_control::Draft;
+use berth_control::admit::{self, CreateProject};
+use berth_control::sealing::kube_context;
+use berth_model::kube::{KubeAction, KubeKey, KubeKind, KubeObject, KubeProgress};
+use berth_model::{Actor, Meta, Name, Revision, Sealed, Uid};
+use berth_state::Precondition;
+use berth_state::kube::KubeCommand;
+use serde_json::Value;
+
+use super::{kinds, metadata, vm};
+use crate::json::Json as _;
+use crate::patch::apply::Writer;
+use crate::reconcile::{self, Mode};
+use crate::resource::Resource;
+use crate::show::Found;
+use crate::source::{Body, Family, Key, Source};
+use crate::status::{Result, Status};
+use crate::token;
+use crate::wire::request::Target;
+
+/// Metadata that clients cannot set.
+const SYSTEM_METADATA: [&str; 9] = [
+    "name",
+    "namespace",
+    "uid",
+    "resourceVersion",
+    "generation",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+    "selfLink",
+];
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Change<'a> {
+    pub(crate) actor: &'a Actor,
+    /// Who owns the changed fields afterwards; none if that is recorded already.
+    pub(crate) manager: Option<&'a str>,
+    pub(crate) target: &'a Target,
+    pub(crate) current: Option<&'a Found>,
+}
+
+/// The part of an object that clients can set.
+fn content(object: &Value) -> Value {
+    let members = object.entries().filter(|(name, _)| !["apiVersion", "kind", "status"].contains(&name.as_str()));
+    let mut content: Value = members.map(|(name, member)| (name.clone(), member.clone())).collect();
+    if let Some(Value::Object(metadata)) = content.get_mut("metadata") {
+        metadata.retain(|name, value| !SYSTEM_METADATA.contains(&name.as_str()) && !value.is_blank());
+    }
+    content
+}
+
+fn has_same_spec(a: &Value, b: &Value) -> bool {
+    let is_spec = |(name, _): &(&String, &Value)| *name != "metadata";
+    a.entries().filter(is_spec).eq(b.entries().filter(is_spec))
+}
+
+pub(crate) fn precondition(stored: &KubeObject) -> Precondition {
+    Precondition { revision: Some(stored.meta.revision) }
+}
+
+/// Refuses a client that expects another object, or has not seen the last change of this one.
+pub(super) fn check_preconditions(draft: &Draft, target: &Target, current: &Found, expected: &Value) -> Result<()> {
+    let (uid, actual) = (expected["uid"].text(), current.object["metadata"]["uid"].text());
+    if !uid.is_empty() && uid != actual {
+        return Err(target.conflict(&format!(
+            "Precondition failed: UID in precondition: {}, UID in object meta: {actual}",
+            crate::json::shortened(uid)
+        )));
+    }
+    match expected["resourceVersion"].text() {
+        "" => Ok(()),
+        version => match version.parse().map(Revision) {
+            Ok(seen) if (current.source.write_revision()..=draft.view().revision).contains(&seen) => Ok(()),
+            Ok(_) => Err(Status::modified(target.resource, &target.name)),
+            Err(_) => Err(Status::invalid("metadata.resourceVersion", "must be a number")),
+        },
+    }
+}
+
+pub(crate) fn seal(draft: &Draft, uid: Uid, body: &Body) -> Result<Sealed> {
+    let plain = serde_json::to_vec(body).expect("a JSON value can be encoded");
+    if plain.len() as u64 > KubeObject::MAX_SIZE.0 {
+        return Err(Status::new(
+            413,
+            format!("the object has {} bytes, at most {} are allowed", plain.len(), KubeObject::MAX_SIZE.0),
+        ));
+    }
+    draft
+        .seal()
+        .seal(&plain, &kube_context(uid))
+        .map_err(|why| Status::new(500, format!("the object cannot be encrypted: {why}")))
+}
+
+pub(crate) fn owner_uids(object: &Value) -> Vec<String> {
+    object["metadata"]["ownerReferences"].items().iter().map(|owner| owner["uid"].text().to_owned()).collect()
+}
+
+impl Change<'_> {
+    fn key(self) -> Result<KubeKey> {
+        let Target { resource, namespace, name } = self.target;
+        let kind = resource
+            .stored_kind()
+            .ok_or_else(|| Status::new(405, format!("{} cannot be written", resource.full_name())))?;
+        let own = if kind == KubeKind::Namespace { name.parse().ok() } else { None };
+        Ok(KubeKey::new(kind, &own.or_else(|| namespace.clone()).unwrap_or_else(Name::default_project), name))
+    }
+
+    /// Adds the commands to the draft, unless nothing changes. Returns warnings.
+    pub(crate) fn store(self, draft: &mut Draft, object: &mut Value) -> Result<Vec<String>> {
+        let (resource, key) = (self.target.resource, self.key()?);
+        let old = self.current.map_or(&Value::Null, |current| &current.object);
+        metadata::check(resource, old, object)?;
+        match self.current {
+            Some(current) => check_preconditions(draft, self.target, current, &object["metadata"])?,
+            None => self.check_place(draft, &key)?,
+        }
+        kinds::add_defaults(resource, object);
+        if let Some(manager) = self.manager {
+            Writer { resource, manager, now: draft.now() }.record_update(old, object);
+        }
+        let (old_content, new_content) = (content(old), content(object));
+        if self.current.is_some() && old_content == new_content {
+            return Ok(Vec::new());
+        }
+        let is_spec_changed = !has_same_spec(&old_content, &new_content);
+        let mut stored = self.record(draft, &key, new_content)?;
+        if is_spec_changed && self.current.is_some() {
+            (stored.meta.generation, stored.author) = (stored.meta.generation.next(), self.actor.clone());
+        }
+        let warnings = match resource {
+            Resource::VirtualMachine => vm::check(draft, self, old, object, &mut stored.progress)?,
+            _ => kinds::check(draft, self, old, object)?,
+        };
+        if self.current.is_none() && key.kind == KubeKind::Namespace {
+            let request = CreateProject {
+                name: key.name.clone(),
+                labels: object["metadata"]["labels"].text_map(),
+                ..CreateProject::default()
+            };
+            draft.push(
+                self.actor,
+                admit::create_project(draft.view(), &request, stored.meta.uid.to_bits().unwrap_or_default())?,
+            )?;
+        }
+        let action = if self.current.is_some() { KubeAction::Update } else { KubeAction::Create };
+        put(draft, self.actor, action, stored)?;
+        match resource {
+            Resource::VirtualMachine => vm::follow(draft, self, old, object)?,
+            Resource::Claim => kinds::grow_volume(draft, self, object)?,
+            _ => {}
+        }
+        reconcile::advance(draft, &key, if is_spec_changed { Mode::Request } else { Mode::Background })?;
+        Ok(warnings)
+    }
+
+    /// Checks that a new object has a namespace to go into, and a free name.
+    fn check_place(self, draft: &Draft, key: &KubeKey) -> Result<()> {
+        let (view, Target { resource, namespace, name }) = (draft.view(), self.target);
+        if let Some(namespace) = namespace {
+            if !view.projects.contains_key(namespace) {
+                return Err(Status::not_found(Resource::Namespace, namespace.as_str()));
+            }
+            if view
+                .kube
+                .find(KubeKind::Namespace, namespace, namespace.as_str())
+                .is_some_and(|stored| stored.meta.is_deleting())
+            {
+                let why =
+                    format!("unable to create new content in namespace {namespace} because it is being terminated");
+                return Err(Status::forbidden(*resource, name, &why).with_cause(
+                    "NamespaceTerminating",
+                    "metadata.namespace",
+                    &why,
+                ));
+            }
+        }
+        match (Key { family: Family::of(key.kind), project: key.project.clone(), name: name.clone() }).source(view) {
+            Some(_) => Err(Status::already_exists(*resource, name)),
+            None => Ok(()),
+        }
+    }
+
+    /// The record of the current object, also if it has none yet.
+    pub(super) fn current_record(self, draft: &Draft, current: &Found) -> Result<KubeObject> {
+        match current.source.stored(self.target.resource) {
+            Some(stored) => Ok(KubeObject::clone(stored)),
+            None => self.record(draft, &self.key()?, content(&current.object)),
+        }
+    }
+
+    /// The record that has this content.
+    fn record(self, draft: &Draft, key: &KubeKey, mut content: Value) -> Result<KubeObject> {
+        let previous = self.current.and_then(|current| current.source.stored(self.target.resource));
+        let new_meta = |uid, at| Meta::new(key.project.clone(), key.history_name(), uid, at);
+        let (mut meta, progress) = match (previous, self.current) {
+            (Some(previous), _) => (previous.meta.clone(), previous.progress.clone()),
+            // An object of another API gets its record when a client first changes it.
+            (
+                None,
+                Some(Found { source: source @ (Source::Vm(_) | Source::Volume(_) | Source::Project { .. }), object }),
+            ) if key.kind != KubeKind::Event
+                && let Some((native, uid)) =
+                    source.native_meta().zip(object["metadata"]["uid"].text().parse().ok()) =>
+            {
+                let applied_size = vm::native(self).map(|vm| (vm.spec.cpus, vm.spec.memory));
+                let meta = Meta { generation: native.generation, ..new_meta(uid, native.created_at) };
+                (meta, KubeProgress { is_created: true, applied_size, ..KubeProgress::default() })
+            }
+            (None, Some(_)) => {
+                return Err(Status::forbidden(
+                    self.target.resource,
+                    &key.name,
+                    "it is Berth's own, and is only shown here",
+                ));
+            }
+            (None, None) => {
+                let meta = new_meta(Uid::from_bits(draft.random()), draft.now().max(draft.view().last_entry_time));
+                (
+                    meta,
+                    KubeProgress {
+                        is_created: !reconcile::needs_provisioning(key.kind, &content),
+                        ..KubeProgress::default()
+                    },
+                )
+            }
+        };
+        meta.finalizers = content["metadata"].remove("finalizers").texts().map(str::to_owned).collect();
+        let token_key = match previous {
+            _ if key.kind != KubeKind::ServiceAccount => String::new(),
+            Some(previous) => Body::open(draft.seal(), previous)?.token_key,
+            None => token::new_key()?,
+        };
+        Ok(KubeObject {
+            kind: key.kind,
+            name: key.name.clone(),
+            owner_uids: owner_uids(&content),
+            author: previous.map_or(self.actor, |previous| &previous.author).clone(),
+            progress,
+            body: seal(draft, meta.uid, &Body { object: content, token_key })?,
+            meta,
+        })
+    }
+}
+
+/// Stores a record in place of the one that it was made from, or as a new one.
+pub(crate) fn put(draft: &mut Draft, actor: &Actor, action: KubeAction, stored: KubeObject) -> Result<()> {
+    let (is_new, expect) = (draft.view().kube.get(&stored.key()).is_none(), precondition(&stored));
+    Ok(draft.push(actor, KubeCommand::Put { action, object: Box::new(stored), is_new, expect })?)
+}

@@ -1,0 +1,100 @@
+//! Checks a VirtualMachine, and changes Berth's VM where that needs no waiting.
+
+use std::collections::BTreeMap;
+
+use berth_control::Draft;
+use berth_control::admit::{self, UpdateLabels};
+use berth_model::Name;
+use berth_model::kube::KubeProgress;
+use berth_model::vm::Vm;
+use berth_state::{Body, Precondition};
+use serde_json::Value;
+
+use super::metadata;
+use super::store::Change;
+use crate::json::Json as _;
+use crate::resource::Resource;
+use crate::source::{Source, VmSource};
+use crate::status::{Result, Status};
+use crate::translate::vm::{labels_of, machine, run_strategy};
+use crate::translate::volume;
+
+/// More than a VM can attach. Each is created in the same transaction.
+const MAX_TEMPLATES: usize = 64;
+
+/// Berth's VM before the change.
+pub(super) fn native(change: Change<'_>) -> Option<&Vm> {
+    if let Source::Vm(VmSource { vm, .. }) = &change.current?.source { vm.as_deref() } else { None }
+}
+
+/// Notes in `progress` what the VM must still get. Returns warnings.
+pub(super) fn check(
+    draft: &Draft,
+    change: Change<'_>,
+    old: &Value,
+    new: &Value,
+    progress: &mut KubeProgress,
+) -> Result<Vec<String>> {
+    let (view, seal, existing) = (draft.view(), draft.seal(), native(change));
+    // What the client has read, and sent again, includes changes through other APIs.
+    progress.applied_size = existing.map(|vm| (vm.spec.cpus, vm.spec.memory));
+    if old["spec"] == new["spec"] && !old.is_null() {
+        return Ok(Vec::new());
+    }
+    progress.is_restarting &= run_strategy(&old["spec"]) == run_strategy(&new["spec"]);
+    metadata::check_labels(&new["spec"]["template"]["metadata"], "spec.template.metadata")?;
+    check_templates(&new["spec"]["dataVolumeTemplates"])?;
+    let project = change.target.namespace.clone().unwrap_or_else(Name::default_project);
+    let name = (&project, change.target.name.as_str());
+    let keeps_instancetype = old["spec"]["instancetype"] == new["spec"]["instancetype"];
+    let mut wanted = machine(view, seal, name, new, existing.filter(|_| keeps_instancetype))?;
+    if existing.is_none() {
+        admit::check_vm(view, &wanted.request, seal)?;
+        return Ok(wanted.warnings);
+    }
+    if old["spec"]["preference"] != new["spec"]["preference"] {
+        return Err(Status::immutable("spec.preference"));
+    }
+    let previous = machine(view, seal, name, old, existing)?;
+    progress.pending_fields.append(&mut wanted.changes_from(&previous)?);
+    if !wanted.has_same_seed(&previous) {
+        wanted.warnings.push("the new user data has no effect: a guest gets it only at its first boot".to_owned());
+    }
+    Ok(wanted.warnings)
+}
+
+fn check_templates(templates: &Value) -> Result<()> {
+    if templates.items().len() > MAX_TEMPLATES {
+        return Err(Status::invalid("spec.dataVolumeTemplates", format!("there can be at most {MAX_TEMPLATES}")));
+    }
+    for (index, template) in templates.items().iter().enumerate() {
+        let field = format!("spec.dataVolumeTemplates[{index}]");
+        metadata::check_name(
+            Resource::DataVolume,
+            template["metadata"]["name"].text(),
+            &format!("{field}.metadata.name"),
+        )?;
+        metadata::check_labels(&template["metadata"], &format!("{field}.metadata"))?;
+        volume::data_volume(&template["spec"], &format!("{field}.spec"))?;
+    }
+    Ok(())
+}
+
+/// Changes the labels and the run strategy.
+pub(super) fn follow(draft: &mut Draft, change: Change<'_>, old: &Value, new: &Value) -> Result<()> {
+    let Some(vm) = native(change).filter(|vm| !vm.meta.is_deleting()) else { return Ok(()) };
+    let (labels, current) = (labels_of(new), &vm.meta.labels);
+    let remove: Vec<_> = current.keys().filter(|key| !labels.contains_key(*key)).cloned().collect();
+    let set: BTreeMap<_, _> = labels.into_iter().filter(|(key, value)| current.get(key) != Some(value)).collect();
+    if !set.is_empty() || !remove.is_empty() {
+        let target = admit::Target::named(vm.meta.project.as_str(), vm.meta.name.as_str());
+        draft.push(change.actor, admit::update_labels(draft.view(), &target, &UpdateLabels { set, remove })?)?;
+    }
+    if run_strategy(&old["spec"]) != run_strategy(&new["spec"]) {
+        draft.push(
+            change.actor,
+            Body::SetRun { vm: vm.uid(), run: run_strategy(&new["spec"])?, expect: Precondition::default() },
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,219 @@
+//! Serves the Kubernetes API on the port of the gRPC API, with the same authentication, limits and access log.
+//!
+//! Over HTTP/2, the content type tells the two apart. Connections with HTTP/1.1, which websockets and many libraries
+//! need, are all for this API.
+
+mod guests;
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use berth_control::Consistency;
+use berth_kube::{Api, Client, Journal, RequestBody, Status};
+use berth_model::{Actor, ActorRole};
+use berth_pki::{AcceptedAny, Role, Token};
+use futures::future::{BoxFuture, Either};
+use futures::{FutureExt as _, Stream, StreamExt as _};
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tonic::body::Body;
+use tonic::transport::server::Connected as _;
+use tower::{Layer, Service};
+
+use super::auth::{Connection, ConnectionInfo, TokenConnections};
+use super::limits::{CallerKey, RESPONSE_TIMEOUT, RateLimitLayer};
+use super::{ServiceContext, access};
+use crate::access_log::AccessLogEntry;
+
+/// How long a connection with HTTP/1.1 may stay without a request. Go clients close theirs after 90 seconds.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Limits the headers of a request, and what a slow watch holds of its response.
+const MAX_BUFFER_BYTES: usize = 32 << 10;
+
+#[derive(Clone)]
+pub(super) struct Server(Arc<Shared>);
+
+struct Shared {
+    api: Api,
+    context: ServiceContext,
+    token_connections: TokenConnections,
+    rate_limits: RateLimitLayer,
+}
+
+impl Server {
+    pub(super) fn new(
+        context: ServiceContext,
+        journal: Journal,
+        token_connections: TokenConnections,
+        rate_limits: RateLimitLayer,
+    ) -> Self {
+        let guests = Arc::new(access::Service(context.clone()));
+        let api = Api::new(context.cluster_handle.clone(), journal, guests, context.shutdown.clone());
+        Self(Arc::new(Shared { api, context, token_connections, rate_limits }))
+    }
+
+    pub(super) fn api(&self) -> Api {
+        self.0.api.clone()
+    }
+
+    /// Serves the connections that do not use HTTP/2, and yields the others.
+    pub(super) fn take_http1(
+        self,
+        incoming: impl Stream<Item = io::Result<AcceptedAny>>,
+    ) -> impl Stream<Item = io::Result<Connection>> {
+        incoming.filter_map(move |accepted| {
+            ready(match accepted.map(Connection) {
+                Ok(connection) if !connection.0.io.is_http2() => {
+                    tokio::spawn(self.clone().serve_http1(connection));
+                    None
+                }
+                other => Some(other),
+            })
+        })
+    }
+
+    async fn serve_http1(self, connection: Connection) {
+        let (info, shutdown) = (connection.connect_info(), self.0.context.shutdown.clone());
+        let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
+            let request = request.map(|body| body.map_err(io::Error::other).boxed_unsync());
+            self.clone().respond(info.clone(), request).map(Ok::<_, Infallible>)
+        });
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
+        let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(connection), service).with_upgrades());
+        let ended = match shutdown.run_until_cancelled(serving.as_mut()).await {
+            Some(ended) => ended,
+            None => {
+                serving.as_mut().graceful_shutdown();
+                serving.await
+            }
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%error, "a connection with HTTP/1.1 failed");
+        }
+    }
+
+    async fn respond(self, info: ConnectionInfo, request: Request<RequestBody>) -> berth_kube::Response {
+        let (from, method) = (info.client_address.to_string(), format!("Kubernetes/{}", request.method()));
+        let about: String = request.uri().path().chars().take(200).collect();
+        let bearer = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+        let bearer = bearer
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"))
+            .map(|(_, token)| token.trim().to_owned());
+        let mut actor = String::new();
+        let handling = async {
+            let client = self.authenticate(&info, bearer.as_deref()).await?;
+            let key = match (&info.peer, &client) {
+                (Ok(identity), _) => CallerKey::Certificate(identity.role(), identity.name().to_owned()),
+                (Err(_), Some(client)) => CallerKey::Actor(client.actor.name.clone()),
+                (Err(_), None) => CallerKey::Anonymous,
+            };
+            actor = client.as_ref().map(|client| client.actor.to_string()).unwrap_or_default();
+            let permit = self
+                .0
+                .rate_limits
+                .admit(&key, Instant::now())
+                .map_err(|refused| Status::new(429, refused.message()))?;
+            // A watch counts until its last event.
+            Ok(self
+                .0
+                .api
+                .handle(client, request)
+                .await
+                .map(|body| body.map_frame(move |frame| (frame, &permit).0).boxed_unsync()))
+        };
+        let late = |_| Err(Status::new(504, "no response in time; a requested change may have been made"));
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, handling).await.unwrap_or_else(late);
+        let response = response.unwrap_or_else(|status| status.to_response());
+        let outcome = match response.status().as_u16() {
+            401 => "BE-4001",
+            403 => "BE-4005",
+            429 => "BE-4007",
+            // A new token changes no state, so the history does not have it.
+            201 if about.ends_with("/token") => "ok",
+            _ => return response,
+        };
+        self.0.context.access_log.record(AccessLogEntry {
+            actor,
+            from,
+            method,
+            about,
+            outcome: outcome.into(),
+            ..AccessLogEntry::default()
+        });
+        response
+    }
+
+    /// None without valid credentials. Controllers and hosts have none for this API.
+    async fn authenticate(&self, info: &ConnectionInfo, bearer: Option<&str>) -> Result<Option<Client>, Status> {
+        let address = info.client_address.to_string();
+        let account =
+            |name: &str| Client::account(Actor { role: ActorRole::Operator, name: name.to_owned() }, address.clone());
+        let (connection, bearer) = match (&info.peer, bearer) {
+            (Ok(identity), _) => return Ok((identity.role() == Role::Operator).then(|| account(identity.name()))),
+            (Err(connection), Some(bearer)) => (connection, bearer),
+            (Err(_), None) => return Ok(None),
+        };
+        let client = match bearer.parse::<Token>() {
+            Ok(token) => {
+                let control = &self.0.context.cluster_handle;
+                let check = || control.account_of_token(&token.name, &token.secret_hash()).ok();
+                let name = match check() {
+                    // It may have been created through another controller a moment ago.
+                    None => control.view(Consistency::Linearizable).await.map(|_| check())?,
+                    name => name,
+                };
+                name.inspect(|_| self.0.token_connections.record_token_use(connection, &token))
+                    .map(|name| account(name.as_str()))
+            }
+            Err(_) => self.0.api.service_account(bearer, address.clone()).await?,
+        };
+        Ok(client.inspect(|_| connection.authorise()))
+    }
+}
+
+impl<S> Layer<S> for Server {
+    type Service = BothApis<S>;
+
+    fn layer(&self, grpc: S) -> BothApis<S> {
+        BothApis { grpc, kube: self.clone() }
+    }
+}
+
+/// Passes each request over HTTP/2 to its API.
+#[derive(Clone)]
+pub(super) struct BothApis<S> {
+    grpc: S,
+    kube: Server,
+}
+
+impl<S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>> Service<Request<Body>> for BothApis<S> {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, Infallible>>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.grpc.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let is_grpc =
+            request.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+        match request.extensions().get::<ConnectionInfo>().filter(|_| !is_grpc).cloned() {
+            Some(info) => {
+                let request = request.map(|body| body.map_err(io::Error::other).boxed_unsync());
+                Either::Right(
+                    self.kube.clone().respond(info, request).map(|response| Ok(response.map(Body::new))).boxed(),
+                )
+            }
+            None => Either::Left(self.grpc.call(request)),
+        }
+    }
+}
