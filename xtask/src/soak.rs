@@ -5,6 +5,7 @@
 
 mod fuzz;
 mod installation;
+mod kube;
 mod release;
 
 use std::collections::BTreeMap;
@@ -68,6 +69,8 @@ enum Part {
     Usage,
     /// Run the last release's tests with a mix of its programs and the current ones. Needs root
     Release,
+    /// Use the Kubernetes API with real clients in Python, Go, JavaScript and Rust, and with the virtctl in $VIRTCTL. Needs root
+    Kube,
 }
 
 /// Histories per phase: enough for every kind of event to occur.
@@ -94,6 +97,8 @@ enum Program {
     Search(String),
     /// The last release's tests, with these current programs.
     Mixture(&'static [&'static str]),
+    /// The flow of this client of the Kubernetes API.
+    Client(&'static str),
 }
 
 impl Phase {
@@ -133,7 +138,7 @@ impl Phase {
             }
             Program::Cargo => checkout::cargo(),
             Program::Search(target) => checkout::command(&fuzz::binary(target).to_string_lossy()),
-            Program::Mixture(_) => checkout::command("./x"),
+            Program::Mixture(_) | Program::Client(_) => checkout::command("./x"),
         };
         command.args(&self.words).envs(self.environment.iter().map(|(key, value)| (*key, value)));
         command
@@ -203,6 +208,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             "nextest run --profile soak --release -p berth-usage --test thirty_days --run-ignored all --no-capture",
         )],
         Part::Release => release::phases(),
+        Part::Kube => kube::phases(),
         Part::Raft => vec![
             Phase::new(
                 "100 power cuts, log",
@@ -288,6 +294,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let words = match args.part {
             // The same build as for the tests, so that it is shared.
             Part::Release => return release::build(),
+            Part::Kube => return kube::build(),
             Part::Guests | Part::Storage | Part::Install | Part::Appliance => return crate::test::build(),
             Part::Raft | Part::Life => "build --workspace --features berth-hostd/sim --all-targets",
             Part::Sim => "build --release --package=berth-sim",
@@ -297,7 +304,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         };
         checkout::run(checkout::cargo().args(words.split(' ')))
     });
-    let tiny = if matches!(args.part, Part::Life) { Some(image::ensure("tiny", false)?.to_json()) } else { None };
+    let tiny =
+        if matches!(args.part, Part::Life | Part::Kube) { Some(image::ensure("tiny", false)?.to_json()) } else { None };
     for phase in phases.iter().filter(|_| is_built) {
         // Read again each time, because another run may have recorded other phases.
         let mut passed = Passed::load(&file, &commit);
@@ -308,7 +316,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let begun = std::time::Instant::now();
         let remedy = match &phase.program {
             Program::Search(target) => fuzz::replay(target),
-            Program::Mixture(_) => format!("alone: ./x soak release --only '{}'", phase.name),
+            Program::Mixture(_) | Program::Client(_) => format!("alone: ./x soak {part} --only '{}'", phase.name),
             Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => phase.alone(),
         };
         if steps.run(&phase.name, &remedy, || match &phase.program {
@@ -318,6 +326,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
                 fuzz::keep(target)
             }
             Program::Mixture(todays) => release::run(todays),
+            Program::Client(client) => kube::run(client),
             Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => {
                 checkout::run(phase.command().envs(tiny.iter().map(|tiny| ("BERTH_IMAGE_TINY", tiny))))
             }

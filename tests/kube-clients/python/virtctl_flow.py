@@ -1,18 +1,23 @@
-"""The virtctl that $VIRTCTL names: power, console, VNC, forwarded ports and volumes of a real guest."""
+"""The virtctl that $VIRTCTL names: power, console, VNC, forwarded ports, SSH and volumes of a real guest."""
 
 import contextlib
+import io
 import json
 import os
 import pty
 import re
 import socket
 import subprocess
+import tarfile
 
 from common import INSTANCES, KUBECONFIG, NAMESPACE, VMS, delete_vm, equal, is_gone, is_running, manifest, objects
 from common import wait_for
 
 VIRTCTL = [os.environ["VIRTCTL"], "--kubeconfig", KUBECONFIG]
 DATA_VOLUMES = ("cdi.kubevirt.io", "v1beta1", NAMESPACE, "datavolumes")
+UNPACK = "read size; head -c $size | tar -x -C / && mkdir -p /etc/dropbear && chmod go-w / /root && echo unpacked"
+# One port echoes, one unpacks an archive, and one has the SSH server from that archive.
+SERVERS = {7: "cat", 8: f"sh -c '{UNPACK}'", 22: "/dropbear -i -R"}
 
 
 def virtctl(*words):
@@ -50,7 +55,7 @@ def wait_for_status(status):
 
 
 def console():
-    """Logs in, and starts a server that echoes on port 7."""
+    """Logs in, and starts the servers."""
     terminal, inner = pty.openpty()
     with started("console", "web", stdin=inner, stdout=inner, stderr=inner) as process:
         os.close(inner)
@@ -59,8 +64,10 @@ def console():
         read_until(terminal, b"login: ")
         os.write(terminal, b"root\r")
         read_until(terminal, b"# ")
-        os.write(terminal, b"nc -ll -p 7 -e cat & until netstat -ltn | grep -q ':7 '; do :; done; echo $((6*7))ok\r")
-        read_until(terminal, b"42ok")
+        for port, server in SERVERS.items():
+            wait = f"until netstat -ltn | grep -q ':{port} '; do :; done"
+            os.write(terminal, f"nc -ll -p {port} -e {server} & {wait}; echo $((6*7))ok\r".encode())
+            read_until(terminal, b"42ok")
         os.write(terminal, b"\x1d")
         equal(process.wait(), 0)
     os.close(terminal)
@@ -77,7 +84,6 @@ def vnc():
 
 
 def port_forward():
-    """`virtctl ssh` gives this command to ssh as its proxy."""
     wait_for(INSTANCES, "web", lambda instance: any("ipAddress" in nic for nic in instance["status"]["interfaces"]))
     for target in ("vm/web", "vmi/web"):
         with started("port-forward", "--stdio", target, "7", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -85,6 +91,30 @@ def port_forward():
             process.stdin.write(message)
             process.stdin.flush()
             equal(process.stdout.read(len(message)), message)
+
+
+def ssh():
+    """The guest has no SSH server, so it first gets Debian's Dropbear through a forwarded port."""
+    key, usr = os.environ["TMPDIR"] + "/key", os.environ["DEBIAN_ROOT"] + "/usr"
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "flow", "-f", key], check=True)
+    loader = f"{usr}/lib/x86_64-linux-gnu/ld-linux-x86-64.so.2"
+    listing = [loader, "--library-path", os.path.dirname(loader), "--list", f"{usr}/sbin/dropbear"]
+    libraries = re.findall(r"\t(lib\S+) => (\S+)", subprocess.check_output(listing, text=True))
+    files = {f"lib/{name}": path for name, path in libraries}
+    files |= {"lib64/ld-linux-x86-64.so.2": loader, "dropbear": f"{usr}/sbin/dropbear"}
+    files |= {"root/.ssh/authorized_keys": f"{key}.pub"}
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w", dereference=True, format=tarfile.GNU_FORMAT) as tar:
+        for name, path in files.items():
+            tar.add(path, name)
+    with started("port-forward", "--stdio", "vm/web", "8", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        process.stdin.write(b"%d\n" % archive.tell() + archive.getvalue())
+        process.stdin.flush()
+        read_until(process.stdout.fileno(), b"unpacked")
+
+    options = ["-F/dev/null", "-oBatchMode=yes", "-oStrictHostKeyChecking=accept-new", f"-oUserKnownHostsFile={key}.h"]
+    words = [f"--local-ssh-opts={option}" for option in options]
+    equal(virtctl("ssh", "root@vm/web", "--identity-file", key, "--command", "echo $((6*7))", *words), "42\n")
 
 
 def volumes():
@@ -116,7 +146,7 @@ assert "not found" in refusal("start", "missing")
 virtctl("start", "web")
 first = wait_for(INSTANCES, "web", is_running)["metadata"]["uid"]
 assert "already running" in refusal("start", "web")
-for step in (console, vnc, port_forward, pause, volumes):
+for step in (console, vnc, port_forward, ssh, pause, volumes):
     step()
 virtctl("restart", "web")
 wait_for(INSTANCES, "web", lambda instance: is_running(instance) and instance["metadata"]["uid"] != first)

@@ -1,0 +1,73 @@
+//! The phases of `./x soak kube`: the flows of `tests/kube-clients`, each in a lab of its own, and the lab tests.
+
+use std::env;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use super::{Phase, Program};
+use crate::checkout::{self, Locked};
+use crate::image::{self, apt::Archive};
+use crate::lab;
+
+/// The clients that `tests/kube-clients/run` can install.
+const CLIENTS: [&str; 7] = ["kubernetes", "kr8s", "kopf", "fence", "client-go", "node", "kube-rs"];
+/// Debian release of the packages, whatever this machine runs. It pins their versions.
+const RELEASE: &str = "trixie";
+/// Dropbear is the SSH server to which virtctl connects.
+const PACKAGES: [&str; 4] = ["dropbear-bin", "fence-agents-kubevirt", "golang-1.24-go", "golang-k8s-client-go-dev"];
+
+pub(super) fn phases() -> Vec<Phase> {
+    // No registry has virtctl.
+    let virtctl = env::var_os("VIRTCTL").map(|_| "virtctl");
+    let flows = CLIENTS.into_iter().chain(virtctl).map(|client| Phase::new(client, Program::Client(client), ""));
+    let tests = Phase::integration_tests("lab tests", "binary(lab) and test(/^kube::/)");
+    flows.chain([tests.arg("--run-ignored=all".to_owned())]).collect()
+}
+
+/// Builds the programs, unless `BERTH_PROGRAMS` names a directory that has them.
+pub(super) fn build() -> Result<()> {
+    if env::var_os("BERTH_PROGRAMS").is_some() { Ok(()) } else { crate::test::build() }
+}
+
+/// Runs the flow of one client in a new lab.
+pub(super) fn run(client: &str) -> Result<()> {
+    let programs = env::var_os("BERTH_PROGRAMS").map_or_else(lab::binaries, PathBuf::from);
+    let programs = std::path::absolute(programs)?;
+    let cache = Locked::open("kube-clients")?;
+    let path = env::var_os("PATH").unwrap_or_default();
+
+    let mut lab = checkout::command(&programs.join("berth-lab").to_string_lossy());
+    lab.arg("--state-dir").arg(checkout::root().join("target/soak/kube"));
+    lab.args(["run", "--hugepages", "0", "--binaries"]).arg(&programs);
+    lab.args(["--", "tests/kube-clients/run", client]);
+    lab.env("PATH", env::join_paths([programs].into_iter().chain(env::split_paths(&path)))?);
+    lab.env("CLIENTS", &cache.path).env("TINY_DISK", image::ensure("tiny", false)?.path);
+    if matches!(client, "fence" | "client-go" | "virtctl") {
+        lab.env("DEBIAN_ROOT", unpack_debian(&cache)?);
+    }
+    checkout::run(&mut lab)
+}
+
+/// Returns a directory with the files of [`PACKAGES`] and their dependencies, laid out as in `/`.
+fn unpack_debian(cache: &Locked) -> Result<PathBuf> {
+    let archive = Archive::open(&checkout::cache()?.join("apt").join(RELEASE), RELEASE)?;
+    archive.refresh(false)?;
+    let packages = archive.with_dependencies(&PACKAGES)?;
+    let finished = cache.path.join(format!("debian-{}", &image::key(&[], &packages)[..16]));
+    if finished.is_dir() {
+        return Ok(finished);
+    }
+    eprintln!("kube: fetching {} packages", packages.len());
+    let scratch = cache.unfinished()?;
+    let (debs, root) = (scratch.path().join("packages"), scratch.path().join("root"));
+    fs::create_dir(&debs)?;
+    archive.download(&packages, &debs)?;
+    for package in fs::read_dir(&debs)? {
+        checkout::output(Command::new("dpkg-deb").arg("-x").arg(package?.path()).arg(&root))?;
+    }
+    fs::rename(&root, &finished).with_context(|| format!("cannot move the packages to {}", finished.display()))?;
+    Ok(finished)
+}
