@@ -126,6 +126,11 @@ impl Keys {
         Ok(self.authority.issue(&Identity::new(CLUSTER, Role::Host, name)?, &[], self.validity)?)
     }
 
+    /// Directory of a member's certificate.
+    pub(crate) fn member_folder(&self, number: usize) -> PathBuf {
+        self.folder.join(member_name(number))
+    }
+
     /// Directory of the client certificate.
     pub(crate) fn client_folder(&self) -> PathBuf {
         self.folder.join("client")
@@ -369,7 +374,7 @@ impl<'a> Cluster<'a> {
 }
 
 /// Finds unused ports on this machine.
-fn free_ports(count: usize) -> Result<Vec<SocketAddr>> {
+pub(crate) fn free_ports(count: usize) -> Result<Vec<SocketAddr>> {
     let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
     Ok(listeners.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?)

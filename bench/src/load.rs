@@ -264,7 +264,7 @@ fn label(source: &mut Source) -> v1::UpdateLabelsRequest {
 }
 
 /// A halted VM, which needs no placement.
-fn vm(number: u64) -> v1::CreateVmRequest {
+pub(crate) fn vm(number: u64) -> v1::CreateVmRequest {
     v1::CreateVmRequest {
         write: Some(write()),
         name: vm_name(number),

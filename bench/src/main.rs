@@ -8,6 +8,7 @@ mod disk;
 mod failover;
 mod fleet;
 mod host;
+mod kube;
 mod load;
 mod machine;
 mod planner;
@@ -52,6 +53,8 @@ enum Command {
     Load(load::Args),
     /// Compare the replicated log with etcd
     Raft(raft::Args),
+    /// Compare the Kubernetes API with kube-apiserver and etcd
+    Kube(kube::Args),
     /// Measure how many VMs per second the planner places
     Planner(planner::Args),
     /// Measure three controllers with many simulated hosts and VMs
@@ -76,6 +79,7 @@ fn main() -> ExitCode {
                 Command::KvServer(args) => server::run(&args),
                 Command::Load(args) => load::run(&args),
                 Command::Raft(args) => raft::run(&args),
+                Command::Kube(args) => kube::run(&args),
                 Command::Planner(args) => planner::run(&args),
                 Command::Scale(args) => scale::run(&args),
                 Command::Host(args) => host::run(&args),

@@ -114,7 +114,7 @@ async fn measure(args: &Args) -> Result<()> {
 }
 
 /// Version of etcd, for the report.
-async fn etcd_version() -> Result<String> {
+pub(crate) async fn etcd_version() -> Result<String> {
     let output = Command::new("etcd").arg("--version").output().await;
     let output = output.context("cannot start etcd; install the Debian package etcd-server")?;
     let text = String::from_utf8_lossy(&output.stdout);

@@ -187,7 +187,7 @@ pub(crate) async fn api(bench: &mut Bench) -> Result<()> {
 }
 
 /// Creates the image of the VMs. No host needs to have it.
-async fn image(cluster: &mut Cluster<'_>, keys: &Keys) -> Result<()> {
+pub(crate) async fn image(cluster: &mut Cluster<'_>, keys: &Keys) -> Result<()> {
     let (leader, _) = cluster.settled().await?;
     let channel = wire::channel(&cluster.members[leader].api.to_string(), &keys.client);
     let request = v1::CreateImageRequest {

@@ -39,12 +39,23 @@ pub(crate) fn credentials(folder: &Path) -> Result<Credentials> {
 /// Creates a channel with one connection to a member. Members of all systems have the same kind of certificate. The channel
 /// connects at its first use, and reconnects after a failure.
 pub(crate) fn channel(address: &str, credentials: &Credentials) -> Channel {
+    channel_with(&endpoint(), address, credentials)
+}
+
+/// The default settings of a channel.
+pub(crate) fn endpoint() -> Endpoint {
+    // The connector handles address and TLS; the origin only appears in the requests. Servers written in Go ignore the client's
+    // certificate unless its scheme is https.
+    Endpoint::from_static("http://member.bench.invalid").origin(Uri::from_static("https://member.bench.invalid"))
+}
+
+/// Like [`channel`], with other settings.
+pub(crate) fn channel_with(endpoint: &Endpoint, address: &str, credentials: &Credentials) -> Channel {
     let config = credentials.client_config(ExpectedPeer::any(Role::Controller));
     let address = address.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
         let (address, config) = (address.clone(), Arc::clone(&config));
         async move { Ok::<_, io::Error>(TokioIo::new(berth_pki::connect(&address, config, CONNECT_WITHIN).await?)) }
     });
-    // The connector handles address and TLS; this URI only appears in the requests.
-    Endpoint::from_static("http://member.bench.invalid").connect_with_connector_lazy(connector)
+    endpoint.connect_with_connector_lazy(connector)
 }

@@ -13,6 +13,8 @@ use crate::{checkout, image, lab};
 pub(crate) enum Args {
     /// Compare the replicated log with etcd: writes, reads, failover, disk space
     Raft(Options),
+    /// Compare the Kubernetes API with etcd, and with kube-apiserver if `-- --apiserver PROGRAM` names it
+    Kube(Options),
     /// Measure how many VMs per second the planner places on 1,000 and on 5,000 hosts
     Planner(Options),
     /// Measure three real controllers with 1,000 simulated hosts and 50,000 VMs
@@ -47,6 +49,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let fleet: &[_] = &["berth-bench", "berth-controller", "berth-hostd"];
     let (word, packages, Options { json, quick, more }): (_, &[_], _) = match args {
         Args::Raft(options) => ("raft", &fleet[..2], options),
+        Args::Kube(options) => ("kube", &fleet[..2], options),
         Args::Planner(options) => ("planner", &fleet[..1], options),
         Args::Scale(options) => ("scale", fleet, options),
         Args::Host(options) => ("host", fleet, options),
