@@ -86,7 +86,14 @@ impl Cluster {
 
     /// Rights of a role; none if it does not exist.
     pub fn role_rights(&self, role: &Name) -> Option<BTreeSet<Right>> {
-        built_in_role_rights(role).or_else(|| self.roles.get(role).map(|role| role.rights.clone()))
+        let built_in = built_in_role_rights(role)
+            .map(|rights| rights.into_iter().filter(|right| self.knows_right(*right)).collect());
+        built_in.or_else(|| self.roles.get(role).map(|role| role.rights.clone()))
+    }
+
+    /// Whether the right exists at this cluster version. Members of an earlier release must make the same decisions.
+    pub fn knows_right(&self, right: Right) -> bool {
+        !right.is_since_version_2() || self.info.is_some_and(|info| info.version >= 2)
     }
 
     /// Whether the grant gives every right.
@@ -229,7 +236,7 @@ fn rights_to_impersonate(cluster: &Cluster, actor: &Actor, purpose: &TokenPurpos
         _ if letting.is_empty() => letting,
         // A controller has the keys to everything.
         TokenPurpose::Join { role: ActorRole::Controller, .. } => {
-            Right::ALL.iter().map(|right| (*right, None)).collect()
+            Right::ALL.iter().filter(|right| cluster.knows_right(**right)).map(|right| (*right, None)).collect()
         }
         // The new host replaces the one with this name, and gets the secrets of its VMs.
         TokenPurpose::Join { role: ActorRole::Host, name: Some(name), .. } if cluster.host_by_name(name).is_some() => {

@@ -102,13 +102,15 @@ fn unknown_right_error(word: &str) -> Error {
 }
 
 /// Parses names of rights. `vm.*` means all rights that start with `vm.`.
-fn parse_rights(words: &[String]) -> Result<BTreeSet<Right>, Error> {
+fn parse_rights(view: &Cluster, words: &[String]) -> Result<BTreeSet<Right>, Error> {
     let mut rights = BTreeSet::new();
     for word in words {
         let named: Vec<Right> = match word.strip_suffix('*') {
-            Some(start) if start.is_empty() || start.ends_with('.') => {
-                Right::ALL.iter().copied().filter(|right| right.name().starts_with(start)).collect()
-            }
+            Some(start) if start.is_empty() || start.ends_with('.') => Right::ALL
+                .iter()
+                .copied()
+                .filter(|right| right.name().starts_with(start) && view.knows_right(*right))
+                .collect(),
             Some(_) | None => word.parse().ok().into_iter().collect(),
         };
         if named.is_empty() {
@@ -124,7 +126,7 @@ fn parse_rights(words: &[String]) -> Result<BTreeSet<Right>, Error> {
 
 pub fn create_role(view: &Cluster, called: &str, words: &[String], random: u128) -> Result<Body, Error> {
     let name = parse_name("role name", called)?;
-    let rights = parse_rights(words)?;
+    let rights = parse_rights(view, words)?;
     if view.role_rights(&name).is_some() {
         return Err(Rejection::NameTaken { kind: "role".into(), name: name.to_string() }.into());
     }
@@ -143,7 +145,11 @@ fn find_role(view: &Cluster, target: &Target) -> Result<Name, Error> {
 }
 
 pub fn update_role(view: &Cluster, target: &Target, words: &[String]) -> Result<Body, Error> {
-    Ok(Body::UpdateRole { name: find_role(view, target)?, rights: parse_rights(words)?, expect: target.precondition() })
+    Ok(Body::UpdateRole {
+        name: find_role(view, target)?,
+        rights: parse_rights(view, words)?,
+        expect: target.precondition(),
+    })
 }
 
 pub fn delete_role(view: &Cluster, target: &Target) -> Result<Body, Error> {
@@ -162,13 +168,14 @@ mod tests {
 
     #[test]
     fn rights_accept_names_and_wildcards() {
-        let volumes = parse_rights(&to_strings(&["volume.*", "volume.read"])).unwrap();
+        let view = &berth_state::testing::World::new().cluster;
+        let volumes = parse_rights(view, &to_strings(&["volume.*", "volume.read"])).unwrap();
         assert!(volumes.len() > 3 && volumes.iter().all(|right| right.name().starts_with("volume.")));
-        assert_eq!(parse_rights(&to_strings(&["*"])).unwrap().len(), Right::ALL.len());
+        assert_eq!(parse_rights(view, &to_strings(&["*"])).unwrap().len(), Right::ALL.len());
         for wrong in ["vm", "vm.fly", "v*", "", "*.read"] {
-            assert_eq!(parse_rights(&to_strings(&[wrong])).unwrap_err().code, "BE-1055", "{wrong}");
+            assert_eq!(parse_rights(view, &to_strings(&[wrong])).unwrap_err().code, "BE-1055", "{wrong}");
         }
-        assert_eq!(parse_rights(&[]).unwrap_err().code, "BE-1012");
+        assert_eq!(parse_rights(view, &[]).unwrap_err().code, "BE-1012");
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod sealing;
 mod secrets;
 mod storage;
 mod storage_histories;
+mod transactions;
 mod vms;
 mod volumes;
 

@@ -311,3 +311,19 @@ fn denial_is_not_remembered() {
     world.apply_command(request, operator_bo(), create_project_command("later", [])).result.unwrap();
     assert!(world.cluster.projects.contains_key(&"later".parse::<Name>().unwrap()));
 }
+
+#[test]
+fn later_rights_do_not_count_at_version_1() {
+    let mut world = World::empty();
+    world.apply_ok(Body::Bootstrap { cluster: berth_model::testing::cluster_id(), version: 1 });
+    let viewer = berth_model::access::built_in_role_rights(&name("viewer")).unwrap();
+    let rights: Vec<_> = viewer
+        .into_iter()
+        .filter(|right| !right.is_since_version_2())
+        .chain([Right::AccountUpdate, Right::MemberUpdate])
+        .collect();
+    world.apply_ok(create_role("greeter", &rights));
+    world.apply_ok(create_account(&operator_actor().name, [grant("cluster-admin", None)]));
+    world.apply_ok(create_account("bo", [grant("greeter", None)]));
+    world.apply_command(None, operator_bo(), create_account("cy", [grant("viewer", None)])).result.unwrap();
+}
