@@ -15,6 +15,7 @@ mod demo;
 mod dependencies;
 mod fix;
 mod image;
+mod kubectl;
 mod lab;
 mod package;
 mod portability;
@@ -61,6 +62,8 @@ enum Command {
     Bundle(bundle::Args),
     /// Unpack the identity provider for the tests, and print its directory
     Provider,
+    /// Unpack kubectl for the tests, and print its path
+    Kubectl,
     /// Build the programs of the last release, and print their directory
     Released,
     /// Boot a VM on a local cluster, show how it runs, and show that it survives the death of a controller and of a host daemon
@@ -92,6 +95,7 @@ fn main() -> ExitCode {
         Command::Package(args) => package::run(&args),
         Command::Bundle(args) => bundle::run(&args),
         Command::Provider => provider::ensure().map(|folder| println!("{}", folder.display())),
+        Command::Kubectl => kubectl::ensure().map(|program| println!("{}", program.display())),
         Command::Released => released::print(),
         Command::Demo => demo::run(),
         Command::Bench(args) => bench::run(&args),

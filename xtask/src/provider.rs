@@ -36,12 +36,7 @@ pub(crate) fn ensure() -> Result<PathBuf> {
     }
     eprintln!("provider: fetching {} packages", packages.len());
     let scratch = tempfile::tempdir_in(&folder).context("cannot create a temporary directory")?;
-    let (debs, root) = (scratch.path().join("packages"), scratch.path().join("root"));
-    fs::create_dir(&debs)?;
-    archive.download(&packages, &debs)?;
-    for package in fs::read_dir(&debs)? {
-        checkout::output(Command::new("dpkg-deb").arg("-x").arg(package?.path()).arg(&root))?;
-    }
+    let root = archive.unpack(&packages, scratch.path())?;
     make_database(&root)?;
     fs::rename(&root, &finished).with_context(|| format!("cannot move it to {}", finished.display()))?;
     Ok(finished)

@@ -11,6 +11,7 @@ use roxmltree::Document;
 use crate::checkout;
 use crate::dependencies;
 use crate::image;
+use crate::kubectl;
 use crate::lab;
 use crate::package;
 use crate::provider;
@@ -63,6 +64,10 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if !args.unit {
         steps.run("identity provider", "run this step alone with ./x provider", || {
             nextest.env("BERTH_PROVIDER", provider::ensure()?);
+            Ok(())
+        });
+        steps.run("kubectl", "run this step alone with ./x kubectl", || {
+            nextest.env("BERTH_KUBECTL", kubectl::ensure()?);
             Ok(())
         });
     }

@@ -47,7 +47,7 @@ pub(super) async fn run(
     let text = render::output(output, &configuration, String::new)?;
     match file {
         Some(path) => {
-            berth_pki::write_private(path, text.as_bytes()).map_err(|error| Failure::failed(error.to_string()))?
+            berth_pki::write_private(path, text.as_bytes()).map_err(|error| Failure::failed(error.to_string()))?;
         }
         None => session.printer.print_data(&text)?,
     }

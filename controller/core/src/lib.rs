@@ -15,6 +15,8 @@ pub mod events;
 pub mod handle;
 pub mod handshake;
 pub mod hosts;
+#[cfg(feature = "testing")]
+pub mod in_memory;
 pub mod leader;
 pub mod liveness;
 pub mod metrics;

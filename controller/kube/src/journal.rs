@@ -185,7 +185,7 @@ fn affected_keys(
     mut report: impl FnMut(Key, bool),
 ) {
     let mut both = |family, metas: [Option<&Meta>; 2]| {
-        metas.into_iter().flatten().for_each(|meta| report(Key::of(family, meta), true))
+        metas.into_iter().flatten().for_each(|meta| report(Key::of(family, meta), true));
     };
     macro_rules! metas {
         ($before:ident, $after:ident) => {
@@ -196,10 +196,10 @@ fn affected_keys(
         ObjectVersions::Vm { before, after } => both(Family::Vm, metas!(before, after)),
         ObjectVersions::Volume { before, after } => both(Family::Volume, metas!(before, after)),
         ObjectVersions::InstanceType { before, after } => {
-            both(Family::Stored(KubeKind::ClusterInstancetype), metas!(before, after))
+            both(Family::Stored(KubeKind::ClusterInstancetype), metas!(before, after));
         }
         ObjectVersions::Preference { before, after } => {
-            both(Family::Stored(KubeKind::ClusterPreference), metas!(before, after))
+            both(Family::Stored(KubeKind::ClusterPreference), metas!(before, after));
         }
         ObjectVersions::Host { before, after } => {
             both(Family::Host, metas!(before, after));
@@ -214,7 +214,7 @@ fn affected_keys(
             }
         }
         ObjectVersions::Kube { before, after } => {
-            before.iter().chain(after).for_each(|stored| report(Key::of_stored(stored), true))
+            before.iter().chain(after).for_each(|stored| report(Key::of_stored(stored), true));
         }
         // A class hides the pool that it names, and the default one changes which other is the default.
         ObjectVersions::Pool { .. } | ObjectVersions::StorageClass { .. } => {

@@ -4,6 +4,7 @@
 
 use berth_control::admit::{self, CreateImage, CreateProject, CreateVolume, UpdateLabels, UpdateProject, UpdateVm};
 use berth_control::credentials::{CreateToken, PurposeRequest};
+use berth_control::in_memory::TestController;
 use berth_control::selector::Selector;
 use berth_control::{Answer, Caller, capacity, status};
 use berth_controller::requests::{self, WriteRequest};
@@ -15,7 +16,7 @@ use berth_proto::v1::create_token_request::Purpose;
 use prost::Message;
 
 use crate::messages;
-use crate::test_controller::{TestController, run};
+use crate::test_controller::{new_controller, run};
 
 /// The methods, by the number in an input. Add new ones at the end, otherwise inputs in the corpus change their
 /// meaning.
@@ -74,7 +75,7 @@ const METHODS: [&str; 48] = [
 const MOST: usize = 8;
 
 pub(crate) fn take(bytes: &[u8]) {
-    let controller = TestController::new();
+    let controller = new_controller();
     for message in messages(bytes).take(MOST) {
         let Some((method, request)) = message.split_first() else { continue };
         let method = METHODS[usize::from(*method) % METHODS.len()];

@@ -3,6 +3,7 @@
 //! The first byte of an input selects the sender. Messages of a host are also processed by a session of a controller,
 //! because a compromised host can send anything about itself.
 
+use berth_control::in_memory::TestController;
 use berth_control::session::{self, HostSession, SessionAction};
 use berth_control::{Leadership, handshake};
 use berth_model::Term;
@@ -14,7 +15,7 @@ use berth_state::testing::host_facts;
 use prost::Message;
 
 use crate::messages;
-use crate::test_controller::TestController;
+use crate::test_controller::new_controller;
 
 /// Maximum number of messages in an input.
 const MOST: usize = 8;
@@ -36,7 +37,7 @@ fn controller(word: &[u8]) {
 
 /// Opens a session for a known host, and processes its messages.
 fn host(words: &[u8]) {
-    let controller = TestController::new();
+    let controller = new_controller();
     let mut session = enter(&controller, &hello());
     for word in messages(words).take(MOST) {
         let Ok(Ok(word)) = v1::ToController::decode(word).map(ToController::try_from) else { return };

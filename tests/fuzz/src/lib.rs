@@ -10,6 +10,7 @@ mod agent;
 mod guest;
 mod image;
 mod join;
+mod kube;
 mod manifest;
 mod packet;
 mod raft;
@@ -29,12 +30,13 @@ pub struct Target {
     pub take: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 10] = [
+pub const TARGETS: [Target; 11] = [
     Target { name: "admin", take: admin::take },
     Target { name: "agent", take: agent::take },
     Target { name: "guest", take: guest::take },
     Target { name: "image", take: image::take },
     Target { name: "join", take: join::take },
+    Target { name: "kube", take: kube::take },
     Target { name: "manifest", take: manifest::take },
     Target { name: "packet", take: packet::take },
     Target { name: "raft", take: raft::take },

@@ -4,7 +4,7 @@ use berth_control::Caller;
 use berth_controller::requests;
 use berth_model::testing::operator_actor;
 
-use crate::test_controller::{TestController, run};
+use crate::test_controller::{new_controller, run};
 
 /// Maximum number of documents in a manifest that are executed.
 const MOST: usize = 4;
@@ -12,7 +12,7 @@ const MOST: usize = 4;
 pub(crate) fn take(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let Ok(asked) = berth_cli::read_manifest("web.yaml", text) else { return };
-    let controller = TestController::new();
+    let controller = new_controller();
     let caller = Caller { actor: operator_actor(), request: None };
     for request in asked.into_iter().take(MOST) {
         if let Ok(asked) = requests::create_vm(request) {

@@ -86,6 +86,15 @@ pub(crate) fn identity_provider_dir() -> PathBuf {
     PathBuf::from(said.trim())
 }
 
+/// The kubectl to test with: `./x test` passes it in an environment variable, otherwise `./x kubectl` finds or unpacks it.
+///
+/// # Panics
+/// When it cannot be downloaded.
+pub fn kubectl_path() -> PathBuf {
+    let said = std::env::var("BERTH_KUBECTL").unwrap_or_else(|_| run_x_command(&["kubectl"]));
+    PathBuf::from(said.trim())
+}
+
 /// The directory with the programs of the last release: `./x test` passes it in an environment variable, otherwise `./x
 /// released` finds or builds them.
 ///

@@ -182,6 +182,20 @@ impl Archive {
         Ok(())
     }
 
+    /// Downloads and unpacks the packages below an empty directory. Returns a directory that is laid out as `/`.
+    ///
+    /// # Errors
+    /// When the mirror no longer has one of them.
+    pub(crate) fn unpack(&self, packages: &[String], scratch: &Path) -> Result<PathBuf> {
+        let (debs, root) = (scratch.join("packages"), scratch.join("root"));
+        fs::create_dir(&debs)?;
+        self.download(packages, &debs)?;
+        for package in fs::read_dir(&debs)? {
+            checkout::output(Command::new("dpkg-deb").arg("-x").arg(package?.path()).arg(&root))?;
+        }
+        Ok(root)
+    }
+
     fn apt(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         let folder = self.folder.display();

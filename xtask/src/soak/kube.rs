@@ -3,7 +3,6 @@
 use std::env;
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result};
 
@@ -62,12 +61,7 @@ fn unpack_debian(cache: &Locked) -> Result<PathBuf> {
     }
     eprintln!("kube: fetching {} packages", packages.len());
     let scratch = cache.unfinished()?;
-    let (debs, root) = (scratch.path().join("packages"), scratch.path().join("root"));
-    fs::create_dir(&debs)?;
-    archive.download(&packages, &debs)?;
-    for package in fs::read_dir(&debs)? {
-        checkout::output(Command::new("dpkg-deb").arg("-x").arg(package?.path()).arg(&root))?;
-    }
+    let root = archive.unpack(&packages, scratch.path())?;
     fs::rename(&root, &finished).with_context(|| format!("cannot move the packages to {}", finished.display()))?;
     Ok(finished)
 }

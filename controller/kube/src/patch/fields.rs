@@ -119,10 +119,10 @@ impl Fields {
         let key = if let Merge::ByKey(key) = schema.merge { Some(key) } else { None };
         match value {
             Value::Object(members) => {
-                members.retain(|name, member| stays(format!("f:{name}"), schema.member(name), member, None))
+                members.retain(|name, member| stays(format!("f:{name}"), schema.member(name), member, None));
             }
             Value::Array(items) => {
-                items.retain_mut(|item| stays(item_step(schema.merge, item), schema.item(), item, key))
+                items.retain_mut(|item| stays(item_step(schema.merge, item), schema.item(), item, key));
             }
             _ => {}
         }

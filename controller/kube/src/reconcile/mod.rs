@@ -114,7 +114,7 @@ fn provision(draft: &mut Draft, stored: &KubeObject, progress: &mut KubeProgress
         KubeKind::VirtualMachine if progress.is_created => return vm::update(draft, stored, &object, progress),
         KubeKind::VirtualMachine => progress.applied_size = Some(vm::create(draft, stored, &object)?),
         KubeKind::DataVolume | KubeKind::PersistentVolumeClaim if !progress.is_created => {
-            volume::create(draft, stored, &object)?
+            volume::create(draft, stored, &object)?;
         }
         KubeKind::Secret if !progress.is_created => secret::add_token(draft, stored, object)?,
         _ => {}

@@ -103,7 +103,7 @@ fn request(draft: &mut Draft, stored: &KubeObject, object: &Value) -> Step<Creat
                 unchanged_image(draft.view(), &original).ok_or_else(|| Status::invalid("spec.source.pvc", why))?;
         }
         Content::Copy { name, .. } => {
-            request.from_volume = ready(draft.view(), project, name.as_str())?.meta.name.to_string()
+            request.from_volume = ready(draft.view(), project, name.as_str())?.meta.name.to_string();
         }
     }
     Ok(request)

@@ -48,7 +48,7 @@ pub(super) fn virtual_machine(source: &VmSource, seal: &dyn Seal) -> Option<Valu
     match (reason, source.vm.is_some()) {
         _ if obstacle.is_none() => {}
         (UNSCHEDULABLE, false) => {
-            conditions.push(condition("PodScheduled", false, "Unschedulable", message, created_at))
+            conditions.push(condition("PodScheduled", false, "Unschedulable", message, created_at));
         }
         (super::volume::FAILED, _) => conditions.push(condition("Failure", true, "FailedCreate", message, created_at)),
         (_, false) => {}

@@ -143,7 +143,7 @@ pub(super) fn disks(spec: &Value, warnings: &mut Vec<String>) -> Result<Disks> {
                 return Err(Status::invalid(&field, "a VM can have only one cloud-init volume"));
             }
             Role::Seed if volume["cloudInitNoCloud"].is_null() => {
-                cloud_init = Some((SeedFormat::ConfigDrive, volume["cloudInitConfigDrive"].clone()))
+                cloud_init = Some((SeedFormat::ConfigDrive, volume["cloudInitConfigDrive"].clone()));
             }
             Role::Seed => cloud_init = Some((SeedFormat::NoCloud, volume["cloudInitNoCloud"].clone())),
             Role::Cd => media.push(source()?),

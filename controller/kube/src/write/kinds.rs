@@ -34,10 +34,10 @@ pub(super) fn add_defaults(resource: Resource, object: &mut Value) {
     match resource {
         Resource::Secret if object["type"].is_blank() => object["type"] = "Opaque".into(),
         Resource::Namespace => {
-            object["metadata"]["labels"]["kubernetes.io/metadata.name"] = object["metadata"]["name"].clone()
+            object["metadata"]["labels"]["kubernetes.io/metadata.name"] = object["metadata"]["name"].clone();
         }
         Resource::RoleBinding if object["roleRef"]["apiGroup"].is_blank() => {
-            object["roleRef"]["apiGroup"] = RBAC_GROUP.into()
+            object["roleRef"]["apiGroup"] = RBAC_GROUP.into();
         }
         _ => {}
     }

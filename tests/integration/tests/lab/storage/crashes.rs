@@ -13,8 +13,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::guest::Guest;
-use super::server::FileServer;
 use super::{berth, berth_json, create_shared_pool, create_vm, file_names, shell, try_berth, wait_until_no_job_runs};
+use crate::file_server::FileServer;
 
 /// All points that this test reaches, by the first part of their names.
 const POINTS: [(&str, &[&str]); 6] = [

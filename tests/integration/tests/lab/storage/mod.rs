@@ -4,7 +4,6 @@ mod crashes;
 mod full_pool;
 mod guest;
 mod one_writer;
-mod server;
 mod travel;
 
 use std::path::{Path, PathBuf};

@@ -3,11 +3,11 @@
 use berth_integration::{World, tiny_image};
 
 use super::guest::Guest;
-use super::server::FileServer;
 use super::{
     assert_refused, berth, berth_json, create_shared_pool, create_vm, file_names, shell, wait_for_output,
     wait_until_no_job_runs,
 };
+use crate::file_server::FileServer;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_download_serves_all_hosts_and_volumes_travel() {

@@ -10,15 +10,15 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 /// Serves one file under every path.
-pub(super) struct FileServer {
+pub(crate) struct FileServer {
     address: SocketAddr,
     requests: Arc<AtomicU32>,
     /// While this is true, answers stall after half of the file.
-    pub(super) is_stalled: watch::Sender<bool>,
+    pub(crate) is_stalled: watch::Sender<bool>,
 }
 
 impl FileServer {
-    pub(super) async fn start(world: &World, file: Vec<u8>) -> Self {
+    pub(crate) async fn start(world: &World, file: Vec<u8>) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::new(10, 88, world.lab().number(), 1), 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let server = Self { address, requests: Arc::default(), is_stalled: watch::Sender::new(false) };
@@ -39,16 +39,16 @@ impl FileServer {
         server
     }
 
-    pub(super) fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("http://{}/disk.img", self.address)
     }
 
     /// Its address as a list of subnets in `hostd.toml`.
-    pub(super) fn subnets(&self) -> String {
+    pub(crate) fn subnets(&self) -> String {
         format!("['{}/32']", self.address.ip())
     }
 
-    pub(super) fn request_count(&self) -> u32 {
+    pub(crate) fn request_count(&self) -> u32 {
         self.requests.load(Ordering::Relaxed)
     }
 }

@@ -1,0 +1,86 @@
+//! What a ServiceAccount may do.
+
+use super::*;
+
+const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
+const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
+const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
+
+impl Test {
+    /// Creates the ServiceAccount `robot` with a Role that has these rules, and returns a token.
+    async fn robot_token(&self, rules: Value) -> String {
+        let metadata = json!({"name": "robot"});
+        self.create(ACCOUNTS, &json!({"metadata": metadata})).await;
+        self.create(ROLES, &json!({"metadata": metadata, "rules": rules})).await;
+        let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "robot"});
+        let subjects = json!([{"kind": "ServiceAccount", "name": "robot", "namespace": "default"}]);
+        self.create(BINDINGS, &json!({"metadata": metadata, "roleRef": role, "subjects": subjects})).await;
+        let answer = self.create(&format!("{ACCOUNTS}/robot/token"), &json!({"spec": {}})).await;
+        answer["status"]["token"].as_str().unwrap().to_owned()
+    }
+
+    async fn client_of(&self, token: &str) -> Option<Client> {
+        self.inner.api.service_account(token, String::new()).await.unwrap()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn role_permits_only_what_it_lists() {
+    let mut test = Test::new();
+    test.create(CONFIG_MAPS, &config_map("a")).await;
+    let token = test
+        .robot_token(
+            json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get"], "resourceNames": ["a"]}]),
+        )
+        .await;
+    test.client = test.client_of(&token).await.unwrap();
+    test.get(&format!("{CONFIG_MAPS}/a")).await;
+    for line in [
+        format!("GET {CONFIG_MAPS}/b"),
+        format!("GET {CONFIG_MAPS}"),
+        format!("DELETE {CONFIG_MAPS}/a"),
+        format!("GET {SECRETS}/a"),
+    ] {
+        test.refused(403, &line, &Value::Null).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn widest_role_ends_at_its_project() {
+    let mut test = Test::new();
+    let token = test.robot_token(json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}])).await;
+    test.client = test.client_of(&token).await.unwrap();
+    test.create(VMS, &vm("web")).await;
+    assert_eq!(test.names("/api/v1/namespaces").await, ["default"]);
+    for line in [
+        "GET /api/v1/namespaces/shop",
+        "GET /api/v1/namespaces/shop/secrets",
+        "GET /api/v1/namespaces/shop/configmaps?watch=true",
+        "POST /api/v1/namespaces/shop/configmaps",
+        "GET /api/v1/secrets",
+        "POST /api/v1/namespaces",
+        "PUT /apis/subresources.kubevirt.io/v1/namespaces/shop/virtualmachines/web/start",
+        "POST /api/v1/namespaces/default/serviceaccounts/robot/token",
+        "POST /apis/rbac.authorization.k8s.io/v1/namespaces/default/roles",
+    ] {
+        test.refused(403, line, &json!({"metadata": {"name": "a"}})).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_ends_with_its_account() {
+    let test = Test::new();
+    let token = test.robot_token(json!([])).await;
+    let middle = token.len() - 10;
+    let altered = format!(
+        "{}{}{}",
+        &token[..middle],
+        if &token[middle..=middle] == "A" { "B" } else { "A" },
+        &token[middle + 1..]
+    );
+    assert!(test.client_of(&token).await.is_some() && test.client_of(&altered).await.is_none());
+    test.delete(&format!("{ACCOUNTS}/robot")).await;
+    test.create(ACCOUNTS, &json!({"metadata": {"name": "robot"}})).await;
+    assert!(test.client_of(&token).await.is_none());
+    assert_eq!(test.inner.request(None, &format!("GET {CONFIG_MAPS}"), b"").await.unwrap().status(), 401);
+}
