@@ -218,7 +218,7 @@ pub(crate) fn cluster_role(name: &str) -> Option<&'static str> {
 }
 
 fn bound_roles(view: &Cluster, seal: &dyn Seal, project: &Name, account: &str) -> (Vec<Value>, BTreeSet<Right>) {
-    let (mut rules, mut rights) = (Vec::new(), BTreeSet::new());
+    let (mut roles, mut rights) = (BTreeSet::new(), BTreeSet::new());
     let open = |stored: &std::sync::Arc<_>| Body::open(seal, stored).ok().map(|body| body.object);
     for binding in view.kube.in_project(KubeKind::RoleBinding, project).filter_map(open) {
         if !binding["subjects"]
@@ -230,16 +230,15 @@ fn bound_roles(view: &Cluster, seal: &dyn Seal, project: &Name, account: &str) -
         }
         let role = binding["roleRef"]["name"].text();
         if binding["roleRef"]["kind"] == "Role" {
-            rules.extend_from_slice(
-                view.kube.find(KubeKind::Role, project, role).and_then(open).unwrap_or_default()["rules"].items(),
-            );
+            roles.insert(role.to_owned());
         } else {
             rights.extend(
                 cluster_role(role).and_then(|role| built_in_role_rights(&role.parse().ok()?)).unwrap_or_default(),
             );
         }
     }
-    (rules, rights)
+    let roles = roles.iter().filter_map(|role| view.kube.find(KubeKind::Role, project, role).and_then(open));
+    (roles.flat_map(|role| role["rules"].items().to_vec()).collect(), rights)
 }
 
 pub(crate) fn is_own_service_account(subject: &Value, project: &Name) -> bool {

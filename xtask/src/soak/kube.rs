@@ -17,13 +17,19 @@ const CLIENTS: [&str; 7] = ["kubernetes", "kr8s", "kopf", "fence", "client-go", 
 const RELEASE: &str = "trixie";
 /// Dropbear is the SSH server to which virtctl connects.
 const PACKAGES: [&str; 4] = ["dropbear-bin", "fence-agents-kubevirt", "golang-1.24-go", "golang-k8s-client-go-dev"];
+const LAB_TESTS: &str = "binary(lab) and test(/^kube::/)";
 
 pub(super) fn phases() -> Vec<Phase> {
     // No registry has virtctl.
     let virtctl = env::var_os("VIRTCTL").map(|_| "virtctl");
     let flows = CLIENTS.into_iter().chain(virtctl).map(|client| Phase::new(client, Program::Client(client), ""));
-    let tests = Phase::integration_tests("lab tests", "binary(lab) and test(/^kube::/)");
-    flows.chain([tests.arg("--run-ignored=all".to_owned())]).collect()
+    let tests = Phase::integration_tests("lab tests", LAB_TESTS);
+    let kubectls = env::var_os("KUBECTLS").unwrap_or_default();
+    let others = env::split_paths(&kubectls).filter(|path| path.is_absolute()).map(|path| {
+        let path = path.display().to_string();
+        Phase::integration_tests(&path, LAB_TESTS).with("BERTH_KUBECTL", &path)
+    });
+    flows.chain([tests.arg("--run-ignored=all".to_owned())]).chain(others).collect()
 }
 
 /// Builds the programs, unless `BERTH_PROGRAMS` names a directory that has them.

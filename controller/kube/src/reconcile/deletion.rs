@@ -41,13 +41,18 @@ const fn has_native_object(kind: KubeKind) -> bool {
 
 /// Whether a label forbids deleting a VM or volume.
 pub(crate) fn is_protected(source: &Source, object: &Value) -> bool {
+    let has_label = |key: &str| {
+        object["metadata"]["labels"][key].as_str().is_some_and(|value| !value.eq_ignore_ascii_case("false"))
+    };
     match source {
         Source::Vm(source) => {
-            let label = object["metadata"]["labels"][Meta::DELETE_PROTECTION_LABEL].as_str();
-            label.is_some_and(|value| !value.eq_ignore_ascii_case("false"))
+            has_label(Meta::DELETE_PROTECTION_LABEL)
                 || source.vm.as_ref().is_some_and(|vm| vm.meta.is_delete_protected())
         }
-        Source::Volume(source) => source.volume.as_deref().is_some_and(Volume::is_delete_protected),
+        Source::Volume(source) => {
+            has_label(Volume::DELETE_PROTECTION_LABEL)
+                || source.volume.as_deref().is_some_and(Volume::is_delete_protected)
+        }
         _ => false,
     }
 }
@@ -115,8 +120,10 @@ pub(super) fn finish(draft: &mut Draft, stored: &KubeObject) -> Step {
     if is_orphaning {
         release_dependents(draft, stored)?;
     }
-    // The claim of a DataVolume is one of its dependents.
-    if !(is_orphaning && stored.kind == KubeKind::DataVolume) {
+    // The claim of a DataVolume is one of its dependents. If a client has written it, it is collected as any other.
+    let has_stored_claim =
+        draft.view().kube.find(KubeKind::PersistentVolumeClaim, &stored.meta.project, &stored.name).is_some();
+    if !(stored.kind == KubeKind::DataVolume && (is_orphaning || has_stored_claim)) {
         delete_native(draft, stored)?;
     }
     if has_finalizer(stored, FOREGROUND)
@@ -211,8 +218,9 @@ fn empty_namespace(draft: &mut Draft, namespace: &KubeObject) -> Step {
     let (view, project, leader) = (draft.view().clone(), &namespace.meta.project, Actor::leader());
     let kinds = Resource::ALL.iter().filter_map(|resource| resource.stored_kind()).filter(|kind| kind.is_namespaced());
     let is_deletable = |stored: &&KubeObject| {
+        let object = || Body::open(draft.seal(), stored).map(|body| body.object).unwrap_or_default();
         !stored.meta.is_deleting()
-            && !Key::of_stored(stored).source(&view).is_some_and(|source| is_protected(&source, &Value::Null))
+            && !Key::of_stored(stored).source(&view).is_some_and(|source| is_protected(&source, &object()))
     };
     for stored in
         batch(kinds.flat_map(|kind| view.kube.in_project(kind, project)).map(AsRef::as_ref).filter(is_deletable))

@@ -84,3 +84,15 @@ async fn token_ends_with_its_account() {
     assert!(test.client_of(&token).await.is_none());
     assert_eq!(test.inner.request(None, &format!("GET {CONFIG_MAPS}"), b"").await.unwrap().status(), 401);
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_verb_does_not_give_another() {
+    let mut test = Test::new();
+    let secret = test.create(SECRETS, &json!({"metadata": {"name": "a"}, "stringData": {"key": "x"}})).await;
+    test.create(CONFIG_MAPS, &config_map("a")).await;
+    let rule = |resource: &str, verb: &str| json!({"apiGroups": [""], "resources": [resource], "verbs": [verb]});
+    let token = test.robot_token(json!([rule("secrets", "deletecollection"), rule("configmaps", "patch")])).await;
+    test.client = test.client_of(&token).await.unwrap();
+    test.refused(403, &format!("PATCH {CONFIG_MAPS}/a {MERGE}"), &owned_by(config_map("a"), &secret)).await;
+    assert_eq!(test.ok(&format!("DELETE {SECRETS}"), &Value::Null).await["items"], json!([]));
+}

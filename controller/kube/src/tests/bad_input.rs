@@ -87,3 +87,10 @@ async fn yaml_works_as_people_save_it() {
     let (code, created) = test.send_bytes(&format!("POST {CONFIG_MAPS} application/yaml"), saved.as_bytes()).await;
     assert_eq!((code, &created["data"]), (201, &json!({"port": "80"})));
 }
+
+#[tokio::test(start_paused = true)]
+async fn field_managers_are_limited() {
+    let mut object = config_map("a");
+    object["metadata"]["managedFields"] = vec![json!({"fieldsV1": {"f:data": {}}}); 33].into();
+    Test::new().refused(422, &format!("POST {CONFIG_MAPS}"), &object).await;
+}

@@ -125,3 +125,22 @@ async fn invalid_setting_is_named() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn claim_that_a_client_keeps_outlives_its_data_volume() {
+    let data_volumes = "/apis/cdi.kubevirt.io/v1beta1/namespaces/default/datavolumes";
+    let spec = json!({"source": {"blank": {}}, "storage": {"resources": {"requests": {"storage": "1Gi"}}}});
+    for (metadata, volume_count) in [
+        (json!({"labels": {"tier": "front"}}), 0),
+        (json!({"ownerReferences": null}), 1),
+        (json!({"finalizers": ["example.com/keep"]}), 1),
+        (json!({"labels": {berth_model::volume::Volume::DELETE_PROTECTION_LABEL: "true"}}), 1),
+    ] {
+        let test = Test::new();
+        test.create(data_volumes, &json!({"metadata": {"name": "data"}, "spec": spec})).await;
+        test.merge(&format!("{CLAIMS}/data"), &json!({"metadata": metadata})).await;
+        test.delete(&format!("{data_volumes}/data")).await;
+        test.settle().await;
+        assert_eq!(test.cluster().volumes.len(), volume_count, "{metadata}");
+    }
+}

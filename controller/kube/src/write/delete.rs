@@ -93,7 +93,8 @@ impl Api {
                     }
                     _ => Ok(false),
                 };
-                if self.transact(options.is_dry_run, delete).await?.value {
+                // The answer must not be a way to read Secrets.
+                if self.transact(options.is_dry_run, delete).await?.value && collection.resource != Resource::Secret {
                     list[items].push(object);
                 }
             }

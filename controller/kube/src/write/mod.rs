@@ -15,6 +15,7 @@ use berth_state::Cluster;
 use serde_json::Value;
 
 use crate::Api;
+use crate::access::{Access, Permissions};
 use crate::json::{Json as _, shortened};
 use crate::patch::Patch;
 use crate::patch::apply::Writer;
@@ -31,6 +32,8 @@ use store::Change;
 const MAX_ATTEMPTS: usize = 50;
 /// Leaves space for the random characters in a name of 63.
 const MAX_GENERATED_PREFIX: usize = 58;
+/// Each one costs a pass over the object.
+const MAX_FIELD_MANAGERS: usize = 32;
 
 #[derive(Debug)]
 pub(crate) struct Transacted<T> {
@@ -226,6 +229,15 @@ fn finish(
     mut warnings: Vec<String>,
     is_applied: bool,
 ) -> Result<Written> {
+    let (old, new) = (current.map_or(&Value::Null, |current| &current.object["metadata"]), &object["metadata"]);
+    if new["managedFields"].items().len() > old["managedFields"].items().len().max(MAX_FIELD_MANAGERS) {
+        let too_many = Status::invalid("metadata.managedFields", format!("there can be at most {MAX_FIELD_MANAGERS}"));
+        return Err(too_many.about(target.resource, &target.name));
+    }
+    // An object whose owners do not exist is deleted.
+    if current.is_some() && old["ownerReferences"].items() != new["ownerReferences"].items() {
+        Permissions::of(draft.view(), draft.seal(), &call.client.actor).check(&Access::to(&target, "delete"))?;
+    }
     let manager = (!is_applied).then(|| call.field_manager());
     let change = Change { actor: &call.client.actor, manager: manager.as_deref(), target: &target, current };
     warnings.extend(change.store(draft, &mut object).map_err(|status| status.about(target.resource, &target.name))?);

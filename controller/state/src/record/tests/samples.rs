@@ -366,7 +366,7 @@ fn grants() -> BTreeSet<Grant> {
 }
 
 fn every_right() -> BTreeSet<Right> {
-    Right::ALL.iter().copied().collect()
+    Right::ALL.iter().copied().filter(|right| !right.is_since_version_2()).collect()
 }
 
 pub(crate) fn every_body() -> Vec<Body> {
