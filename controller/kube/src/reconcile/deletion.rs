@@ -91,6 +91,8 @@ fn is_gone(view: &Cluster, dependent: &KubeObject, owner: &Value) -> bool {
         Family::giving(resource).into_iter().filter_map(|family| Key::locate(family, &target)?.source(view));
     !sources.any(|source| {
         show::uids(&source).any(|uid| owner["uid"] == uid.as_str())
+            // A volume keeps the UID of its DataVolume after that is gone.
+            && (resource != Resource::DataVolume || source.stored(resource).is_some())
             && !source
                 .stored(resource)
                 .is_some_and(|owner| owner.meta.is_deleting() && has_finalizer(owner, FOREGROUND))
