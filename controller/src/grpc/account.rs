@@ -6,7 +6,7 @@ use berth_control::admit::{self, CreateAccount, GrantRequest, Target, UpdateAcco
 use berth_control::reader::Reader;
 use berth_control::{Answer, Caller};
 use berth_model::Name;
-use berth_model::access::{Account, BUILT_IN_ROLES, Right, built_in_role_rights};
+use berth_model::access::{Account, BUILT_IN_ROLES, Right};
 use berth_proto::convert::{account_to_wire, built_in_role_to_wire, grant_to_wire, role_to_wire};
 use berth_proto::v1;
 use berth_proto::v1::account_service_server::AccountService;
@@ -98,7 +98,7 @@ impl AccountService for Service {
         let (reader, _) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
         let built_in = BUILT_IN_ROLES.iter().filter_map(|(name, _)| {
-            let rights = built_in_role_rights(&name.parse().ok()?)?;
+            let rights = view.role_rights(&name.parse().ok()?)?;
             Some(built_in_role_to_wire(name, &rights))
         });
         let roles = built_in.chain(view.roles.values().map(|held| role_to_wire(held))).collect();

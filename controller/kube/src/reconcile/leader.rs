@@ -86,7 +86,7 @@ impl Api {
         let is_done = match advance(&mut draft, &key, Mode::Background) {
             Ok(()) => draft.is_empty() || matches!(self.control.commit(&mut draft).await, Ok(Some(_))),
             Err(status) => {
-                tracing::debug!("cannot go on with {key}, retrying: {}", status.message);
+                tracing::debug!("cannot reconcile {key}, retrying: {}", status.message);
                 false
             }
         };

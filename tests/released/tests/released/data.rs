@@ -55,9 +55,6 @@ fn lost(path: &str, then: &Value, now: &Value, ignored: &[&str], found: &mut Vec
                 lost(&format!("{path}.{key}"), value, now.get(key).unwrap_or(&Value::Null), ignored, found);
             }
         }
-        // The built-in roles get the rights for new features.
-        (Value::Array(then), Value::Array(now))
-            if path.ends_with(".rights") && then.iter().all(|right| now.contains(right)) => {}
         (Value::Array(then), Value::Array(now)) if then.len() == now.len() => {
             for (index, (then, now)) in then.iter().zip(now).enumerate() {
                 lost(&format!("{path}[{index}]"), then, now, ignored, found);
