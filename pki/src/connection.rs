@@ -15,7 +15,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime};
 
 use rustls_pki_types::CertificateDer;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
 use tokio_rustls::server::TlsStream;
@@ -150,9 +150,17 @@ impl TlsConnection {
         Self { tls, peer: Peer::Anonymous(guest) }
     }
 
-    /// Whether the client chose HTTP/2 in the handshake.
-    pub fn is_http2(&self) -> bool {
-        self.tls.get_ref().1.alpn_protocol() == Some(b"h2")
+    /// Whether the client uses HTTP/2. If it named no protocol in the handshake, this waits for its first bytes, which
+    /// can still be read afterwards.
+    pub async fn uses_http2(&mut self) -> io::Result<bool> {
+        if let Some(protocol) = self.tls.get_ref().1.alpn_protocol() {
+            return Ok(protocol == b"h2");
+        }
+        std::future::poll_fn(|cx| {
+            self.check_peer(cx)?;
+            Pin::new(&mut self.tls).poll_fill_buf(cx).map_ok(|first| first.starts_with(b"PRI "))
+        })
+        .await
     }
 
     /// Fails if the peer must be disconnected.

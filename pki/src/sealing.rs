@@ -230,9 +230,10 @@ impl SealingKey {
         let key = self.all_keys().find(|key| key.id == key_id).ok_or_else(other)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| SealError::Altered)?;
         let mut bytes = Zeroizing::new(ciphertext.to_vec());
-        let plaintext =
-            key.cipher().open_in_place(nonce, Aad::from(aad), &mut bytes).map_err(|_| SealError::Altered)?;
-        Ok(Plaintext(Zeroizing::new(plaintext.to_vec())))
+        let length =
+            key.cipher().open_in_place(nonce, Aad::from(aad), &mut bytes).map_err(|_| SealError::Altered)?.len();
+        bytes.truncate(length);
+        Ok(Plaintext(bytes))
     }
 
     /// HMAC-SHA256 of a hash. Without the key, nobody can find the hashed value by trying candidates. It stays the same

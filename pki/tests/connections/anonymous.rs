@@ -91,3 +91,21 @@ async fn pinned_client_trusts_only_the_pinned_ca() {
         ConnectionProblem::ServerCaUnknown
     );
 }
+
+#[tokio::test]
+async fn first_bytes_decide_the_protocol_without_alpn() {
+    let lab = authority("lab");
+    let (mut incoming, address) = serve_with_anonymous(&lab, AcceptLimits::default()).await;
+    let mut config = rustls::ClientConfig::clone(&pinned_client_config(lab.fingerprint()));
+    config.alpn_protocols.clear();
+    let config = std::sync::Arc::new(config);
+    for (first, is_http2) in [(*b"PRI * HTTP/2.0", true), (*b"GET / HTTP/1.1", false)] {
+        let mut client = connect(&address.to_string(), config.clone(), TEST_TIMEOUT).await.unwrap();
+        client.write_all(&first).await.unwrap();
+        let mut server = incoming.next().await.unwrap().unwrap().io;
+        assert_eq!(server.uses_http2().await.unwrap(), is_http2);
+        let mut read = [0; 14];
+        server.read_exact(&mut read).await.unwrap();
+        assert_eq!(read, first);
+    }
+}

@@ -23,6 +23,7 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body;
 use tonic::transport::server::Connected as _;
 use tower::{Layer, Service};
@@ -34,6 +35,8 @@ use crate::access_log::AccessLogEntry;
 
 /// How long a connection with HTTP/1.1 may stay without a request. Go clients close theirs after 90 seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Keeps a panic that repeats from filling the log.
+const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// Limits the headers of a request, and what a slow watch holds of its response.
 const MAX_BUFFER_BYTES: usize = 32 << 10;
 
@@ -59,8 +62,12 @@ impl Server {
         Self(Arc::new(Shared { api, context, token_connections, rate_limits }))
     }
 
-    pub(super) fn api(&self) -> Api {
-        self.0.api.clone()
+    /// Runs [`Api::run`], and again after a panic: without it, no object that waits would get any further.
+    pub(super) async fn reconcile(self) {
+        while let Err(error) = AbortOnDropHandle::new(tokio::spawn(self.0.api.clone().run())).await {
+            tracing::error!(%error, "the reconciliation of Kubernetes objects failed; starting it again");
+            tokio::time::sleep(RESTART_DELAY).await;
+        }
     }
 
     /// Serves the connections that do not use HTTP/2, and yields the others.
@@ -68,15 +75,23 @@ impl Server {
         self,
         incoming: impl Stream<Item = io::Result<AcceptedAny>>,
     ) -> impl Stream<Item = io::Result<Connection>> {
-        incoming.filter_map(move |accepted| {
-            ready(match accepted.map(Connection) {
-                Ok(connection) if !connection.0.io.is_http2() => {
-                    tokio::spawn(self.clone().serve_http1(connection));
-                    None
-                }
-                other => Some(other),
-            })
-        })
+        // The acceptor limits the connections. One that sends nothing must not delay the others.
+        incoming
+            .map(move |accepted| self.clone().take_if_http1(accepted))
+            .buffer_unordered(usize::MAX)
+            .filter_map(ready)
+    }
+
+    async fn take_if_http1(self, accepted: io::Result<AcceptedAny>) -> Option<io::Result<Connection>> {
+        let mut connection = match accepted {
+            Ok(accepted) => Connection(accepted),
+            Err(error) => return Some(Err(error)),
+        };
+        if tokio::time::timeout(IDLE_TIMEOUT, connection.0.io.uses_http2()).await.ok()?.ok()? {
+            return Some(Ok(connection));
+        }
+        tokio::spawn(self.serve_http1(connection));
+        None
     }
 
     async fn serve_http1(self, connection: Connection) {
