@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use berth_control::{Consistency, Seal};
-use berth_model::{Actor, Name, Revision};
+use berth_model::{Actor, Name, Revision, Timestamp};
 use berth_state::Cluster;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ use crate::wire::response::{self, Format, Response};
 use crate::{Api, access, show};
 
 /// A response is sent in pieces of about this size, so that a list of any length takes little memory.
-pub(crate) const PIECE_BYTES: usize = 16 << 10;
+const PIECE_BYTES: usize = 48 << 10;
 /// Other requests get their turn after this many sources, also if a selector matches none of them.
 pub(crate) const SOURCES_PER_PIECE: usize = 128;
 
@@ -73,6 +73,12 @@ impl Selection {
             && self.source_name(key.family).is_none_or(|name| name == key.name)
     }
 
+    fn objects(&self, source: Option<&Source>, seal: &dyn Seal) -> Vec<Value> {
+        let mut objects = source.map(|source| show::objects(self.resource, source, seal)).unwrap_or_default();
+        objects.retain(|object| self.filter.selects(self.resource, object));
+        objects
+    }
+
     /// Saves building the JSON of most VMs in a large cluster.
     fn excludes_by_labels(&self, source: &Source) -> bool {
         matches!(source, Source::Vm(VmSource { stored: None, vm: Some(vm), .. })
@@ -97,6 +103,24 @@ impl Cursor {
 
     /// The selected objects of the next source, which may be none. None at the end.
     pub(crate) fn next_objects(&mut self, seal: &dyn Seal) -> Option<Vec<Value>> {
+        self.next_source().map(|source| self.selection.objects(source.as_ref(), seal))
+    }
+
+    /// Like [`Cursor::next_objects`], as the encoded items of a list.
+    fn next_items(&mut self, seal: &dyn Seal, format: Format, now: Timestamp) -> Option<Vec<Vec<u8>>> {
+        let (source, resource) = (self.next_source()?, self.selection.resource);
+        if let (Some(Source::Stored(stored)), Format::Object) = (&source, format)
+            && self.selection.filter.selects_all()
+            && let Some(json) = show::encode_stored(resource, stored, seal)
+        {
+            return Some(vec![json]);
+        }
+        let objects = self.selection.objects(source.as_ref(), seal);
+        Some(objects.into_iter().map(|object| to_bytes(&format.item(resource, object, now))).collect())
+    }
+
+    #[expect(clippy::option_option, reason = "none at the end, and the inner none for a source that is left out")]
+    fn next_source(&mut self) -> Option<Option<Source>> {
         let key = loop {
             match self.next_key(*self.selection.families.get(self.family)?) {
                 Some(key) => break key,
@@ -108,10 +132,8 @@ impl Cursor {
             !selection.excludes_by_labels(source)
                 && access::may_see(&self.view, &selection.actor, selection.resource, &key, source)
         });
-        let mut objects = source.map(|source| show::objects(selection.resource, &source, seal)).unwrap_or_default();
-        objects.retain(|object| selection.filter.selects(selection.resource, object));
         self.after = Some(key);
-        Some(objects)
+        Some(source)
     }
 }
 
@@ -256,7 +278,7 @@ impl Page {
     /// Returns the next bytes of the response, and whether they are the last.
     fn next_piece(&mut self) -> (Bytes, bool) {
         let (resource, now) = (self.cursor.selection.resource, self.api.control.now());
-        let mut piece = Vec::new();
+        let mut piece = Vec::with_capacity(if self.has_begun { PIECE_BYTES + PIECE_BYTES / 4 } else { 0 });
         if !std::mem::replace(&mut self.has_begun, true) {
             let (list, items) = self.format.list(resource);
             piece = to_bytes(&list);
@@ -265,7 +287,7 @@ impl Page {
         }
         for _ in 0..SOURCES_PER_PIECE {
             let (family, after) = (self.cursor.family, self.cursor.after.clone());
-            let Some(objects) = self.cursor.next_objects(self.api.control.seal()) else {
+            let Some(objects) = self.cursor.next_items(self.api.control.seal(), self.format, now) else {
                 return (self.finish(piece, None), true);
             };
             // The objects of one source stay on one page.
@@ -282,7 +304,7 @@ impl Page {
             }
             for object in objects {
                 piece.extend((self.count > 0).then_some(b','));
-                piece.extend(to_bytes(&self.format.item(resource, object, now)));
+                piece.extend(object);
                 self.count += 1;
             }
             if piece.len() >= PIECE_BYTES {

@@ -84,10 +84,17 @@ pub(crate) struct Body {
 impl Body {
     /// Fails after a restore without the sealing key.
     pub(crate) fn open(seal: &dyn Seal, stored: &KubeObject) -> Result<Self> {
-        let failed = |why: String| Status::new(500, format!("{} cannot be decrypted: {why}", stored.key()));
-        let plain = seal.open(&stored.body, &kube_context(stored.meta.uid)).map_err(failed)?;
-        serde_json::from_slice(&plain.0).map_err(|error| failed(error.to_string()))
+        serde_json::from_slice(&Self::decrypt(seal, stored)?).map_err(|error| unreadable(stored, &error.to_string()))
     }
+
+    /// The body as JSON.
+    pub(crate) fn decrypt(seal: &dyn Seal, stored: &KubeObject) -> Result<Vec<u8>> {
+        Ok(seal.open(&stored.body, &kube_context(stored.meta.uid)).map_err(|why| unreadable(stored, &why))?.0)
+    }
+}
+
+fn unreadable(stored: &KubeObject, why: &str) -> Status {
+    Status::new(500, format!("{} cannot be decrypted: {why}", stored.key()))
 }
 
 impl Family {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::access::{self, Access};
 use crate::journal::Entry;
 use crate::json::to_bytes;
-use crate::list::{Cursor, PIECE_BYTES, SOURCES_PER_PIECE, Selection};
+use crate::list::{Cursor, SOURCES_PER_PIECE, Selection};
 use crate::resource::Resource;
 use crate::source::{Body, Source};
 use crate::status::{Result, Status};
@@ -23,6 +23,8 @@ use crate::wire::request::{Call, Target};
 use crate::wire::response::{self, Format, Response};
 use crate::{Api, Client, show};
 
+/// Events are sent in pieces of about this size. A watcher that stops reading holds a few of them.
+const PIECE_BYTES: usize = 4 << 10;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
 const MAX_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// How often a watch checks that its client still has the right and that the cluster has a leader.
@@ -173,6 +175,7 @@ impl Watch {
             self.phase = phase;
             if !piece.is_empty() {
                 tokio::task::consume_budget().await;
+                piece.shrink_to_fit();
                 return Some(piece.into());
             }
             tokio::select! {

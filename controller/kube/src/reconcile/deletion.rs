@@ -39,18 +39,20 @@ const fn has_native_object(kind: KubeKind) -> bool {
     )
 }
 
+/// Whether the object has this label with another value than `false`.
+pub(crate) fn has_label(object: &Value, key: &str) -> bool {
+    object["metadata"]["labels"][key].as_str().is_some_and(|value| !value.eq_ignore_ascii_case("false"))
+}
+
 /// Whether a label forbids deleting a VM or volume.
 pub(crate) fn is_protected(source: &Source, object: &Value) -> bool {
-    let has_label = |key: &str| {
-        object["metadata"]["labels"][key].as_str().is_some_and(|value| !value.eq_ignore_ascii_case("false"))
-    };
     match source {
         Source::Vm(source) => {
-            has_label(Meta::DELETE_PROTECTION_LABEL)
+            has_label(object, Meta::DELETE_PROTECTION_LABEL)
                 || source.vm.as_ref().is_some_and(|vm| vm.meta.is_delete_protected())
         }
         Source::Volume(source) => {
-            has_label(Volume::DELETE_PROTECTION_LABEL)
+            has_label(object, Volume::DELETE_PROTECTION_LABEL)
                 || source.volume.as_deref().is_some_and(Volume::is_delete_protected)
         }
         _ => false,

@@ -1,6 +1,7 @@
 //! Computes the objects that clients read from their sources, as pure functions (invariant: Same status everywhere).
 
 mod cluster;
+mod encoded;
 mod event;
 pub(crate) mod instance;
 pub(crate) mod vm;
@@ -8,7 +9,7 @@ pub(crate) mod volume;
 
 use berth_control::Seal;
 use berth_model::kube::KubeObject;
-use berth_model::{Meta, Timestamp, Uid};
+use berth_model::{Meta, Revision, Timestamp, Uid};
 use berth_state::Cluster;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
@@ -17,6 +18,8 @@ use crate::json::{self, Json as _};
 use crate::resource::Resource;
 use crate::source::{Body, Family, Key, Source};
 use crate::wire::request::Target;
+
+pub(crate) use encoded::encode_stored;
 
 /// An existing object.
 #[derive(Debug)]
@@ -56,14 +59,18 @@ pub(crate) fn objects(resource: Resource, source: &Source, seal: &dyn Seal) -> V
         (Source::Stored(object), _) => vec![stored(object, seal)],
     };
     for object in &mut objects {
-        object["apiVersion"] = resource.api_version().into();
-        object["kind"] = resource.kind().into();
-        object["metadata"]["resourceVersion"] = source.revision().to_string().into();
-        if !resource.is_namespaced() {
-            object["metadata"].remove("namespace");
-        }
+        add_type_and_version(object, resource, source.revision());
     }
     objects
+}
+
+fn add_type_and_version(object: &mut Value, resource: Resource, revision: Revision) {
+    object["apiVersion"] = resource.api_version().into();
+    object["kind"] = resource.kind().into();
+    object["metadata"]["resourceVersion"] = revision.to_string().into();
+    if !resource.is_namespaced() {
+        object["metadata"].remove("namespace");
+    }
 }
 
 /// The UIDs of the objects that a source gives, as far as they can be owners.
@@ -81,9 +88,13 @@ fn stored(stored: &KubeObject, seal: &dyn Seal) -> Value {
     let unreadable =
         |status: crate::Status| json!({"metadata": {"annotations": {"berth.dev/unreadable": status.message}}});
     let mut object = Body::open(seal, stored).map_or_else(unreadable, |body| body.object);
-    add_metadata(&mut object, &stored.meta);
-    object["metadata"]["name"] = stored.name.clone().into();
+    add_stored_metadata(&mut object, stored);
     object
+}
+
+fn add_stored_metadata(object: &mut Value, stored: &KubeObject) {
+    add_metadata(object, &stored.meta);
+    object["metadata"]["name"] = stored.name.clone().into();
 }
 
 /// An object with only the metadata of one of Berth's own.

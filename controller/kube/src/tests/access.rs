@@ -96,3 +96,15 @@ async fn one_verb_does_not_give_another() {
     test.refused(403, &format!("PATCH {CONFIG_MAPS}/a {MERGE}"), &owned_by(config_map("a"), &secret)).await;
     assert_eq!(test.ok(&format!("DELETE {SECRETS}"), &Value::Null).await["items"], json!([]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn roles_of_a_namespace_have_a_size_limit() {
+    let test = Test::new();
+    let role = |name: &str| {
+        let names: Vec<String> = (0..6000).map(|number| format!("{number:0100}")).collect();
+        let rule = json!({"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"], "resourceNames": names});
+        json!({"metadata": {"name": name}, "rules": [rule]})
+    };
+    test.create(ROLES, &role("a")).await;
+    test.refused(403, &format!("POST {ROLES}"), &role("b")).await;
+}

@@ -142,3 +142,12 @@ async fn namespace_is_deleted_with_its_content() {
     assert_eq!((test.cluster().vms.len(), test.cluster().kube.all().count()), (0, 0));
     test.refused(403, "DELETE /api/v1/namespaces/default", &Value::Null).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn listed_object_equals_the_one_that_is_read() {
+    let test = Test::new();
+    let metadata = json!({"name": "a.b", "labels": {"x": "y"}, "finalizers": ["example.com/keep"]});
+    test.create(CONFIG_MAPS, &json!({"metadata": metadata, "data": {"text": "\"ä\"\n"}})).await;
+    test.delete(&format!("{CONFIG_MAPS}/a.b")).await;
+    assert_eq!(test.get(CONFIG_MAPS).await["items"], json!([test.get(&format!("{CONFIG_MAPS}/a.b")).await]));
+}

@@ -134,7 +134,6 @@ async fn claim_that_a_client_keeps_outlives_its_data_volume() {
         (json!({"labels": {"tier": "front"}}), 0),
         (json!({"ownerReferences": null}), 1),
         (json!({"finalizers": ["example.com/keep"]}), 1),
-        (json!({"labels": {berth_model::volume::Volume::DELETE_PROTECTION_LABEL: "true"}}), 1),
     ] {
         let test = Test::new();
         test.create(data_volumes, &json!({"metadata": {"name": "data"}, "spec": spec})).await;
@@ -142,5 +141,17 @@ async fn claim_that_a_client_keeps_outlives_its_data_volume() {
         test.delete(&format!("{data_volumes}/data")).await;
         test.settle().await;
         assert_eq!(test.cluster().volumes.len(), volume_count, "{metadata}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn label_of_a_claim_protects_its_volume() {
+    let test = Test::new();
+    let spec = json!({"resources": {"requests": {"storage": "1Gi"}}});
+    test.create(CLAIMS, &json!({"metadata": {"name": "data"}, "spec": spec})).await;
+    for value in [json!("true"), Value::Null] {
+        let labels = json!({berth_model::volume::Volume::DELETE_PROTECTION_LABEL: value});
+        test.merge(&format!("{CLAIMS}/data"), &json!({"metadata": {"labels": labels}})).await;
+        assert_eq!(test.cluster().volumes.values().next().unwrap().is_delete_protected(), !value.is_null());
     }
 }

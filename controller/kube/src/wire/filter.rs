@@ -79,7 +79,11 @@ impl Filter {
         self.fields.iter().all(holds) && self.labels.matches(&attributes.labels)
     }
 
+    pub(crate) fn selects_all(&self) -> bool {
+        self.fields.is_empty() && self.labels.0.is_empty()
+    }
+
     pub(crate) fn selects(&self, resource: Resource, object: &Value) -> bool {
-        self.fields.is_empty() && self.labels.0.is_empty() || self.matches(&Attributes::of(resource, object))
+        self.selects_all() || self.matches(&Attributes::of(resource, object))
     }
 }

@@ -5,13 +5,17 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use berth_control::Draft;
 use berth_control::admit::{self, UpdateVolume};
 use berth_model::Name;
-use berth_model::kube::{KubeAction, KubeKind};
+use berth_model::kube::{KubeAction, KubeKind, KubeObject};
+use berth_model::volume::Volume;
+use berth_state::storage::StorageCommand;
+use berth_state::{Cluster, Precondition};
 use serde_json::Value;
 
 use super::store::Change;
 use crate::access::{cluster_role, is_own_service_account};
 use crate::json::{Json as _, shortened};
 use crate::quantity;
+use crate::reconcile::deletion::has_label;
 use crate::reconcile::secret::{ACCOUNT_ANNOTATION, TOKEN_TYPE};
 use crate::resource::Resource;
 use crate::source::{Source, VolumeSource};
@@ -19,6 +23,8 @@ use crate::status::{Result, Status};
 use crate::translate::volume::{self, requested_size};
 
 const MAX_DATA_BYTES: usize = 1 << 20;
+/// Of all Roles and RoleBindings in a namespace. Each request of a ServiceAccount may have to read them all.
+const MAX_RBAC_BYTES: usize = 1 << 20;
 const RBAC_GROUP: &str = Resource::Role.group();
 
 /// Brings what a client sent into the form in which it is stored.
@@ -147,12 +153,30 @@ fn check_binding(project: &Name, binding: &Value) -> Result<Vec<String>> {
     Ok(warnings)
 }
 
-/// Gives the volume of a claim the size that is requested now.
-pub(super) fn grow_volume(draft: &mut Draft, change: Change<'_>, claim: &Value) -> Result<()> {
+/// Refuses a Role or RoleBinding with which its namespace has too many. Those that do not grow are accepted.
+pub(super) fn check_rbac_size(view: &Cluster, stored: &KubeObject) -> Result<()> {
+    let size = |object: &KubeObject| object.body.ciphertext.len();
+    let replaced = view.kube.get(&stored.key()).map_or(0, |old| size(old));
+    let all = [KubeKind::Role, KubeKind::RoleBinding].map(|kind| view.kube.in_project(kind, &stored.meta.project));
+    let total = all.into_iter().flatten().map(|object| size(object)).sum::<usize>() - replaced + size(stored);
+    if total > MAX_RBAC_BYTES && size(stored) > replaced {
+        let why = format!("the Roles and RoleBindings of a namespace can have at most {MAX_RBAC_BYTES} bytes together");
+        return Err(Status::new(403, why));
+    }
+    Ok(())
+}
+
+/// Gives the volume of a claim the protection and the size that are requested now.
+pub(super) fn update_volume(draft: &mut Draft, change: Change<'_>, old: &Value, claim: &Value) -> Result<()> {
     let Some(Source::Volume(VolumeSource { volume: Some(volume), .. })) = change.current.map(|current| &current.source)
     else {
         return Ok(());
     };
+    let [was_protected, is_protected] = [old, claim].map(|claim| has_label(claim, Volume::DELETE_PROTECTION_LABEL));
+    if was_protected != is_protected && is_protected != volume.is_delete_protected() {
+        let (volume, expect) = (volume.uid(), Precondition::default());
+        draft.push(change.actor, StorageCommand::ProtectVolume { volume, is_protected, expect })?;
+    }
     let field = "spec.resources.requests.storage";
     match requested_size(&claim["spec"]) {
         Some(size) if size < volume.spec.size => {

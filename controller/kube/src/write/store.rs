@@ -134,6 +134,9 @@ impl Change<'_> {
             Resource::VirtualMachine => vm::check(draft, self, old, object, &mut stored.progress)?,
             _ => kinds::check(draft, self, old, object)?,
         };
+        if matches!(key.kind, KubeKind::Role | KubeKind::RoleBinding) {
+            kinds::check_rbac_size(draft.view(), &stored)?;
+        }
         if self.current.is_none() && key.kind == KubeKind::Namespace {
             let request = CreateProject {
                 name: key.name.clone(),
@@ -149,7 +152,7 @@ impl Change<'_> {
         put(draft, self.actor, action, stored)?;
         match resource {
             Resource::VirtualMachine => vm::follow(draft, self, old, object)?,
-            Resource::Claim => kinds::grow_volume(draft, self, object)?,
+            Resource::Claim => kinds::update_volume(draft, self, old, object)?,
             _ => {}
         }
         reconcile::advance(draft, &key, if is_spec_changed { Mode::Request } else { Mode::Background })?;
