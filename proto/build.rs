@@ -10,6 +10,8 @@ const PROTO_FILES: &[&str] = &[
     "guest",
     "rules",
     "network",
+    "network_object",
+    "directory",
     "volume",
     "vm",
     "image",
@@ -44,6 +46,8 @@ fn main() {
     tonic_prost_build::configure()
         // Ordered maps, so that the same message always has the same bytes.
         .btree_map(".")
+        // All hosts of a network get the same bytes.
+        .bytes(".berth.v1.DirectoryUpdate.change")
         .extern_path(".berth.v1.ListVmsResponse", "crate::page::ListVmsResponse")
         .out_dir(&out)
         .compile_fds(descriptors)

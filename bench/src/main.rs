@@ -11,6 +11,7 @@ mod host;
 mod kube;
 mod load;
 mod machine;
+mod network;
 mod planner;
 mod raft;
 mod real;
@@ -67,6 +68,8 @@ enum Command {
     Disk(disk::Args),
     /// Compare import, clone and first boot of an image with the plain tools
     Storage(storage::Args),
+    /// Compare TCP across hosts with a VXLAN that was set up by hand
+    Network(network::Args),
     /// Compare a host that keeps a usage history with one that keeps none
     Usage(usage_history::Args),
 }
@@ -86,6 +89,7 @@ fn main() -> ExitCode {
                 Command::VmStart(args) => vm_start::run(&args),
                 Command::Disk(args) => disk::run(&args),
                 Command::Storage(args) => storage::run(&args),
+                Command::Network(args) => network::run(&args),
                 Command::Usage(args) => usage_history::run(&args),
             }
         });

@@ -19,6 +19,7 @@ mod local_time;
 mod managed_config;
 mod manifest;
 mod placement;
+mod policy_rule;
 mod preflight;
 mod printer;
 mod progress;

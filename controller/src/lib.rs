@@ -9,6 +9,7 @@ mod authority;
 pub mod config;
 mod connector;
 mod consensus;
+mod directories;
 mod divergence;
 mod environment;
 pub mod formation;

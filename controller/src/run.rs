@@ -102,6 +102,8 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let peers = PeerConnector::new(credentials.clone());
     let storage_hosts = crate::storage::StorageHosts::new(peers.clone());
     let storing = tokio::spawn(crate::storage::run(control.clone(), storage_hosts.clone()));
+    let directory_hub = crate::directories::DirectoryHub::default();
+    let directories = tokio::spawn(crate::directories::run(control.clone(), directory_hub.clone()));
     let sealing =
         tokio::spawn(sealing::follow_key_replacements(key.clone(), control.clone(), log.clone(), peers.clone()));
     let guarding = tokio::spawn(divergence::compare_periodically(control.clone(), log.clone(), peers, halt));
@@ -125,6 +127,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         berth_pki::accept_any(api, credentials.acceptor_config_with_anonymous().with_http1(), AcceptLimits::default());
     let shared = grpc::ServiceContext {
         storage_hosts,
+        directory_hub,
         cluster_handle: control,
         raft_handle: log.clone(),
         peers: PeerConnector::new(credentials.clone()),
@@ -168,6 +171,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     };
     leading.abort();
     storing.abort();
+    directories.abort();
     guarding.abort();
     heeding.abort();
     ending.abort();

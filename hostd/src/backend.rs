@@ -52,8 +52,6 @@ pub struct Paths {
     pub jobs_dir: PathBuf,
 }
 
-/// Maximum packet size (MTU) in guest networks.
-const MTU: u16 = 1500;
 /// Kernel device that processes guests' packets without QEMU, if it exists.
 const VHOST_NET: &str = "/dev/vhost-net";
 
@@ -207,7 +205,7 @@ impl HostBackend {
                 let what =
                     |error| network_error(format!("creating the tap device for {} of VM {vm}", device.key()), &error);
                 self.net.ensure_nic(network, nic).map_err(what)?;
-                HotplugDevice::Nic(nic.clone(), tap_devices([nic]))
+                HotplugDevice::Nic(nic.clone(), tap_devices([(network, nic)]))
             }
         };
         reached(if device.key().volume().is_some() { "plug: its file" } else { "plug: its tap" });
@@ -275,7 +273,7 @@ impl HostBackend {
             nvram: self.storage.pools.local().nvram_path(vm),
             media,
             seed: self.seeds.exists(vm)?.then(|| self.seeds.path(vm)),
-            taps: tap_devices(domain.nics().map(|(_, nic)| nic)),
+            taps: tap_devices(domain.nics()),
             vnc_socket: Some(self.vnc_sockets.socket(vm)),
             console_socket: console,
             qemu_user: None,
@@ -365,9 +363,10 @@ fn find_expected_nic<'a>(cards: &'a [(HostNetwork, HostNic)], nic: &HostNic) -> 
 }
 
 /// The tap devices of these NICs.
-fn tap_devices<'a>(nics: impl IntoIterator<Item = &'a HostNic>) -> TapDevices {
-    let names = nics.into_iter().map(|nic| berth_hostnet::tap_name(nic.vm, nic.index)).collect();
-    TapDevices { names, mtu: MTU, vhost: fs::File::open(VHOST_NET).is_ok() }
+fn tap_devices<'a>(nics: impl IntoIterator<Item = (&'a HostNetwork, &'a HostNic)>) -> TapDevices {
+    let taps =
+        nics.into_iter().map(|(network, nic)| (berth_hostnet::tap_name(nic.vm, nic.index), network.spec.link.mtu));
+    TapDevices { names_and_mtus: taps.collect(), vhost: fs::File::open(VHOST_NET).is_ok() }
 }
 
 fn network_error(what: String, error: &NetworkError) -> BackendError {

@@ -15,7 +15,10 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Endpoint};
+
+use crate::directories::DirectorySync;
 
 /// How long connecting may take. The agent gives up slightly earlier.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -32,8 +35,9 @@ pub(crate) async fn run_connection(
     credentials: Credentials,
     words: mpsc::Receiver<ToController>,
     inputs: mpsc::Sender<Input>,
+    directories: DirectorySync,
 ) {
-    let why = match run_session(connection, &address, &credentials, words, &inputs).await {
+    let why = match run_session(connection, &address, &credentials, words, &inputs, directories).await {
         Ok(()) => format!("{address} ended the session"),
         Err(why) => format!("{address}: {why}"),
     };
@@ -47,21 +51,27 @@ async fn run_session(
     credentials: &Credentials,
     words: mpsc::Receiver<ToController>,
     inputs: &mpsc::Sender<Input>,
+    directories: DirectorySync,
 ) -> Result<(), String> {
     let (channel, mut controller) = connect(address, credentials, ExpectedPeer::any(Role::Controller)).await?;
     let ended = || "the agent has stopped".to_owned();
     inputs.send(Input::Connected(connection)).await.map_err(|_| ended())?;
-    let mut client = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let mut client = AgentServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let outgoing = ReceiverStream::new(words).map(|word| v1::ToController::from(&word));
     let said = |status: tonic::Status| {
         let problem = berth_pki::find_connection_problem(&status);
         problem.map_or_else(|| format!("{}: {}", status.code(), status.message()), |problem| problem.to_string())
     };
     let mut incoming = client.session(outgoing).await.map_err(said)?.into_inner();
+    let mut syncing = None;
     while let Some(word) = incoming.message().await.map_err(said)? {
         // A message arrives at least once per second, so a revoked certificate is noticed quickly.
         controller.check().map_err(|why| format!("its certificate is no longer trusted: {why}"))?;
         let word = ToHost::try_from(word).map_err(|error| format!("it sent an invalid message: {error}"))?;
+        if matches!(word, ToHost::Welcome(_)) {
+            syncing
+                .get_or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(directories.clone().run(channel.clone()))));
+        }
         inputs.send(Input::Received(connection, word)).await.map_err(|_| ended())?;
     }
     Ok(())

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::access;
 use crate::clock::now;
 use crate::config::Config;
+use crate::directories::DirectorySync;
 use crate::driver::{Driver, DriverDependencies, Handle};
 use crate::guests::GuestAccess;
 use crate::known_controllers::ControllersFile;
@@ -59,6 +60,7 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
     pub(crate) async fn start(
         config: &Config,
         writers: LedgerWriters,
+        directories: DirectorySync,
         stop: CancellationToken,
         open: impl FnOnce(ClusterId) -> Result<(B, Option<Arc<HostStorage>>), StartError> + Send,
     ) -> Result<Self, StartError> {
@@ -101,6 +103,7 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
             credentials: credentials.clone(),
             rng_seed: entropy,
             metrics: meters.clone(),
+            directories,
         });
         let (placements, all_placements) = (handle.clone(), handle.clone());
         let (usage, usage_task) = (config.usage_days > 0)

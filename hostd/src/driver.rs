@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock::now;
 use crate::connection;
+use crate::directories::DirectorySync;
 use crate::known_controllers::{ControllerInfo, ControllersFile};
 use crate::ledger_store::LedgerStore;
 use crate::ledger_writers::{LedgerWriters, Writer};
@@ -56,6 +57,7 @@ pub struct DriverDependencies<B> {
     /// Seed for the random numbers that spread retries.
     pub rng_seed: u64,
     pub metrics: DaemonMetrics,
+    pub directories: DirectorySync,
 }
 
 /// Handle to a running driver; cheap to clone.
@@ -138,6 +140,7 @@ pub struct Driver<B> {
     /// Reasons for having no session that were logged since the last session.
     logged_reasons: BTreeSet<String>,
     metrics: DaemonMetrics,
+    directories: DirectorySync,
 }
 
 #[derive(Debug)]
@@ -158,6 +161,7 @@ impl<B: Backend> Driver<B> {
             credentials,
             rng_seed: entropy,
             metrics: meters,
+            directories,
         } = parts;
         let (sender, inputs) = mpsc::channel(INPUT_QUEUE_LENGTH);
         let placed = agent.ledger().entries().iter().filter_map(|(vm, entry)| Some((*vm, Placement::of(entry)?)));
@@ -194,6 +198,7 @@ impl<B: Backend> Driver<B> {
             vms_shut_down,
             logged_reasons: BTreeSet::new(),
             metrics: meters,
+            directories,
         };
         (driver, handle)
     }
@@ -257,6 +262,7 @@ impl<B: Backend> Driver<B> {
                     self.credentials.clone(),
                     receiver,
                     self.input_sender.clone(),
+                    self.directories.clone(),
                 );
                 let task = tokio::spawn(carry).abort_handle();
                 self.connections.insert(connection, Connection { message_sender: words, task });

@@ -74,7 +74,10 @@ pub fn gather(config: &Config, preflight: &Preflight, now: Timestamp) -> Result<
         accelerator: preflight.report(),
         // Read from libvirt later.
         guests: GuestSupport::default(),
-        versions: vec![berth_hostsys::kernel_version(Path::new("/"))?],
+        versions: vec![
+            berth_hostsys::kernel_version(Path::new("/"))?,
+            Inventory::daemon_version(berth_telemetry::BUILD_INFO.version),
+        ],
         overlap: config.lab_slice.is_some(),
     };
     Ok(Facts { inventory, conditions })

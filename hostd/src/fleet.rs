@@ -33,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::{Config, ConfigError};
 use crate::console::Consoles;
 use crate::daemon::Daemon;
+use crate::directories::DirectorySync;
 use crate::guests::GuestAccess;
 use crate::ledger_writers::{LedgerWriters, SyncListener};
 use crate::metrics::VmStatsSource;
@@ -184,7 +185,8 @@ struct FleetState {
 async fn run_host(config: Config, common: Arc<FleetState>, stop: CancellationToken) -> Result<(), StartError> {
     let machine = SimMachine::new(common.inventory.clone());
     let backend = SimBackend::new(machine, common.boot_time);
-    let mut daemon = Daemon::start(&config, common.writers.clone(), stop, |_| Ok((backend, None))).await?;
+    let mut daemon =
+        Daemon::start(&config, common.writers.clone(), DirectorySync::default(), stop, |_| Ok((backend, None))).await?;
     daemon.metrics.record_thread_counts(&common.inventory);
     daemon.handle.send(Input::Conditions(Vec::new())).await;
     daemon.handle.send(Input::Inventory(Box::new(common.inventory.clone()))).await;
@@ -271,7 +273,7 @@ fn inventory() -> Inventory {
         pool: StoragePool::with_rounded_free(DISK_SPACE_PER_HOST, DISK_SPACE_PER_HOST),
         accelerator: AcceleratorReport { accelerator: Accelerator::Kvm, failed_step: None, detail: None },
         guests: GuestSupport::default(),
-        versions: vec!["a simulated machine".into()],
+        versions: vec!["a simulated machine".into(), Inventory::daemon_version(berth_telemetry::BUILD_INFO.version)],
         overlap: false,
     }
 }

@@ -16,6 +16,7 @@ pub mod confinement;
 mod connection;
 pub mod console;
 mod daemon;
+pub mod directories;
 pub mod driver;
 pub mod facts;
 #[cfg(feature = "sim")]

@@ -51,9 +51,12 @@ pub struct GuestAddress {
 }
 
 impl GuestAddress {
-    /// The IPv4 and the IPv6 address of a NIC.
-    fn of(card: &DesiredNic) -> [Self; 2] {
+    /// The IPv4 and the IPv6 address of a NIC. The host has no way into a provider network.
+    fn of(card: &DesiredNic) -> impl Iterator<Item = Self> {
         let device = berth_hostnet::bridge_name(card.network.number);
-        [card.address.v4.into(), card.address.v6.into()].map(|address| Self { bridge: device.clone(), address })
+        card.address
+            .assigned()
+            .filter(|_| card.network.spec.is_overlay())
+            .map(move |address| Self { bridge: device.clone(), address })
     }
 }

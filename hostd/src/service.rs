@@ -23,6 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::{HostBackend, Paths};
 use crate::clock::now;
@@ -30,6 +31,7 @@ use crate::config::Config;
 use crate::confinement::{Confinement, qemu_confined_condition};
 use crate::console::{self, Consoles};
 use crate::daemon::Daemon;
+use crate::directories::{self, DirectorySync};
 use crate::driver::Handle;
 use crate::ledger_writers::LedgerWriters;
 use crate::metrics::DaemonMetrics;
@@ -53,11 +55,20 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
     let uri = &config.libvirt_uri;
     let stop = CancellationToken::new();
     let mut answering = None;
-    let mut daemon = Daemon::start(&config, LedgerWriters::new(1), stop.clone(), |cluster| {
+    let networks_dir = config.run_dir.join("networks");
+    let directories_file = networks_dir.join("directories");
+    let sync = DirectorySync::load(&directories_file);
+    let mut daemon = Daemon::start(&config, LedgerWriters::new(1), sync.clone(), stop.clone(), |cluster| {
         let folders = create_dirs(&config)?;
         let closed = config.management.iter().copied().chain([IpNet::V4(GUEST_SUBNET_RANGE)]).collect();
-        let (net, service) =
-            berth_hostnet::Options { blocked: closed, ..berth_hostnet::Options::new(cluster) }.open()?;
+        create_dir(&networks_dir, 0o700)?;
+        let options = berth_hostnet::Options {
+            blocked: closed,
+            expects_directories: true,
+            wireguard_key_file: networks_dir.join("wireguard.key"),
+            ..berth_hostnet::Options::new(cluster, config.name.clone())
+        };
+        let (net, service) = options.open(sync.directories())?;
         answering = Some(service);
         let consoles = console::Options {
             sockets_dir: config.run_dir.join("console"),
@@ -79,6 +90,10 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
         config.watchdog.as_ref().map(|config| watchdog::arm(config, handle.loop_monitor(), now().wall)).unzip();
     let telling = report_facts(config.clone(), told, Arc::clone(&backend), handle.clone(), daemon.metrics.clone());
     let gathering = tokio::spawn(telling);
+    let programming = answering.as_ref().map(|service| {
+        let program = directories::program::run(sync, backend.networks().clone(), service.findings(), directories_file);
+        AbortOnDropHandle::new(tokio::spawn(program))
+    });
     let answering = answering.map(|service| tokio::spawn(service.run(stop)));
     let meeting = tokio::spawn(neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
     let full_pools = tokio::spawn(storage::full_pools::watch(Arc::clone(backend.storage()), handle.clone()));
@@ -95,7 +110,7 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
     if let Some(watchdog) = watchdog.flatten() {
         watchdog.disarm().await;
     }
-    drop(watch);
+    drop((watch, programming));
     backend.storage().stop().await;
     full_pools.abort();
     gathering.abort();

@@ -5,15 +5,32 @@
 //! forwards only packets that are allowed. Addresses are assigned in the replicated state, and belong to a NIC as long
 //! as its VM has it. So there are no leases that could be lost.
 
+mod directory;
+mod link;
+mod object;
+mod range;
+
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-use ipnet::{Ipv4Net, Ipv6Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::vm::{DnsPolicy, GuestDns};
 use crate::{Meta, Name, NetworkUid, VmUid};
+
+pub use directory::{
+    AnnouncedTarget, Announcement, Balancer, CompiledPolicy, CompiledRule, Direction, Directory, DirectoryChange,
+    GroupId, Member, NetworkRules, Party, SharedAddress, TunnelEnd, Verdict,
+};
+pub use link::{Addressing, InterfaceName, InterfaceNameError, Link, Provider, Transport};
+pub use object::{
+    AddressAssignment, AddressPoolSpec, AddressRequest, BalancedPort, ExternalAddressSpec, HealthCheck,
+    LoadBalancerSpec, NetworkObject, NetworkObjectKey, NetworkObjectKind, NetworkObjectSpec, ObservedRules, Peer,
+    PolicyRule, PolicySpec, SharedAddressSpec,
+};
+pub use range::{AddressRange, PortRange, Protocol, RangeError, parse_subnet};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a MAC address is six pairs of hexadecimal digits such as 52:54:00:12:34:56, not {0:?}")]
@@ -79,7 +96,7 @@ impl<'de> Deserialize<'de> for MacAddress {
 }
 
 /// How guests in a network resolve names.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct DnsConfig {
     /// DNS servers for names that the host does not know itself. Empty: those that the host uses.
     pub upstreams: Vec<IpAddr>,
@@ -87,13 +104,16 @@ pub struct DnsConfig {
     pub search: Vec<String>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct NetworkSpec {
     /// Overlaps no other network of the cluster. The first address is the gateway on every host.
+    /// [`NetworkSpec::NO_V4`] if Berth assigns no addresses.
     pub v4: Ipv4Net,
     /// A /64 that overlaps no other network of the cluster. The first address is the gateway on every host.
+    /// [`NetworkSpec::NO_V6`] for a provider network.
     pub v6: Ipv6Net,
     pub dns: DnsConfig,
+    pub link: Link,
 }
 
 impl NetworkSpec {
@@ -101,9 +121,33 @@ impl NetworkSpec {
     pub const MIN_PREFIX_LENGTH: u8 = 8;
     /// Longest prefix of an IPv4 subnet, with room for a gateway and five NICs.
     pub const MAX_PREFIX_LENGTH: u8 = 29;
+    /// In place of a subnet. The NICs of such a network have the unspecified address.
+    pub const NO_V4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 32);
+    pub const NO_V6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 128);
 
-    /// First and last address for NICs: all except the gateway and the addresses of the subnet itself.
+    /// None for an overlay network.
+    pub const fn provider(&self) -> Option<&Provider> {
+        match &self.link.transport {
+            Transport::Provider(provider) => Some(provider),
+            Transport::Overlay | Transport::EncryptedOverlay => None,
+        }
+    }
+
+    pub const fn is_overlay(&self) -> bool {
+        self.provider().is_none()
+    }
+
+    /// Whether Berth assigns IPv4 addresses to NICs.
+    pub fn assigns_addresses(&self) -> bool {
+        self.v4 != Self::NO_V4
+    }
+
+    /// First and last address for NICs: all except the gateway and the addresses of the subnet itself, or the range of a
+    /// provider network.
     pub fn nic_address_range(&self) -> (Ipv4Addr, Ipv4Addr) {
+        if let Some(Provider { addressing: Addressing::Range { first, last, .. }, .. }) = self.provider() {
+            return (*first, *last);
+        }
         let (first, last) = (u32::from(self.v4.network()), u32::from(self.v4.broadcast()));
         (Ipv4Addr::from(first.saturating_add(2)), Ipv4Addr::from(last.saturating_sub(1)))
     }
@@ -116,8 +160,37 @@ impl NetworkSpec {
 
     /// IPv6 address that belongs to this IPv4 address: it has the same offset in its subnet.
     pub fn v6_address_for(&self, v4: Ipv4Addr) -> Ipv6Addr {
+        if !self.is_overlay() {
+            return Ipv6Addr::UNSPECIFIED;
+        }
         let number = u32::from(v4).wrapping_sub(u32::from(self.v4.network()));
         Ipv6Addr::from(u128::from(self.v6.network()).wrapping_add(u128::from(number)))
+    }
+
+    /// The address itself or the IPv4 address that belongs to it, if that is in the subnet.
+    pub fn v4_address_for(&self, address: IpAddr) -> Option<Ipv4Addr> {
+        let v4 = match address {
+            IpAddr::V4(v4) => v4,
+            IpAddr::V6(v6) => {
+                let offset = u32::try_from(u128::from(v6).checked_sub(self.v6.network().into())?).ok()?;
+                u32::from(self.v4.network()).checked_add(offset)?.into()
+            }
+        };
+        self.v4.contains(&v4).then_some(v4)
+    }
+
+    /// This address or the IPv6 address that belongs to it, whichever has the family of `model`.
+    pub fn address_like(&self, v4: Ipv4Addr, model: IpAddr) -> IpAddr {
+        if model.is_ipv4() { v4.into() } else { self.v6_address_for(v4).into() }
+    }
+
+    /// Whether an address is in one of the subnets, and is neither the gateway nor an address of the subnet itself.
+    pub fn is_for_guests(&self, address: IpAddr) -> bool {
+        let (first, last) = self.nic_address_range();
+        match self.v4_address_for(address) {
+            Some(v4) => (first..=last).contains(&v4),
+            None => IpNet::V6(self.v6).contains(&address),
+        }
     }
 
     /// DNS servers of a guest in their order, and the domains that it appends to short names.
@@ -126,15 +199,21 @@ impl NetworkSpec {
         match policy {
             DnsPolicy::Own => (servers.clone(), search.clone()),
             DnsPolicy::Network => {
-                let gateways = [IpAddr::V4(self.gateway_v4()), IpAddr::V6(self.gateway_v6())];
+                let gateways = match self.provider() {
+                    None => vec![IpAddr::V4(self.gateway_v4()), IpAddr::V6(self.gateway_v6())],
+                    Some(_) => self.dns.upstreams.clone(),
+                };
                 let domains = search.iter().chain(self.dns.search.iter().filter(|theirs| !search.contains(theirs)));
                 (gateways.into_iter().chain(servers.iter().copied()).collect(), domains.cloned().collect())
             }
         }
     }
 
-    /// Address of the gateway on every host.
+    /// Address of the gateway on every host, or of the router of a provider network.
     pub fn gateway_v4(&self) -> Ipv4Addr {
+        if let Some(Provider { addressing: Addressing::Range { gateway, .. }, .. }) = self.provider() {
+            return *gateway;
+        }
         Ipv4Addr::from(u32::from(self.v4.network()).wrapping_add(1))
     }
 
@@ -156,6 +235,11 @@ impl Network {
     pub const fn uid(&self) -> NetworkUid {
         NetworkUid(self.meta.uid)
     }
+
+    pub fn to_host_network(&self) -> HostNetwork {
+        let Self { meta, spec, number } = self;
+        HostNetwork { uid: self.uid(), number: *number, project: meta.project.clone(), spec: spec.clone() }
+    }
 }
 
 /// Addresses of a NIC. They do not change as long as its VM has it.
@@ -169,8 +253,15 @@ pub struct NicAddress {
     pub v6: Ipv6Addr,
 }
 
+impl NicAddress {
+    /// The IP addresses that Berth has assigned. In a provider network, there may be none.
+    pub fn assigned(self) -> impl Iterator<Item = IpAddr> {
+        [self.v4.into(), self.v6.into()].into_iter().filter(|address: &IpAddr| !address.is_unspecified())
+    }
+}
+
 /// A network as a host creates it: a bridge with a gateway, DHCP and DNS.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct HostNetwork {
     pub uid: NetworkUid,
     /// Number of the network, by which its bridge is named.
@@ -214,6 +305,14 @@ const RESERVED_V6: [(&str, &str); 4] = [
     ("ff00::/8", "is for multicast"),
 ];
 
+/// Why these addresses can never be used for guests or their services.
+pub fn reserved_range_reason(range: AddressRange) -> Option<String> {
+    RESERVED_V4.iter().chain(&RESERVED_V6).find_map(|(reserved, why)| {
+        let addresses = reserved.parse().expect("the reserved subnets are valid");
+        range.overlaps(addresses).then(|| format!("it overlaps {reserved}, which {why}"))
+    })
+}
+
 /// Why this IPv4 subnet can never be used for a network.
 pub fn invalid_v4_reason(subnet: &Ipv4Net) -> Option<String> {
     let (shortest, longest) = (NetworkSpec::MIN_PREFIX_LENGTH, NetworkSpec::MAX_PREFIX_LENGTH);
@@ -223,10 +322,7 @@ pub fn invalid_v4_reason(subnet: &Ipv4Net) -> Option<String> {
     if !(shortest..=longest).contains(&subnet.prefix_len()) {
         return Some(format!("its prefix is not between /{shortest} and /{longest}"));
     }
-    RESERVED_V4.iter().find_map(|(reserved, why)| {
-        let held: Ipv4Net = reserved.parse().expect("the reserved subnets are valid");
-        (held.contains(subnet) || subnet.contains(&held)).then(|| format!("it overlaps {reserved}, which {why}"))
-    })
+    reserved_range_reason(IpNet::V4(*subnet).into())
 }
 
 /// Why this IPv6 subnet can never be used for a network.
@@ -261,7 +357,12 @@ mod tests {
     }
 
     fn spec(v4: &str) -> NetworkSpec {
-        NetworkSpec { v4: v4.parse().unwrap(), v6: "fd00::/64".parse().unwrap(), dns: DnsConfig::default() }
+        NetworkSpec {
+            v4: v4.parse().unwrap(),
+            v6: "fd00::/64".parse().unwrap(),
+            dns: DnsConfig::default(),
+            link: Link::default(),
+        }
     }
 
     #[test]

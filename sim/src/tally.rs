@@ -281,6 +281,7 @@ pub(crate) const fn rejection_name(why: &Rejection) -> &'static str {
         Rejection::TokenRefused { .. } => "TokenRefused",
         Rejection::AuthorityUnchanged { .. } => "AuthorityStays",
         Rejection::SealedWithOldKey => "SealedBefore",
+        Rejection::NetworkRefused { .. } => "NetworkRefused",
         Rejection::StorageRefused { .. } => "StorageRefused",
         Rejection::JobRunning { .. } => "JobRunning",
     }

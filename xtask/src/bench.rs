@@ -27,6 +27,8 @@ pub(crate) enum Args {
     Disk(Options),
     /// Compare import, clone and first boot of an image with curl, qemu-img, cp and plain QEMU. Needs root
     Storage(Options),
+    /// Compare TCP between guests on two hosts with a VXLAN that was set up by hand. Needs root
+    Network(Options),
     /// Measure what the usage history of 250 VMs costs in the daemon, libvirtd and QEMU. Needs root
     Usage(Options),
 }
@@ -56,6 +58,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         Args::VmStart(options) => ("vm-start", fleet, options),
         Args::Disk(options) => ("disk", fleet, options),
         Args::Storage(options) => ("storage", fleet, options),
+        Args::Network(options) => ("network", &fleet[..1], options),
         Args::Usage(options) => ("usage", fleet, options),
     };
     let is_real = matches!(args, Args::VmStart(_) | Args::Disk(_));

@@ -61,6 +61,8 @@ enum Part {
     Guests,
     /// Fill a pool, kill processes at each step of each job, and use LVM, LUNs and NFS on emulated hosts. Needs root
     Storage,
+    /// Send 1 GiB between guests on two hosts, and test networks on Debian's kernel, with VLANs and WireGuard. Needs root
+    Network,
     /// Install with cargo from git, and as Debian packages on emulated servers with systemd, as the manual says. Needs root
     Install,
     /// Install the system image on emulated machines and update it, with power cuts; install from the offline bundle. Needs root
@@ -200,6 +202,11 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::tests("LVM, LUN and NFS", "binary_id(berth-hostd::storage) and test(/^metal::/)".into()),
             Phase::integration_tests("under systemd", "test(pools_and_imports_work_under_systemd)"),
         ],
+        Part::Network => vec![
+            Phase::integration_tests("1 GiB", "test(guests_on_three_hosts)").with("BERTH_TRANSFER_MIB", 1024),
+            Phase::tests("Debian's kernel", "binary(across_hosts) and test(/^metal::/)".into())
+                .arg("--run-ignored=all".into()),
+        ],
         Part::Install => installation::package_phases(),
         Part::Appliance => installation::appliance_phases(),
         Part::Usage => vec![Phase::new(
@@ -295,7 +302,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             // The same build as for the tests, so that it is shared.
             Part::Release => return release::build(),
             Part::Kube => return kube::build(),
-            Part::Guests | Part::Storage | Part::Install | Part::Appliance => return crate::test::build(),
+            Part::Guests | Part::Storage | Part::Network | Part::Install | Part::Appliance => {
+                return crate::test::build();
+            }
             Part::Raft | Part::Life => "build --workspace --features berth-hostd/sim --all-targets",
             Part::Sim => "build --release --package=berth-sim",
             Part::Properties => "test --release --workspace --lib --no-run",

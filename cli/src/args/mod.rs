@@ -8,6 +8,7 @@ pub(crate) mod host;
 pub(crate) mod image;
 pub(crate) mod job;
 pub(crate) mod network;
+pub(crate) mod network_object;
 pub(crate) mod placement;
 pub(crate) mod pool;
 pub(crate) mod preflight;
@@ -221,9 +222,15 @@ pub(crate) enum Command {
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Manage networks, the subnets of a project
+    /// Manage networks, the subnets of a project, and their policies
     #[command(subcommand)]
     Network(network::Verb),
+    /// Manage load balancers, which spread the connections to an outside address over VMs
+    #[command(subcommand)]
+    Lb(network_object::ObjectVerb<network_object::NewBalancerArgs, network_object::BalancerArgs>),
+    /// Manage outside addresses of VMs, and the pools of addresses
+    #[command(subcommand)]
+    Address(network_object::AddressVerb),
     /// Show how many more VMs fit, or whether the cluster tolerates the loss of any one host
     Capacity(Box<catalog::Capacity>),
     /// List the running VMs that use most CPU, memory, disk or network now, and the usage of their hosts
@@ -326,6 +333,12 @@ pub(crate) enum HistoryVerb {
     Preference(HistoryArgs),
     /// Show the changes of a network, or with --revision its earlier state
     Network(HistoryArgs),
+    /// Show the changes of a network policy, or with --revision its earlier state
+    Policy(HistoryArgs),
+    /// Show the changes of a load balancer, or with --revision its earlier state
+    Lb(HistoryArgs),
+    /// Show the changes of an outside address of a VM, or with --revision its earlier state
+    Address(HistoryArgs),
     /// Show the changes of a volume, or with --revision its earlier state
     Volume(HistoryArgs),
     /// Show the changes of a pool, or with --revision its earlier state

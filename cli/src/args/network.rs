@@ -7,6 +7,7 @@ use berth_model::network::MacAddress;
 use berth_proto::v1;
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::network_object::{ObjectVerb, PolicyArgs};
 use super::vm::{WaitArgs, parse_key_value};
 
 #[derive(Subcommand, Debug)]
@@ -24,7 +25,7 @@ pub(crate) enum Verb {
         name: String,
     },
     /// Create a network; `default` is created automatically with the first VM that needs it
-    Create(Create),
+    Create(Box<Create>),
     /// Delete a network that no VM uses
     #[command(alias = "rm")]
     Delete {
@@ -40,6 +41,54 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "UUID")]
         request_id: Option<String>,
     },
+    /// Manage network policies, which restrict the connections of VMs
+    #[command(subcommand)]
+    Policy(ObjectVerb<PolicyArgs, PolicyArgs>),
+    /// Show where a connection from a VM is allowed or dropped, and by which rule; exits with 1 if it is dropped
+    Trace(Trace),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Trace {
+    /// Name of the VM that opens the connection
+    pub(crate) from: String,
+    /// Name of a VM, or an IP address
+    pub(crate) to: String,
+    /// Port of the destination, such as 5432 or 53/udp [default: a ping]
+    #[arg(long, value_name = "PORT[/PROTOCOL]", value_parser = crate::policy_rule::parse_ports)]
+    pub(crate) port: Option<v1::PortRange>,
+    /// Connect to the IPv6 address of the VM
+    #[arg(long)]
+    pub(crate) ipv6: bool,
+}
+
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Provider network")]
+pub(crate) struct ProviderArgs {
+    /// Connect the guests to this interface of each host, instead of through tunnels
+    #[arg(long, value_name = "NAME")]
+    interface: Option<String>,
+    /// VLAN on that interface
+    #[arg(long, value_name = "ID", requires = "interface")]
+    vlan: Option<u32>,
+    /// Where guests get IPv4 addresses [default: range with --range, otherwise dhcp]
+    #[arg(long, value_parser = ["range", "dhcp", "none"], ignore_case = true, requires = "interface")]
+    addressing: Option<String>,
+    /// Addresses in --subnet that Berth assigns to guests
+    #[arg(long, value_name = "FIRST-LAST", requires_all = ["interface", "subnet", "gateway"])]
+    range: Option<String>,
+    /// Address of the router in --subnet
+    #[arg(long, value_name = "ADDRESS", requires = "range")]
+    gateway: Option<String>,
+}
+
+impl ProviderArgs {
+    pub(crate) fn into_link(self) -> Option<v1::ProviderLink> {
+        let Self { interface, vlan, addressing, range, gateway } = self;
+        let addressing = addressing.unwrap_or_else(|| if range.is_some() { "range" } else { "dhcp" }.into());
+        let (range, gateway) = (range.unwrap_or_default(), gateway.unwrap_or_default());
+        Some(v1::ProviderLink { interface: interface?, vlan, addressing, range, gateway })
+    }
 }
 
 #[derive(Args, Debug)]
@@ -58,12 +107,20 @@ pub(crate) struct Create {
     /// DNS search domain for guests; may be repeated
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) dns_search: Vec<String>,
+    /// Size of the largest IP packet of a guest [default: the largest that fits into frames of 1,500 bytes between hosts]
+    #[arg(long, value_name = "BYTES")]
+    pub(crate) mtu: Option<std::num::NonZeroU32>,
+    /// Encrypt the traffic between hosts with WireGuard
+    #[arg(long)]
+    pub(crate) encrypt: bool,
     /// Label to add; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) labels: Vec<(String, String)>,
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<String>,
+    #[command(flatten)]
+    pub(crate) provider: ProviderArgs,
 }
 
 #[derive(Args, Debug, Default)]
@@ -100,6 +157,22 @@ pub(crate) enum NicVerb {
         /// IPv4 address of the NIC, from the subnet of its network [default: chosen by the cluster]
         #[arg(long, value_name = "ADDRESS")]
         ip: Option<Ipv4Addr>,
+        #[command(flatten)]
+        writing: NicWriteArgs,
+    },
+    /// Let a NIC use a further address of its subnet, as keepalived and kube-vip need, or forbid that again
+    Update {
+        /// Name of the VM
+        vm: String,
+        /// MAC address of the NIC [default: the one whose subnet contains the address]
+        #[arg(long, value_name = "ADDRESS")]
+        mac: Option<MacAddress>,
+        /// Address that the NIC may use; of several NICs, it leads to the one that announced it last
+        #[arg(long, value_name = "ADDRESS", required_unless_present = "disallow_address")]
+        allow_address: Option<IpAddr>,
+        /// Address that the NIC may no longer use
+        #[arg(long, value_name = "ADDRESS", conflicts_with = "allow_address")]
+        disallow_address: Option<IpAddr>,
         #[command(flatten)]
         writing: NicWriteArgs,
     },

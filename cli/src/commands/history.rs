@@ -133,6 +133,10 @@ pub(super) async fn show_at_revision(
             let snapshot = SnapshotView::from(snapshot);
             session.print(&snapshot, |style| render::snapshot::show(&snapshot, style))?;
         }
+        Object::NetworkObject(object) => {
+            let object = crate::view::network_object::NetworkObjectView::from(object);
+            session.print(&object, |style| render::network_object::show(&object, style))?;
+        }
         Object::Job(job) => {
             let job = JobView::from(job);
             session.print(&job, |style| render::job::show(&job, style))?;

@@ -18,6 +18,7 @@ mod kubeconfig;
 mod login;
 mod man;
 mod network;
+mod network_object;
 mod pool;
 mod preference;
 mod preflight;
@@ -254,7 +255,9 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         Command::Authority(verb) => authority::run(Session::open(global, printer)?, verb).await,
         Command::Token(verb) => Box::pin(token::run(Session::open(global, printer)?, verb)).await,
         Command::Auth(verb) => account::run_auth(Session::open(global, printer)?, verb).await,
-        Command::Network(verb) => network::run(Session::open(global, printer)?, verb).await,
+        Command::Network(verb) => Box::pin(network::run(Session::open(global, printer)?, verb)).await,
+        Command::Lb(verb) => Box::pin(network_object::run(Session::open(global, printer)?, verb)).await,
+        Command::Address(verb) => Box::pin(network_object::run_address(Session::open(global, printer)?, verb)).await,
         Command::Capacity(asked) => Box::pin(capacity::show_capacity(Session::open(global, printer)?, *asked)).await,
         Command::Top(args) => Box::pin(top::run(Session::open(global, printer)?, args)).await,
         Command::Proposals => capacity::list_proposals(Session::open(global, printer)?).await,
@@ -272,6 +275,15 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                 }
                 HistoryVerb::Network(past) => {
                     history::list_object_changes(session, v1::ObjectKind::Network, past).await
+                }
+                HistoryVerb::Policy(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::NetworkPolicy, args).await
+                }
+                HistoryVerb::Lb(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::LoadBalancer, args).await
+                }
+                HistoryVerb::Address(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::ExternalAddress, args).await
                 }
                 HistoryVerb::Volume(past) => history::list_object_changes(session, v1::ObjectKind::Volume, past).await,
                 HistoryVerb::Pool(args) => history::list_object_changes(session, v1::ObjectKind::Pool, args).await,

@@ -4,7 +4,7 @@ use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::network_service_client::NetworkServiceClient;
 
-use super::{Session, WriteOptions, require_field};
+use super::{Session, WriteOptions, network_object, require_field};
 use crate::args::Output;
 use crate::args::network::{Create, Verb};
 use crate::client::RequestKind;
@@ -24,7 +24,9 @@ pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, 
     match verb {
         Verb::List { all_projects } => list(session, all_projects).await,
         Verb::Show { name } => show(session, name).await,
-        Verb::Create(asked) => create(session, asked).await,
+        Verb::Create(asked) => create(session, *asked).await,
+        Verb::Policy(verb) => network_object::run(session, verb).await,
+        Verb::Trace(trace) => network_object::trace(session, trace).await,
         Verb::Delete { name, expected_uid, expected_revision, request_id } => {
             let check = check_command(&session, &name);
             let writing = WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, check);
@@ -83,7 +85,7 @@ async fn show(mut session: Session<'_>, name: String) -> Result<ExitStatus, Fail
 }
 
 async fn create(mut session: Session<'_>, asked: Create) -> Result<ExitStatus, Failure> {
-    let Create { name, subnet, subnet6, dns_upstream, dns_search, labels, request_id } = asked;
+    let Create { name, subnet, subnet6, dns_upstream, dns_search, mtu, encrypt, labels, request_id, provider } = asked;
     let check = check_command(&session, &name);
     let WriteOptions { write, request_kind: effect } = WriteOptions::new(request_id.as_deref(), None, None, check);
     let upstreams = dns_upstream.iter().map(ToString::to_string).collect();
@@ -91,6 +93,9 @@ async fn create(mut session: Session<'_>, asked: Create) -> Result<ExitStatus, F
         v4: subnet.unwrap_or_default(),
         v6: subnet6.unwrap_or_default(),
         dns: Some(v1::DnsConfig { upstreams, search: dns_search }),
+        mtu: mtu.map_or(0, Into::into),
+        encrypted: encrypt,
+        provider: provider.into_link(),
     };
     let question = v1::CreateNetworkRequest {
         write: Some(write),
@@ -107,8 +112,10 @@ async fn create(mut session: Session<'_>, asked: Create) -> Result<ExitStatus, F
             })
             .await?;
     let held = NetworkView::from(require_field(answer.network, "network")?);
-    session
-        .print(&held, |_| format!("created network {}: {} and {}\n", held.metadata.name, held.spec.v4, held.spec.v6))?;
+    session.print(&held, |_| match &held.spec.provider {
+        Some(provider) => format!("created network {} on {provider}\n", held.metadata.name),
+        None => format!("created network {}: {} and {}\n", held.metadata.name, held.spec.v4, held.spec.v6),
+    })?;
     Ok(ExitStatus::Ok)
 }
 

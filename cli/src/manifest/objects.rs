@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{ByteAmount, Ignored, Metadata, manifests};
 use crate::guest::GuestSettings;
 use crate::placement::{AsText, Numa, Pages, Shape, Smt, Tuning};
+use crate::view::network::ProviderView;
 use crate::view::pool::{PoolSpecView, StorageClassSpecView, StorageClassStatusView};
 
 manifests! {
@@ -162,6 +163,12 @@ pub(crate) struct NetworkSpec {
     pub(crate) dns_upstreams: Option<Vec<IpAddr>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dns_search: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) mtu: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) encrypted: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) provider: Option<ProviderView>,
 }
 
 #[derive(Deserialize, Serialize, Debug, Default)]

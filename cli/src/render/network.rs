@@ -3,6 +3,7 @@
 use super::table::{Cell, Table};
 use super::{Style, fields, key_value_list, text_or_dash, time_with_age};
 use crate::view::NetworkView;
+use crate::view::network::NetworkHostView;
 
 /// The project is only shown if the list may contain several.
 pub(crate) fn list(networks: &[NetworkView], all_projects: bool, style: Style) -> String {
@@ -10,8 +11,7 @@ pub(crate) fn list(networks: &[NetworkView], all_projects: bool, style: Style) -
         return String::new();
     }
     let row = |one: &NetworkView| {
-        let cards = format!("{} of {}", one.status.cards, one.status.capacity);
-        [Cell::plain(&one.metadata.name), Cell::plain(&one.spec.v4), Cell::plain(&one.spec.v6), Cell::plain(cards)]
+        [&one.metadata.name, text_or_dash(&one.spec.v4), text_or_dash(&one.spec.v6), &nic_count(one)].map(Cell::plain)
     };
     if all_projects {
         let mut table = Table::new(["PROJECT", "NAME", "IPV4", "IPV6", "CARDS"]);
@@ -29,33 +29,67 @@ pub(crate) fn list(networks: &[NetworkView], all_projects: bool, style: Style) -
     }
 }
 
-/// Also states what networks cannot do yet.
 pub(crate) fn show(one: &NetworkView, style: Style) -> String {
     let NetworkView { metadata, spec, status, .. } = one;
+    let (ipv4, ipv6, link) = match &spec.provider {
+        None => (
+            format!("{}, gateway {}", spec.v4, status.gateway_v4),
+            format!("{}, gateway {}", spec.v6, status.gateway_v6),
+            if spec.encrypted { "encrypted tunnels" } else { "tunnels" }.to_owned(),
+        ),
+        Some(provider) => {
+            let ipv4 = match provider.addressing.as_str() {
+                "range" => format!("{} in {}, gateway {}", provider.range, spec.v4, status.gateway_v4),
+                "dhcp" => "from the DHCP server outside".into(),
+                _ => "configured by the guests".into(),
+            };
+            (ipv4, "from the router outside".into(), provider.to_string())
+        }
+    };
+    let names = match spec.dns_upstreams.join(", ") {
+        none if none.is_empty() && spec.provider.is_some() => "-".to_owned(),
+        none if none.is_empty() => "resolved by the DNS servers of the hosts".to_owned(),
+        servers => format!("resolved by {servers}"),
+    };
     let mut rows = vec![
         ("Name", metadata.name.clone()),
         ("Project", metadata.project.clone()),
         ("Uid", metadata.uid.clone()),
-        ("IPv4", format!("{}, gateway {}", spec.v4, status.gateway_v4)),
-        ("IPv6", format!("{}, gateway {}", spec.v6, status.gateway_v6)),
-        ("Cards", format!("{} of {}", status.cards, status.capacity)),
+        ("IPv4", ipv4),
+        ("IPv6", ipv6),
+        ("Cards", nic_count(one)),
         ("Bridge", format!("berth{} on each host that runs a VM of this network", status.number)),
-        (
-            "Names",
-            match spec.dns_upstreams.join(", ") {
-                none if none.is_empty() => "resolved by the DNS servers of the hosts".to_owned(),
-                servers => format!("resolved by {servers}"),
-            },
-        ),
+        ("Link", format!("{link}, MTU {}", spec.mtu)),
+        ("Names", names),
         ("Search", text_or_dash(&spec.dns_search.join(", ")).to_owned()),
         ("Created", time_with_age(metadata.created_at, style)),
     ];
+    if !one.spans_hosts {
+        rows.retain(|(label, _)| *label != "Link");
+        rows.push(("Reach", "VMs on different hosts cannot reach each other yet: the cluster needs an upgrade".into()));
+    }
     if !metadata.labels.is_empty() {
         rows.push(("Labels", key_value_list(&metadata.labels)));
     }
-    rows.push((
-        "Reach",
-        "VMs on the same host can reach each other; VMs on different hosts cannot reach each other yet".to_owned(),
-    ));
-    fields(&rows)
+    fields(&rows) + &hosts(&link, &status.hosts)
+}
+
+fn nic_count(network: &NetworkView) -> String {
+    match (network.status.cards, network.status.capacity) {
+        (count, 0) => count.to_string(),
+        (count, capacity) => format!("{count} of {capacity}"),
+    }
+}
+
+/// Draws the hosts as branches of what connects them.
+fn hosts(link: &str, hosts: &[NetworkHostView]) -> String {
+    let width = hosts.iter().map(|host| host.name.len()).max().unwrap_or_default();
+    let lines = hosts.iter().enumerate().map(|(index, NetworkHostView { name, nics, load_balancers, problem })| {
+        let branch = if index + 1 == hosts.len() { "└─" } else { "├─" };
+        let mut facts = vec![format!("{nics} NIC{}", if *nics == 1 { "" } else { "s" })];
+        facts.extend((!load_balancers.is_empty()).then(|| format!("announces {}", load_balancers.join(", "))));
+        facts.extend((!problem.is_empty()).then(|| problem.clone()));
+        format!("  {branch} {name:<width$}  {}\n", facts.join("; "))
+    });
+    if hosts.is_empty() { String::new() } else { format!("\nHosts\n  {link}\n{}", lines.collect::<Vec<_>>().concat()) }
 }

@@ -14,6 +14,7 @@ pub(crate) mod instancetype;
 pub(crate) mod job;
 pub(crate) mod meta;
 pub(crate) mod network;
+pub(crate) mod network_object;
 pub(crate) mod pool;
 pub(crate) mod preference;
 pub(crate) mod project;

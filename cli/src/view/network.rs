@@ -3,7 +3,7 @@
 use std::fmt;
 
 use berth_proto::v1;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{API_VERSION, MetaView};
 
@@ -15,6 +15,9 @@ pub(crate) struct NetworkView {
     pub(crate) metadata: MetaView,
     pub(crate) spec: NetworkSpecView,
     pub(crate) status: NetworkStatusView,
+    /// Not in a cluster of release 0.1.
+    #[serde(skip)]
+    pub(crate) spans_hosts: bool,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -24,6 +27,53 @@ pub(crate) struct NetworkSpecView {
     pub(crate) v6: String,
     pub(crate) dns_upstreams: Vec<String>,
     pub(crate) dns_search: Vec<String>,
+    pub(crate) mtu: u32,
+    pub(crate) encrypted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) provider: Option<ProviderView>,
+}
+
+/// Also a part of manifests.
+#[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ProviderView {
+    interface: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    vlan: Option<u32>,
+    pub(crate) addressing: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) range: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    gateway: String,
+}
+
+impl From<v1::ProviderLink> for ProviderView {
+    fn from(v1::ProviderLink { interface, vlan, addressing, range, gateway }: v1::ProviderLink) -> Self {
+        Self { interface, vlan, addressing, range, gateway }
+    }
+}
+
+impl From<ProviderView> for v1::ProviderLink {
+    fn from(ProviderView { interface, vlan, addressing, range, gateway }: ProviderView) -> Self {
+        Self { interface, vlan, addressing, range, gateway }
+    }
+}
+
+impl fmt::Display for ProviderView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.vlan.iter().try_for_each(|vlan| write!(f, "VLAN {vlan} of "))?;
+        f.write_str(&self.interface)
+    }
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NetworkHostView {
+    pub(crate) name: String,
+    pub(crate) nics: u32,
+    pub(crate) load_balancers: Vec<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) problem: String,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -34,19 +84,31 @@ pub(crate) struct NetworkStatusView {
     pub(crate) gateway_v6: String,
     pub(crate) cards: u32,
     pub(crate) capacity: u32,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) hosts: Vec<NetworkHostView>,
 }
 
 impl From<v1::Network> for NetworkView {
     fn from(wire: v1::Network) -> Self {
-        let v1::Network { meta, spec, number, gateway_v4, gateway_v6, cards, capacity } = wire;
-        let v1::NetworkSpec { v4, v6, dns } = spec.unwrap_or_default();
+        let v1::Network { meta, spec, number, gateway_v4, gateway_v6, cards, capacity, hosts } = wire;
+        let host = |v1::NetworkHost { name, nics, load_balancers, problem }| NetworkHostView {
+            name,
+            nics,
+            load_balancers,
+            problem,
+        };
+        let hosts = hosts.into_iter().map(host).collect();
+        let v1::NetworkSpec { v4, v6, dns, mtu, encrypted, provider } = spec.unwrap_or_default();
+        // Release 0.1 sends no MTU.
+        let (spans_hosts, mtu, provider) = (mtu != 0, if mtu == 0 { 1500 } else { mtu }, provider.map(Into::into));
         let v1::DnsConfig { upstreams, search } = dns.unwrap_or_default();
         Self {
             api_version: API_VERSION,
             kind: "Network",
             metadata: meta.into(),
-            spec: NetworkSpecView { v4, v6, dns_upstreams: upstreams, dns_search: search },
-            status: NetworkStatusView { number, gateway_v4, gateway_v6, cards, capacity },
+            spec: NetworkSpecView { v4, v6, dns_upstreams: upstreams, dns_search: search, mtu, encrypted, provider },
+            status: NetworkStatusView { number, gateway_v4, gateway_v6, cards, capacity, hosts },
+            spans_hosts,
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use berth_model::host::Eviction;
-use berth_model::network::{HostNetwork, Network};
 use berth_model::session::{Absent, DesiredEntry, DesiredNic, DesiredVm, PlacedVm, Present, SeedData};
 use berth_model::vm::{Nic, Vm, VmSpec};
 use berth_model::{HostUid, Incarnation, Stamp, VmUid};
@@ -148,6 +147,7 @@ pub fn affected_hosts(change: &Change) -> impl Iterator<Item = (HostUid, Changed
         | ObjectVersions::Snapshot { .. }
         | ObjectVersions::Job { .. }
         | ObjectVersions::Kube { .. }
+        | ObjectVersions::NetworkObject { .. }
         | ObjectVersions::Secret { .. }
         | ObjectVersions::Network { .. }
         | ObjectVersions::Volume { .. } => [None, None],
@@ -229,10 +229,7 @@ fn build_entry(view: &Cluster, vm: &Vm, incarnation: Incarnation, seal: &dyn Sea
 /// The NICs of a VM, each with the network settings that the host needs.
 fn build_nics(view: &Cluster, vm: &Vm) -> Vec<DesiredNic> {
     let card = |nic: &Nic| {
-        let network = view.networks.get(&nic.network)?;
-        let Network { meta, spec, number } = &**network;
-        let network =
-            HostNetwork { uid: nic.network, number: *number, project: meta.project.clone(), spec: spec.clone() };
+        let network = view.networks.get(&nic.network)?.to_host_network();
         Some(DesiredNic { index: nic.index, address: nic.address, network })
     };
     vm.nics.iter().filter_map(card).collect()

@@ -151,6 +151,8 @@ impl From<Rejection> for Error {
             ),
             Rejection::MacTaken { .. } => Self::new(ErrorKind::AlreadyExists, "BE-2041", message)
                 .hint("omit the MAC address to get one from the cluster, or choose another one"),
+            Rejection::NetworkRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2044", message)
+                .hint("'berth network list', 'berth address list' and 'berth address pool list' show what is in use"),
             Rejection::NetworkInUse { .. } => Self::new(ErrorKind::Precondition, "BE-2042", message)
                 .hint("detach the NICs with 'berth vm nic detach' first"),
             Rejection::VolumeInUse { ref used_by, .. } if used_by.starts_with("the same VM") => {

@@ -20,6 +20,7 @@ pub mod in_memory;
 pub mod leader;
 pub mod liveness;
 pub mod metrics;
+pub mod network;
 pub mod ports;
 pub mod publish;
 pub mod reader;

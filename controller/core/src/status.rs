@@ -1,8 +1,6 @@
 //! Computes the status that users read, as one pure function of the replicated state, so that all APIs and members
 //! show the same at the same revision (invariant: Same status everywhere).
 
-use std::net::IpAddr;
-
 use berth_model::host::{Host, Liveness};
 use berth_model::storage::{CopyMethod, JobAction, Provenance};
 use berth_model::vm::{
@@ -39,7 +37,7 @@ fn guest_addresses(vm: &Vm) -> Vec<GuestAddress> {
     let seen = vm.observed.as_ref().map_or(&[][..], |seen| &seen.addresses);
     let mut known: Vec<GuestAddress> = Vec::with_capacity(2 * vm.nics.len());
     for (asked, nic) in vm.spec.nics.iter().zip(&vm.nics) {
-        for address in [IpAddr::V4(nic.address.v4), IpAddr::V6(nic.address.v6)] {
+        for address in nic.address.assigned() {
             let (mac, network) = (nic.address.mac, Some(asked.network.clone()));
             known.push(GuestAddress { address, mac, network, sources: vec![AddressSource::Assigned] });
         }

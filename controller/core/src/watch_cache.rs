@@ -72,6 +72,7 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
             | ObjectVersions::Snapshot { .. }
             | ObjectVersions::Job { .. }
             | ObjectVersions::Kube { .. }
+            | ObjectVersions::NetworkObject { .. }
             | ObjectVersions::Secret { .. }
             | ObjectVersions::Network { .. }
             | ObjectVersions::Volume { .. } => {}

@@ -223,6 +223,7 @@ fn affected_keys(
         }
         ObjectVersions::Image { .. }
         | ObjectVersions::Network { .. }
+        | ObjectVersions::NetworkObject { .. }
         | ObjectVersions::Account { .. }
         | ObjectVersions::Role { .. }
         | ObjectVersions::Token { .. }

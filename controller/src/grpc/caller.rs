@@ -47,6 +47,7 @@ write_requests! {
     v1::UpdateStorageClassRequest, v1::DeleteStorageClassRequest, v1::ImportImageRequest, v1::MoveVolumeRequest,
     v1::ProtectVolumeRequest, v1::CloneVmRequest, v1::MoveVmRequest, v1::CreateSnapshotRequest,
     v1::RestoreSnapshotRequest, v1::DeleteSnapshotRequest, v1::CancelJobRequest,
+    v1::PutNetworkObjectRequest, v1::DeleteNetworkObjectRequest, v1::AllowAddressRequest,
 }
 
 /// Returns the caller, the request ID as text, and the request itself.
@@ -118,6 +119,7 @@ read_requests! {
     v1::ListTokensRequest, v1::GetAuthorityRequest, v1::ListAccessesRequest, v1::ListSecretsRequest,
     v1::GetPoolRequest, v1::ListPoolsRequest, v1::ListStorageClassesRequest, v1::GetSnapshotRequest,
     v1::ListSnapshotsRequest, v1::ExportSnapshotRequest, v1::GetJobRequest, v1::ListJobsRequest,
+    v1::GetNetworkObjectRequest, v1::ListNetworkObjectsRequest, v1::TraceConnectionRequest,
 }
 
 /// Returns what the caller may read, with the requested consistency, and the request.

@@ -7,6 +7,7 @@ use berth_control::events::{self, VmEvent};
 use berth_control::{Error, ErrorKind, admit, status};
 use berth_model::access::Right;
 use berth_model::host::Host;
+use berth_model::network::NetworkObjectKind;
 use berth_model::vm::Vm;
 use berth_model::{Name, Revision};
 use berth_proto::convert::{
@@ -67,6 +68,11 @@ impl ObjectSelection {
             Ok(v1::ObjectKind::Snapshot) => Some(ObjectKind::Snapshot),
             Ok(v1::ObjectKind::Job) => Some(ObjectKind::Job),
             Ok(v1::ObjectKind::Kube) => Some(ObjectKind::Kube),
+            Ok(v1::ObjectKind::NetworkPolicy) => Some(ObjectKind::NetworkObject(NetworkObjectKind::Policy)),
+            Ok(v1::ObjectKind::LoadBalancer) => Some(ObjectKind::NetworkObject(NetworkObjectKind::LoadBalancer)),
+            Ok(v1::ObjectKind::ExternalAddress) => Some(ObjectKind::NetworkObject(NetworkObjectKind::ExternalAddress)),
+            Ok(v1::ObjectKind::SharedAddress) => Some(ObjectKind::NetworkObject(NetworkObjectKind::SharedAddress)),
+            Ok(v1::ObjectKind::AddressPool) => Some(ObjectKind::NetworkObject(NetworkObjectKind::AddressPool)),
             Err(_) => return Err(error::missing("kind, with a value that this controller knows,")),
         };
         let project = if kind.is_some_and(ObjectKind::is_in_project) { project } else { "" };
@@ -113,6 +119,11 @@ fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
         ObjectKind::Snapshot => v1::ObjectKind::Snapshot,
         ObjectKind::Job => v1::ObjectKind::Job,
         ObjectKind::Kube => v1::ObjectKind::Kube,
+        ObjectKind::NetworkObject(NetworkObjectKind::Policy) => v1::ObjectKind::NetworkPolicy,
+        ObjectKind::NetworkObject(NetworkObjectKind::LoadBalancer) => v1::ObjectKind::LoadBalancer,
+        ObjectKind::NetworkObject(NetworkObjectKind::ExternalAddress) => v1::ObjectKind::ExternalAddress,
+        ObjectKind::NetworkObject(NetworkObjectKind::SharedAddress) => v1::ObjectKind::SharedAddress,
+        ObjectKind::NetworkObject(NetworkObjectKind::AddressPool) => v1::ObjectKind::AddressPool,
     };
     v1::HistoryRecord {
         revision: revision.0,
@@ -318,6 +329,9 @@ impl HistoryService for Service {
             StoredObject::Secret(held) => Object::Secret(secret_to_wire(&held)),
             StoredObject::Pool(pool) => Object::Pool(super::pool::to_wire(&around, &pool)),
             StoredObject::Snapshot(snapshot) => Object::Snapshot(super::snapshot::to_wire(&around, &snapshot)),
+            StoredObject::NetworkObject(object) => {
+                Object::NetworkObject(super::network_object::to_wire(&around, &object))
+            }
             StoredObject::Job(job) => Object::Job(super::job::to_wire(&around, &job)),
             StoredObject::StorageClass(class) => {
                 Object::StorageClass(super::pool::class_to_wire(&class.meta, &class.spec))

@@ -15,6 +15,7 @@ mod caller;
 mod certificate;
 mod cluster;
 mod credential;
+mod directory;
 mod error;
 mod export;
 mod history;
@@ -25,6 +26,7 @@ mod job;
 mod kube;
 mod limits;
 mod network;
+mod network_object;
 mod page;
 mod peer;
 mod placement;
@@ -53,11 +55,13 @@ use berth_proto::v1::backup_service_server::BackupServiceServer;
 use berth_proto::v1::certificate_service_server::CertificateServiceServer;
 use berth_proto::v1::cluster_service_server::ClusterServiceServer;
 use berth_proto::v1::credential_service_server::CredentialServiceServer;
+use berth_proto::v1::directory_service_server::DirectoryServiceServer;
 use berth_proto::v1::history_service_server::HistoryServiceServer;
 use berth_proto::v1::host_service_server::HostServiceServer;
 use berth_proto::v1::image_service_server::ImageServiceServer;
 use berth_proto::v1::instance_type_service_server::InstanceTypeServiceServer;
 use berth_proto::v1::job_service_server::JobServiceServer;
+use berth_proto::v1::network_object_service_server::NetworkObjectServiceServer;
 use berth_proto::v1::network_service_server::NetworkServiceServer;
 use berth_proto::v1::peer_service_server::PeerServiceServer;
 use berth_proto::v1::placement_service_server::PlacementServiceServer;
@@ -104,6 +108,7 @@ pub(crate) struct ServiceContext {
     pub(crate) raft_handle: Handle,
     pub(crate) peers: PeerConnector,
     pub(crate) storage_hosts: crate::storage::StorageHosts,
+    pub(crate) directory_hub: crate::directories::DirectoryHub,
     /// This member as configured. Its current addresses are in the membership.
     pub(crate) own_member: Member,
     /// Addresses that lead to any controller, as `host:port`.
@@ -186,6 +191,12 @@ pub(crate) async fn serve(
         .add_service(guarded!(ImageServiceServer, image::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(InstanceTypeServiceServer, instancetype::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(NetworkServiceServer, network::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(
+            NetworkObjectServiceServer,
+            network_object::Service(context.clone()),
+            OPERATOR_ROLES,
+            limit
+        ))
         .add_service(guarded!(PlacementServiceServer, placement::Service::new(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(PreferenceServiceServer, preference::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(SecretServiceServer, secret::Service(context.clone()), OPERATOR_ROLES, limit))
@@ -204,6 +215,7 @@ pub(crate) async fn serve(
         .add_service(guarded!(AccessServiceServer, access::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(PeerServiceServer, peer::Service(context.clone()), &[Role::Controller], limit))
         .add_service(guarded!(AgentServiceServer, agent::Service(context.clone()), &[Role::Host], AGENT_MESSAGE_LIMIT))
+        .add_service(guarded!(DirectoryServiceServer, directory::Service(context.clone()), &[Role::Host], limit))
         .add_service(health_service)
         .add_service(InterceptedService::new(reflection, guard(&Role::ALL)))
         .serve_with_incoming_shutdown(kube.take_http1(incoming), shutdown.cancelled_owned())

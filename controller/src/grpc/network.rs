@@ -1,12 +1,15 @@
 //! API service for networks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_control::Answer;
 use berth_control::admit::{self, CreateNetwork, Target};
 use berth_model::access::Right;
-use berth_model::network::{DnsConfig, Network};
-use berth_proto::convert::network_to_wire;
+use berth_model::host::Liveness;
+use berth_model::network::{DnsConfig, Network, NetworkObjectKind};
+use berth_model::{Condition, ConditionStatus, HostUid};
+use berth_proto::convert::{network_to_wire, transport_from_wire};
 use berth_proto::v1;
 use berth_proto::v1::network_service_server::NetworkService;
 use berth_state::Cluster;
@@ -21,7 +24,37 @@ pub(super) struct Service(pub(super) ServiceContext);
 const MAX_PAGE_SIZE: usize = 500;
 
 fn to_wire(view: &Cluster, network: &Network) -> v1::Network {
-    network_to_wire(network, view.ipam.nic_count(&network.spec))
+    network_to_wire(network, view.ipam.nic_count(network.uid()))
+}
+
+/// The hosts with a NIC in the network, or with one of its load balancers.
+fn hosts_of(view: &Cluster, network: &Network) -> Vec<v1::NetworkHost> {
+    let (project, mut hosts) = (&network.meta.project, BTreeMap::<HostUid, v1::NetworkHost>::new());
+    for vm in view.vms_by_name(Some(project), None) {
+        for host in vm.all_nics().filter(|nic| nic.network == network.uid()).filter_map(|_| vm.assignment.as_ref()) {
+            hosts.entry(host.host).or_default().nics += 1;
+        }
+    }
+    let balancers = view.network_objects_of(NetworkObjectKind::LoadBalancer, Some(project));
+    for balancer in balancers.filter(|balancer| balancer.spec.network() == Some(&network.meta.name)) {
+        if let Some(host) = balancer.assignment.as_ref().and_then(|assignment| assignment.host) {
+            hosts.entry(host).or_default().load_balancers.push(balancer.meta.name.to_string());
+        }
+    }
+    let named = hosts.into_iter().filter_map(|(uid, wire)| {
+        let host = view.hosts.get(&uid)?;
+        let is_failing = |found: &Condition| found.kind == "NetworksReady" && found.status == ConditionStatus::False;
+        let problem = match host.liveness {
+            Liveness::Alive if !host.inventory.supports_tunnels() => "it needs a newer release".into(),
+            Liveness::Alive if host.conditions.iter().any(is_failing) => "its condition NetworksReady is False".into(),
+            Liveness::Alive => String::new(),
+            silent @ (Liveness::Suspect | Liveness::Lost) => format!("it is {silent}"),
+        };
+        Some(v1::NetworkHost { name: host.meta.name.to_string(), problem, ..wire })
+    });
+    let mut hosts: Vec<_> = named.collect();
+    hosts.sort_by(|a, b| a.name.cmp(&b.name));
+    hosts
 }
 
 fn answer(answer: &Answer, target: &Target, request_id: String) -> Response<v1::NetworkAnswer> {
@@ -32,7 +65,8 @@ fn answer(answer: &Answer, target: &Target, request_id: String) -> Response<v1::
 /// Converts a request to create a network.
 pub fn create_request(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, Status> {
     let v1::CreateNetworkRequest { write: _, project, name, spec, labels } = request;
-    let v1::NetworkSpec { v4, v6, dns } = spec.unwrap_or_default();
+    let v1::NetworkSpec { v4, v6, dns, mtu, encrypted, provider } = spec.unwrap_or_default();
+    let transport = transport_from_wire(encrypted, provider).map_err(super::network_object::invalid)?;
     let dns = dns.map(DnsConfig::try_from).transpose();
     let dns = dns.map_err(|why| error::malformed(&why.within_field("spec.dns")))?.unwrap_or_default();
     let DnsConfig { upstreams, search } = dns;
@@ -44,6 +78,8 @@ pub fn create_request(request: v1::CreateNetworkRequest) -> Result<CreateNetwork
         ipv6_subnet: v6,
         dns_upstreams: upstreams,
         search_domains: search,
+        mtu,
+        transport,
     })
 }
 
@@ -83,7 +119,8 @@ impl NetworkService for Service {
         let project = admit::parse_project(&request.project).map_err(error::status)?;
         let view = reader.authorise_in_project(Right::NetworkRead, &project).map_err(error::status)?;
         let target = caller::target(None, &request.project, &request.name);
-        let network = Some(to_wire(view, admit::find_network(view, &target).map_err(error::status)?));
+        let network = admit::find_network(view, &target).map_err(error::status)?;
+        let network = Some(v1::Network { hosts: hosts_of(view, network), ..to_wire(view, network) });
         Ok(Response::new(v1::NetworkAnswer { network, revision: view.revision.0, request_id: String::new() }))
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use berth_model::access::{BUILT_IN_ROLES, CLUSTER_ADMIN_ROLE, Grant, Right, Scope, built_in_role_rights};
 use berth_model::credential::TokenPurpose;
+use berth_model::network::Transport;
 use berth_model::project::Project;
 use berth_model::vm::{DeviceDemand, Vm};
 use berth_model::{Actor, ActorRole, HostUid, Name, Timestamp, VmUid, VolumeUid};
@@ -128,6 +129,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::NoteHoldings { .. } => return None,
         Body::Storage(command) => command.required_rights(cluster)?,
         Body::Kube(command) => command.required_rights(cluster)?,
+        Body::Network(command) => command.required_rights(cluster)?,
         Body::CreateVm { project, .. } => within(Right::VmCreate, Some(project)),
         // The run strategy needs another right than the rest of the spec.
         Body::SetSpec { vm, spec, .. } | Body::ResizeVm { vm, spec, .. }
@@ -154,6 +156,10 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         Body::CreateVolume { project, .. } => within(Right::VolumeCreate, Some(project)),
         Body::UpdateVolume { volume, .. } => of_volume(Right::VolumeUpdate, volume),
         Body::DeleteVolume { volume, .. } => of_volume(Right::VolumeDelete, volume),
+        // Its guests are in a network of the hosts.
+        Body::CreateNetwork { network } if matches!(network.transport, Transport::Provider(_)) => {
+            [within(Right::NetworkCreate, Some(&network.project)), everywhere(Right::HostUpdate)].concat()
+        }
         Body::CreateNetwork { network } => within(Right::NetworkCreate, Some(&network.project)),
         Body::DeleteNetwork { network, .. } => {
             within(Right::NetworkDelete, cluster.networks.get(network).map(|network| &network.meta.project))

@@ -9,7 +9,7 @@ use berth_model::credential::{AccessLogHead, Authority, Token};
 use berth_model::host::{Host, Liveness};
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
-use berth_model::network::Network;
+use berth_model::network::{Network, NetworkObject, NetworkObjectKey};
 use berth_model::placement::Proposal;
 use berth_model::project::{Project, Usage};
 use berth_model::secret::Secret;
@@ -58,6 +58,7 @@ pub struct Cluster {
     pub instance_types: OrdMap<Name, Arc<InstanceType>>,
     pub preferences: OrdMap<Name, Arc<Preference>>,
     pub networks: OrdMap<NetworkUid, Arc<Network>>,
+    pub network_objects: OrdMap<NetworkObjectKey, Arc<NetworkObject>>,
     /// Next address that each network assigns: the one after its last.
     pub(crate) next_addresses: OrdMap<NetworkUid, Ipv4Addr>,
     /// Number of the next network.

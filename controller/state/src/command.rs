@@ -7,7 +7,7 @@ use berth_model::credential::{AccessLogHead, FormerIssuer, Issuer, ResealedValue
 use berth_model::host::{Liveness, Overcommit};
 use berth_model::image::ImageSpec;
 use berth_model::instancetype::{InstanceTypeSpec, PreferenceSpec};
-use berth_model::network::{DnsConfig, MacAddress};
+use berth_model::network::{DnsConfig, MacAddress, Transport};
 use berth_model::placement::{Taint, TaintEffect};
 use berth_model::project::{Quota, QuotaResource};
 use berth_model::session::{PlacedVm, Report};
@@ -20,6 +20,7 @@ use berth_model::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::kube::KubeCommand;
+use crate::network_objects::NetworkCommand;
 use crate::storage::StorageCommand;
 
 /// Content of one log entry.
@@ -91,6 +92,16 @@ pub struct NewNetwork {
     pub v6: Option<Ipv6Net>,
     /// How guests resolve names.
     pub dns: DnsConfig,
+    /// None: the largest that fits into the transport.
+    pub mtu: Option<u16>,
+    pub transport: Transport,
+}
+
+impl NewNetwork {
+    /// Whether it has settings that release 0.1 does not know.
+    pub(crate) fn has_link_settings(&self) -> bool {
+        self.mtu.is_some() || self.transport != Transport::Overlay
+    }
 }
 
 /// What a command does. UIDs of new objects are generated at admission. `expect` is the client's precondition for the
@@ -474,6 +485,7 @@ pub enum Body {
     },
     Storage(Box<StorageCommand>),
     Kube(Box<KubeCommand>),
+    Network(Box<NetworkCommand>),
     /// A controller executes all of these, or none. Each needs the rights of its own actor.
     Transaction {
         steps: Vec<Command>,
@@ -573,6 +585,7 @@ impl Body {
             Self::RaiseClusterVersion { .. } => "RaiseClusterVersion",
             Self::Storage(command) => command.name(),
             Self::Kube(command) => command.name(),
+            Self::Network(command) => command.name(),
             Self::Transaction { .. } => "Transaction",
         }
     }
@@ -630,10 +643,12 @@ impl Body {
             {
                 2
             }
+            Self::CreateNetwork { network } if network.has_link_settings() => 2,
             Self::ResizeVm { .. }
             | Self::RenameVm { .. }
             | Self::Storage(_)
             | Self::Kube(_)
+            | Self::Network(_)
             | Self::Transaction { .. }
             | Self::CreateToken { purpose: TokenPurpose::JoinHosts { .. }, .. } => 2,
             Self::CreateVm { .. }

@@ -52,6 +52,7 @@ pub(crate) enum DigestTag {
     Job = 24,
     PoolsOnHost = 25,
     KubeObject = 26,
+    NetworkObject = 27,
 }
 
 /// Digest of a state, or of a part of it.
@@ -175,6 +176,7 @@ impl Cluster {
         let types = self.instance_types.values().map(|instance_type| ObjectRef::InstanceType(instance_type));
         let preferences = self.preferences.values().map(|preference| ObjectRef::Preference(preference));
         let networks = self.networks.values().map(|network| ObjectRef::Network(network));
+        let networks = networks.chain(self.network_objects.values().map(|object| ObjectRef::NetworkObject(object)));
         let volumes = self.volumes.values().map(|volume| ObjectRef::Volume(volume));
         let projects = self.projects.values().map(|project| ObjectRef::Project(project));
         let accounts = self.accounts.values().map(|account| ObjectRef::Account(account));

@@ -27,7 +27,7 @@ use berth_model::host::Host;
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::kube::KubeObject;
-use berth_model::network::Network;
+use berth_model::network::{Network, NetworkObject, NetworkObjectKind};
 use berth_model::project::Project;
 use berth_model::secret::Secret;
 use berth_model::storage::{Job, Pool, Snapshot, StorageClass};
@@ -67,6 +67,7 @@ pub enum ObjectKind {
     Snapshot,
     Job,
     Kube,
+    NetworkObject(NetworkObjectKind),
 }
 
 impl ObjectKind {
@@ -74,6 +75,7 @@ impl ObjectKind {
     pub const fn is_in_project(self) -> bool {
         match self {
             Self::Vm | Self::Network | Self::Volume | Self::Secret | Self::Snapshot | Self::Job | Self::Kube => true,
+            Self::NetworkObject(kind) => kind.is_in_project(),
             Self::Pool
             | Self::StorageClass
             | Self::Host
@@ -109,6 +111,7 @@ impl ObjectKind {
             Self::Snapshot => "snapshot",
             Self::Job => "job",
             Self::Kube => "kube",
+            Self::NetworkObject(kind) => kind.name(),
         }
     }
 }
@@ -303,6 +306,7 @@ pub(crate) enum ObjectRef<'a> {
     Snapshot(&'a Snapshot),
     Job(&'a Job),
     Kube(&'a KubeObject),
+    NetworkObject(&'a NetworkObject),
 }
 
 impl<'a> ObjectRef<'a> {
@@ -326,6 +330,7 @@ impl<'a> ObjectRef<'a> {
             Self::Snapshot(_) => ObjectKind::Snapshot,
             Self::Job(_) => ObjectKind::Job,
             Self::Kube(_) => ObjectKind::Kube,
+            Self::NetworkObject(object) => ObjectKind::NetworkObject(object.spec.kind()),
         }
     }
 
@@ -349,6 +354,7 @@ impl<'a> ObjectRef<'a> {
             Self::Snapshot(_) => DigestTag::Snapshot,
             Self::Job(_) => DigestTag::Job,
             Self::Kube(_) => DigestTag::KubeObject,
+            Self::NetworkObject(_) => DigestTag::NetworkObject,
         }
     }
 
@@ -372,6 +378,7 @@ impl<'a> ObjectRef<'a> {
             Self::Snapshot(snapshot) => &snapshot.meta,
             Self::Job(job) => &job.meta,
             Self::Kube(object) => &object.meta,
+            Self::NetworkObject(object) => &object.meta,
         }
     }
 
@@ -394,6 +401,7 @@ impl<'a> ObjectRef<'a> {
             | Self::StorageClass(_)
             | Self::Snapshot(_)
             | Self::Job(_)
+            | Self::NetworkObject(_)
             | Self::Token(_) => None,
         }
     }
@@ -437,6 +445,10 @@ impl<'a> ObjectRef<'a> {
                 ..Snapshot::clone(snapshot)
             }),
             Self::Job(job) => record::encode_job(Job { meta: without_revision(&job.meta), ..Job::clone(job) }),
+            Self::NetworkObject(object) => record::encode_network_object(NetworkObject {
+                meta: without_revision(&object.meta),
+                ..NetworkObject::clone(object)
+            }),
             Self::Kube(object) => record::encode_kube_object(KubeObject {
                 meta: without_revision(&object.meta),
                 kind: object.kind,
@@ -569,6 +581,9 @@ pub(crate) fn before_and_after(object: &ObjectVersions) -> (Option<ObjectRef<'_>
         }
         ObjectVersions::Job { before, after } => {
             (before.as_deref().map(ObjectRef::Job), after.as_deref().map(ObjectRef::Job))
+        }
+        ObjectVersions::NetworkObject { before, after } => {
+            (before.as_deref().map(ObjectRef::NetworkObject), after.as_deref().map(ObjectRef::NetworkObject))
         }
         ObjectVersions::Kube { before, after } => {
             (before.as_deref().map(ObjectRef::Kube), after.as_deref().map(ObjectRef::Kube))

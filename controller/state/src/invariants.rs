@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_model::network::{Network, NicAddress};
+use berth_model::network::{AddressAssignment, Network, NicAddress};
 use berth_model::vm::Vm;
 use berth_model::{HostUid, VmUid, VolumeUid};
 
@@ -188,7 +188,8 @@ fn check_networks(cluster: &Cluster, broken: &mut Vec<String>) {
         }
         for nic in vm.all_nics() {
             let NicAddress { mac, v4, .. } = nic.address;
-            let is_free = |network: &Arc<Network>| addresses.is_free(&network.spec, v4);
+            let is_free =
+                |network: &Arc<Network>| !network.spec.assigns_addresses() || addresses.is_free(&network.spec, v4);
             if !cluster.networks.get(&nic.network).is_some_and(is_free)
                 || addresses.mac_owner(nic.network, mac).is_some()
             {
@@ -198,6 +199,20 @@ fn check_networks(cluster: &Cluster, broken: &mut Vec<String>) {
                 broken.push(format!("VM {uid} has two NICs with index {} or address {mac}", nic.index));
             }
             addresses.update_nics(*uid, &[], &[nic]);
+        }
+    }
+    let mut external = BTreeSet::new();
+    for (key, object) in &cluster.network_objects {
+        let reserved = cluster.reserved_address(object);
+        let network = object.spec.network().and_then(|name| cluster.network_by_name(&key.project, name));
+        if reserved.is_some_and(|v4| network.is_none_or(|network| !addresses.is_free(&network.spec, v4))) {
+            broken.push(format!("the address of {key:?} in its network is assigned twice"));
+        }
+        addresses.replace_address(None, reserved);
+        if let Some(AddressAssignment { pool, address, .. }) = &object.assignment
+            && !(external.insert(*address) && cluster.address_pool(pool).is_some_and(|pool| pool.contains(*address)))
+        {
+            broken.push(format!("{address} of {key:?} is assigned twice, or is not in its pool"));
         }
     }
     if addresses != cluster.ipam {

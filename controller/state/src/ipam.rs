@@ -46,10 +46,15 @@ impl Ipam {
     }
 
     /// Number of NICs in the network.
-    pub fn nic_count(&self, spec: &NetworkSpec) -> u32 {
+    pub fn nic_count(&self, network: NetworkUid) -> u32 {
+        let macs = (network, MacAddress([0; 6]))..=(network, MacAddress([0xff; 6]));
+        u32::try_from(self.mac_owners.range(macs).count()).unwrap_or(u32::MAX)
+    }
+
+    /// Load balancers take addresses from the end, far from those of NICs.
+    pub fn last_free_address(&self, spec: &NetworkSpec) -> Option<Ipv4Addr> {
         let (first, last) = spec.nic_address_range();
-        let runs = self.free_ranges.range(u32::from(first)..=u32::from(last));
-        spec.nic_capacity() - runs.map(|(start, end)| end - start + 1).sum::<u32>()
+        self.free_ranges.range(u32::from(first)..=u32::from(last)).next_back().map(|(_, end)| Ipv4Addr::from(*end))
     }
 
     /// First free address of the network, starting at `from` and continuing at the beginning of the subnet.
@@ -70,9 +75,13 @@ impl Ipam {
 
     pub(crate) fn add_network(&mut self, network: &Network) {
         let (first, last) = network.spec.nic_address_range();
-        let NetworkSpec { v4, v6, dns: _ } = &network.spec;
-        self.subnet_ranges.insert(u32::from(v4.network()), (u32::from(v4.broadcast()), network.uid()));
-        self.networks_by_v6_prefix.insert(u128::from(v6.network()), network.uid());
+        let NetworkSpec { v4, v6, dns: _, link: _ } = &network.spec;
+        if network.spec.assigns_addresses() {
+            self.subnet_ranges.insert(u32::from(v4.network()), (u32::from(v4.broadcast()), network.uid()));
+        }
+        if network.spec.is_overlay() {
+            self.networks_by_v6_prefix.insert(u128::from(v6.network()), network.uid());
+        }
         if first <= last {
             self.free_ranges.insert(u32::from(first), u32::from(last));
         }
@@ -90,11 +99,21 @@ impl Ipam {
     pub(crate) fn update_nics(&mut self, vm: VmUid, before: &[Nic], after: &[Nic]) {
         for Nic { index: _, network, address } in before.iter().filter(|nic| !after.contains(nic)) {
             self.mac_owners.remove(&(*network, address.mac));
-            self.release_address(address.v4.into());
+            self.replace_address(Some(address.v4), None);
         }
         for Nic { index: _, network, address } in after.iter().filter(|nic| !before.contains(nic)) {
             self.mac_owners.insert((*network, address.mac), vm);
-            self.reserve_address(address.v4.into());
+            self.replace_address(None, Some(address.v4));
+        }
+    }
+
+    /// Releases one address and reserves the other.
+    pub(crate) fn replace_address(&mut self, old: Option<Ipv4Addr>, new: Option<Ipv4Addr>) {
+        if let Some(old) = old.filter(|old| !old.is_unspecified()) {
+            self.release_address(old.into());
+        }
+        if let Some(new) = new {
+            self.reserve_address(new.into());
         }
     }
 
@@ -166,7 +185,7 @@ mod tests {
                 } else if taken.remove(&from) {
                     addresses.update_nics(vm_uid(1), &[nic(from)], &[]);
                 }
-                prop_assert_eq!(addresses.nic_count(&network.spec) as usize, taken.len());
+                prop_assert_eq!(addresses.nic_count(network.uid()) as usize, taken.len());
             }
             for held in taken {
                 addresses.update_nics(vm_uid(1), &[nic(held)], &[]);

@@ -20,6 +20,7 @@ pub mod invariants;
 pub mod ipam;
 pub mod kube;
 pub mod ledger;
+pub mod network_objects;
 pub mod outcome;
 mod projects;
 pub mod record;

@@ -8,7 +8,7 @@ use berth_model::host::Host;
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::kube::KubeObject;
-use berth_model::network::Network;
+use berth_model::network::{Network, NetworkObject};
 use berth_model::project::{Project, QuotaResource};
 use berth_model::secret::Secret;
 use berth_model::storage::{Job, Pool, Snapshot, StorageClass};
@@ -245,6 +245,9 @@ pub enum Rejection {
     StorageRefused { reason: String },
     #[error("job {job} ({description}) must end first")]
     JobRunning { job: Uid, description: String },
+    /// A setting of a network or of a network object conflicts with other objects.
+    #[error("{field}: {reason}")]
+    NetworkRefused { field: String, reason: String },
 }
 
 fn scope_text(project: Option<&Name>) -> String {
@@ -272,6 +275,7 @@ pub enum ObjectVersions {
     Snapshot { before: Option<Arc<Snapshot>>, after: Option<Arc<Snapshot>> },
     Job { before: Option<Arc<Job>>, after: Option<Arc<Job>> },
     Kube { before: Option<Arc<KubeObject>>, after: Option<Arc<KubeObject>> },
+    NetworkObject { before: Option<Arc<NetworkObject>>, after: Option<Arc<NetworkObject>> },
 }
 
 /// A changed object and its revision.

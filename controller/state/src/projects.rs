@@ -24,6 +24,7 @@ fn usage_of(held: &ObjectRef<'_>) -> Option<Usage> {
         // These belong to the cluster, or have a limit of their own.
         ObjectRef::Host(_)
         | ObjectRef::Kube(_)
+        | ObjectRef::NetworkObject(_)
         | ObjectRef::Image(_)
         | ObjectRef::InstanceType(_)
         | ObjectRef::Preference(_)
@@ -112,6 +113,7 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::Join { .. }
         | Body::NoteAccesses { .. }
         | Body::Kube(_)
+        | Body::Network(_)
         | Body::Transaction { .. }
         | Body::RaiseClusterVersion { .. } => None,
     }

@@ -144,7 +144,7 @@ pub fn render(spec: &DomainSpec, files: &VmFiles, capabilities: &Capabilities) -
     if let Some(what) = capabilities.guest_support.first_missing_feature(GuestSupport::required_by(&spec.guest)) {
         return Err(RenderError::Unsupported(what));
     }
-    let (cards, taps) = (spec.nics().count(), files.taps.names.len());
+    let (cards, taps) = (spec.nics().count(), files.taps.names_and_mtus.len());
     if cards != taps {
         return Err(RenderError::TapCount { nics: cards, taps });
     }

@@ -1,20 +1,25 @@
 //! The desired networks of a host: values, and the checks that they are consistent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use berth_model::network::{HostNetwork, HostNic};
+use berth_model::network::{HostNetwork, HostNic, MacAddress};
 use berth_model::{NetworkUid, VmUid};
 
 use crate::Error;
 use crate::names::{DeviceAlias, bridge_name, tap_name};
+use crate::overlay::Overlay;
 
 /// The networks with a NIC on this host, and these NICs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct DesiredNetworks {
-    /// Each network has at least one NIC here: a network without one needs no bridge.
+    /// Each network has a NIC here, or an address that this host announces.
     pub(crate) networks: BTreeMap<NetworkUid, HostNetwork>,
     /// By VM and index of the NIC. The network of each NIC is in `networks`.
     pub(crate) nics: BTreeMap<(VmUid, u32), HostNic>,
+    /// The networks in `networks` that have a directory.
+    pub(crate) overlays: BTreeMap<NetworkUid, Overlay>,
+    /// Overlay networks without a directory that may have policies.
+    pub(crate) unknown: BTreeSet<NetworkUid>,
 }
 
 impl DesiredNetworks {
@@ -75,7 +80,7 @@ impl DesiredNetworks {
             let known = self.networks.get(&nic.network).cloned().or_else(|| {
                 marks.iter().find_map(|mark| match mark {
                     DeviceAlias::Bridge(network) if network.uid == nic.network => Some(network.clone()),
-                    DeviceAlias::Bridge(_) | DeviceAlias::Tap(_) => None,
+                    _ => None,
                 })
             });
             if known.is_some_and(|network| self.insert(&network, nic).is_ok()) {
@@ -83,6 +88,30 @@ impl DesiredNetworks {
             }
         }
         adopted
+    }
+
+    /// Adds a directory, unless nothing of its network is on this host.
+    pub(crate) fn add_overlay(&mut self, overlay: Overlay) {
+        let network = &overlay.directory.rules.network;
+        let is_number_free = self.networks.values().all(|other| other.number != network.number);
+        if is_number_free && overlay.own_announcements().next().is_some() {
+            self.networks.insert(network.uid, network.clone());
+        }
+        if self.networks.contains_key(&network.uid) {
+            self.overlays.insert(network.uid, overlay);
+        }
+    }
+
+    pub(crate) fn local_macs(&self, network: NetworkUid) -> BTreeSet<MacAddress> {
+        self.nics.values().filter(|nic| nic.network == network).map(|nic| nic.address.mac).collect()
+    }
+
+    /// Whether a NIC may reach only its gateway, because the policies for it are not known yet.
+    pub(crate) fn is_waiting_for_policies(&self, nic: &HostNic) -> bool {
+        match self.overlays.get(&nic.network) {
+            Some(overlay) => !overlay.directory.rules.policies.is_empty() && !overlay.lists(nic),
+            None => self.unknown.contains(&nic.network),
+        }
     }
 
     fn remove_if_unused(&mut self, network: NetworkUid) {

@@ -134,7 +134,7 @@ fn build_response(
         options.insert(DhcpOption::Hostname(nic.hostname.to_string()));
         options.insert(DhcpOption::DomainName(guests.guest_domain().to_ascii().trim_end_matches('.').to_owned()));
         options.insert(DhcpOption::DomainSearch(guests.search_domains_for(&nic.dns)));
-        options.insert(DhcpOption::InterfaceMtu(guests.mtu));
+        options.insert(DhcpOption::InterfaceMtu(spec.link.mtu));
     }
     answer.to_vec().ok()
 }

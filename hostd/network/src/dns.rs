@@ -72,19 +72,15 @@ fn look_up_name(guests: &NetworkGuests, private: &PrivateNames, query: &Query) -
     if let Ok(range) = name.parse_arpa_name() {
         return reverse_lookup(guests, private, name, range, kind);
     }
-    let here = guests.search_domains();
-    let hosts = |host: &&berth_model::network::HostNic| {
-        let is_short = name.num_labels() == 1;
-        let is_within = || here.iter().any(|domain| name.base_name() == *domain);
-        let label = name.iter().next().unwrap_or_default();
-        label.eq_ignore_ascii_case(host.hostname.to_string().as_bytes()) && (is_short || is_within())
-    };
-    if let Some(nic) = guests.nics.iter().find(hosts) {
-        // Includes all NICs of a VM, and all VMs with the same name.
-        let nics = guests.nics.iter().filter(|other| other.hostname == nic.hostname);
+    let may_be_guest =
+        name.num_labels() == 1 || guests.search_domains().iter().any(|domain| name.base_name() == *domain);
+    let addresses = name.iter().next().filter(|_| may_be_guest).map(|label| guests.addresses_named(label));
+    if let Some(addresses) = addresses.filter(|addresses| !addresses.is_empty()) {
         let data: Vec<RData> = match kind {
-            RecordType::A => nics.map(|nic| RData::A(A(nic.address.v4))).collect(),
-            RecordType::AAAA => nics.map(|nic| RData::AAAA(AAAA(nic.address.v6))).collect(),
+            RecordType::A => addresses.into_iter().map(|v4| RData::A(A(v4))).collect(),
+            RecordType::AAAA => {
+                addresses.into_iter().map(|v4| RData::AAAA(AAAA(guests.network.spec.v6_address_for(v4)))).collect()
+            }
             _ => Vec::new(),
         };
         return NameLookup::Local(
@@ -108,9 +104,8 @@ fn reverse_lookup(
     range: IpNet,
     kind: RecordType,
 ) -> NameLookup {
-    if let Some(nic) = guests.by_address(range.addr()).filter(|_| range.prefix_len() == range.max_prefix_len()) {
-        let host =
-            Name::from_ascii(nic.hostname.to_string()).and_then(|host| host.append_domain(&guests.guest_domain()));
+    if let Some(guest) = guests.name_at(range.addr()).filter(|_| range.prefix_len() == range.max_prefix_len()) {
+        let host = Name::from_ascii(guest.as_str()).and_then(|host| host.append_domain(&guests.guest_domain()));
         let record = host.map(|host| Record::from_rdata(name.clone(), TTL_SECONDS, RData::PTR(PTR(host))));
         return NameLookup::Local(record.into_iter().filter(|_| kind == RecordType::PTR).collect());
     }

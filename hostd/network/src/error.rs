@@ -46,6 +46,10 @@ pub enum Error {
         /// Describes what has the name, and says what to do.
         owner: String,
     },
+    #[error("cannot connect a provider network to the interface {name}: {reason}")]
+    InterfaceUnusable { name: String, reason: String },
+    #[error("encrypted networks need WireGuard in the kernel and the package wireguard-tools: {0}")]
+    EncryptionFailed(String),
     /// A NIC belongs to a network that is missing in the request.
     #[error("NIC {index} of VM {vm} is in network {network}, which this host does not know")]
     UnknownNetwork {
@@ -66,6 +70,8 @@ impl Error {
             Self::DeviceFailed { .. } => "DeviceFailed",
             Self::SysctlFailed { .. } => "SettingRefused",
             Self::NameTaken { .. } => "NameTaken",
+            Self::InterfaceUnusable { .. } => "InterfaceUnusable",
+            Self::EncryptionFailed(_) => "EncryptionFailed",
             Self::UnknownNetwork { .. } => "NetworkUnknown",
         }
     }

@@ -85,7 +85,6 @@ fn write_udp_frame(builder: etherparse::PacketBuilderStep<etherparse::UdpHeader>
 }
 
 /// The kernel's filter for these frames, so that other traffic of guests does not wake the daemon.
-#[expect(clippy::cast_possible_truncation, reason = "frames are shorter than 4 GiB")]
 pub(crate) const GUEST_REQUEST_FILTER: [BpfInstruction; 19] = {
     const TAKE: usize = 17;
     const LEAVE: usize = 18;
@@ -107,22 +106,31 @@ pub(crate) const GUEST_REQUEST_FILTER: [BpfInstruction; 19] = {
         jump_if_equal(14, 58, 15, LEAVE), // ICMPv6?
         load_byte(54),                    // its type
         jump_if_equal(16, ROUTER_DISCOVERY_TYPES.0 as u32, TAKE, LEAVE),
-        BpfInstruction { code: 0x06, skip_if_true: 0, skip_if_false: 0, operand: MAX_FRAME_BYTES as u32 },
-        BpfInstruction { code: 0x06, skip_if_true: 0, skip_if_false: 0, operand: 0 },
+        accept_frame(),
+        reject_frame(),
     ]
 };
 
-const fn load_half(offset: u32) -> BpfInstruction {
+#[expect(clippy::cast_possible_truncation, reason = "frames are shorter than 4 GiB")]
+pub(crate) const fn accept_frame() -> BpfInstruction {
+    BpfInstruction { code: 0x06, skip_if_true: 0, skip_if_false: 0, operand: MAX_FRAME_BYTES as u32 }
+}
+
+pub(crate) const fn reject_frame() -> BpfInstruction {
+    BpfInstruction { operand: 0, ..accept_frame() }
+}
+
+pub(crate) const fn load_half(offset: u32) -> BpfInstruction {
     BpfInstruction { code: 0x28, skip_if_true: 0, skip_if_false: 0, operand: offset }
 }
 
-const fn load_byte(offset: u32) -> BpfInstruction {
+pub(crate) const fn load_byte(offset: u32) -> BpfInstruction {
     BpfInstruction { code: 0x30, skip_if_true: 0, skip_if_false: 0, operand: offset }
 }
 
 /// The instruction at `here` that jumps to `yes` if the loaded value is `value`, and to `no` otherwise.
 #[expect(clippy::cast_possible_truncation, reason = "the program is shorter than 256 instructions")]
-const fn jump_if_equal(here: usize, value: u32, yes: usize, no: usize) -> BpfInstruction {
+pub(crate) const fn jump_if_equal(here: usize, value: u32, yes: usize, no: usize) -> BpfInstruction {
     BpfInstruction {
         code: 0x15,
         skip_if_true: (yes - here - 1) as u8,

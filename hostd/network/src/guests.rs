@@ -1,8 +1,9 @@
 //! One network as its service sees it: the guests, and the settings that they get.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
-use berth_model::network::{HostNetwork, HostNic, MacAddress};
+use berth_model::network::{Directory, HostNetwork, HostNic, MacAddress};
 use berth_model::vm::{DnsPolicy, GuestDns};
 use hickory_proto::rr::Name;
 
@@ -13,8 +14,8 @@ pub struct NetworkGuests {
     pub bridge_index: u32,
     pub network: HostNetwork,
     pub nics: Vec<HostNic>,
-    /// MTU of the guests' NICs.
-    pub mtu: u16,
+    /// Has the guests of other hosts too.
+    pub directory: Option<Arc<Directory>>,
 }
 
 impl NetworkGuests {
@@ -28,6 +29,24 @@ impl NetworkGuests {
             IpAddr::V4(address) => nic.address.v4 == address,
             IpAddr::V6(address) => nic.address.v6 == address,
         })
+    }
+
+    /// The name of the guest with this address, on any host.
+    pub(crate) fn name_at(&self, address: IpAddr) -> Option<&berth_model::Name> {
+        let listed = || Some(&self.directory.as_ref()?.members.get(&self.network.spec.v4_address_for(address)?)?.name);
+        self.by_address(address).map(|nic| &nic.hostname).or_else(listed)
+    }
+
+    /// The IPv4 addresses of the guests with this name on all hosts, in ascending order.
+    pub(crate) fn addresses_named(&self, label: &[u8]) -> Vec<Ipv4Addr> {
+        let local = self.nics.iter().map(|nic| (nic.address.v4, &nic.hostname));
+        let listed =
+            self.directory.iter().flat_map(|directory| &directory.members).map(|(v4, member)| (*v4, &member.name));
+        let named = local.chain(listed).filter(|(_, name)| label.eq_ignore_ascii_case(name.as_str().as_bytes()));
+        let mut addresses: Vec<_> = named.map(|(v4, _)| v4).collect();
+        addresses.sort();
+        addresses.dedup();
+        addresses
     }
 
     /// The domain of the network's guests: `PROJECT.berth.internal`.

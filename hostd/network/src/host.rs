@@ -1,25 +1,29 @@
 //! The guest networks of this host: changes devices and filter to the desired state, and lists what exists.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_hostsys::tap::Tap;
-use berth_model::network::{HostNetwork, HostNic, MacAddress};
-use berth_model::{ClusterId, NetworkUid, VmUid};
+use berth_model::network::{HostNetwork, HostNic, MacAddress, Transport};
+use berth_model::{ClusterId, Name, NetworkUid, VmUid};
 use ipnet::IpNet;
 use tokio::sync::watch;
 use tracing::info;
 
 use crate::desired::DesiredNetworks;
 use crate::filter_guard::FilterGuard;
+use crate::forwarding::Forwarding;
 use crate::guests::NetworkGuests;
 use crate::names::{DeviceAlias, bridge_name};
 use crate::netlink::{Link, LinkAddress, Netlink};
+use crate::overlay::{Directories, HealthyEndpoints, Overlay};
 use crate::plan::{ObservedLinks, Step, alias_of, plan};
 use crate::rules::build_ruleset;
 use crate::service::{Networks, Problems, Service};
 use crate::tables::Ruleset;
+use crate::uplinks::Uplinks;
 use crate::{Error, nft, sysctl};
 
 /// Options for the networks of a host.
@@ -27,6 +31,8 @@ use crate::{Error, nft, sysctl};
 pub struct Options {
     /// The host's cluster. Devices with the alias of another cluster, or without one, are never changed.
     pub cluster: ClusterId,
+    /// Name of this host.
+    pub host: Name,
     /// Addresses that guests can never reach through this host: the networks of hosts and controllers, and the range from
     /// which the cluster takes guests' subnets. 169.254.0.0/16 is always blocked.
     pub blocked: Vec<IpNet>,
@@ -35,35 +41,45 @@ pub struct Options {
     pub dns_upstreams: Vec<IpAddr>,
     /// Domains that are never resolved by upstream servers for guests, such as the domain of the hosts' names.
     pub private_domains: Vec<String>,
-    /// MTU of the guests' NICs; must not exceed that of the host's uplink.
-    pub mtu: u16,
+    /// Whether the guests of a new network wait for its directory, so that none is ever without its policies.
+    pub expects_directories: bool,
+    /// Where the private key for encrypted networks is kept. It should be in memory (tmpfs).
+    pub wireguard_key_file: PathBuf,
     /// The user of QEMU, who may open taps without privileges; `None` if libvirt opens them as root.
     pub tap_owner: Option<u32>,
 }
 
 impl Options {
-    /// Default options: no additional blocked addresses, and an MTU of 1,500 bytes.
-    pub const fn new(cluster: ClusterId) -> Self {
+    /// Default options: no additional blocked addresses, and no directories.
+    pub fn new(cluster: ClusterId, host: Name) -> Self {
         Self {
             cluster,
+            host,
             blocked: Vec::new(),
             dns_upstreams: Vec::new(),
             private_domains: Vec::new(),
-            mtu: 1500,
+            expects_directories: false,
+            wireguard_key_file: PathBuf::new(),
             tap_owner: None,
         }
     }
 
-    /// Reads the existing devices and changes nothing.
+    /// Reads the existing devices and changes nothing. `directories` are those that the host had before.
     ///
     /// The handle changes the networks. The service answers guests and protects the filter; without it, guests get no
     /// addresses and names.
-    pub fn open(self) -> Result<(HostNet, Service), Error> {
+    pub fn open(self, directories: Directories) -> Result<(HostNet, Service), Error> {
         let mut values = DesiredNetworks::default();
         values.adopt(&parse_aliases(&links()?, self.cluster), |_| true);
         let (answered, follows) = watch::channel(Networks::default());
         let complaints = Problems::default();
-        let state = Mutex::new(State { desired: values, rules: None, is_forwarding_enabled: false });
+        let state = Mutex::new(State {
+            without_policies: values.networks.keys().filter(|uid| !directories.contains_key(uid)).copied().collect(),
+            desired: values,
+            directories,
+            expects_directories: self.expects_directories,
+            ..State::default()
+        });
         let shared =
             Arc::new(Shared { options: self.clone(), state, guest_networks: answered, problems: complaints.clone() });
         let service = Service::new(self, follows, complaints, FilterGuard(Arc::downgrade(&shared)));
@@ -89,9 +105,19 @@ pub(crate) struct Shared {
     problems: Problems,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct State {
+    /// Without overlays.
     desired: DesiredNetworks,
+    directories: Directories,
+    expects_directories: bool,
+    /// Networks that need not wait for a directory: their guests ran before there was one, or the last had no policies.
+    without_policies: BTreeSet<NetworkUid>,
+    /// The IP addresses of hosts by their addresses in directories.
+    host_addresses: BTreeMap<String, Option<IpAddr>>,
+    healthy_endpoints: HealthyEndpoints,
+    uplinks: Uplinks,
+    forwarding: Forwarding,
     /// The filter as last loaded.
     pub(crate) rules: Option<Ruleset>,
     /// Whether IP forwarding was checked since the daemon started.
@@ -151,7 +177,9 @@ impl HostNet {
         let mut state = self.lock_state();
         let mut values = state.desired.clone();
         values.insert(network, nic)?;
-        self.apply_networks(&mut state, values)
+        // Without its tunnel, a guest still has its gateway.
+        let unconnected = self.apply_networks(&mut state, values)?.remove(&network.uid);
+        unconnected.filter(|_| !network.spec.is_overlay()).map_or(Ok(()), Err)
     }
 
     /// Removes one NIC, even if it is in use, and its network with the last NIC. Succeeds if the NIC does not exist.
@@ -159,14 +187,60 @@ impl HostNet {
         let mut state = self.lock_state();
         let mut values = state.desired.clone();
         values.remove(vm, index);
-        self.apply_networks(&mut state, values)
+        self.apply_networks(&mut state, values).map(drop)
+    }
+
+    /// Programs these directories in place of the previous ones, and reads the filter back. Returns the networks that
+    /// could not be connected to other hosts. `None`: the controllers are of release 0.1, which sends no directories.
+    pub fn set_directories(&self, directories: Option<Directories>) -> Result<BTreeMap<NetworkUid, Error>, Error> {
+        let mut state = self.lock_state();
+        state.expects_directories = self.shared.options.expects_directories && directories.is_some();
+        state.directories = directories.unwrap_or_default();
+        let values = state.desired.clone();
+        let unconnected = self.apply_networks(&mut state, values)?;
+        state.rules.as_ref().map_or(Ok(()), nft::read_back)?;
+        // Other hosts need the key before the first VM starts here. A failure is reported when it has started.
+        if state
+            .directories
+            .values()
+            .any(|known| known.rules.network.spec.link.transport == Transport::EncryptedOverlay)
+        {
+            drop(state.uplinks.wireguard.ensure_key(&self.shared.options.wireguard_key_file));
+        }
+        Ok(unconnected)
+    }
+
+    /// Makes the next change look up the names of hosts again, and compare the entries of tunnels with the kernel's.
+    pub fn distrust_caches(&self) {
+        let names: Vec<String> = self.lock_state().host_addresses.keys().cloned().collect();
+        // A slow DNS server delays no VM, and a host keeps its last address while the server fails.
+        let found: Vec<_> = names.into_iter().filter_map(|name| Some((Some(resolve_host(&name)?), name))).collect();
+        let mut state = self.lock_state();
+        state.host_addresses.extend(found.into_iter().map(|(address, name)| (name, address)));
+        let State { host_addresses, directories, uplinks, .. } = &mut *state;
+        let ends = directories.values().flat_map(|directory| directory.hosts.values());
+        let in_use: BTreeSet<_> = ends.map(|end| &end.address).collect();
+        host_addresses.retain(|name, _| in_use.contains(name));
+        uplinks.forget_entries();
+    }
+
+    /// This host's key for WireGuard; empty until it has an encrypted network.
+    pub fn public_key(&self) -> String {
+        self.lock_state().uplinks.wireguard.public_key.clone()
+    }
+
+    pub(crate) fn set_healthy_endpoints(&self, healthy: HealthyEndpoints) -> Result<(), Error> {
+        let mut state = self.lock_state();
+        state.healthy_endpoints = healthy;
+        let values = state.desired.clone();
+        self.apply_networks(&mut state, values).map(drop)
     }
 
     /// The NICs that have a tap on this host, read from the devices' aliases.
     pub fn scan_nics(&self) -> Result<Vec<HostNic>, Error> {
         let cards = parse_aliases(&links()?, self.shared.options.cluster).into_iter().filter_map(|mark| match mark {
             DeviceAlias::Tap(nic) => Some(nic),
-            DeviceAlias::Bridge(_) => None,
+            DeviceAlias::Bridge(_) | DeviceAlias::Uplink(_) => None,
         });
         Ok(cards.collect())
     }
@@ -180,7 +254,7 @@ impl HostNet {
             let link = links.iter().find(|link| link.index == index)?;
             match alias_of(link, self.shared.options.cluster)? {
                 DeviceAlias::Bridge(network) => Some(network.uid),
-                DeviceAlias::Tap(_) => None,
+                DeviceAlias::Tap(_) | DeviceAlias::Uplink(_) => None,
             }
         };
         let neighbours = met.into_iter().filter_map(|met| {
@@ -204,28 +278,29 @@ impl HostNet {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies the filter before it changes devices, so that no NIC is ever unfiltered. The service is updated last, when
-    /// the gateway exists.
-    fn apply_networks(&self, state: &mut State, values: DesiredNetworks) -> Result<(), Error> {
-        let Options { cluster, blocked: closed, mtu, tap_owner, .. } = &self.shared.options;
-        let (mtu, tap_owner) = (u32::from(*mtu), *tap_owner);
+    /// Applies the filter before it changes devices, so that no NIC is ever unfiltered. The service is updated when the
+    /// gateway exists. Returns the networks that could not be connected to other hosts.
+    fn apply_networks(&self, state: &mut State, local: DesiredNetworks) -> Result<BTreeMap<NetworkUid, Error>, Error> {
+        let options @ Options { cluster, host, blocked: closed, tap_owner, .. } = &self.shared.options;
+        let (values, tap_owner) = (state.with_overlays(&local, host), *tap_owner);
         let mut netlink = Netlink::open().map_err(Error::DevicesUnreadable)?;
         let (links, addresses) = (
             netlink.links().map_err(Error::DevicesUnreadable)?,
             netlink.addresses().map_err(Error::DevicesUnreadable)?,
         );
-        let seen = ObservedLinks { cluster: *cluster, links: &links, addresses: &addresses, mtu, tap_owner };
+        let seen = ObservedLinks { cluster: *cluster, links: &links, addresses: &addresses, tap_owner };
         let steps = plan(&values, seen)?;
-        let rules = build_ruleset(&values, closed);
+        let has_br_netfilter = sysctl::has_br_netfilter();
+        let rules = build_ruleset(&values, has_br_netfilter, closed);
         if values.networks.is_empty() {
             nft::remove(&rules)?;
             state.rules = None;
         } else {
-            // If this fails halfway, the loaded rules are unknown.
-            let before = state.rules.take();
-            nft::update_rules(before.as_ref(), &rules)?;
+            // After a failure, the guard goes on protecting the previous rules.
+            nft::update_rules(state.rules.as_ref(), &rules)?;
             state.rules = Some(rules);
         }
+        state.forwarding.change_to(&values);
         if !values.networks.is_empty() && !state.is_forwarding_enabled {
             if sysctl::enable_ip_forwarding()? {
                 info!("enabled IP forwarding, which guest networks need");
@@ -233,29 +308,71 @@ impl HostNet {
             state.is_forwarding_enabled = true;
         }
         for step in &steps {
-            execute(&mut netlink, step, mtu, tap_owner)?;
+            execute(&mut netlink, step, tap_owner)?;
         }
         for network in values.networks.values() {
             sysctl::harden(&bridge_name(network.number))?;
         }
-        let answered = build_guest_networks(&mut netlink, &values, self.shared.options.mtu)?;
+        let answered = build_guest_networks(&mut netlink, &values)?;
+        let has_policies =
+            |guests: &NetworkGuests| guests.directory.as_ref().is_some_and(|known| !known.rules.policies.is_empty());
+        for guests in answered.values().filter(|guests| has_br_netfilter && has_policies(guests)) {
+            netlink.filter_as_ip(guests.bridge_index).map_err(Error::DevicesUnreadable)?;
+        }
         self.shared.guest_networks.send_if_modified(|held| {
             let has_changed = *held != answered;
             *held = answered;
             has_changed
         });
-        state.desired = values;
-        Ok(())
+        state.desired = local;
+        let resolve = |address: &str| state.host_addresses.get(address).copied().flatten();
+        Ok(state.uplinks.apply(&mut netlink, &values, seen, (options, resolve)))
     }
 }
 
+impl State {
+    /// Adds the directories to the networks of this host's NICs.
+    fn with_overlays(&mut self, local: &DesiredNetworks, host: &Name) -> DesiredNetworks {
+        let mut values = local.clone();
+        for (uid, directory) in &self.directories {
+            for end in directory.hosts.values() {
+                if !self.host_addresses.contains_key(&end.address) {
+                    self.host_addresses.insert(end.address.clone(), resolve_host(&end.address));
+                }
+            }
+            let resolve = |address: &str| self.host_addresses.get(address).copied().flatten();
+            values.add_overlay(Overlay::new(Arc::clone(directory), host.clone(), &self.healthy_endpoints, resolve));
+            if directory.rules.policies.is_empty() {
+                self.without_policies.insert(*uid);
+            } else {
+                self.without_policies.remove(uid);
+            }
+        }
+        self.without_policies.retain(|uid| values.networks.contains_key(uid));
+        let overlays = values.networks.values().filter(|network| network.spec.is_overlay()).map(|network| network.uid);
+        let is_unknown = |uid: &NetworkUid| !self.directories.contains_key(uid) && !self.without_policies.contains(uid);
+        values.unknown = overlays.filter(|uid| self.expects_directories && is_unknown(uid)).collect();
+        values
+    }
+}
+
+/// All hosts choose the same of several addresses: the lowest, and IPv4 before IPv6.
+fn resolve_host(address: &str) -> Option<IpAddr> {
+    let found = (address, 0).to_socket_addrs().inspect_err(|error| {
+        tracing::warn!(address, %error, "cannot look up the address of a host that networks lead to");
+    });
+    found.ok()?.map(|found| found.ip()).min()
+}
+
 /// Each network with its guests and the index of its bridge.
-fn build_guest_networks(netlink: &mut Netlink, values: &DesiredNetworks, mtu: u16) -> Result<Networks, Error> {
+fn build_guest_networks(netlink: &mut Netlink, values: &DesiredNetworks) -> Result<Networks, Error> {
     let mut networks = BTreeMap::new();
     for (&uid, network) in &values.networks {
         let bridge = netlink.link_index(&bridge_name(network.number)).map_err(Error::DevicesUnreadable)?;
         let nics = values.nics.values().filter(|nic| nic.network == uid).cloned().collect();
-        networks.insert(uid, Arc::new(NetworkGuests { bridge_index: bridge, network: network.clone(), nics, mtu }));
+        let directory = values.overlays.get(&uid).map(|overlay| Arc::clone(&overlay.directory));
+        networks
+            .insert(uid, Arc::new(NetworkGuests { bridge_index: bridge, network: network.clone(), nics, directory }));
     }
     Ok(Arc::new(networks))
 }
@@ -269,7 +386,7 @@ fn parse_aliases(links: &[Link], cluster: ClusterId) -> Vec<DeviceAlias> {
     links.iter().filter_map(|link| alias_of(link, cluster)).collect()
 }
 
-fn execute(netlink: &mut Netlink, step: &Step, mtu: u32, tap_owner: Option<u32>) -> Result<(), Error> {
+fn execute(netlink: &mut Netlink, step: &Step, tap_owner: Option<u32>) -> Result<(), Error> {
     let (name, operation, kernel_feature) = match step {
         Step::AddBridge { name, .. } => (name, "creating the bridge", "module bridge"),
         Step::AddTap { name, .. } => (name, "creating the tap", "module tun with /dev/net/tun"),
@@ -284,19 +401,19 @@ fn execute(netlink: &mut Netlink, step: &Step, mtu: u32, tap_owner: Option<u32>)
     };
     let failed = |source| Error::DeviceFailed { name: name.clone(), operation, kernel_feature, source };
     match step {
-        Step::AddBridge { name, mac } => netlink.add_bridge(name, *mac, mtu).map_err(failed),
-        Step::AddTap { name, alias, bridge, is_multiqueue } => {
-            add_tap(netlink, name, alias, bridge, *is_multiqueue, mtu, tap_owner).map_err(failed)
+        Step::AddBridge { name, mac, mtu } => netlink.add_bridge(name, *mac, *mtu).map_err(failed),
+        Step::AddTap { name, alias, bridge, is_multiqueue, mtu } => {
+            add_tap(netlink, name, alias, bridge, *is_multiqueue, *mtu, tap_owner).map_err(failed)
         }
         Step::SetAlias { name, alias } => {
             netlink.link_index(name).and_then(|index| netlink.set_alias(index, alias)).map_err(failed)
         }
-        Step::SetMacAndMtu { name, mac } => {
-            netlink.link_index(name).and_then(|index| netlink.set_mac_and_mtu(index, *mac, mtu)).map_err(failed)
+        Step::SetMacAndMtu { name, mac, mtu } => {
+            netlink.link_index(name).and_then(|index| netlink.set_mac_and_mtu(index, *mac, *mtu)).map_err(failed)
         }
-        Step::SetBridge { name, bridge } => {
+        Step::SetBridge { name, bridge, mtu } => {
             let port = netlink.link_index(name).map_err(failed)?;
-            netlink.link_index(bridge).and_then(|bridge| netlink.set_bridge(port, bridge, mtu)).map_err(failed)
+            netlink.link_index(bridge).and_then(|bridge| netlink.set_bridge(port, bridge, *mtu)).map_err(failed)
         }
         Step::AddAddress { name, address, prefix } => netlink
             .link_index(name)

@@ -7,7 +7,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use berth_model::network::{DnsConfig, HostNetwork, HostNic, MacAddress, NetworkSpec, NicAddress};
+use berth_model::network::{
+    Addressing, DnsConfig, HostNetwork, HostNic, Link, MacAddress, NetworkSpec, NicAddress, Provider, Transport,
+};
 use berth_model::vm::GuestDns;
 use berth_model::{ClusterId, VmUid};
 
@@ -17,11 +19,18 @@ const MAX_DEVICE_NAME_BYTES: usize = 15;
 pub(crate) const BRIDGE_PREFIX: &str = "berth";
 /// Prefix of tap names. The filter drops all traffic of a port with this prefix that it has no rule for.
 pub(crate) const TAP_PREFIX: &str = "bt-";
+/// Prefixes of the tunnel and the VLAN device of a network; its number follows.
+pub(crate) const TUNNEL_PREFIX: &str = "bx-";
+pub(crate) const VLAN_PREFIX: &str = "bv-";
 /// First word of Berth's aliases.
 const ALIAS_PREFIX: &str = "berth";
 
 pub fn bridge_name(number: u32) -> String {
     format!("{BRIDGE_PREFIX}{number}")
+}
+
+pub(crate) fn tunnel_name(number: u32) -> String {
+    format!("{TUNNEL_PREFIX}{number}")
 }
 
 /// The tap of a VM's NIC: the end of the VM's UID, and the index of the NIC.
@@ -45,10 +54,12 @@ pub fn gateway_mac(number: u32) -> MacAddress {
 /// The content of a device's alias.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum DeviceAlias {
-    /// The device is the bridge of this network. The network's DNS settings are not stored.
+    /// The device is the bridge of this network. Its DNS settings and its range of addresses are not stored.
     Bridge(HostNetwork),
     /// The device is the tap of this NIC. The guest's DNS settings are not stored.
     Tap(HostNic),
+    /// The device leads to other hosts, and was created with these settings.
+    Uplink(String),
 }
 
 /// The alias was not written by Berth for this cluster.
@@ -59,9 +70,10 @@ impl DeviceAlias {
     /// The text of the alias.
     pub(crate) fn text(&self, cluster: ClusterId) -> String {
         match self {
-            Self::Bridge(HostNetwork { uid, number, project, spec: NetworkSpec { v4, v6, dns: _ } }) => {
-                format!("{ALIAS_PREFIX} {cluster} network {uid} {number} {project} {v4} {v6}")
+            Self::Bridge(HostNetwork { uid, number, project, spec: NetworkSpec { v4, v6, dns: _, link } }) => {
+                format!("{ALIAS_PREFIX} {cluster} network {uid} {number} {project} {v4} {v6}{}", link_words(link))
             }
+            Self::Uplink(settings) => format!("{ALIAS_PREFIX} {cluster} uplink {settings}"),
             Self::Tap(HostNic { vm, index, network, address, hostname, dns: _, queues }) => {
                 let NicAddress { mac, v4, v6 } = address;
                 format!("{ALIAS_PREFIX} {cluster} nic {vm} {index} {network} {mac} {v4} {v6} {queues} {hostname}")
@@ -84,6 +96,7 @@ impl DeviceAlias {
                     v4: parse_next_word(&mut words)?,
                     v6: parse_next_word(&mut words)?,
                     dns: DnsConfig::default(),
+                    link: parse_link(&mut words)?,
                 },
             }),
             Some("nic") => Self::Tap(HostNic {
@@ -99,10 +112,51 @@ impl DeviceAlias {
                 hostname: parse_next_word(&mut words)?,
                 dns: GuestDns::default(),
             }),
+            Some("uplink") => Self::Uplink(words.by_ref().collect::<Vec<_>>().join(" ")),
             Some(_) | None => return Err(ForeignAlias),
         };
         if words.next().is_some() { Err(ForeignAlias) } else { Ok(mark) }
     }
+}
+
+/// Nothing for the link of release 0.1, which must be able to read the alias.
+fn link_words(link: &Link) -> String {
+    let Link { mtu, transport } = link;
+    match transport {
+        _ if *link == Link::default() => String::new(),
+        Transport::Overlay => format!(" {mtu} plain"),
+        Transport::EncryptedOverlay => format!(" {mtu} wg"),
+        Transport::Provider(Provider { interface, vlan, addressing }) => {
+            let addressing = match addressing {
+                Addressing::Range { gateway, .. } => gateway.to_string(),
+                Addressing::Dhcp => "dhcp".into(),
+                Addressing::None => "none".into(),
+            };
+            format!(" {mtu} on {interface} {} {addressing}", vlan.unwrap_or_default())
+        }
+    }
+}
+
+fn parse_link<'a>(words: &mut impl Iterator<Item = &'a str>) -> Result<Link, ForeignAlias> {
+    let Some(mtu) = words.next() else { return Ok(Link::default()) };
+    let transport = match words.next() {
+        Some("plain") => Transport::Overlay,
+        Some("wg") => Transport::EncryptedOverlay,
+        Some("on") => Transport::Provider(Provider {
+            interface: parse_next_word(words)?,
+            vlan: Some(parse_next_word(words)?).filter(|vlan| *vlan != 0),
+            addressing: match words.next() {
+                Some("dhcp") => Addressing::Dhcp,
+                Some("none") => Addressing::None,
+                gateway => {
+                    let gateway = parse_next_word(&mut gateway.into_iter())?;
+                    Addressing::Range { first: gateway, last: gateway, gateway }
+                }
+            },
+        }),
+        _ => return Err(ForeignAlias),
+    };
+    Ok(Link { mtu: mtu.parse().map_err(|_| ForeignAlias)?, transport })
 }
 
 fn parse_next_word<'a, T: FromStr>(words: &mut impl Iterator<Item = &'a str>) -> Result<T, ForeignAlias> {
@@ -114,6 +168,7 @@ impl fmt::Display for DeviceAlias {
         match self {
             Self::Bridge(network) => write!(f, "network {} of project {}", network.uid, network.project),
             Self::Tap(nic) => write!(f, "NIC {} of VM {}", nic.index, nic.vm),
+            Self::Uplink(settings) => f.write_str(settings),
         }
     }
 }
@@ -150,7 +205,13 @@ mod tests {
         nic.address.v4 = "255.255.255.255".parse().unwrap();
         nic.address.v6 = "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff".parse().unwrap();
         let cluster = long.parse().unwrap();
-        for mark in [DeviceAlias::Bridge(network), DeviceAlias::Tap(nic)] {
+        network.spec.link = Link { mtu: 9000, transport: Transport::Overlay };
+        let (mut outside, gateway) = (network.clone(), nic.address.v4);
+        let (interface, addressing) =
+            ("i".repeat(15).parse().unwrap(), Addressing::Range { first: gateway, last: gateway, gateway });
+        outside.spec.link.transport = Transport::Provider(Provider { interface, vlan: Some(4094), addressing });
+        outside.spec.v6 = NetworkSpec::NO_V6;
+        for mark in [DeviceAlias::Bridge(network), DeviceAlias::Bridge(outside), DeviceAlias::Tap(nic)] {
             assert!(mark.text(cluster).len() < 256, "{}", mark.text(cluster));
             assert_eq!(DeviceAlias::parse(&mark.text(cluster), cluster), Ok(mark));
         }

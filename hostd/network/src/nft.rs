@@ -1,9 +1,7 @@
 //! Runs `nft`, which loads a complete ruleset in one transaction of the kernel.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
-
 use crate::Error;
+use crate::program::run_with_input;
 use crate::tables::Ruleset;
 
 /// Maximum length of an error message of `nft` that is passed on.
@@ -28,6 +26,11 @@ pub(crate) fn ensure_loaded(rules: &Ruleset) -> Result<bool, Error> {
     run(LOAD_ARGS, &rules.full_load_script()).map(|()| true)
 }
 
+/// Fails unless the kernel has exactly these rules.
+pub(crate) fn read_back(rules: &Ruleset) -> Result<(), Error> {
+    run(CHECK_ARGS, &rules.check_script())
+}
+
 /// Removes the rules. If `nft` or the kernel's support for it is missing, there are none.
 pub(crate) fn remove(rules: &Ruleset) -> Result<(), Error> {
     match run(LOAD_ARGS, &rules.removal_script()) {
@@ -37,19 +40,7 @@ pub(crate) fn remove(rules: &Ruleset) -> Result<(), Error> {
 }
 
 fn run(how: &[&str], text: &str) -> Result<(), Error> {
-    let mut nft = Command::new("nft")
-        .args(how)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(Error::NftMissing)?;
-    // `nft` reads all input before it writes anything, so neither side blocks. If it exits early, its error message says
-    // why.
-    if let Some(mut input) = nft.stdin.take() {
-        _ = input.write_all(text.as_bytes());
-    }
-    let output = nft.wait_with_output().map_err(Error::NftMissing)?;
+    let output = run_with_input("nft", how, text).map_err(Error::NftMissing)?;
     if output.status.success() {
         return Ok(());
     }

@@ -20,15 +20,15 @@ pub(crate) const GATEWAY_LINK_LOCAL: std::net::Ipv6Addr = std::net::Ipv6Addr::ne
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
     /// The network has its first NIC on this host.
-    AddBridge { name: String, mac: MacAddress },
+    AddBridge { name: String, mac: MacAddress, mtu: u32 },
     /// The NIC has no tap. The new tap gets its alias and bridge before it becomes persistent.
-    AddTap { name: String, alias: String, bridge: String, is_multiqueue: bool },
+    AddTap { name: String, alias: String, bridge: String, is_multiqueue: bool, mtu: u32 },
     /// The alias is missing or outdated.
     SetAlias { name: String, alias: String },
     /// The bridge has the wrong hardware address or MTU.
-    SetMacAndMtu { name: String, mac: MacAddress },
+    SetMacAndMtu { name: String, mac: MacAddress, mtu: u32 },
     /// The tap is not a port of its bridge, because its network changed or another program removed it.
-    SetBridge { name: String, bridge: String },
+    SetBridge { name: String, bridge: String, mtu: u32 },
     /// The gateway lacks an address.
     AddAddress { name: String, address: IpAddr, prefix: u8 },
     /// The gateway has an address that it should not have.
@@ -45,8 +45,6 @@ pub(crate) struct ObservedLinks<'a> {
     pub(crate) cluster: ClusterId,
     pub(crate) links: &'a [Link],
     pub(crate) addresses: &'a [LinkAddress],
-    /// MTU of the guests' NICs.
-    pub(crate) mtu: u32,
     /// The user who may open taps without privileges.
     pub(crate) tap_owner: Option<u32>,
 }
@@ -60,7 +58,7 @@ pub(crate) fn plan(values: &DesiredNetworks, seen: ObservedLinks<'_>) -> Result<
     for nic in values.nics.values() {
         // `DesiredNetworks` contains the network of each NIC.
         if let Some(network) = values.networks.get(&nic.network) {
-            plan_tap(nic, &bridge_name(network.number), seen, &mut steps)?;
+            plan_tap(nic, network, seen, &mut steps)?;
         }
     }
     let is_needed = |link: &Link| match alias_of(link, seen.cluster) {
@@ -70,6 +68,7 @@ pub(crate) fn plan(values: &DesiredNetworks, seen: ObservedLinks<'_>) -> Result<
         Some(DeviceAlias::Bridge(network)) => {
             values.networks.get(&network.uid).is_some_and(|held| held.number == network.number)
         }
+        Some(DeviceAlias::Uplink(_)) => true,
         None => {
             !is_unfinished_bridge(link)
                 || values.networks.values().any(|network| bridge_name(network.number) == link.name)
@@ -95,19 +94,19 @@ fn is_unfinished_bridge(link: &Link) -> bool {
 
 fn plan_bridge(network: &HostNetwork, seen: ObservedLinks<'_>, steps: &mut Vec<Step>) -> Result<(), Error> {
     let HostNetwork { uid: _, number, project: _, spec } = network;
-    let (name, mac) = (bridge_name(*number), gateway_mac(*number));
+    let (name, mac, mtu) = (bridge_name(*number), gateway_mac(*number), spec.link.mtu.into());
     let alias = DeviceAlias::Bridge(network.clone()).text(seen.cluster);
     let link = seen.links.iter().find(|link| link.name == name);
     match link {
-        None => steps.push(Step::AddBridge { name: name.clone(), mac }),
+        None => steps.push(Step::AddBridge { name: name.clone(), mac, mtu }),
         Some(link) => {
             let is_ours =
                 matches!(alias_of(link, seen.cluster), Some(DeviceAlias::Bridge(_))) || is_unfinished_bridge(link);
             if !is_ours || link.kind != LinkKind::Bridge {
                 return Err(foreign_device_error(link));
             }
-            if link.mac != Some(mac) || link.mtu != seen.mtu {
-                steps.push(Step::SetMacAndMtu { name: name.clone(), mac });
+            if link.mac != Some(mac) || link.mtu != mtu {
+                steps.push(Step::SetMacAndMtu { name: name.clone(), mac, mtu });
             }
         }
     }
@@ -118,11 +117,12 @@ fn plan_bridge(network: &HostNetwork, seen: ObservedLinks<'_>, steps: &mut Vec<S
     if !link.is_some_and(|link| link.is_up) {
         steps.push(Step::BringUp { name: name.clone() });
     }
-    let wanted: [(IpAddr, u8); 3] = [
+    let gateway: [(IpAddr, u8); 3] = [
         (spec.gateway_v4().into(), spec.v4.prefix_len()),
         (spec.gateway_v6().into(), spec.v6.prefix_len()),
         (GATEWAY_LINK_LOCAL.into(), 64),
     ];
+    let wanted = if spec.is_overlay() { &gateway[..] } else { &[] };
     let held: Vec<(IpAddr, u8)> = seen
         .addresses
         .iter()
@@ -138,11 +138,11 @@ fn plan_bridge(network: &HostNetwork, seen: ObservedLinks<'_>, steps: &mut Vec<S
     Ok(())
 }
 
-fn plan_tap(nic: &HostNic, bridge: &str, seen: ObservedLinks<'_>, steps: &mut Vec<Step>) -> Result<(), Error> {
-    let name = tap_name(nic.vm, nic.index);
+fn plan_tap(nic: &HostNic, network: &HostNetwork, seen: ObservedLinks<'_>, steps: &mut Vec<Step>) -> Result<(), Error> {
+    let (name, bridge, mtu) = (tap_name(nic.vm, nic.index), bridge_name(network.number), network.spec.link.mtu.into());
     let alias = DeviceAlias::Tap(nic.clone()).text(seen.cluster);
     let is_multiqueue = nic.queues > 1;
-    let add = Step::AddTap { name: name.clone(), alias: alias.clone(), bridge: bridge.to_owned(), is_multiqueue };
+    let add = Step::AddTap { name: name.clone(), alias: alias.clone(), bridge: bridge.clone(), is_multiqueue, mtu };
     let Some(link) = seen.links.iter().find(|link| link.name == name) else {
         steps.push(add);
         return Ok(());
@@ -161,8 +161,8 @@ fn plan_tap(nic: &HostNic, bridge: &str, seen: ObservedLinks<'_>, steps: &mut Ve
         steps.push(Step::SetAlias { name: name.clone(), alias });
     }
     let held = seen.links.iter().find(|other| Some(other.index) == link.bridge_index);
-    if held.is_none_or(|held| held.name != bridge) || link.mtu != seen.mtu {
-        steps.push(Step::SetBridge { name: name.clone(), bridge: bridge.to_owned() });
+    if held.is_none_or(|held| held.name != bridge) || link.mtu != mtu {
+        steps.push(Step::SetBridge { name: name.clone(), bridge, mtu });
     }
     if !link.is_up {
         steps.push(Step::BringUp { name });
@@ -171,7 +171,7 @@ fn plan_tap(nic: &HostNic, bridge: &str, seen: ObservedLinks<'_>, steps: &mut Ve
 }
 
 /// The error for a device that does not belong to Berth.
-fn foreign_device_error(link: &Link) -> Error {
+pub(crate) fn foreign_device_error(link: &Link) -> Error {
     let owner = match link.alias.as_deref() {
         Some(alias) => format!("another device, with the alias {alias:?}; rename or remove that device"),
         None => "another device; rename or remove that device".to_owned(),
@@ -197,7 +197,7 @@ mod tests {
     impl SimulatedLinks {
         fn plan(&self, values: &DesiredNetworks) -> Result<Vec<Step>, Error> {
             let Self { links, addresses, last_index: _ } = self;
-            plan(values, ObservedLinks { cluster: cluster(), links, addresses, mtu: 1500, tap_owner: None })
+            plan(values, ObservedLinks { cluster: cluster(), links, addresses, tap_owner: None })
         }
 
         fn link(&mut self, name: &str) -> &mut Link {
@@ -223,15 +223,15 @@ mod tests {
 
         fn apply_step(&mut self, step: &Step) {
             match step {
-                Step::AddBridge { name, mac } => self.add(name, LinkKind::Bridge).mac = Some(*mac),
-                Step::AddTap { name, alias, bridge, is_multiqueue } => {
+                Step::AddBridge { name, mac, .. } => self.add(name, LinkKind::Bridge).mac = Some(*mac),
+                Step::AddTap { name, alias, bridge, is_multiqueue, .. } => {
                     let bridge = self.link(bridge).index;
                     let link = self.add(name, LinkKind::Tap { is_multiqueue: *is_multiqueue, owner: None });
                     (link.alias, link.bridge_index, link.is_up) = (Some(alias.clone()), Some(bridge), true);
                 }
                 Step::SetAlias { name, alias } => self.link(name).alias = Some(alias.clone()),
-                Step::SetMacAndMtu { name, mac } => self.link(name).mac = Some(*mac),
-                Step::SetBridge { name, bridge } => self.link(name).bridge_index = Some(self.link(bridge).index),
+                Step::SetMacAndMtu { name, mac, .. } => self.link(name).mac = Some(*mac),
+                Step::SetBridge { name, bridge, .. } => self.link(name).bridge_index = Some(self.link(bridge).index),
                 Step::BringUp { name } => self.link(name).is_up = true,
                 Step::AddAddress { name, address, prefix } => {
                     let address = LinkAddress { link: self.link(name).index, address: *address, prefix: *prefix };

@@ -27,7 +27,7 @@ pub(crate) fn advertisement(guests: &NetworkGuests) -> ([u8; 4], Vec<u8>) {
         rest.resize(rest.len().next_multiple_of(8), 0);
     };
     option(1, &crate::names::gateway_mac(guests.network.number).0);
-    option(5, &[&[0, 0], &u32::from(guests.mtu).to_be_bytes()[..]].concat());
+    option(5, &[&[0, 0], &u32::from(spec.link.mtu).to_be_bytes()[..]].concat());
     let prefix = [
         &[spec.v6.prefix_len(), ON_LINK][..],
         &INFINITE_LIFETIME,

@@ -18,17 +18,20 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
+use crate::announce::Announcer;
 use crate::dns::{DnsAction, PrivateNames, decide_action};
 use crate::filter_guard::FilterGuard;
+use crate::findings::Findings;
 use crate::frames::{self, GUEST_REQUEST_FILTER, GuestRequest};
 use crate::guests::{NetworkGuests, parse_domain};
 use crate::host::Options;
 use crate::names::{bridge_name, gateway_mac};
 use crate::plan::GATEWAY_LINK_LOCAL;
 use crate::upstream::{self, UpstreamServers};
-use crate::{dhcp, dhcp6, router};
+use crate::{dhcp, dhcp6, health, router};
 
 /// Delay before the sockets of a network are opened again after an error.
 const SOCKET_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -65,14 +68,15 @@ impl Problems {
     }
 }
 
-/// Answers DHCP, router solicitations and DNS in the networks of a [`HostNet`](crate::HostNet), and protects the packet
-/// filter.
+/// Answers DHCP, router solicitations and DNS in the networks of a [`HostNet`](crate::HostNet), announces its outside
+/// addresses, checks the endpoints of its load balancers, and protects the packet filter.
 #[derive(Debug)]
 pub struct Service {
     options: Arc<Options>,
     networks: watch::Receiver<Networks>,
     problems: Problems,
     filter_guard: FilterGuard,
+    findings: watch::Sender<Findings>,
 }
 
 impl Service {
@@ -82,13 +86,34 @@ impl Service {
         complaints: Problems,
         guard: FilterGuard,
     ) -> Self {
-        Self { options: Arc::new(options), networks, problems: complaints, filter_guard: guard }
+        Self {
+            options: Arc::new(options),
+            networks,
+            problems: complaints,
+            filter_guard: guard,
+            findings: watch::Sender::default(),
+        }
+    }
+
+    pub fn findings(&self) -> watch::Receiver<Findings> {
+        self.findings.subscribe()
     }
 
     /// Runs until `stop` is cancelled. If the sockets of a network cannot be opened, the error is reported and the network
     /// is tried again; other networks are not affected.
     pub async fn run(mut self, stop: CancellationToken) {
-        let guarding = tokio::spawn(self.filter_guard.clone().run());
+        let (host, networks, findings) = (&self.options.host, &self.networks, &self.findings);
+        let _tasks = [
+            tokio::spawn(self.filter_guard.clone().run()),
+            tokio::spawn(Announcer::run(host.clone(), networks.clone(), findings.clone())),
+            tokio::spawn(health::check_endpoints(
+                self.filter_guard.0.clone(),
+                host.clone(),
+                networks.clone(),
+                findings.clone(),
+            )),
+        ]
+        .map(AbortOnDropHandle::new);
         let mut running: BTreeMap<NetworkUid, (Arc<NetworkGuests>, JoinHandle<()>)> = BTreeMap::new();
         loop {
             let wanted = Arc::clone(&self.networks.borrow_and_update());
@@ -100,7 +125,7 @@ impl Service {
                 }
                 goes_on
             });
-            for (&uid, guests) in wanted.iter() {
+            for (&uid, guests) in wanted.iter().filter(|(_, guests)| guests.network.spec.assigns_addresses()) {
                 running.entry(uid).or_insert_with(|| (Arc::clone(guests), tokio::spawn(self.new_responder(uid).run())));
             }
             tokio::select! {
@@ -109,7 +134,6 @@ impl Service {
                 () = sleep(SOCKET_RETRY_DELAY) => {}
             }
         }
-        guarding.abort();
         for (_, task) in running.values() {
             task.abort();
         }
@@ -169,6 +193,10 @@ impl NetworkResponder {
         // A `UdpSocket` works for any socket that uses `recv` and `send`.
         let frames = UdpSocket::from_std(std::net::UdpSocket::from(frames))?;
         let spec = &guests.network.spec;
+        if !spec.is_overlay() {
+            self.problems.set(self.uid, None);
+            return self.answer_frames(frames).await;
+        }
         let (v4, v6): (IpAddr, IpAddr) = (spec.gateway_v4().into(), spec.gateway_v6().into());
         let name = bridge_name(guests.network.number);
         let (datagrams_v4, datagrams_v6) =
@@ -194,7 +222,7 @@ impl NetworkResponder {
         loop {
             let answer = tokio::select! {
                 _ = advertise.tick() => {
-                    self.guests().map(|guests| advertisement(&guests, MacAddress([0x33, 0x33, 0, 0, 0, 1])))
+                    self.guests().filter(|guests| guests.network.spec.is_overlay()).map(|guests| advertisement(&guests, MacAddress([0x33, 0x33, 0, 0, 0, 1])))
                 }
                 read = socket.recv(&mut frame) => {
                     let read = read?;
@@ -299,6 +327,8 @@ pub fn answer_frame(guests: &NetworkGuests, frame: &[u8]) -> Option<Vec<u8>> {
                 dhcp::respond(guests, mac, message)?;
             Some(frames::build_dhcp_frame((gateway, guests.network.spec.gateway_v4()), (mac, address), &message))
         }
+        // The router outside is in charge of IPv6.
+        _ if !guests.network.spec.is_overlay() => None,
         GuestRequest::Dhcp6(from, message) => {
             let message = dhcp6::respond(guests, mac, message)?;
             Some(frames::build_dhcp6_frame((gateway, GATEWAY_LINK_LOCAL), (mac, from), &message))

@@ -43,6 +43,11 @@ pub(crate) fn harden(bridge: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// Whether the module br_netfilter is loaded.
+pub(crate) fn has_br_netfilter() -> bool {
+    Path::new(SYSCTL_DIR).join("bridge").exists()
+}
+
 /// Writes a setting unless it has the value already. Returns whether it was written.
 fn set(path: PathBuf, value: &'static str) -> Result<bool, Error> {
     if has_value(&path, value) {

@@ -82,6 +82,34 @@ fn table_removal_script(family: &str) -> String {
 }
 
 impl Table {
+    pub(crate) const fn new(family: &'static str) -> Self {
+        Self { family, sets: BTreeMap::new(), chains: BTreeMap::new() }
+    }
+
+    pub(crate) fn add_set(&mut self, name: &str, type_and_options: &str, elements: impl IntoIterator<Item = String>) {
+        let (type_and_options, elements) = (type_and_options.to_owned(), elements.into_iter().collect());
+        self.sets.insert(name.to_owned(), Set { is_map: false, type_and_options, elements });
+    }
+
+    /// Adds an empty map from the names of devices to verdicts.
+    pub(crate) fn add_verdict_map(&mut self, name: &str) {
+        let type_and_options = "type ifname : verdict;".to_owned();
+        self.sets.insert(name.to_owned(), Set { is_map: true, type_and_options, elements: BTreeSet::new() });
+    }
+
+    pub(crate) fn add_element(&mut self, set: &str, element: String) {
+        self.sets.get_mut(set).expect("the set was added before").elements.insert(element);
+    }
+
+    pub(crate) fn add_chain(
+        &mut self,
+        name: &str,
+        hook: Option<&'static str>,
+        rules: impl IntoIterator<Item = impl Into<String>>,
+    ) {
+        self.chains.insert(name.to_owned(), Chain { hook, rules: rules.into_iter().map(Into::into).collect() });
+    }
+
     fn full_load_script(&self, seal: &str) -> String {
         let Self { family, sets, chains } = self;
         let mut text = format!("{}table {family} berth {{\n  chain {seal} {{\n  }}\n", table_removal_script(family));
@@ -152,8 +180,10 @@ impl Table {
                 _ = writeln!(text, "add element {family} berth {name} {{ {} }}", join_elements(&new));
             }
         }
-        for name in self.chains.keys().filter(|name| !after.chains.contains_key(*name)) {
-            _ = writeln!(text, "flush chain {family} berth {name}\ndelete chain {family} berth {name}");
+        for action in ["flush", "delete"] {
+            for name in self.chains.keys().filter(|name| !after.chains.contains_key(*name)) {
+                _ = writeln!(text, "{action} chain {family} berth {name}");
+            }
         }
         for name in self.sets.keys().filter(|name| !after.sets.contains_key(*name)) {
             _ = writeln!(text, "delete set {family} berth {name}");

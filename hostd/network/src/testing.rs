@@ -22,6 +22,7 @@ pub(crate) fn network(number: u32) -> HostNetwork {
             v4: ipnet::Ipv4Net::new(Ipv4Addr::new(10, byte, 0, 0), 16).unwrap(),
             v6: ipnet::Ipv6Net::new(Ipv6Addr::new(0xfd00, 0, 0, u16::from(byte), 0, 0, 0, 0), 64).unwrap(),
             dns: DnsConfig::default(),
+            link: berth_model::network::Link::default(),
         },
     }
 }
@@ -36,7 +37,7 @@ pub(crate) fn nic(number: u32, index: u32) -> HostNic {
         address: NicAddress {
             mac: MacAddress([0x52, 0x54, 0, 0, byte, place]),
             v4: Ipv4Addr::new(10, byte, 1, place),
-            v6: Ipv6Addr::new(0xfd00, 0, 0, u16::from(byte), 0, 0, 1, u16::from(place)),
+            v6: Ipv6Addr::new(0xfd00, 0, 0, u16::from(byte), 0, 0, 0, 0x100 + u16::from(place)),
         },
         hostname: format!("guest-{number}-{index}").parse().unwrap(),
         dns: berth_model::vm::GuestDns::default(),
@@ -47,5 +48,5 @@ pub(crate) fn nic(number: u32, index: u32) -> HostNic {
 /// A network with this number of guests.
 pub(crate) fn guests(number: u32, count: u32) -> NetworkGuests {
     let nics = (0..count).map(|index| nic(number, index)).collect();
-    NetworkGuests { bridge_index: 1, network: network(number), nics, mtu: 1500 }
+    NetworkGuests { bridge_index: 1, network: network(number), nics, directory: None }
 }

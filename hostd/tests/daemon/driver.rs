@@ -202,6 +202,7 @@ impl Daemon {
             credentials,
             rng_seed: 1,
             metrics: DaemonMetrics::default(),
+            directories: berth_hostd::directories::DirectorySync::default(),
         };
         let (driver, handle) = Driver::new(parts);
         let stop = CancellationToken::new();

@@ -65,13 +65,25 @@ pub struct Inventory {
     pub accelerator: AcceleratorReport,
     /// Optional features for guests.
     pub guests: GuestSupport,
-    /// Versions of the software that runs VMs, for people: `libvirt 11.3.0`, `QEMU 10.0.2`, `Linux 6.18.0`.
+    /// Versions of the software that runs VMs: `libvirt 11.3.0`, `QEMU 10.0.2`, `Linux 6.18.0`, `berth-hostd 0.2.0`.
     pub versions: Vec<String>,
     /// Only in the lab: other hosts on the same machine use the same threads.
     pub overlap: bool,
 }
 
 impl Inventory {
+    const DAEMON_PREFIX: &str = "berth-hostd ";
+
+    /// The entry of `versions` for the daemon.
+    pub fn daemon_version(version: &str) -> String {
+        format!("{}{version}", Self::DAEMON_PREFIX)
+    }
+
+    /// Whether the host connects networks to other hosts. Release 0.1 does not, and does not list its own version.
+    pub fn supports_tunnels(&self) -> bool {
+        self.versions.iter().any(|version| version.starts_with(Self::DAEMON_PREFIX))
+    }
+
     pub fn device(&self, address: PciAddress) -> Option<&PciDevice> {
         self.devices.binary_search_by_key(&address, |device| device.address).ok().map(|at| &self.devices[at])
     }

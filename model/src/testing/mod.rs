@@ -154,6 +154,7 @@ pub fn host_network(number: u8) -> HostNetwork {
                 .expect("a subnet of a small number"),
             v6: format!("fd00:0:0:{number:x}::/64").parse().expect("a subnet of a small number"),
             dns: DnsConfig::default(),
+            link: crate::network::Link::default(),
         },
     }
 }

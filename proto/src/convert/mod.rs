@@ -9,6 +9,7 @@ mod condition;
 mod credential;
 mod desired;
 mod device;
+mod directory;
 mod enums;
 mod guest;
 mod handshake;
@@ -22,6 +23,7 @@ mod inventory;
 mod job;
 mod meta;
 mod network;
+mod network_object;
 mod nic;
 mod observed;
 mod orphan;
@@ -46,13 +48,15 @@ use std::str::FromStr;
 
 pub use account::{account_to_wire, built_in_role_to_wire, grant_to_wire, role_to_wire};
 pub use credential::{authority_to_wire, identity_from_wire, identity_to_wire, token_to_wire};
+pub use directory::{decode_directory_change, encode_directory_change};
 pub use enums::{performance_from_wire, run_strategy_from_wire, taint_effect_from_wire};
 pub use guest::guest_overrides_from_wire;
 pub use host::host_to_wire;
 pub use host_use::host_use;
 pub use image::image_to_wire;
 pub use job::job_to_wire;
-pub use network::network_to_wire;
+pub use network::{network_to_wire, transport_from_wire};
+pub use network_object::network_object_kind_from_wire;
 pub use project::project_to_wire;
 pub use secret::secret_to_wire;
 pub use vm::{partial_vm_to_wire, vm_status_to_wire, vm_to_wire};
@@ -93,6 +97,24 @@ where
     T::Err: fmt::Display,
 {
     text.parse().map_err(|problem: T::Err| ConvertError::new(field, problem))
+}
+
+/// Parses a text field that may be empty.
+pub fn parse_optional<T>(text: &str, field: &str) -> Result<Option<T>, ConvertError>
+where
+    T: FromStr,
+    T::Err: fmt::Display,
+{
+    (!text.is_empty()).then(|| parse_field(text, field)).transpose()
+}
+
+/// The text field for a value that may be missing.
+pub fn text_or_empty(value: Option<impl fmt::Display>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+fn each_to_text(items: &[impl fmt::Display]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
 }
 
 /// Parses each element of a repeated text field.

@@ -19,6 +19,7 @@ use prost::Message;
 
 use crate::{ConvertError, v1};
 
+mod directory;
 mod host_storage;
 mod strategies;
 
@@ -157,6 +158,7 @@ fn reflection_lists_every_service() {
             "CertificateService",
             "ClusterService",
             "CredentialService",
+            "DirectoryService",
             "HistoryService",
             "HostAccessService",
             "HostService",
@@ -167,6 +169,7 @@ fn reflection_lists_every_service() {
             "ImageService",
             "InstanceTypeService",
             "JobService",
+            "NetworkObjectService",
             "NetworkService",
             "PeerService",
             "PlacementService",

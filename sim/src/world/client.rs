@@ -624,6 +624,8 @@ fn random_raw_command(rng: &mut Rng, view: &Cluster, known: u64) -> Operation {
                 v4: "127.0.0.0/8".parse().ok(),
                 v6: None,
                 dns: DnsConfig::default(),
+                mtu: None,
+                transport: berth_model::network::Transport::Overlay,
             }),
         },
         // The network has too few addresses for six NICs, and the MAC address of an existing NIC is rejected.

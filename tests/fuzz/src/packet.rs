@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use berth_hostnet::dns::{self, PrivateNames};
-use berth_hostnet::{NetworkGuests, answer_frame};
+use berth_hostnet::{NetworkGuests, answer_frame, parse_neighbour_frame};
 use berth_model::network::{HostNic, MacAddress, NicAddress};
 use berth_model::testing::{host_network, name, vm_uid};
 use berth_model::vm::GuestDns;
@@ -19,12 +19,12 @@ static GUESTS: LazyLock<NetworkGuests> = LazyLock::new(|| {
     };
     let dns = GuestDns::default();
     let nic = HostNic { vm: vm_uid(1), index: 0, network: network.uid, address, hostname: name("web"), dns, queues: 1 };
-    NetworkGuests { bridge_index: 1, network, nics: vec![nic], mtu: 1500 }
+    NetworkGuests { bridge_index: 1, network, nics: vec![nic], directory: None }
 });
 
 pub(crate) fn take(bytes: &[u8]) {
     match bytes.split_first() {
-        Some((0, frame)) => _ = answer_frame(&GUESTS, frame),
+        Some((0, frame)) => _ = (answer_frame(&GUESTS, frame), parse_neighbour_frame(frame)),
         Some((_, question)) => _ = dns::decide_action(&GUESTS, &PrivateNames::default(), question),
         None => {}
     }

@@ -122,6 +122,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "berth-frame",
             "berth-host",
+            "berth-hostnet",
             "berth-lab",
             "berth-model",
             "berth-pki",

@@ -239,7 +239,9 @@ pub(super) async fn apply_network(
         let upstreams = spec.dns_upstreams.iter().flatten().map(ToString::to_string).collect();
         let dns = Some(v1::DnsConfig { upstreams, search: spec.dns_search.unwrap_or_default() });
         let (v4, v6) = (spec.v4.unwrap_or_default(), spec.v6.unwrap_or_default());
-        let (labels, spec) = (manifest.metadata.labels, Some(v1::NetworkSpec { v4, v6, dns }));
+        let (mtu, encrypted) = (spec.mtu.unwrap_or_default(), spec.encrypted.unwrap_or_default());
+        let spec = v1::NetworkSpec { v4, v6, dns, mtu, encrypted, provider: spec.provider.map(Into::into) };
+        let (labels, spec) = (manifest.metadata.labels, Some(spec));
         let question = v1::CreateNetworkRequest { write, project, name, spec, labels };
         send!(session, &effect, network::service_client, create_network, question)?;
     }

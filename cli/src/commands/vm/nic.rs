@@ -2,7 +2,7 @@
 
 use berth_proto::v1;
 
-use super::super::{Session, WriteOptions, require_field};
+use super::super::{Session, WriteOptions, network_object, require_field};
 use super::{disk, service_client};
 use crate::args::network::{NicVerb, NicWriteArgs};
 use crate::exit::ExitStatus;
@@ -27,7 +27,14 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, verb: NicVerb) ->
             // The new NIC is the last one.
             let new = require_field(answer.vm.as_ref(), "VM")?.nics.last().and_then(|nic| nic.address.clone());
             let v1::NicAddress { mac, v4, v6 } = require_field(new, "NIC")?;
-            (answer, waiting, mac, format!(" with {v4} and {v6}"))
+            let assigned = [v4, v6].into_iter().filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
+            let assigned = assigned.collect::<Vec<_>>().join(" and ");
+            (answer, waiting, mac, if assigned.is_empty() { assigned } else { format!(" with {assigned}") })
+        }
+        NicVerb::Update { vm, mac, allow_address, disallow_address, writing } => {
+            let address = allow_address.or(disallow_address).expect("the parser requires one of the two");
+            return network_object::allow_address(session, (vm, mac), (address, allow_address.is_some()), writing)
+                .await;
         }
         NicVerb::Detach { vm: name, mac, writing: NicWriteArgs { request_id, waiting } } => {
             let WriteOptions { write, request_kind: effect } = written(&name, request_id.as_deref());

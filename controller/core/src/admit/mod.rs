@@ -9,6 +9,7 @@ mod host;
 mod import;
 mod network;
 mod network_config;
+mod network_object;
 mod orphan;
 mod pool;
 mod project;
@@ -37,6 +38,10 @@ pub use catalog::{create_instance_type, create_preference, delete_instance_type,
 pub use host::{HostTarget, UpdateHost, confirm_dead, find_host, remove_host, update_host};
 pub use import::{ImportImage, import_image};
 pub use network::{CreateNetwork, attach_nic, create_network, delete_network, detach_nic, find_network};
+pub use network_object::{
+    AllowAddress, NetworkObjectRequest, allow_address, create_network_object, delete_network_object,
+    find_network_object, update_network_object,
+};
 pub use orphan::{OrphanTarget, resolve_orphan_target};
 pub use pool::{CreatePool, CreateStorageClass, create_pool, create_storage_class, update_pool};
 pub use project::{CreateProject, UpdateProject, create_project, delete_project, find_project, update_project};

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use berth_model::network::{DnsConfig, MacError, Network};
+use berth_model::network::{Addressing, DnsConfig, Link, MacError, Network, Transport};
 use berth_model::vm::{DnsPolicy, GuestDns, NicSpec, Vm, VmSpec};
 use berth_model::{NetworkUid, Uid};
 use berth_state::{Body, Cluster, NewNetwork, Rejection, apply};
 use ipnet::IpNet;
 
+use super::network_object::invalid;
 use super::{Target, check_labels, find_vm, parse_name, parse_project, spec, truncated};
 use crate::error::{Error, ErrorKind};
 
@@ -28,6 +29,9 @@ pub struct CreateNetwork {
     pub dns_upstreams: Vec<IpAddr>,
     /// Search domains of guests.
     pub search_domains: Vec<String>,
+    /// 0 takes the largest that fits into the transport.
+    pub mtu: u32,
+    pub transport: Transport,
 }
 
 /// Validates a network, including overlaps, with the same check as apply.
@@ -40,6 +44,8 @@ pub fn create_network(view: &Cluster, request: &CreateNetwork, random: u128) -> 
         ipv6_subnet: v6,
         dns_upstreams: upstreams,
         search_domains: search,
+        mtu,
+        transport,
     } = request;
     let (project, name) = (parse_project(whose)?, parse_name("network name", called)?);
     check_labels("labels", marks, 63)?;
@@ -53,12 +59,41 @@ pub fn create_network(view: &Cluster, request: &CreateNetwork, random: u128) -> 
         v4: parse_subnet("v4", v4, "10.20.0.0/16")?,
         v6: parse_subnet("v6", v6, "fd12:3456:789a:1::/64")?,
         dns: DnsConfig { upstreams: upstreams.clone(), search: search.clone() },
+        mtu: (*mtu != 0).then(|| parse_mtu(*mtu)).transpose()?,
+        transport: transport.clone(),
     };
+    check_provider_subnets(&new)?;
     if view.network_by_name(&new.project, &new.name).is_some() {
         return Err(Rejection::NameTaken { kind: "network".into(), name: new.name.to_string() }.into());
     }
     apply::preview_network(view, &new)?;
     Ok(Body::CreateNetwork { network: Box::new(new) })
+}
+
+fn parse_mtu(number: u32) -> Result<u16, Error> {
+    let mtu = u16::try_from(number).ok().filter(|mtu| (Link::MIN_MTU..=Link::MAX_MTU).contains(mtu));
+    mtu.ok_or_else(|| invalid("mtu", format!("{number} is not from {} to {}", Link::MIN_MTU, Link::MAX_MTU)))
+}
+
+fn check_provider_subnets(new: &NewNetwork) -> Result<(), Error> {
+    let Transport::Provider(provider) = &new.transport else { return Ok(()) };
+    if new.v6.is_some() {
+        return Err(invalid("v6", "in a provider network, IPv6 addresses come from the outside router"));
+    }
+    let (first, last, gateway, subnet) = match (provider.addressing, new.v4) {
+        (Addressing::Range { first, last, gateway }, Some(subnet)) => (first, last, gateway, subnet),
+        (Addressing::Range { .. }, None) => return Err(invalid("v4", "a range needs the subnet that it is in")),
+        (_, Some(_)) => return Err(invalid("v4", "a provider network has a subnet only together with a range")),
+        (_, None) => return Ok(()),
+    };
+    let is_inside = |address| subnet.network() < address && address < subnet.broadcast();
+    if !is_inside(first) || !is_inside(last) {
+        Err(invalid("provider.range", format!("{first}-{last} is not inside of {subnet}")))
+    } else if !is_inside(gateway) || (first..=last).contains(&gateway) {
+        Err(invalid("provider.gateway", format!("{gateway} must be in {subnet}, but not in the range")))
+    } else {
+        Ok(())
+    }
 }
 
 fn parse_subnet<T: std::str::FromStr>(field: &str, text: &str, such_as: &str) -> Result<Option<T>, Error> {

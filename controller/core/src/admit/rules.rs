@@ -168,7 +168,7 @@ fn check_host_selector(field: &str, hosts: &Selector) -> Result<(), Error> {
     check_selector(field, hosts)
 }
 
-fn check_selector(field: &str, selector: &Selector) -> Result<(), Error> {
+pub(super) fn check_selector(field: &str, selector: &Selector) -> Result<(), Error> {
     let Selector(requirements) = selector;
     let (count, most) = (requirements.len(), Rules::MAX_REQUIREMENTS);
     if count > most {

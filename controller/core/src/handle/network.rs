@@ -1,10 +1,25 @@
-//! Changes to networks.
+//! Changes to networks, and to the objects on top of them.
+
+use std::collections::BTreeMap;
 
 use berth_model::access::Right;
+use berth_model::network::NetworkObjectKind;
+use berth_state::Body;
+use berth_state::network_objects::right_to_change;
 
 use super::{Answer, Caller, Control, RequiredRight};
-use crate::admit::{self, CreateNetwork, Target};
+use crate::admit::{self, AllowAddress, CreateNetwork, NetworkObjectRequest, Target};
 use crate::error::Error;
+use crate::reconcile;
+
+fn required_right(kind: NetworkObjectKind, target: &Target) -> RequiredRight<'_> {
+    let right = right_to_change(kind);
+    if kind.is_in_project() {
+        RequiredRight::InProject(right, &target.project)
+    } else {
+        RequiredRight::ClusterWide(right)
+    }
+}
 
 impl Control {
     pub async fn create_network(&self, caller: &Caller, request: &CreateNetwork) -> Result<Answer, Error> {
@@ -21,5 +36,52 @@ impl Control {
             admit::delete_network(view, target)
         })
         .await
+    }
+
+    pub async fn create_network_object(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        labels: &BTreeMap<String, String>,
+        request: &NetworkObjectRequest,
+    ) -> Result<Answer, Error> {
+        let (right, random) = (required_right(request.kind(), target), self.environment.random());
+        self.propose_change(caller, right, |view| admit::create_network_object(view, target, labels, request, random))
+            .await
+    }
+
+    pub async fn update_network_object(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        request: &NetworkObjectRequest,
+    ) -> Result<Answer, Error> {
+        let right = required_right(request.kind(), target);
+        self.propose_change(caller, right, |view| admit::update_network_object(view, target, request)).await
+    }
+
+    pub async fn delete_network_object(
+        &self,
+        caller: &Caller,
+        kind: NetworkObjectKind,
+        target: &Target,
+    ) -> Result<Answer, Error> {
+        self.propose_change(caller, required_right(kind, target), |view| {
+            admit::delete_network_object(view, kind, target)
+        })
+        .await
+    }
+
+    pub async fn allow_address(&self, caller: &Caller, vm: &Target, request: AllowAddress) -> Result<Answer, Error> {
+        let (right, random) = (RequiredRight::InProject(Right::VmUpdate, &vm.project), self.environment.random());
+        self.propose_change(caller, right, |view| admit::allow_address(view, vm, request, random)).await
+    }
+
+    /// Commits decisions of the leader. Those that are rejected were overtaken by other changes.
+    pub async fn propose_as_leader(&self, mut bodies: Vec<Body>) -> Result<(), Error> {
+        while let Some(next) = reconcile::next_proposal(&mut bodies) {
+            self.consensus.propose_as_leader(&reconcile::build_leader_batch(next, self.environment.now())).await?;
+        }
+        Ok(())
     }
 }

@@ -135,7 +135,7 @@ fn interfaces(spec: &Value, vm: &Vm, status: &VmStatus) -> Value {
         json!({
             "name": named.map_or_else(|| default_interface_name(index), str::to_owned),
             "mac": nic.address.mac.to_string(),
-            "ipAddress": nic.address.v4.to_string(),
+            "ipAddress": addresses.clone().next().map(|first| first.address.to_string()).unwrap_or_default(),
             "ipAddresses": addresses.map(|known| known.address.to_string()).collect::<Value>(),
             "infoSource": "domain",
         })

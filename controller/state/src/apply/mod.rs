@@ -8,6 +8,7 @@ mod host_admin;
 mod hotplug;
 mod kube;
 mod network;
+mod network_object;
 mod orphan;
 mod power;
 mod project;
@@ -161,6 +162,7 @@ fn dispatch(
         }
         Body::Storage(command) => storage::execute(cluster, changes, command),
         Body::Kube(command) => kube::execute(cluster, changes, command),
+        Body::Network(command) => network_object::execute(cluster, changes, at, command),
         Body::Transaction { steps } => execute_steps(cluster, steps, at, changes),
         Body::SetRun { vm, run, expect } => power::set_run_strategy(cluster, changes, *vm, *run, *expect),
         Body::RestartVm { vm, force, expect } => power::restart(cluster, changes, *vm, *force, *expect),

@@ -4,14 +4,18 @@
 //! each network continues after the last address that it assigned.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use berth_model::network::{self, DnsConfig, MacAddress, Network, NetworkSpec, NicAddress};
+use berth_model::network::{
+    self, AddressRange, Addressing, DnsConfig, Link, MacAddress, Network, NetworkObjectKind, NetworkSpec, NicAddress,
+    Provider, Transport,
+};
 use berth_model::session::DesiredNic;
 use berth_model::vm::{DetachingDevice, Nic, NicSpec, Vm, VmSpec};
 use berth_model::{Meta, Name, NetworkUid, Timestamp, Uid, VmUid};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
+use super::network_object::refused;
 use super::{check_revision, hotplug, vm};
 use crate::cluster::Cluster;
 use crate::command::{NewNetwork, Precondition};
@@ -54,6 +58,13 @@ pub(super) fn delete(
         let vm = cluster.vms.get(&vm).map_or_else(|| vm.to_string(), |vm| vm.meta.name.to_string());
         return Err(Rejection::NetworkInUse { name: network.meta.name.clone(), vm });
     }
+    let mut users = cluster.network_objects_in(&network.meta.project).filter(|object| {
+        object.spec.kind() != NetworkObjectKind::Policy && object.spec.network() == Some(&network.meta.name)
+    });
+    if let Some(user) = users.next() {
+        return Err(refused("network", format!("it is used by the {} {:?}", user.spec.kind().name(), user.meta.name)));
+    }
+    drop(users);
     cluster.remove_network(changes, uid);
     Ok(Outcome::Done)
 }
@@ -131,34 +142,74 @@ pub(super) fn detach_nic(
 }
 
 fn build_network(cluster: &Cluster, at: Timestamp, new: &NewNetwork) -> Result<Network, Rejection> {
-    let NewNetwork { uid, project, name, labels, v4, v6, dns } = new;
-    let reached: Vec<IpNet> = cluster.reserved_subnets.iter().copied().chain(management_addresses(cluster)).collect();
+    let NewNetwork { uid, project, name, labels, v4, v6, dns, mtu, transport } = new;
+    let reached = management_subnets(cluster);
+    let provider = if let Transport::Provider(provider) = transport { Some(provider) } else { None };
+    provider.map_or(Ok(()), |provider| check_interface_free(cluster, provider))?;
     let v4 = match v4 {
+        _ if provider.is_some_and(|provider| !matches!(provider.addressing, Addressing::Range { .. })) => {
+            NetworkSpec::NO_V4
+        }
         Some(v4) => v4_refusal_reason(cluster, project, &reached, *v4)
             .map_or(Ok(*v4), |why| Err(Rejection::SubnetRefused { subnet: v4.to_string(), reason: why }))?,
         None => next_free_v4_subnet(cluster, &reached)?,
     };
     let v6 = match v6 {
+        _ if provider.is_some() => NetworkSpec::NO_V6,
         Some(v6) => v6_refusal_reason(cluster, project, &reached, v6)
             .map_or(Ok(*v6), |why| Err(Rejection::SubnetRefused { subnet: v6.to_string(), reason: why }))?,
         None => next_free_v6_subnet(cluster, v4)?,
     };
     let meta = Meta { labels: labels.clone(), ..Meta::new(project.clone(), name.clone(), uid.0, at) };
-    Ok(Network { meta, spec: NetworkSpec { v4, v6, dns: dns.clone() }, number: cluster.next_network_number })
+    let link = if cluster.info.is_some_and(|info| info.version >= 2) {
+        let hosts_use_ipv6 = host_addresses(cluster).any(|address| address.is_ipv6());
+        Link { mtu: mtu.unwrap_or(Link::default_mtu(transport, hosts_use_ipv6)), transport: transport.clone() }
+    } else {
+        Link::default()
+    };
+    Ok(Network { meta, spec: NetworkSpec { v4, v6, dns: dns.clone(), link }, number: cluster.next_network_number })
 }
 
-/// Addresses of the hosts' daemons. A network that contains one would separate it from the controllers.
-fn management_addresses(cluster: &Cluster) -> impl Iterator<Item = IpNet> + '_ {
-    cluster.hosts.values().filter_map(|host| host.address.parse::<SocketAddr>().ok()).map(|held| IpNet::from(held.ip()))
+/// A network without a VLAN takes the whole interface.
+fn check_interface_free(cluster: &Cluster, wanted: &Provider) -> Result<(), Rejection> {
+    let conflicts = |other: &Provider| {
+        other.interface == wanted.interface
+            && (other.vlan == wanted.vlan || other.vlan.is_none() || wanted.vlan.is_none())
+    };
+    let Some(other) = cluster.networks.values().find(|other| other.spec.provider().is_some_and(conflicts)) else {
+        return Ok(());
+    };
+    let (interface, Meta { project, name, .. }) = (&wanted.interface, &other.meta);
+    Err(match wanted.vlan {
+        Some(vlan) => refused("vlan", format!("VLAN {vlan} of {interface} is taken by the network {project}/{name}")),
+        None => refused("interface", format!("{interface} is taken by the network {project}/{name}")),
+    })
 }
 
-fn overlaps(one: &IpNet, other: &IpNet) -> bool {
-    one.contains(other) || other.contains(one)
+fn host_addresses(cluster: &Cluster) -> impl Iterator<Item = IpAddr> + '_ {
+    cluster.hosts.values().filter_map(|host| host.address.parse::<SocketAddr>().ok()).map(|address| address.ip())
 }
 
-fn management_conflict(reached: &[IpNet], subnet: IpNet) -> Option<String> {
-    let held = reached.iter().find(|held| overlaps(held, &subnet))?;
+/// The reserved subnets and the addresses of the hosts. A network that contains one would separate it from the
+/// controllers.
+pub(super) fn management_subnets(cluster: &Cluster) -> Vec<IpNet> {
+    cluster.reserved_subnets.iter().copied().chain(host_addresses(cluster).map(IpNet::from)).collect()
+}
+
+pub(super) fn management_conflict(reached: &[IpNet], range: AddressRange) -> Option<String> {
+    let held = reached.iter().find(|held| range.overlaps((**held).into()))?;
     Some(format!("it overlaps {held}, where controllers and hosts reach each other"))
+}
+
+pub(super) fn pool_conflict(cluster: &Cluster, except: Option<&Name>, range: AddressRange) -> Option<String> {
+    let mut others = cluster.address_pools().filter(|(name, _)| Some(*name) != except);
+    let (name, _) = others.find(|(_, pool)| pool.ranges.iter().any(|other| other.overlaps(range)))?;
+    Some(format!("it overlaps the address pool {name:?}"))
+}
+
+/// Why a subnet cannot be used, apart from other networks.
+fn infrastructure_conflict(cluster: &Cluster, reached: &[IpNet], subnet: IpNet) -> Option<String> {
+    management_conflict(reached, subnet.into()).or_else(|| pool_conflict(cluster, None, subnet.into()))
 }
 
 /// Networks of other projects are not named, because they are not visible to this project.
@@ -172,13 +223,13 @@ fn network_conflict(cluster: &Cluster, project: &Name, other: NetworkUid) -> Str
 fn v4_refusal_reason(cluster: &Cluster, project: &Name, reached: &[IpNet], subnet: Ipv4Net) -> Option<String> {
     network::invalid_v4_reason(&subnet)
         .or_else(|| cluster.ipam.overlapping_network(&subnet).map(|other| network_conflict(cluster, project, other)))
-        .or_else(|| management_conflict(reached, IpNet::V4(subnet)))
+        .or_else(|| infrastructure_conflict(cluster, reached, IpNet::V4(subnet)))
 }
 
 fn v6_refusal_reason(cluster: &Cluster, project: &Name, reached: &[IpNet], subnet: &Ipv6Net) -> Option<String> {
     network::invalid_v6_reason(subnet)
         .or_else(|| cluster.ipam.overlapping_network_v6(subnet).map(|other| network_conflict(cluster, project, other)))
-        .or_else(|| management_conflict(reached, IpNet::V6(*subnet)))
+        .or_else(|| infrastructure_conflict(cluster, reached, IpNet::V6(*subnet)))
 }
 
 fn next_free_v4_subnet(cluster: &Cluster, reached: &[IpNet]) -> Result<Ipv4Net, Rejection> {
@@ -186,7 +237,7 @@ fn next_free_v4_subnet(cluster: &Cluster, reached: &[IpNet]) -> Result<Ipv4Net, 
     subnets
         .find(|subnet| {
             cluster.ipam.overlapping_network(subnet).is_none()
-                && management_conflict(reached, IpNet::V4(*subnet)).is_none()
+                && infrastructure_conflict(cluster, reached, IpNet::V4(*subnet)).is_none()
         })
         .ok_or_else(|| Rejection::NoSubnetLeft { pool: AUTO_SUBNET_POOL.to_string() })
 }
@@ -281,6 +332,7 @@ pub(super) fn plan_nics(
         };
         let uid = network.uid();
         let v4 = match spec.v4 {
+            None if !network.spec.assigns_addresses() => Ipv4Addr::UNSPECIFIED,
             Some(v4) if addresses.is_free(&network.spec, v4) => v4,
             Some(v4) => return Err(address_refused_error(cluster, vm, network, v4)),
             None => {
@@ -303,7 +355,9 @@ pub(super) fn plan_nics(
             let there = cluster.networks.get(&there).map_or(network, |there| &**there);
             return Err(mac_taken_error(cluster, there, mac, other));
         }
-        let mac = spec.mac.unwrap_or_else(|| next_free_mac(|mac| holder(mac).is_none(), v4));
+        // Other clusters may be in the same provider network.
+        let model = if v4.is_unspecified() { pseudo_random_address(vm.uid()) } else { v4 };
+        let mac = spec.mac.unwrap_or_else(|| next_free_mac(|mac| holder(mac).is_none(), model));
         let index = (0..u32::MAX).find(|index| taken.iter().all(|nic| nic.index != *index)).unwrap_or(u32::MAX);
         let nic = Nic { index, network: uid, address: NicAddress { mac, v4, v6: network.spec.v6_address_for(v4) } };
         addresses.update_nics(vm.uid(), &[], &[nic]);
@@ -329,9 +383,16 @@ fn address_refused_error(cluster: &Cluster, vm: &Vm, network: &Network, v4: Ipv4
     let name = &network.meta.name;
     let why = if (first..=last).contains(&v4) {
         let has = |vm: &&std::sync::Arc<Vm>| vm.all_nics().any(|nic| nic.address.v4 == v4);
-        let owner =
-            cluster.vms.values().find(has).map_or_else(|| "this VM".into(), |vm| format!("VM {:?}", vm.meta.name));
+        let mut objects = cluster.network_objects_in(&network.meta.project);
+        let owner = match objects.find(|object| cluster.reserved_address(object) == Some(v4)) {
+            Some(object) => format!("the {} {:?}", object.spec.kind().name(), object.meta.name),
+            None => {
+                cluster.vms.values().find(has).map_or_else(|| "this VM".into(), |vm| format!("VM {:?}", vm.meta.name))
+            }
+        };
         format!("{owner} has it already")
+    } else if !network.spec.assigns_addresses() {
+        format!("Berth assigns no addresses in network {name:?}")
     } else {
         format!("network {name:?} has the addresses {first} to {last} for VMs")
     };
@@ -341,6 +402,11 @@ fn address_refused_error(cluster: &Cluster, vm: &Vm, network: &Network, v4: Ipv4
 fn mac_taken_error(cluster: &Cluster, network: &Network, mac: MacAddress, holder: VmUid) -> Rejection {
     let vm = cluster.vms.get(&holder).map_or_else(|| "this VM".to_owned(), |vm| format!("VM {:?}", vm.meta.name));
     Rejection::MacTaken { network: network.meta.name.clone(), mac: mac.to_string(), used_by: vm }
+}
+
+fn pseudo_random_address(vm: VmUid) -> Ipv4Addr {
+    let [a, b, c, d, ..] = sha256(|hasher| hasher.update(vm.0.as_str().as_bytes()));
+    Ipv4Addr::new(a, b, c, d)
 }
 
 /// A MAC address with QEMU's prefix that ends like the IPv4 address, or the next free one after it.
@@ -371,6 +437,8 @@ fn new_default_network(cluster: &Cluster, project: &Name) -> NewNetwork {
         v4: None,
         v6: None,
         dns: DnsConfig::default(),
+        mtu: None,
+        transport: Transport::Overlay,
     }
 }
 
@@ -392,9 +460,12 @@ pub(super) fn nics_of_orphan(
         let free = known.is_none_or(|known| is_free(known)) && macs.insert(address.mac);
         let name = known.map_or_else(Name::default_network, |known| known.meta.name.clone());
         let spec = NicSpec { network: name, mac: free.then_some(address.mac), v4: None };
-        let is_alone = held.iter().all(|(_, nic)| nic.index != *index && nic.address.v4 != address.v4);
+        let is_alone = held
+            .iter()
+            .all(|(_, nic)| nic.index != *index && (nic.address.v4 != address.v4 || address.v4.is_unspecified()));
         if let Some(known) = known.filter(|known| {
-            let stays = cluster.ipam.is_free(&known.spec, address.v4);
+            let has_none = !known.spec.assigns_addresses() && address.v4.is_unspecified();
+            let stays = has_none || cluster.ipam.is_free(&known.spec, address.v4);
             free && is_alone && stays && known.spec.v6_address_for(address.v4) == address.v6
         }) {
             held.push((spec.clone(), Nic { index: *index, network: known.uid(), address: *address }));

@@ -6,6 +6,7 @@ mod credentials;
 mod host_admin;
 mod hosts;
 mod invariants;
+mod network_objects;
 mod networks;
 mod orphans;
 mod power;

@@ -5,7 +5,7 @@ use berth_model::credential::{Authority, Token};
 use berth_model::host::Host;
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
-use berth_model::network::Network;
+use berth_model::network::{Network, NetworkObject};
 use berth_model::project::Project;
 use berth_model::secret::Secret;
 use berth_model::storage::{Job, Pool, Snapshot, StorageClass};
@@ -60,6 +60,7 @@ pub enum StoredObject {
     StorageClass(Box<StorageClass>),
     Snapshot(Box<Snapshot>),
     Job(Box<Job>),
+    NetworkObject(Box<NetworkObject>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -93,6 +94,7 @@ impl PastObject {
             StoredObject::StorageClass(class) => &class.meta,
             StoredObject::Snapshot(snapshot) => &snapshot.meta,
             StoredObject::Job(job) => &job.meta,
+            StoredObject::NetworkObject(object) => &object.meta,
         };
         meta.created_at
     }
@@ -267,6 +269,7 @@ pub fn object_at(
         StoredObject::StorageClass(class) => class.meta.revision = its_revision,
         StoredObject::Snapshot(snapshot) => snapshot.meta.revision = its_revision,
         StoredObject::Job(job) => job.meta.revision = its_revision,
+        StoredObject::NetworkObject(object) => object.meta.revision = its_revision,
     }
     Ok(Some(PastObject { object, created_by_change: by, ended_by_change: ended }))
 }
@@ -291,6 +294,9 @@ pub(super) fn find_current<'a>(cluster: &'a Cluster, asked: &ObjectKey<'_>) -> O
             let job =
                 asked.name.as_str().parse::<berth_model::Uid>().ok().and_then(|uid| cluster.storage.jobs.get(&uid));
             job.filter(|job| job.meta.project == *asked.project).map(|job| ObjectRef::Job(job))
+        }
+        ObjectKind::NetworkObject(kind) => {
+            cluster.network_object(kind, asked.project, asked.name).map(|object| ObjectRef::NetworkObject(object))
         }
         // The history has neither their bodies nor their whole names.
         ObjectKind::Kube => None,

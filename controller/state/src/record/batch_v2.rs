@@ -51,6 +51,12 @@ enum Body {
     Storage(Box<super::storage::Command>),
     Kube(Box<super::kube::Command>),
     Transaction(Vec<Command>),
+    CreateNetwork {
+        network: Box<v1::NewNetwork>,
+        mtu: Option<u16>,
+        transport: super::network::Transport,
+    },
+    Network(Box<super::network::Command>),
 }
 
 /// Whether version 1 cannot represent the batch, or members that know only version 1 must not read beyond it.
@@ -99,6 +105,12 @@ impl StoredForm<command::Body> for Body {
             command::Body::Storage(command) => Self::Storage(Box::new(StoredForm::to_stored(*command))),
             command::Body::Kube(command) => Self::Kube(Box::new(StoredForm::to_stored(*command))),
             command::Body::Transaction { steps } => Self::Transaction(StoredForm::to_stored(steps)),
+            command::Body::CreateNetwork { network } if network.has_link_settings() => Self::CreateNetwork {
+                mtu: network.mtu,
+                transport: StoredForm::to_stored(network.transport.clone()),
+                network: Box::new(StoredForm::to_stored(*network)),
+            },
+            command::Body::Network(command) => Self::Network(Box::new(StoredForm::to_stored(*command))),
             earlier => Self::Earlier(Box::new(StoredForm::to_stored(earlier))),
         };
         if addresses.iter().all(Option::is_none) {
@@ -121,6 +133,11 @@ impl StoredForm<command::Body> for Body {
             Self::Storage(command) => command::Body::Storage(Box::new((*command).into_model())),
             Self::Kube(command) => command::Body::Kube(Box::new((*command).into_model())),
             Self::Transaction(steps) => command::Body::Transaction { steps: steps.into_model() },
+            Self::CreateNetwork { network, mtu, transport } => {
+                let network = command::NewNetwork { mtu, transport: transport.into_model(), ..(*network).into_model() };
+                command::Body::CreateNetwork { network: Box::new(network) }
+            }
+            Self::Network(command) => command::Body::Network(Box::new((*command).into_model())),
             Self::Earlier(earlier) => (*earlier).into_model(),
             Self::WithAddresses { addresses, body } => {
                 let mut body: command::Body = (*body).into_model();

@@ -7,6 +7,7 @@
 
 mod batch_v2;
 mod kube;
+mod network;
 mod seed_data;
 mod storage;
 mod stored;
@@ -31,6 +32,7 @@ use berth_model::vm::Vm;
 use berth_model::{HostUid, RequestId};
 
 pub(crate) use kube::encode_kube_object;
+pub(crate) use network::encode_network_object;
 pub use seed_data::{decode_seed_data, encode_seed_data};
 pub(crate) use storage::{
     encode_class, encode_disk_snapshot, encode_job, encode_pool, encode_pools_on_host, encode_volume,
@@ -72,6 +74,7 @@ mod kind {
     pub(super) const SNAPSHOT_JOB: u16 = 0x0218;
     pub(super) const SNAPSHOT_POOLS_ON_HOST: u16 = 0x0219;
     pub(super) const SNAPSHOT_KUBE_OBJECT: u16 = 0x021a;
+    pub(super) const SNAPSHOT_NETWORK_OBJECT: u16 = 0x021b;
     pub(super) const SNAPSHOT_END: u16 = 0x02ff;
     /// Within an encrypted value.
     pub(super) const SEED_DATA: u16 = 0x0501;
@@ -184,6 +187,8 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<Cluster, RecordError> {
         }
         if record.kind == kind::SNAPSHOT_KUBE_OBJECT {
             kube::insert_object(&mut cluster, &record.body)?;
+        } else if record.kind == kind::SNAPSHOT_NETWORK_OBJECT {
+            network::insert_object(&mut cluster, &record.body)?;
         } else if !v2::insert_v2_record(&mut cluster, record.kind, &record.body)?
             && !storage::insert_object(&mut cluster, record.kind, &record.body)?
         {

@@ -33,7 +33,7 @@ pub(super) use history::{
     encode_vm, to_postcard,
 };
 
-pub(super) use partial::{NicSpec, Report, Volume};
+pub(super) use partial::{NetworkSpec, NewNetwork, NicSpec, Report, Volume};
 pub(super) use snapshot::{decode_snapshot_end, encode_snapshot_end, insert_object, write_objects};
 
 pub(super) const VERSION: u16 = 1;
@@ -158,6 +158,7 @@ stored_enum! {
         // Only since cluster version 2.
         StorageRefused { reason: String },
         JobRunning { job: Uid, description: String },
+        NetworkRefused { field: String, reason: String },
     }
     Body = command::Body {
         Bootstrap { cluster: ClusterId, version: u32 },
@@ -238,7 +239,7 @@ stored_enum! {
         },
         UpdateSecret { uid: Uid, project: Name, name: Name, size: Bytes, data: Sealed, expect: Expect },
         DeleteSecret { project: Name, name: Name, expect: Expect },
-    }; later { RaiseClusterVersion, ResizeVm, RenameVm, Storage, Kube, Transaction }
+    }; later { RaiseClusterVersion, ResizeVm, RenameVm, Storage, Kube, Network, Transaction }
 }
 
 stored_struct! {
@@ -299,17 +300,7 @@ stored_struct! {
     LogHead = model::credential::AccessLogHead { entries: u64, link: [u8; 32] }
     Token = model::credential::Token { meta: Meta, hash: [u8; 32], expires_at: Timestamp, purpose: Purpose }
     DnsConfig = model::network::DnsConfig { upstreams: Vec<IpAddr>, search: Vec<String> }
-    NetworkSpec = model::network::NetworkSpec { v4: Ipv4Net, v6: Ipv6Net, dns: DnsConfig }
     Network = model::network::Network { meta: Meta, spec: NetworkSpec, number: u32 }
-    NewNetwork = command::NewNetwork {
-        uid: NetworkUid,
-        project: Name,
-        name: Name,
-        labels: BTreeMap<String, String>,
-        v4: Option<Ipv4Net>,
-        v6: Option<Ipv6Net>,
-        dns: DnsConfig,
-    }
     HostNetwork = model::network::HostNetwork { uid: NetworkUid, number: u32, project: Name, spec: NetworkSpec }
     NicAddress = model::network::NicAddress { mac: [u8; 6], v4: Ipv4Addr, v6: Ipv6Addr }
     Nic = model::vm::Nic { index: u32, network: NetworkUid, address: NicAddress }

@@ -81,7 +81,7 @@ pub(super) fn write_snapshot(cluster: &Cluster, out: &mut dyn Write) -> Result<(
     let version = if is_raised { CLUSTER_V2_RECORD_VERSION } else { VERSION };
     out.write_all(&berth_frame::encode_value(kind::SNAPSHOT_HEAD, version, &head)?)?;
     let mut written = v1::write_objects(cluster, out)? + super::storage::write_objects(cluster, out)?;
-    written += super::kube::write_objects(cluster, out)?;
+    written += super::kube::write_objects(cluster, out)? + super::network::write_objects(cluster, out)?;
     for ((host, _), holding) in &cluster.orphan_placements {
         let body = v1::encode_orphan_placement(*host, holding);
         out.write_all(&berth_frame::encode(kind::SNAPSHOT_ORPHAN_PLACEMENT, v1::VERSION, &body)?)?;

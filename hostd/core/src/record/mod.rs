@@ -6,6 +6,7 @@
 
 mod stored;
 mod v1;
+mod v2;
 
 use berth_frame::FrameError;
 
@@ -44,9 +45,9 @@ impl RecordError {
     }
 }
 
-/// Encodes a record in the current version.
+/// Encodes a record in the oldest version that can represent it.
 pub fn encode(record: LedgerRecord) -> Result<Vec<u8>, RecordError> {
-    v1::encode(record)
+    v2::encode(record)
 }
 
 /// Decodes the record at the start of `bytes`, and returns its length in bytes.
@@ -55,6 +56,9 @@ pub fn decode(bytes: &[u8]) -> Result<(LedgerRecord, usize), RecordError> {
     let taken = bytes.len() - framed.rest.len();
     let record = match framed.header.version {
         v1::VERSION => v1::decode(framed.header.kind, framed.body)?,
+        v2::VERSION if matches!(framed.header.kind, kind::ENTRY | kind::ORPHANED) => {
+            v2::decode(framed.header.kind, framed.body)?
+        }
         version => return Err(RecordError::UnknownRecord { kind: framed.header.kind, version }),
     };
     Ok((record, taken))

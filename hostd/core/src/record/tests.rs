@@ -1,3 +1,4 @@
+use berth_model::network::{Addressing, Link, Provider, Transport};
 use berth_model::session::Absent;
 use berth_model::vm::{RunEnd, StopReason};
 use berth_model::{BootId, Incarnation, Term, Timestamp};
@@ -75,9 +76,33 @@ fn records_round_trip() {
 }
 
 #[test]
+fn version_2_adds_the_links_of_networks() {
+    let [first, last, gateway] = [50, 60, 1].map(|last| [10, 0, 0, last].into());
+    let provider = |addressing| Provider { interface: "eno2".parse().unwrap(), vlan: Some(7), addressing };
+    for (transport, golden) in [
+        (Transport::Overlay, "01aa0b00"),
+        (Transport::EncryptedOverlay, "01aa0b01"),
+        (
+            Transport::Provider(provider(Addressing::Range { first, last, gateway })),
+            "01aa0b0204656e6f320107000a0000320a00003c0a000001",
+        ),
+        (Transport::Provider(provider(Addressing::Dhcp)), "01aa0b0204656e6f32010701"),
+        (Transport::Provider(provider(Addressing::None)), "01aa0b0204656e6f32010702"),
+    ] {
+        let mut record = present_record();
+        let LedgerRecord::Entry(LedgerEntry::Present(vm)) = &mut record else { unreachable!() };
+        vm.placed.nics[0].network.spec.link = Link { mtu: 1450, transport };
+        let (written, earlier) = (hex(record.clone()), hex(present_record()));
+        assert!(written.starts_with("4252544804030200"), "{written}");
+        assert!(written.ends_with(&format!("{}{golden}", &earlier[2 * berth_frame::HEADER_BYTES..])), "{written}");
+        assert_eq!(decode(&encode(record.clone()).unwrap()).unwrap().0, record);
+    }
+}
+
+#[test]
 fn unknown_kind_or_version_is_an_error() {
-    let later = berth_frame::encode_value(kind::ENTRY, 2, &1_u8).unwrap();
-    assert!(matches!(decode(&later), Err(RecordError::UnknownRecord { kind: 0x0304, version: 2 })));
+    let later = berth_frame::encode_value(kind::ENTRY, 3, &1_u8).unwrap();
+    assert!(matches!(decode(&later), Err(RecordError::UnknownRecord { kind: 0x0304, version: 3 })));
     let other = berth_frame::encode_value(0x03ff, 1, &1_u8).unwrap();
     let error = decode(&other).unwrap_err();
     assert!(matches!(error, RecordError::UnknownRecord { kind: 0x03ff, version: 1 }));
@@ -97,8 +122,8 @@ fn truncated_record_differs_from_damaged_record() {
 
 proptest! {
     #[test]
-    fn decoding_arbitrary_bytes_never_panics(body: Vec<u8>, kind in 0x0300_u16..0x0308) {
+    fn decoding_arbitrary_bytes_never_panics(body: Vec<u8>, kind in 0x0300_u16..0x0308, version in 1..=2_u16) {
         let _ = decode(&body);
-        let _ = decode(&berth_frame::encode(kind, 1, &body).unwrap());
+        let _ = decode(&berth_frame::encode(kind, version, &body).unwrap());
     }
 }

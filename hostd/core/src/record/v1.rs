@@ -98,7 +98,6 @@ stored_struct! {
         system: GuestSystem, firmware: Firmware, tpm: bool, seed: SeedFormat, media: Vec<ImageRef>,
     }
     DnsConfig = model::network::DnsConfig { upstreams: Vec<IpAddr>, search: Vec<String> }
-    NetworkSpec = model::network::NetworkSpec { v4: Ipv4Net, v6: Ipv6Net, dns: DnsConfig }
     HostNetwork = model::network::HostNetwork { uid: NetworkUid, number: u32, project: Name, spec: NetworkSpec }
     NicAddress = model::network::NicAddress { mac: [u8; 6], v4: Ipv4Addr, v6: Ipv6Addr }
     Card = model::session::DesiredNic { index: u32, address: NicAddress, network: HostNetwork }
@@ -122,6 +121,25 @@ stored_struct! {
         run_state: Run,
         last_end: Option<Ended>,
         gone_stamp: Option<Stamp>,
+    }
+}
+
+/// Version 2 adds the link.
+#[derive(Debug, Serialize, Deserialize)]
+struct NetworkSpec {
+    v4: Ipv4Net,
+    v6: Ipv6Net,
+    dns: DnsConfig,
+}
+
+impl StoredForm<model::network::NetworkSpec> for NetworkSpec {
+    fn to_stored(spec: model::network::NetworkSpec) -> Self {
+        let model::network::NetworkSpec { v4, v6, dns, link: _ } = spec;
+        Self { v4, v6, dns: StoredForm::to_stored(dns) }
+    }
+    fn into_model(self) -> model::network::NetworkSpec {
+        let Self { v4, v6, dns } = self;
+        model::network::NetworkSpec { v4, v6, dns: dns.into_model(), link: model::network::Link::default() }
     }
 }
 

@@ -19,10 +19,8 @@ pub(crate) fn alias(mac: MacAddress) -> String {
 /// The tap devices of a VM's NICs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TapDevices {
-    /// Name of each tap device, in the order of NICs.
-    pub names: Vec<String>,
-    /// Maximum packet size of the guest.
-    pub mtu: u16,
+    /// Name of each tap device with the maximum packet size of its network, in the order of NICs.
+    pub names_and_mtus: Vec<(String, u16)>,
     /// Whether the kernel can process packets without QEMU (vhost-net).
     pub vhost: bool,
 }
@@ -47,7 +45,7 @@ pub(crate) fn nic_elements<'a>(
     accelerator: Accelerator,
 ) -> impl Iterator<Item = Element> {
     let driver = if taps.vhost && accelerator == Accelerator::Kvm { "vhost" } else { "qemu" };
-    nics.zip(&taps.names).map(move |(nic, tap)| interface(nic, tap, taps.mtu, driver))
+    nics.zip(&taps.names_and_mtus).map(move |(nic, (tap, mtu))| interface(nic, tap, *mtu, driver))
 }
 
 /// Renders a NIC. Its boot ROM is disabled, because guests boot from disks. The ACPI index keeps the interface name in

@@ -139,7 +139,7 @@ pub(crate) fn files() -> VmFiles {
         media: Vec::new(),
         seed: Some("/run/berth/0123456789abcdefghjk.seed".into()),
         vnc_socket: Some("/run/berth/0123456789abcdefghjk.vnc".into()),
-        taps: super::TapDevices { names: Vec::new(), mtu: 1500, vhost: true },
+        taps: super::TapDevices { names_and_mtus: Vec::new(), vhost: true },
         console_socket: "/run/berth/console/0123456789abcdefghjk.sock".into(),
         qemu_user: None,
     }
@@ -158,6 +158,6 @@ pub(crate) fn two_nic_spec(accelerator: Accelerator) -> (DomainSpec, VmFiles) {
         Device::Nic(network, card.to_host_nic(spec.metadata.vm, &spec.metadata.name, &spec.dns, queues))
     };
     spec.devices = vec![card(0, 1), card(3, 2)];
-    let names = ["bt-cdefghjk.0", "bt-cdefghjk.3"].map(str::to_owned).to_vec();
-    (spec, VmFiles { taps: super::TapDevices { names, mtu: 1450, vhost: true }, ..files() })
+    let names = ["bt-cdefghjk.0", "bt-cdefghjk.3"].map(|name| (name.to_owned(), 1450)).to_vec();
+    (spec, VmFiles { taps: super::TapDevices { names_and_mtus: names, vhost: true }, ..files() })
 }

@@ -86,10 +86,10 @@ impl Drop for TestHost {
 }
 
 fn start_service() -> (HostNet, CancellationToken, JoinHandle<()>) {
-    let mut options = Options::new("test".parse().unwrap());
+    let mut options = Options::new("test".parse().unwrap(), "h1".parse().unwrap());
     options.blocked = vec!["192.0.2.0/24".parse().unwrap(), "2001:db8:c::/48".parse::<IpNet>().unwrap()];
     options.dns_upstreams = vec![INTERNET_SERVER_ADDRESSES[0]];
-    let (net, service) = options.open().unwrap();
+    let (net, service) = options.open(berth_hostnet::Directories::new()).unwrap();
     let stop = CancellationToken::new();
     let stopped = stop.clone();
     let serving = std::thread::spawn(move || {
@@ -115,6 +115,7 @@ pub(crate) fn network(number: u8) -> HostNetwork {
             v4: Ipv4Net::new(Ipv4Addr::new(10, number, 0, 0), 16).unwrap(),
             v6: Ipv6Net::new(Ipv6Addr::new(0xfd00, 0, 0, number.into(), 0, 0, 0, 0), 64).unwrap(),
             dns: DnsConfig::default(),
+            link: berth_model::network::Link::default(),
         },
     }
 }
@@ -128,7 +129,7 @@ pub(crate) fn nic(number: u8, place: u8) -> HostNic {
         address: NicAddress {
             mac: MacAddress([0x52, 0x54, 0, 0, number, place]),
             v4: Ipv4Addr::new(10, number, 1, place),
-            v6: Ipv6Addr::new(0xfd00, 0, 0, number.into(), 0, 0, 1, place.into()),
+            v6: Ipv6Addr::new(0xfd00, 0, 0, number.into(), 0, 0, 0, 0x100 + u16::from(place)),
         },
         hostname: format!("guest-{number}-{place}").parse().unwrap(),
         dns: berth_model::vm::GuestDns::default(),

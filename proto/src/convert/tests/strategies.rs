@@ -482,6 +482,7 @@ pub(super) fn network_spec() -> BoxedStrategy<NetworkSpec> {
             v4: ipnet::Ipv4Net::new(v4.into(), short).unwrap(),
             v6: ipnet::Ipv6Net::new(v6.into(), long).unwrap(),
             dns,
+            link: berth_model::network::Link { mtu: 1280 + u16::from(long), ..Default::default() },
         })
         .boxed()
 }

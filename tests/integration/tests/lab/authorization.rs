@@ -84,6 +84,9 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
     let (write, project) = (conflicting_write(), project.to_owned());
     let (vm, volume, network) = (|| "web".to_owned(), || "data".to_owned(), || "lan".to_owned());
     let new = || format!("new-{unique}");
+    let (kind, policy) =
+        (v1::NetworkObjectKind::Policy.into(), v1::NetworkPolicySpec { vms: "*".into(), ..Default::default() });
+    let policy = v1::NetworkObjectSpec { kind: Some(v1::network_object_spec::Kind::Policy(policy)) };
     let access = |right: v1::door::Door| v1::AttachInput {
         input: Some(v1::attach_input::Input::Target(v1::AttachTarget {
             project: project.clone(),
@@ -209,6 +212,37 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
             Admins,
             DeleteNetworkRequest { write: Some(write.clone()), project: project.clone(), name: network() }
         ),
+        row!(
+            "NetworkObjectService/ListNetworkObjects",
+            Readers,
+            ListNetworkObjectsRequest { project: project.clone(), kind }
+        ),
+        row!(
+            "NetworkObjectService/GetNetworkObject",
+            Readers,
+            GetNetworkObjectRequest { project: project.clone(), kind }
+        ),
+        row!(
+            "NetworkObjectService/CreateNetworkObject",
+            Admins,
+            PutNetworkObjectRequest { project: project.clone(), spec: Some(policy.clone()) }
+        ),
+        row!(
+            "NetworkObjectService/UpdateNetworkObject",
+            Admins,
+            PutNetworkObjectRequest { project: project.clone(), spec: Some(policy) }
+        ),
+        row!(
+            "NetworkObjectService/DeleteNetworkObject",
+            Admins,
+            DeleteNetworkObjectRequest { project: project.clone(), kind }
+        ),
+        row!(
+            "NetworkObjectService/AllowAddress",
+            Operators,
+            AllowAddressRequest { project: project.clone(), address: "192.0.2.1".to_owned() }
+        ),
+        row!("NetworkObjectService/TraceConnection", Readers, TraceConnectionRequest { project: project.clone() }),
         row!("SecretService/ListSecrets", Readers, ListSecretsRequest { project: project.clone() }),
         row!(
             "SecretService/CreateSecret",
@@ -397,6 +431,7 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
             }
         ),
         row!("AgentService/Session", Programs, ToController {}),
+        row!("DirectoryService/SyncDirectories", Programs, DirectoryReport {}),
         row!("PeerService/GetCheckpoints", Programs, GetCheckpointsRequest {}),
         row!("PeerService/IssueTicket", Programs, IssueTicketRequest {}),
         row!("PeerService/GetOwnStatus", Programs, GetOwnStatusRequest {}),

@@ -297,6 +297,8 @@ fn create_network(project: &str) -> Body {
         v4: None,
         v6: None,
         dns: DnsConfig::default(),
+        mtu: None,
+        transport: berth_model::network::Transport::Overlay,
     };
     Body::CreateNetwork { network: Box::new(network) }
 }

@@ -243,7 +243,17 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
     let subnet = prop_oneof![Just("10.0.0.0/29"), Just("10.0.0.8/29"), Just("10.0.0.0/28"), Just("127.0.0.0/8")];
     let network = (0..5_u128, project(), names(), option::of(subnet)).prop_map(|(uid, project, name, v4)| {
         let (uid, dns, v4) = (network_uid(uid), DnsConfig::default(), v4.map(|v4| v4.parse().unwrap()));
-        let network = NewNetwork { uid, project, name, labels: BTreeMap::new(), v4, v6: None, dns };
+        let network = NewNetwork {
+            uid,
+            project,
+            name,
+            labels: BTreeMap::new(),
+            v4,
+            v6: None,
+            dns,
+            mtu: None,
+            transport: berth_model::network::Transport::Overlay,
+        };
         Body::CreateNetwork { network: Box::new(network) }
     });
     let made = (volume_uids(), names(), volume_specs()).prop_map(|(uid, name, spec)| Body::CreateVolume {

@@ -1,15 +1,14 @@
 //! Networks, and the addresses of NICs.
 
-use std::collections::BTreeMap;
-
-use berth_model::network::{DnsConfig, MacAddress};
+use berth_model::network::{MacAddress, Transport};
 use berth_model::session::{Report, VmReport};
 use berth_model::testing::{MachineShape, name, network_uid, observed, vm_spec, vm_uid};
 use berth_model::vm::{DeviceKey, DomainState, NicSpec, Observed, VmSpec};
-use berth_model::{Bytes, Incarnation, Name, VmUid};
+use berth_model::{Bytes, Incarnation, VmUid};
 
-use crate::command::{Body, NewNetwork, Precondition};
+use crate::command::{Body, Precondition};
 use crate::outcome::Rejection;
+use crate::testing::network::new_network;
 use crate::testing::{World, create_project_command, create_vm_command, delete_vm_command, report_host_command};
 
 fn vm_spec_with_nics(nics: Vec<NicSpec>) -> VmSpec {
@@ -21,16 +20,7 @@ fn nic_in(network: &str) -> NicSpec {
 }
 
 fn create_network(number: u128, called: &str, v4: Option<&str>) -> Body {
-    let network = NewNetwork {
-        uid: network_uid(number),
-        project: Name::default_project(),
-        name: name(called),
-        labels: BTreeMap::new(),
-        v4: v4.map(|v4| v4.parse().unwrap()),
-        v6: None,
-        dns: DnsConfig::default(),
-    };
-    Body::CreateNetwork { network: Box::new(network) }
+    new_network(number, called, v4, Transport::Overlay).into()
 }
 
 #[test]

@@ -30,6 +30,8 @@ fn create_network() -> Body {
         v4: None,
         v6: None,
         dns: berth_model::network::DnsConfig::default(),
+        mtu: None,
+        transport: berth_model::network::Transport::Overlay,
     };
     Body::CreateNetwork { network: Box::new(network) }
 }

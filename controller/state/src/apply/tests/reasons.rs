@@ -128,7 +128,17 @@ fn reserved_subnets_are_rejected() {
     let mut create = |v4: Option<&str>, v6: Option<&str>, why: &str| {
         let (v4, v6) = (v4.map(|v4| v4.parse().unwrap()), v6.map(|v6| v6.parse().unwrap()));
         let (project, labels, dns) = (Name::default_project(), BTreeMap::new(), DnsConfig::default());
-        let network = NewNetwork { uid: network_uid(1), project, name: name("lan"), labels, v4, v6, dns };
+        let network = NewNetwork {
+            uid: network_uid(1),
+            project,
+            name: name("lan"),
+            labels,
+            v4,
+            v6,
+            dns,
+            mtu: None,
+            transport: berth_model::network::Transport::Overlay,
+        };
         assert_rejected(&mut world, Body::CreateNetwork { network: Box::new(network) }, why);
     };
     for (v4, why) in [

@@ -421,6 +421,8 @@ pub(crate) fn every_body() -> Vec<Body> {
                 v4: Some(network().spec.v4),
                 v6: Some(network().spec.v6),
                 dns: network().spec.dns,
+                mtu: None,
+                transport: berth_model::network::Transport::Overlay,
             }),
         },
         Body::DeleteNetwork { network: network().uid(), expect },

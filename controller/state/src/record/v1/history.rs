@@ -10,7 +10,7 @@ use super::{
 };
 use crate::cluster::Cluster;
 use crate::history::{self, StoredObject};
-use crate::record::storage;
+use crate::record::{network, storage};
 use crate::requests;
 use berth_model as model;
 
@@ -18,7 +18,7 @@ stored_enum! {
     ObjectKind = history::ObjectKind {
         Vm, Host, Image, InstanceType, Preference, Volume, Network, Project, Account, Role, Token, Authority, Secret,
         // Only since cluster version 2.
-        Pool, StorageClass, Snapshot, Job, Kube,
+        Pool, StorageClass, Snapshot, Job, Kube, NetworkObject(kind: network::Kind),
     }
 }
 
@@ -93,7 +93,8 @@ pub(in crate::record) fn encode_preference(held: model::instancetype::Preference
 }
 
 pub(in crate::record) fn encode_network(held: model::network::Network) -> Vec<u8> {
-    to_postcard(&Network::to_stored(held))
+    let link = held.spec.link.clone();
+    network::append_link(to_postcard(&Network::to_stored(held)), link)
 }
 
 pub(in crate::record) fn encode_project(held: model::project::Project) -> Vec<u8> {
@@ -134,7 +135,13 @@ pub(in crate::record) fn decode_body(kind: history::ObjectKind, body: &[u8]) -> 
         history::ObjectKind::Vm => StoredObject::Vm(read::<Vm, _>(body)?),
         history::ObjectKind::Host => StoredObject::Host(read::<Host, _>(body)?),
         history::ObjectKind::Image => StoredObject::Image(read::<Image, _>(body)?),
-        history::ObjectKind::Network => StoredObject::Network(read::<Network, _>(body)?),
+        history::ObjectKind::Network => {
+            let (stored, link) = network::split_link::<Network>(body)?;
+            let mut network: Box<model::network::Network> = stored.into_model();
+            network.spec.link = link;
+            StoredObject::Network(network)
+        }
+        history::ObjectKind::NetworkObject(_) => StoredObject::NetworkObject(read::<network::Object, _>(body)?),
         history::ObjectKind::Preference => StoredObject::Preference(read::<Preference, _>(body)?),
         history::ObjectKind::Volume => StoredObject::Volume(Box::new(storage::decode_volume(body)?)),
         history::ObjectKind::Pool => StoredObject::Pool(read::<storage::Pool, _>(body)?),

@@ -1,11 +1,14 @@
 //! Records that leave out a field of their type in the model.
 
+use std::collections::BTreeMap;
+
 use berth_model as model;
 use berth_model::image::Sha256Digest;
-use berth_model::{HostUid, Name, VmUid};
+use berth_model::{HostUid, Name, NetworkUid, VmUid};
+use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-use super::{Condition, ImageOnHost, Inventory, Meta, Orphan, StoredForm, VmReport, VolumeSpec};
+use super::{Condition, DnsConfig, ImageOnHost, Inventory, Meta, Orphan, StoredForm, VmReport, VolumeSpec};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::record) struct NicSpec {
@@ -83,5 +86,48 @@ impl StoredForm<model::volume::Volume> for Volume {
     fn into_model(self) -> model::volume::Volume {
         let Self { meta, spec, host, holder } = self;
         model::volume::Volume { host, holder, ..model::volume::Volume::new(meta.into_model(), spec.into_model()) }
+    }
+}
+
+/// The link follows the record of the network, since cluster version 2.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::record) struct NetworkSpec {
+    v4: Ipv4Net,
+    v6: Ipv6Net,
+    dns: DnsConfig,
+}
+
+impl StoredForm<model::network::NetworkSpec> for NetworkSpec {
+    fn to_stored(spec: model::network::NetworkSpec) -> Self {
+        let model::network::NetworkSpec { v4, v6, dns, link: _ } = spec;
+        Self { v4, v6, dns: StoredForm::to_stored(dns) }
+    }
+    fn into_model(self) -> model::network::NetworkSpec {
+        let Self { v4, v6, dns } = self;
+        model::network::NetworkSpec { v4, v6, dns: dns.into_model(), link: model::network::Link::default() }
+    }
+}
+
+/// A command with an MTU or another transport is written in version 2.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::record) struct NewNetwork {
+    uid: NetworkUid,
+    project: Name,
+    name: Name,
+    labels: BTreeMap<String, String>,
+    v4: Option<Ipv4Net>,
+    v6: Option<Ipv6Net>,
+    dns: DnsConfig,
+}
+
+impl StoredForm<crate::NewNetwork> for NewNetwork {
+    fn to_stored(new: crate::NewNetwork) -> Self {
+        let crate::NewNetwork { uid, project, name, labels, v4, v6, dns, mtu: _, transport: _ } = new;
+        Self { uid, project, name, labels, v4, v6, dns: StoredForm::to_stored(dns) }
+    }
+    fn into_model(self) -> crate::NewNetwork {
+        let Self { uid, project, name, labels, v4, v6, dns } = self;
+        let (dns, transport) = (dns.into_model(), model::network::Transport::Overlay);
+        crate::NewNetwork { uid, project, name, labels, v4, v6, dns, mtu: None, transport }
     }
 }

@@ -13,6 +13,7 @@ use super::{
     RememberedRequest, RequestId, Role, Secret, StoredForm, Token, VERSION, Vm, encode_record, kind,
 };
 use crate::cluster::Cluster;
+use crate::record::network::{append_link, split_link};
 use crate::record::storage;
 use crate::requests::AnsweredRequest;
 
@@ -34,7 +35,9 @@ pub(in crate::record) fn write_objects(cluster: &Cluster, out: &mut dyn Write) -
     for (uid, network) in &cluster.networks {
         let next = cluster.next_addresses.get(uid).copied();
         let living = (model::network::Network::clone(network), next);
-        put(encode_record::<(Network, Option<Ipv4Addr>), _>(kind::SNAPSHOT_NETWORK, living))?;
+        let record = super::to_postcard(&<(Network, Option<Ipv4Addr>)>::to_stored(living));
+        let body = append_link(record, network.spec.link.clone());
+        put(berth_frame::encode(kind::SNAPSHOT_NETWORK, VERSION, &body).map_err(RecordError::from))?;
     }
     for vm in cluster.vms.values() {
         put(encode_record::<Vm, _>(kind::SNAPSHOT_VM, model::vm::Vm::clone(vm)))?;
@@ -109,8 +112,9 @@ pub(in crate::record) fn insert_object(
             cluster.vms.insert(vm.uid(), Arc::new(vm));
         }
         kind::SNAPSHOT_NETWORK => {
-            let (network, next): (model::network::Network, Option<Ipv4Addr>) =
-                berth_frame::decode_body::<(Network, Option<Ipv4Addr>)>(record_kind, body)?.into_model();
+            let (stored, link) = split_link::<(Network, Option<Ipv4Addr>)>(body)?;
+            let (mut network, next): (model::network::Network, Option<Ipv4Addr>) = stored.into_model();
+            network.spec.link = link;
             cluster.index_network(&network);
             if let Some(next) = next {
                 cluster.next_addresses.insert(network.uid(), next);

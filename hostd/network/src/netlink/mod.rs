@@ -3,6 +3,9 @@
 //! Each request waits for the kernel's response, which arrives at once, so callers must be threads that may block for a
 //! moment. Create a [`Netlink`] for a piece of work and drop it afterwards.
 
+mod connections;
+mod uplink;
+
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -20,6 +23,8 @@ use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, Neig
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
+
+pub(crate) use connections::{Connection, end_connections};
 
 /// The type of a network device, as far as it matters here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -132,19 +137,7 @@ impl Netlink {
                 ) {
                     return None;
                 }
-                let (mut address, mut mac) = (None, None);
-                for attribute in &message.attributes {
-                    match attribute {
-                        NeighbourAttribute::Destination(NeighbourAddress::Inet(found)) => {
-                            address = Some((*found).into());
-                        }
-                        NeighbourAttribute::Destination(NeighbourAddress::Inet6(found)) => {
-                            address = Some((*found).into());
-                        }
-                        NeighbourAttribute::LinkLayerAddress(found) => mac = read_mac(found),
-                        _ => {}
-                    }
-                }
+                let (address, mac) = read_neighbour(&message);
                 Some(KernelNeighbour { link: message.header.ifindex, address: address?, mac: mac? })
             })
             .collect())
@@ -292,6 +285,24 @@ fn address_message(LinkAddress { link, address, prefix }: LinkAddress) -> Addres
 /// Whether an address is link-local (`fe80::/10`).
 pub(crate) const fn is_link_local(address: Ipv6Addr) -> bool {
     address.segments()[0] & 0xffc0 == 0xfe80
+}
+
+fn read_neighbour(message: &NeighbourMessage) -> (Option<IpAddr>, Option<MacAddress>) {
+    let (mut address, mut mac) = (None, None);
+    for attribute in &message.attributes {
+        match attribute {
+            NeighbourAttribute::Destination(NeighbourAddress::Inet(found)) => address = Some((*found).into()),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet6(found)) => address = Some((*found).into()),
+            // The host that a tunnel sends to.
+            NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => {
+                let v4 = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
+                address = v4.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok();
+            }
+            NeighbourAttribute::LinkLayerAddress(found) => mac = read_mac(found),
+            _ => {}
+        }
+    }
+    (address, mac)
 }
 
 fn read_mac(bytes: &[u8]) -> Option<MacAddress> {

@@ -1,0 +1,279 @@
+//! Arguments of `berth network policy`, `berth lb` and `berth address`.
+
+use std::net::IpAddr;
+
+use berth_proto::v1;
+use clap::{Args, Subcommand};
+
+use super::ObjectArgs;
+use super::vm::{WaitArgs, parse_key_value};
+use crate::policy_rule::{RuleArg, parse_balanced_port, parse_check};
+
+/// The commands that all kinds have. `C` and `U` are the settings of a new and of a changed object.
+#[derive(Subcommand, Debug)]
+pub(crate) enum ObjectVerb<C: Args, U: Args> {
+    /// List them
+    #[command(alias = "ls")]
+    List {
+        /// Include all projects
+        #[arg(short = 'A', long)]
+        all_projects: bool,
+    },
+    /// Show one, with its state
+    Show {
+        /// Its name
+        name: String,
+    },
+    /// Create one, and wait until it is in force
+    Create {
+        /// Its name, a DNS label
+        name: String,
+        #[command(flatten)]
+        settings: C,
+        #[command(flatten)]
+        new: NewObjectArgs,
+    },
+    /// Change one, and wait until the change is in force
+    Update {
+        #[command(flatten)]
+        object: ObjectArgs,
+        #[command(flatten)]
+        settings: U,
+        #[command(flatten)]
+        waiting: WaitArgs,
+    },
+    /// Delete one
+    #[command(alias = "rm")]
+    Delete(ObjectArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct NewObjectArgs {
+    /// Label to add; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    pub(crate) labels: Vec<(String, String)>,
+    /// Request ID, a UUIDv7; requests with the same ID are executed only once
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<String>,
+    #[command(flatten)]
+    pub(crate) waiting: WaitArgs,
+}
+
+/// Settings that are written into the spec of a new or of an existing object.
+pub(crate) trait Settings<Spec> {
+    fn put_into(self, spec: &mut Spec);
+}
+
+fn replace_if_given<T>(field: &mut Vec<T>, given: Vec<T>) {
+    if !given.is_empty() {
+        *field = given;
+    }
+}
+
+fn texts(values: &[impl ToString]) -> Vec<String> {
+    values.iter().map(ToString::to_string).collect()
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+A RULE is `all`, `none`, or terms with spaces between them. It allows connections with one of its peers to one of its
+ports; without peers with all, and without ports to all.
+  vms:SELECTOR        VMs by their labels
+  projects:SELECTOR   VMs of these projects; a `vms:` right after it narrows them
+  cidr:SUBNET         addresses; each `except:SUBNET` after it leaves some out
+  port:PORT           such as 443, 53/udp or 8000-8999
+An update replaces all settings.
+
+Example:
+  berth network policy create db --select app=db --ingress 'vms:app=web port:5432' --egress none")]
+pub(crate) struct PolicyArgs {
+    /// Labels of the VMs that the policy restricts, such as app=db; '*' selects all
+    #[arg(long, value_name = "SELECTOR")]
+    select: String,
+    /// Network in which it applies [default: all overlay networks of the project]
+    #[arg(long, value_name = "NAME")]
+    network: Option<String>,
+    /// Connections to these VMs that are allowed; may be repeated [default: the policy does not restrict them]
+    #[arg(long, value_name = "RULE", required_unless_present = "egress")]
+    ingress: Vec<RuleArg>,
+    /// Connections from these VMs that are allowed; may be repeated [default: the policy does not restrict them]
+    #[arg(long, value_name = "RULE")]
+    egress: Vec<RuleArg>,
+}
+
+impl Settings<v1::NetworkPolicySpec> for PolicyArgs {
+    fn put_into(self, spec: &mut v1::NetworkPolicySpec) {
+        let [ingress, egress] = [self.ingress, self.egress].map(|given| {
+            (!given.is_empty())
+                .then(|| v1::PolicyRules { rules: given.into_iter().filter_map(|rule| rule.0).collect() })
+        });
+        *spec = v1::NetworkPolicySpec { network: self.network.unwrap_or_default(), vms: self.select, ingress, egress };
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct AddressArgs {
+    /// Pool to take the address from [default: the first that the project may use]
+    #[arg(long, value_name = "NAME")]
+    pool: Option<String>,
+    /// The address [default: the first free one]
+    #[arg(long, value_name = "ADDRESS")]
+    address: Option<IpAddr>,
+    /// Take an IPv6 address
+    #[arg(long)]
+    ipv6: bool,
+}
+
+impl From<AddressArgs> for v1::AddressRequest {
+    fn from(AddressArgs { pool, address, ipv6 }: AddressArgs) -> Self {
+        Self { pool: pool.unwrap_or_default(), address: berth_proto::convert::text_or_empty(address), ipv6 }
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct NewBalancerArgs {
+    #[command(flatten)]
+    balancer: BalancerArgs,
+    /// Network of the endpoints
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    network: String,
+    #[command(flatten)]
+    address: AddressArgs,
+}
+
+impl Settings<v1::LoadBalancerSpec> for NewBalancerArgs {
+    fn put_into(self, spec: &mut v1::LoadBalancerSpec) {
+        (spec.network, spec.address) = (self.network, Some(self.address.into()));
+        // An empty check is filled in below.
+        spec.health_check = Some(v1::HealthCheck::default());
+        self.balancer.put_into(spec);
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct BalancerArgs {
+    /// Port to balance, such as 443, 80:8080 or 53/udp; may be repeated
+    #[arg(long = "port", value_name = "PORT[:TARGET][/PROTOCOL]", value_parser = parse_balanced_port)]
+    ports: Vec<v1::BalancedPort>,
+    /// Labels of the VMs that get the connections, such as app=web; '*' selects all
+    #[arg(long, value_name = "SELECTOR")]
+    select: Option<String>,
+    /// Address in the network that gets connections too; may be repeated
+    #[arg(long = "fixed-endpoint", value_name = "ADDRESS")]
+    endpoints: Vec<IpAddr>,
+    /// Remove all fixed endpoints
+    #[arg(long, conflicts_with = "endpoints")]
+    no_fixed_endpoints: bool,
+    /// How endpoints are checked: tcp, http/PATH, either with a port as in http:8080/healthz, or none [default: tcp, on the
+    /// target of the first TCP port]
+    #[arg(long, value_name = "CHECK", value_parser = parse_check)]
+    check: Option<CheckArg>,
+    /// Let endpoints see the addresses of clients; only those on the announcing host then get connections
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    preserve_clients: Option<bool>,
+}
+
+/// None: no check. Port 0 stands for the default.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct CheckArg(pub(crate) Option<v1::HealthCheck>);
+
+impl Settings<v1::LoadBalancerSpec> for BalancerArgs {
+    fn put_into(self, spec: &mut v1::LoadBalancerSpec) {
+        let first_target = |spec: &v1::LoadBalancerSpec| {
+            spec.ports.iter().find(|port| port.protocol == "tcp").map(|port| port.target_port)
+        };
+        // A check on the default port follows the ports.
+        let previous_target = first_target(spec);
+        if let Some(check) = spec.health_check.as_mut().filter(|check| Some(check.port) == previous_target) {
+            check.port = 0;
+        }
+        replace_if_given(&mut spec.ports, self.ports);
+        replace_if_given(&mut spec.endpoints, texts(&self.endpoints));
+        spec.endpoints.retain(|_| !self.no_fixed_endpoints);
+        spec.vms = self.select.unwrap_or_else(|| spec.vms.clone());
+        spec.preserves_clients = self.preserve_clients.unwrap_or(spec.preserves_clients);
+        let is_requested = self.check.is_some();
+        let check = self.check.map_or_else(|| spec.health_check.clone(), |check| check.0);
+        spec.health_check = check.and_then(|check| match (check.port, first_target(spec)) {
+            (0, Some(port)) => Some(v1::HealthCheck { port, ..check }),
+            (0, None) if !is_requested => None,
+            _ => Some(check),
+        });
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct PoolArgs {
+    /// Addresses, as FIRST-LAST or a subnet; may be repeated
+    #[arg(long = "range", value_name = "RANGE")]
+    ranges: Vec<String>,
+    /// Interface on which hosts announce them [default: the one whose subnet contains the address]
+    #[arg(long, value_name = "NAME")]
+    interface: Option<String>,
+    /// Labels of the hosts that may announce load balancers [default: all]
+    #[arg(long, value_name = "SELECTOR")]
+    hosts: Option<String>,
+    /// Project that may take addresses; may be repeated, and '*' means all [default: all]
+    #[arg(long = "for-project", value_name = "NAME")]
+    projects: Vec<String>,
+}
+
+impl Settings<v1::AddressPoolSpec> for PoolArgs {
+    fn put_into(self, spec: &mut v1::AddressPoolSpec) {
+        replace_if_given(&mut spec.ranges, self.ranges);
+        replace_if_given(&mut spec.projects, self.projects);
+        if spec.projects.iter().any(|project| project == "*") {
+            spec.projects.clear();
+        }
+        spec.interface = self.interface.unwrap_or_else(|| spec.interface.clone());
+        spec.hosts = self.hosts.unwrap_or_else(|| spec.hosts.clone());
+    }
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum AddressVerb {
+    /// List the outside addresses of VMs, or the further addresses that NICs may use
+    #[command(alias = "ls")]
+    List {
+        /// Include all projects
+        #[arg(short = 'A', long)]
+        all_projects: bool,
+        /// List the addresses of 'berth vm nic update --allow-address' instead
+        #[arg(long)]
+        shared: bool,
+    },
+    /// Show an outside address of a VM
+    Show {
+        /// Its name
+        name: String,
+    },
+    /// Give a VM an outside address of its own, for connections in both directions
+    Attach {
+        /// Name of the VM
+        vm: String,
+        /// Name of the address [default: that of the VM, with -v6 for IPv6]
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+        /// Network of the NIC that it leads to [default: that of the first NIC]
+        #[arg(long, value_name = "NAME")]
+        network: Option<String>,
+        #[command(flatten)]
+        address: AddressArgs,
+        #[command(flatten)]
+        new: NewObjectArgs,
+    },
+    /// Give an outside address to another VM in the same network
+    Move {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// Name of the VM
+        vm: String,
+        #[command(flatten)]
+        waiting: WaitArgs,
+    },
+    /// Take an outside address from its VM, and return it to its pool
+    Detach(ObjectArgs),
+    /// Manage address pools, from which load balancers and VMs get outside addresses
+    #[command(subcommand)]
+    Pool(ObjectVerb<PoolArgs, PoolArgs>),
+}

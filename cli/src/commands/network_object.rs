@@ -1,0 +1,251 @@
+//! `berth network policy`, `berth network trace`, `berth lb` and `berth address`.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use berth_model::network::MacAddress;
+use berth_proto::convert::text_or_empty;
+use berth_proto::v1;
+use berth_proto::v1::NetworkObjectKind;
+use berth_proto::v1::network_object_service_client::NetworkObjectServiceClient;
+use berth_proto::v1::network_object_spec::Kind;
+use clap::Args;
+use tokio::time::{Instant, sleep};
+
+use super::request::{command_in, object_write, plain_write, send};
+use super::{Session, require_field};
+use crate::args::network::{NicWriteArgs, Trace};
+use crate::args::network_object::{AddressVerb, NewObjectArgs, ObjectVerb, Settings};
+use crate::args::vm::WaitArgs;
+use crate::args::{ObjectArgs, Output};
+use crate::client::{Channel, RequestKind};
+use crate::exit::ExitStatus;
+use crate::failure::Failure;
+use crate::render;
+use crate::view::ListView;
+use crate::view::network_object::{NetworkObjectView, TraceView, kind_name};
+
+/// Hosts get changes at most once a second.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+fn service_client(channel: Channel) -> NetworkObjectServiceClient<Channel> {
+    NetworkObjectServiceClient::new(channel)
+}
+
+/// The spec of one kind of object.
+pub(super) trait Spec: Default {
+    const KIND: NetworkObjectKind;
+    fn wrap(self) -> Kind;
+    fn of(kind: Kind) -> Option<Self>;
+}
+
+macro_rules! specs {
+    ($($spec:ident is $kind:ident,)*) => {$(
+        impl Spec for v1::$spec {
+            const KIND: NetworkObjectKind = NetworkObjectKind::$kind;
+            fn wrap(self) -> Kind {
+                Kind::$kind(self)
+            }
+            fn of(kind: Kind) -> Option<Self> {
+                if let Kind::$kind(spec) = kind { Some(spec) } else { None }
+            }
+        }
+    )*};
+}
+
+specs! {
+    NetworkPolicySpec is Policy,
+    LoadBalancerSpec is LoadBalancer,
+    ExternalAddressSpec is ExternalAddress,
+    AddressPoolSpec is AddressPool,
+}
+
+/// What such an object is called, and the command that lists them.
+const fn words(kind: NetworkObjectKind) -> (&'static str, &'static str) {
+    match kind {
+        NetworkObjectKind::Policy | NetworkObjectKind::Unspecified => ("policy", "network policy list"),
+        NetworkObjectKind::LoadBalancer => ("load balancer", "lb list"),
+        NetworkObjectKind::ExternalAddress => ("external address", "address list"),
+        NetworkObjectKind::SharedAddress => ("shared address", "address list --shared"),
+        NetworkObjectKind::AddressPool => ("address pool", "address pool list"),
+    }
+}
+
+fn check_command(session: &Session<'_>, kind: NetworkObjectKind) -> String {
+    command_in(&session.global.project, words(kind).1)
+}
+
+pub(super) async fn run<S: Spec, C: Args + Settings<S>, U: Args + Settings<S>>(
+    session: Session<'_>,
+    verb: ObjectVerb<C, U>,
+) -> Result<ExitStatus, Failure> {
+    match verb {
+        ObjectVerb::List { all_projects } => list(session, S::KIND, all_projects).await,
+        ObjectVerb::Show { name } => show(session, S::KIND, &name).await,
+        ObjectVerb::Create { name, settings, new } => {
+            let mut spec = S::default();
+            settings.put_into(&mut spec);
+            create(session, name, spec, new).await
+        }
+        ObjectVerb::Update { object, settings, waiting } => {
+            update(session, object, |spec| settings.put_into(spec), waiting).await
+        }
+        ObjectVerb::Delete(object) => delete(session, S::KIND, object).await,
+    }
+}
+
+pub(super) async fn run_address(session: Session<'_>, verb: AddressVerb) -> Result<ExitStatus, Failure> {
+    let kind = NetworkObjectKind::ExternalAddress;
+    match verb {
+        AddressVerb::List { all_projects, shared } => {
+            list(session, if shared { NetworkObjectKind::SharedAddress } else { kind }, all_projects).await
+        }
+        AddressVerb::Show { name } => show(session, kind, &name).await,
+        AddressVerb::Attach { vm, name, network, address, new } => {
+            let address = v1::AddressRequest::from(address);
+            let suffix = if address.ipv6 || address.address.contains(':') { "-v6" } else { "" };
+            let name = name.unwrap_or_else(|| format!("{vm}{suffix}"));
+            let spec = v1::ExternalAddressSpec { network: network.unwrap_or_default(), address: Some(address), vm };
+            create(session, name, spec, new).await
+        }
+        AddressVerb::Move { object, vm, waiting } => {
+            update(session, object, |spec: &mut v1::ExternalAddressSpec| spec.vm = vm, waiting).await
+        }
+        AddressVerb::Detach(object) => delete(session, kind, object).await,
+        AddressVerb::Pool(verb) => Box::pin(run(session, verb)).await,
+    }
+}
+
+async fn list(mut session: Session<'_>, kind: NetworkObjectKind, all_projects: bool) -> Result<ExitStatus, Failure> {
+    let project = if all_projects { String::new() } else { session.global.project.clone() };
+    let (mut objects, mut page_token) = (Vec::new(), String::new());
+    let revision = loop {
+        let (consistency, project) = (session.consistency(), project.clone());
+        let question = v1::ListNetworkObjectsRequest { consistency, kind: kind.into(), project, page_token };
+        let answer = send!(session, &RequestKind::Read, service_client, list_network_objects, question)?;
+        objects.extend(answer.objects.into_iter().map(NetworkObjectView::from));
+        page_token = answer.next_page_token;
+        if page_token.is_empty() {
+            break answer.revision;
+        }
+    };
+    if objects.is_empty() && session.global.output == Output::Table {
+        session.printer.print_note(&format!("there is no {}", words(kind).0));
+    }
+    let list = ListView::new(kind_name(kind), revision, objects);
+    session.print(&list, |style| render::network_object::list(&list.items, all_projects, style))?;
+    Ok(ExitStatus::Ok)
+}
+
+async fn get(session: &mut Session<'_>, kind: NetworkObjectKind, name: &str) -> Result<NetworkObjectView, Failure> {
+    let (consistency, project) = (session.consistency(), session.global.project.clone());
+    let question = v1::GetNetworkObjectRequest { consistency, kind: kind.into(), project, name: name.to_owned() };
+    let answer = send!(session, &RequestKind::Read, service_client, get_network_object, question)?;
+    Ok(require_field(answer.object, "object")?.into())
+}
+
+async fn show(mut session: Session<'_>, kind: NetworkObjectKind, name: &str) -> Result<ExitStatus, Failure> {
+    let object = get(&mut session, kind, name).await?;
+    session.print(&object, |style| render::network_object::show(&object, style))?;
+    Ok(ExitStatus::Ok)
+}
+
+async fn create<S: Spec>(
+    mut session: Session<'_>,
+    name: String,
+    spec: S,
+    new: NewObjectArgs,
+) -> Result<ExitStatus, Failure> {
+    let (write, effect) = plain_write(new.request_id.as_deref(), check_command(&session, S::KIND));
+    let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.wrap()) }));
+    let question = v1::PutNetworkObjectRequest { write, project, name, spec, labels: new.labels.into_iter().collect() };
+    let answer = send!(session, &effect, service_client, create_network_object, question)?;
+    finish(&mut session, S::KIND, "created", answer, new.waiting).await
+}
+
+async fn update<S: Spec>(
+    mut session: Session<'_>,
+    mut object: ObjectArgs,
+    change: impl FnOnce(&mut S),
+    waiting: WaitArgs,
+) -> Result<ExitStatus, Failure> {
+    session.require_fresh_reads();
+    let current = get(&mut session, S::KIND, &object.name).await?;
+    let mut spec = require_field(current.spec.and_then(S::of), "spec")?;
+    change(&mut spec);
+    object.expected_uid.get_or_insert(current.metadata.uid);
+    let (write, effect) = object_write(&object, check_command(&session, S::KIND));
+    let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.wrap()) }));
+    let question = v1::PutNetworkObjectRequest { write, project, name: object.name, spec, ..Default::default() };
+    let answer = send!(session, &effect, service_client, update_network_object, question)?;
+    finish(&mut session, S::KIND, "updated", answer, waiting).await
+}
+
+/// Waits until the object is ready, and prints it.
+async fn finish(
+    session: &mut Session<'_>,
+    kind: NetworkObjectKind,
+    action: &str,
+    answer: v1::NetworkObjectAnswer,
+    waiting: WaitArgs,
+) -> Result<ExitStatus, Failure> {
+    let mut object = NetworkObjectView::from(require_field(answer.object, "object")?);
+    let (name, began) = (object.metadata.name.clone(), Instant::now());
+    let done = format!("{action} {} {name}", words(kind).0);
+    let mut noted = String::new();
+    session.require_fresh_reads();
+    while !(object.status.ready || waiting.no_wait) {
+        let message = &object.status.message;
+        if began.elapsed() >= waiting.wait_timeout {
+            let failure = Failure::failed(format!("{done}, but it is not in force yet: {message}"));
+            return Err(failure.hint(format!("'{}' shows its state", check_command(session, kind))));
+        }
+        if began.elapsed() >= POLL_INTERVAL * 15 && *message != noted {
+            session.printer.print_note(&format!("waiting: {message}"));
+            noted.clone_from(message);
+        }
+        sleep(POLL_INTERVAL).await;
+        object = get(session, kind, &name).await?;
+    }
+    let address = if object.status.address.is_empty() { String::new() } else { format!(": {}", object.status.address) };
+    session.print(&object, |_| format!("{done}{address}\n"))?;
+    Ok(ExitStatus::Ok)
+}
+
+async fn delete(mut session: Session<'_>, kind: NetworkObjectKind, object: ObjectArgs) -> Result<ExitStatus, Failure> {
+    let (write, effect) = object_write(&object, check_command(&session, kind));
+    let (project, name) = (session.global.project.clone(), object.name);
+    let question = v1::DeleteNetworkObjectRequest { write, kind: kind.into(), project, name: name.clone() };
+    send!(session, &effect, service_client, delete_network_object, question)?;
+    session.print_text(&format!("deleted {} {name}\n", words(kind).0))?;
+    Ok(ExitStatus::Ok)
+}
+
+/// `berth vm nic update`.
+pub(super) async fn allow_address(
+    mut session: Session<'_>,
+    (vm, mac): (String, Option<MacAddress>),
+    (address, allowed): (IpAddr, bool),
+    writing: NicWriteArgs,
+) -> Result<ExitStatus, Failure> {
+    let kind = NetworkObjectKind::SharedAddress;
+    let (write, effect) = plain_write(writing.request_id.as_deref(), check_command(&session, kind));
+    let (project, mac, address) = (session.global.project.clone(), text_or_empty(mac), address.to_string());
+    let gone = format!("{vm} may no longer use {address}\n");
+    let question = v1::AllowAddressRequest { write, project, vm, mac, address, allowed };
+    match send!(session, &effect, service_client, allow_address, question)? {
+        answer if answer.object.is_some() => finish(&mut session, kind, "updated", answer, writing.waiting).await,
+        _ => session.print_text(&gone).map(|()| ExitStatus::Ok),
+    }
+}
+
+pub(super) async fn trace(
+    mut session: Session<'_>,
+    Trace { from, to, port, ipv6 }: Trace,
+) -> Result<ExitStatus, Failure> {
+    let (consistency, project) = (session.consistency(), session.global.project.clone());
+    let question = v1::TraceConnectionRequest { consistency, project, from, to, port, ipv6 };
+    let trace = TraceView::from(send!(session, &RequestKind::Read, service_client, trace_connection, question)?);
+    session.print(&trace, |style| render::network_object::trace(&trace, style))?;
+    Ok(if trace.allowed { ExitStatus::Ok } else { ExitStatus::Failed })
+}

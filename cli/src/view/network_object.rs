@@ -1,0 +1,161 @@
+//! Policies, load balancers, further addresses and address pools.
+
+use berth_proto::v1;
+use berth_proto::v1::network_object_spec::Kind;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{API_VERSION, MetaView};
+
+#[derive(Serialize, Debug, Clone)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NetworkObjectView {
+    api_version: &'static str,
+    kind: &'static str,
+    pub(crate) metadata: MetaView,
+    #[serde(serialize_with = "serialize_spec")]
+    pub(crate) spec: Option<Kind>,
+    #[serde(serialize_with = "serialize_status")]
+    pub(crate) status: v1::NetworkObjectStatus,
+}
+
+pub(crate) const fn kind_name(kind: v1::NetworkObjectKind) -> &'static str {
+    match kind {
+        v1::NetworkObjectKind::Unspecified => "NetworkObject",
+        v1::NetworkObjectKind::Policy => "NetworkPolicy",
+        v1::NetworkObjectKind::LoadBalancer => "LoadBalancer",
+        v1::NetworkObjectKind::ExternalAddress => "ExternalAddress",
+        v1::NetworkObjectKind::SharedAddress => "SharedAddress",
+        v1::NetworkObjectKind::AddressPool => "AddressPool",
+    }
+}
+
+impl From<v1::NetworkObject> for NetworkObjectView {
+    fn from(v1::NetworkObject { meta, spec, status }: v1::NetworkObject) -> Self {
+        let spec = spec.and_then(|spec| spec.kind);
+        let kind = kind_name(match spec {
+            None => v1::NetworkObjectKind::Unspecified,
+            Some(Kind::Policy(_)) => v1::NetworkObjectKind::Policy,
+            Some(Kind::LoadBalancer(_)) => v1::NetworkObjectKind::LoadBalancer,
+            Some(Kind::ExternalAddress(_)) => v1::NetworkObjectKind::ExternalAddress,
+            Some(Kind::SharedAddress(_)) => v1::NetworkObjectKind::SharedAddress,
+            Some(Kind::AddressPool(_)) => v1::NetworkObjectKind::AddressPool,
+        });
+        Self { api_version: API_VERSION, kind, metadata: meta.into(), spec, status: status.unwrap_or_default() }
+    }
+}
+
+fn each<T>(items: &[T], to_json: impl Fn(&T) -> Value) -> Value {
+    items.iter().map(to_json).collect()
+}
+
+/// Leaves out the members that are null or the empty text.
+fn compact(mut object: Value) -> Value {
+    if let Value::Object(members) = &mut object {
+        members.retain(|_, value| !value.is_null() && *value != "");
+    }
+    object
+}
+
+fn rules_to_json(rules: &v1::PolicyRules) -> Value {
+    each(&rules.rules, |v1::PolicyRule { peers, ports }| {
+        let peers = each(peers, |v1::PolicyPeer { vms, projects, cidr, except }| {
+            compact(
+                json!({"vms": vms, "projects": projects, "cidr": cidr, "except": (!except.is_empty()).then_some(except)}),
+            )
+        });
+        let ports = each(
+            ports,
+            |v1::PortRange { protocol, first, last }| json!({"protocol": protocol, "first": first, "last": last}),
+        );
+        json!({"peers": peers, "ports": ports})
+    })
+}
+
+fn request_to_json(v1::AddressRequest { pool, address, ipv6 }: &v1::AddressRequest) -> Value {
+    compact(json!({"pool": pool, "address": address, "ipv6": ipv6}))
+}
+
+#[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
+fn serialize_spec<S: serde::Serializer>(spec: &Option<Kind>, serializer: S) -> Result<S::Ok, S::Error> {
+    let json = match spec {
+        None => json!({}),
+        Some(Kind::Policy(v1::NetworkPolicySpec { network, vms, ingress, egress })) => {
+            let [ingress, egress] = [ingress, egress].map(|rules| rules.as_ref().map(rules_to_json));
+            json!({"network": network, "vms": vms, "ingress": ingress, "egress": egress})
+        }
+        Some(Kind::LoadBalancer(spec)) => {
+            let v1::LoadBalancerSpec { network, address, ports, vms, endpoints, health_check, preserves_clients } =
+                spec;
+            let ports = each(
+                ports,
+                |port| json!({"protocol": port.protocol, "port": port.port, "targetPort": port.target_port}),
+            );
+            let check =
+                health_check.as_ref().map(|check| compact(json!({"port": check.port, "httpPath": check.http_path})));
+            json!({
+                "network": network, "address": address.as_ref().map(request_to_json), "ports": ports, "vms": vms,
+                "endpoints": endpoints, "healthCheck": check, "preservesClients": preserves_clients,
+            })
+        }
+        Some(Kind::ExternalAddress(v1::ExternalAddressSpec { network, address, vm })) => {
+            json!({"network": network, "address": address.as_ref().map(request_to_json), "vm": vm})
+        }
+        Some(Kind::SharedAddress(v1::SharedAddressSpec { network, address, nics })) => {
+            json!({"network": network, "address": address, "nics": each(nics, |nic| json!({"vm": nic.vm, "mac": nic.mac}))})
+        }
+        Some(Kind::AddressPool(v1::AddressPoolSpec { ranges, interface, hosts, projects })) => {
+            json!({"ranges": ranges, "interface": interface, "hosts": hosts, "projects": projects})
+        }
+    };
+    compact(json).serialize(serializer)
+}
+
+fn serialize_status<S: serde::Serializer>(status: &v1::NetworkObjectStatus, serializer: S) -> Result<S::Ok, S::Error> {
+    let v1::NetworkObjectStatus {
+        ready,
+        message,
+        address,
+        pool,
+        host,
+        inner_address,
+        endpoints,
+        holder,
+        used_addresses,
+    } = status;
+    let endpoints = (!endpoints.is_empty()).then(|| {
+        each(endpoints, |v1::BalancerEndpoint { address, vm, state }| {
+            compact(json!({"address": address, "vm": vm, "state": state}))
+        })
+    });
+    compact(json!({
+        "ready": ready, "message": message, "address": address, "pool": pool, "host": host, "innerAddress": inner_address,
+        "endpoints": endpoints, "holder": holder, "usedAddresses": (*used_addresses > 0).then_some(used_addresses),
+    }))
+    .serialize(serializer)
+}
+
+#[derive(Serialize, Debug)]
+pub(crate) struct TraceView {
+    pub(crate) allowed: bool,
+    pub(crate) steps: Vec<TraceStepView>,
+}
+
+#[derive(Serialize, Debug)]
+pub(crate) struct TraceStepView {
+    pub(crate) stage: String,
+    pub(crate) passes: bool,
+    pub(crate) message: String,
+}
+
+impl From<v1::TraceConnectionResponse> for TraceView {
+    fn from(wire: v1::TraceConnectionResponse) -> Self {
+        let steps = wire.steps.into_iter().map(|v1::TraceStep { stage, passes, message }| TraceStepView {
+            stage,
+            passes,
+            message,
+        });
+        let steps: Vec<_> = steps.collect();
+        Self { allowed: steps.iter().all(|step| step.passes), steps }
+    }
+}

@@ -1,0 +1,108 @@
+//! Chooses the host that announces each outside address, and removes addresses whose VMs are gone.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use berth_model::HostUid;
+use berth_model::host::{Host, Liveness};
+use berth_model::network::{AddressAssignment, LoadBalancerSpec, NetworkObject, NetworkObjectSpec};
+use berth_model::vm::Vm;
+use berth_state::network_objects::NetworkCommand;
+use berth_state::{Cluster, Precondition};
+
+use super::compile::{is_running, nic_in};
+
+pub(super) fn decide(view: &Cluster) -> Vec<NetworkCommand> {
+    let mut counts: BTreeMap<HostUid, u32> = BTreeMap::new();
+    for host in view.network_objects.values().filter_map(|object| object.assignment.as_ref()?.host) {
+        *counts.entry(host).or_default() += 1;
+    }
+    let mut commands = Vec::new();
+    for (key, object) in &view.network_objects {
+        let (wanted, assignment) = match (&object.spec, &object.assignment) {
+            (NetworkObjectSpec::LoadBalancer(spec), Some(assignment)) => {
+                (choose_host(view, object, spec, assignment, &counts), assignment)
+            }
+            (NetworkObjectSpec::ExternalAddress(spec), Some(assignment)) => {
+                let Some(vm) = view.vms.get(&spec.vm) else {
+                    let (key, uid, expect) = (key.clone(), object.meta.uid, Precondition::default());
+                    commands.push(NetworkCommand::Delete { key, uid, expect });
+                    continue;
+                };
+                let has_nic = vm.spec.nics.iter().any(|nic| nic.network == spec.network);
+                (host_of(vm).filter(|_| has_nic), assignment)
+            }
+            (NetworkObjectSpec::SharedAddress(spec), _) => {
+                let exists = |vm, mac| {
+                    view.vms.get(vm).is_some_and(|vm| {
+                        let mut nics = vm.nics.iter().zip(&vm.spec.nics);
+                        nics.any(|(nic, request)| nic.address.mac == mac && request.network == spec.network)
+                    })
+                };
+                commands.extend(spec.nics.iter().filter(|(vm, mac)| !exists(vm, *mac)).map(|&(vm, mac)| {
+                    NetworkCommand::DisallowAddress { project: key.project.clone(), vm, mac, address: spec.address }
+                }));
+                continue;
+            }
+            _ => continue,
+        };
+        if wanted != assignment.host {
+            commands.push(NetworkCommand::Announce { key: key.clone(), host: wanted });
+            if let Some(host) = wanted {
+                *counts.entry(host).or_default() += 1;
+            }
+        }
+    }
+    commands
+}
+
+fn host_of(vm: &Vm) -> Option<HostUid> {
+    vm.assignment.as_ref().map(|assignment| assignment.host)
+}
+
+/// A move ends the connections, so an address stays as long as its host is alive and can serve it. It does not wait
+/// until the host is lost: two hosts that announce one address find out which is the newer.
+fn choose_host(
+    view: &Cluster,
+    object: &NetworkObject,
+    spec: &LoadBalancerSpec,
+    assignment: &AddressAssignment,
+    counts: &BTreeMap<HostUid, u32>,
+) -> Option<HostUid> {
+    let pool = view.address_pool(&assignment.pool)?;
+    let is_permitted = |host: &Host| host.inventory.supports_tunnels() && pool.hosts.matches(&host.meta.labels);
+    let current = assignment.host.and_then(|host| view.hosts.get(&host)).filter(|host| is_permitted(host));
+    let healthy = current.filter(|host| host.liveness == Liveness::Alive).map(|host| host.uid());
+    let serves = |host| view.vms_on(host).any(|vm| endpoint_address(view, object, spec, vm).is_some());
+    if healthy.is_some_and(|host| !spec.preserves_clients || serves(host)) {
+        return healthy;
+    }
+    let mut endpoints: BTreeMap<HostUid, u32> = BTreeMap::new();
+    for host in endpoints_of(view, object).into_values().filter_map(|vm| host_of(vm?)) {
+        *endpoints.entry(host).or_default() += 1;
+    }
+    let rank = |host: &Host| {
+        let (uid, local) = (host.uid(), endpoints.get(&host.uid()).copied().unwrap_or_default());
+        let usable = if spec.preserves_clients { local } else { 0 };
+        let load = counts.get(&uid).copied().unwrap_or_default();
+        (std::cmp::Reverse(usable), Some(uid) != healthy, host.spec.cordoned, load, local == 0, uid)
+    };
+    let candidates = view.hosts.values().filter(|host| host.liveness == Liveness::Alive && is_permitted(host));
+    candidates.min_by_key(|host| rank(host)).or(current).map(|host| host.uid())
+}
+
+/// The address at which a VM is an endpoint, if it is one.
+fn endpoint_address(view: &Cluster, object: &NetworkObject, spec: &LoadBalancerSpec, vm: &Vm) -> Option<IpAddr> {
+    let network = view.network_by_name(&object.meta.project, &spec.network)?;
+    let address = network.spec.address_like(nic_in(vm, network.uid())?.address.v4, object.assignment.as_ref()?.address);
+    let is_selected = spec.vms.as_ref().is_some_and(|vms| vms.matches(&vm.meta.labels)) && is_running(view, vm);
+    (is_selected || spec.endpoints.contains(&address)).then_some(address)
+}
+
+/// The endpoints of a load balancer in ascending order, each with the VM that has the address.
+pub fn endpoints_of<'a>(view: &'a Cluster, object: &'a NetworkObject) -> BTreeMap<IpAddr, Option<&'a Vm>> {
+    let NetworkObjectSpec::LoadBalancer(spec) = &object.spec else { return BTreeMap::new() };
+    let vms = view.vms_by_name(Some(&object.meta.project), None);
+    let of_vms = vms.filter_map(|vm| Some((endpoint_address(view, object, spec, vm)?, Some(&**vm))));
+    spec.endpoints.iter().map(|address| (*address, None)).chain(of_vms).collect()
+}

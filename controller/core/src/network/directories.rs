@@ -1,0 +1,185 @@
+//! Keeps the directory of each overlay network up to date, with work in proportion to what has changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use berth_model::host::Host;
+use berth_model::network::{Directory, DirectoryChange, Member, Network, Transport, TunnelEnd};
+use berth_model::{Name, NetworkUid, VmUid};
+use berth_state::Cluster;
+use imbl::ordmap::DiffItem;
+
+use super::HostReports;
+use super::compile::{Groups, compile, hash_of, is_lost};
+
+#[derive(Debug, Default)]
+pub struct Directories {
+    /// The state that they show.
+    pub(super) view: Arc<Cluster>,
+    networks: BTreeMap<NetworkUid, NetworkDirectory>,
+}
+
+#[derive(Debug)]
+pub struct NetworkDirectory {
+    pub directory: Directory,
+    /// The hosts with a member or an announcement, also those that cannot use a directory.
+    pub carriers: BTreeSet<Name>,
+    /// Equal on all leaders for equal directories, so a host that has the right one is not sent it again.
+    pub digest: u64,
+    pub rules_digest: u64,
+    /// Sum over the members.
+    members_digest: u64,
+    members_by_host: BTreeMap<Name, u32>,
+    groups: Groups,
+}
+
+/// Members that may have changed, by network.
+type Candidates = BTreeMap<NetworkUid, BTreeMap<Ipv4Addr, Option<Member>>>;
+
+impl Directories {
+    pub fn get(&self, network: NetworkUid) -> Option<&NetworkDirectory> {
+        self.networks.get(&network)
+    }
+
+    /// The networks that concern a host.
+    pub fn carried_by<'a>(&'a self, host: &'a Name) -> impl Iterator<Item = (NetworkUid, &'a NetworkDirectory)> {
+        self.networks
+            .iter()
+            .filter(|(_, network)| network.carriers.contains(host))
+            .map(|(uid, network)| (*uid, network))
+    }
+
+    /// Brings them up to a newer state, and returns the changes. `reports` have the keys of the hosts.
+    pub fn update(&mut self, view: &Arc<Cluster>, reports: &HostReports) -> BTreeMap<NetworkUid, DirectoryChange> {
+        let before = std::mem::replace(&mut self.view, Arc::clone(view));
+        let (mut vms, have_hosts_changed) = changed_vms(&before, view);
+        self.networks.retain(|uid, _| view.networks.contains_key(uid));
+        let mut changes = BTreeMap::new();
+        for network in view.networks.values().filter(|network| network.spec.is_overlay()) {
+            let entry = self.networks.entry(network.uid()).or_insert_with(|| NetworkDirectory::new(network));
+            let (rules, groups) = compile(view, network);
+            if groups != entry.groups {
+                vms.extend(view.vms_by_name(Some(&network.meta.project), None).map(|vm| vm.uid()));
+                entry.groups = groups;
+            }
+            let rules = (rules != entry.directory.rules).then_some(rules);
+            changes.insert(network.uid(), DirectoryChange { rules, ..DirectoryChange::default() });
+        }
+        let mut candidates = self.candidates(&before, &vms);
+        changes.retain(|uid, change| {
+            let entry = self.networks.get_mut(uid).expect("it was inserted above");
+            let members = candidates.remove(uid).unwrap_or_default().into_iter();
+            change.members =
+                members.filter(|(address, new)| entry.directory.members.get(address) != new.as_ref()).collect();
+            let is_encrypted = entry.directory.rules.network.spec.link.transport == Transport::EncryptedOverlay;
+            if *change != DirectoryChange::default() || have_hosts_changed || is_encrypted {
+                entry.apply(
+                    change,
+                    view,
+                    reports.iter().filter(|_| is_encrypted).map(|(host, report)| (host, &report.public_key)),
+                );
+            }
+            *change != DirectoryChange::default()
+        });
+        changes
+    }
+
+    /// An address may have gone from one VM to another, so all old members are removed before the new ones are added.
+    fn candidates(&self, before: &Cluster, vms: &BTreeSet<VmUid>) -> Candidates {
+        let mut candidates = Candidates::new();
+        for nic in vms.iter().filter_map(|vm| before.vms.get(vm)).flat_map(|vm| vm.all_nics()) {
+            candidates.entry(nic.network).or_default().insert(nic.address.v4, None);
+        }
+        for vm in vms.iter().filter_map(|vm| self.view.vms.get(vm)) {
+            let Some(host) = vm.assignment.as_ref().and_then(|assignment| self.view.hosts.get(&assignment.host)) else {
+                continue;
+            };
+            for nic in vm.all_nics() {
+                let Some(network) = self.networks.get(&nic.network) else { continue };
+                let (name, host) = (vm.meta.name.clone(), host.meta.name.clone());
+                let member = Member { mac: nic.address.mac, name, host, groups: network.groups.of(&self.view, vm) };
+                candidates.entry(nic.network).or_default().insert(nic.address.v4, Some(member));
+            }
+        }
+        candidates
+    }
+}
+
+/// The VMs whose members may have changed, and whether a host has changed in a way that matters.
+fn changed_vms(before: &Cluster, after: &Cluster) -> (BTreeSet<VmUid>, bool) {
+    let key = |item| match item {
+        DiffItem::Add(uid, _) | DiffItem::Update { new: (uid, _), .. } | DiffItem::Remove(uid, _) => *uid,
+    };
+    let mut vms: BTreeSet<VmUid> = before.vms.diff(&after.vms).map(key).collect();
+    let facts = |host: &Host| (host.address.clone(), is_lost(host), host.inventory.supports_tunnels());
+    let mut have_hosts_changed = false;
+    for item in before.hosts.diff(&after.hosts) {
+        if let DiffItem::Update { old: (_, old), new: (uid, new) } = item
+            && facts(old) != facts(new)
+        {
+            vms.extend(after.vms_on(*uid).map(|vm| vm.uid()));
+            have_hosts_changed = true;
+        }
+    }
+    (vms, have_hosts_changed)
+}
+
+impl NetworkDirectory {
+    fn new(network: &Network) -> Self {
+        Self {
+            directory: Directory::new(network.to_host_network()),
+            carriers: BTreeSet::new(),
+            digest: 0,
+            rules_digest: 0,
+            members_digest: 0,
+            members_by_host: BTreeMap::new(),
+            groups: Groups::default(),
+        }
+    }
+
+    /// Applies a change of rules and members, and adds to it the change of hosts that follows.
+    fn apply<'a>(
+        &mut self,
+        change: &mut DirectoryChange,
+        view: &Cluster,
+        public_keys: impl Iterator<Item = (&'a Name, &'a String)>,
+    ) {
+        for (address, new) in &change.members {
+            if let Some(old) = self.directory.members.get(address) {
+                self.members_digest = self.members_digest.wrapping_sub(hash_of((address, old)));
+                self.members_by_host.entry(old.host.clone()).and_modify(|count| *count -= 1);
+            }
+            if let Some(new) = new {
+                self.members_digest = self.members_digest.wrapping_add(hash_of((address, new)));
+                *self.members_by_host.entry(new.host.clone()).or_default() += 1;
+            }
+        }
+        self.members_by_host.retain(|_, count| *count > 0);
+        self.directory.apply(change.clone());
+        let announcers = self.directory.rules.announcements.iter().map(|announcement| &announcement.host);
+        self.carriers = self.members_by_host.keys().chain(announcers).cloned().collect();
+
+        // A host of release 0.1 would let its guests send into the tunnels of others.
+        let capable = self.carriers.iter().filter_map(|name| view.host_by_name(name));
+        let mut hosts: BTreeMap<Name, TunnelEnd> = capable
+            .filter(|host| host.inventory.supports_tunnels())
+            .map(|host| {
+                (host.meta.name.clone(), TunnelEnd { address: without_port(&host.address), public_key: String::new() })
+            })
+            .collect();
+        for (host, key) in public_keys {
+            hosts.entry(host.clone()).and_modify(|end| end.public_key.clone_from(key));
+        }
+        if hosts != self.directory.hosts {
+            self.directory.hosts.clone_from(&hosts);
+            change.hosts = Some(hosts);
+        }
+        self.rules_digest = hash_of(&self.directory.rules);
+        self.digest = hash_of((self.rules_digest, &self.directory.hosts, self.members_digest));
+    }
+}
+
+fn without_port(address: &str) -> String {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']).to_owned()
+}

@@ -1,0 +1,132 @@
+//! Derives from the reports of hosts whether objects are in force (invariant: Ready means verified).
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use berth_model::network::{MacAddress, NetworkObject, NetworkObjectSpec, ObservedRules, SharedAddressSpec};
+use berth_model::{Generation, Name, NetworkUid, Timestamp, Uid};
+use berth_state::Cluster;
+use berth_state::network_objects::NetworkCommand;
+
+use super::compile::concerns;
+use super::{Directories, HostReports};
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct HostReport {
+    /// For each network, the digest of the rules that the host has programmed and read back.
+    pub rules_digests: BTreeMap<NetworkUid, u64>,
+    /// Why it cannot program newer ones.
+    pub problem: String,
+    pub announcements: BTreeMap<Uid, AnnouncementReport>,
+    pub claims: Vec<AddressClaim>,
+    /// For WireGuard; empty if it has none.
+    pub public_key: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct AnnouncementReport {
+    /// Empty if the host announces the address.
+    pub problem: String,
+    pub unhealthy_endpoints: Vec<IpAddr>,
+}
+
+/// A guest has announced a shared address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AddressClaim {
+    pub address: IpAddr,
+    pub mac: MacAddress,
+    /// By the clock of its host.
+    pub at: Timestamp,
+}
+
+pub(super) fn decide(view: &Cluster, directories: &Directories, reports: &HostReports) -> Vec<NetworkCommand> {
+    let mut obstacles = BTreeMap::new();
+    let mut commands = Vec::new();
+    for (key, object) in view.network_objects.iter().filter(|(key, _)| key.kind.is_in_project()) {
+        // The reports say nothing about an object that has changed since the directories were made.
+        let identity = |object: &'_ NetworkObject| (object.meta.uid, object.meta.generation, object.assignment.clone());
+        if directories.view.network_objects.get(key).is_none_or(|sent| identity(sent) != identity(object)) {
+            continue;
+        }
+        let mut observed = object.observed.clone();
+        if !object.is_ready() {
+            let mut networks =
+                view.networks_by_name(Some(&key.project), None).filter(|network| concerns(object, network));
+            let obstacle = networks.find_map(|network| {
+                let uid = network.uid();
+                obstacles.entry(uid).or_insert_with(|| network_obstacle(view, directories, reports, uid)).clone()
+            });
+            observed.generation = if obstacle.is_none() { object.meta.generation } else { observed.generation };
+            observed.message = obstacle.unwrap_or_default();
+        }
+        observe_announcer(view, object, reports, &mut observed);
+        if let NetworkObjectSpec::SharedAddress(shared) = &object.spec {
+            observed.holder = latest_claim(view, shared, reports).or(observed.holder);
+        }
+        if observed != object.observed {
+            commands.push(NetworkCommand::Observe { key: key.clone(), uid: object.meta.uid, observed });
+        }
+    }
+    commands
+}
+
+/// The host that keeps the rules of a network from being in force. One with a problem is named before one that is only
+/// slow, and those are not named at all: each new text would be a command in the log.
+fn network_obstacle(
+    view: &Cluster,
+    directories: &Directories,
+    reports: &HostReports,
+    uid: NetworkUid,
+) -> Option<String> {
+    let network = directories.get(uid)?;
+    let is_behind = |host: &&Name| {
+        reports.get(*host).and_then(|report| report.rules_digests.get(&uid)) != Some(&network.rules_digest)
+    };
+    let mut behind = network.carriers.iter().filter(is_behind).peekable();
+    behind.peek()?;
+    let problem = behind.find_map(|host| match reports.get(host) {
+        Some(report) => (!report.problem.is_empty()).then(|| format!("host {host}: {}", report.problem)),
+        None if view.host_by_name(host).is_some_and(|host| !host.inventory.supports_tunnels()) => {
+            Some(format!("host {host} needs a newer release"))
+        }
+        None => Some(format!("host {host} is not connected")),
+    });
+    Some(problem.unwrap_or_else(|| "the hosts are programming it".into()))
+}
+
+fn observe_announcer(view: &Cluster, object: &NetworkObject, reports: &HostReports, observed: &mut ObservedRules) {
+    let Some(assignment) = &object.assignment else { return };
+    let Some(host) = assignment.host.and_then(|host| view.hosts.get(&host)) else {
+        let why = match object.spec {
+            NetworkObjectSpec::ExternalAddress(_) => "its VM is on no host, or has no NIC in its network",
+            _ => "no host that its pool selects is alive",
+        };
+        *observed = ObservedRules { message: why.into(), ..ObservedRules::default() };
+        return;
+    };
+    let name = &host.meta.name;
+    match reports.get(name).and_then(|report| report.announcements.get(&object.meta.uid)) {
+        Some(report) if report.problem.is_empty() => {
+            observed.unhealthy_endpoints.clone_from(&report.unhealthy_endpoints);
+        }
+        Some(report) => {
+            (observed.generation, observed.message) =
+                (Generation::default(), format!("host {name}: {}", report.problem));
+        }
+        // The host goes on while it connects to a new leader.
+        None if object.is_ready() && host.liveness == berth_model::host::Liveness::Alive => {}
+        None => {
+            (observed.generation, observed.message) =
+                (Generation::default(), format!("host {name} has not confirmed it"));
+        }
+    }
+}
+
+/// A host is believed only about its own VMs (invariant: Hosts report only about themselves).
+fn latest_claim(view: &Cluster, shared: &SharedAddressSpec, reports: &HostReports) -> Option<MacAddress> {
+    let claims = shared.nics.iter().filter_map(|(vm, mac)| {
+        let host = view.hosts.get(&view.vms.get(vm)?.assignment.as_ref()?.host)?;
+        reports.get(&host.meta.name)?.claims.iter().find(|claim| (claim.address, claim.mac) == (shared.address, *mac))
+    });
+    claims.max_by_key(|claim| claim.at).map(|claim| claim.mac)
+}

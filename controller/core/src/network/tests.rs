@@ -1,0 +1,314 @@
+//! Directories, readiness, announcers and traces, with hosts that program what they are sent.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use berth_model::host::Liveness;
+use berth_model::network::NetworkObjectKind::{ExternalAddress, LoadBalancer, Policy, SharedAddress};
+use berth_model::network::{
+    AddressRequest, CompiledPolicy, Directory, DirectoryChange, ExternalAddressSpec, LoadBalancerSpec,
+    NetworkObjectSpec, Peer, PolicyRule, PolicySpec, Protocol, Transport,
+};
+use berth_model::testing::{NOW, host_uid, name, vm_uid};
+use berth_model::vm::{DomainState, NicSpec, VmSpec};
+use berth_model::{HostUid, Millis, NetworkUid, Timestamp};
+use berth_state::network_objects::NetworkCommand;
+use berth_state::testing::network::{
+    app, balancer, create_object, external_address, ingress_policy, new_network, set_app, update_object,
+};
+use berth_state::testing::{World, delete_vm_command};
+use proptest::prelude::*;
+
+use super::{AddressClaim, AnnouncementReport, Directories, HostReports, TraceTarget, decide, trace};
+use crate::liveness::{HEARTBEAT_INTERVAL, HeartbeatTable};
+
+struct Leader {
+    world: World,
+    directories: Directories,
+    reports: HostReports,
+}
+
+impl Leader {
+    /// VM number n runs on host 1 + n % 3.
+    fn with_apps(apps: impl IntoIterator<Item = &'static str>) -> Self {
+        let mut world = World::with_address_pool();
+        for (number, app) in (1..).zip(apps) {
+            world.run_app(number, app, 1 + number % 3);
+        }
+        Self { world, directories: Directories::default(), reports: HostReports::new() }
+    }
+
+    fn network(&self) -> NetworkUid {
+        self.world.cluster.network_by_name(&name("default"), &name("default")).unwrap().uid()
+    }
+
+    fn directory(&self) -> &Directory {
+        &self.directories.get(self.network()).unwrap().directory
+    }
+
+    /// Decides until nothing is left to do, and returns the changes that were sent.
+    fn settle(&mut self) -> Vec<DirectoryChange> {
+        let mut sent = Vec::new();
+        loop {
+            sent.extend(self.directories.update(&Arc::new(self.world.cluster.clone()), &self.reports).into_values());
+            let commands = decide(&self.world.cluster, &self.directories, &self.reports, Millis(0));
+            if commands.is_empty() {
+                return sent;
+            }
+            for command in commands {
+                self.world.apply_ok(command);
+            }
+        }
+    }
+
+    /// A host has programmed the last directory.
+    fn confirm(&mut self, host: &str) {
+        let (uid, host) = (self.network(), name(host));
+        let network = self.directories.get(uid).unwrap();
+        let own = network.directory.rules.announcements.iter().filter(|announcement| announcement.host == host);
+        let announcements = own.map(|announcement| (announcement.uid, AnnouncementReport::default())).collect();
+        let report = self.reports.entry(host.clone()).or_default();
+        (report.rules_digests, report.announcements) = ([(uid, network.rules_digest)].into(), announcements);
+        self.settle();
+    }
+
+    fn announcer(&self, called: &str) -> Option<HostUid> {
+        self.world.network_object(LoadBalancer, called).assignment.as_ref().unwrap().host
+    }
+}
+
+#[test]
+fn policy_over_50_vms_is_ready_after_the_last_host() {
+    let mut leader = Leader::with_apps(["db"; 50]);
+    for change in
+        [create_object("db", ingress_policy("db", "web", 1)), update_object("db", ingress_policy("db", "web", 2))]
+    {
+        leader.world.apply_ok(change);
+        leader.settle();
+        for host in ["h1", "h2", "h3"] {
+            assert!(!leader.world.network_object(Policy, "db").is_ready(), "before {host}");
+            leader.confirm(host);
+        }
+        assert!(leader.world.network_object(Policy, "db").is_ready());
+    }
+}
+
+#[test]
+fn policy_names_the_host_that_it_waits_for() {
+    let mut leader = Leader::with_apps(["db"; 3]);
+    leader.world.apply_ok(create_object("db", ingress_policy("db", "web", 1)));
+    leader.settle();
+    leader.confirm("h1");
+    leader.confirm("h3");
+    assert_eq!(leader.world.network_object(Policy, "db").observed.message, "host h2 is not connected");
+    leader.reports.entry(name("h2")).or_default().problem = "nft failed".into();
+    leader.settle();
+    assert_eq!(leader.world.network_object(Policy, "db").observed.message, "host h2: nft failed");
+}
+
+#[test]
+fn new_vm_changes_one_member_and_no_rule() {
+    let mut leader = Leader::with_apps(["db", "web", "web"]);
+    leader.world.apply_ok(create_object("db", ingress_policy("db", "web", 1)));
+    leader.settle();
+    leader.world.run_app(4, "web", 1);
+    let [DirectoryChange { rules: None, hosts: None, members }] = &leader.settle()[..] else { panic!() };
+    assert_eq!(members.len(), 1);
+    assert!(leader.settle().is_empty());
+}
+
+/// The host is cut off just after a heartbeat. The leader checks liveness and sends directories once a second.
+#[test]
+fn address_of_a_silent_host_moves_within_15_s() {
+    let mut leader = Leader::with_apps(["web"; 3]);
+    leader.world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(balancer("web"))));
+    leader.settle();
+    let (cut_off, before) = (leader.announcer("web").unwrap(), leader.directory().rules.announcements[0].clone());
+    let mut heartbeats = HeartbeatTable::new(Millis(0));
+    let mut pass = |leader: &mut Leader, second: u64, is_cut_off: bool| {
+        let last_heartbeat = Millis(second * 1000 / HEARTBEAT_INTERVAL.0 * HEARTBEAT_INTERVAL.0);
+        for host in (1..=3).map(host_uid).filter(|host| *host != cut_off || !is_cut_off) {
+            heartbeats.record(host, last_heartbeat);
+        }
+        for change in heartbeats.liveness_changes(&leader.world.cluster, Millis::seconds(second)) {
+            leader.world.apply_ok(change);
+        }
+        leader.settle();
+        leader.directory().rules.announcements.clone()
+    };
+    pass(&mut leader, 0, false);
+    let moved_at = (1..=14).find(|second| pass(&mut leader, *second, true)[0].host != before.host).unwrap();
+    let after = leader.directory().rules.announcements.clone();
+    assert!(after.len() == 1 && after[0].epoch > before.epoch, "{after:?}");
+    for second in moved_at + 1..90 {
+        assert_eq!(
+            pass(&mut leader, second, second < 70),
+            after,
+            "it stays when the host is lost, and when it returns"
+        );
+    }
+}
+
+#[test]
+fn restore_moves_no_address_while_hosts_report() {
+    let mut leader = Leader::with_apps(["web"; 3]);
+    leader.world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(balancer("web"))));
+    leader.settle();
+    let (before, announcer) = (leader.directory().clone(), leader.announcer("web").unwrap());
+    let host = Arc::make_mut(leader.world.cluster.hosts.get_mut(&announcer).unwrap());
+    (host.liveness, host.awaiting_report_since) = (Liveness::Lost, Some(NOW));
+    let view = Arc::new(leader.world.cluster.clone());
+    leader.directories.update(&view, &leader.reports);
+    assert_eq!(*leader.directory(), before);
+    let moves = |seconds| {
+        let commands = decide(&view, &leader.directories, &leader.reports, Millis::seconds(seconds));
+        commands.iter().filter(|command| command.name() == "AnnounceAddress").count()
+    };
+    assert_eq!([29, 30].map(moves), [0, 1]);
+}
+
+#[test]
+fn client_on_the_announcing_host_counts_as_its_address() {
+    let mut leader = Leader::with_apps(["web"]);
+    let (world, own, external) = (&mut leader.world, IpAddr::from([10, 9, 0, 2]), IpAddr::from([192, 0, 2, 11]));
+    world.apply_ok(create_object("web", external_address(vm_uid(1))));
+    world.apply_ok(new_network(u128::MAX, "lan", Some("10.9.0.0/24"), Transport::Overlay).into());
+    let nics = vec![NicSpec { network: name("lan"), mac: None, v4: None }];
+    let vm = world.add_vm(2, VmSpec { nics, ..world.current_vm(vm_uid(1)).spec.clone() });
+    world.assign(vm, host_uid(2), [9], 0);
+    let spec = ExternalAddressSpec { network: name("lan"), address: AddressRequest::default(), vm };
+    world.apply_ok(create_object("client", NetworkObjectSpec::ExternalAddress(spec)));
+    for (called, subnet, except) in [("a", external.into(), None), ("b", "0.0.0.0/0".parse().unwrap(), Some(external))]
+    {
+        let peers = vec![Peer::Subnet { subnet, except: except.map(Into::into).into_iter().collect() }];
+        let ingress = Some(vec![PolicyRule { peers, ports: Vec::new() }]);
+        let spec = PolicySpec { network: None, vms: app("web"), ingress, egress: None };
+        world.apply_ok(create_object(called, NetworkObjectSpec::Policy(spec)));
+    }
+    leader.settle();
+    let allows_own =
+        |policy: &CompiledPolicy| policy.ingress.as_ref().unwrap()[0].ranges.iter().any(|range| range.contains(own));
+    assert_eq!(leader.directory().rules.policies.iter().map(allows_own).collect::<Vec<_>>(), [true, false]);
+}
+
+#[test]
+fn lost_host_and_stopped_vm_leave_the_endpoints() {
+    let mut leader = Leader::with_apps(["web", "web", "web", "db"]);
+    leader.world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(balancer("web"))));
+    let endpoints = |leader: &mut Leader| {
+        leader.settle();
+        let (announcement, balancer) = leader.directory().rules.balancers().next().unwrap();
+        leader.directory().endpoints(announcement, balancer).iter().map(ToString::to_string).collect::<Vec<_>>()
+    };
+    assert_eq!(endpoints(&mut leader), ["10.128.0.2", "10.128.0.3", "10.128.0.4"]);
+    leader.world.report_vm_state(2, vm_uid(1), DomainState::Paused);
+    leader.world.set_liveness(host_uid(3), Liveness::Lost);
+    assert_eq!(endpoints(&mut leader), ["10.128.0.4"]);
+}
+
+#[test]
+fn balancer_that_preserves_clients_follows_its_vms() {
+    let mut leader = Leader::with_apps(["web", "db"]);
+    let spec = LoadBalancerSpec { preserves_clients: true, ..balancer("web") };
+    leader.world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(spec)));
+    leader.settle();
+    assert_eq!(leader.announcer("web"), Some(host_uid(2)));
+    leader.world.apply_ok(set_app(vm_uid(1), "db"));
+    leader.world.apply_ok(set_app(vm_uid(2), "web"));
+    leader.settle();
+    assert_eq!(leader.announcer("web"), Some(host_uid(3)));
+}
+
+#[test]
+fn external_address_is_ready_on_the_host_of_its_vm() {
+    let mut leader = Leader::with_apps(["web"]);
+    leader.world.apply_ok(create_object("own", external_address(vm_uid(1))));
+    leader.settle();
+    assert_eq!(leader.world.network_object(ExternalAddress, "own").observed.message, "host h2 has not confirmed it");
+    leader.confirm("h2");
+    assert!(leader.world.network_object(ExternalAddress, "own").is_ready());
+}
+
+#[test]
+fn shared_address_follows_the_claims_of_a_vms_own_host() {
+    let mut leader = Leader::with_apps(["web", "web"]);
+    let address = IpAddr::from([10, 128, 0, 100]);
+    let [_, second] = [1, 2].map(vm_uid).map(|vm| {
+        let (uid, mac) = ("shared".parse().unwrap(), leader.world.current_vm(vm).nics[0].address.mac);
+        leader.world.apply_ok(NetworkCommand::AllowAddress { uid, vm, mac, address }.into());
+        mac
+    });
+    let mut claim = |host: &str, at: Timestamp| {
+        leader.reports.entry(name(host)).or_default().claims = vec![AddressClaim { address, mac: second, at }];
+        leader.settle();
+        leader.directory().member_at(address).unwrap().name.to_string()
+    };
+    assert_eq!(claim("h2", NOW), "vm-1");
+    assert_eq!(claim("h3", NOW), "vm-2");
+    assert_eq!(leader.world.network_object(SharedAddress, "ip-10-128-0-100").observed.holder, Some(second));
+}
+
+#[test]
+fn trace_names_the_rule_or_the_reason() {
+    let mut leader = Leader::with_apps(["web", "db"]);
+    leader.world.apply_ok(create_object("db", ingress_policy("db", "web", 5432)));
+    let world = &leader.world;
+    let steps = |to, port| {
+        let steps = trace(&world.cluster, world.current_vm(vm_uid(1)), to, Some((Protocol::Tcp, port)));
+        steps.iter().map(|step| format!("{} {}: {}", step.stage, step.passes, step.message)).collect::<Vec<_>>()
+    };
+    let db = TraceTarget::Vm { vm: world.current_vm(vm_uid(2)), is_ipv6: false };
+    assert_eq!(
+        steps(db, 5432),
+        [
+            "source true: vm-1 runs on h2",
+            "egress true: no policy restricts the egress of vm-1",
+            "path true: 10.128.0.2 to 10.128.0.3 in network default, through the tunnel from h2 to h3",
+            "ingress true: allowed by ingress rule 1 of policy db",
+            "destination true: vm-2 runs on h3",
+        ]
+    );
+    let last = |to| steps(to, 22).pop().unwrap();
+    assert_eq!(last(db), "ingress false: no ingress rule allows it in the policies that select vm-2: db");
+    assert_eq!(last(TraceTarget::Address([10, 128, 0, 77].into())), "path false: no VM has 10.128.0.77");
+    assert!(last(TraceTarget::Address([169, 254, 169, 254].into())).starts_with("path false: "));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn changes_add_up_to_what_a_new_leader_builds(steps in prop::collection::vec((0..7_u8, 1..6_u32, any::<bool>()), 1..25)) {
+        let mut leader = Leader::with_apps(["web"]);
+        leader.settle();
+        let mut on_host = leader.directory().clone();
+        for (action, number, flag) in steps {
+            let (world, vm, app) = (&mut leader.world, vm_uid(number.into()), if flag { "web" } else { "db" });
+            let host = 1 + number % 3;
+            let command = match action {
+                0 | 1 if !world.cluster.vms.contains_key(&vm) => {
+                    world.set_liveness(host_uid(host.into()), Liveness::Alive);
+                    world.run_app(number, app, host);
+                    continue;
+                }
+                0 | 1 => set_app(vm, app),
+                2 => delete_vm_command(vm),
+                3 => create_object(&format!("p{number}"), ingress_policy(app, "web", 80)),
+                4 => create_object(app, NetworkObjectSpec::LoadBalancer(balancer(app))),
+                5 => create_object(&format!("a{number}"), external_address(vm)),
+                _ => {
+                    let liveness = if flag { Liveness::Lost } else { Liveness::Alive };
+                    berth_state::Body::SetLiveness { host: host_uid(host.into()), liveness }
+                }
+            };
+            drop(world.apply(command));
+            leader.settle().into_iter().for_each(|change| on_host.apply(change));
+            let mut fresh = Directories::default();
+            fresh.update(&Arc::new(leader.world.cluster.clone()), &BTreeMap::new());
+            let [fresh, kept] = [&fresh, &leader.directories].map(|all| all.get(leader.network()).unwrap());
+            prop_assert_eq!(&on_host, &fresh.directory);
+            prop_assert_eq!((kept.digest, &kept.carriers), (fresh.digest, &fresh.carriers));
+        }
+    }
+}

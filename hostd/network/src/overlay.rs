@@ -1,0 +1,149 @@
+//! An overlay network as this host must program it: its directory, with the addresses of the other hosts and the health
+//! of endpoints. Pure functions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use berth_model::network::{Announcement, Balancer, Directory, HostNic, MacAddress, NetworkSpec, Transport};
+use berth_model::{Name, NetworkUid, Uid};
+
+use crate::wireguard;
+
+/// UDP port of the tunnels. It is not VXLAN's usual 4789, so that it can be closed to all guests, which often use VXLAN
+/// themselves.
+pub const TUNNEL_PORT: u16 = 14789;
+
+pub type Directories = BTreeMap<NetworkUid, Arc<Directory>>;
+/// The endpoints that pass their check, by load balancer.
+pub(crate) type HealthyEndpoints = BTreeMap<Uid, BTreeSet<IpAddr>>;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Overlay {
+    pub(crate) directory: Arc<Directory>,
+    /// This host.
+    pub(crate) host: Name,
+    /// None if no other host and no load balancer needs one.
+    pub(crate) tunnel: Option<Tunnel>,
+    pub(crate) healthy: HealthyEndpoints,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Tunnel {
+    pub(crate) local: IpAddr,
+    /// The other hosts with an address of the same family.
+    pub(crate) peers: BTreeMap<Name, IpAddr>,
+}
+
+/// What a tunnel must know. It learns nothing, and drops frames to other MAC addresses.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct TunnelEntries {
+    /// Where the frames for each MAC address are sent.
+    pub(crate) hosts: BTreeMap<MacAddress, IpAddr>,
+    /// The answers to ARP and neighbour discovery.
+    pub(crate) neighbours: BTreeMap<IpAddr, MacAddress>,
+}
+
+/// The identifier of a network in its tunnel packets (VNI).
+pub(crate) const fn tunnel_id(network_number: u32) -> u32 {
+    network_number % 0xff_ffff + 1
+}
+
+impl Overlay {
+    /// `resolve` gives the IP address for the address of a host in the directory.
+    pub(crate) fn new(
+        directory: Arc<Directory>,
+        host: Name,
+        healthy: &HealthyEndpoints,
+        resolve: impl Fn(&str) -> Option<IpAddr>,
+    ) -> Self {
+        let is_encrypted = directory.rules.network.spec.link.transport == Transport::EncryptedOverlay;
+        let mut peers: BTreeMap<Name, IpAddr> = (directory.hosts.iter())
+            .filter_map(|(name, end)| {
+                let address = if is_encrypted { wireguard::address_of(name).into() } else { resolve(&end.address)? };
+                Some((name.clone(), address))
+            })
+            .collect();
+        let local = peers.remove(&host).unwrap_or_else(|| Ipv4Addr::UNSPECIFIED.into());
+        peers.retain(|_, address| address.is_ipv4() == local.is_ipv4());
+        let is_needed = !peers.is_empty() || directory.rules.balancers().next().is_some();
+        let own = directory.rules.announcements.iter().filter_map(|own| healthy.get_key_value(&own.uid));
+        let healthy = own.map(|(uid, endpoints)| (*uid, endpoints.clone())).collect();
+        Self { tunnel: is_needed.then_some(Tunnel { local, peers }), directory, host, healthy }
+    }
+
+    pub(crate) fn spec(&self) -> &NetworkSpec {
+        &self.directory.rules.network.spec
+    }
+
+    pub(crate) fn number(&self) -> u32 {
+        self.directory.rules.network.number
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.spec().link.transport == Transport::EncryptedOverlay
+    }
+
+    pub(crate) fn own_announcements(&self) -> impl Iterator<Item = &Announcement> {
+        self.directory.rules.announcements.iter().filter(|announcement| announcement.host == self.host)
+    }
+
+    /// The address from which a load balancer forwards.
+    pub(crate) fn inner_address(&self, announcement: &Announcement, balancer: &Balancer) -> IpAddr {
+        self.spec().address_like(balancer.inner_address, announcement.address)
+    }
+
+    /// The endpoints that get new connections. If none passes its check, the check is more likely wrong than all of them,
+    /// or has not run yet.
+    pub(crate) fn usable_endpoints(&self, announcement: &Announcement, balancer: &Balancer) -> Vec<IpAddr> {
+        let mut endpoints = self.directory.endpoints(announcement, balancer);
+        let healthy = self.healthy.get(&announcement.uid).filter(|_| balancer.health_check.is_some());
+        if let Some(healthy) = healthy.filter(|healthy| endpoints.iter().any(|endpoint| healthy.contains(endpoint))) {
+            endpoints.retain(|endpoint| healthy.contains(endpoint));
+        }
+        endpoints
+    }
+
+    /// The two addresses of a member, and the shared ones that it may use.
+    pub(crate) fn addresses_of(&self, member: Ipv4Addr) -> impl Iterator<Item = IpAddr> {
+        let shared =
+            self.directory.rules.shared_addresses.iter().filter(move |shared| shared.members.contains(&member));
+        [member.into(), self.spec().v6_address_for(member).into()]
+            .into_iter()
+            .chain(shared.map(|shared| shared.address))
+    }
+
+    /// Whether the directory knows a NIC of this host yet.
+    pub(crate) fn lists(&self, nic: &HostNic) -> bool {
+        self.directory.members.get(&nic.address.v4).is_some_and(|member| member.mac == nic.address.mac)
+    }
+
+    /// The members that the tunnel leads to, with their hosts' addresses. A NIC that is here already may still be listed
+    /// on its previous host.
+    pub(crate) fn remote_members<'a>(
+        &'a self,
+        local_macs: &'a BTreeSet<MacAddress>,
+    ) -> impl Iterator<Item = (Ipv4Addr, MacAddress, IpAddr)> {
+        let remote = self.directory.members.iter().filter(|(_, member)| !local_macs.contains(&member.mac));
+        remote.filter_map(|(v4, member)| Some((*v4, member.mac, *self.tunnel.as_ref()?.peers.get(&member.host)?)))
+    }
+
+    pub(crate) fn tunnel_entries(&self, local_macs: &BTreeSet<MacAddress>) -> TunnelEntries {
+        let mut entries = TunnelEntries::default();
+        for (v4, mac, host) in self.remote_members(local_macs) {
+            entries.hosts.insert(mac, host);
+            entries.neighbours.extend([(v4.into(), mac), (self.spec().v6_address_for(v4).into(), mac)]);
+        }
+        for shared in &self.directory.rules.shared_addresses {
+            let holder =
+                self.directory.member_at(shared.address).filter(|holder| entries.hosts.contains_key(&holder.mac));
+            entries.neighbours.extend(holder.map(|holder| (shared.address, holder.mac)));
+        }
+        for (announcement, balancer) in self.directory.rules.balancers() {
+            entries.neighbours.insert(self.inner_address(announcement, balancer), balancer.mac());
+            let host = self.tunnel.as_ref().and_then(|tunnel| tunnel.peers.get(&announcement.host));
+            entries.hosts.extend(host.map(|host| (balancer.mac(), *host)));
+        }
+        entries
+    }
+}

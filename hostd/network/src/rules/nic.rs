@@ -1,0 +1,152 @@
+//! The rules for the frames of one NIC.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use berth_model::network::{Addressing, Direction, HostNic, NetworkSpec, NicAddress};
+
+use super::{ALLOW_NEIGHBOUR_DISCOVERY, Family, TUNNEL_PORTS, list};
+use crate::desired::DesiredNetworks;
+use crate::names::tap_name;
+use crate::overlay::Overlay;
+use crate::plan::GATEWAY_LINK_LOCAL;
+use crate::tables::Table;
+
+/// Maximum number of link-local addresses of one NIC. Guests have one, and some a new one after each boot. Without a limit,
+/// one guest could fill the host's neighbour table.
+const MAX_LINK_LOCAL_ADDRESSES: u32 = 8;
+
+/// Rate limit for DHCP requests and router solicitations of one NIC: several times more than any guest sends, but no load
+/// for the daemon.
+const DHCP_RATE_LIMIT: &str = "20/second burst 20 packets";
+/// Rate limit for packets of one NIC to its gateway's DNS server.
+const DNS_RATE_LIMIT: &str = "500/second burst 500 packets";
+
+/// Adds the chains of a NIC to the table `bridge`.
+pub(super) fn add_nic(table: &mut Table, values: &DesiredNetworks, nic: &HostNic) {
+    let tap = tap_name(nic.vm, nic.index);
+    let spec = &values.networks.get(&nic.network).expect("`DesiredNetworks` contains the network of each NIC").spec;
+    let mut verdict = |map: &str, verdict: &str| table.add_element(map, format!("\"{tap}\" : {verdict}"));
+    verdict("taps", &format!("goto {tap}"));
+    if let Some(provider) = spec.provider() {
+        if spec.assigns_addresses() {
+            verdict("senders", "jump without_dhcp");
+        }
+        return table.add_chain(&tap, None, provider_rules(nic.address, provider.addressing));
+    }
+    let overlay = values.overlays.get(&nic.network).filter(|overlay| overlay.lists(nic));
+    let addresses: Vec<IpAddr> = overlay
+        .map_or_else(|| nic.address.assigned().collect(), |overlay| overlay.addresses_of(nic.address.v4).collect());
+    let mut rules = overlay_rules(&tap, nic.address, &addresses, spec);
+    if values.is_waiting_for_policies(nic) {
+        verdict("senders", "drop");
+        verdict("receivers", "drop");
+        let gateway_v6 = format!("{}, {GATEWAY_LINK_LOCAL}, ff02::/16", spec.gateway_v6());
+        rules.insert(1, format!("ip daddr != {{ {}, 255.255.255.255 }} counter drop", spec.gateway_v4()));
+        rules.insert(2, format!("ip6 daddr != {{ {gateway_v6} }} counter drop"));
+    }
+    // Policies know a NIC by its addresses, so one that they restrict must not use others.
+    let is_restricted = |direction| overlay.is_some_and(|overlay| is_restricted(overlay, nic, direction));
+    if is_restricted(Direction::Egress) {
+        verdict("senders", "jump without_link_local");
+    }
+    if is_restricted(Direction::Ingress) {
+        verdict("receivers", &format!("jump to-{tap}"));
+        let only_own =
+            Family::BOTH.map(|family| format!("{family} daddr != {} counter drop", list(family.of_all(&addresses))));
+        table.add_chain(&format!("to-{tap}"), None, [ALLOW_NEIGHBOUR_DISCOVERY.to_owned()].into_iter().chain(only_own));
+    }
+    table.add_set(
+        &tap,
+        &format!("type ipv6_addr; size {MAX_LINK_LOCAL_ADDRESSES}; flags dynamic,timeout; timeout 10m;"),
+        [],
+    );
+    table.add_chain(&format!("adverts-{tap}"), None, advertisement_rules(&addresses));
+    table.add_chain(&tap, None, rules);
+}
+
+/// The target of a neighbour advertisement is matched by its position, 8 bytes into ICMPv6, because older versions of nft
+/// have no name for it. Each address has a rule, because the kernel limits the length of one.
+fn advertisement_rules(addresses: &[IpAddr]) -> Vec<String> {
+    let own = addresses.iter().filter_map(|address| match address {
+        IpAddr::V6(own) => Some(format!("@th,64,128 {} return", to_nft_hex(*own))),
+        IpAddr::V4(_) => None,
+    });
+    let router = format!("@th,64,128 {} counter drop", to_nft_hex(GATEWAY_LINK_LOCAL));
+    own.chain([router, "@th,64,16 & 0xffc0 != 0xfe80 counter drop".to_owned()]).collect()
+}
+
+fn is_restricted(overlay: &Overlay, nic: &HostNic, direction: Direction) -> bool {
+    let groups = overlay.directory.members.get(&nic.address.v4).map_or(&[][..], |member| &member.groups);
+    overlay
+        .directory
+        .rules
+        .policies
+        .iter()
+        .any(|policy| groups.contains(&policy.group) && policy.rules(direction).is_some())
+}
+
+/// Only the NIC's own addresses are allowed.
+fn overlay_rules(
+    tap: &str,
+    NicAddress { mac, .. }: NicAddress,
+    addresses: &[IpAddr],
+    spec: &NetworkSpec,
+) -> Vec<String> {
+    let (gateway_v4, gateway_v6) = (spec.gateway_v4(), spec.gateway_v6());
+    let [v4, v6] = Family::BOTH.map(|family| list(family.of_all(addresses)));
+    let claimed = list(["0.0.0.0".to_owned()].into_iter().chain(Family::V4.of_all(addresses).map(ToString::to_string)));
+    vec![
+        format!("ether saddr != {mac} counter drop"),
+        format!("udp dport {{ 67, 547 }} limit rate over {DHCP_RATE_LIMIT} counter drop"),
+        format!("icmpv6 type nd-router-solicit limit rate over {DHCP_RATE_LIMIT} counter drop"),
+        format!("ip daddr {gateway_v4} th dport 53 limit rate over {DNS_RATE_LIMIT} counter drop"),
+        format!("ip6 daddr {gateway_v6} th dport 53 limit rate over {DNS_RATE_LIMIT} counter drop"),
+        format!("ether type arp arp htype 1 arp ptype ip arp saddr ether {mac} arp saddr ip {claimed} accept"),
+        "ether type ip udp dport 68 counter drop".to_owned(),
+        format!("ether type ip ip saddr {v4} accept"),
+        "ether type ip ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept".to_owned(),
+        "ether type != ip6 counter drop".to_owned(),
+        "icmpv6 type { nd-router-advert, nd-redirect } counter drop".to_owned(),
+        "udp dport 546 counter drop".to_owned(),
+        format!("icmpv6 type nd-neighbor-advert jump adverts-{tap}"),
+        format!("ip6 saddr {v6} accept"),
+        "ip6 saddr :: icmpv6 type { nd-neighbor-solicit, nd-router-solicit, mld2-listener-report } accept".to_owned(),
+        format!("ip6 saddr {GATEWAY_LINK_LOCAL} counter drop"),
+        // Routers and DHCP servers use link-local addresses and never send fragments. Fragments could bypass the rules
+        // above.
+        "ip6 saddr fe80::/10 exthdr frag exists counter drop".to_owned(),
+        format!("ip6 saddr fe80::/10 update @{tap} {{ ip6 saddr }} accept"),
+        "counter drop".to_owned(),
+    ]
+}
+
+/// The guest is in a network outside, so only what Berth has assigned can be checked.
+fn provider_rules(NicAddress { mac, v4, .. }: NicAddress, addressing: Addressing) -> Vec<String> {
+    let mut rules = vec![
+        format!("ether saddr != {mac} counter drop"),
+        "ether type != { ip, ip6, arp } counter drop".to_owned(),
+        format!("arp saddr ether != {mac} counter drop"),
+        format!("udp dport {} counter drop", list(TUNNEL_PORTS)),
+    ];
+    if addressing != Addressing::None {
+        rules.extend([
+            "udp dport { 68, 546 } counter drop".to_owned(),
+            "icmpv6 type { nd-router-advert, nd-redirect } counter drop".to_owned(),
+            "ip6 saddr fe80::/10 exthdr frag exists counter drop".to_owned(),
+        ]);
+    }
+    if matches!(addressing, Addressing::Range { .. }) {
+        rules.extend([
+            format!("udp dport 67 limit rate over {DHCP_RATE_LIMIT} counter drop"),
+            format!("arp saddr ip != {{ 0.0.0.0, {v4} }} counter drop"),
+            "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept".to_owned(),
+            format!("ip saddr != {v4} counter drop"),
+        ]);
+    }
+    rules
+}
+
+/// An address in the form that nft needs to compare raw bytes.
+fn to_nft_hex(address: Ipv6Addr) -> String {
+    format!("{:#034x}", u128::from(address))
+}

@@ -1,0 +1,109 @@
+//! Network policies as rules.
+//!
+//! Every host checks both directions of a connection, although it has only one end. A host changes its rules in one
+//! transaction, so while the hosts have different versions, a connection passes only if one version allows all of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_model::network::{CompiledRule, Direction, GroupId, Protocol};
+
+use super::{ALLOW_NEIGHBOUR_DISCOVERY, Family, list};
+use crate::desired::DesiredNetworks;
+use crate::overlay::Overlay;
+use crate::tables::Table;
+
+/// Adds the chain `policies`, which drops what is not allowed.
+pub(super) fn add_policies(table: &mut Table, values: &DesiredNetworks) {
+    let mut rules = Vec::new();
+    for overlay in values.overlays.values().filter(|overlay| !overlay.directory.rules.policies.is_empty()) {
+        add_groups(table, overlay);
+        // Its host has checked the connection, with the address of the client.
+        for (announcement, balancer) in overlay.directory.rules.balancers() {
+            let inner = overlay.inner_address(announcement, balancer);
+            rules.push(format!("{} saddr {inner} return", Family::of(inner)));
+        }
+        for (direction, name, own) in [(Direction::Egress, "egress", "saddr"), (Direction::Ingress, "ingress", "daddr")]
+        {
+            for family in Family::BOTH {
+                let chain = family.name(&format!("{name}-{}-", overlay.number()));
+                table.add_chain(&chain, None, direction_rules(overlay, direction, family));
+                rules.push(format!("{family} {own} {} jump {chain}", family.subnet(overlay.spec())));
+            }
+        }
+    }
+    if !rules.is_empty() {
+        rules.splice(0..0, ["ct state established,related return".to_owned(), ALLOW_NEIGHBOUR_DISCOVERY.to_owned()]);
+    }
+    table.add_chain("policies", None, rules);
+}
+
+fn group_set(overlay: &Overlay, group: GroupId, family: Family) -> String {
+    family.name(&format!("group-{}-{:016x}-", overlay.number(), group.0))
+}
+
+fn add_groups(table: &mut Table, overlay: &Overlay) {
+    let mut groups: BTreeMap<GroupId, [BTreeSet<String>; 2]> = BTreeMap::new();
+    for policy in &overlay.directory.rules.policies {
+        let peers = policy.ingress.iter().chain(&policy.egress).flatten().flat_map(|rule| &rule.groups);
+        groups.extend(peers.chain([&policy.group]).map(|group| (*group, Default::default())));
+    }
+    for (v4, member) in &overlay.directory.members {
+        for group in &member.groups {
+            let Some(sets) = groups.get_mut(group) else { continue };
+            for address in overlay.addresses_of(*v4) {
+                sets[usize::from(address.is_ipv6())].insert(address.to_string());
+            }
+        }
+    }
+    for (group, sets) in groups {
+        for (family, addresses) in Family::BOTH.into_iter().zip(sets) {
+            table.add_set(&group_set(overlay, group, family), &format!("type {};", family.address_type()), addresses);
+        }
+    }
+}
+
+/// The rules that allow, and then one for each policy that drops the rest.
+fn direction_rules(overlay: &Overlay, direction: Direction, family: Family) -> Vec<String> {
+    // A guest's egress is judged by where it has sent the packet, before a load balancer on this host translated it.
+    let (own, peer) = match direction {
+        Direction::Ingress => (format!("{family} daddr"), format!("{family} saddr")),
+        Direction::Egress => (format!("{family} saddr"), format!("ct original {family} daddr")),
+    };
+    let (mut allowing, mut dropping) = (Vec::new(), Vec::new());
+    for policy in &overlay.directory.rules.policies {
+        let Some(rules) = policy.rules(direction) else { continue };
+        let (selected, name) = (format!("{own} @{}", group_set(overlay, policy.group, family)), &policy.name);
+        for rule in rules {
+            let groups = rule.groups.iter().map(|group| format!("@{}", group_set(overlay, *group, family)));
+            let ranges: Vec<_> = rule.ranges.iter().filter(|range| family.has(range.first)).collect();
+            for peers in groups.chain((!ranges.is_empty()).then(|| list(ranges))) {
+                let allow = |ports| format!("{selected} {peer} {peers} {ports}counter return comment \"{name}\"");
+                allowing.extend(port_matches(rule, direction).into_iter().map(allow));
+            }
+        }
+        dropping.push(format!("{selected} counter drop comment \"{name}\""));
+    }
+    allowing.extend(dropping);
+    allowing
+}
+
+/// One for each protocol, or an empty one for a rule without ports. nft accepts no ranges that overlap.
+fn port_matches(rule: &CompiledRule, direction: Direction) -> Vec<String> {
+    let mut ports = rule.ports.clone();
+    ports.sort();
+    ports.dedup_by(|next, kept| {
+        let overlaps = next.protocol == kept.protocol && next.first <= kept.last;
+        kept.last = if overlaps { kept.last.max(next.last) } else { kept.last };
+        overlaps
+    });
+    let mut by_protocol: BTreeMap<Protocol, Vec<String>> = BTreeMap::new();
+    for range in ports {
+        let text =
+            if range.first == range.last { range.first.to_string() } else { format!("{}-{}", range.first, range.last) };
+        by_protocol.entry(range.protocol).or_default().push(text);
+    }
+    let port = if direction == Direction::Ingress { "th dport" } else { "ct original proto-dst" };
+    let matches =
+        by_protocol.into_iter().map(|(protocol, ports)| format!("meta l4proto {protocol} {port} {} ", list(ports)));
+    matches.chain(rule.ports.is_empty().then(String::new)).collect()
+}

@@ -1,0 +1,105 @@
+//! The rules for the addresses that this host announces: load balancers, and external addresses of VMs.
+//!
+//! A load balancer forwards from its inner address and MAC address, so that the answers of endpoints on other hosts come
+//! back here. No device has these addresses: connection tracking and the rules for frames put them in and take them out.
+
+use berth_model::network::{AnnouncedTarget, Announcement, Balancer, HealthCheck};
+
+use super::Family;
+use crate::desired::DesiredNetworks;
+use crate::names::gateway_mac;
+use crate::overlay::Overlay;
+use crate::tables::Table;
+
+fn own_announcements(values: &DesiredNetworks) -> impl Iterator<Item = (&Overlay, &Announcement)> {
+    values.overlays.values().flat_map(|overlay| overlay.own_announcements().map(move |own| (overlay, own)))
+}
+
+/// Adds the chain `host_to_tunnel` to the table `bridge`. Nothing else of the gateway leaves this host.
+pub(super) fn add_frame_rewriting(table: &mut Table, values: &DesiredNetworks) {
+    let mut outwards = vec!["ether type arp accept".to_owned(), "icmpv6 type nd-neighbor-solicit accept".to_owned()];
+    let mut inwards = Vec::new();
+    for (overlay, announcement) in own_announcements(values) {
+        let AnnouncedTarget::Balancer(balancer) = &announcement.target else { continue };
+        let (inner, mac, gateway) =
+            (overlay.inner_address(announcement, balancer), balancer.mac(), gateway_mac(overlay.number()));
+        let family = Family::of(inner);
+        outwards.push(format!("{family} saddr {inner} ether saddr set {mac} accept"));
+        inwards
+            .push(format!("ether daddr {mac} {family} daddr {inner} ether daddr set {gateway} meta pkttype set host"));
+    }
+    table.add_chain("host_to_tunnel", None, outwards.into_iter().chain(["counter drop".to_owned()]));
+    if !inwards.is_empty() {
+        let hook = Some("type filter hook prerouting priority -299; policy accept;");
+        table.add_chain("replies", hook, ["ether daddr & ff:ff:00:00:00:00 == 02:bf:00:00:00:00 jump to_balancers"]);
+        table.add_chain("to_balancers", None, inwards);
+    }
+}
+
+/// Adds the sets `external4` and `external6` and the chain `sources` to the table `inet`.
+pub(super) fn add_address_translation(table: &mut Table, values: &DesiredNetworks) {
+    let (mut destinations, mut sources) = (Vec::new(), Vec::new());
+    for family in Family::BOTH {
+        let addresses = own_announcements(values).map(|(_, own)| own.address).filter(|address| family.has(*address));
+        let kind = format!("type {};", family.address_type());
+        table.add_set(&family.name("external"), &kind, addresses.map(|address| address.to_string()));
+    }
+    for (overlay, announcement) in own_announcements(values) {
+        let (address, family) = (announcement.address, Family::of(announcement.address));
+        match &announcement.target {
+            AnnouncedTarget::Vm(vm) => {
+                destinations.push(format!("{family} daddr {address} counter dnat {family} to {vm}"));
+                sources.push(format!("{family} saddr {vm} oifname != @bridges snat {family} to {address}"));
+            }
+            AnnouncedTarget::Balancer(balancer) => {
+                destinations.extend(balancing_rules(overlay, announcement, balancer));
+                sources.extend(
+                    (!balancer.preserves_clients)
+                        .then(|| proxy_rules(overlay, announcement, balancer))
+                        .into_iter()
+                        .flatten(),
+                );
+            }
+        }
+    }
+    if own_announcements(values).next().is_some() {
+        // The answer to a guest of this host must come back through the host too.
+        sources.extend(Family::BOTH.map(|family| {
+            let (external, subnets) = (family.name("external"), family.name("subnets"));
+            format!("ct original {family} daddr @{external} {family} saddr @{subnets} masquerade")
+        }));
+        let announced =
+            Family::BOTH.map(|family| format!("{family} daddr @{} jump destinations", family.name("external")));
+        table.add_chain("inwards", Some("type nat hook prerouting priority dstnat; policy accept;"), announced);
+        table.add_chain("destinations", None, destinations);
+    }
+    table.add_chain("sources", None, sources);
+}
+
+/// New connections go to the endpoints in turn.
+fn balancing_rules(overlay: &Overlay, announcement: &Announcement, balancer: &Balancer) -> Vec<String> {
+    let (address, family) = (announcement.address, Family::of(announcement.address));
+    let endpoints = overlay.usable_endpoints(announcement, balancer);
+    let rules = balancer.ports.iter().filter(|_| !endpoints.is_empty()).map(|port| {
+        let targets =
+            endpoints.iter().enumerate().map(|(turn, endpoint)| format!("{turn} : {endpoint} . {}", port.target_port));
+        let choice = format!("numgen inc mod {} map {{ {} }}", endpoints.len(), targets.collect::<Vec<_>>().join(", "));
+        format!(
+            "{family} daddr {address} {} dport {} counter dnat {family} addr . port to {choice}",
+            port.protocol, port.port
+        )
+    });
+    rules.collect()
+}
+
+/// Connections and health checks come from the inner address.
+fn proxy_rules(overlay: &Overlay, announcement: &Announcement, balancer: &Balancer) -> Vec<String> {
+    let (address, family) = (announcement.address, Family::of(announcement.address));
+    let from_inner = format!("snat {family} to {}", overlay.inner_address(announcement, balancer));
+    let (gateway, subnet) =
+        (overlay.spec().address_like(overlay.spec().gateway_v4(), address), family.subnet(overlay.spec()));
+    let checks = balancer.health_check.as_ref().map(|HealthCheck { port, .. }| {
+        format!("{family} saddr {gateway} {family} daddr {subnet} tcp dport {port} {from_inner}")
+    });
+    [format!("ct original {family} daddr {address} {from_inner}")].into_iter().chain(checks).collect()
+}

@@ -1,0 +1,218 @@
+//! Connects bridges to other hosts: through a tunnel, or through an interface of this host.
+//!
+//! A failure here concerns one network. The guests of all others, and those of this one among each other, are not
+//! affected.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use berth_model::network::{HostNetwork, Provider};
+use berth_model::{Name, NetworkUid};
+
+use crate::desired::DesiredNetworks;
+use crate::names::{DeviceAlias, TUNNEL_PREFIX, VLAN_PREFIX, bridge_name, tunnel_name};
+use crate::netlink::{Link, LinkAddress, Netlink, is_link_local};
+use crate::overlay::{Overlay, Tunnel, TunnelEntries, tunnel_id};
+use crate::plan::{ObservedLinks, alias_of, foreign_device_error};
+use crate::wireguard::{self, WireGuard};
+use crate::{Error, Options};
+
+/// What was last programmed. Reading 50,000 entries from the kernel for each change would take too long.
+#[derive(Debug, Default)]
+pub(crate) struct Uplinks {
+    /// By index of the tunnel device.
+    entries: BTreeMap<u32, TunnelEntries>,
+    pub(crate) wireguard: WireGuard,
+}
+
+/// The devices as they were before this pass, and the ones that it wants.
+struct Pass<'a> {
+    netlink: &'a mut Netlink,
+    seen: ObservedLinks<'a>,
+    wanted: BTreeSet<String>,
+    /// Indexes of the devices in `seen` that are gone.
+    removed: BTreeSet<u32>,
+}
+
+fn failed(name: &str, operation: &'static str, kernel_feature: &'static str) -> impl Fn(io::Error) -> Error {
+    move |source| Error::DeviceFailed { name: name.to_owned(), operation, kernel_feature, source }
+}
+
+impl Uplinks {
+    /// Makes the next pass compare with the kernel.
+    pub(crate) fn forget_entries(&mut self) {
+        self.entries.clear();
+    }
+
+    /// The bridges must exist. Returns the networks that could not be connected.
+    pub(crate) fn apply<'a>(
+        &mut self,
+        netlink: &'a mut Netlink,
+        values: &DesiredNetworks,
+        seen: ObservedLinks<'a>,
+        (options, resolve): (&Options, impl Fn(&str) -> Option<IpAddr>),
+    ) -> BTreeMap<NetworkUid, Error> {
+        let mut pass = Pass { netlink, seen, wanted: BTreeSet::new(), removed: BTreeSet::new() };
+        let (mut errors, mut previous) = (BTreeMap::new(), std::mem::take(&mut self.entries));
+        let encrypted: Vec<&Overlay> = values.overlays.values().filter(|overlay| overlay.is_encrypted()).collect();
+        let encryption =
+            if encrypted.is_empty() { Ok(()) } else { self.encrypt(&mut pass, &encrypted, options, resolve) };
+        for (uid, network) in &values.networks {
+            let result =
+                match (network.spec.provider(), values.overlays.get(uid), &encryption) {
+                    (Some(provider), ..) => pass.connect_provider(network, provider),
+                    (None, Some(overlay), Err(error)) if overlay.is_encrypted() => {
+                        Err(Error::EncryptionFailed(match error {
+                            Error::EncryptionFailed(why) => why.clone(),
+                            other => other.to_string(),
+                        }))
+                    }
+                    (None, Some(overlay @ Overlay { tunnel: Some(tunnel), .. }), _) => {
+                        pass.ensure_tunnel(network, tunnel).and_then(|index| {
+                            let wanted = overlay.tunnel_entries(&values.local_macs(*uid));
+                            pass.netlink
+                                .set_tunnel_entries(index, previous.remove(&index), &wanted)
+                                .map_err(failed(&tunnel_name(network.number), "setting its entries", "module vxlan"))?;
+                            self.entries.insert(index, wanted);
+                            Ok(())
+                        })
+                    }
+                    (None, ..) => Ok(()),
+                };
+            errors.extend(result.err().map(|error| (*uid, error)));
+        }
+        for link in seen.links.iter().filter(|link| is_own(link, seen) && !pass.wanted.contains(&link.name)) {
+            if let Err(error) = pass.netlink.remove_link(link.index) {
+                tracing::warn!(device = link.name, %error, "cannot remove a network device that is no longer needed");
+            }
+        }
+        errors
+    }
+
+    fn encrypt(
+        &mut self,
+        pass: &mut Pass<'_>,
+        overlays: &[&Overlay],
+        options: &Options,
+        resolve: impl Fn(&str) -> Option<IpAddr>,
+    ) -> Result<(), Error> {
+        let failed = failed(wireguard::DEVICE, "creating the device", "module wireguard");
+        let mtu = u32::from(berth_model::network::Link::MAX_MTU + wireguard::TUNNEL_HEADER_BYTES);
+        let index =
+            pass.ensure(wireguard::DEVICE, "wireguard", &failed, |netlink, name| netlink.add_wireguard(name, mtu))?;
+        let address = wireguard::address_of(&options.host).into();
+        let address = LinkAddress { link: index, address, prefix: wireguard::SUBNET.prefix_len() };
+        if !pass.seen.addresses.contains(&address) {
+            pass.netlink.add_address(address).map_err(failed)?;
+        }
+        let hosts =
+            overlays.iter().flat_map(|overlay| &overlay.directory.hosts).filter(|(name, _)| **name != options.host);
+        let peers: BTreeMap<&Name, _> =
+            hosts.filter_map(|(name, end)| Some((name, (resolve(&end.address)?, end.public_key.as_str())))).collect();
+        self.wireguard.configure(&options.wireguard_key_file, index, &peers)
+    }
+}
+
+/// A device gets its alias shortly after it was created, so one without an alias is recognised by its name.
+fn is_own(link: &Link, seen: ObservedLinks<'_>) -> bool {
+    let has_prefix = |prefix| link.name.strip_prefix(prefix).is_some_and(|number| number.parse::<u32>().is_ok());
+    match &link.alias {
+        Some(_) => matches!(alias_of(link, seen.cluster), Some(DeviceAlias::Uplink(_))),
+        None => has_prefix(TUNNEL_PREFIX) || has_prefix(VLAN_PREFIX) || link.name == wireguard::DEVICE,
+    }
+}
+
+impl<'a> Pass<'a> {
+    fn find(&self, name: &str) -> Option<&'a Link> {
+        self.seen.links.iter().find(|link| link.name == name && !self.removed.contains(&link.index))
+    }
+
+    /// Returns the index of a device that is up. One that was created with other `settings` is replaced.
+    fn ensure(
+        &mut self,
+        name: &str,
+        settings: &str,
+        failed: impl Fn(io::Error) -> Error,
+        create: impl FnOnce(&mut Netlink, &str) -> io::Result<()>,
+    ) -> Result<u32, Error> {
+        self.wanted.insert(name.to_owned());
+        let alias = DeviceAlias::Uplink(settings.to_owned()).text(self.seen.cluster);
+        match self.find(name) {
+            Some(link) if link.alias.as_ref() == Some(&alias) && link.is_up => return Ok(link.index),
+            Some(link) if is_own(link, self.seen) => self.netlink.remove_link(link.index).map_err(&failed)?,
+            Some(link) => return Err(foreign_device_error(link)),
+            None => {}
+        }
+        let index = create(self.netlink, name).and_then(|()| self.netlink.link_index(name)).map_err(&failed)?;
+        self.netlink.bring_up(index).and_then(|()| self.netlink.set_alias(index, &alias)).map_err(&failed)?;
+        Ok(index)
+    }
+
+    fn bridge_index(&mut self, network: &HostNetwork) -> Result<u32, Error> {
+        self.netlink.link_index(&bridge_name(network.number)).map_err(Error::DevicesUnreadable)
+    }
+
+    fn ensure_tunnel(&mut self, network: &HostNetwork, tunnel: &Tunnel) -> Result<u32, Error> {
+        let (name, bridge) = (tunnel_name(network.number), self.bridge_index(network)?);
+        // Behind NAT, the address of a host is not on any of its interfaces.
+        let is_here = self.seen.addresses.iter().any(|own| own.address == tunnel.local);
+        let local = match tunnel.local {
+            IpAddr::V6(address) if is_here || wireguard::SUBNET.contains(&address) => tunnel.local,
+            IpAddr::V4(_) if is_here => tunnel.local,
+            IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        // Another program may have taken the tunnel out of its bridge. It is then replaced, and so gets all its entries.
+        if let Some(link) = self.find(&name).filter(|link| is_own(link, self.seen) && link.bridge_index != Some(bridge))
+        {
+            self.netlink.remove_link(link.index).map_err(Error::DevicesUnreadable)?;
+            self.removed.insert(link.index);
+        }
+        let settings = format!("tunnel from {local}");
+        let (id, mtu) = (tunnel_id(network.number), network.spec.link.mtu.into());
+        self.ensure(&name, &settings, failed(&name, "creating the tunnel", "module vxlan"), |netlink, name| {
+            netlink.add_tunnel(name, id, local, mtu)?;
+            let index = netlink.link_index(name)?;
+            netlink.set_tunnel_port(index, bridge)
+        })
+    }
+
+    fn connect_provider(&mut self, network: &HostNetwork, provider: &Provider) -> Result<(), Error> {
+        let (interface, mtu) = (provider.interface.as_str(), network.spec.link.mtu.into());
+        let unusable = |reason: String| Error::InterfaceUnusable { name: interface.to_owned(), reason };
+        let link = self.find(interface).ok_or_else(|| unusable("this host has none with that name".into()))?;
+        let bridge = self.bridge_index(network)?;
+        if link.mtu < mtu {
+            return Err(unusable(format!("its MTU is {}, and the network needs {mtu}", link.mtu)));
+        }
+        if link.bridge_index.is_some_and(|other| other != bridge) {
+            return Err(unusable("it is a port of another bridge or of a bond".into()));
+        }
+        let is_global = |address: IpAddr| !matches!(address, IpAddr::V6(address) if is_link_local(address));
+        let address = self.seen.addresses.iter().find(|own| own.link == link.index && is_global(own.address));
+        if let Some(own) = address.filter(|_| provider.vlan.is_none()) {
+            let reason =
+                format!("this host would lose its address {} there; use a VLAN or another interface", own.address);
+            return Err(unusable(reason));
+        }
+        let not_connected = failed(interface, "connecting it to the bridge", "module bridge");
+        if !link.is_up {
+            self.netlink.bring_up(link.index).map_err(&not_connected)?;
+        }
+        let (name, index) = match provider.vlan {
+            None => (interface.to_owned(), link.index),
+            Some(vlan) => {
+                let (name, parent) = (format!("{VLAN_PREFIX}{}", network.number), link.index);
+                let create = |netlink: &mut Netlink, name: &str| netlink.add_vlan(name, parent, vlan, mtu);
+                let failed = failed(&name, "creating the VLAN, which the host must not use itself,", "module 8021q");
+                let index = self.ensure(&name, &format!("vlan {vlan} of {interface}"), failed, create)?;
+                (name, index)
+            }
+        };
+        if self.find(&name).is_none_or(|port| (port.index, port.bridge_index) != (index, Some(bridge))) {
+            self.netlink.add_port(index, bridge).map_err(not_connected)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,255 @@
+//! Load balancers and external addresses, for IPv4 and IPv6.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use berth_hostnet::namespaces::{Guest, Lan, Namespace, TestHost, lan_addresses};
+use berth_model::network::{
+    AnnouncedTarget, Announcement, BalancedPort, Balancer, GroupId, HealthCheck, HostNetwork, Protocol,
+};
+use berth_model::{Epoch, Uid};
+
+use crate::policies::{add_to_group, policy, rule};
+use crate::{
+    Inbox, assert_echoes, connect, connect_hosts, hosts, network, program, send, serve, serve_echo, wait_until,
+};
+
+const WEB: GroupId = GroupId(1);
+
+/// Answers HTTP on port 8080 with the guest's name and the client's address. The result switches its health.
+fn serve_http(guest: &Guest) -> Arc<AtomicBool> {
+    let (name, is_healthy) = (guest.nic.hostname.clone(), Arc::new(AtomicBool::new(true)));
+    let switch = Arc::clone(&is_healthy);
+    serve(&guest.namespace, 8080, move |mut stream| {
+        BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+        let (status, client) =
+            (if is_healthy.load(Ordering::Relaxed) { 200 } else { 503 }, stream.peer_addr()?.ip().to_canonical());
+        stream.write_all(format!("HTTP/1.1 {status} X\r\n\r\n{name} {client}").as_bytes())
+    });
+    switch
+}
+
+/// The different answers to six requests.
+#[track_caller]
+fn answers(client: &Namespace, address: IpAddr) -> BTreeSet<String> {
+    let mut answers = BTreeSet::new();
+    for _ in 0..6 {
+        let (mut stream, mut answer) = (connect(client, (address, 80)), String::new());
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+        stream.read_to_string(&mut answer).unwrap();
+        answers.insert(answer.lines().last().unwrap().to_owned());
+    }
+    answers
+}
+
+fn expected(guests: &[&Guest], client: IpAddr) -> BTreeSet<String> {
+    guests.iter().map(|guest| format!("{} {client}", guest.nic.hostname)).collect()
+}
+
+fn balancer(network: &HostNetwork, family: u8) -> Balancer {
+    let port = |protocol, port, target_port| BalancedPort { protocol, port, target_port };
+    Balancer {
+        inner_address: Ipv4Addr::from(u32::from(network.spec.v4.broadcast()) - 1 - u32::from(family)),
+        ports: vec![port(Protocol::Tcp, 80, 8080), port(Protocol::Tcp, 7, 7), port(Protocol::Udp, 53, 5353)],
+        group: Some(WEB),
+        fixed_endpoints: Vec::new(),
+        health_check: Some(HealthCheck { port: 8080, http_path: Some("/".into()) }),
+        preserves_clients: false,
+    }
+}
+
+/// One for each family, with the addresses of machine 80.
+fn announcements(host: &TestHost, epoch: u64, target: impl Fn(u8) -> AnnouncedTarget) -> Vec<Announcement> {
+    let announcement = |family: u8| Announcement {
+        uid: Uid::from_bits(family.into()),
+        address: lan_addresses(80)[usize::from(family)],
+        interface: None,
+        host: host.name().clone(),
+        epoch: Epoch(epoch),
+        target: target(family),
+    };
+    [0, 1].map(announcement).into()
+}
+
+#[track_caller]
+fn wait_until_announced(host: &TestHost, is_silent: bool) {
+    wait_until("the host announces or is silent", || {
+        host.findings().announcements.values().filter(|problem| problem.is_empty() != is_silent).count() == 2
+    });
+}
+
+#[test]
+fn connections_are_spread_over_healthy_endpoints() {
+    let (lan, [network, other]) = (Lan::default(), [1, 2].map(network));
+    let mut hosts = hosts::<2>(&lan);
+    let [near, far, fixed, near_client, far_client] =
+        [2, 3, 5, 6, 7].map(|at| hosts[usize::from(at % 2)].add_guest(&network, at));
+    let (stranger, client) = (hosts[0].add_guest(&other, 2), lan.add_machine(99));
+    connect_hosts(&mut hosts[..1], &other);
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &[&near, &far]);
+    let [near_health, far_health, _] = [&near, &far, &fixed].map(serve_http);
+    let with_fixed = |family| Balancer {
+        fixed_endpoints: vec![fixed.addresses()[usize::from(family)]],
+        ..balancer(&network, family)
+    };
+    directory.rules.announcements = announcements(&hosts[0], 1, |family| AnnouncedTarget::Balancer(with_fixed(family)));
+    program(&mut hosts, &directory);
+    wait_until_announced(&hosts[0], false);
+    let cases = [0, 1].map(|family| {
+        let address = lan_addresses(80)[usize::from(family)];
+        (address, network.spec.address_like(balancer(&network, family).inner_address, address))
+    });
+    for (address, inner) in cases {
+        for client in [&client, &near_client.namespace, &far_client.namespace, &stranger.namespace, &far.namespace] {
+            assert_eq!(answers(client, address), expected(&[&near, &far, &fixed], inner));
+        }
+        let mut inboxes = [&near, &far, &fixed].map(|guest| Inbox::open(&guest.namespace, 5353));
+        (0..3).for_each(|_| send(&client, (address, 53), "query"));
+        assert_eq!(inboxes.each_mut().map(|inbox| inbox.wait_for("query")), [inner; 3]);
+    }
+    for (unhealthy, healthy, is_near) in [(&near, &far, true), (&far, &near, false)] {
+        near_health.store(!is_near, Ordering::Relaxed);
+        far_health.store(is_near, Ordering::Relaxed);
+        wait_until("the checks have found it", || {
+            hosts[0].findings().unhealthy_endpoints.into_values().flatten().eq(unhealthy.addresses())
+        });
+        for (address, inner) in cases {
+            assert_eq!(answers(&client, address), expected(&[healthy, &fixed], inner));
+        }
+    }
+}
+
+#[test]
+fn old_announcer_falls_silent_when_it_is_back() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<3>(&lan);
+    let (web, client) = (hosts[2].add_guest(&network, 2), lan.add_machine(99));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &[&web]);
+    serve_http(&web);
+    serve_echo(&web.namespace, 7);
+    let target = |family| AnnouncedTarget::Balancer(balancer(&network, family));
+    directory.rules.announcements = announcements(&hosts[0], 1, target);
+    program(&mut hosts, &directory);
+    wait_until_announced(&hosts[0], false);
+    let mut streams = lan_addresses(80).map(|address| connect(&client, (address, 7)));
+    hosts[0].restart();
+    streams.iter_mut().for_each(assert_echoes);
+
+    // The first host hears nothing of the move. The client still has its MAC address.
+    lan.0.ip("link set p1 nomaster");
+    directory.rules.announcements = announcements(&hosts[1], 2, target);
+    program(&mut hosts[1..], &directory);
+    wait_until_announced(&hosts[1], false);
+    let mut streams = lan_addresses(80).map(|address| connect(&client, (address, 7)));
+    wait_until_announced(&hosts[0], false);
+    lan.0.ip("link set p1 master switch");
+    wait_until_announced(&hosts[0], true);
+    client.ip("neigh flush dev eth0");
+    streams.iter_mut().for_each(assert_echoes);
+    wait_until_announced(&hosts[1], false);
+
+    program(&mut hosts, &directory);
+    assert!(!hosts[0].namespace.command("ip link").contains("berth1"), "nothing of the network is left there");
+}
+
+#[test]
+fn preserved_clients_reach_local_endpoints_only() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<2>(&lan);
+    let ([near, far], client) =
+        ([2, 3].map(|at| hosts[usize::from(at % 2)].add_guest(&network, at)), lan.add_machine(99));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &[&near, &far]);
+    serve_http(&near);
+    serve_http(&far);
+    let preserving =
+        |family| AnnouncedTarget::Balancer(Balancer { preserves_clients: true, ..balancer(&network, family) });
+    directory.rules.announcements = announcements(&hosts[0], 1, preserving);
+    program(&mut hosts, &directory);
+    wait_until_announced(&hosts[0], false);
+    for (address, own) in lan_addresses(80).into_iter().zip(lan_addresses(99)) {
+        assert_eq!(answers(&client, address), expected(&[&near], own));
+    }
+}
+
+#[test]
+fn policies_see_the_client_behind_a_load_balancer() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<2>(&lan);
+    let (web, [friend, enemy]) = (hosts[1].add_guest(&network, 2), [98, 99].map(|number| lan.add_machine(number)));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &[&web]);
+    let from_friend =
+        rule(&[], lan_addresses(98).map(Into::into).into(), &[(Protocol::Udp, 5353, 5353), (Protocol::Tcp, 7, 7)]);
+    directory.rules.policies = vec![policy(WEB, Some(vec![from_friend]), Some(Vec::new()))];
+    directory.rules.announcements =
+        announcements(&hosts[0], 1, |family| AnnouncedTarget::Balancer(balancer(&network, family)));
+    program(&mut hosts, &directory);
+    wait_until_announced(&hosts[0], false);
+    serve_echo(&web.namespace, 7);
+    let mut inbox = Inbox::open(&web.namespace, 5353);
+    for address in lan_addresses(80) {
+        send(&enemy, (address, 53), "enemy");
+        assert_echoes(&mut connect(&friend, (address, 7)));
+        send(&friend, (address, 53), address.to_string());
+        inbox.wait_for(&address.to_string());
+    }
+    assert_eq!(inbox.sender_of("enemy"), None);
+}
+
+#[test]
+fn external_address_leads_to_and_from_one_guest() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<1>(&lan);
+    let ([owner, other], client) = ([2, 3].map(|position| hosts[0].add_guest(&network, position)), lan.add_machine(99));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    directory.rules.announcements =
+        announcements(&hosts[0], 1, |family| AnnouncedTarget::Vm(owner.addresses()[usize::from(family)]));
+    program(&mut hosts, &directory);
+    wait_until_announced(&hosts[0], false);
+    serve_echo(&owner.namespace, 7);
+    let [mut inside, mut outside] = [&owner.namespace, &client].map(|namespace| Inbox::open(namespace, 9));
+    for family in 0..2 {
+        let [address, client_address, host] = [80, 99, 1].map(|number| lan_addresses(number)[family]);
+        send(&client, (address, 9), address.to_string());
+        assert_eq!(inside.wait_for(&address.to_string()), client_address);
+        for (guest, source) in [(&owner, address), (&other, host)] {
+            send(&guest.namespace, (client_address, 9), source.to_string());
+            assert_eq!(outside.wait_for(&source.to_string()), source);
+        }
+        for client in [&client, &other.namespace] {
+            assert_echoes(&mut connect(client, (address, 7)));
+        }
+    }
+}
+
+#[test]
+fn udp_client_follows_a_changed_target() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<1>(&lan);
+    let (guests, client) = ([2, 3].map(|position| hosts[0].add_guest(&network, position)), lan.add_machine(99));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    let sockets = lan_addresses(99).map(|own| client.run(|| UdpSocket::bind((own, 0)).unwrap()));
+    for (is_balancer, port) in [(true, 5353), (false, 53)] {
+        for guest in &guests {
+            directory.rules.announcements = announcements(&hosts[0], 1, |family| {
+                let target = guest.addresses()[usize::from(family)];
+                let fixed =
+                    Balancer { fixed_endpoints: vec![target], health_check: None, ..balancer(&network, family) };
+                if is_balancer { AnnouncedTarget::Balancer(fixed) } else { AnnouncedTarget::Vm(target) }
+            });
+            program(&mut hosts, &directory);
+            wait_until_announced(&hosts[0], false);
+            let mut inbox = Inbox::open(&guest.namespace, port);
+            for (socket, address) in sockets.iter().zip(lan_addresses(80)) {
+                socket.send_to(address.to_string().as_bytes(), (address, 53)).unwrap();
+                inbox.wait_for(&address.to_string());
+            }
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Keeps the directories over a restart of the daemon, which would otherwise remove tunnels and policies until it hears
+//! a leader. The file need not survive a reboot: no VM starts without a leader.
+
+use std::path::Path;
+use std::{fs, io};
+
+use berth_proto::convert::encode_directory_change;
+use berth_proto::v1;
+use prost::Message as _;
+
+use super::Received;
+
+pub(super) fn load(path: &Path) -> Received {
+    let mut received = Received::default();
+    let message = fs::read(path).and_then(|bytes| Ok(v1::DirectoryUpdates::decode(&bytes[..])?));
+    match message.and_then(|message| received.apply(message, true).map_err(io::Error::other)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::error!(
+            file = %path.display(), %error,
+            "cannot read the directories of networks; tunnels and policies are missing until a leader sends them"
+        ),
+        _ => {}
+    }
+    received
+}
+
+pub(super) fn save(path: &Path, received: &Received) -> io::Result<()> {
+    let updates = received.directories.iter().map(|(uid, directory)| {
+        let (digest, rules_digest) = received.digests.get(uid).map_or((0, 0), |digests| (digests.whole, digests.rules));
+        let change = encode_directory_change(&directory.to_change());
+        v1::DirectoryUpdate { network: uid.to_string(), digest, rules_digest, is_whole: true, change }
+    });
+    let unfinished = path.with_extension("new");
+    fs::write(&unfinished, v1::DirectoryUpdates { updates: updates.collect(), removed: Vec::new() }.encode_to_vec())?;
+    fs::rename(unfinished, path)
+}

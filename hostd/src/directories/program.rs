@@ -1,0 +1,89 @@
+//! Programs the directories that this host has received, and turns the result into its report.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use berth_hostnet::{Findings, HostNet};
+use berth_proto::v1;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep_until};
+
+use super::{DirectorySync, Received, file};
+
+/// How often the kernel's entries are compared with the directories, in case another program has changed them.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Runs until it is aborted.
+pub(crate) async fn run(sync: DirectorySync, net: HostNet, mut findings: watch::Receiver<Findings>, path: PathBuf) {
+    let (mut changes, mut report) = (sync.received.subscribe(), v1::DirectoryReport::default());
+    let mut repair_at = Instant::now();
+    loop {
+        let is_repair = tokio::select! {
+            Ok(()) = changes.changed() => false,
+            () = sleep_until(repair_at) => true,
+            Ok(()) = findings.changed() => {
+                sync.publish(with_findings(report.clone(), &findings.borrow_and_update()));
+                continue;
+            }
+        };
+        let (received, net, path) = (changes.borrow_and_update().clone(), net.clone(), path.clone());
+        let Ok(programmed) = spawn_blocking(move || program(&net, &received, &path, is_repair)).await else {
+            return tracing::error!("BE-9001: programming networks panicked; restart berth-hostd");
+        };
+        if !programmed.problem.is_empty() {
+            if programmed.problem != report.problem {
+                tracing::warn!("cannot connect networks to other hosts; retrying: {}", programmed.problem);
+            }
+            repair_at = Instant::now() + RETRY_DELAY;
+        } else if is_repair {
+            repair_at = Instant::now() + REPAIR_INTERVAL;
+        }
+        report = programmed;
+        sync.publish(with_findings(report.clone(), &findings.borrow()));
+    }
+}
+
+/// The file comes first, so that no restart goes back to rules older than those that the leader has heard of.
+fn program(net: &HostNet, received: &Received, path: &Path, is_repair: bool) -> v1::DirectoryReport {
+    let (mut networks, mut problem) = (received.confirmations(), None);
+    if let Err(error) = file::save(path, received) {
+        problem = Some(format!("cannot write {}: {error}", path.display()));
+        networks.clear();
+    }
+    if is_repair {
+        net.distrust_caches();
+    }
+    match net.set_directories((!received.is_unsupported).then(|| received.directories.clone())) {
+        Ok(unconnected) => {
+            for (_, error) in unconnected.iter().filter(|(uid, _)| received.directories.contains_key(uid)) {
+                problem = Some(error.to_string());
+            }
+            networks.retain(|uid, _| !unconnected.contains_key(uid));
+        }
+        Err(error) => {
+            problem = Some(error.to_string());
+            networks.clear();
+        }
+    }
+    let (networks, problem) = (networks.into_values().collect(), problem.unwrap_or_default());
+    v1::DirectoryReport { networks, problem, public_key: net.public_key(), ..v1::DirectoryReport::default() }
+}
+
+fn with_findings(report: v1::DirectoryReport, findings: &Findings) -> v1::DirectoryReport {
+    let announcements = findings.announcements.iter().map(|(uid, problem)| {
+        let unhealthy = findings.unhealthy_endpoints.get(uid).into_iter().flatten().map(ToString::to_string);
+        v1::AnnouncementReport {
+            uid: uid.to_string(),
+            problem: problem.clone(),
+            unhealthy_endpoints: unhealthy.collect(),
+        }
+    });
+    let claims = findings.claims.iter().map(|((address, mac), at)| {
+        let at_ms =
+            at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX);
+        v1::AddressClaim { address: address.to_string(), mac: mac.to_string(), at_ms }
+    });
+    v1::DirectoryReport { announcements: announcements.collect(), claims: claims.collect(), ..report }
+}
