@@ -37,6 +37,7 @@ impl Api {
             _ if call.method != Method::GET => return Err(Status::no_such_path()),
             [root @ ("api" | "apis")] => return discovery::root(call, *root == "api"),
             ["apis", group] => return ok(discovery::group(group)?),
+            ["openapi", "v2"] => return Ok(response::bytes(200, "application/octet-stream", openapi::EMPTY_V2)),
             ["openapi", "v3", path @ ..] => {
                 let document = openapi::document(&path.join("/")).ok_or_else(Status::no_such_path)?;
                 return Ok(response::bytes(200, "application/json", document));

@@ -13,6 +13,10 @@ use crate::patch::Patch;
 use crate::resource::Resource;
 use crate::schema::{Field, Merge, Type, definition};
 
+/// An OpenAPI 2 document in protobuf, with only its version and empty paths. kubectl asks for one before it sends a `List`
+/// or reports an unknown kind, and validates nothing that is not in it.
+pub(crate) const EMPTY_V2: &[u8] = b"\x0a\x032.0\x42\x00";
+
 /// By their paths below `/openapi/v3`; the index has the empty one.
 static DOCUMENTS: LazyLock<BTreeMap<String, Bytes>> = LazyLock::new(|| {
     let (mut documents, mut index) = (BTreeMap::new(), json!({}));
