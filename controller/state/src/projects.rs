@@ -10,6 +10,7 @@ use imbl::OrdMap;
 use crate::cluster::Cluster;
 use crate::command::Body;
 use crate::history::ObjectRef;
+use crate::network_objects::NetworkCommand;
 use crate::outcome::{Change, ObjectVersions, Rejection};
 
 /// Amounts that an object adds to the usage of its project.
@@ -44,6 +45,11 @@ fn usage_of(held: &ObjectRef<'_>) -> Option<Usage> {
 /// Removing an orphan creates nothing: it only adds a record with which the existing VM can be deleted.
 fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
     match body {
+        // A load balancer may create the default network.
+        Body::Network(command) => match &**command {
+            NetworkCommand::Create { project, .. } => Some(project.clone()),
+            _ => None,
+        },
         Body::CreateVm { project, .. }
         | Body::CreateVolume { project, .. }
         | Body::CreateSecret { project, .. }
@@ -113,7 +119,6 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::Join { .. }
         | Body::NoteAccesses { .. }
         | Body::Kube(_)
-        | Body::Network(_)
         | Body::Transaction { .. }
         | Body::RaiseClusterVersion { .. } => None,
     }

@@ -424,7 +424,7 @@ fn next_free_mac(is_free: impl Fn(MacAddress) -> bool, v4: Ipv4Addr) -> MacAddre
 
 /// The network `default` of a project. Its UID is derived from the cluster, the project and the revision, so it is
 /// unique.
-fn new_default_network(cluster: &Cluster, project: &Name) -> NewNetwork {
+pub(super) fn new_default_network(cluster: &Cluster, project: &Name) -> NewNetwork {
     let id = cluster.info.map(|info| info.id.to_string()).unwrap_or_default();
     let drawn = sha256(|hasher| hasher.update(format!("{id}/{project}/{}", cluster.revision.next()).as_bytes()));
     // A UID has 96 bits.

@@ -29,6 +29,16 @@ pub(super) fn execute(
     let (key, object) = match command {
         NetworkCommand::Create { uid, project, name, labels, spec } => {
             let meta = Meta { labels: labels.clone(), ..Meta::new(project.clone(), name.clone(), *uid, at) };
+            // The first VM of a guest cluster needs the address of its load balancer for its certificate.
+            if spec.kind() == NetworkObjectKind::LoadBalancer
+                && spec.network() == Some(&Name::default_network())
+                && cluster.network_by_name(project, &Name::default_network()).is_none()
+            {
+                let (mut trial, default) = (cluster.clone(), network::new_default_network(cluster, project));
+                network::create(&mut trial, &mut Vec::new(), at, &default)?;
+                create(&trial, meta.clone(), spec.clone())?;
+                network::create(cluster, changes, at, &default)?;
+            }
             keyed(create(cluster, meta, spec.clone())?)
         }
         NetworkCommand::Update { uid, project, name, spec, expect } => {

@@ -8,6 +8,7 @@ use berth_model::network::{
     AddressPoolSpec, AddressRequest, Addressing, Link, LoadBalancerSpec, NetworkObjectSpec, Peer, PolicyRule,
     PolicySpec, PortRange, Protocol, Provider, Transport,
 };
+use berth_model::project::QuotaResource;
 use berth_model::testing::{cluster_id, host_uid, name, network_uid, operator_actor, vm_spec};
 use berth_model::vm::{NicSpec, VmSpec};
 use berth_model::{Bytes, VmUid};
@@ -163,6 +164,23 @@ fn load_balancer_keeps_its_network_and_inner_address() {
     assert_refused(&mut world, moved, "network: it cannot be changed");
     world.apply_ok(delete_object(world.network_object(LoadBalancer, "web")));
     world.apply_ok(delete);
+}
+
+#[test]
+fn load_balancer_may_come_before_the_first_vm() {
+    let mut world = World::new();
+    assert_refused(&mut world, create_balancer("web", balancer("web")), "there is no address pool");
+    let mut world = World::with_address_pool();
+    let set_quota = |networks| {
+        let quota = [(QuotaResource::Networks, networks)].into();
+        Body::UpdateProject { name: name("default"), quota, expect: Precondition::default() }
+    };
+    world.apply_ok(set_quota(Some(0)));
+    assert_refused(&mut world, create_balancer("web", balancer("web")), "quota");
+    world.apply_ok(set_quota(Some(1)));
+    world.apply_ok(create_balancer("web", balancer("web")));
+    world.run_app(1, "web", 1);
+    assert_eq!(world.cluster.networks.len(), 1);
 }
 
 #[test]
