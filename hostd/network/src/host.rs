@@ -157,7 +157,8 @@ impl HostNet {
     /// are already right.
     ///
     /// Networks without a NIC are left out. A NIC that is not in the list is removed unless a program has its tap open.
-    /// Call this when the daemon knows its VMs, and again from time to time: it repairs changes by other programs.
+    /// Call this when the daemon knows its VMs, and again from time to time: it repairs changes by other programs. If a
+    /// network cannot be connected to other hosts, it fails after it has done the rest.
     pub fn reconcile(&self, networks: &[HostNetwork], nics: &[HostNic]) -> Result<ReconcileResult, Error> {
         let mut state = self.lock_state();
         let mut values = DesiredNetworks::new(networks, nics)?;
@@ -168,8 +169,8 @@ impl HostNet {
             links.iter().any(|link| link.has_carrier && alias_of(link, cluster).is_some_and(is_it))
         };
         let kept = values.adopt(&parse_aliases(&links, cluster), is_in_use);
-        self.apply_networks(&mut state, values)?;
-        Ok(ReconcileResult { in_use_nics: kept })
+        let unconnected = self.apply_networks(&mut state, values)?.into_values().next();
+        unconnected.map_or(Ok(ReconcileResult { in_use_nics: kept }), Err)
     }
 
     /// Creates or changes one NIC and its network, and nothing else. When this returns, the tap is ready.
@@ -177,9 +178,9 @@ impl HostNet {
         let mut state = self.lock_state();
         let mut values = state.desired.clone();
         values.insert(network, nic)?;
-        // Without its tunnel, a guest still has its gateway.
+        // Networks of release 0.1 worked without tunnels, so their guests start without them.
         let unconnected = self.apply_networks(&mut state, values)?.remove(&network.uid);
-        unconnected.filter(|_| !network.spec.is_overlay()).map_or(Ok(()), Err)
+        unconnected.filter(|_| network.spec.link.transport != Transport::Overlay).map_or(Ok(()), Err)
     }
 
     /// Removes one NIC, even if it is in use, and its network with the last NIC. Succeeds if the NIC does not exist.
@@ -199,7 +200,7 @@ impl HostNet {
         let values = state.desired.clone();
         let unconnected = self.apply_networks(&mut state, values)?;
         state.rules.as_ref().map_or(Ok(()), nft::read_back)?;
-        // Other hosts need the key before the first VM starts here. A failure is reported when it has started.
+        // The report that follows must have the key, also if no VM is here yet. A failure is reported when one starts.
         if state
             .directories
             .values()

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use berth_model::network::{HostNetwork, Provider};
+use berth_model::network::{HostNetwork, Provider, Transport};
 use berth_model::{Name, NetworkUid};
 
 use crate::desired::DesiredNetworks;
@@ -56,18 +56,17 @@ impl Uplinks {
         let mut pass = Pass { netlink, seen, wanted: BTreeSet::new(), removed: BTreeSet::new() };
         let (mut errors, mut previous) = (BTreeMap::new(), std::mem::take(&mut self.entries));
         let encrypted: Vec<&Overlay> = values.overlays.values().filter(|overlay| overlay.is_encrypted()).collect();
-        let encryption =
-            if encrypted.is_empty() { Ok(()) } else { self.encrypt(&mut pass, &encrypted, options, resolve) };
+        let is_encrypted = |network: &HostNetwork| network.spec.link.transport == Transport::EncryptedOverlay;
+        let is_needed = values.networks.values().any(is_encrypted);
+        let encryption = if is_needed { self.encrypt(&mut pass, &encrypted, options, resolve) } else { Ok(()) };
         for (uid, network) in &values.networks {
             let result =
                 match (network.spec.provider(), values.overlays.get(uid), &encryption) {
                     (Some(provider), ..) => pass.connect_provider(network, provider),
-                    (None, Some(overlay), Err(error)) if overlay.is_encrypted() => {
-                        Err(Error::EncryptionFailed(match error {
-                            Error::EncryptionFailed(why) => why.clone(),
-                            other => other.to_string(),
-                        }))
-                    }
+                    (None, _, Err(error)) if is_encrypted(network) => Err(Error::EncryptionFailed(match error {
+                        Error::EncryptionFailed(why) => why.clone(),
+                        other => other.to_string(),
+                    })),
                     (None, Some(overlay @ Overlay { tunnel: Some(tunnel), .. }), _) => {
                         pass.ensure_tunnel(network, tunnel).and_then(|index| {
                             let wanted = overlay.tunnel_entries(&values.local_macs(*uid));

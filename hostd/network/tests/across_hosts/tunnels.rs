@@ -228,8 +228,6 @@ fn encrypted_network_shows_nothing_between_hosts() {
     network.spec.link = Link { mtu: 1370, transport: Transport::EncryptedOverlay };
     let mut hosts = hosts::<2>(&lan);
     let (client, server) = (hosts[0].add_guest(&network, 2), hosts[1].add_guest(&network, 3));
-    // Hosts make their keys when they get the first directory.
-    connect_hosts(&mut hosts, &network);
     connect_hosts(&mut hosts, &network);
     let only_wireguard = format!(
         "meta l4proto udp udp dport != {WIREGUARD_PORT} drop; add rule bridge t c ip frag-off & 0x3fff != 0 drop"
