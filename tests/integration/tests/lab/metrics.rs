@@ -127,7 +127,9 @@ async fn host_metrics_survive_hung_vm_and_nothing_leaks() {
     }
     print_duration(&format!("{cycles} starts and stops"), began.elapsed());
     wait_until("the host has released all resources of the VM", DOMAIN_CHANGE_TIMEOUT, async || {
-        let now = HostResources::collect(&world);
+        let mut now = HostResources::collect(&world);
+        // The first count may include a file that was open only for a moment.
+        now.open_files = now.open_files.max(held.open_files);
         if now == held { Ok(()) } else { Err(format!("{now:#?}\nbefore: {held:#?}")) }
     })
     .await;
