@@ -191,6 +191,15 @@ impl RequestId {
         Self(time | (7 << 76) | high | (2 << 62) | low)
     }
 
+    /// The ID under which a controller proposes this request again. Always the same, and far from the IDs of a client
+    /// that counts.
+    #[must_use]
+    pub fn for_next_attempt(self) -> Self {
+        const LOW_BITS: u128 = (1 << 62) - 1;
+        const STEP: u128 = 0x1e37_79b9_7f4a_7c15;
+        Self((self.0 & !LOW_BITS) | (self.0.wrapping_add(STEP) & LOW_BITS))
+    }
+
     pub fn as_u128(self) -> u128 {
         self.0
     }

@@ -26,7 +26,7 @@ use berth_state::apply::check_required_version;
 use berth_state::requests::Lookup;
 use berth_state::{Batch, Body, Cluster, Command, CommandAnswer, Outcome, Rejection, may_ask};
 
-use crate::admit::{self};
+use crate::admit::{self, Target};
 use crate::error::{Error, ErrorKind};
 use crate::ports::{Consensus, ConsensusError, Environment, Leadership, Seal};
 use crate::publish::StateReaders;
@@ -103,6 +103,8 @@ impl std::fmt::Debug for Control {
 /// How long an answer waits until this member has applied the change. A member that is further behind returns an
 /// error instead of an older state.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often an update is proposed at most while its object keeps changing.
+const MAX_UPDATE_ATTEMPTS: usize = 5;
 
 impl Control {
     pub fn new(
@@ -169,6 +171,40 @@ impl Control {
         takes: RequiredRight<'_>,
         admit: impl Fn(&Cluster) -> Result<Body, Error>,
     ) -> Result<Answer, Error> {
+        let applied = self.admit_and_propose(caller, takes, admit).await?;
+        self.wait_until_applied(applied).await
+    }
+
+    /// Like [`Self::propose_change`], for a command that admission computes from the object, so that apply rejects it
+    /// after any other change, such as a report of its host. It is then computed again, unless the client expects a
+    /// revision.
+    pub(crate) async fn propose_update(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        takes: RequiredRight<'_>,
+        admit: impl Fn(&Cluster) -> Result<Body, Error>,
+    ) -> Result<Answer, Error> {
+        let mut caller = caller.clone();
+        for _ in 1..MAX_UPDATE_ATTEMPTS {
+            let applied = self.admit_and_propose(&caller, takes, &admit).await?;
+            let has_changed = matches!(applied.result, Err(Rejection::RevisionMismatch { .. }));
+            if !has_changed || target.expected_revision.is_some() {
+                return self.wait_until_applied(applied).await;
+            }
+            self.consensus.read_barrier().await?;
+            // The rejection is stored under this ID. A repeated request follows the same IDs to the last answer.
+            caller.request = caller.request.map(|(id, hash)| (id.for_next_attempt(), hash));
+        }
+        self.propose_change(&caller, takes, admit).await
+    }
+
+    async fn admit_and_propose(
+        &self,
+        caller: &Caller,
+        takes: RequiredRight<'_>,
+        admit: impl Fn(&Cluster) -> Result<Body, Error>,
+    ) -> Result<CommandAnswer, Error> {
         let request = caller.request.map(|(id, hash)| (id, self.seal.keyed_hash(hash)));
         let caller = &Caller { request, actor: caller.actor.clone() };
         // The leader has everything that was acknowledged. Another member may lag and needs a barrier first, or a
@@ -184,7 +220,7 @@ impl Control {
             if is_allowed.is_ok()
                 && let Some(answer) = self.previous_answer(&view, caller)?
             {
-                return self.wait_until_applied(answer).await;
+                return Ok(answer);
             }
             let admitted = match view.info {
                 Some(_) => is_allowed.and_then(|()| check_allowed(&view, &caller.actor, admit(&view))),
@@ -204,10 +240,9 @@ impl Control {
         let command = Command { request: caller.request, actor: caller.actor.clone(), body };
         let batch = Batch { proposed_at: self.environment.now(), commands: vec![command] };
         let mut answers = self.consensus.propose(&batch).await?;
-        match answers.pop() {
-            Some(applied) => self.wait_until_applied(applied).await,
-            None => Err(Error::new(ErrorKind::Internal, "BE-9001", "the log returned no result for a command")),
-        }
+        answers
+            .pop()
+            .ok_or_else(|| Error::new(ErrorKind::Internal, "BE-9001", "the log returned no result for a command"))
     }
 
     /// The stored answer if this request was executed before.

@@ -7,7 +7,7 @@ use berth_model::testing::{MachineShape, vm_uid};
 use berth_model::vm::{RunStrategy, VmPhase};
 use berth_state::testing::{World, create_image_command, create_vm_command, delete_vm_command};
 
-use crate::admit::{CreateImage, CreateVm, Target};
+use crate::admit::{CreateImage, CreateVm, Target, UpdateVm};
 use crate::error::ErrorKind;
 use crate::handle::Consistency;
 use crate::ports::ConsensusError;
@@ -225,6 +225,52 @@ async fn vm_and_image_changes_reach_the_state() {
     let made = control.create_image(&caller_without_request_id(), &image).await.unwrap();
     assert!(made.view.images.contains_key("tiny") && made.vm().is_none());
     assert!(made.revision > Revision(0));
+}
+
+/// A member with the VM `web`, which another member has labelled without this member knowing it yet.
+async fn member_with_outdated_vm() -> (Member, Revision) {
+    let member = Member::new();
+    let created =
+        member.cluster_handle.create_vm(&caller_without_request_id(), &create_vm_request("web")).await.unwrap();
+    member.start_lagging();
+    member.commit_through_other_member(berth_state::Body::SetLabels {
+        vm: created.vm().unwrap().0.uid(),
+        set: [("app".into(), "web".into())].into(),
+        remove: Vec::new(),
+        expect: berth_state::Precondition::default(),
+    });
+    (member, created.revision)
+}
+
+fn update_of_cpus() -> UpdateVm {
+    UpdateVm { fields: vec!["cpus".into()], new_values: CreateVm { cpus: Some(3), ..CreateVm::default() } }
+}
+
+#[tokio::test(start_paused = true)]
+async fn update_that_meets_another_change_is_made_once() {
+    let (member, _) = member_with_outdated_vm().await;
+    let (caller, web, update) = (caller_with_request_id(1, 1), target("web"), update_of_cpus());
+    let (first, ()) = tokio::join!(member.cluster_handle.update_vm(&caller, &web, &update), async {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        member.catch_up();
+    });
+    let first = first.unwrap();
+    let (vm, _) = first.vm().unwrap();
+    assert_eq!((vm.spec.cpus, vm.meta.labels.len()), (3, 1));
+    let proposed = member.proposed_command_names();
+    assert_eq!(proposed.iter().filter(|name| **name == "SetSpec").count(), 2);
+
+    let again = member.cluster_handle.update_vm(&caller, &web, &update).await.unwrap();
+    assert_eq!((again.revision, member.proposed_command_names()), (first.revision, proposed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn update_with_expected_revision_is_not_repeated() {
+    let (member, revision) = member_with_outdated_vm().await;
+    let web = Target { expected_revision: Some(revision.0), ..target("web") };
+    let refusal = member.cluster_handle.update_vm(&caller_with_request_id(1, 1), &web, &update_of_cpus()).await;
+    assert_eq!(refusal.unwrap_err().code, "BE-2003");
+    assert_eq!(member.proposed_command_names().iter().filter(|name| **name == "SetSpec").count(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -49,8 +49,8 @@ impl Control {
         target: &Target,
         admit: impl Fn(&Cluster) -> Result<Body, Error>,
     ) -> Result<Answer, Error> {
-        let needs = || RequiredRight::InProject(Right::VmUpdate, &target.project);
-        let refusal = match self.propose_change(caller, needs(), &admit).await {
+        let needs = RequiredRight::InProject(Right::VmUpdate, &target.project);
+        let refusal = match self.propose_update(caller, target, needs, &admit).await {
             Err(refusal) if refusal.code == "BE-2015" => refusal,
             answer => return answer,
         };
@@ -59,7 +59,7 @@ impl Control {
         let mut states = self.state_readers.cluster.clone();
         let confirmation = timeout(CONFIRMATION_TIMEOUT, states.wait_for(|view| !awaits_confirmation(view)));
         let is_confirmed = matches!(confirmation.await, Ok(Ok(_)));
-        if is_confirmed { self.propose_change(caller, needs(), &admit).await } else { Err(refusal) }
+        if is_confirmed { self.propose_update(caller, target, needs, &admit).await } else { Err(refusal) }
     }
 
     pub async fn start_vm(&self, caller: &Caller, target: &Target) -> Result<Answer, Error> {

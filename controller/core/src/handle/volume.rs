@@ -22,7 +22,7 @@ impl Control {
         target: &Target,
         request: &admit::UpdateVolume,
     ) -> Result<Answer, Error> {
-        self.propose_change(caller, RequiredRight::InProject(Right::VolumeUpdate, &target.project), |view| {
+        self.propose_update(caller, target, RequiredRight::InProject(Right::VolumeUpdate, &target.project), |view| {
             admit::update_volume(view, target, request)
         })
         .await
