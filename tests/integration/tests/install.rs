@@ -16,8 +16,11 @@ ip address add 10.0.0.1/32 dev lo
 ln -s /given/*.deb /root
 cd /root
 trap 'journalctl --no-pager --lines 60 --unit "berth-*"; systemctl --no-pager --failed' ERR
-# Under emulation on a shared CPU, a controller can need more than the usual 30 s for an answer.
-berth() { command berth --timeout 5m "$@"; }
+# On one emulated CPU, a controller can need more than the usual 30 s for an answer, and a VM more than 5 min to start.
+berth() {
+    [ "$1 ${2:-}" != "vm create" ] || set -- "$@" --wait-timeout 15m
+    command berth --timeout 5m "$@"
+}
 wait_until() {
     for _ in $(seq 200); do
         ! "$@" > /dev/null 2>&1 || return 0
