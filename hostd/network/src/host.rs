@@ -21,7 +21,7 @@ use crate::netlink::{Link, LinkAddress, Netlink};
 use crate::overlay::{Directories, HealthyEndpoints, Overlay};
 use crate::plan::{ObservedLinks, Step, alias_of, plan};
 use crate::rules::build_ruleset;
-use crate::service::{Networks, Problems, Service};
+use crate::service::{Networks, Service};
 use crate::tables::Ruleset;
 use crate::uplinks::Uplinks;
 use crate::{Error, nft, sysctl};
@@ -72,7 +72,6 @@ impl Options {
         let mut values = DesiredNetworks::default();
         values.adopt(&parse_aliases(&links()?, self.cluster), |_| true);
         let (answered, follows) = watch::channel(Networks::default());
-        let complaints = Problems::default();
         let state = Mutex::new(State {
             without_policies: values.networks.keys().filter(|uid| !directories.contains_key(uid)).copied().collect(),
             desired: values,
@@ -80,9 +79,8 @@ impl Options {
             expects_directories: self.expects_directories,
             ..State::default()
         });
-        let shared =
-            Arc::new(Shared { options: self.clone(), state, guest_networks: answered, problems: complaints.clone() });
-        let service = Service::new(self, follows, complaints, FilterGuard(Arc::downgrade(&shared)));
+        let shared = Arc::new(Shared { options: self.clone(), state, guest_networks: answered });
+        let service = Service::new(self, follows, FilterGuard(Arc::downgrade(&shared)));
         Ok((HostNet { shared }, service))
     }
 }
@@ -102,7 +100,6 @@ pub(crate) struct Shared {
     state: Mutex<State>,
     /// The networks and guests that the service answers.
     guest_networks: watch::Sender<Networks>,
-    problems: Problems,
 }
 
 #[derive(Debug, Default)]
@@ -266,12 +263,6 @@ impl HostNet {
             Some(Neighbour { network: network_of(met.link)?, mac: met.mac, address: met.address, source })
         });
         Ok(neighbours.collect())
-    }
-
-    /// Networks whose guests get no responses from their gateway: one sentence each with the cause and what to do. Usually
-    /// empty.
-    pub fn problems(&self) -> Vec<String> {
-        self.shared.problems.all()
     }
 
     pub(crate) fn lock_state(&self) -> MutexGuard<'_, State> {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_hostsys::tap::frame_socket;
@@ -35,6 +35,8 @@ use crate::{dhcp, dhcp6, health, router};
 
 /// Delay before the sockets of a network are opened again after an error.
 const SOCKET_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Sockets fail when their bridge is removed. Within this time, the task of such a network is aborted before it warns.
+const REMOVAL_DELAY: Duration = Duration::from_secs(1);
 /// Interval of unsolicited router advertisements. They are valid for 18 hours.
 const ADVERTISEMENT_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of DNS queries of one network that wait for upstream servers. Each uses a socket for some seconds.
@@ -50,56 +52,26 @@ const DNS_PORT: u16 = 53;
 /// The networks of this host, each with its guests.
 pub(crate) type Networks = Arc<BTreeMap<NetworkUid, Arc<NetworkGuests>>>;
 
-/// Networks whose guests get no responses, with the reason.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Problems(Arc<Mutex<BTreeMap<NetworkUid, String>>>);
-
-impl Problems {
-    pub(crate) fn all(&self) -> Vec<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
-    }
-
-    fn set(&self, network: NetworkUid, complaint: Option<String>) {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match complaint {
-            Some(complaint) => held.insert(network, complaint),
-            None => held.remove(&network),
-        };
-    }
-}
-
 /// Answers DHCP, router solicitations and DNS in the networks of a [`HostNet`](crate::HostNet), announces its outside
 /// addresses, checks the endpoints of its load balancers, and protects the packet filter.
 #[derive(Debug)]
 pub struct Service {
     options: Arc<Options>,
     networks: watch::Receiver<Networks>,
-    problems: Problems,
     filter_guard: FilterGuard,
     findings: watch::Sender<Findings>,
 }
 
 impl Service {
-    pub(crate) fn new(
-        options: Options,
-        networks: watch::Receiver<Networks>,
-        complaints: Problems,
-        guard: FilterGuard,
-    ) -> Self {
-        Self {
-            options: Arc::new(options),
-            networks,
-            problems: complaints,
-            filter_guard: guard,
-            findings: watch::Sender::default(),
-        }
+    pub(crate) fn new(options: Options, networks: watch::Receiver<Networks>, guard: FilterGuard) -> Self {
+        Self { options: Arc::new(options), networks, filter_guard: guard, findings: watch::Sender::default() }
     }
 
     pub fn findings(&self) -> watch::Receiver<Findings> {
         self.findings.subscribe()
     }
 
-    /// Runs until `stop` is cancelled. If the sockets of a network cannot be opened, the error is reported and the network
+    /// Runs until `stop` is cancelled. If the sockets of a network cannot be opened, the error is logged and the network
     /// is tried again; other networks are not affected.
     pub async fn run(mut self, stop: CancellationToken) {
         let (host, networks, findings) = (&self.options.host, &self.networks, &self.findings);
@@ -140,12 +112,7 @@ impl Service {
     }
 
     fn new_responder(&self, uid: NetworkUid) -> NetworkResponder {
-        NetworkResponder {
-            uid,
-            options: Arc::clone(&self.options),
-            networks: self.networks.clone(),
-            problems: self.problems.clone(),
-        }
+        NetworkResponder { uid, options: Arc::clone(&self.options), networks: self.networks.clone() }
     }
 }
 
@@ -163,7 +130,6 @@ struct NetworkResponder {
     uid: NetworkUid,
     options: Arc<Options>,
     networks: watch::Receiver<Networks>,
-    problems: Problems,
 }
 
 impl NetworkResponder {
@@ -171,13 +137,12 @@ impl NetworkResponder {
         let Some(guests) = self.guests() else { return };
         let failed = self.serve_guests(&guests).await;
         if let Err(error) = failed {
+            sleep(REMOVAL_DELAY).await;
             let network = bridge_name(guests.network.number);
-            let complaint = format!(
+            warn!(
                 "guests of network {} of project {} get no DHCP and DNS answers on {network}: {error}",
                 self.uid, guests.network.project
             );
-            warn!("{complaint}");
-            self.problems.set(self.uid, Some(complaint));
         }
     }
 
@@ -194,7 +159,6 @@ impl NetworkResponder {
         let frames = UdpSocket::from_std(std::net::UdpSocket::from(frames))?;
         let spec = &guests.network.spec;
         if !spec.is_overlay() {
-            self.problems.set(self.uid, None);
             return self.answer_frames(frames).await;
         }
         let (v4, v6): (IpAddr, IpAddr) = (spec.gateway_v4().into(), spec.gateway_v6().into());
@@ -202,7 +166,6 @@ impl NetworkResponder {
         let (datagrams_v4, datagrams_v6) =
             (open_dns_udp_socket(v4, &name).await?, open_dns_udp_socket(v6, &name).await?);
         let (connections_v4, connections_v6) = (open_dns_tcp_listener(v4, &name)?, open_dns_tcp_listener(v6, &name)?);
-        self.problems.set(self.uid, None);
         let waiting = Arc::new(Semaphore::new(MAX_PENDING_QUERIES));
         tokio::try_join!(
             self.answer_frames(frames),
