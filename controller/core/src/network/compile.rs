@@ -70,6 +70,12 @@ pub(super) fn concerns(object: &NetworkObject, network: &Network) -> bool {
     object.spec.network().is_none_or(|name| *name == network.meta.name)
 }
 
+/// Changes with every change of an object of the network, also with one that restores earlier rules.
+pub(super) fn generations_digest(view: &Cluster, network: &Network) -> u64 {
+    let objects = view.network_objects_in(&network.meta.project).filter(|object| concerns(object, network));
+    objects.map(|object| hash_of((object.meta.uid, object.meta.generation))).fold(0, u64::wrapping_add)
+}
+
 pub(super) fn compile(view: &Cluster, network: &Network) -> (NetworkRules, Groups) {
     let mut compiler = Compiler { view, network, groups: Groups::default() };
     let mut rules = Directory::new(network.to_host_network()).rules;

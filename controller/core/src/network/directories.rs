@@ -11,7 +11,7 @@ use berth_state::Cluster;
 use imbl::ordmap::DiffItem;
 
 use super::HostReports;
-use super::compile::{Groups, compile, hash_of, is_lost};
+use super::compile::{Groups, compile, generations_digest, hash_of, is_lost};
 
 #[derive(Debug, Default)]
 pub struct Directories {
@@ -28,6 +28,8 @@ pub struct NetworkDirectory {
     /// Equal on all leaders for equal directories, so a host that has the right one is not sent it again.
     pub digest: u64,
     pub rules_digest: u64,
+    /// Part of `rules_digest`, so that an old report never confirms a change back to the rules that it is about.
+    generations_digest: u64,
     /// Sum over the members.
     members_digest: u64,
     members_by_host: BTreeMap<Name, u32>,
@@ -63,7 +65,9 @@ impl Directories {
                 vms.extend(view.vms_by_name(Some(&network.meta.project), None).map(|vm| vm.uid()));
                 entry.groups = groups;
             }
-            let rules = (rules != entry.directory.rules).then_some(rules);
+            let generations = generations_digest(view, network);
+            let is_new_generation = std::mem::replace(&mut entry.generations_digest, generations) != generations;
+            let rules = (is_new_generation || rules != entry.directory.rules).then_some(rules);
             changes.insert(network.uid(), DirectoryChange { rules, ..DirectoryChange::default() });
         }
         let mut candidates = self.candidates(&before, &vms);
@@ -132,6 +136,7 @@ impl NetworkDirectory {
             carriers: BTreeSet::new(),
             digest: 0,
             rules_digest: 0,
+            generations_digest: 0,
             members_digest: 0,
             members_by_host: BTreeMap::new(),
             groups: Groups::default(),
@@ -175,7 +180,7 @@ impl NetworkDirectory {
             self.directory.hosts.clone_from(&hosts);
             change.hosts = Some(hosts);
         }
-        self.rules_digest = hash_of(&self.directory.rules);
+        self.rules_digest = hash_of((&self.directory.rules, self.generations_digest));
         self.digest = hash_of((self.rules_digest, &self.directory.hosts, self.members_digest));
     }
 }

@@ -94,6 +94,22 @@ fn policy_over_50_vms_is_ready_after_the_last_host() {
     }
 }
 
+/// The hosts may still be programming the rules in between.
+#[test]
+fn policy_that_is_changed_back_waits_for_the_hosts() {
+    let mut leader = Leader::with_apps(["db"]);
+    leader.world.apply_ok(create_object("db", ingress_policy("db", "web", 1)));
+    leader.settle();
+    leader.confirm("h2");
+    for port in [2, 1] {
+        leader.world.apply_ok(update_object("db", ingress_policy("db", "web", port)));
+        leader.settle();
+        assert!(!leader.world.network_object(Policy, "db").is_ready(), "with port {port}");
+    }
+    leader.confirm("h2");
+    assert!(leader.world.network_object(Policy, "db").is_ready());
+}
+
 #[test]
 fn policy_names_the_host_that_it_waits_for() {
     let mut leader = Leader::with_apps(["db"; 3]);
