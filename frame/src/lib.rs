@@ -185,7 +185,8 @@ pub fn decode_exact(expected_kind: u16, expected_version: u16, bytes: &[u8]) -> 
 /// # Errors
 /// [`FrameError::InvalidBody`] if the value cannot be encoded, [`FrameError::TooLong`] as in [`encode`].
 pub fn encode_value<T: Serialize + ?Sized>(kind: u16, version: u16, value: &T) -> Result<Vec<u8>, FrameError> {
-    let mut bytes = Vec::new();
+    // Most records fit, and need not be moved while they grow.
+    let mut bytes = Vec::with_capacity(512);
     encode_value_into(kind, version, value, &mut bytes)?;
     Ok(bytes)
 }

@@ -8,10 +8,13 @@ mod jobs;
 mod probes;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_control::{Control, Environment as _};
 use berth_model::Uid;
+use berth_state::Cluster;
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use hosts::StorageHosts;
@@ -21,6 +24,8 @@ use crate::environment::SystemEnvironment;
 
 /// Pause after each look at the state, so that a busy cluster's changes are seen in batches.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
+/// Is added for each host, because a look at a large cluster costs more.
+const BATCH_DELAY_PER_HOST: Duration = Duration::from_micros(200);
 /// Pause after a call that failed.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often to check whether this controller leads. Tasks are sent only after a linearizable read, so this need not
@@ -64,8 +69,9 @@ impl<K: Ord + Copy> Workers<K> {
 }
 
 /// Waits for a change of the state, but not longer than a second.
-async fn next_change<T>(states: &mut tokio::sync::watch::Receiver<T>) {
-    tokio::time::sleep(BATCH_DELAY).await;
+async fn next_change(states: &mut watch::Receiver<Arc<Cluster>>) {
+    let hosts = u32::try_from(states.borrow().hosts.len()).unwrap_or(u32::MAX);
+    tokio::time::sleep(BATCH_DELAY + BATCH_DELAY_PER_HOST * hosts).await;
     drop(tokio::time::timeout(Duration::from_secs(1), states.changed()).await);
 }
 

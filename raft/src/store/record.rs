@@ -228,7 +228,11 @@ fn build_membership(configs: Vec<BTreeSet<u64>>, members: BTreeMap<u64, MemberIn
 pub(crate) fn encode_entry_into(entry: &LogEntry, buffer: &mut Vec<u8>) -> Result<(), FrameError> {
     let payload = match &entry.payload {
         EntryPayload::Blank => PayloadV1::Blank,
-        EntryPayload::Normal(Payload(bytes)) => PayloadV1::Normal(bytes.clone()),
+        EntryPayload::Normal(Payload(bytes)) => {
+            // With space for the header and the ID.
+            buffer.reserve(bytes.len() + 64);
+            PayloadV1::Normal(bytes.clone())
+        }
         EntryPayload::Membership(membership) => {
             let value = MembershipEntryV2 { id: entry.log_id.into(), membership: membership.into() };
             return berth_frame::encode_value_into(kind::ENTRY, MEMBERSHIP_VERSION, &value, buffer);
