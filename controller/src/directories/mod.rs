@@ -38,8 +38,11 @@ struct Inbox {
 pub(crate) struct NewStream {
     /// The digests of the directories that the host has.
     pub(crate) digests: BTreeMap<NetworkUid, u64>,
-    pub(crate) updates: mpsc::Sender<v1::DirectoryUpdates>,
+    pub(crate) updates: mpsc::Sender<ScheduledUpdates>,
 }
+
+/// A message, and the time before which it is not sent.
+pub(crate) type ScheduledUpdates = (v1::DirectoryUpdates, Instant);
 
 /// Connects the streams of hosts to [`run`]. Cheap to clone.
 #[derive(Clone, Debug, Default)]

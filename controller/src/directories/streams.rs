@@ -1,6 +1,7 @@
 //! What each connected host has been sent. A change is encoded once, whatever the number of its hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use berth_control::network::{Directories, NetworkDirectory};
 use berth_model::network::DirectoryChange;
@@ -8,8 +9,12 @@ use berth_model::{Name, NetworkUid};
 use berth_proto::convert::encode_directory_change;
 use berth_proto::v1;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
-use super::NewStream;
+use super::{NewStream, ScheduledUpdates};
+
+/// Time between the messages to two hosts. A thousand messages at once would hold up the leader's other work for 50 ms.
+const MESSAGE_SPACING: Duration = Duration::from_micros(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Streams {
@@ -20,7 +25,7 @@ pub(super) struct Streams {
 
 #[derive(Debug)]
 struct Stream {
-    updates: mpsc::Sender<v1::DirectoryUpdates>,
+    updates: mpsc::Sender<ScheduledUpdates>,
     networks: BTreeSet<NetworkUid>,
 }
 
@@ -60,7 +65,7 @@ impl Streams {
             removed: digests.keys().filter(|uid| !networks.contains(uid)).map(ToString::to_string).collect(),
         };
         self.hosts.remove(&host);
-        if updates.try_send(message).is_ok() {
+        if updates.try_send((message, Instant::now())).is_ok() {
             self.hosts.insert(host, Stream { updates, networks });
         }
     }
@@ -94,10 +99,12 @@ impl Streams {
             stream.networks.retain(is_carried);
         }
         let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
+        let mut due = Instant::now();
         for (host, message) in messages {
-            if self.hosts.get(&host).is_some_and(|stream| stream.updates.try_send(message).is_err()) {
+            if self.hosts.get(&host).is_some_and(|stream| stream.updates.try_send((message, due)).is_err()) {
                 self.hosts.remove(&host);
             }
+            due += MESSAGE_SPACING;
         }
         count
     }

@@ -96,8 +96,11 @@ impl DirectoryService for Service {
                 }
             }
         }));
-        let outgoing =
-            ReceiverStream::new(outgoing).take_until(reading).take_until(self.0.shutdown.clone().cancelled_owned());
+        let outgoing = ReceiverStream::new(outgoing).then(async |(message, due)| {
+            tokio::time::sleep_until(due).await;
+            message
+        });
+        let outgoing = outgoing.take_until(reading).take_until(self.0.shutdown.clone().cancelled_owned());
         Ok(Response::new(Box::pin(outgoing.map(Ok))))
     }
 }

@@ -25,7 +25,7 @@ use tonic::{Code, Status};
 
 /// Pause before a stream that has ended is opened again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The directories of 50,000 VMs take about one MiB.
+/// The directories of 50,000 VMs take less than one MiB.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// Cheap to clone. The default is that of a simulated host, which confirms directories without reading them.

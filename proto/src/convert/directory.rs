@@ -30,6 +30,10 @@ pub fn decode_directory_change(bytes: &[u8]) -> Result<DirectoryChange, ConvertE
     v1::DirectoryChange::decode(&plain[..]).map_err(|error| ConvertError::new("change", error))?.try_into()
 }
 
+fn usual_mac_end(address: u32) -> u64 {
+    u64::from(address & 0x00ff_ffff)
+}
+
 impl From<&DirectoryChange> for v1::DirectoryChange {
     fn from(DirectoryChange { rules, hosts, members }: &DirectoryChange) -> Self {
         let mut wire = Self { rules: rules.as_ref().map(Into::into), ..Self::default() };
@@ -41,16 +45,19 @@ impl From<&DirectoryChange> for v1::DirectoryChange {
             });
             v1::TunnelEnds { hosts: hosts.collect() }
         });
+        let mut previous = 0;
         for (address, member) in members {
+            let address = address.to_bits();
             match member {
                 Some(Member { mac, name, host, groups }) => wire.members.push(v1::DirectoryMember {
-                    address: (*address).into(),
-                    mac: mac.0.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte)),
+                    address_step: address.wrapping_sub(std::mem::replace(&mut previous, address)),
+                    mac_difference: mac.0.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte))
+                        ^ usual_mac_end(address),
                     name: name.to_string(),
                     host: host.to_string(),
                     groups: groups.iter().map(|group| group.0).collect(),
                 }),
-                None => wire.removed.push((*address).into()),
+                None => wire.removed.push(address),
             }
         }
         wire
@@ -65,8 +72,10 @@ impl TryFrom<v1::DirectoryChange> for DirectoryChange {
         let host = |v1::TunnelEnd { name, address, public_key }| {
             Ok((parse_field(&name, "hosts.name")?, TunnelEnd { address, public_key }))
         };
-        let member = |v1::DirectoryMember { address, mac, name, host, groups }| {
-            let [_, _, mac @ ..] = mac.to_be_bytes();
+        let mut address = 0_u32;
+        let member = |v1::DirectoryMember { address_step, mac_difference, name, host, groups }| {
+            address = address.wrapping_add(address_step);
+            let [_, _, mac @ ..] = (mac_difference ^ usual_mac_end(address)).to_be_bytes();
             let (name, host) = (parse_field(&name, "members.name")?, parse_field(&host, "members.host")?);
             let groups = groups.into_iter().map(GroupId).collect();
             Ok((address.into(), Some(Member { mac: MacAddress(mac), name, host, groups })))

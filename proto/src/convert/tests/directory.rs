@@ -55,7 +55,13 @@ fn every_part_of_a_directory_round_trips() {
             announcements: announcements.into(),
         }),
         hosts: Some([(name("h1"), TunnelEnd { address: "h1.example".into(), public_key: "key".into() })].into()),
-        members: vec![(v4, Some(member)), (Ipv4Addr::new(10, 128, 16, 3), None)],
+        // Addresses are sent as differences, in any order.
+        members: vec![
+            (v4, Some(member.clone())),
+            (Ipv4Addr::BROADCAST, Some(member.clone())),
+            (Ipv4Addr::new(10, 0, 0, 1), Some(member)),
+            (Ipv4Addr::new(10, 128, 16, 3), None),
+        ],
     };
     let without_hosts = DirectoryChange { hosts: Some([].into()), ..DirectoryChange::default() };
     for change in [whole, without_hosts, DirectoryChange::default()] {
