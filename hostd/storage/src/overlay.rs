@@ -268,12 +268,10 @@ pub fn backing_images(dir: &Directory) -> Result<Vec<PathBuf>, StorageError> {
 fn can_use_direct_io(folder: &Directory) -> Result<bool, StorageError> {
     let name = unique_name("direct-io");
     let path = folder.path_of(&name);
-    let outcome = match folder.create_new(&name, OFlag::O_DIRECT) {
-        Ok(file) => write_and_read_back(&file),
-        Err(error) => Err(error),
-    };
+    let created = folder.create_new(&name, OFlag::O_DIRECT);
+    // The name goes before the slow part, so that a daemon that is killed there leaves no file.
     let removed = folder.remove(&name).map_err(StorageError::io("removing", &path));
-    match outcome {
+    match created.and_then(|file| write_and_read_back(&file)) {
         Ok(same) => removed.map(|_| same),
         // Filesystems without direct I/O return these errors, either on opening or on the first transfer.
         Err(error) if matches!(error.raw_os_error(), Some(code) if code == nix::libc::EINVAL || code == nix::libc::EOPNOTSUPP) => {
