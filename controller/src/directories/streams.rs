@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{NewStream, ScheduledUpdates};
 
-/// Time between the messages to two hosts. A thousand messages at once would hold up the leader's other work for 50 ms.
+/// Time between the messages to two hosts. A thousand messages at once would hold up the leader's other work.
 const MESSAGE_SPACING: Duration = Duration::from_micros(500);
 
 #[derive(Debug, Default)]
