@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use berth_host::backend::{Backend, BackendError, ObservedDomain};
 use berth_host::device::Device;
+use berth_host::expected_nics::{ExpectedNic, ExpectedNics, NicChanges};
 use berth_host::step::{DiskLocations, DomainSpec, Step};
 use berth_hostnet::{Error as NetworkError, HostNet};
 use berth_hoststorage::seed::{NetworkConfig, Seed, Seeds};
@@ -68,9 +69,11 @@ pub struct HostBackend {
     consoles: Consoles,
     capabilities: Mutex<Option<(Accelerator, Arc<Capabilities>)>>,
     net: HostNet,
-    /// The NICs that should exist on this host. Hold the lock while you create or remove tap devices; otherwise an older
-    /// list could remove what a newer one added.
-    expected_nics: Mutex<Vec<(HostNetwork, HostNic)>>,
+    /// Locked only for a moment, because the driver changes it.
+    expected_nics: Mutex<ExpectedNics>,
+    /// Hold it from reading `expected_nics` until the tap devices are created or removed; otherwise an older list could
+    /// remove what a newer one added.
+    taps_lock: Mutex<()>,
 }
 
 impl HostBackend {
@@ -93,7 +96,8 @@ impl HostBackend {
             consoles,
             capabilities: Mutex::new(None),
             net,
-            expected_nics: Mutex::new(Vec::new()),
+            expected_nics: Mutex::default(),
+            taps_lock: Mutex::default(),
         })
     }
 
@@ -141,21 +145,29 @@ impl HostBackend {
         &self.net
     }
 
-    fn lock_expected_nics(&self) -> MutexGuard<'_, Vec<(HostNetwork, HostNic)>> {
+    fn lock_expected_nics(&self) -> MutexGuard<'_, ExpectedNics> {
         self.expected_nics.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn find_expected_nic(&self, nic: &HostNic) -> Option<ExpectedNic> {
+        self.lock_expected_nics().find(nic).cloned()
+    }
+
+    fn lock_taps(&self) -> MutexGuard<'_, ()> {
+        self.taps_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Creates the tap devices of a VM from the current list of NICs, which may be newer than `domain`. A NIC that was
     /// removed in the meantime gets none, because nothing would delete it.
     fn create_taps(&self, domain: &DomainSpec) -> Result<(), NetworkError> {
-        let cards = self.lock_expected_nics();
-        let mut wanted = domain.nics().filter_map(|(_, nic)| find_expected_nic(&cards, nic));
-        wanted.try_for_each(|(network, nic)| self.net.ensure_nic(network, nic))
+        let _turn = self.lock_taps();
+        let mut wanted = domain.nics().filter_map(|(_, nic)| self.find_expected_nic(nic));
+        wanted.try_for_each(|(network, nic)| self.net.ensure_nic(&network, &nic))
     }
 
     /// Removes the tap devices of a VM that is not running.
     fn remove_taps(&self, vm: VmUid) -> Result<(), NetworkError> {
-        let _turn = self.lock_expected_nics();
+        let _turn = self.lock_taps();
         let cards = self.net.scan_nics()?.into_iter().filter(|nic| nic.vm == vm);
         cards.into_iter().try_for_each(|nic| self.net.remove_nic(nic.vm, nic.index))
     }
@@ -200,8 +212,8 @@ impl HostBackend {
                 HotplugDevice::Disk(disk.clone(), file)
             }
             Device::Nic(_, nic) => {
-                let cards = self.lock_expected_nics();
-                let Some((network, nic)) = find_expected_nic(&cards, nic) else { return Ok(()) };
+                let _turn = self.lock_taps();
+                let Some((network, nic)) = &self.find_expected_nic(nic) else { return Ok(()) };
                 let what =
                     |error| network_error(format!("creating the tap device for {} of VM {vm}", device.key()), &error);
                 self.net.ensure_nic(network, nic).map_err(what)?;
@@ -333,15 +345,17 @@ impl Backend for HostBackend {
         outcome
     }
 
-    fn set_expected_nics(&self, cards: Vec<(HostNetwork, HostNic)>) {
-        *self.lock_expected_nics() = cards;
+    fn update_expected_nics(&self, changes: NicChanges) {
+        self.lock_expected_nics().apply(changes);
     }
 
     fn sync_taps(&self) -> Result<(), BackendError> {
-        let cards = self.lock_expected_nics();
-        let networks: BTreeMap<_, _> = cards.iter().map(|(network, _)| (network.uid, network.clone())).collect();
-        let networks: Vec<_> = networks.into_values().collect();
-        let nics: Vec<_> = cards.iter().map(|(_, nic)| nic.clone()).collect();
+        let _turn = self.lock_taps();
+        let expected = self.lock_expected_nics();
+        let networks: BTreeMap<_, _> = expected.iter().map(|(network, _)| (network.uid, network)).collect();
+        let networks: Vec<_> = networks.into_values().cloned().collect();
+        let nics: Vec<_> = expected.iter().map(|(_, nic)| nic.clone()).collect();
+        drop(expected);
         let made = self.net.reconcile(&networks, &nics);
         made.map(drop).map_err(|error| network_error("configuring the guest networks".into(), &error))
     }
@@ -353,13 +367,6 @@ impl Backend for HostBackend {
             || self.storage.pools.local().exists(vm).map_err(|error| error.into_backend_error(what()))?
             || self.net.scan_nics().map_err(|error| network_error(what(), &error))?.iter().any(|nic| nic.vm == vm))
     }
-}
-
-/// The current entry of a NIC in the list; `None` if it was removed. Another NIC, in another network, may have its index
-/// by now.
-fn find_expected_nic<'a>(cards: &'a [(HostNetwork, HostNic)], nic: &HostNic) -> Option<&'a (HostNetwork, HostNic)> {
-    let which = |nic: &HostNic| (nic.vm, nic.index, nic.address.mac);
-    cards.iter().find(|(_, listed)| which(listed) == which(nic))
 }
 
 /// The tap devices of these NICs.
@@ -413,33 +420,5 @@ impl VmStatsSource for HostBackend {
 
     fn guest_stats(&self, limit: Duration, vms: Vec<VmUid>) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
         self.libvirt().guest_stats(limit, vms)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use berth_model::network::{MacAddress, NicAddress};
-    use berth_model::testing::{host_network, name, vm_uid};
-    use berth_model::vm::GuestDns;
-
-    use super::*;
-
-    #[test]
-    fn nic_is_matched_by_index_and_mac() {
-        let card = |network: u8, last: u8| {
-            let network = host_network(network);
-            let mac = MacAddress([0x52, 0x54, 0, 0, 0, last]);
-            let address = NicAddress { mac, v4: [10, 1, 1, last].into(), v6: [0xfd00, 0, 0, 1, 0, 0, 0, 1].into() };
-            let (vm, hostname, dns) = (vm_uid(1), name("web"), GuestDns::default());
-            let nic = HostNic { vm, index: 0, network: network.uid, address, hostname, dns, queues: 1 };
-            (network, nic)
-        };
-        let (before, now) = (card(1, 7), card(2, 7));
-        assert_eq!(
-            find_expected_nic(std::slice::from_ref(&now), &before.1),
-            Some(&now),
-            "the current entry of the same NIC"
-        );
-        assert_eq!(find_expected_nic(&[card(2, 8)], &before.1), None, "another NIC has its index");
     }
 }

@@ -9,17 +9,15 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_host::agent::{Agent, Input, LogEvent, Output, StepResult};
+use berth_host::agent::{Agent, Input, LogEvent, Output};
 use berth_host::backend::{Backend, BackendError};
-use berth_host::clock::BootTime;
 use berth_host::session::ConnectionId;
-use berth_host::step::{self, Step};
 use berth_model::session::{ToController, Trust};
 use berth_model::{Condition, ConditionStatus, Uid, VmUid};
 use berth_pki::Credentials;
 use berth_rng::Rng;
 use berth_telemetry::supervisor::LoopMonitor;
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -32,12 +30,10 @@ use crate::ledger_store::LedgerStore;
 use crate::ledger_writers::{LedgerWriters, Writer};
 use crate::metrics::DaemonMetrics;
 use crate::placements::{Placement, Placements};
+use crate::step_runner::{StepRunner, catch_panic};
 
 /// Number of inputs that are queued for the agent. It handles each within microseconds.
 const INPUT_QUEUE_LENGTH: usize = 256;
-/// Maximum number of steps that run at the same time; each VM has at most one. By default, libvirt processes five calls
-/// of a connection at a time. One is left for scans.
-const MAX_CONCURRENT_STEPS: usize = 4;
 /// Number of different reasons that are logged as warnings while there is no session. Further ones are logged at debug
 /// level.
 const MAX_LOGGED_REASONS: usize = 32;
@@ -132,7 +128,7 @@ pub struct Driver<B> {
     placements: watch::Sender<Arc<Placements>>,
     storage_jobs: watch::Sender<BTreeMap<VmUid, Uid>>,
     connections: HashMap<ConnectionId, Connection>,
-    step_slots: Arc<Semaphore>,
+    steps: Arc<StepRunner<B>>,
     wake_at: Option<Instant>,
     loop_monitor: LoopMonitor,
     /// Cancelled when no VM runs any more after a shutdown of the machine began.
@@ -181,6 +177,7 @@ impl<B: Backend> Driver<B> {
         };
         let driver = Self {
             agent,
+            steps: StepRunner::new(Arc::clone(&backend), sender.clone(), meters.clone()),
             backend,
             credentials,
             rng: Rng::new(entropy),
@@ -192,7 +189,6 @@ impl<B: Backend> Driver<B> {
             placements,
             storage_jobs,
             connections: HashMap::new(),
-            step_slots: Arc::new(Semaphore::new(MAX_CONCURRENT_STEPS)),
             wake_at: None,
             loop_monitor: pulse,
             vms_shut_down,
@@ -245,7 +241,8 @@ impl<B: Backend> Driver<B> {
                 waiting.extend(self.execute_output(output));
             }
         }
-        self.storage_jobs.send_replace(self.agent.storage_jobs());
+        let jobs = self.agent.storage_jobs();
+        self.storage_jobs.send_if_modified(|known| std::mem::replace(known, jobs) != *known);
         self.metrics.record_reconcile(began.elapsed());
         self.metrics.set_session_open(self.agent.has_session());
     }
@@ -279,25 +276,17 @@ impl<B: Backend> Driver<B> {
             }
             Output::Close { connection } => self.close(connection),
             Output::Persist { number, records } => self.writer.start_write(number, records),
-            Output::Execute { step, start_deadline: before } => self.start_step(step, before),
-            Output::SyncTaps { nics: cards } => {
-                // Set here, so that lists arrive in the order in which the agent sent them. The work below uses the
-                // latest.
-                self.backend.set_expected_nics(cards);
-                self.sync_taps();
+            Output::Execute { step, start_deadline } => self.steps.start(step, start_deadline),
+            Output::SyncTaps(changes) => {
+                // Applied here, so that changes arrive in the order in which the agent sent them.
+                self.backend.update_expected_nics(changes);
+                self.call_backend(B::sync_taps, |result| Input::Conditions(vec![networks_ready_condition(&result)]));
             }
-            Output::Scan { number } => {
-                let backend = Arc::clone(&self.backend);
-                self.spawn_blocking_work(Input::Scanned(number, Err(panic_error())), move || {
-                    Input::Scanned(number, backend.scan())
-                });
-            }
-            Output::CheckLeftovers { vm } => {
-                let backend = Arc::clone(&self.backend);
-                self.spawn_blocking_work(Input::LeftoversChecked(vm, Err(panic_error())), move || {
-                    Input::LeftoversChecked(vm, backend.has_leftovers(vm))
-                });
-            }
+            Output::Scan { number } => self.call_backend(B::scan, move |result| Input::Scanned(number, result)),
+            Output::CheckLeftovers { vm } => self.call_backend(
+                move |backend| backend.has_leftovers(vm),
+                move |result| Input::LeftoversChecked(vm, result),
+            ),
             Output::SaveControllers { controllers } => {
                 tracing::info!(?controllers, "received new controller addresses");
                 self.controller_list.send_modify(|known| known.controllers = controllers);
@@ -325,40 +314,16 @@ impl<B: Backend> Driver<B> {
         }
     }
 
-    fn start_step(&self, step: Step, before: Option<BootTime>) {
-        let (backend, steps, sender) =
-            (Arc::clone(&self.backend), Arc::clone(&self.step_slots), self.input_sender.clone());
-        let meters = self.metrics.clone();
-        tokio::spawn(async move {
-            let (vm, name) = (step.vm(), step.name());
-            let _turn = steps.acquire_owned().await.expect("the semaphore is never closed");
-            let work = move || execute_before_expiry(&*backend, &step, before);
-            let began = Instant::now();
-            let outcome = tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| StepResult::Failed(panic_error()));
-            let result = match &outcome {
-                StepResult::Done => "done",
-                StepResult::Failed(_) => "failed",
-                StepResult::Expired => "lapsed",
-            };
-            meters.record_step(name, result, began.elapsed());
-            let _ = sender.send(Input::Executed(vm, outcome)).await;
-        });
-    }
-
-    /// Creates the expected tap devices. Errors are reported as a condition of the host.
-    fn sync_taps(&self) {
-        let backend = Arc::clone(&self.backend);
-        self.spawn_blocking_work(Input::Conditions(vec![networks_ready_condition(&Err(panic_error()))]), move || {
-            Input::Conditions(vec![networks_ready_condition(&backend.sync_taps())])
-        });
-    }
-
-    /// Runs blocking work that returns an input. The agent waits for the result, so after a panic it gets `panic_error`.
-    fn spawn_blocking_work(&self, panicked: Input, work: impl FnOnce() -> Input + Send + 'static) {
-        let sender = self.input_sender.clone();
-        tokio::spawn(async move {
-            let input = tokio::task::spawn_blocking(work).await.unwrap_or(panicked);
-            let _ = sender.send(input).await;
+    /// Makes a blocking call on another thread, and gives its result to the agent.
+    fn call_backend<T>(
+        &self,
+        call: impl FnOnce(&B) -> Result<T, BackendError> + Send + 'static,
+        to_input: impl FnOnce(Result<T, BackendError>) -> Input + Send + 'static,
+    ) {
+        let (backend, sender) = (Arc::clone(&self.backend), self.input_sender.clone());
+        tokio::task::spawn_blocking(move || {
+            // This fails only if the agent has stopped.
+            let _ = sender.blocking_send(to_input(catch_panic(|| call(&backend))));
         });
     }
 
@@ -398,19 +363,6 @@ impl<B: Backend> Driver<B> {
     }
 }
 
-fn execute_before_expiry(backend: &impl Backend, step: &Step, before: Option<BootTime>) -> StepResult {
-    let (vm, name) = (step.vm(), step.name());
-    if step::has_lease_expired(before, now().boot) {
-        tracing::info!(vm.id = %vm, step = name, "step not started: the start lease expired while it waited");
-        return StepResult::Expired;
-    }
-    tracing::info!(vm.id = %vm, step = name, "step started");
-    match backend.execute(step) {
-        Ok(()) => StepResult::Done,
-        Err(error) => StepResult::Failed(error),
-    }
-}
-
 /// The condition `NetworksReady` of the host.
 fn networks_ready_condition(result: &Result<(), BackendError>) -> Condition {
     let (status, reason, message) = match result {
@@ -419,11 +371,6 @@ fn networks_ready_condition(result: &Result<(), BackendError>) -> Condition {
         Err(error @ BackendError::Failed { reason, .. }) => (ConditionStatus::False, *reason, error.to_string()),
     };
     Condition { kind: "NetworksReady".into(), status, reason: reason.into(), message, since: now().wall }
-}
-
-fn panic_error() -> BackendError {
-    let why = "BE-9001: the host daemon panicked, which is a bug; see its log".into();
-    BackendError::Unreachable { target: "the host".into(), message: why }
 }
 
 async fn sleep_until(moment: Option<Instant>) {

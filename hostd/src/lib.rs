@@ -35,6 +35,7 @@ mod random;
 mod renewal;
 pub mod service;
 pub mod start_error;
+mod step_runner;
 pub mod storage;
 pub mod usage;
 pub mod vnc;

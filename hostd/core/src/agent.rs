@@ -17,6 +17,7 @@ mod io;
 mod reporting;
 mod scan_results;
 mod step_results;
+mod taps;
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,6 @@ use std::sync::Arc;
 use berth_model::condition::{self, Condition};
 use berth_model::host::{Inventory, Orphan};
 use berth_model::image::{ImageOnHost, Sha256Digest};
-use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::{DesiredEntry, Hello, SUPPORTED_PROTOCOLS, SeedData, VmReport};
 use berth_model::storage::VmStorage;
 use berth_model::vm::SeenAddress;
@@ -44,8 +44,9 @@ use crate::step::Step;
 
 use host_shutdown::HostShutdown;
 pub use io::{Identity, Input, LogEvent, Output, StepResult};
+use taps::TapChanges;
 
-/// Delay of a scan after a domain event while steps are in progress.
+/// Longest delay of a scan that waits for steps in progress, which are followed by a scan anyway.
 const SCAN_DELAY_DURING_STEPS: Millis = Millis(200);
 
 /// A step in progress, and the stamp of the entry that it is based on.
@@ -67,19 +68,29 @@ struct ScanState {
     is_due: bool,
     /// Time of the next scan if nothing happens before.
     next_at: BootTime,
+    /// Time of a scan that is needed and waits for steps in progress.
+    delayed_until: Option<BootTime>,
     /// Whether any scan has ended, even with an error. A host without libvirt reports too.
     has_finished_any: bool,
 }
 
+impl ScanState {
+    fn schedule_soon(&mut self, now: Now) {
+        let soon = now.boot.plus(SCAN_DELAY_DURING_STEPS);
+        self.delayed_until = earliest(self.delayed_until, Some(soon));
+    }
+}
+
 /// Decides what a host does. See the module documentation.
 #[derive(Clone, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct Agent {
     identity: Identity,
     ledger: Ledger,
     session: Session,
     seed_data: BTreeMap<VmUid, SeedData>,
     storage: BTreeMap<VmUid, VmStorage>,
+    /// The jobs in `storage`, which few VMs have.
+    storage_jobs: BTreeMap<VmUid, Uid>,
     progress: BTreeMap<VmUid, VmProgress>,
     in_flight_steps: BTreeMap<VmUid, InFlightStep>,
 
@@ -108,8 +119,7 @@ pub struct Agent {
     host_shutdown: Option<HostShutdown>,
     /// Addresses that guests were seen to use.
     guest_addresses: BTreeMap<VmUid, Vec<SeenAddress>>,
-    /// Whether the daemon has the current list of expected NICs.
-    nics_sent: bool,
+    tap_changes: TapChanges,
     /// VMs to plan for and to report: those that are not settled, or whose entry changed. The value tells whether a scan
     /// was processed since then. Others are skipped, because a host has hundreds of VMs that are settled or wait for a
     /// step, and something happens to one of them all the time.
@@ -135,6 +145,7 @@ impl Agent {
             session: Session::new(options, entropy),
             seed_data: BTreeMap::new(),
             storage: BTreeMap::new(),
+            storage_jobs: BTreeMap::new(),
             progress: BTreeMap::new(),
             in_flight_steps: BTreeMap::new(),
             pending_persist: None,
@@ -145,6 +156,7 @@ impl Agent {
                 in_progress: false,
                 is_due: true,
                 next_at: now.boot,
+                delayed_until: None,
                 has_finished_any: false,
             },
             inventory: None,
@@ -161,7 +173,7 @@ impl Agent {
             draining: false,
             host_shutdown: None,
             guest_addresses: BTreeMap::new(),
-            nics_sent: false,
+            tap_changes: TapChanges::All,
             vms_to_plan: needs_planning,
             shared_cpus: None,
             previous_shared_cpus: None,
@@ -186,7 +198,7 @@ impl Agent {
 
     /// The storage job of each VM whose disks no step is using. Until the job has ended, no further step opens them.
     pub fn storage_jobs(&self) -> BTreeMap<VmUid, Uid> {
-        let jobs = self.storage.iter().filter_map(|(vm, storage)| Some((*vm, storage.job?)));
+        let jobs = self.storage_jobs.iter().map(|(vm, job)| (*vm, *job));
         jobs.filter(|(vm, _)| !self.in_flight_steps.contains_key(vm)).collect()
     }
 
@@ -226,7 +238,7 @@ impl Agent {
             Input::LeftoversChecked(vm, result) => self.handle_leftovers_result(vm, result, now),
             // A step causes events itself and is followed by a scan anyway.
             Input::DomainEvent if !self.in_flight_steps.is_empty() && !self.scans.in_progress => {
-                self.scans.next_at = self.scans.next_at.min(now.boot.plus(SCAN_DELAY_DURING_STEPS));
+                self.scans.schedule_soon(now);
             }
             Input::DomainEvent => self.scans.is_due = true,
             Input::Inventory(inventory) => {
@@ -373,11 +385,12 @@ impl Agent {
             self.vms_to_plan.remove(vm);
             self.vm_reports.as_mut().map(|vms| vms.remove(vm));
             self.transient_since.remove(vm);
+            self.drop_volatile_data(*vm);
         }
         if !changed.is_empty() || !left.is_empty() {
             self.unlisted_domains = None;
             self.invalidate_shared_cpus();
-            self.nics_sent = false;
+            self.tap_changes.add(changed.iter().chain(&left).copied());
             outputs.push(Output::Log(LogEvent::EntriesAccepted { changed, unlisted: left }));
         }
         outputs.extend(refused.into_iter().map(|refusal| Output::Log(LogEvent::EntryRefused(refusal))));
@@ -386,26 +399,35 @@ impl Agent {
     /// Keeps the seed data and the disk locations of accepted entries, in memory only.
     fn store_volatile_data(&mut self, entries: Vec<DesiredEntry>) {
         for entry in entries {
-            let held = self.ledger.entries().get(&entry.vm()).map(LedgerEntry::stamp);
-            if held != Some(entry.stamp()) {
-                continue;
-            }
-            self.seed_data.remove(&entry.vm());
-            if let DesiredEntry::Present(present) = entry {
-                let vm = present.desired.placed.vm;
-                self.seed_data.insert(vm, present.seed_data);
-                if self.storage.get(&vm) != Some(&present.storage) {
-                    self.storage.insert(vm, present.storage);
-                    self.vms_to_plan.insert(vm, false);
-                    if let Some(progress) = self.progress.get_mut(&vm) {
-                        progress.prepared_domain = None;
+            let vm = entry.vm();
+            match (self.ledger.entries().get(&vm), entry) {
+                (Some(LedgerEntry::Present(held)), DesiredEntry::Present(present))
+                    if held.stamp == present.desired.stamp =>
+                {
+                    self.seed_data.insert(vm, present.seed_data);
+                    if self.storage.get(&vm) != Some(&present.storage) {
+                        match present.storage.job {
+                            Some(job) => self.storage_jobs.insert(vm, job),
+                            None => self.storage_jobs.remove(&vm),
+                        };
+                        self.storage.insert(vm, present.storage);
+                        self.vms_to_plan.insert(vm, false);
+                        if let Some(progress) = self.progress.get_mut(&vm) {
+                            progress.prepared_domain = None;
+                        }
                     }
                 }
+                // The entry was refused.
+                (Some(LedgerEntry::Present(_)), _) => {}
+                (Some(LedgerEntry::Absent(_)) | None, _) => self.drop_volatile_data(vm),
             }
         }
-        let is_present = |vm: &VmUid| matches!(self.ledger.entries().get(vm), Some(LedgerEntry::Present(_)));
-        self.seed_data.retain(|vm, _| is_present(vm));
-        self.storage.retain(|vm, _| is_present(vm));
+    }
+
+    fn drop_volatile_data(&mut self, vm: VmUid) {
+        self.seed_data.remove(&vm);
+        self.storage.remove(&vm);
+        self.storage_jobs.remove(&vm);
     }
 
     /// Call this after a change that affects every VM.
@@ -438,9 +460,8 @@ impl Agent {
         self.persist(outputs);
         let mut wake_at = self.session.next_tick_at();
         if self.pending_persist.is_none() {
-            if !self.nics_sent && !self.draining {
-                self.nics_sent = true;
-                outputs.push(Output::SyncTaps { nics: self.expected_nics() });
+            if !self.draining {
+                self.sync_taps(outputs);
             }
             self.update_shared_cpus();
             let (plan, resting) = self.plan(now);
@@ -481,25 +502,16 @@ impl Agent {
             }
         }
         if !self.draining && !self.scans.in_progress {
-            if self.scans.is_due || now.boot >= self.scans.next_at {
-                (self.scans.in_progress, self.scans.is_due) = (true, false);
+            let next_at = self.scans.delayed_until.map_or(self.scans.next_at, |until| until.min(self.scans.next_at));
+            if self.scans.is_due || now.boot >= next_at {
+                (self.scans.in_progress, self.scans.is_due, self.scans.delayed_until) = (true, false, None);
                 self.scans.last_started += 1;
                 outputs.push(Output::Scan { number: self.scans.last_started });
             } else {
-                wake_at = earliest(wake_at, Some(self.scans.next_at));
+                wake_at = earliest(wake_at, Some(next_at));
             }
         }
         outputs.extend(wake_at.map(Output::WakeAt));
-    }
-
-    /// The NICs of all VMs that should or may be on this host.
-    fn expected_nics(&self) -> Vec<(HostNetwork, HostNic)> {
-        let present = self.ledger.entries().values().filter_map(|entry| match entry {
-            LedgerEntry::Present(desired_vm) => Some(&**desired_vm),
-            LedgerEntry::Absent(_) => None,
-        });
-        let all = present.chain(self.ledger.orphaned().values());
-        all.flat_map(|vm| vm.placed.host_nics()).map(|(network, nic)| (network.clone(), nic)).collect()
     }
 
     fn persist(&mut self, outputs: &mut Vec<Output>) {

@@ -3,11 +3,11 @@
 //! Calls block; the daemon makes them on a bounded thread pool. A backend makes no decisions.
 
 use berth_model::host::ThreadSet;
-use berth_model::network::{HostNetwork, HostNic};
 use berth_model::vm::{Accelerator, DomainState};
 use berth_model::{Bytes, Timestamp, VmUid};
 
 use crate::device::ObservedDevice;
+use crate::expected_nics::NicChanges;
 use crate::shared_cpus::CpuAffinity;
 use crate::step::{DomainMetadata, Step};
 
@@ -66,8 +66,8 @@ pub trait Backend: Send + Sync + 'static {
 
     fn execute(&self, step: &Step) -> Result<(), BackendError>;
 
-    /// Sets which NICs this host should have, each with its network. Does not block: [`Backend::sync_taps`] does the work.
-    fn set_expected_nics(&self, cards: Vec<(HostNetwork, HostNic)>);
+    /// Changes which NICs this host should have. Does not block: [`Backend::sync_taps`] does the work.
+    fn update_expected_nics(&self, changes: NicChanges);
 
     /// Creates a tap for each expected NIC, and removes all others that no running guest uses.
     fn sync_taps(&self) -> Result<(), BackendError>;

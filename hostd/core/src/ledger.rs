@@ -255,12 +255,13 @@ impl Ledger {
         &self.orphaned
     }
 
-    /// Drops the orphaned VMs without a domain on this host.
-    pub fn retain_orphaned(&mut self, is_here: impl Fn(VmUid) -> bool) {
+    /// Drops the orphaned VMs without a domain on this host, and returns them.
+    pub fn retain_orphaned(&mut self, is_here: impl Fn(VmUid) -> bool) -> Vec<VmUid> {
         let gone: Vec<_> = self.orphaned.keys().copied().filter(|vm| !is_here(*vm)).collect();
-        for vm in gone {
-            self.append_record(LedgerRecord::Unorphaned(vm));
+        for vm in &gone {
+            self.append_record(LedgerRecord::Unorphaned(*vm));
         }
+        gone
     }
 
     pub fn journals(&self) -> &BTreeMap<VmUid, VmJournal> {

@@ -7,6 +7,7 @@ pub mod agent;
 pub mod backend;
 pub mod clock;
 pub mod device;
+pub mod expected_nics;
 pub mod history;
 pub mod hotplug;
 pub mod journal;

@@ -103,12 +103,39 @@ pub struct Scan {
 impl Scan {
     /// Keeps only the domains of this cluster (invariant: Foreign domains are untouched).
     pub fn new(number: u64, cluster: Option<ClusterId>, seen: Vec<ObservedDomain>) -> Self {
-        let ours = seen.into_iter().filter(|domain| Some(domain.metadata.cluster) == cluster);
-        Self { number, cluster, domains: ours.map(|domain| (domain.metadata.vm, domain)).collect() }
+        let mut scan = Self { number, cluster, domains: BTreeMap::new() };
+        scan.update(number, cluster, seen);
+        scan
+    }
+
+    /// Turns this scan into a newer one. Returns the VMs whose domains have changed, each with its earlier domain.
+    pub(crate) fn update(
+        &mut self,
+        number: u64,
+        cluster: Option<ClusterId>,
+        seen: Vec<ObservedDomain>,
+    ) -> BTreeMap<VmUid, Option<ObservedDomain>> {
+        (self.number, self.cluster) = (number, cluster);
+        let (mut changed, mut found) = (BTreeMap::new(), Vec::with_capacity(seen.len()));
+        for domain in seen.into_iter().filter(|domain| Some(domain.metadata.cluster) == cluster) {
+            let vm = domain.metadata.vm;
+            found.push(vm);
+            if self.domains.get(&vm) != Some(&domain) {
+                let earlier = self.domains.insert(vm, domain);
+                changed.entry(vm).or_insert(earlier);
+            }
+        }
+        found.sort_unstable();
+        found.dedup();
+        if found.len() < self.domains.len() {
+            let gone: Vec<_> = self.domains.keys().copied().filter(|vm| found.binary_search(vm).is_err()).collect();
+            changed.extend(gone.into_iter().map(|vm| (vm, self.domains.remove(&vm))));
+        }
+        changed
     }
 
     /// Threads on which the virtual CPUs of pinned VMs run.
-    pub(crate) fn threads_in_use(&self) -> ThreadSet {
+    fn threads_in_use(&self) -> ThreadSet {
         let running = self.domains.values().filter(|domain| domain.state.is_active());
         running.flat_map(|domain| domain.pinned_threads.iter()).collect()
     }

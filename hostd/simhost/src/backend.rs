@@ -4,9 +4,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_host::backend::{Backend, BackendError, ObservedDomain};
+use berth_host::expected_nics::NicChanges;
 use berth_host::step::Step;
 use berth_model::VmUid;
-use berth_model::network::{HostNetwork, HostNic};
 
 use crate::machine::SimMachine;
 
@@ -51,8 +51,8 @@ impl Backend for SimBackend {
         Ok(())
     }
 
-    fn set_expected_nics(&self, cards: Vec<(HostNetwork, HostNic)>) {
-        self.machine().set_expected_nics(cards);
+    fn update_expected_nics(&self, changes: NicChanges) {
+        self.machine().update_expected_nics(changes);
     }
 
     fn sync_taps(&self) -> Result<(), BackendError> {

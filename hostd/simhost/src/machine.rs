@@ -5,9 +5,9 @@ use std::fmt;
 
 use berth_host::backend::{BackendError, ObservedDomain};
 use berth_host::device::{Device, ObservedDevice};
+use berth_host::expected_nics::NicChanges;
 use berth_host::step::{DomainSpec, Step};
 use berth_model::host::{Inventory, NodeId, PciAddress, ThreadId};
-use berth_model::network::{HostNetwork, HostNic};
 use berth_model::vm::{DeviceKey, DomainState, StopReason};
 use berth_model::{Bytes, PageSize, Timestamp, VmUid, VolumeUid};
 
@@ -200,9 +200,10 @@ impl SimMachine {
         &self.taps
     }
 
-    /// Sets which NICs should have a tap.
-    pub fn set_expected_nics(&mut self, cards: impl IntoIterator<Item = (HostNetwork, HostNic)>) {
-        self.expected_taps = cards.into_iter().map(|(_, nic)| (nic.vm, nic.index)).collect();
+    /// Changes which NICs should have a tap.
+    pub fn update_expected_nics(&mut self, NicChanges { is_complete, vms }: NicChanges) {
+        self.expected_taps.retain(|(vm, _)| !is_complete && !vms.contains_key(vm));
+        self.expected_taps.extend(vms.into_values().flatten().map(|(_, nic)| (nic.vm, nic.index)));
     }
 
     /// Creates the expected taps, and removes others that no running guest uses.
@@ -500,7 +501,7 @@ fn to_observed_devices(devices: &[Device]) -> Vec<ObservedDevice> {
 mod tests {
     use berth_host::step::DomainMetadata;
     use berth_model::Stamp;
-    use berth_model::network::{MacAddress, NicAddress};
+    use berth_model::network::{HostNic, MacAddress, NicAddress};
     use berth_model::session::SeedData;
     use berth_model::testing::{
         MachineShape as Shape, cluster_id, digest, host_network, name, resources, vm_spec, vm_uid,
@@ -588,7 +589,8 @@ mod tests {
         };
         let devices = [0, 1].map(|index| Device::Nic(network.clone(), card(index)));
         let before = DomainSpec { devices: devices.to_vec(), ..*domain_spec(1, [0], Bytes::mib(64)) };
-        machine.set_expected_nics([(network.clone(), card(1))]);
+        let vms = [(vm_uid(1), vec![(network.clone(), card(1))])].into();
+        machine.update_expected_nics(NicChanges { is_complete: true, vms });
         machine.execute(&Step::Prepare(Box::new(before)), None).unwrap();
         assert_eq!(*machine.taps(), BTreeSet::from([(vm_uid(1), 1)]));
     }

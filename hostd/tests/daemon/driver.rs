@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use berth_host::agent::{Agent, Identity, Input};
 use berth_host::backend::{Backend, BackendError, ObservedDomain};
+use berth_host::expected_nics::NicChanges;
 use berth_host::session::Options;
 use berth_host::step::Step;
 use berth_hostd::clock::now;
@@ -16,7 +17,6 @@ use berth_hostd::ledger_writers::LedgerWriters;
 use berth_hostd::metrics::DaemonMetrics;
 use berth_model::host::{AcceleratorReport, Inventory, NodeId, ThreadId, Topology};
 use berth_model::image::{ImageOnHost, Sha256Digest};
-use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::{Absent, DesiredEntry, DesiredVm, PlacedVm, Present, SeedData, UserData, VmReport};
 use berth_model::storage::VmStorage;
 use berth_model::vm::{
@@ -112,7 +112,7 @@ impl Backend for FakeBackend {
         Ok(self.domains.lock().unwrap().values().cloned().collect())
     }
 
-    fn set_expected_nics(&self, _: Vec<(HostNetwork, HostNic)>) {}
+    fn update_expected_nics(&self, _: NicChanges) {}
 
     fn sync_taps(&self) -> Result<(), BackendError> {
         Ok(())

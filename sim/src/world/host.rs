@@ -350,8 +350,8 @@ impl World {
                 let (wake, at) = (host.last_wake_request, host.booted_at.saturating_add(moment.as_millis()));
                 self.schedule_at(at, Event::Host { host: number, daemon_start: start, event: HostEvent::Wake(wake) });
             }
-            Output::SyncTaps { nics: cards } => {
-                self.hosts[number].machine.set_expected_nics(cards);
+            Output::SyncTaps(changes) => {
+                self.hosts[number].machine.update_expected_nics(changes);
                 let pause = self.rng.within(1..300);
                 self.schedule_after(
                     pause,

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use berth_model::condition::Condition;
 use berth_model::host::Inventory;
 use berth_model::image::{ImageOnHost, Sha256Digest};
-use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::{ToController, ToHost, Trust};
 use berth_model::vm::SeenAddress;
 use berth_model::{BootId, Name, VmUid};
 
 use crate::backend::{BackendError, ObservedDomain};
 use crate::clock::BootTime;
+use crate::expected_nics::NicChanges;
 use crate::history::FullPool;
 use crate::ledger::{EntryRefusal, LedgerRecord};
 use crate::session::ConnectionId;
@@ -105,13 +105,10 @@ pub enum Output {
         /// The step must not start at or after this time.
         start_deadline: Option<BootTime>,
     },
-    /// Create a tap for each of these NICs, and remove all other taps that no running guest uses. The list is always
-    /// complete. It is sent after each start of the daemon, after each change, before a step that needs a tap, and when a
-    /// guest released a NIC. The newest list counts, and nothing waits for the result.
-    SyncTaps {
-        /// Each NIC with its network.
-        nics: Vec<(HostNetwork, HostNic)>,
-    },
+    /// Create a tap for each expected NIC, and remove all other taps that no running guest uses. It is sent after each start
+    /// of the daemon, after each change, before a step that needs a tap, and when a guest released a NIC. Nothing waits for
+    /// the result.
+    SyncTaps(NicChanges),
     /// Scan all domains. Answered by [`Input::Scanned`]. Never two at once.
     Scan {
         number: u64,

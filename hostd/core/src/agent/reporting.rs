@@ -169,10 +169,9 @@ impl Agent {
                 self.orphans = Some(orphans);
                 self.has_changes = true;
             }
-            let before = self.ledger.orphaned().len();
-            self.ledger.retain_orphaned(|vm| kept.contains(&vm));
-            if self.ledger.orphaned().len() != before {
-                self.nics_sent = false;
+            let gone = self.ledger.retain_orphaned(|vm| kept.contains(&vm));
+            if !gone.is_empty() {
+                self.tap_changes.add(gone);
                 self.invalidate_shared_cpus();
             }
         } else if let Some(seen) = self.orphans.as_mut().filter(|_| self.desired_set_received) {

@@ -1,5 +1,7 @@
 //! Results of scans and of checks for leftovers of removed VMs.
 
+use std::collections::BTreeSet;
+
 use berth_model::condition::{self, Condition, ConditionStatus};
 use berth_model::vm::DomainState;
 use berth_model::{Millis, Timestamp, VmUid};
@@ -8,6 +10,7 @@ use super::{Agent, error_summary};
 use crate::backend::{BackendError, ObservedDomain};
 use crate::clock::Now;
 use crate::device::ObservedDevice;
+use crate::journal::VmJournal;
 use crate::ledger::LedgerEntry;
 use crate::plan::Scan;
 
@@ -47,46 +50,78 @@ impl Agent {
             "all domains of this host were scanned".into(),
             now.wall,
         );
-        let scan = Scan::new(number, self.ledger.cluster().map(|(cluster, ..)| cluster), seen);
-        let vms: Vec<VmUid> = self.ledger.entries().keys().copied().collect();
+        let (cluster, is_first) = (self.ledger.cluster().map(|(cluster, ..)| cluster), self.scans.latest.is_none());
+        let mut scan = self.scans.latest.take().unwrap_or_else(|| Scan::new(number, cluster, Vec::new()));
+        let changed = scan.update(number, cluster, seen);
+        // A scan tells nothing new about other VMs, and a host has hundreds. Failures are forgotten as time passes.
+        let failed = self.ledger.journals().iter().filter(|(_, journal)| journal.failures > 0).map(|(vm, _)| vm);
+        let mut vms: BTreeSet<VmUid> = changed.keys().chain(self.vms_to_plan.keys()).chain(failed).copied().collect();
+        if is_first {
+            vms.extend(self.ledger.entries().keys());
+        }
+        debug_assert!(
+            self.ledger.entries().keys().filter(|vm| !vms.contains(vm)).all(|vm| {
+                self.journal_after_scan(*vm, &scan, now).is_none_or(|journal| journal == self.ledger.journal(*vm))
+            }),
+            "the scan changes the journal of a VM that is left out"
+        );
         for vm in vms {
-            let rests = !self.vms_to_plan.contains_key(&vm);
-            let progress = self.progress.entry(vm).or_default();
-            let domain = scan.domains.get(&vm);
-            let is_as_before = || self.scans.latest.as_ref().is_some_and(|last| last.domains.get(&vm) == domain);
-            if progress.step_in_progress.is_some() || number <= progress.last_stale_scan {
-                if rests && !is_as_before() {
-                    self.vms_to_plan.insert(vm, false);
-                }
-                continue;
-            }
-            let entry = &self.ledger.entries()[&vm];
-            let mut journal = self.ledger.journal(vm).after_scan(domain, progress.stop_requested, now);
-            if let LedgerEntry::Present(desired_vm) = entry
-                && !desired_vm.power.paused
-                && domain.is_some_and(|domain| domain.state == DomainState::Running)
-            {
-                // The domain was resumed, by this host or by someone else.
-                journal.last_resume_count = desired_vm.power.resume_count;
-            }
-            if rests && self.ledger.journals().get(&vm) == Some(&journal) && is_as_before() {
-                continue;
-            }
-            self.vms_to_plan.insert(vm, true);
-            progress.observe(entry, domain, &journal, self.host_shutdown.is_some());
-            self.ledger.set_journal(vm, journal);
+            self.observe_domain(vm, &scan, is_first || changed.contains_key(&vm), now);
         }
         let (entries, in_flight) = (self.ledger.entries(), &self.in_flight_steps);
         self.progress.retain(|vm, progress| {
             entries.contains_key(vm) || in_flight.contains_key(vm) || number <= progress.last_stale_scan
         });
+        let pairs = || changed.iter().map(|(vm, before)| (before.as_ref(), scan.domains.get(vm)));
         // A guest that stopped or released a NIC leaves a tap behind. Before the first scan, nobody knows which guests did.
-        self.nics_sent &= self.scans.latest.as_ref().is_some_and(|before| kept_all_nics(&scan, before));
-        if self.scans.latest.as_ref().map(Scan::threads_in_use) != Some(scan.threads_in_use()) {
+        if is_first || pairs().any(|(before, after)| has_released_nic(before, after)) {
+            self.tap_changes.add([]);
+        }
+        let is_pinned = |domain: Option<&ObservedDomain>| domain.is_some_and(|seen| !seen.pinned_threads.is_empty());
+        if is_first || pairs().any(|(before, after)| is_pinned(before) || is_pinned(after)) {
             self.invalidate_shared_cpus();
         }
+        if is_first || pairs().any(|(before, after)| before.is_none() || after.is_none()) {
+            self.unlisted_domains = None;
+        }
         self.scans.latest = Some(scan);
-        self.unlisted_domains = None;
+    }
+
+    /// Takes what a scan shows of one VM into its journal and progress.
+    fn observe_domain(&mut self, vm: VmUid, scan: &Scan, has_changed: bool, now: Now) {
+        let Some(entry) = self.ledger.entries().get(&vm) else { return };
+        let is_settled = !self.vms_to_plan.contains_key(&vm);
+        let Some(journal) = self.journal_after_scan(vm, scan, now) else {
+            if is_settled && has_changed {
+                self.vms_to_plan.insert(vm, false);
+            }
+            return;
+        };
+        if is_settled && !has_changed && self.ledger.journals().get(&vm) == Some(&journal) {
+            return;
+        }
+        self.vms_to_plan.insert(vm, true);
+        let progress = self.progress.entry(vm).or_default();
+        progress.observe(entry, scan.domains.get(&vm), &journal, self.host_shutdown.is_some());
+        self.ledger.set_journal(vm, journal);
+    }
+
+    /// `None` if the scan may be outdated, because it began before the last step of the VM ended.
+    fn journal_after_scan(&self, vm: VmUid, scan: &Scan, now: Now) -> Option<VmJournal> {
+        let (progress, domain) = (self.progress.get(&vm), scan.domains.get(&vm));
+        if progress.is_some_and(|known| known.step_in_progress.is_some() || scan.number <= known.last_stale_scan) {
+            return None;
+        }
+        let stop_requested = progress.is_some_and(|progress| progress.stop_requested);
+        let mut journal = self.ledger.journal(vm).after_scan(domain, stop_requested, now);
+        if let Some(LedgerEntry::Present(desired_vm)) = self.ledger.entries().get(&vm)
+            && !desired_vm.power.paused
+            && domain.is_some_and(|domain| domain.state == DomainState::Running)
+        {
+            // The domain was resumed, by this host or by someone else.
+            journal.last_resume_count = desired_vm.power.resume_count;
+        }
+        Some(journal)
     }
 
     /// Processes the result of a check for leftovers.
@@ -119,12 +154,9 @@ impl Agent {
     }
 }
 
-/// Whether the running guests still have all NICs that they had before.
-fn kept_all_nics(now: &Scan, before: &Scan) -> bool {
-    let mut ran = before.domains.iter().filter(|(_, domain)| domain.state.is_active());
-    ran.all(|(vm, domain)| {
-        let there = now.domains.get(vm).filter(|domain| domain.state.is_active());
-        let mut cards = domain.devices.iter().filter(|device| matches!(device, ObservedDevice::Nic(_)));
-        cards.all(|card| there.is_some_and(|domain| domain.devices.contains(card)))
-    })
+/// Whether a running guest had a NIC that it no longer uses.
+fn has_released_nic(before: Option<&ObservedDomain>, after: Option<&ObservedDomain>) -> bool {
+    let [before, after] = [before, after]
+        .map(|domain| domain.filter(|domain| domain.state.is_active()).map_or(&[][..], |domain| &domain.devices));
+    before.iter().any(|device| matches!(device, ObservedDevice::Nic(_)) && !after.contains(device))
 }

@@ -7,7 +7,10 @@ use berth_model::vm::{DomainState, RunStrategy, StopReason};
 use self::world::{PendingWork, WorkResult, World};
 use crate::agent::Input;
 use crate::step::Step;
-use crate::testing::{absent_entry, always_entry, halted_entry, restarted_entry, running_domain, stamp, vm};
+use crate::testing::{
+    SHARED_CPU_VM, absent_entry, always_entry, desired_vm, halted_entry, present_entry, restarted_entry,
+    running_domain, stamp, vm,
+};
 
 fn reported_state(world: &World, number: u8) -> DomainState {
     match &world.reported_vms[&vm(number)] {
@@ -35,6 +38,36 @@ fn start_follows_prepare_without_a_scan() {
     let preparing = world.pending.iter().position(|pending| matches!(pending, PendingWork::Execute(_)));
     world.finish_work(preparing.unwrap(), WorkResult::Success);
     assert!(matches!(world.pending[..], [PendingWork::Execute(Step::Start(_))]), "{:?}", world.pending);
+}
+
+#[test]
+fn repins_share_a_scan_unless_one_is_slow() {
+    let mut world = World::new();
+    for number in 4..8 {
+        world.update_entry(vm(number), |epoch, _| {
+            let mut shared = desired_vm(number, epoch);
+            shared.placed.resources = desired_vm(SHARED_CPU_VM, epoch).placed.resources;
+            Some(present_entry(shared))
+        });
+    }
+    world.run_until_idle();
+    // It never starts, but its thread is reserved.
+    world.update_entry(vm(1), |epoch, _| Some(halted_entry(1, epoch)));
+    let finish = |world: &mut World, is_wanted: fn(&PendingWork) -> bool| {
+        let at = world.pending.iter().position(is_wanted);
+        at.map(|at| world.finish_work(at, WorkResult::Success)).is_some()
+    };
+    let is_repin = |work: &PendingWork| matches!(work, PendingWork::Execute(Step::Repin { .. }));
+    let is_scan = |work: &PendingWork| matches!(work, PendingWork::Scan(_));
+    assert!(finish(&mut world, |work| matches!(work, PendingWork::Persist(..))));
+    while finish(&mut world, is_scan) {}
+    assert!(finish(&mut world, is_repin) && finish(&mut world, is_repin));
+    assert!(!finish(&mut world, is_scan), "two repins are still in progress");
+    assert_eq!(world.wake_at, Some(world.now_millis + 200));
+    world.advance_time(200);
+    assert!(finish(&mut world, is_scan), "they take too long");
+    assert!(finish(&mut world, is_repin) && !finish(&mut world, is_scan));
+    assert!(finish(&mut world, is_repin) && finish(&mut world, is_scan));
 }
 
 #[test]

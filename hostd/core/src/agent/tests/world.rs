@@ -13,6 +13,7 @@ use crate::agent::{Agent, Identity, Input, Output, StepResult};
 use crate::backend::{BackendError, ObservedDomain};
 use crate::clock::Now;
 use crate::device::{Device, ObservedDevice, devices_of};
+use crate::expected_nics::ExpectedNics;
 use crate::ledger::{Ledger, LedgerEntry, LedgerRecord};
 use crate::session::{ConnectionId, Options};
 use crate::shared_cpus::CpuAffinity;
@@ -66,6 +67,7 @@ pub(super) struct World {
     pub(super) overlays: BTreeSet<VmUid>,
     /// Existing taps, by VM and NIC.
     pub(super) taps: BTreeSet<(VmUid, DeviceKey)>,
+    expected_nics: ExpectedNics,
     /// The desired set of this host.
     pub(super) desired_set: BTreeMap<VmUid, DesiredEntry>,
     connection: Option<ConnectionId>,
@@ -113,6 +115,7 @@ impl World {
             domains: BTreeMap::new(),
             overlays: BTreeSet::new(),
             taps: BTreeSet::new(),
+            expected_nics: ExpectedNics::default(),
             desired_set: BTreeMap::new(),
             connection: None,
             leader: LeaderSession::default(),
@@ -165,11 +168,12 @@ impl World {
                 }
                 Output::CheckLeftovers { vm } => self.pending.push(PendingWork::CheckLeftovers(vm)),
                 Output::WakeAt(moment) => self.wake_at = Some(moment.as_millis()),
-                Output::SyncTaps { nics: cards } => {
+                Output::SyncTaps(changes) => {
+                    self.expected_nics.apply(changes);
                     // Taps that running guests use stay.
                     let held = self.domains.iter().filter(|(_, domain)| domain.state.is_active());
                     let held = held.flat_map(|(vm, domain)| domain.devices.iter().map(|device| (*vm, device.key())));
-                    let wanted = cards.into_iter().map(|(_, nic)| (nic.vm, DeviceKey::Nic(nic.address.mac)));
+                    let wanted = self.expected_nics.iter().map(|(_, nic)| (nic.vm, DeviceKey::Nic(nic.address.mac)));
                     self.taps = held.filter(|(_, device)| device.mac().is_some()).chain(wanted).collect();
                 }
                 Output::VmsShutDown => self.vms_shut_down = true,
