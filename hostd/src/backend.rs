@@ -69,7 +69,7 @@ pub struct HostBackend {
     consoles: Consoles,
     capabilities: Mutex<Option<(Accelerator, Arc<Capabilities>)>>,
     net: HostNet,
-    /// Locked only for a moment, because the driver changes it.
+    /// The driver changes it, so nothing that blocks may be done under its lock.
     expected_nics: Mutex<ExpectedNics>,
     /// Hold it from reading `expected_nics` until the tap devices are created or removed; otherwise an older list could
     /// remove what a newer one added.

@@ -13,7 +13,7 @@ use berth_host::agent::{Agent, Input, LogEvent, Output};
 use berth_host::backend::{Backend, BackendError};
 use berth_host::session::ConnectionId;
 use berth_model::session::{ToController, Trust};
-use berth_model::{Condition, ConditionStatus, Uid, VmUid};
+use berth_model::{Uid, VmUid};
 use berth_pki::Credentials;
 use berth_rng::Rng;
 use berth_telemetry::supervisor::LoopMonitor;
@@ -31,6 +31,7 @@ use crate::ledger_writers::{LedgerWriters, Writer};
 use crate::metrics::DaemonMetrics;
 use crate::placements::{Placement, Placements};
 use crate::step_runner::{StepRunner, catch_panic};
+use crate::tap_sync::TapSync;
 
 /// Number of inputs that are queued for the agent. It handles each within microseconds.
 const INPUT_QUEUE_LENGTH: usize = 256;
@@ -129,6 +130,7 @@ pub struct Driver<B> {
     storage_jobs: watch::Sender<BTreeMap<VmUid, Uid>>,
     connections: HashMap<ConnectionId, Connection>,
     steps: Arc<StepRunner<B>>,
+    taps: TapSync<B>,
     wake_at: Option<Instant>,
     loop_monitor: LoopMonitor,
     /// Cancelled when no VM runs any more after a shutdown of the machine began.
@@ -178,6 +180,7 @@ impl<B: Backend> Driver<B> {
         let driver = Self {
             agent,
             steps: StepRunner::new(Arc::clone(&backend), sender.clone(), meters.clone()),
+            taps: TapSync::new(Arc::clone(&backend)),
             backend,
             credentials,
             rng: Rng::new(entropy),
@@ -206,7 +209,10 @@ impl<B: Backend> Driver<B> {
         let mut beats = tokio::time::interval(LoopMonitor::MAX_TICK_INTERVAL);
         beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            self.loop_monitor.tick();
+            // No VM can start while the taps are stuck, so the watchdog should restart the daemon then.
+            if !self.taps.is_waiting() {
+                self.loop_monitor.tick();
+            }
             let input = tokio::select! {
                 _ = beats.tick() => continue,
                 () = stop.cancelled(), if !stopping => {
@@ -214,6 +220,7 @@ impl<B: Backend> Driver<B> {
                     Input::Drain
                 }
                 Some(input) = self.inputs.recv() => input,
+                condition = self.taps.finished() => Input::Conditions(vec![condition]),
                 () = self.events.notified() => Input::DomainEvent,
                 () = sleep_until(self.wake_at) => Input::Tick,
             };
@@ -280,7 +287,7 @@ impl<B: Backend> Driver<B> {
             Output::SyncTaps(changes) => {
                 // Applied here, so that changes arrive in the order in which the agent sent them.
                 self.backend.update_expected_nics(changes);
-                self.call_backend(B::sync_taps, |result| Input::Conditions(vec![networks_ready_condition(&result)]));
+                self.taps.request();
             }
             Output::Scan { number } => self.call_backend(B::scan, move |result| Input::Scanned(number, result)),
             Output::CheckLeftovers { vm } => self.call_backend(
@@ -361,16 +368,6 @@ impl<B: Backend> Driver<B> {
             LogEvent::VmRemoved(vm) => tracing::info!(vm.id = %vm, "VM removed from this host"),
         }
     }
-}
-
-/// The condition `NetworksReady` of the host.
-fn networks_ready_condition(result: &Result<(), BackendError>) -> Condition {
-    let (status, reason, message) = match result {
-        Ok(()) => (ConditionStatus::True, "Programmed", "the networks of all guests are configured".to_owned()),
-        Err(error @ BackendError::Unreachable { .. }) => (ConditionStatus::Unknown, "Unreachable", error.to_string()),
-        Err(error @ BackendError::Failed { reason, .. }) => (ConditionStatus::False, *reason, error.to_string()),
-    };
-    Condition { kind: "NetworksReady".into(), status, reason: reason.into(), message, since: now().wall }
 }
 
 async fn sleep_until(moment: Option<Instant>) {

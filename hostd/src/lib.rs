@@ -37,6 +37,7 @@ pub mod service;
 pub mod start_error;
 mod step_runner;
 pub mod storage;
+mod tap_sync;
 pub mod usage;
 pub mod vnc;
 mod watchdog;

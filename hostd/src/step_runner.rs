@@ -60,7 +60,7 @@ impl<B: Backend> StepRunner<B> {
     fn work(&self) {
         while let Some((step, start_deadline)) = self.next_step() {
             let began = Instant::now();
-            let outcome = self.execute(&step, start_deadline);
+            let outcome = catch_panic(|| self.execute(&step, start_deadline)).unwrap_or_else(StepResult::Failed);
             let result = match &outcome {
                 StepResult::Done => "done",
                 StepResult::Failed(_) => "failed",
@@ -82,17 +82,14 @@ impl<B: Backend> StepRunner<B> {
         next
     }
 
-    fn execute(&self, step: &Step, start_deadline: Option<BootTime>) -> StepResult {
+    fn execute(&self, step: &Step, start_deadline: Option<BootTime>) -> Result<StepResult, BackendError> {
         let (vm, name) = (step.vm(), step.name());
         if step::has_lease_expired(start_deadline, now().boot) {
             tracing::info!(vm.id = %vm, step = name, "step not started: the start lease expired while it waited");
-            return StepResult::Expired;
+            return Ok(StepResult::Expired);
         }
         tracing::info!(vm.id = %vm, step = name, "step started");
-        match catch_panic(|| self.backend.execute(step)) {
-            Ok(()) => StepResult::Done,
-            Err(error) => StepResult::Failed(error),
-        }
+        self.backend.execute(step).map(|()| StepResult::Done)
     }
 }
 

@@ -66,7 +66,7 @@ struct ScanState {
     in_progress: bool,
     /// Whether another scan is due as soon as possible.
     is_due: bool,
-    /// Time of the next scan if nothing happens before.
+    /// Time of the next periodic scan, or of the next try after a failed one.
     next_at: BootTime,
     /// Time of a scan that is needed and waits for steps in progress.
     delayed_until: Option<BootTime>,
@@ -112,7 +112,7 @@ pub struct Agent {
     /// VMs in a transient state, and since when.
     transient_since: BTreeMap<VmUid, BootTime>,
     orphans: Option<Vec<Orphan>>,
-    /// Domains of the latest scan without an entry. `None` after the scan or the entries changed.
+    /// Domains of the latest scan without an entry. `None` after a domain came or went, or the entries changed.
     unlisted_domains: Option<BTreeSet<VmUid>>,
     draining: bool,
     /// Set while the machine shuts down.

@@ -128,8 +128,10 @@ impl VmJournal {
                     || (ended == StopReason::Panicked && reason != ended)
             }
         };
-        if ran && is_news {
+        if ran {
             self.last_restart_count = self.last_restart_count.max(domain.metadata.restart_count);
+        }
+        if ran && is_news {
             self.may_have_run = true;
             self.run_state = RunState::Running { since: domain.state_since.unwrap_or_default(), since_boot_time: None };
         }
@@ -253,6 +255,15 @@ mod tests {
     fn backoff_doubles_from_one_second_to_five_minutes() {
         let pauses: Vec<_> = [1, 2, 3, 8, 9, 10, 1000].into_iter().map(|failures| backoff(failures).0 / 1000).collect();
         assert_eq!(pauses, [1, 2, 4, 128, 256, 300, 300]);
+    }
+
+    #[test]
+    fn one_scan_shows_the_end_of_a_run_newer_than_the_journal() {
+        let down = observed_domain(DomainState::Stopped(StopReason::GuestShutdown));
+        let older = VmJournal::default().after_start(2, now_at_seconds(0));
+        let seen = older.after_scan(Some(&down), false, now_at_seconds(1));
+        assert_eq!(seen.last_restart_count, 3);
+        assert_eq!(seen.clone().after_scan(Some(&down), false, now_at_seconds(2)), seen);
     }
 
     #[test]
