@@ -14,6 +14,7 @@ use berth_control::{Consistency, Control};
 use berth_model::{Millis, Name, NetworkUid};
 use berth_proto::v1;
 use tokio::sync::{Notify, mpsc};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use streams::Streams;
@@ -80,28 +81,37 @@ pub(crate) async fn run(control: Control, hub: DirectoryHub) {
 }
 
 async fn lead(control: &Control, hub: &DirectoryHub, is_leading: impl Fn() -> bool) {
-    let (mut directories, mut streams, mut reports) = (Directories::default(), Streams::default(), HostReports::new());
-    let (mut states, mut next_send, mut may_have_changed) = (control.state_changes(), Instant::now(), true);
-    let (mut is_built, elected) = (false, Instant::now());
+    let (mut streams, mut reports, elected) = (Streams::default(), HostReports::new(), Instant::now());
+    let (mut states, mut next_send, mut may_have_changed) = (control.state_changes(), elected, true);
+    // This visits all VMs, just when all hosts connect.
+    let first_view = Arc::clone(&states.borrow());
+    let build = move || {
+        let mut directories = Directories::default();
+        directories.update(&first_view, &HostReports::new());
+        directories
+    };
+    let mut directories = spawn_blocking(build).await.expect("building directories does not panic");
     while is_leading() {
         let began = Instant::now();
         let inbox = std::mem::take(&mut *hub.inbox());
         may_have_changed |= !inbox.reports.is_empty() || states.has_changed().unwrap_or_default();
+        let reporters: Vec<_> = inbox.reports.keys().cloned().collect();
         reports.extend(inbox.reports);
         let view = Arc::clone(&states.borrow_and_update());
-        if may_have_changed && (began >= next_send || !is_built) {
+        if may_have_changed && began >= next_send {
             let changes = directories.update(&view, &reports);
             let messages = streams.send_changes(&directories, &changes);
             if messages > 0 {
                 next_send = began + SEND_INTERVAL.max(PAUSE_PER_MESSAGE * messages);
             }
-            (may_have_changed, is_built) = (false, true);
+            may_have_changed = false;
         }
         for (host, stream) in inbox.opened {
             streams.open(host, stream, &directories);
         }
-        streams.remove_closed();
-        reports.retain(|host, _| streams.is_open(host));
+        for host in streams.take_ended().iter().chain(&reporters).filter(|host| !streams.is_open(host)) {
+            reports.remove(host);
+        }
         let led_for = Millis::seconds(elected.elapsed().as_secs());
         let commands = network::decide(&view, &directories, &reports, led_for);
         let busy = began.elapsed();
