@@ -94,6 +94,11 @@ pub(crate) fn parse_balanced_port(text: &str) -> Result<v1::BalancedPort, String
     parse_port_pair(text, ':').map(|(protocol, port, target_port)| v1::BalancedPort { protocol, port, target_port })
 }
 
+/// The target of the first TCP port.
+pub(crate) fn default_check_port(spec: &v1::LoadBalancerSpec) -> Option<u32> {
+    spec.ports.iter().find(|port| port.protocol == "tcp").map(|port| port.target_port)
+}
+
 pub(crate) fn parse_check(text: &str) -> Result<CheckArg, String> {
     let (head, path) = text.split_at(text.find('/').unwrap_or(text.len()));
     let (kind, port) = head.split_once(':').map_or((head, None), |(kind, port)| (kind, Some(port)));

@@ -139,8 +139,9 @@ pub(crate) enum Command {
     /// Create the objects of manifests, and update those that differ
     ///
     /// Fields that a manifest does not set stay as they are; to remove the values of a field, set it to an empty value,
-    /// such as `devices: []`. After a failure, the command continues with the next object, and exits with 1 at the end;
-    /// it stops only if no controller is available. It can be repeated.
+    /// such as `devices: []`. Only the specs of policies, load balancers and address pools are replaced as a whole. After a
+    /// failure, the command continues with the next object, and exits with 1 at the end; it stops only if no controller is
+    /// available. It can be repeated.
     Apply(Apply),
     /// Edit an object as a manifest, in the editor that VISUAL or EDITOR names
     Edit {
@@ -300,10 +301,10 @@ pub(crate) struct Apply {
     /// If a change requires a stopped VM, stop it, change it and start it again
     #[arg(long)]
     pub(crate) restart: bool,
-    /// Wait until the new VMs run
+    /// Wait until the new VMs run, and until policies, load balancers and addresses are in force
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Maximum time to wait for each VM
+    /// Maximum time to wait for each object
     #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse, default_value = "5m")]
     pub(crate) wait_timeout: Duration,
 }
@@ -316,6 +317,8 @@ pub(crate) enum EditableKind {
     Project,
     Account,
     Role,
+    Policy,
+    Lb,
 }
 
 #[derive(Subcommand, Debug)]

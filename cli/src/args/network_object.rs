@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 
 use super::ObjectArgs;
 use super::vm::{WaitArgs, parse_key_value};
-use crate::policy_rule::{RuleArg, parse_balanced_port, parse_check};
+use crate::policy_rule::{RuleArg, default_check_port, parse_balanced_port, parse_check};
 
 /// The commands that all kinds have. `C` and `U` are the settings of a new and of a changed object.
 #[derive(Subcommand, Debug)]
@@ -179,11 +179,8 @@ pub(crate) struct CheckArg(pub(crate) Option<v1::HealthCheck>);
 
 impl Settings<v1::LoadBalancerSpec> for BalancerArgs {
     fn put_into(self, spec: &mut v1::LoadBalancerSpec) {
-        let first_target = |spec: &v1::LoadBalancerSpec| {
-            spec.ports.iter().find(|port| port.protocol == "tcp").map(|port| port.target_port)
-        };
         // A check on the default port follows the ports.
-        let previous_target = first_target(spec);
+        let previous_target = default_check_port(spec);
         if let Some(check) = spec.health_check.as_mut().filter(|check| Some(check.port) == previous_target) {
             check.port = 0;
         }
@@ -194,7 +191,7 @@ impl Settings<v1::LoadBalancerSpec> for BalancerArgs {
         spec.preserves_clients = self.preserve_clients.unwrap_or(spec.preserves_clients);
         let is_requested = self.check.is_some();
         let check = self.check.map_or_else(|| spec.health_check.clone(), |check| check.0);
-        spec.health_check = check.and_then(|check| match (check.port, first_target(spec)) {
+        spec.health_check = check.and_then(|check| match (check.port, default_check_port(spec)) {
             (0, Some(port)) => Some(v1::HealthCheck { port, ..check }),
             (0, None) if !is_requested => None,
             _ => Some(check),

@@ -8,7 +8,7 @@ use berth_proto::v1;
 use serde_json::Value;
 
 use super::apply::{self, Change, Options};
-use super::{Session, account, project, require_field, vm, volume};
+use super::{Session, account, network_object, project, require_field, vm, volume};
 use crate::args::EditableKind;
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
@@ -69,6 +69,12 @@ async fn fetch_manifest(session: &mut Session<'_>, kind: EditableKind, name: &st
     let missing = |kind: &str| Failure::failed(format!("there is no {kind} {name:?}")).code("BE-2002");
     let value = match kind {
         EditableKind::Vm => serde_json::to_value(vm::get(session, wanted).await?),
+        EditableKind::Policy => {
+            serde_json::to_value(network_object::get(session, v1::NetworkObjectKind::Policy, name).await?)
+        }
+        EditableKind::Lb => {
+            serde_json::to_value(network_object::get(session, v1::NetworkObjectKind::LoadBalancer, name).await?)
+        }
         EditableKind::Volume => {
             let question = v1::GetVolumeRequest { consistency, project: owner, name: wanted };
             let ask = |channel, question| async move { volume::service_client(channel).get_volume(question).await };
@@ -156,7 +162,8 @@ async fn apply_file(
             .hint("'berth vm rename' changes the name of a VM, 'berth apply' creates objects"));
     }
     let edited: Value = yaml::parse_one(yaml::Source::file(&source), &text)?;
-    if let Some(removed) = removed_field(original, &edited) {
+    let replaces_spec = matches!(kind, EditableKind::Policy | EditableKind::Lb);
+    if let Some(removed) = removed_field(original, &edited, replaces_spec) {
         return Err(Failure::failed(format!("the field {removed} was removed, which has no effect"))
             .hint("write an empty value instead, such as `devices: []`; 'berth vm label NAME KEY-' removes a label"));
     }
@@ -170,9 +177,9 @@ async fn apply_file(
 }
 
 /// A field that the original has and the edited manifest has not. `apply` would leave it as it is.
-fn removed_field(original: &Value, edited: &Value) -> Option<String> {
+fn removed_field(original: &Value, edited: &Value, replaces_spec: bool) -> Option<String> {
     let parts = ["", "/spec", "/metadata/labels", "/metadata/annotations"];
-    parts.into_iter().find_map(|part| {
+    parts.into_iter().filter(|part| !replaces_spec || *part != "/spec").find_map(|part| {
         let (before, after) = (original.pointer(part)?.as_object()?, edited.pointer(part));
         let missing = before.keys().find(|key| after.and_then(|after| after.get(*key)).is_none())?;
         Some(format!("{part}/{missing}").trim_start_matches('/').to_owned())
@@ -203,10 +210,11 @@ mod tests {
     #[test]
     fn removed_field_is_found() {
         let original = json!({ "metadata": { "labels": { "a/b": "1" } }, "spec": { "cpus": 2, "devices": ["gpu"] } });
-        assert_eq!(removed_field(&original, &original), None);
+        assert_eq!(removed_field(&original, &original, false), None);
         let edited = json!({ "metadata": { "labels": { "a/b": "1" } }, "spec": { "cpus": 4 } });
-        assert_eq!(removed_field(&original, &edited).as_deref(), Some("spec/devices"));
+        assert_eq!(removed_field(&original, &edited, false).as_deref(), Some("spec/devices"));
+        assert_eq!(removed_field(&original, &edited, true), None);
         let edited = json!({ "metadata": { "labels": {} }, "spec": { "cpus": 2, "devices": [] } });
-        assert_eq!(removed_field(&original, &edited).as_deref(), Some("metadata/labels/a/b"));
+        assert_eq!(removed_field(&original, &edited, true).as_deref(), Some("metadata/labels/a/b"));
     }
 }

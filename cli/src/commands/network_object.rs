@@ -28,7 +28,7 @@ use crate::view::network_object::{NetworkObjectView, TraceView, kind_name};
 /// Hosts get changes at most once a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-fn service_client(channel: Channel) -> NetworkObjectServiceClient<Channel> {
+pub(super) fn service_client(channel: Channel) -> NetworkObjectServiceClient<Channel> {
     NetworkObjectServiceClient::new(channel)
 }
 
@@ -71,7 +71,7 @@ const fn words(kind: NetworkObjectKind) -> (&'static str, &'static str) {
     }
 }
 
-fn check_command(session: &Session<'_>, kind: NetworkObjectKind) -> String {
+pub(super) fn check_command(session: &Session<'_>, kind: NetworkObjectKind) -> String {
     command_in(&session.global.project, words(kind).1)
 }
 
@@ -137,7 +137,11 @@ async fn list(mut session: Session<'_>, kind: NetworkObjectKind, all_projects: b
     Ok(ExitStatus::Ok)
 }
 
-async fn get(session: &mut Session<'_>, kind: NetworkObjectKind, name: &str) -> Result<NetworkObjectView, Failure> {
+pub(super) async fn get(
+    session: &mut Session<'_>,
+    kind: NetworkObjectKind,
+    name: &str,
+) -> Result<NetworkObjectView, Failure> {
     let (consistency, project) = (session.consistency(), session.global.project.clone());
     let question = v1::GetNetworkObjectRequest { consistency, kind: kind.into(), project, name: name.to_owned() };
     let answer = send!(session, &RequestKind::Read, service_client, get_network_object, question)?;
@@ -190,15 +194,29 @@ async fn finish(
     waiting: WaitArgs,
 ) -> Result<ExitStatus, Failure> {
     let mut object = NetworkObjectView::from(require_field(answer.object, "object")?);
-    let (name, began) = (object.metadata.name.clone(), Instant::now());
-    let done = format!("{action} {} {name}", words(kind).0);
-    let mut noted = String::new();
+    if !waiting.no_wait {
+        object = wait_until_ready(session, kind, object, action, waiting.wait_timeout).await?;
+    }
+    let address = if object.status.address.is_empty() { String::new() } else { format!(": {}", object.status.address) };
+    session.print(&object, |_| format!("{action} {} {}{address}\n", words(kind).0, object.metadata.name))?;
+    Ok(ExitStatus::Ok)
+}
+
+/// `action` is what was done with the object, such as `created`.
+pub(super) async fn wait_until_ready(
+    session: &mut Session<'_>,
+    kind: NetworkObjectKind,
+    mut object: NetworkObjectView,
+    action: &str,
+    timeout: Duration,
+) -> Result<NetworkObjectView, Failure> {
+    let (name, began, mut noted) = (object.metadata.name.clone(), Instant::now(), String::new());
     session.require_fresh_reads();
-    while !(object.status.ready || waiting.no_wait) {
+    while !object.status.ready {
         let message = &object.status.message;
-        if began.elapsed() >= waiting.wait_timeout {
-            let failure = Failure::failed(format!("{done}, but it is not in force yet: {message}"));
-            return Err(failure.hint(format!("'{}' shows its state", check_command(session, kind))));
+        if began.elapsed() >= timeout {
+            let what = format!("{action} {} {name}, but it is not in force yet: {message}", words(kind).0);
+            return Err(Failure::failed(what).hint(format!("'{}' shows its state", check_command(session, kind))));
         }
         if began.elapsed() >= POLL_INTERVAL * 15 && *message != noted {
             session.printer.print_note(&format!("waiting: {message}"));
@@ -207,9 +225,7 @@ async fn finish(
         sleep(POLL_INTERVAL).await;
         object = get(session, kind, &name).await?;
     }
-    let address = if object.status.address.is_empty() { String::new() } else { format!(": {}", object.status.address) };
-    session.print(&object, |_| format!("{done}{address}\n"))?;
-    Ok(ExitStatus::Ok)
+    Ok(object)
 }
 
 async fn delete(mut session: Session<'_>, kind: NetworkObjectKind, object: ObjectArgs) -> Result<ExitStatus, Failure> {

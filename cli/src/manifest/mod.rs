@@ -11,6 +11,7 @@
 //! ignored, so that the output of `--output yaml` is a manifest too. A file may have at most [`MAX_MANIFEST_BYTES`] bytes, and all its
 //! documents are parsed before the first request is sent.
 
+mod network_objects;
 mod objects;
 mod vm;
 pub(crate) mod yaml;
@@ -27,6 +28,8 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::failure::Failure;
 use crate::input;
 
+pub(crate) use network_objects::NetworkObjectSpec;
+use network_objects::{AddressPoolManifest, ExternalAddressManifest, LoadBalancerManifest, NetworkPolicyManifest};
 pub(crate) use objects::{
     AccountManifest, ImageManifest, ImageSpec, InstanceTypeManifest, NetworkManifest, PoolManifest, PreferenceManifest,
     ProjectManifest, RoleManifest, SecretManifest, StorageClassManifest, VolumeManifest,
@@ -101,8 +104,13 @@ kinds! {
     StorageClass StorageClassList StorageClassManifest,
     Image ImageList ImageManifest,
     Network NetworkList NetworkManifest,
+    AddressPool AddressPoolList AddressPoolManifest,
+    // Before the VMs, so that none starts without its restrictions.
+    NetworkPolicy NetworkPolicyList NetworkPolicyManifest,
+    LoadBalancer LoadBalancerList LoadBalancerManifest,
     Volume VolumeList VolumeManifest,
     VirtualMachine VirtualMachineList VmManifest,
+    ExternalAddress ExternalAddressList ExternalAddressManifest,
 }
 
 /// What decides how a document is parsed.

@@ -1,4 +1,4 @@
-//! Manifests of everything but VMs.
+//! Manifests of the kinds that have no file of their own.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -78,7 +78,12 @@ fn request_to_json(v1::AddressRequest { pool, address, ipv6 }: &v1::AddressReque
 
 #[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
 fn serialize_spec<S: serde::Serializer>(spec: &Option<Kind>, serializer: S) -> Result<S::Ok, S::Error> {
-    let json = match spec {
+    spec_to_json(spec.as_ref()).serialize(serializer)
+}
+
+/// The spec as a manifest has it.
+pub(crate) fn spec_to_json(spec: Option<&Kind>) -> Value {
+    compact(match spec {
         None => json!({}),
         Some(Kind::Policy(v1::NetworkPolicySpec { network, vms, ingress, egress })) => {
             let [ingress, egress] = [ingress, egress].map(|rules| rules.as_ref().map(rules_to_json));
@@ -91,8 +96,10 @@ fn serialize_spec<S: serde::Serializer>(spec: &Option<Kind>, serializer: S) -> R
                 ports,
                 |port| json!({"protocol": port.protocol, "port": port.port, "targetPort": port.target_port}),
             );
-            let check =
-                health_check.as_ref().map(|check| compact(json!({"port": check.port, "httpPath": check.http_path})));
+            let check = match health_check {
+                Some(check) => compact(json!({"port": check.port, "httpPath": check.http_path})),
+                None => json!({"disabled": true}),
+            };
             json!({
                 "network": network, "address": address.as_ref().map(request_to_json), "ports": ports, "vms": vms,
                 "endpoints": endpoints, "healthCheck": check, "preservesClients": preserves_clients,
@@ -107,8 +114,7 @@ fn serialize_spec<S: serde::Serializer>(spec: &Option<Kind>, serializer: S) -> R
         Some(Kind::AddressPool(v1::AddressPoolSpec { ranges, interface, hosts, projects })) => {
             json!({"ranges": ranges, "interface": interface, "hosts": hosts, "projects": projects})
         }
-    };
-    compact(json).serialize(serializer)
+    })
 }
 
 fn serialize_status<S: serde::Serializer>(status: &v1::NetworkObjectStatus, serializer: S) -> Result<S::Ok, S::Error> {

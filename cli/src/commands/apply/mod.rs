@@ -3,6 +3,7 @@
 //! It goes on after a failure, so that the same command can be repeated until everything is as in the manifests.
 
 mod difference;
+mod network_objects;
 mod objects;
 mod storage;
 mod vm;
@@ -14,8 +15,8 @@ use berth_proto::v1;
 use serde::Serialize;
 
 use self::difference::Difference;
-use super::Session;
 use super::vm::create::creation_goal;
+use super::{Session, network_object};
 use crate::args::{Apply, Output};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -62,7 +63,8 @@ struct AppliedObject {
 impl AppliedObject {
     fn new(object: &Object, project: &str) -> Self {
         let is_in_project =
-            matches!(object, Object::Network(_) | Object::Secret(_) | Object::Volume(_) | Object::VirtualMachine(_));
+            matches!(object, Object::Network(_) | Object::Secret(_) | Object::Volume(_) | Object::VirtualMachine(_))
+                || network_object_kind(object).is_some_and(|kind| kind != v1::NetworkObjectKind::AddressPool);
         Self {
             kind: object.kind(),
             project: if is_in_project { project.to_owned() } else { String::new() },
@@ -120,6 +122,16 @@ pub(super) fn read_manifests(apply: &Apply, project: &str) -> Result<Vec<Object>
     Ok(objects)
 }
 
+const fn network_object_kind(object: &Object) -> Option<v1::NetworkObjectKind> {
+    match object {
+        Object::AddressPool(_) => Some(v1::NetworkObjectKind::AddressPool),
+        Object::NetworkPolicy(_) => Some(v1::NetworkObjectKind::Policy),
+        Object::LoadBalancer(_) => Some(v1::NetworkObjectKind::LoadBalancer),
+        Object::ExternalAddress(_) => Some(v1::NetworkObjectKind::ExternalAddress),
+        _ => None,
+    }
+}
+
 fn project_of<'a>(object: &'a Object, project: &'a str) -> &'a str {
     object.metadata().project.as_ref().map_or(project, |own| own.as_str())
 }
@@ -129,10 +141,11 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
     let options = Options { dry_run, restart, wait_timeout };
     let default_project = session.global.project.clone();
     let (mut results, mut planned, mut created) = (Vec::new(), Vec::new(), Vec::new());
-    let mut worst = ExitStatus::Ok;
+    let (mut worst, mut programmed) = (ExitStatus::Ok, Vec::new());
     for object in objects {
         let project = project_of(&object, &default_project).to_owned();
         let mut applied = AppliedObject::new(&object, &project);
+        let network_kind = network_object_kind(&object);
         session.global.project = project;
         let result = tokio::select! {
             // A wait for a job has the better message.
@@ -140,6 +153,9 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
             result = Box::pin(apply_object(&mut session, options, object)) => result,
             _ = tokio::signal::ctrl_c() => Err(Failure::new(ExitStatus::Interrupted, "interrupted; repeat the command to continue")),
         };
+        if let Some(kind) = network_kind.filter(|_| result.is_ok()) {
+            programmed.push((kind, applied.project.clone(), applied.name.clone()));
+        }
         match result {
             Ok(Change::Created) => {
                 applied.outcome = Outcome::Created;
@@ -182,9 +198,16 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
     }
     print_summary(&mut session, dry_run, &results);
     if wait && !dry_run {
+        // An older state would show an earlier spec as ready.
+        session.require_fresh_reads();
         for (project, name) in created {
             session.global.project = project;
             wait_until_running(&mut session, name, wait_timeout).await?;
+        }
+        for (kind, project, name) in programmed {
+            session.global.project = project;
+            let object = network_object::get(&mut session, kind, &name).await?;
+            network_object::wait_until_ready(&mut session, kind, object, "applied", wait_timeout).await?;
         }
     }
     Ok(worst)
@@ -206,6 +229,18 @@ pub(super) async fn apply_object(
         Object::StorageClass(manifest) => storage::apply_class(session, options, *manifest).await,
         Object::Image(manifest) => Box::pin(storage::apply_image(session, options, *manifest)).await,
         Object::Network(manifest) => objects::apply_network(session, options, *manifest).await,
+        Object::AddressPool(manifest) => {
+            network_objects::apply(session, options, manifest.metadata, manifest.spec).await
+        }
+        Object::NetworkPolicy(manifest) => {
+            network_objects::apply(session, options, manifest.metadata, manifest.spec).await
+        }
+        Object::LoadBalancer(manifest) => {
+            network_objects::apply(session, options, manifest.metadata, manifest.spec).await
+        }
+        Object::ExternalAddress(manifest) => {
+            network_objects::apply(session, options, manifest.metadata, manifest.spec).await
+        }
         Object::Secret(manifest) => objects::apply_secret(session, options, *manifest).await,
         Object::Volume(manifest) => objects::apply_volume(session, options, *manifest).await,
         Object::VirtualMachine(manifest) => Box::pin(vm::apply(session, options, *manifest)).await,

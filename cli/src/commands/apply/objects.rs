@@ -1,4 +1,4 @@
-//! Creates and updates everything but VMs.
+//! Creates and updates the kinds that have no file of their own.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ pub(super) fn unchanged_or_error(kind: &str, name: &str, changes: &[Difference])
 }
 
 /// Labels of these kinds are set when they are created.
-fn immutable_label_differences(metadata: &Metadata, labels: &BTreeMap<String, String>) -> Vec<Difference> {
+pub(super) fn immutable_label_differences(metadata: &Metadata, labels: &BTreeMap<String, String>) -> Vec<Difference> {
     differences("metadata.labels", &json!(metadata.labels), &json!(labels))
 }
 

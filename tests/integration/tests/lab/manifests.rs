@@ -119,6 +119,7 @@ spec:
     }
 
     check_edit_command(&world, directory.path()).await;
+    check_network_objects(&world, directory.path()).await;
     world.assert_identical_lists().await;
 }
 
@@ -133,4 +134,57 @@ async fn check_edit_command(world: &World, directory: &Path) {
     assert!(std::fs::read_to_string(kept).unwrap().contains("memmory"));
     std::fs::remove_file(kept).unwrap();
     assert_eq!(cli.run_json(&["vm", "show", "part-1"]).await["spec"]["memory"], "384MiB");
+}
+
+/// They are for the VM `web-1` of the project `shop`.
+async fn check_network_objects(world: &World, directory: &Path) {
+    let cli = world.cli();
+    let file = directory.join("network.yaml");
+    let apply = async |text: &str, options: &[&str]| {
+        std::fs::write(&file, text).unwrap();
+        cli.run(&[&["apply", "--project", "shop", "-f", file.to_str().unwrap()], options].concat()).await
+    };
+    let manifests = "\
+{ apiVersion: berth/v1, kind: ExternalAddress, metadata: { name: own }, spec: { vm: web-1 } }
+---
+apiVersion: berth/v1
+kind: LoadBalancer
+metadata: { name: web }
+spec: { network: lan, vms: app=web, ports: [{ port: 443, targetPort: 8443 }], healthCheck: { disabled: true } }
+---
+apiVersion: berth/v1
+kind: NetworkPolicy
+metadata: { name: web, labels: { owner: shop } }
+spec:
+  vms: app = web
+  ingress: [{ peers: [{ cidr: 192.0.2.0/24 }], ports: [{ port: 8443 }] }]
+  egress: []
+---
+{ apiVersion: berth/v1, kind: AddressPool, metadata: { name: outside }, spec: { ranges: [203.0.113.0/28] } }
+";
+    let created = apply(manifests, &[]).await;
+    let expected = "created AddressPool outside\ncreated NetworkPolicy shop/web\ncreated LoadBalancer shop/web\n\
+                    created ExternalAddress shop/own\n";
+    assert_eq!(created.out, expected, "{created:#?}");
+    let again = apply(manifests, &[]).await;
+    assert!(again.err.contains("0 created, 0 updated, 4 unchanged"), "{again:#?}");
+    for list in ["network policy list", "lb list", "address list", "address pool list"] {
+        let words: Vec<_> = list.split(' ').chain(["--project", "shop", "-o", "yaml"]).collect();
+        let exported = apply(&cli.run_ok(&words).await, &[]).await;
+        assert!(exported.err.contains("0 created, 0 updated, 1 unchanged, 0 failed"), "{list}: {exported:#?}");
+    }
+
+    // What the manifest no longer says is removed; the address is not.
+    let changed = manifests.replace("  egress: []\n", "").replace("network: lan", "address: { ipv6: true }");
+    let changed = apply(&changed, &[]).await;
+    assert!(changed.out.contains("updated NetworkPolicy shop/web (spec.egress: [] -> none)"), "{changed:#?}");
+    assert!(changed.err.contains("cannot be changed: spec.address"), "{changed:#?}");
+    let policy = manifests.split("---").nth(2).unwrap();
+    assert_eq!(apply(policy, &["--wait"]).await.exit, Some(0));
+    let edit = "EDITOR='sed -i s/8443/9443/' berth edit lb web --project shop\n";
+    assert!(cli.run_script(directory, edit).await.out.contains("9443"));
+    let shown = cli.run_json(&["network", "policy", "show", "web", "--project", "shop"]).await;
+    assert_eq!((&shown["spec"]["egress"], &shown["status"]["ready"]), (&Value::Array(Vec::new()), &true.into()));
+    let wrong = apply(&manifests.replace("targetPort: 8443", "targetPort: 70000"), &["--dry-run"]).await;
+    assert!(wrong.err.contains("spec.ports[0].targetPort: 70000 is not a port"), "{wrong:#?}");
 }

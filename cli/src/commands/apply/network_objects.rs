@@ -1,0 +1,83 @@
+//! Creates and updates policies, load balancers, external addresses and address pools.
+//!
+//! A manifest replaces the whole spec. No value could stand for "a direction is no longer restricted": `[]` allows nothing.
+
+use std::collections::BTreeSet;
+
+use berth_proto::{ConvertError, v1};
+use serde_json::Value;
+
+use super::difference::Difference;
+use super::objects::{immutable_label_differences, unchanged_or_error};
+use super::{Change, Options};
+use crate::commands::Session;
+use crate::commands::network_object::{self, Spec};
+use crate::commands::request::{none_if_not_found, plain_write, send};
+use crate::failure::Failure;
+use crate::manifest::{Metadata, NetworkObjectSpec};
+use crate::view::network_object::{kind_name, spec_to_json};
+
+pub(super) async fn apply<S: Spec + Clone>(
+    session: &mut Session<'_>,
+    options: Options,
+    metadata: Metadata,
+    spec: impl NetworkObjectSpec<Wire = S>,
+) -> Result<Change, Failure> {
+    let (kind, name) = (kind_name(S::KIND), metadata.name.to_string());
+    let invalid = |why: &str| Failure::failed(format!("{kind} {name}: {why}")).code("BE-1007");
+    if !metadata.annotations.is_empty() {
+        return Err(invalid("it cannot have annotations; use labels"));
+    }
+    let current = none_if_not_found(network_object::get(session, S::KIND, &name).await)?;
+    let current_spec = current.as_ref().and_then(|current| S::of(current.spec.clone()?));
+    let spec = spec.into_wire(current_spec.as_ref()).map_err(|error| invalid(&with_manifest_path(&error)))?.wrap();
+    let change = match &current {
+        None => Change::Created,
+        Some(current) => {
+            let changes = spec_differences(&spec_to_json(Some(&spec)), &spec_to_json(current.spec.as_ref()));
+            let has_address = S::KIND != v1::NetworkObjectKind::Policy;
+            let is_fixed =
+                |change: &&Difference| has_address && ["spec.network", "spec.address"].contains(&&*change.field);
+            let mut fixed: Vec<_> = changes.iter().filter(is_fixed).cloned().collect();
+            fixed.extend(immutable_label_differences(&metadata, &current.metadata.labels));
+            unchanged_or_error(kind, &name, &fixed)?;
+            if changes.is_empty() {
+                return Ok(Change::Unchanged);
+            }
+            Change::Updated(changes)
+        }
+    };
+    if !options.dry_run {
+        let (write, effect) = plain_write(None, network_object::check_command(session, S::KIND));
+        let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec) }));
+        let request = v1::PutNetworkObjectRequest { write, project, name, spec, labels: metadata.labels };
+        if current.is_some() {
+            send!(session, &effect, network_object::service_client, update_network_object, request)?;
+        } else {
+            send!(session, &effect, network_object::service_client, create_network_object, request)?;
+        }
+    }
+    Ok(change)
+}
+
+/// The API writes `target_port` where a manifest has `targetPort`.
+fn with_manifest_path(ConvertError { path, problem }: &ConvertError) -> String {
+    let mut words = path.split('_');
+    let mut field = words.next().unwrap_or_default().to_owned();
+    for (first, rest) in words.filter_map(|word| word.split_at_checked(1)) {
+        field.extend([&first.to_ascii_uppercase(), rest]);
+    }
+    format!("spec.{field}: {problem}")
+}
+
+/// Also the fields that only `current` has. An empty list differs from none.
+fn spec_differences(desired: &Value, current: &Value) -> Vec<Difference> {
+    let fields: BTreeSet<_> =
+        [desired, current].into_iter().filter_map(Value::as_object).flatten().map(|(key, _)| key).collect();
+    let difference = |key: &String| Difference {
+        field: format!("spec.{key}"),
+        from: current[key].clone(),
+        to: desired[key].clone(),
+    };
+    fields.into_iter().map(difference).filter(|change| change.from != change.to).collect()
+}
