@@ -147,10 +147,14 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
         let mut applied = AppliedObject::new(&object, &project);
         let network_kind = network_object_kind(&object);
         session.global.project = project;
+        let applying = async {
+            check_policies_applied(&applied, &results)?;
+            apply_object(&mut session, options, object).await
+        };
         let result = tokio::select! {
             // A wait for a job has the better message.
             biased;
-            result = Box::pin(apply_object(&mut session, options, object)) => result,
+            result = Box::pin(applying) => result,
             _ = tokio::signal::ctrl_c() => Err(Failure::new(ExitStatus::Interrupted, "interrupted; repeat the command to continue")),
         };
         if let Some(kind) = network_kind.filter(|_| result.is_ok()) {
@@ -211,6 +215,20 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
         }
     }
     Ok(worst)
+}
+
+/// A VM must not run without the restrictions that its manifests have for it.
+fn check_policies_applied(object: &AppliedObject, earlier: &[AppliedObject]) -> Result<(), Failure> {
+    let is_missing = |other: &&AppliedObject| {
+        other.outcome == Outcome::Failed && other.kind == "NetworkPolicy" && other.project == object.project
+    };
+    match earlier.iter().find(is_missing).filter(|_| object.kind == "VirtualMachine") {
+        Some(policy) => {
+            Err(Failure::failed(format!("{} is left as it is, because {} failed", object.title(), policy.title()))
+                .hint("correct the policy, and repeat the command"))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Also used by `berth edit`.

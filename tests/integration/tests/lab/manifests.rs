@@ -187,4 +187,9 @@ spec:
     assert_eq!((&shown["spec"]["egress"], &shown["status"]["ready"]), (&Value::Array(Vec::new()), &true.into()));
     let wrong = apply(&manifests.replace("targetPort: 8443", "targetPort: 70000"), &["--dry-run"]).await;
     assert!(wrong.err.contains("spec.ports[0].targetPort: 70000 is not a port"), "{wrong:#?}");
+
+    // No VM is created without its policy.
+    let unprotected = apply(&format!("{}{}", policy.replace("8443", "70000"), three_vms("tiny")), &[]).await;
+    assert!(unprotected.err.contains("shop/part-1 is left as it is, because NetworkPolicy"), "{unprotected:#?}");
+    cli.run(&["vm", "show", "part-1", "--project", "shop"]).await.assert_failed(1, "BE-2002");
 }
