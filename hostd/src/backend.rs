@@ -27,7 +27,7 @@ use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::SeedData;
 use berth_model::vm::Accelerator;
 
-use crate::confinement::Confinement;
+use crate::confinement::{self, Confinement};
 use crate::console::Consoles;
 use crate::guests::GuestAccess;
 use crate::metrics::VmStatsSource;
@@ -258,7 +258,7 @@ impl HostBackend {
                 lchown(path, Some(uid), Some(gid)).map_err(unserved)?;
             }
         }
-        let rendered = self.libvirt.start(domain, &files, &capabilities)?;
+        let rendered = self.libvirt.start(domain, &files, &capabilities).map_err(confinement::explain_start_error)?;
         for sentence in rendered.degraded {
             tracing::warn!(vm.id = %vm, "{sentence}");
         }
@@ -271,7 +271,8 @@ impl HostBackend {
         let vm = domain.metadata.vm;
         let media =
             domain.guest.media.iter().map(|image| self.storage.image(image.sha256)).collect::<Result<_, _>>()?;
-        let VolumeFile { path, base_image, kind, sector_size, io_support } = self.storage.prepare_boot_disk(domain)?;
+        let (boot_disk, spare_slots) = self.storage.prepare_boot_disk(domain)?;
+        let VolumeFile { path, base_image, kind, sector_size, io_support } = boot_disk;
         Ok(VmFiles {
             disk: path,
             disk_kind: kind,
@@ -289,6 +290,7 @@ impl HostBackend {
             vnc_socket: Some(self.vnc_sockets.socket(vm)),
             console_socket: console,
             qemu_user: None,
+            spare_slots,
         })
     }
 

@@ -7,6 +7,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use berth_host::backend::BackendError;
 use berth_libvirt::QemuUser;
 use berth_model::{Condition, Timestamp, VmUid};
 
@@ -107,6 +108,20 @@ pub fn qemu_confined_condition(sandbox: bool, users: &QemuUsers, since: Timestam
     }
 }
 
+/// Adds the remedy if the user of a VM could not reach its TPM. Only Berth's package prepares libvirt's directory for that.
+pub fn explain_start_error(mut error: BackendError) -> BackendError {
+    if let BackendError::Failed { message, .. } = &mut error
+        && message.contains("-swtpm.sock': Permission denied")
+    {
+        message.insert_str(
+            0,
+            "the VM's own user cannot reach its TPM; run `setfacl -m group:kvm:x /run/libvirt/qemu/swtpm` on the host after \
+             each boot, or set user_per_vm = false in hostd.toml: ",
+        );
+    }
+    error
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,6 +159,20 @@ mod tests {
             "UserPerVm",
             "a missing directory does not restrict access"
         );
+    }
+
+    #[test]
+    fn unreachable_tpm_gets_a_remedy() {
+        let explain = |message: &str| {
+            let error =
+                BackendError::Failed { reason: "StartFailed", operation: "starting".into(), message: message.into() };
+            explain_start_error(error).to_string()
+        };
+        assert!(
+            explain("Failed to connect to '/run/libvirt/qemu/swtpm/1-a-swtpm.sock': Permission denied")
+                .contains("setfacl")
+        );
+        assert!(!explain("Could not open '/srv/disk': Permission denied").contains("setfacl"));
     }
 
     #[test]

@@ -96,7 +96,7 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
     });
     let answering = answering.map(|service| tokio::spawn(service.run(stop)));
     let meeting = tokio::spawn(neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
-    let full_pools = tokio::spawn(storage::full_pools::watch(Arc::clone(backend.storage()), handle.clone()));
+    let disk_faults = tokio::spawn(storage::disk_faults::watch(Arc::clone(backend.storage()), handle.clone()));
     let looking = tokio::spawn(images::watch_images(Arc::clone(&backend), handle));
     let reloading = tokio::spawn(reload_credentials_on_sighup(daemon.credentials.clone()));
     let told = daemon.handle.controllers();
@@ -112,7 +112,7 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
     }
     drop((watch, programming));
     backend.storage().stop().await;
-    full_pools.abort();
+    disk_faults.abort();
     gathering.abort();
     looking.abort();
     meeting.abort();

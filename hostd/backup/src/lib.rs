@@ -9,6 +9,7 @@
 mod backup;
 mod chunk;
 mod credentials;
+mod device;
 mod directory;
 mod manifest;
 mod nbd;
@@ -26,6 +27,7 @@ use berth_model::{Bytes, Uid};
 pub use berth_transfer::HttpSettings;
 
 pub use crate::credentials::Credentials;
+pub use crate::device::copy_to_device;
 pub use crate::repository::{Location, Repository};
 pub use crate::server::{Access, NbdServer};
 
@@ -49,6 +51,14 @@ pub struct Parent {
 pub struct Export {
     pub socket: PathBuf,
     pub name: String,
+}
+
+/// What a disk contains before a restore.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TargetContent {
+    /// Only zeros. A device cannot tell that itself, and a thin one would allocate the zeros that are written to it.
+    Zeros,
+    Unknown,
 }
 
 #[derive(Clone, Copy)]

@@ -21,7 +21,7 @@ const MAX_REQUEST_BYTES: usize = 4 << 20;
 const MAX_REPLY_BYTES: u32 = 16 << 20;
 const STATUS_REQUEST_BYTES: u64 = 1 << 30;
 /// The smallest run of zeros that a restore leaves unallocated: a qcow2 cluster.
-const HOLE_BYTES: usize = 64 << 10;
+pub(crate) const HOLE_BYTES: usize = 64 << 10;
 
 const GREETING: &[u8] = b"NBDMAGICIHAVEOPT";
 const FIXED_NEWSTYLE: u32 = 1;

@@ -6,9 +6,9 @@ use berth_model::Bytes;
 use berth_model::image::Sha256Digest;
 
 use crate::manifest::Layout;
-use crate::nbd::Disk;
+use crate::nbd::{ChunkStatus, Disk};
 use crate::repository::{load_manifest, lock};
-use crate::{BackupError, BackupId, Control, Export, Repository, chunk};
+use crate::{BackupError, BackupId, Control, Export, Repository, TargetContent, chunk};
 
 impl Repository {
     /// Replaces the content of a disk, and flushes it. The rest of a larger disk becomes zeros. Each chunk is verified
@@ -20,6 +20,7 @@ impl Repository {
         id: BackupId,
         expected: Option<Sha256Digest>,
         export: &Export,
+        content: TargetContent,
         control: Control<'_>,
     ) -> Result<(), BackupError> {
         let (manifest, sha256) = load_manifest(&*self.open(control.cancel)?, id)?;
@@ -32,7 +33,10 @@ impl Repository {
             let (needed, size) = (Bytes(manifest.layout.size), Bytes(target.size));
             return Err(BackupError::Invalid(format!("the backup needs a disk of at least {needed}, not {size}")));
         }
-        let status = disk.status(target, control.cancel)?;
+        let status = match content {
+            TargetContent::Zeros => vec![ChunkStatus::default(); target.count()],
+            TargetContent::Unknown => disk.status(target, control.cancel)?,
+        };
         let indexes: Vec<_> =
             (0..target.count()).filter(|index| status[*index].has_data || manifest.chunk(*index).is_some()).collect();
         let total = indexes.iter().map(|index| target.length(*index) as u64).sum();
@@ -44,7 +48,7 @@ impl Repository {
             };
             let (disk, done) = &mut *lock(&shared);
             disk.write(target.offset(index), &data, status[index].has_data)?;
-            if data.len() < target.length(index) {
+            if status[index].has_data && data.len() < target.length(index) {
                 disk.write_zeros(target.offset(index) + data.len() as u64, target.length(index) - data.len())?;
             }
             *done += target.length(index) as u64;

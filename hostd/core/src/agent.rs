@@ -260,9 +260,9 @@ impl Agent {
                 self.images = Some(images.into());
                 self.has_changes = true;
             }
-            Input::PoolFull(vm, full_pool) => {
+            Input::DiskFault(vm, fault) => {
                 if self.ledger.entries().contains_key(&vm) {
-                    self.progress.entry(vm).or_default().full_pool = Some(full_pool);
+                    self.progress.entry(vm).or_default().disk_fault = Some(fault);
                     self.vms_to_plan.insert(vm, false);
                 }
             }
@@ -557,9 +557,9 @@ impl Agent {
             let progress = self.progress.entry(vm).or_default();
             progress.step_in_progress = Some(StepKind::of(&step));
             progress.hotplug.attaching = step.attached_devices();
-            if let Some(full_pool) = &mut progress.full_pool {
+            if let Some(fault) = &mut progress.disk_fault {
                 // One try for each notice, because a quota can refuse a write although there is free space.
-                full_pool.has_space = false;
+                fault.may_retry = false;
             }
             let before = match &step {
                 Step::Prepare(_) | Step::Start(_) | Step::Resume { .. } | Step::Reset { .. } => permitted_until,

@@ -80,17 +80,25 @@ pub struct VmProgress {
     pub grow_error: Option<String>,
     /// State of attaching and detaching devices, while the VM runs.
     pub hotplug: HotplugState,
-    /// Set while the guest is paused because a write found no space.
-    pub full_pool: Option<FullPool>,
+    /// Set while the guest is paused because a request to a disk has failed.
+    pub disk_fault: Option<DiskFault>,
 }
 
 /// Why QEMU has paused a guest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FullPool {
-    /// The disk that could not be written; the boot disk has the UID of the VM.
+pub struct DiskFault {
+    /// The boot disk has the UID of the VM.
     pub volume: VolumeUid,
-    /// Whether the write is worth another try.
-    pub has_space: bool,
+    pub cause: DiskFaultCause,
+    /// Whether the request is worth another try.
+    pub may_retry: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskFaultCause {
+    NoSpace,
+    /// Any other error, such as a lost connection to the storage.
+    IoError,
 }
 
 /// Longest delay after consecutive failed steps. It is short, so that a VM is stopped or removed soon.
@@ -130,7 +138,7 @@ impl VmProgress {
             LedgerEntry::Absent(_) => (false, false),
         };
         if active.is_none_or(|domain| domain.state != DomainState::Paused) {
-            self.full_pool = None;
+            self.disk_fault = None;
         }
         match active {
             Some(domain) => {

@@ -368,9 +368,10 @@ impl VmContext<'_> {
             } else {
                 plan.add_note(vm, "AwaitsPermission", awaiting_lease_text(what));
             }
-        } else if let Some(full_pool) = self.progress.full_pool.filter(|_| seen.state == DomainState::Paused) {
-            plan.add_note(vm, "PoolFull", self.full_pool_text(desired_vm, full_pool.volume));
-            if full_pool.has_space && self.may_start(plan) {
+        } else if let Some(fault) = self.progress.disk_fault.filter(|_| seen.state == DomainState::Paused) {
+            let (reason, message) = self.describe_disk_fault(desired_vm, fault);
+            plan.add_note(vm, reason, message);
+            if fault.may_retry && self.may_start(plan) {
                 plan.steps.push(Step::Resume { vm, resume_count: desired_vm.power.resume_count });
             } else {
                 self.plan_updates(desired_vm, seen, plan);

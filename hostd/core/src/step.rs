@@ -52,7 +52,7 @@ pub struct DomainSpec {
     pub locations: DiskLocations,
     /// Volumes and NICs, which can be attached and detached while the VM runs.
     pub devices: Vec<Device>,
-    /// Number of PCI Express ports, including free ones for devices that are attached later.
+    /// Number of PCI slots, including free ones for devices that are attached later.
     pub pcie_ports: u32,
     /// KVM or QEMU's emulation.
     pub accelerator: Accelerator,

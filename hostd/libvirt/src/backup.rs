@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use berth_host::backend::BackendError;
 use berth_model::VmUid;
-use roxmltree::Document;
 use serde_json::{Value, json};
 use virt::domain::Domain;
 
@@ -16,7 +15,6 @@ use crate::element::Element;
 use crate::execute::LibvirtBackend;
 use crate::ffi::block as ffi;
 use crate::inspect::{DomainAccessError, array_items};
-use crate::metadata::child;
 use crate::xml::disk::DiskKind;
 
 /// Bitmaps with other names belong to other programs.
@@ -49,7 +47,7 @@ impl LibvirtBackend {
     /// Returns one export for each disk. They exist until [`Self::end_backup`], which is also needed after an error.
     pub fn begin_backup(&self, vm: VmUid, disks: Vec<BackupDisk>) -> Result<Vec<BackupExport>, BackendError> {
         self.run_on_disks(vm, "starting a backup of", move |domain| {
-            let socket = socket_directory(domain)?.join("backup");
+            let socket = export_socket(domain)?;
             // A new bitmap starts before the moment of the backup and the old one is read after it, so neither misses a write.
             let mut parents = Vec::new();
             for BackupDisk { disk, bitmap, parent_bitmap, .. } in &disks {
@@ -62,7 +60,7 @@ impl LibvirtBackend {
                 )?;
                 parents.push(kept.first().map(|name| json!({ "node": node, "name": name })));
             }
-            ffi::begin_backup(domain, &backup_element(&socket, &disks).render().map_err(unexpected)?)?;
+            start_exports(domain, &socket, disks.iter().map(|backup| (&backup.disk, &*backup.scratch_file)))?;
             let export = |(BackupDisk { disk, scratch_file, .. }, parent): (&BackupDisk, Option<Value>)| {
                 let name = match &parent {
                     Some(parent) => export_with_bitmap(domain, scratch_file, parent)?,
@@ -71,6 +69,17 @@ impl LibvirtBackend {
                 Ok(BackupExport { socket: socket.clone(), name, bitmap: parent.map(|_| EXPORTED_BITMAP.into()) })
             };
             disks.iter().zip(parents).map(export).collect()
+        })
+    }
+
+    /// Like [`Self::begin_backup`], but leaves the bitmaps alone. Each disk comes with its scratch file.
+    pub fn export_disks(&self, vm: VmUid, disks: Vec<(LiveDisk, PathBuf)>) -> Result<Vec<BackupExport>, BackendError> {
+        self.run_on_disks(vm, "reading the disks of", move |domain| {
+            let socket = export_socket(domain)?;
+            start_exports(domain, &socket, disks.iter().map(|(disk, scratch_file)| (disk, &**scratch_file)))?;
+            let export =
+                |(disk, _): (LiveDisk, _)| BackupExport { socket: socket.clone(), name: disk.name, bitmap: None };
+            Ok(disks.into_iter().map(export).collect())
         })
     }
 
@@ -128,24 +137,27 @@ fn export_with_bitmap(domain: &Domain, scratch_file: &Path, parent: &Value) -> R
     Ok(name)
 }
 
-fn backup_element(socket: &Path, disks: &[BackupDisk]) -> Element {
-    let disk = |backup: &BackupDisk| {
-        let scratch = Element::new("scratch").attr("file", backup.scratch_file.display());
-        Element::new("disk").attr("name", &backup.disk.name).attr("backup", "yes").attr("type", "file").child(scratch)
-    };
-    Element::new("domainbackup")
+/// Each disk comes with its scratch file.
+fn start_exports<'a>(
+    domain: &Domain,
+    socket: &Path,
+    disks: impl Iterator<Item = (&'a LiveDisk, &'a Path)>,
+) -> Result<(), DomainAccessError> {
+    let disks = disks.map(|(disk, scratch_file)| {
+        let scratch = Element::new("scratch").attr("file", scratch_file.display());
+        Element::new("disk").attr("name", &disk.name).attr("backup", "yes").attr("type", "file").child(scratch)
+    });
+    let backup = Element::new("domainbackup")
         .attr("mode", "pull")
         .child(Element::new("server").attr("transport", "unix").attr("socket", socket.display()))
-        .child(Element::new("disks").children(disks.iter().map(disk)))
+        .child(Element::new("disks").children(disks));
+    Ok(ffi::begin_backup(domain, &backup.render().map_err(unexpected)?)?)
 }
 
-/// The directory of the guest agent's socket. It belongs to this QEMU, and security drivers let it create sockets there.
-fn socket_directory(domain: &Domain) -> Result<PathBuf, DomainAccessError> {
-    let xml = domain.get_xml_desc(0)?;
-    let document = Document::parse(&xml).map_err(unexpected)?;
-    let source = ["devices", "channel", "source"].into_iter().try_fold(document.root_element(), child);
-    let directory = source.and_then(|source| Path::new(source.attribute("path")?).parent());
-    directory
-        .map(Path::to_owned)
-        .ok_or_else(|| unexpected("it has no directory for sockets; stop the VM for its backup"))
+/// The socket of the exports, in the domain's own directory, where libvirt has stored the key for its secrets. AppArmor lets
+/// QEMU create sockets nowhere else once libvirt has written its profile again.
+fn export_socket(domain: &Domain) -> Result<PathBuf, DomainAccessError> {
+    let key = monitor(domain, "qom-get", &json!({ "path": "/objects/masterKey0", "property": "file" }))?;
+    let key = key.as_str().ok_or_else(|| unexpected("it has no directory for sockets; stop the VM for its backup"))?;
+    Ok(Path::new(key).with_file_name("backup"))
 }

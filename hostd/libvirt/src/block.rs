@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use berth_host::backend::BackendError;
+use berth_host::history::DiskFaultCause;
 use berth_model::{Bytes, VmUid, VolumeUid};
 use roxmltree::{Document, Node};
 use serde_json::{Value, json};
@@ -65,15 +66,17 @@ impl LibvirtBackend {
         }
     }
 
-    /// The disk whose lack of space has paused the guest.
-    pub fn disk_without_space(&self, vm: VmUid) -> Result<Option<LiveDisk>, BackendError> {
+    /// The disk whose failed request has paused the guest.
+    pub fn failed_disk(&self, vm: VmUid) -> Result<Option<(LiveDisk, DiskFaultCause)>, BackendError> {
         self.run_on_disks(vm, "reading the disk errors of", |domain| {
             if domain.get_state()? != (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_IOERROR.cast_signed()) {
                 return Ok(None);
             }
             for disk in read_disks(domain)? {
-                if query_device(domain, &disk)?["io-status"] == "nospace" {
-                    return Ok(Some(disk));
+                match query_device(domain, &disk)?["io-status"].as_str() {
+                    Some("nospace") => return Ok(Some((disk, DiskFaultCause::NoSpace))),
+                    Some("failed") => return Ok(Some((disk, DiskFaultCause::IoError))),
+                    _ => {}
                 }
             }
             Ok(None)
@@ -100,13 +103,14 @@ impl LibvirtBackend {
         })
     }
 
-    /// Starts a mirror into an empty disk. If that has an image, it must be the image of the source, and is not copied.
+    /// With `is_shallow`, only the top file of the disk is copied, because the target already reads as what is below it.
     pub fn start_mirror(
         &self,
         vm: VmUid,
         disk: &LiveDisk,
         target: VolumeFile,
         target_size: Bytes,
+        is_shallow: bool,
     ) -> Result<(), BackendError> {
         let name = disk.name.clone();
         self.run_on_disks(vm, "copying a disk of", move |domain| {
@@ -116,7 +120,7 @@ impl LibvirtBackend {
             let flags = sys::VIR_DOMAIN_BLOCK_COPY_REUSE_EXT
                 | sys::VIR_DOMAIN_BLOCK_COPY_TRANSIENT_JOB
                 | sys::VIR_DOMAIN_BLOCK_COPY_SYNCHRONOUS_WRITES;
-            let shallow = if target.base_image.is_some() { sys::VIR_DOMAIN_BLOCK_COPY_SHALLOW } else { 0 };
+            let shallow = if is_shallow { sys::VIR_DOMAIN_BLOCK_COPY_SHALLOW } else { 0 };
             Ok(ffi::start_copy(domain, &name, &xml, flags | shallow)?)
         })
     }
@@ -164,7 +168,7 @@ pub(crate) fn unexpected(error: impl std::fmt::Display) -> DomainAccessError {
     DomainAccessError::Unexpected(error.to_string())
 }
 
-fn read_disks(domain: &Domain) -> Result<Vec<LiveDisk>, DomainAccessError> {
+pub(crate) fn read_disks(domain: &Domain) -> Result<Vec<LiveDisk>, DomainAccessError> {
     let xml = domain.get_xml_desc(0)?;
     let document = Document::parse(&xml).map_err(unexpected)?;
     let devices = child(document.root_element(), "devices").into_iter().flat_map(|devices| devices.children());

@@ -3,7 +3,7 @@
 //! Each operation checks both and does only what is missing, so it can be repeated after an interruption. Detaching is
 //! only a request: libvirt returns immediately, and sends an event when the guest has released the device.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_host::backend::BackendError;
 use berth_host::device::Device;
@@ -24,6 +24,7 @@ use crate::killpoint::reached;
 use crate::metadata::child;
 use crate::xml::disk::{self, DiskSlot, VolumeFile};
 use crate::xml::nic::{self, TapDevices};
+use crate::xml::slots::{self, PciSlot};
 use crate::{backup, block, scan, xml};
 
 const AFFECT_LIVE: u32 = sys::VIR_DOMAIN_AFFECT_LIVE;
@@ -36,6 +37,10 @@ pub(crate) struct DomainDevices {
     /// Alias of each NIC.
     nics: Vec<String>,
     has_scsi_controller: bool,
+    /// The PCI slot of each device, by its alias.
+    slots: BTreeMap<String, PciSlot>,
+    /// Empty if the domain has its spare slots in root ports.
+    free_bridge_slots: BTreeSet<PciSlot>,
     iothreads: u32,
     cpus: u32,
 }
@@ -54,6 +59,11 @@ impl DomainDevices {
             disks: named("disk").map(|disk| (part(disk, "target", "dev"), part(disk, "alias", "name"))).collect(),
             nics: named("interface").map(|nic| part(nic, "alias", "name")).collect(),
             has_scsi_controller: named("controller").any(|node| node.attribute("type") == Some("scsi")),
+            slots: devices
+                .children()
+                .filter_map(|node| Some((part(node, "alias", "name"), PciSlot::of(node)?)))
+                .collect(),
+            free_bridge_slots: slots::free_bridge_slots(devices),
             iothreads: number("iothreads").unwrap_or(0),
             cpus: number("vcpu").unwrap_or(1),
         })
@@ -81,6 +91,12 @@ impl LiveAndConfig {
                 .ok_or_else(|| DomainAccessError::Unexpected("its definition cannot be parsed".into()))
         };
         Ok(Self { live: read(0)?, config: read(sys::VIR_DOMAIN_XML_INACTIVE)? })
+    }
+
+    /// The slot on a bridge for a new device: the one that an interrupted attempt has given it, or else a free one.
+    fn bridge_slot_for(&self, alias: &str) -> Option<PciSlot> {
+        let earlier = self.config.slots.get(alias).filter(|slot| self.live.free_bridge_slots.contains(slot));
+        earlier.or_else(|| self.live.free_bridge_slots.intersection(&self.config.free_bridge_slots).next()).copied()
     }
 
     /// Attaches a device wherever its alias is missing. The running domain comes last, because scans check it: after an
@@ -112,10 +128,11 @@ impl LibvirtBackend {
         let capabilities = capabilities.clone();
         self.run_on_domain(vm, "PlugFailed", "attaching a device to", move |domain| match &plug {
             HotplugDevice::Disk(disk, file) => plug_disk(domain, disk, file, &capabilities),
-            HotplugDevice::Nic(card, taps) => {
-                let both = LiveAndConfig::of(domain)?;
-                let mut interface = nic::nic_elements(std::iter::once(card), taps, capabilities.accelerator);
-                interface.try_for_each(|interface| both.attach(domain, &nic::alias(card.address.mac), &interface))
+            HotplugDevice::Nic(nic, taps) => {
+                let (both, alias) = (LiveAndConfig::of(domain)?, nic::alias(nic.address.mac));
+                let slot = both.bridge_slot_for(&alias);
+                let mut interface = nic::nic_elements(std::iter::once(nic), taps, capabilities.accelerator, slot);
+                interface.try_for_each(|interface| both.attach(domain, &alias, &interface))
             }
         })?;
         // The device is attached, so this is not a failure. The next change of the domain is compared again.
@@ -194,12 +211,12 @@ impl LibvirtBackend {
                 let Some(target) = both.live.target_of(&alias) else { continue };
                 let size = disk.spec.size.0;
                 let current = domain.get_block_info(target, 0)?;
-if current.capacity < size {
-let live = block::find_disk(domain, target)?;
-// QEMU does not resize a disk with a bitmap that was in use during a crash.
-backup::remove_bitmaps(domain, &live, |_| true)?;
-// LVM rounds sizes up, and a device is used whole.
-let size = if live.kind == disk::DiskKind::RawDevice { size.max(current.physical) } else { size };
+                if current.capacity < size {
+                    let live = block::find_disk(domain, target)?;
+                    // QEMU does not resize a disk with a bitmap that was in use during a crash.
+                    backup::remove_bitmaps(domain, &live, |_| true)?;
+                    // LVM rounds sizes up, and a device is used whole.
+                    let size = if live.kind == disk::DiskKind::RawDevice { size.max(current.physical) } else { size };
                     domain.block_resize(target, size, sys::VIR_DOMAIN_BLOCK_RESIZE_BYTES)?;
                     tracing::info!(vm.id = %vm, volume.id = %disk.volume, size = %disk.spec.size, "volume enlarged");
                 }
@@ -221,17 +238,11 @@ fn plug_disk(
     file: &VolumeFile,
     capabilities: &Capabilities,
 ) -> Result<(), DomainAccessError> {
+    if disk.bus == DiskBus::Scsi {
+        add_scsi_controller(domain)?;
+    }
     let both = LiveAndConfig::of(domain)?;
     let alias = disk::alias(disk.volume);
-    // If the domain has no SCSI controller, add one with the first disk that needs it.
-    let scsi = disk::scsi_controller().render().map_err(|error| DomainAccessError::Unexpected(error.to_string()))?;
-    let needs_scsi = |part: &DomainDevices| disk.bus == DiskBus::Scsi && !part.has_scsi_controller;
-    if needs_scsi(&both.live) {
-        domain.attach_device_flags(&scsi, AFFECT_LIVE)?;
-    }
-    if needs_scsi(&both.config) {
-        domain.attach_device_flags(&scsi, AFFECT_CONFIG)?;
-    }
     let taken: BTreeSet<&str> =
         both.live.disks.iter().chain(&both.config.disks).map(|(target, _)| target.as_str()).collect();
     let known = both.live.target_of(&alias).or_else(|| both.config.target_of(&alias)).map(str::to_owned);
@@ -239,8 +250,21 @@ fn plug_disk(
     // Distribute the disks over the IOThreads.
     let count = u32::try_from(both.live.disks.len()).unwrap_or(0);
     let iothread = count.checked_rem(both.live.iothreads).map_or(0, |at| at + 1);
-    let seat = DiskSlot { target: &target, iothread, cpus: both.live.cpus };
-    let element = disk::volume_disk(disk, file, capabilities, seat)
+    let on_bridge = both.bridge_slot_for(&alias).filter(|_| disk.bus == DiskBus::Virtio);
+    let slot = DiskSlot { target: &target, iothread, cpus: both.live.cpus, on_bridge };
+    let element = disk::volume_disk(disk, file, capabilities, slot)
         .map_err(|error| DomainAccessError::Unexpected(error.to_string()))?;
     both.attach(domain, &alias, &element)
+}
+
+/// A domain gets its SCSI controller with the first disk that needs it.
+fn add_scsi_controller(domain: &Domain) -> Result<(), DomainAccessError> {
+    let both = LiveAndConfig::of(domain)?;
+    let xml = disk::scsi_controller(both.bridge_slot_for("scsi0")).render().map_err(block::unexpected)?;
+    for (part, flags) in [(&both.live, AFFECT_LIVE), (&both.config, AFFECT_CONFIG)] {
+        if !part.has_scsi_controller {
+            domain.attach_device_flags(&xml, flags)?;
+        }
+    }
+    Ok(())
 }

@@ -15,6 +15,7 @@
 
 pub mod disk;
 mod guest;
+pub(crate) mod slots;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -32,6 +33,7 @@ use crate::user::QemuUser;
 
 use disk::{DiskKind, DiskSlot, HostIoSupport, VolumeFile};
 pub use nic::TapDevices;
+pub use slots::SpareSlots;
 
 /// Format of a disk image. It is always specified, so that neither libvirt nor QEMU guesses it from the content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,6 +89,8 @@ pub struct VmFiles {
     pub console_socket: PathBuf,
     /// User that runs QEMU and owns the files while the VM is running; `None` for the user in libvirt's configuration.
     pub qemu_user: Option<QemuUser>,
+    /// As recorded with the VM's own disk.
+    pub spare_slots: SpareSlots,
 }
 
 /// The rendered XML of a domain.
@@ -461,7 +465,7 @@ fn devices(
     }
     Ok(Element::new("devices")
         .child(Element::with_text("emulator", &capabilities.emulator))
-        .children(pcie_root_ports(spec.pcie_ports))
+        .children(slots::controllers(spec, files.spare_slots))
         .child(disk::main_disk(spec, files, capabilities, iothreads, degraded)?)
         .children(guest::seed(spec, files, capabilities)?)
         .children(guest::media(files)?)
@@ -478,14 +482,6 @@ fn devices(
         .child(Element::new("panic").attr("model", "isa")))
 }
 
-/// PCIe root ports for all devices that the VM has or may get, because a running machine cannot get more. libvirt
-/// requires their bus to be defined first.
-fn pcie_root_ports(count: u32) -> impl Iterator<Item = Element> {
-    let controller = |model: &'static str| Element::new("controller").attr("type", "pci").attr("model", model);
-    let bus = (count > 0).then(|| controller("pcie-root").attr("index", 0));
-    bus.into_iter().chain((1..=count).map(move |at| controller("pcie-root-port").attr("index", at)))
-}
-
 /// Disks of the VM's volumes, and the SCSI controller if one is needed.
 fn volumes(
     spec: &DomainSpec,
@@ -500,12 +496,12 @@ fn volumes(
     let mut elements = Vec::new();
     // Targets of the VM's own disk, seed and CDs.
     let mut taken = ["vda", "vdb", "sda", "sdb", "sdc", "sdd", "sde"].map(str::to_owned).to_vec();
-    elements.extend(spec.disks().any(|disk| disk.bus == DiskBus::Scsi).then(disk::scsi_controller));
+    elements.extend(spec.disks().any(|disk| disk.bus == DiskBus::Scsi).then(|| disk::scsi_controller(None)));
     for ((disk, file), at) in spec.disks().zip(&files.volumes).zip(0..) {
         let target = disk::free_target(disk.bus, |name| taken.iter().any(|held| held == name));
         let iothread = u32::checked_rem(at, iothreads.count).map_or(0, |at| at + 1);
-        let seat = DiskSlot { target: &target, iothread, cpus: spec.cpus };
-        elements.push(disk::volume_disk(disk, file, capabilities, seat)?);
+        let slot = DiskSlot { target: &target, iothread, cpus: spec.cpus, on_bridge: None };
+        elements.push(disk::volume_disk(disk, file, capabilities, slot)?);
         taken.push(target);
     }
     Ok(elements)

@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use berth_backup::{Access, BackupId, Control, Credentials, Export, Location, NbdServer, Parent, Repository};
+use berth_backup::{
+    Access, BackupId, Control, Credentials, Export, Location, NbdServer, Parent, Repository, TargetContent,
+};
 use berth_hoststorage::disk::{Content, Disk};
 use berth_libvirt::backup::{BITMAP_PREFIX, BackupDisk};
 use berth_libvirt::killpoint::reached;
@@ -72,6 +74,7 @@ impl Tasks {
         &self,
         entry: &Entry,
         backup: &DiskLocation,
+        content: TargetContent,
         create: impl FnOnce(Bytes) -> Result<Content>,
     ) -> Result<Option<Vec<u8>>> {
         let (repository, id) = self.open_backup(entry, backup)?;
@@ -85,6 +88,7 @@ impl Tasks {
             id,
             Some(description.sha256),
             server.export(),
+            content,
             Control { cancel: &entry.monitor.is_cancelled, progress: &progress },
         )?;
         server.stop()?;
@@ -198,10 +202,7 @@ impl Tasks {
         let progress = |done, total| {
             entry.monitor.report("backing up", done, Some(total));
             reached("backup: writing");
-            if live_disks
-                .iter()
-                .any(|disk| disk.pool.directory().free_bytes().is_ok_and(|free| free < MIN_SCRATCH_SPACE.0))
-            {
+            if live_disks.iter().any(lacks_scratch_space) {
                 is_full.store(true, Ordering::Relaxed);
                 entry.monitor.cancel();
             }
@@ -236,6 +237,10 @@ impl Tasks {
     fn nbd_socket(&self, entry: &Entry) -> Result<PathBuf> {
         Ok(entry.create_work_dir(&self.config.run_dir)?.join("nbd"))
     }
+}
+
+pub(super) fn lacks_scratch_space(disk: &Disk) -> bool {
+    disk.pool.directory().free_bytes().is_ok_and(|free| free < MIN_SCRATCH_SPACE.0)
 }
 
 fn bitmap_name(backup: Uid) -> String {

@@ -4,6 +4,7 @@
 use std::fs::File;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use berth_backup::TargetContent;
 use berth_hoststorage::StorageError;
 use berth_hoststorage::disk::{Content, Disk, Sidecar, mark_moved};
 use berth_hoststorage::format::ImageFormat;
@@ -136,7 +137,9 @@ impl Tasks {
             let (provenance, firmware) = match (&copy.source, &copy.from) {
                 (None, _) => (target.fill(monitor)?, None),
                 (Some(source), _) if source.pool.kind.is_for_backups() => {
-                    let firmware = self.restore(entry, source, |size| {
+                    let content =
+                        if target.backing().is_some() { TargetContent::Unknown } else { TargetContent::Zeros };
+                    let firmware = self.restore(entry, source, content, |size| {
                         target.create_empty(size.max(copy.target.file.size), monitor)?;
                         Ok(target.content()?)
                     })?;

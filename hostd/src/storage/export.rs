@@ -3,6 +3,7 @@
 use std::fs::File;
 
 use anyhow::Result;
+use berth_backup::TargetContent;
 use berth_hoststorage::disk::Content;
 use berth_hoststorage::images::digest_of_file;
 use berth_model::Uid;
@@ -18,7 +19,7 @@ impl Tasks {
         entry.monitor.check()?;
         let path = entry.create_work_dir(&self.config.volumes_dir)?.join(FILE_NAME);
         if location.pool.kind.is_for_backups() {
-            self.restore(entry, location, |size| Ok(Content::create_file(&path, size)?))?;
+            self.restore(entry, location, TargetContent::Zeros, |size| Ok(Content::create_file(&path, size)?))?;
         } else {
             let disk = self.open_source(entry, location, false)?;
             let _lock = disk.lock()?;

@@ -1,6 +1,6 @@
-//! Carries the UEFI variables and the TPM state of a VM along with its boot disk.
+//! Carries the UEFI variables, the TPM state and the kind of PCI slots of a VM along with its boot disk.
 //!
-//! A running VM keeps both in files of its host, which are newer than the copy beside the disk. So the host remembers the
+//! A running VM keeps the first two in files of its host, which are newer than the copy beside the disk. So the host remembers the
 //! copy that it last saved or installed, and installs only another one.
 
 use std::fs::{self, Permissions};
@@ -14,6 +14,7 @@ use berth_hoststorage::StorageError;
 use berth_hoststorage::directory::Directory;
 use berth_hoststorage::disk::{Disk, Sidecar};
 use berth_hoststorage::overlay::nvram_name;
+use berth_libvirt::SpareSlots;
 use berth_libvirt::metadata::domain_uuid;
 use berth_model::VmUid;
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,9 @@ struct SavedFirmware {
     id: u64,
     nvram: Option<String>,
     tpm: Option<String>,
+    /// Missing for the disks of releases 0.1 and 0.2, whose guests have root ports.
+    #[serde(default)]
+    has_bridges: bool,
 }
 
 impl SavedFirmware {
@@ -41,15 +45,37 @@ impl SavedFirmware {
             .transpose()
     }
 
-    /// A line in the file that says which copies the host's own files come from.
+    fn write(&self, disk: &Disk) -> Result<(), StorageError> {
+        disk.write_sidecar(Sidecar::Firmware, &serde_json::to_vec(self).expect("plain values can be encoded as JSON"))
+    }
+
+    /// A line in the file that says which copies the host's own files come from; empty if this copy has no files.
     fn origin(&self, disk: &Disk) -> String {
+        if self.nvram.is_none() && self.tpm.is_none() {
+            return String::new();
+        }
         format!("{} {}\n", disk.location.file.id, self.id)
     }
 }
 
+/// The spare slots of the guest on this boot disk. Call this before the disk is created: only a new one gets bridges.
+pub(super) fn spare_slots(disk: &Disk) -> Result<SpareSlots, StorageError> {
+    let has_bridges = match SavedFirmware::read(disk)? {
+        Some(saved) => saved.has_bridges,
+        None if disk.location.file.is_created_on_use && disk.is_uncreated()? => {
+            SavedFirmware { id: random(), nvram: None, tpm: None, has_bridges: true }.write(disk)?;
+            true
+        }
+        None => false,
+    };
+    Ok(if has_bridges { SpareSlots::Bridges } else { SpareSlots::RootPorts })
+}
+
 impl HostStorage {
     pub(super) fn save_firmware(&self, vm: VmUid, disk: &Disk) -> Result<(), StorageError> {
-        let previous = SavedFirmware::read(disk)?.map(|saved| saved.origin(disk)).unwrap_or_default();
+        let earlier = SavedFirmware::read(disk)?;
+        let has_bridges = earlier.as_ref().is_some_and(|earlier| earlier.has_bridges);
+        let previous = earlier.map(|earlier| earlier.origin(disk)).unwrap_or_default();
         if !self.firmware_origins(vm)?.contains(&previous) {
             // The VM has not started here since that copy was saved.
             return Ok(());
@@ -60,10 +86,10 @@ impl HostStorage {
         if nvram.is_none() && tpm.is_none() {
             return Ok(());
         }
-        let saved = SavedFirmware { id: random(), nvram, tpm };
+        let saved = SavedFirmware { id: random(), nvram, tpm, has_bridges };
         // Both, because a crash may leave either copy.
         local.write(&origin_name(vm), (previous + &saved.origin(disk)).as_bytes())?;
-        disk.write_sidecar(Sidecar::Firmware, &serde_json::to_vec(&saved).expect("plain values can be encoded as JSON"))
+        saved.write(disk)
     }
 
     /// The VM must not be running. libvirt sets the owner of the files when it starts.

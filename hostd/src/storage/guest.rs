@@ -37,6 +37,8 @@ pub(super) struct Interference {
     pub(super) switch: Option<(DiskLocation, Record)>,
     /// Not empty during a backup.
     pub(super) scratch_files: Vec<PathBuf>,
+    /// A file that the paused guest may be using in place of the disk that is moved.
+    pub(super) overlay: Option<PathBuf>,
     is_frozen: bool,
     is_paused: bool,
 }
@@ -69,6 +71,15 @@ impl Guest<'_> {
             self.note(|interference| interference.is_paused = true)?;
         }
         Ok(self.tasks.storage.libvirt.set_paused(self.vm, true)?)
+    }
+
+    /// Ends the pause and the freeze before the rest of the work.
+    pub(super) fn resume(&mut self) -> Result<()> {
+        if self.interference.is_paused {
+            self.tasks.storage.libvirt.set_paused(self.vm, false)?;
+            self.note(|interference| interference.is_paused = false)?;
+        }
+        self.thaw()
     }
 
     /// Runs `capture` with frozen file systems if that is possible. They are thawed after `limit` at the latest.
@@ -165,11 +176,15 @@ impl Tasks {
         let Some(json) = dir.read(&vm.to_string())? else { return Ok(true) };
         let mut guest = Guest { tasks: self, vm, interference: serde_json::from_slice(&json)? };
         if let Some(live) = libvirt.live_domain(vm)? {
-            let Interference { mirrors, switch, is_paused, .. } = &guest.interference;
+            let Interference { mirrors, switch, overlay, .. } = &guest.interference;
             if let Some(disk) =
                 live.disks.iter().find(|disk| disk.mirror.as_ref().is_some_and(|target| mirrors.contains(target)))
             {
                 libvirt.end_mirror(vm, disk, false)?;
+                return Ok(false);
+            }
+            if let Some(disk) = live.disks.iter().find(|disk| overlay.as_ref() == Some(&disk.path)) {
+                libvirt.merge_overlay(vm, disk)?;
                 return Ok(false);
             }
             if let Some((target, record)) = switch
@@ -178,16 +193,13 @@ impl Tasks {
                 record.write(&self.storage.disk(target)?)?;
                 reached("move: recorded");
             }
-            if *is_paused {
-                libvirt.set_paused(vm, false)?;
-            }
-            guest.thaw()?;
+            guest.resume()?;
             if !guest.interference.scratch_files.is_empty() && !libvirt.end_backup(vm)? {
                 return Ok(false);
             }
         }
-        for file in &guest.interference.scratch_files {
-            let _ = std::fs::remove_file(file); // libvirt leaves it only if QEMU has died
+        for file in guest.interference.scratch_files.iter().chain(&guest.interference.overlay) {
+            let _ = std::fs::remove_file(file); // libvirt has removed a scratch file unless QEMU has died
         }
         dir.remove_written(&vm.to_string())?;
         Ok(true)

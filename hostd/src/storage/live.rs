@@ -2,6 +2,7 @@
 //!
 //! Disks that cannot share their blocks are mirrored first. Then the guest is paused for a moment, in which the others are
 //! cloned and the mirrors end. QEMU's backup jobs would need no pause, but they fail the guest's writes if a target is full.
+//! Thin volumes are not mirrored: see `thin.rs`.
 //!
 //! A move is decided by the record of its target, which is written after the switch and before the guest resumes. Until
 //! then both disks have the same data, so no write is lost whichever process dies.
@@ -12,14 +13,14 @@ use anyhow::{Result, bail, ensure};
 use berth_hoststorage::disk::Disk;
 use berth_libvirt::block::LiveDisk;
 use berth_libvirt::killpoint::reached;
-use berth_model::storage::{CopyMethod, SnapshotConsistency};
+use berth_model::storage::{CopyMethod, PoolKind, PoolOnHost, SnapshotConsistency};
 use berth_model::{Millis, VmUid};
 
-use super::POLL_INTERVAL;
 use super::copy::full_copy;
 use super::guest::Guest;
 use super::record::Record;
 use super::tasks::{Entry, Tasks, Waiting};
+use super::{POLL_INTERVAL, thin};
 use crate::random::random;
 
 /// Number of polls for which a paused guest waits for its mirrors: about 10 s.
@@ -33,6 +34,12 @@ pub(super) struct LiveCopy<'a> {
     pub(super) method: CopyMethod,
 }
 
+impl LiveCopy<'_> {
+    const fn has_thin_target(&self) -> bool {
+        matches!(self.target.location.pool.kind, PoolKind::LvmThin { .. })
+    }
+}
+
 impl Tasks {
     pub(super) fn copy_live(
         &self,
@@ -41,8 +48,10 @@ impl Tasks {
         freeze: Millis,
         copies: &[LiveCopy<'_>],
     ) -> Result<SnapshotConsistency> {
-        let (clones, mirrors): (Vec<_>, Vec<_>) = copies.iter().partition(|copy| copy.method == CopyMethod::Reflink);
+        let (clones, others): (Vec<_>, Vec<_>) = copies.iter().partition(|copy| copy.method == CopyMethod::Reflink);
+        let (pulled, mirrors): (Vec<_>, Vec<_>) = others.into_iter().partition(|copy| copy.has_thin_target());
         let consistency = self.with_guest(vm, |guest| {
+            pulled.iter().try_for_each(|copy| self.create_thin_target(entry, guest, copy))?;
             self.start_mirrors(entry, guest, &mirrors)?;
             reached("live copy: started");
             self.wait_for_mirrors(entry, vm, &mirrors, false)?;
@@ -51,9 +60,15 @@ impl Tasks {
             self.wait_for_mirrors(entry, vm, &mirrors, true)?;
             mirrors.iter().try_for_each(|copy| self.storage.libvirt.end_mirror(vm, copy.disk, false))?;
             clones.iter().try_for_each(|copy| copy.target.pool.clone_disk(&copy.source, &copy.target.location.file))?;
+            let disks: Vec<_> = pulled.iter().map(|copy| (copy.disk.clone(), copy.source.scratch_path())).collect();
+            let exports = if disks.is_empty() { Vec::new() } else { self.storage.libvirt.export_disks(vm, disks)? };
             // Fails unless QEMU has lived and stayed paused until now.
             self.wait_for_mirrors(entry, vm, &[], true)?;
             reached("live copy: captured");
+            for (copy, export) in pulled.iter().zip(exports) {
+                guest.resume()?;
+                thin::pull(entry, copy, export, &pulled)?;
+            }
             Ok(consistency)
         })?;
         copies.iter().try_for_each(|copy| copy.target.adopt_copy())?;
@@ -67,6 +82,27 @@ impl Tasks {
             copy.target.location.file.device.is_none(),
             "a volume cannot be moved to a block pool while its VM runs; stop the VM first"
         );
+        if !copy.has_thin_target() {
+            return self.move_by_mirror(entry, vm, copy, "it was mirrored while its VM ran".into());
+        }
+        let Err(error) = self.move_in_rounds(entry, vm, copy) else { return Ok(()) };
+        if error.is::<Waiting>() || entry.monitor.check().is_err() || Record::read(copy.target)?.is_some() {
+            return Err(error);
+        }
+        // A mirror catches up with any guest, and needs no space in the pool that it leaves.
+        copy.target.remove()?;
+        let size = self.storage.libvirt.disk_size(vm, copy.disk)?;
+        let pool = self.storage.pools.open(&copy.target.location.pool)?.state()?;
+        ensure!(
+            matches!(pool, PoolOnHost::Ready { space, .. } if space.free > size),
+            "{error}, and a mirror would need all {size} in pool {}; stop the VM first",
+            copy.target.location.pool.name
+        );
+        let reason = format!("it was mirrored while its VM ran, which allocates all its space, because {error}");
+        self.move_by_mirror(entry, vm, copy, reason)
+    }
+
+    fn move_by_mirror(&self, entry: &Entry, vm: VmUid, copy: &LiveCopy<'_>, reason: String) -> Result<()> {
         self.with_guest(vm, |guest| {
             self.start_mirrors(entry, guest, &[copy])?;
             reached("move: started");
@@ -74,10 +110,29 @@ impl Tasks {
             guest.pause()?;
             reached("move: paused");
             self.wait_for_mirrors(entry, vm, &[copy], true)?;
-            let consistency = SnapshotConsistency::Crash { reason: "the guest kept running".into() };
-            let record = Record::new(random(), full_copy("it was mirrored while its VM ran".into()), consistency);
-            guest.note(|interference| interference.switch = Some((copy.target.location.clone(), record)))?;
+            note_switch(guest, copy, reason)?;
             self.storage.libvirt.end_mirror(vm, copy.disk, true)?;
+            reached("move: switched");
+            Ok(())
+        })
+    }
+
+    fn move_in_rounds(&self, entry: &Entry, vm: VmUid, copy: &LiveCopy<'_>) -> Result<()> {
+        let (libvirt, target) = (&self.storage.libvirt, copy.target);
+        self.with_guest(vm, |guest| {
+            self.copy_in_rounds(entry, guest, copy)?;
+            // From here on nobody resumes the guest, so the overlay stays empty.
+            note_switch(guest, copy, "its data was copied while its VM ran".into())?;
+            let overlay = target.scratch_path();
+            guest.note(|interference| {
+                interference.overlay = Some(overlay.clone());
+                interference.mirrors.push(target.path.clone());
+            })?;
+            libvirt.add_overlay(vm, copy.disk, overlay)?;
+            reached("thin move: overlay added");
+            libvirt.start_mirror(vm, copy.disk, self.storage.volume_file(target)?, target.content()?.size, true)?;
+            self.wait_for_mirrors(entry, vm, &[copy], true)?;
+            libvirt.end_mirror(vm, copy.disk, true)?;
             reached("move: switched");
             Ok(())
         })
@@ -92,7 +147,8 @@ impl Tasks {
             );
             target.create_empty(libvirt.disk_size(guest.vm, disk)?, &entry.monitor)?;
             guest.note(|interference| interference.mirrors.push(target.path.clone()))?;
-            libvirt.start_mirror(guest.vm, disk, self.storage.volume_file(target)?, target.content()?.size)?;
+            let (file, size) = (self.storage.volume_file(target)?, target.content()?.size);
+            libvirt.start_mirror(guest.vm, disk, file, size, target.backing().is_some())?;
         }
         Ok(())
     }
@@ -128,4 +184,11 @@ impl Tasks {
             thread::sleep(POLL_INTERVAL * polls.min(10));
         }
     }
+}
+
+/// Notes the record that the target gets if the guest switches to it.
+fn note_switch(guest: &mut Guest<'_>, copy: &LiveCopy<'_>, reason: String) -> Result<()> {
+    let consistency = SnapshotConsistency::Crash { reason: "the guest kept running".into() };
+    let record = Record::new(random(), full_copy(reason), consistency);
+    guest.note(|interference| interference.switch = Some((copy.target.location.clone(), record)))
 }

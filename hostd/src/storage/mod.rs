@@ -2,15 +2,16 @@
 
 mod backup;
 mod copy;
+pub(crate) mod disk_faults;
 mod export;
 mod firmware;
-pub(crate) mod full_pools;
 mod guest;
 mod images;
 mod live;
 mod probe;
 mod record;
 pub mod tasks;
+mod thin;
 pub(crate) mod transfer;
 
 use std::collections::{HashMap, HashSet};
@@ -26,7 +27,7 @@ use berth_hoststorage::format::ImageFormat;
 use berth_hoststorage::images::Images;
 use berth_hoststorage::monitor::Monitor;
 use berth_hoststorage::pool::Pools;
-use berth_libvirt::{BaseImage, DiskFormat, DiskKind, HostIoSupport, LibvirtBackend, VolumeFile};
+use berth_libvirt::{BaseImage, DiskFormat, DiskKind, HostIoSupport, LibvirtBackend, SpareSlots, VolumeFile};
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{DiskFile, DiskLocation, Pool, PoolKind};
 use berth_model::volume::{self, VolumeSource};
@@ -96,11 +97,13 @@ impl HostStorage {
     }
 
     /// Creates, checks or grows the boot disk of a VM that is not running.
-    pub(crate) fn prepare_boot_disk(&self, domain: &DomainSpec) -> Result<VolumeFile, StorageError> {
+    pub(crate) fn prepare_boot_disk(&self, domain: &DomainSpec) -> Result<(VolumeFile, SpareSlots), StorageError> {
         let vm = domain.metadata.vm;
+        let location = locate(VolumeUid(vm.0), Some(domain.image), domain.disk_size, &domain.locations);
+        let spare_slots = firmware::spare_slots(&self.disk(&location)?)?;
         let disk = self.prepare(VolumeUid(vm.0), Some(domain.image), domain.disk_size, &domain.locations)?;
         self.install_firmware(vm, &disk)?;
-        self.volume_file(&disk)
+        Ok((self.volume_file(&disk)?, spare_slots))
     }
 
     /// Creates, checks or grows a volume that no guest is using.
@@ -170,7 +173,11 @@ impl HostStorage {
             base_image: disk.backing().map(to_libvirt_image),
             kind: if disk.is_device() { DiskKind::RawDevice } else { DiskKind::Qcow2File },
             sector_size: disk.sector_size(),
-            io_support: HostIoSupport { direct_io: disk.pool.capabilities()?.direct_io, io_uring: self.io_uring },
+            io_support: HostIoSupport {
+                direct_io: disk.pool.capabilities()?.direct_io,
+                io_uring: self.io_uring,
+                native_aio: berth_hostsys::aio::has_room_for_vm(Path::new("/")),
+            },
         })
     }
 }

@@ -3,6 +3,7 @@
 //! Kernel files are read below a root directory that the caller names, `/` on a real host. Tests can use a directory with a
 //! few files instead. Only the clock, the KVM preflight, taps, the watchdog, `io_uring` and the allocator access the machine directly.
 
+pub mod aio;
 mod boot;
 mod error;
 mod files;

@@ -27,7 +27,8 @@ const MIN_FREE_PCIE_PORTS: u32 = 8;
 
 /// Number of free ports when a VM without volumes starts: one for each 16 MiB of memory, from 8 to 52.
 ///
-/// Each port costs the guest a vector, some tens of milliseconds at boot and, above all, memory. With 59 of them, a
+/// A spare slot on a bridge costs nothing, but the limit is the same for VMs that have root ports. Each of those costs the
+/// guest a vector, some tens of milliseconds at boot and, above all, memory. With 59 of them, a
 /// Linux guest with 128 MiB has too little memory left to start its first program.
 pub fn free_pcie_ports(memory: Bytes) -> u32 {
     u32::try_from(memory.0 / Bytes::mib(16).0).unwrap_or(u32::MAX).clamp(MIN_FREE_PCIE_PORTS, MAX_FREE_PCIE_PORTS)

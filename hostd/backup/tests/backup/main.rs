@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 
+mod device;
 mod s3;
 
 use std::os::unix::process::ExitStatusExt as _;
@@ -10,7 +11,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{env, fmt, fs};
 
-use berth_backup::{Access, BackupError, BackupId, Control, Location, NbdServer, Parent, Repository, Summary};
+use berth_backup::{
+    Access, BackupError, BackupId, Control, Location, NbdServer, Parent, Repository, Summary, TargetContent,
+};
 use berth_diskformat::testing::{create_qcow2, run_qemu_img};
 use berth_model::Bytes;
 use nix::sys::signal::{Signal, raise};
@@ -55,7 +58,7 @@ impl Disk {
 
     fn restore(&self, repository: &Repository, name: &str) -> Result<(), BackupError> {
         let server = self.serve(Access::ReadWrite)?;
-        repository.restore(id(name), None, server.export(), CONTROL)?;
+        repository.restore(id(name), None, server.export(), TargetContent::Unknown, CONTROL)?;
         server.stop()
     }
 
@@ -176,12 +179,18 @@ fn damaged_manifest_is_detected_and_keeps_chunks() {
     disk.backup(&repository, "a", None);
     let other = disk.backup(&repository, "b", None).sha256;
     let server = disk.serve(Access::ReadWrite).unwrap();
-    assert_fails(repository.restore(id("a"), Some(other), server.export(), CONTROL), "manifest has the checksum");
+    assert_fails(
+        repository.restore(id("a"), Some(other), server.export(), TargetContent::Unknown, CONTROL),
+        "manifest has the checksum",
+    );
     let path = dir.path().join("series/volume/backups/a");
     let mut manifest = fs::read(&path).unwrap();
     manifest[40] ^= 1;
     fs::write(path, manifest).unwrap();
-    assert_fails(repository.restore(id("a"), None, server.export(), CONTROL), "manifest is unreadable");
+    assert_fails(
+        repository.restore(id("a"), None, server.export(), TargetContent::Unknown, CONTROL),
+        "manifest is unreadable",
+    );
     for (name, remaining) in [("b", 1), ("a", 0)] {
         repository.delete(id(name), &RUNNING).unwrap();
         assert_eq!(chunk_files(&dir).len(), remaining);
@@ -234,7 +243,7 @@ fn disk_errors_are_reported() {
     };
     assert_fails(repository.backup(id("b"), failing("read_aio", 5).export(), None, None, CONTROL), "read errors");
     let full = failing("write_aio", 28);
-    assert_fails(repository.restore(id("a"), None, full.export(), CONTROL), "is full");
+    assert_fails(repository.restore(id("a"), None, full.export(), TargetContent::Unknown, CONTROL), "is full");
     assert_fails(disk.serve(Access::ReadWrite), "lock");
 }
 

@@ -12,7 +12,7 @@ use berth_model::{BootId, Name, VmUid};
 use crate::backend::{BackendError, ObservedDomain};
 use crate::clock::BootTime;
 use crate::expected_nics::NicChanges;
-use crate::history::FullPool;
+use crate::history::DiskFault;
 use crate::ledger::{EntryRefusal, LedgerRecord};
 use crate::session::ConnectionId;
 use crate::step::Step;
@@ -68,8 +68,8 @@ pub enum Input {
     Conditions(Vec<Condition>),
     /// All image files that were checked so far.
     Images(BTreeMap<Sha256Digest, ImageOnHost>),
-    /// A guest is paused because a pool is full. Repeated every few seconds while that lasts.
-    PoolFull(VmUid, FullPool),
+    /// A guest is paused because a request to a disk has failed. Repeated every few seconds while that lasts.
+    DiskFault(VmUid, DiskFault),
     /// The machine is shutting down or rebooting. Answered by [`Output::VmsShutDown`].
     HostShutdown,
     /// The daemon is stopping: no more steps and no session. VMs keep running.

@@ -8,6 +8,7 @@ use berth_model::{Name, VmUid, VolumeUid};
 
 use super::{HostPlan, VmContext};
 use crate::device::{Device, ObservedDevice};
+use crate::history::{DiskFault, DiskFaultCause};
 use crate::step::DiskLocations;
 
 /// Reason and message of a note.
@@ -58,13 +59,28 @@ impl VmContext<'_> {
         }
     }
 
-    pub(super) fn full_pool_text(&self, desired_vm: &DesiredVm, volume: VolumeUid) -> String {
+    pub(super) fn describe_disk_fault(&self, desired_vm: &DesiredVm, fault: DiskFault) -> Blocker {
+        let volume = fault.volume;
         let location =
             self.desired.storage.get(&desired_vm.placed.vm).and_then(|storage| storage.locations.get(&volume));
         let pool = location.map_or_else(|| &Pool::local().meta.name, |location| &location.pool.name);
         let disk = desired_vm.placed.disks.iter().find(|disk| disk.volume == volume);
         let disk = disk.map_or_else(|| "its boot disk".to_owned(), |disk| format!("volume {}", disk.name));
-        format!("pool {pool} is full, so {disk} cannot be written; the VM resumes by itself when there is free space")
+        match fault.cause {
+            DiskFaultCause::NoSpace => (
+                "PoolFull",
+                format!(
+                    "pool {pool} is full, so {disk} cannot be written; the VM resumes by itself when there is free space"
+                ),
+            ),
+            DiskFaultCause::IoError => (
+                "DiskError",
+                format!(
+                    "{disk} in pool {pool} has an I/O error; check the storage and the host's connection to it; the VM \
+                     resumes by itself when the disk works again"
+                ),
+            ),
+        }
     }
 
     pub(super) fn find_image_error(&self, desired_vm: &DesiredVm, locations: &DiskLocations) -> Option<Blocker> {

@@ -398,15 +398,18 @@ fn disks_are_opened_only_when_located_and_without_job() {
 }
 
 #[test]
-fn guest_resumes_when_its_pool_has_space_again() {
-    let host = |has_space, is_pause_requested| {
-        let mut desired = desired_vm(1, 5);
-        desired.power.paused = is_pause_requested;
-        let full_pool = Some(crate::history::FullPool { volume: volume_uid(1), has_space });
-        Host::new(&[present_entry(desired)], vec![observed_domain(1, 5, DomainState::Paused)])
-            .with_progress(VmProgress { full_pool, ..VmProgress::default() })
-    };
-    assert_eq!((host(false, false).step_names(), host(false, false).note_reason()), (vec![], Some("PoolFull")));
-    assert_eq!(host(true, false).step_names(), ["resume"]);
-    assert_eq!(host(true, true).plan().steps, []);
+fn guest_resumes_when_its_disk_works_again() {
+    use crate::history::{DiskFault, DiskFaultCause};
+    for (cause, reason) in [(DiskFaultCause::NoSpace, "PoolFull"), (DiskFaultCause::IoError, "DiskError")] {
+        let host = |may_retry, is_pause_requested| {
+            let mut desired = desired_vm(1, 5);
+            desired.power.paused = is_pause_requested;
+            let disk_fault = Some(DiskFault { volume: volume_uid(1), cause, may_retry });
+            Host::new(&[present_entry(desired)], vec![observed_domain(1, 5, DomainState::Paused)])
+                .with_progress(VmProgress { disk_fault, ..VmProgress::default() })
+        };
+        assert_eq!((host(false, false).step_names(), host(false, false).note_reason()), (vec![], Some(reason)));
+        assert_eq!(host(true, false).step_names(), ["resume"]);
+        assert_eq!(host(true, true).plan().steps, []);
+    }
 }

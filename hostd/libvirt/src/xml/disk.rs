@@ -7,6 +7,7 @@ use berth_model::VolumeUid;
 use berth_model::vm::budget;
 use berth_model::volume::{Disk, DiskBus, IoLimits};
 
+use super::slots::{MODEL_ON_BRIDGE, PciSlot};
 use super::{BaseImage, DiskFormat, Iothreads, RenderError, VmFiles, no_relabel, require_absolute};
 use crate::capabilities::Capabilities;
 use crate::element::Element;
@@ -87,13 +88,15 @@ pub struct HostIoSupport {
     pub direct_io: bool,
     /// Whether the kernel accepts `io_uring` requests.
     pub io_uring: bool,
+    /// Whether the kernel's limit on native AIO leaves enough for another QEMU, which would not start otherwise.
+    pub native_aio: bool,
 }
 
 impl HostIoSupport {
     /// The I/O mode of disks. Linux native AIO blocks when the page cache is used; `io_uring` does not.
     fn io_mode(self, capabilities: &Capabilities) -> &'static str {
         let features = capabilities.disk;
-        match (self.direct_io && features.native_aio, features.io_uring && self.io_uring) {
+        match (self.direct_io && self.native_aio && features.native_aio, features.io_uring && self.io_uring) {
             (true, _) => "native",
             (false, true) => "io_uring",
             (false, false) => "threads",
@@ -107,6 +110,9 @@ impl HostIoSupport {
             .attr("cache", if self.direct_io { "none" } else { "writeback" })
             .attr("io", self.io_mode(capabilities))
             .attr("discard", "unmap")
+            // A guest that is paused until its storage is back loses nothing. One that gets the error stops its file systems.
+            .attr("error_policy", "stop")
+            .attr("rerror_policy", "stop")
     }
 }
 
@@ -134,6 +140,8 @@ pub(crate) struct DiskSlot<'a> {
     pub(crate) iothread: u32,
     /// Number of vCPUs of the domain.
     pub(crate) cpus: u32,
+    /// For a virtio disk; `None` leaves the choice of a root port to libvirt.
+    pub(crate) on_bridge: Option<PciSlot>,
 }
 
 /// Renders a volume's disk.
@@ -141,16 +149,16 @@ pub(crate) fn volume_disk(
     disk: &Disk,
     file: &VolumeFile,
     capabilities: &Capabilities,
-    seat: DiskSlot<'_>,
+    slot: DiskSlot<'_>,
 ) -> Result<Element, RenderError> {
     let features = capabilities.disk;
     let driver = file.io_support.driver(file.kind, capabilities);
     let (bus, driver) = match disk.bus {
         DiskBus::Virtio => {
-            let driver = driver.attr_if(features.iothread && seat.iothread > 0, "iothread", seat.iothread).attr_if(
+            let driver = driver.attr_if(features.iothread && slot.iothread > 0, "iothread", slot.iothread).attr_if(
                 features.queues,
                 "queues",
-                budget::queues_per_volume(seat.cpus),
+                budget::queues_per_volume(slot.cpus),
             );
             ("virtio", driver)
         }
@@ -160,15 +168,17 @@ pub(crate) fn volume_disk(
         .kind
         .disk()
         .attr("device", "disk")
+        .attr_if(slot.on_bridge.is_some(), "model", MODEL_ON_BRIDGE)
         .child(driver)
         .child(file.kind.source(&file.path)?)
         .child(backing(file.base_image.as_ref())?)
-        .child(Element::new("target").attr("dev", seat.target).attr("bus", bus))
+        .child(Element::new("target").attr("dev", slot.target).attr("bus", bus))
         .children(block_io(file.sector_size))
         .children(io_tune(disk.spec.limits))
         .children(disk.read_only.then(|| Element::new("readonly")))
         .child(Element::with_text("serial", disk.volume))
-        .child(Element::new("alias").attr("name", alias(disk.volume))))
+        .child(Element::new("alias").attr("name", alias(disk.volume)))
+        .children(slot.on_bridge.map(PciSlot::to_element)))
 }
 
 fn block_io(sector_size: u32) -> Option<Element> {
@@ -184,8 +194,10 @@ fn io_tune(limits: IoLimits) -> Option<Element> {
     (bytes.is_some() || iops.is_some()).then(|| Element::new("iotune").children(bytes).children(iops))
 }
 
-pub(crate) fn scsi_controller() -> Element {
-    Element::new("controller").attr("type", "scsi").attr("index", 0).attr("model", "virtio-scsi")
+pub(crate) fn scsi_controller(on_bridge: Option<PciSlot>) -> Element {
+    let model = if on_bridge.is_some() { MODEL_ON_BRIDGE } else { "virtio-scsi" };
+    let controller = Element::new("controller").attr("type", "scsi").attr("index", 0).attr("model", model);
+    controller.children(on_bridge.map(PciSlot::to_element))
 }
 
 /// The first free target name of a bus: `vda`, `vdb`, … `vdz`, `vdaa`.
@@ -220,14 +232,20 @@ pub(super) fn main_disk(
     degraded: &mut Vec<String>,
 ) -> Result<Element, RenderError> {
     let features = capabilities.disk;
-    let HostIoSupport { direct_io, .. } = files.io_support;
+    let HostIoSupport { direct_io, native_aio, .. } = files.io_support;
     if !direct_io {
         let folder = files.disk.parent().unwrap_or(&files.disk).display();
         degraded.push(format!(
             "The disk goes through the host's page cache (cache=writeback): direct I/O does not work in {folder}."
         ));
     }
-    if files.io_support.io_mode(capabilities) == "threads" {
+    let io_mode = files.io_support.io_mode(capabilities);
+    if direct_io && !native_aio {
+        degraded.push(format!(
+            "The disk uses io={io_mode} instead of native AIO: the host has reached its limit fs.aio-max-nr; raise it with \
+             sysctl."
+        ));
+    } else if io_mode == "threads" {
         let why = if features.io_uring { "the kernel refuses io_uring" } else { "this host's QEMU has no io_uring" };
         let native = match (direct_io, features.native_aio) {
             (false, _) => "native AIO needs direct I/O",

@@ -5,6 +5,7 @@ use berth_host::step::DomainSpec;
 use berth_model::network::{HostNic, MacAddress};
 use berth_model::vm::Accelerator;
 
+use super::slots::{MODEL_ON_BRIDGE, PciSlot};
 use crate::element::Element;
 
 /// Prefix of the alias of a NIC, followed by its MAC address without colons. libvirt keeps user-defined aliases only if
@@ -35,31 +36,33 @@ pub(super) fn interfaces(spec: &DomainSpec, taps: &TapDevices, degraded: &mut Ve
                 .to_owned(),
         );
     }
-    nic_elements(spec.nics().map(|(_, nic)| nic), taps, spec.accelerator).collect()
+    nic_elements(spec.nics().map(|(_, nic)| nic), taps, spec.accelerator, None).collect()
 }
 
-/// Renders NICs with their tap devices.
+/// Renders NICs with their tap devices. `on_bridge` is only for a single NIC.
 pub(crate) fn nic_elements<'a>(
     nics: impl Iterator<Item = &'a HostNic>,
     taps: &'a TapDevices,
     accelerator: Accelerator,
+    on_bridge: Option<PciSlot>,
 ) -> impl Iterator<Item = Element> {
     let driver = if taps.vhost && accelerator == Accelerator::Kvm { "vhost" } else { "qemu" };
-    nics.zip(&taps.names_and_mtus).map(move |(nic, (tap, mtu))| interface(nic, tap, *mtu, driver))
+    nics.zip(&taps.names_and_mtus).map(move |(nic, (tap, mtu))| interface(nic, tap, *mtu, driver, on_bridge))
 }
 
 /// Renders a NIC. Its boot ROM is disabled, because guests boot from disks. The ACPI index keeps the interface name in
 /// the guest stable when other NICs are attached or detached.
-fn interface(nic: &HostNic, tap: &str, mtu: u16, driver: &str) -> Element {
+fn interface(nic: &HostNic, tap: &str, mtu: u16, driver: &str, on_bridge: Option<PciSlot>) -> Element {
     let mac = nic.address.mac;
     Element::new("interface")
         .attr("type", "ethernet")
         .child(Element::new("mac").attr("address", mac))
         .child(Element::new("target").attr("dev", tap).attr("managed", "no"))
-        .child(Element::new("model").attr("type", "virtio"))
+        .child(Element::new("model").attr("type", if on_bridge.is_some() { MODEL_ON_BRIDGE } else { "virtio" }))
         .child(Element::new("driver").attr("name", driver).attr_if(nic.queues > 1, "queues", nic.queues))
         .child(Element::new("alias").attr("name", alias(mac)))
         .child(Element::new("mtu").attr("size", mtu))
         .child(Element::new("rom").attr("enabled", "no"))
         .child(Element::new("acpi").attr("index", nic.index + 1))
+        .children(on_bridge.map(PciSlot::to_element))
 }

@@ -133,7 +133,7 @@ pub(crate) fn files() -> VmFiles {
         }),
         disk_kind: super::DiskKind::Qcow2File,
         sector_size: 512,
-        io_support: HostIoSupport { direct_io: true, io_uring: true },
+        io_support: HostIoSupport { direct_io: true, io_uring: true, native_aio: true },
         volumes: Vec::new(),
         nvram: "/var/lib/berth/volumes/0123456789abcdefghjk.nvram".into(),
         media: Vec::new(),
@@ -142,6 +142,7 @@ pub(crate) fn files() -> VmFiles {
         taps: super::TapDevices { names_and_mtus: Vec::new(), vhost: true },
         console_socket: "/run/berth/console/0123456789abcdefghjk.sock".into(),
         qemu_user: None,
+        spare_slots: super::SpareSlots::RootPorts,
     }
 }
 

@@ -161,7 +161,7 @@ fn disk_io_mode_depends_on_host_support() {
     let spec = pinned_spec(Accelerator::Kvm, &[2, 3], &[(0, 128)]);
     let capabilities = capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm);
     let io = |direct_io, io_uring| {
-        let files = VmFiles { io_support: HostIoSupport { direct_io, io_uring }, ..files() };
+        let files = VmFiles { io_support: HostIoSupport { direct_io, io_uring, native_aio: true }, ..files() };
         let xml = render(&spec, &files, &capabilities).unwrap().xml;
         ["native", "io_uring", "threads"].into_iter().find(|io| xml.contains(&format!("io=\"{io}\"")))
     };
@@ -169,6 +169,15 @@ fn disk_io_mode_depends_on_host_support() {
     assert_eq!(io(true, false), Some("native"));
     assert_eq!(io(false, true), Some("io_uring"));
     assert_eq!(io(false, false), Some("threads"));
+}
+
+#[test]
+fn vm_starts_without_native_aio_at_the_kernels_limit() {
+    let spec = pinned_spec(Accelerator::Kvm, &[2, 3], &[(0, 128)]);
+    let files = VmFiles { io_support: HostIoSupport { direct_io: true, io_uring: true, native_aio: false }, ..files() };
+    let rendered = render(&spec, &files, &capabilities(LibvirtRelease::Libvirt9Qemu7, Accelerator::Kvm)).unwrap();
+    assert!(rendered.xml.contains("cache=\"none\" io=\"io_uring\""), "{}", rendered.xml);
+    assert!(matches!(&rendered.degraded[..], [only] if only.contains("fs.aio-max-nr")), "{:?}", rendered.degraded);
 }
 
 #[test]
@@ -202,7 +211,7 @@ fn pci_devices_match_golden_file() {
 fn disk_without_direct_io_is_reported_as_degraded() {
     for release in LibvirtRelease::ALL {
         let spec = pinned_spec(Accelerator::Tcg, &[2, 3], &[(0, 128)]);
-        let access = HostIoSupport { direct_io: false, io_uring: false };
+        let access = HostIoSupport { direct_io: false, io_uring: false, native_aio: true };
         let files = VmFiles { io_support: access, ..files() };
         let rendered = render(&spec, &files, &capabilities(release, Accelerator::Tcg)).unwrap();
         assert_eq!(rendered.degraded.len(), 2, "{:#?}", rendered.degraded);

@@ -133,7 +133,7 @@ impl TestLibvirt {
             base_image: Some(BaseImage { path: base, format: DiskFormat::Raw }),
             disk_kind: DiskKind::Qcow2File,
             sector_size: 512,
-            io_support: HostIoSupport { direct_io: true, io_uring: true },
+            io_support: HostIoSupport { direct_io: true, io_uring: true, native_aio: true },
             volumes: Vec::new(),
             nvram: self.root.join("files").join(format!("{vm}.nvram")),
             media: Vec::new(),
@@ -142,6 +142,7 @@ impl TestLibvirt {
             taps: TapDevices::default(),
             console_socket: self.root.join("files").join(format!("{vm}.console")),
             qemu_user: None,
+            spare_slots: berth_libvirt::SpareSlots::Bridges,
         };
         let consoles = UnixListener::bind(&files.console_socket).unwrap();
         TestVm { backend: self.backend(), host: self, spec: spec(vm), files, console_listener: consoles }

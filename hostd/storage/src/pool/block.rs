@@ -1,6 +1,7 @@
 //! Pools of LUNs, each of which holds one raw disk. The stable name of a LUN takes the place of a marker.
 
-use std::fs::File;
+use std::ffi::OsStr;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -125,12 +126,36 @@ fn size_of_unused(path: &Path) -> Result<Bytes, StorageError> {
     let _guard = EXCLUSIVE_OPEN.lock().unwrap_or_else(PoisonError::into_inner);
     let device = File::options().read(true).custom_flags(nix::libc::O_EXCL).open(path);
     device.and_then(|device| sparse::length_of(&device)).map(Bytes).map_err(|error| match error.kind() {
-        io::ErrorKind::ResourceBusy => unusable(
-            "is used by this host: it is mounted, used for swap, or part of a volume group, RAID or multipath device",
-        ),
+        io::ErrorKind::ResourceBusy => unusable(&describe_use(path, Path::new("/sys/class/block"))),
         io::ErrorKind::PermissionDenied => unusable("may not be opened; allow block devices in berth-hostd.service"),
         _ => unusable(&format!("cannot be opened: {error}")),
     })
+}
+
+/// Says how the host uses a LUN, and what to do about it.
+fn describe_use(path: &Path, sysfs: &Path) -> String {
+    let device = path.canonicalize().unwrap_or_default();
+    match find_logical_volume(sysfs, device.file_name().unwrap_or_default()) {
+        Some(volume) => format!(
+            "is used by this host, whose LVM has activated {volume} on it; if that belongs to a guest, end it with \
+             `dmsetup remove {volume}`, and hide the LUN from LVM with global_filter = [\"r|^{}$|\"] in /etc/lvm/lvmlocal.conf",
+            path.display()
+        ),
+        None => "is used by this host: it is mounted, used for swap, or part of a RAID or multipath device".to_owned(),
+    }
+}
+
+/// An active logical volume on a device or its partitions. Those of a multipath device are devices on top of it.
+fn find_logical_volume(sysfs: &Path, device: &OsStr) -> Option<String> {
+    let dir = sysfs.join(device);
+    let read = |file| fs::read_to_string(dir.join(file)).ok();
+    if read("dm/uuid").is_some_and(|uuid| uuid.starts_with("LVM-")) {
+        return Some(read("dm/name")?.trim().to_owned());
+    }
+    let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+    let partitions =
+        entries(dir.clone()).filter(|entry| !entry.path().is_symlink() && entry.path().join("partition").exists());
+    entries(dir.join("holders")).chain(partitions).find_map(|entry| find_logical_volume(sysfs, &entry.file_name()))
 }
 
 fn erase(path: &Path, monitor: &Monitor) -> Result<(), StorageError> {
@@ -151,4 +176,27 @@ fn erase(path: &Path, monitor: &Monitor) -> Result<(), StorageError> {
             .map_err(|error| failed(error.into()))?;
     }
     device.sync_all().map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logical_volume_of_a_guest_is_named() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = sysfs.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        };
+        write("sdb/sdb2/partition", "2");
+        let lun = sysfs.path().join("sdb");
+        assert!(describe_use(&lun, sysfs.path()).contains("it is mounted"));
+        write("sdb2/holders/dm-3", "");
+        write("dm-3/dm/uuid", "LVM-abc\n");
+        write("dm-3/dm/name", "guest-root\n");
+        let text = describe_use(&lun, sysfs.path());
+        assert!(text.contains("dmsetup remove guest-root`") && text.contains("global_filter"), "{text}");
+    }
 }

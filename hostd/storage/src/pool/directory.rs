@@ -13,7 +13,7 @@ use nix::sys::statfs::{self, fstatfs};
 use nix::sys::statvfs::FsFlags;
 use rustix::fs::ioctl_ficlone;
 
-use super::Pool;
+use super::{Pool, nfs};
 use crate::StorageError;
 use crate::directory::{Directory, unique_name};
 use crate::disk::Disk;
@@ -28,6 +28,8 @@ pub(super) type CapabilityCache = Mutex<HashMap<(PathBuf, u64, &'static str), Po
 pub(super) struct DirectoryPool {
     pub(super) disks: Arc<DiskDirectory>,
     pub(super) cache: Arc<CapabilityCache>,
+    /// Whether the users of VMs open its files. Only the daemon opens backups.
+    pub(super) is_for_guests: bool,
 }
 
 impl DirectoryPool {
@@ -53,7 +55,10 @@ impl DirectoryPool {
                 file.write_all(format!("{value:20}\n").as_bytes())?;
                 file.sync_all()
             });
-            written.map_err(StorageError::io("writing", dir.path_of(&marker)))
+            written.map_err(|error| match error.kind() {
+                io::ErrorKind::PermissionDenied if file_system_name(dir) == "nfs" => nfs::squashed_root_error(dir),
+                _ => StorageError::io("writing", dir.path_of(&marker))(error),
+            })
         };
         let content = match dir.read(&marker)? {
             Some(content) => content,
@@ -73,11 +78,14 @@ impl DirectoryPool {
             }
             Some(ShareProof::Expect(_)) | None => {}
         }
-        Ok(Self { disks: Arc::new(disks), cache })
+        Ok(Self { disks: Arc::new(disks), cache, is_for_guests: !probe.pool.kind.is_for_backups() })
     }
 
     fn try_capabilities(&self, file_system: &str) -> Result<PoolCapabilities, StorageError> {
         const HOLE_BYTES: u64 = 16 << 20;
+        if self.is_for_guests && file_system == "nfs" {
+            nfs::check_access_for_vms(self.directory())?;
+        }
         let (dir, direct_io) = (self.directory(), self.disks.can_use_direct_io()?);
         let unnamed_file = || {
             let name = unique_name("probe");

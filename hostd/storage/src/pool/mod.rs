@@ -5,8 +5,12 @@
 mod block;
 mod directory;
 mod lvm;
+mod nfs;
 
 use std::fmt::Debug;
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -84,7 +88,7 @@ impl Pools {
         let (local, cache) = (Arc::clone(&self.local), Arc::clone(&self.capabilities));
         Ok(match &probe.pool.kind {
             PoolKind::Local if probe.pool.uid == berth_model::storage::Pool::local().meta.uid => {
-                Box::new(DirectoryPool { disks: local, cache })
+                Box::new(DirectoryPool { disks: local, cache, is_for_guests: true })
             }
             PoolKind::Directory { path } | PoolKind::SharedDirectory { path } | PoolKind::BackupDirectory { path } => {
                 Box::new(DirectoryPool::open(Path::new(path), probe, cache)?)
@@ -111,6 +115,15 @@ pub fn free_space_for(path: &Path) -> Result<Option<Bytes>, StorageError> {
         _ if path.starts_with(block::DEVICE_DIR) => Ok(None),
         _ => lvm::free_space_for(path).map(Some),
     }
+}
+
+/// Whether the start of the disk at this path can be read from its storage, and not only from the page cache.
+pub fn is_readable(path: &Path) -> bool {
+    /// Direct I/O needs an aligned buffer.
+    #[repr(align(4096))]
+    struct Block([u8; 4096]);
+    let direct = File::options().read(true).custom_flags(nix::libc::O_DIRECT).open(path);
+    direct.or_else(|_| File::open(path)).and_then(|mut disk| disk.read(&mut Block([0; 4096]).0)).is_ok()
 }
 
 /// Copies an image to a device that reads as zeros.

@@ -1,0 +1,45 @@
+//! Tells the agent which guests QEMU has paused because a request to a disk failed, and when another try may succeed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_host::agent::Input;
+use berth_host::history::{DiskFault, DiskFaultCause};
+use berth_hoststorage::pool::{free_space_for, is_readable};
+use berth_model::{Bytes, VmUid};
+use tokio::task::spawn_blocking;
+
+use super::{HostStorage, lock};
+use crate::driver::Handle;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Enough for the writes that are waiting. With less, the guest would be paused again at once.
+const MIN_FREE: Bytes = Bytes::mib(16);
+/// Where the free space is unknown, a guest tries again after this number of checks.
+const CHECKS_PER_BLIND_TRY: u32 = 30;
+/// A disk that can be read may still refuse the guest's request, so it is not tried at each check.
+const CHECKS_PER_TRY_AFTER_ERROR: u32 = 5;
+
+pub(crate) async fn watch(storage: Arc<HostStorage>, handle: Handle) {
+    for check in (0..CHECKS_PER_BLIND_TRY).cycle() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let paused = lock(&storage.paused_vms).clone();
+        for vm in paused {
+            let storage = Arc::clone(&storage);
+            if let Ok(Some(fault)) = spawn_blocking(move || find_fault(&storage, vm, check)).await {
+                handle.send(Input::DiskFault(vm, fault)).await;
+            }
+        }
+    }
+}
+
+fn find_fault(storage: &HostStorage, vm: VmUid, check: u32) -> Option<DiskFault> {
+    let (disk, cause) = storage.libvirt.failed_disk(vm).ok()??;
+    let may_retry = match cause {
+        DiskFaultCause::NoSpace => {
+            free_space_for(&disk.path).ok().flatten().map_or(check == 0, |free| free >= MIN_FREE)
+        }
+        DiskFaultCause::IoError => check.is_multiple_of(CHECKS_PER_TRY_AFTER_ERROR) && is_readable(&disk.path),
+    };
+    Some(DiskFault { volume: disk.volume?, cause, may_retry })
+}

@@ -1,0 +1,89 @@
+//! Copies disks of a running guest to thin volumes without a mirror, which would allocate all their space.
+//!
+//! QEMU serves each disk as it was at one moment, and only its data is written. For a move, that is repeated for the blocks
+//! that have changed meanwhile, the last time while the guest is paused.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use berth_backup::{Control, Export, copy_to_device};
+use berth_libvirt::backup::{BITMAP_PREFIX, BackupDisk, BackupExport};
+use berth_libvirt::killpoint::reached;
+use berth_model::VmUid;
+
+use super::POLL_INTERVAL;
+use super::backup::lacks_scratch_space;
+use super::guest::Guest;
+use super::live::LiveCopy;
+use super::tasks::{Entry, Tasks};
+
+/// After a round that is this short, the next one is about as short, so the guest may be paused for it.
+const SHORT_ROUND: Duration = Duration::from_secs(1);
+/// If no round is short by then, the guest writes faster than its disk is copied.
+const MAX_ROUNDS: u32 = 10;
+
+impl Tasks {
+    /// Makes the target equal to the disk, and leaves the guest paused.
+    pub(super) fn copy_in_rounds(&self, entry: &Entry, guest: &mut Guest<'_>, copy: &LiveCopy<'_>) -> Result<()> {
+        self.create_thin_target(entry, guest, copy)?;
+        for round in 0..MAX_ROUNDS {
+            let duration = self.copy_round(entry, guest.vm, copy, round)?;
+            reached("thin move: copied once");
+            if duration <= SHORT_ROUND {
+                guest.pause()?;
+                return self.copy_round(entry, guest.vm, copy, round + 1).map(drop);
+            }
+        }
+        bail!("the guest writes faster than its disk is copied")
+    }
+
+    /// Round 0 copies all data, and each further one the changes. Returns how long the copying took.
+    fn copy_round(&self, entry: &Entry, vm: VmUid, copy: &LiveCopy<'_>, round: u32) -> Result<Duration> {
+        let bitmap = |round: u32| format!("{BITMAP_PREFIX}move-{round}");
+        let request = BackupDisk {
+            disk: copy.disk.clone(),
+            scratch_file: copy.source.scratch_path(),
+            bitmap: bitmap(round),
+            parent_bitmap: round.checked_sub(1).map(bitmap),
+        };
+        let export = self.storage.libvirt.begin_backup(vm, vec![request])?.pop().context("QEMU exports no disk")?;
+        ensure!(round == 0 || export.bitmap.is_some(), "QEMU has lost the record of the guest's changes");
+        let started = Instant::now();
+        pull(entry, copy, export, &[copy])?;
+        let duration = started.elapsed();
+        while !self.storage.libvirt.end_backup(vm)? {
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(duration)
+    }
+
+    /// Also makes room for the scratch file of the source.
+    pub(super) fn create_thin_target(&self, entry: &Entry, guest: &mut Guest<'_>, copy: &LiveCopy<'_>) -> Result<()> {
+        ensure!(!lacks_scratch_space(&copy.source), NO_SCRATCH_SPACE);
+        copy.target.create_empty(self.storage.libvirt.disk_size(guest.vm, copy.disk)?, &entry.monitor)?;
+        let scratch_file = copy.source.scratch_path();
+        let _ = std::fs::remove_file(&scratch_file); // exists only after a power cut
+        guest.note(|interference| interference.scratch_files.push(scratch_file))
+    }
+}
+
+const NO_SCRATCH_SPACE: &str = "no space is left for what the guest overwrites during the copy";
+
+/// Writes an export to the target of `copy`. The sources of `exported` have scratch files in the meantime.
+pub(super) fn pull(entry: &Entry, copy: &LiveCopy<'_>, export: BackupExport, exported: &[&LiveCopy<'_>]) -> Result<()> {
+    let BackupExport { socket, name, bitmap } = export;
+    let cancel = AtomicBool::new(false);
+    let progress = |done, total| {
+        entry.monitor.report("copying", done, Some(total));
+        if entry.monitor.check().is_err() || exported.iter().any(|copy| lacks_scratch_space(&copy.source)) {
+            cancel.store(true, Ordering::Relaxed);
+        }
+    };
+    let control = Control { cancel: &cancel, progress: &progress };
+    let copied = copy_to_device(&Export { socket, name }, bitmap.as_deref(), &copy.target.path, control);
+    entry.monitor.check()?;
+    ensure!(!cancel.into_inner(), NO_SCRATCH_SPACE);
+    Ok(copied?)
+}
