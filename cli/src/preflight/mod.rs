@@ -6,6 +6,7 @@ mod cluster;
 mod disk;
 mod machine;
 mod ports;
+mod storage;
 
 use std::path::Path;
 
@@ -58,6 +59,8 @@ pub(crate) fn check_machine(roles: &[MachineRole], data_dir: &Path) -> Vec<Findi
         findings.push(machine::check_hugepages(root));
         findings.push(machine::check_iommu(root));
         findings.push(machine::check_swap(root));
+        findings.push(storage::check_aio(root));
+        findings.push(storage::check_lvm());
     }
     findings.push(machine::check_clock());
     findings.push(disk::check_space(data_dir, roles));
