@@ -176,14 +176,14 @@ fn prepare(work: &Path, parts: &Parts, archive: &Archive) -> Result<()> {
     Ok(())
 }
 
-/// The archive's sources in the newer format, the only one that mkosi reads.
+/// The archive's sources in the newer format, the only one that mkosi reads, with microcode and the firmware of NICs.
 fn deb822(list: &str) -> String {
     let stanza = |line: &str| {
         let words: Vec<_> =
             line.split_whitespace().filter(|word| !word.contains('[') && !word.ends_with(']')).collect();
         match words[..] {
             ["deb", address, suite, component] => format!(
-                "Types: deb\nURIs: {address}\nSuites: {suite}\nComponents: {component}\n\
+                "Types: deb\nURIs: {address}\nSuites: {suite}\nComponents: {component} non-free-firmware\n\
                  Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg\n\n"
             ),
             _ => String::new(),
@@ -201,7 +201,10 @@ mod tests {
         let line =
             "deb [arch=amd64 signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://m/debian trixie main\n";
         let text = deb822(line);
-        assert!(text.starts_with("Types: deb\nURIs: http://m/debian\nSuites: trixie\nComponents: main\n"), "{text}");
+        assert!(
+            text.starts_with("Types: deb\nURIs: http://m/debian\nSuites: trixie\nComponents: main non-free-firmware\n"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -113,6 +113,7 @@ impl Site {
             ),
         );
         self.wait_for("vm list", "Running", 1);
+        output(&mut self.berth("pool create files --kind directory --path /srv"));
     }
 }
 
