@@ -1,7 +1,7 @@
 //! Benchmarks of images: an import, a clone and the first boot from it, each compared with the plain tools.
 //!
-//! Berth's times are those that a client sees, except for the clone, which is a step of a VM's start. Berth syncs what
-//! it writes, so the plain tools are measured with and without a sync. The two sides take turns.
+//! Berth's times are those that a client sees, except for the clone, which is a step of a VM's start. Berth verifies what
+//! it reads and syncs what it writes, so the plain tools are measured with and without that. The two sides take turns.
 
 mod boot;
 mod import;
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     dir: PathBuf,
 }
 
-const HOST_MIB: u64 = 2048;
+const HOST_MIB: u64 = 4096;
 const IMAGE_BYTES: u64 = 2 << 30;
 
 pub(crate) fn run(args: &Args) -> Result<()> {

@@ -17,7 +17,8 @@ use crate::{load, vm_start};
 /// What the guest prints when it has booted.
 const BOOTED: &str = " is up (";
 const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
-const MEMORY_MIB: u64 = 256;
+/// Enough for the largest number of spare PCI slots.
+const MEMORY_MIB: u64 = 1536;
 
 /// Seconds of one round.
 struct Round {

@@ -1,4 +1,4 @@
-//! Compares an import with `curl` and `qemu-img convert`, from a server on the lab's network.
+//! Compares an import with `curl`, `sha256sum -c`, `qemu-img convert` and `sync`, from a server on the lab's network.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -24,13 +24,16 @@ const TIMEOUT_SECONDS: u64 = 600;
 /// Seconds of one round.
 struct Round {
     berth: f64,
+    /// Download and conversion.
     tools: f64,
+    verify: f64,
     sync: f64,
 }
 
 /// Returns the name of the last image.
 pub(super) async fn measure(cluster: &RealCluster, raw: &Path, rounds: u32, report: &mut Report) -> Result<String> {
-    let [source, downloaded, converted] = ["source", "downloaded", "converted"].map(|name| cluster.folder().join(name));
+    let [source, downloaded, converted, sums] =
+        ["source", "downloaded", "converted", "sums"].map(|name| cluster.folder().join(name));
     let server = start_server(cluster.lab().member(HOST)?.api_address(), source.clone())?;
     let (mut name, mut version) = (String::new(), 0);
     for (kind, options) in SOURCES {
@@ -44,36 +47,50 @@ pub(super) async fn measure(cluster: &RealCluster, raw: &Path, rounds: u32, repo
             timed(Command::new("qemu-io").arg(format!("--cmd=write -P {version} 2047M 4k")).arg(&source))?;
             name = format!("image-{version}");
             let url = format!("http://{server}/{name}");
+            let digest = sha256_of(&source)?;
+            fs::write(&sums, format!("{digest}  {}\n", downloaded.display()))?;
             let mut curl = cluster.lab().command_in(HOST, "curl")?;
             let tools = timed(curl.args(["-fsS", "--noproxy", "*", &url, "-o"]).arg(&downloaded))?
                 + timed(Command::new("qemu-img").args(["convert", "-O", "qcow2"]).args([&downloaded, &converted]))?;
+            let verify = timed(Command::new("sha256sum").arg("-c").arg(&sums))?;
             let sync = timed(Command::new("sync").arg(&converted))?;
             fs::remove_file(&downloaded)?;
             fs::remove_file(&converted)?;
             nix::unistd::sync();
-            results.push(Round { berth: import(cluster, &name, url).await?, tools, sync });
+            results.push(Round { berth: import(cluster, &name, url, &digest).await?, tools, verify, sync });
             nix::unistd::sync();
         }
         let series = |value: fn(&Round) -> f64| results.iter().map(value).collect::<Series>();
         let (berth, tools, sync) =
             (series(|round| round.berth), series(|round| round.tools), series(|round| round.sync));
+        let verify = series(|round| round.verify);
         report.progress(format_args!(
-            "{kind} qcow2: Berth {berth:.2} s; curl and qemu-img {tools:.2} s, sync {sync:.2} s"
+            "{kind} qcow2: Berth {berth:.2} s; curl and qemu-img {tools:.2} s, sha256sum {verify:.2} s, sync {sync:.2} s"
         ));
-        let (synced, unsynced) =
-            (series(|round| (round.tools + round.sync) / round.berth), series(|round| round.tools / round.berth));
-        report.metric(format!("import_{kind}_speed_vs_synced_tools"), synced.median(), "ratio", Better::Higher);
-        report.metric(format!("import_{kind}_speed_vs_tools"), unsynced.median(), "ratio", Better::Higher);
+        for (peer, ratios) in [
+            ("verifying_tools", series(|round| (round.tools + round.verify + round.sync) / round.berth)),
+            ("synced_tools", series(|round| (round.tools + round.sync) / round.berth)),
+            ("tools", series(|round| round.tools / round.berth)),
+        ] {
+            report.metric(format!("import_{kind}_speed_vs_{peer}"), ratios.median(), "ratio", Better::Higher);
+        }
     }
     Ok(name)
 }
 
+fn sha256_of(path: &Path) -> Result<String> {
+    let output = Command::new("sha256sum").arg(path).output().context("cannot run sha256sum")?;
+    let text = String::from_utf8(output.stdout)?;
+    Ok(text.split_whitespace().next().context("sha256sum printed nothing")?.to_owned())
+}
+
 /// Seconds from the request until the client knows that the image exists.
-async fn import(cluster: &RealCluster, name: &str, url: String) -> Result<f64> {
+async fn import(cluster: &RealCluster, name: &str, url: String, digest: &str) -> Result<f64> {
     let request = v1::ImportImageRequest {
         write: Some(load::write()),
         name: name.to_owned(),
         urls: vec![url],
+        checksum: format!("sha256:{digest}"),
         ..v1::ImportImageRequest::default()
     };
     let started = Instant::now();
