@@ -29,6 +29,8 @@ UNIT
 #!/bin/sh
 export HOME=/root
 mount -t 9p -o trans=virtio,version=9p2000.L,msize=524288,cache=loose,ro given /given
+udevadm settle
+for cpu in /sys/devices/system/cpu/cpu[1-9]*; do echo 1 > "$cpu/online"; done
 /given/run
 echo "run ended with $?"
 sync
@@ -43,11 +45,12 @@ Type=ether
 DHCP=yes
 NETWORK
     chroot "$root" systemctl --quiet enable systemd-networkd run-given
-    # Tests start Prometheus themselves; timers would take time at random moments.
-    chroot "$root" systemctl --quiet disable prometheus apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer
+    # Tests start Prometheus and the NFS server themselves; timers would take time at random moments.
+    chroot "$root" systemctl --quiet disable prometheus nfs-server nfs-blkmap nfs-client.target rpcbind.service rpcbind.socket
+    chroot "$root" systemctl --quiet disable apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer
 }
 
 server_disk() {
-    # The last four options save time under emulation.
-    debian_disk server-root 'quiet console=ttyS0,115200 no_timer_check panic=-1 mitigations=off tsc=reliable init_on_alloc=0 norandmaps' "$@"
+    # It boots with one CPU for the reason in images/tiny/README.md. The last four options save time under emulation.
+    debian_disk server-root 'quiet console=ttyS0,115200 no_timer_check panic=-1 maxcpus=1 mitigations=off tsc=reliable init_on_alloc=0 norandmaps' "$@"
 }

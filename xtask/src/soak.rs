@@ -65,6 +65,8 @@ enum Part {
     Network,
     /// Install with cargo from git, and as Debian packages on emulated servers with systemd, as the manual says. Needs root
     Install,
+    /// Use every feature that touches libvirt on emulated Debian 12 and 13 with KVM and AppArmor, from the packages. Needs root
+    Server,
     /// Install the system image on emulated machines and update it, with power cuts; install from the offline bundle. Needs root
     Appliance,
     /// Store the usage history of 250 VMs for 30 days, and measure memory, disk space and CPU time
@@ -208,6 +210,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                 .arg("--run-ignored=all".into()),
         ],
         Part::Install => installation::package_phases(),
+        Part::Server => installation::server_phases(),
         Part::Appliance => installation::appliance_phases(),
         Part::Usage => vec![Phase::new(
             "30 days of 250 VMs",
@@ -302,7 +305,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             // The same build as for the tests, so that it is shared.
             Part::Release => return release::build(),
             Part::Kube => return kube::build(),
-            Part::Guests | Part::Storage | Part::Network | Part::Install | Part::Appliance => {
+            Part::Guests | Part::Storage | Part::Network | Part::Install | Part::Server | Part::Appliance => {
                 return crate::test::build();
             }
             Part::Raft | Part::Life => "build --workspace --features berth-hostd/sim --all-targets",

@@ -8,16 +8,18 @@ use std::process::{Command, Stdio};
 use crate::machine;
 use crate::metal::{PASSED_LINE, print_output};
 
-/// QEMU arguments of the server. Its two NVMe disks could be passed through; that in slot 10 has a file system named `home`.
+/// QEMU arguments of the server. The CPU model `max` has AMD's virtualisation, so KVM works in it. Two of its CPUs can be
+/// dedicated to a VM; with a single thread for all of them, KVM's guests would hang. Its two NVMe disks
+/// could be passed through; that in slot 10 has a file system named `home`.
 const QEMU_ARGS: &str = "
-    -nodefaults -display none -no-reboot -accel tcg -cpu max,la57=off -machine q35 -m 4G
+    -nodefaults -display none -no-reboot -accel tcg,thread=multi -cpu max,la57=off -smp 3 -machine q35 -m 4G
     -device intel-iommu -device virtio-rng-pci -device virtio-blk-pci,drive=root,bootindex=0
     -drive if=none,id=home,file=home,format=raw -device nvme,serial=home,drive=home,addr=10
     -drive if=none,id=spare,file=null-co://,file.read-zeroes=on,format=raw -device nvme,serial=spare,drive=spare,addr=11
     -netdev user,id=net,restrict=on -device virtio-net-pci,netdev=net
     -virtfs local,path=given,mount_tag=given,security_model=none,readonly=on
     -serial file:console -serial stdio";
-/// Seconds after which the server is stopped, so that its output is shown.
+/// Seconds after which the server is stopped, so that its output is shown. Long runs set `BERTH_SERVER_SECONDS`.
 const TIMEOUT_SECONDS: &str = "1500";
 
 /// Boots this image and runs a shell script there, with these files in its directory `/given`.
@@ -39,7 +41,8 @@ pub fn run_on_server(image: &str, script: &str, files: &[PathBuf]) {
     assert!(formatted.expect("mke2fs is installed").success());
     let root = format!("if=none,id=root,file={},snapshot=on,cache=unsafe", machine::image(image).path.display());
     let mut qemu = Command::new("timeout");
-    qemu.args(["--foreground", TIMEOUT_SECONDS, "qemu-system-x86_64"])
+    let timeout = std::env::var("BERTH_SERVER_SECONDS").unwrap_or_else(|_| TIMEOUT_SECONDS.to_owned());
+    qemu.args(["--foreground", &timeout, "qemu-system-x86_64"])
         .args(QEMU_ARGS.split_whitespace())
         .args(["-drive", &root])
         .current_dir(scratch.path())

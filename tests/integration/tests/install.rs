@@ -1,4 +1,7 @@
-//! Installs the Debian packages on emulated servers with systemd, with the commands of the manual as they are printed.
+//! Installs the Debian packages on the reference servers, with the commands of the manual as they are printed.
+//!
+//! The servers are emulated, but have what real ones have: systemd, KVM, vhost-net, AppArmor, and a user for each VM. Every
+//! feature that touches libvirt, files or devices of a host has a step in one of the scripts in `server/`.
 
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 
@@ -7,29 +10,9 @@ use std::process::Command;
 use berth_integration::server::run_on_server;
 use berth_integration::{checkout, documented_commands, packages};
 
-/// Shell functions for the checks, and the address that the manual uses. Packages may start services, other than while the
-/// image was made.
-const PREPARATION: &str = r#"#!/bin/bash
-set -euo pipefail
-rm -f /usr/sbin/policy-rc.d
-ip address add 10.0.0.1/32 dev lo
-ln -s /given/*.deb /root
-cd /root
-trap 'journalctl --no-pager --lines 60 --unit "berth-*"; systemctl --no-pager --failed' ERR
-# On one emulated CPU, a controller can need more than the usual 30 s for an answer, and a VM more than 5 min to start.
-berth() {
-    [ "$1 ${2:-}" != "vm create" ] || set -- "$@" --wait-timeout 15m
-    command berth --timeout 5m "$@"
-}
-wait_until() {
-    for _ in $(seq 200); do
-        ! "$@" > /dev/null 2>&1 || return 0
-        sleep 1
-    done
-    echo "this did not become true: $*"
-    "$@"
-}
-"#;
+const PREPARATION: &str = include_str!("server/common.sh");
+/// The main job of a host, without waiting for a guest.
+const HIGH_TEMPLATE: &str = include_str!("server/high.sh");
 
 /// What must be true after the commands.
 const QUICK_CHECKS: &str = r#"
@@ -38,11 +21,11 @@ for unit in berth-controller berth-hostd; do
     systemctl is-enabled $unit
 done
 [ "$(virsh list --name | grep -c berth-)" = 1 ]
+remove_vm web-1
 "#;
 
 /// What takes minutes under emulation.
 const SLOW_CHECKS: &str = r#"
-berth vm delete web-1
 # Of two disks, the one with /home is not offered, although the unit hides /home from the daemon.
 mount LABEL=home /home
 sed -i '1i pci_devices = ["1b36:0010"]' /etc/berth/hostd.toml
@@ -138,6 +121,26 @@ fn documented_prometheus_config() -> String {
     local.collect()
 }
 
+/// The commands of the manual that let the host daemon use thin pools and LUNs.
+fn allow_block_devices() -> String {
+    documented_commands("pools.md", "Kinds").join("\n") + "\n"
+}
+
+fn use_every_feature_on(image: &str) {
+    let script = [
+        PREPARATION,
+        &first_cluster()[..4].concat(),
+        &allow_block_devices(),
+        HIGH_TEMPLATE,
+        include_str!("server/templates.sh"),
+        include_str!("server/tpm.sh"),
+        include_str!("server/running.sh"),
+        include_str!("server/pools.sh"),
+        include_str!("server/uefi.sh"),
+    ];
+    run_on_server(image, &script.concat(), &packages());
+}
+
 fn install_on(image: &str) {
     let scratch = tempfile::tempdir().unwrap();
     let prometheus = scratch.path().join("prometheus.yml");
@@ -148,14 +151,25 @@ fn install_on(image: &str) {
 
 #[test]
 fn five_commands_start_a_vm_under_systemd() {
-    run_on_server("server-13", &[PREPARATION, &first_cluster().concat(), QUICK_CHECKS].concat(), &packages());
+    let script = [PREPARATION, &first_cluster().concat(), QUICK_CHECKS, HIGH_TEMPLATE].concat();
+    run_on_server("server-13", &script, &packages());
+}
+
+#[test]
+fn every_feature_works_on_server_13() {
+    use_every_feature_on("server-13");
+}
+
+#[test]
+fn every_feature_works_on_server_12() {
+    use_every_feature_on("server-12");
 }
 
 #[test]
 fn pools_and_imports_work_under_systemd() {
-    let allow_devices = documented_commands("pools.md", "Kinds").join("\n");
     let script =
-        [PREPARATION, &first_cluster()[..4].concat(), STORAGE_PREPARATION, &allow_devices, STORAGE_CHECKS].concat();
+        [PREPARATION, &first_cluster()[..4].concat(), STORAGE_PREPARATION, &allow_block_devices(), STORAGE_CHECKS]
+            .concat();
     run_on_server("server-13", &script, &packages());
 }
 

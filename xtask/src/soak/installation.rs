@@ -1,4 +1,4 @@
-//! The phases of `./x soak install` and `./x soak appliance`. Later phases use the files of earlier ones in `target/soak`.
+//! The phases of `./x soak install`, `./x soak server` and `./x soak appliance`. Later phases use the files of earlier ones in `target/soak`.
 
 use super::{Phase, Program};
 use crate::checkout;
@@ -21,6 +21,21 @@ pub(super) fn package_phases() -> Vec<Phase> {
         tests("Debian 12", "debian_12"),
         tests("Debian 13", "debian_13"),
     ]
+}
+
+/// The packages contain optimised programs, because those of the dev profile leave little CPU time to the guests.
+pub(super) fn server_phases() -> Vec<Phase> {
+    const PACKAGES: &str = "target/soak/server";
+    let tests = |version: &str| {
+        Phase::integration_tests(
+            &format!("Debian {version}"),
+            &format!("test(every_feature_works_on_server_{version})"),
+        )
+        .with("BERTH_PACKAGES", checkout::root().join(PACKAGES).display())
+        .with("BERTH_SERVER_SECONDS", 3600)
+    };
+    let package = format!("package --uncompressed --out {PACKAGES}");
+    vec![Phase::new("packages", Program::Ours("xtask"), &package), tests("13"), tests("12")]
 }
 
 /// The images contain optimised programs: under emulation, others are too slow for the timeouts of Raft.

@@ -1,0 +1,73 @@
+#!/bin/bash
+# The start of every script for a reference server: the address that the manual uses, and functions for the checks.
+set -eEuo pipefail
+# Packages may start services, other than while the image was made.
+rm -f /usr/sbin/policy-rc.d
+ip address add 10.0.0.1/32 dev lo
+ln -s /given/*.deb /root
+cd /root
+echo 128 > /proc/sys/vm/nr_hugepages
+trap 'echo "failed: $BASH_COMMAND"; show_logs' ERR
+
+show_logs() {
+    journalctl --no-pager --lines 60 --unit 'berth-*' --unit libvirtd
+    dmesg | grep DENIED | tail
+    tail /var/log/berth/consoles/*/*
+    systemctl --no-pager --failed
+} >&2
+
+# On emulated CPUs, a controller can need more than the usual 30 s for an answer, and a VM more than 5 min to start.
+berth() {
+    [ "$1 ${2:-}" != "vm create" ] || set -- "$@" --wait-timeout 15m
+    command berth --timeout 5m "$@"
+}
+
+step() { echo "$SECONDS s: $*"; }
+
+wait_until() {
+    for _ in $(seq 200); do
+        ! "$@" > /dev/null 2>&1 || return 0
+        sleep 1
+    done
+    echo "this did not become true: $*"
+    "$@"
+}
+
+# expect WHAT EXPECTED ACTUAL
+expect() {
+    [ "$2" = "$3" ] || { echo "$1: expected '$2', found '$3'"; return 1; }
+}
+
+# refused TEXT COMMAND...: the command fails, and says TEXT.
+refused() {
+    local output
+    if output=$("${@:2}" 2>&1); then echo "not refused: ${*:2}"; return 1; fi
+    grep -F -- "$1" <<< "$output" || { echo "refused without '$1': $output"; return 1; }
+}
+
+# vm_field VM FILTER: a part of the VM, selected with jq.
+vm_field() { berth vm show "$1" --output json | jq --raw-output "$2"; }
+domain_of() { echo "berth-$(vm_field "$1" .metadata.uid)"; }
+qemu_of() { cat "/run/libvirt/qemu/$(domain_of "$1").pid"; }
+guest_prints() { berth vm console "$1" --until "$2" --timeout 15m > /dev/null; }
+
+remove_vm() {
+    berth vm stop "$1" --force
+    berth vm delete "$1"
+}
+
+# QEMU runs as a user of its own, and AppArmor confines it.
+check_is_confined() {
+    local qemu
+    qemu=$(qemu_of "$1")
+    [ "$(awk '/^Uid:/ { print $2 }' "/proc/$qemu/status")" -ge 2100000000 ]
+    grep '^libvirt-.* (enforce)$' "/proc/$qemu/attr/current"
+}
+
+# The VM is confined, runs with KVM, and has all that it was defined with.
+check_runs_as_on_a_server() {
+    check_is_confined "$1"
+    expect Accelerated True "$(vm_field "$1" '.status.conditions[] | select(.type == "Accelerated") | .status')"
+    expect 'what is degraded' null "$(vm_field "$1" .status.observed.degraded)"
+    [ -n "$(find "/proc/$(qemu_of "$1")/fd" -lname anon_inode:kvm-vcpu:0)" ]
+}

@@ -1,0 +1,54 @@
+step 'a shared pool on NFS'
+mkdir -p /srv/export /mnt/nfs
+chmod 1777 /srv/export
+printf '[nfsd]\ngrace-time=10\nlease-time=10\nvers3=n\n' > /etc/nfs.conf
+systemctl start nfs-server
+exportfs -o rw,root_squash,fsid=0 10.0.0.1:/srv/export
+mount -t nfs4 10.0.0.1:/ /mnt/nfs
+refused no_root_squash berth pool create nfs --kind shared-directory --path /mnt/nfs
+exportfs -o rw,no_root_squash,fsid=0 10.0.0.1:/srv/export
+exportfs -f
+wait_until sh -c 'berth pool show nfs --output json | grep fileSystem'
+berth volume move data --class nfs
+guest_still_writes
+
+step 'thin volumes stay thin'
+# The pool is smaller than one of the volumes.
+truncate -s 600M lvm.img
+vgcreate group "$(losetup --find --show lvm.img)"
+lvcreate --type thin-pool --size 512M --name thin group
+berth pool create thin --kind lvm-thin --thin-pool group/thin --overcommit 1000%
+berth volume create copy --from-volume data --class thin
+berth volume move data --class thin
+guest_still_writes
+berth backup create saved --volume data
+berth volume create restored --from-backup saved --class thin
+expect 'volumes with a counter' 3 "$(head --quiet --lines 1 /dev/group/berth-* | grep -ac '^[0-9]')"
+expect 'percent of the pool in use' 0 "$(lvs --noheadings -o data_percent group/thin | tr -d ' ' | cut -d . -f 1)"
+
+step 'a guest waits for storage that fails'
+volume=$(basename "$(readlink -f "$(virsh domblklist "$(domain_of db)" | awk '$1 == "vdc" { print $2 }')")")
+volume=$(cat "/sys/class/block/$volume/dm/name")
+table=$(dmsetup table "$volume")
+dmsetup wipe_table --force "$volume"
+wait_until sh -c 'berth vm show db | grep "volume data in pool thin has an I/O error"'
+dmsetup load "$volume" --table "$table"
+dmsetup resume "$volume"
+guest_still_writes
+
+step "a guest's volume group on a LUN"
+modprobe scsi_debug dev_size_mb=32
+wait_until sh -c 'ls /dev/disk/by-id/wwn-0x3*'
+lun=$(echo /dev/disk/by-id/wwn-0x3*)
+vgcreate guest "$lun"
+lvcreate --size 8M --name root guest
+refused 'dmsetup remove guest-root' berth pool create san --kind block --device "$lun"
+dmsetup remove guest-root
+echo "devices { global_filter = [\"r|^$lun\$|\"] }" > /etc/lvm/lvmlocal.conf
+udevadm trigger --action add --settle "$lun"
+findings=$(berth preflight 2>&1 || true)
+grep 'looks only at chosen devices' <<< "$findings"
+wait_until berth volume create on-lun --size 16MiB --class san
+berth vm disk attach db on-lun
+guest_still_writes
+check_runs_as_on_a_server db
