@@ -1,10 +1,12 @@
-//! Where the outside addresses of this host lead, to end the connections that a change leaves without a target.
+//! Where the outside addresses of this host lead, to end the connections that a change leaves with a wrong translation.
+//!
+//! The kernel decides at the first packet of a connection, and a UDP client with a fixed port never begins another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use berth_model::Uid;
-use berth_model::network::AnnouncedTarget;
+use berth_model::network::{AnnouncedTarget, BalancedPort};
 
 use crate::desired::DesiredNetworks;
 use crate::netlink::{Connection, end_connections};
@@ -14,7 +16,17 @@ pub(crate) struct Forwarding {
     /// Outside address, with an address that it leads to.
     targets: BTreeSet<(IpAddr, IpAddr)>,
     /// By outside address.
-    balancers: BTreeMap<IpAddr, Uid>,
+    balancers: BTreeMap<IpAddr, BalancerSettings>,
+    /// By the address of their VM.
+    external_addresses: BTreeMap<IpAddr, IpAddr>,
+}
+
+/// What decides the translation of a load balancer's connections, apart from its endpoints.
+#[derive(PartialEq, Eq, Debug)]
+struct BalancerSettings {
+    uid: Uid,
+    ports: Vec<BalancedPort>,
+    preserves_clients: bool,
 }
 
 impl Forwarding {
@@ -23,9 +35,14 @@ impl Forwarding {
         for overlay in values.overlays.values() {
             for own in overlay.own_announcements() {
                 let targets = match &own.target {
-                    AnnouncedTarget::Vm(vm) => vec![*vm],
+                    AnnouncedTarget::Vm(vm) => {
+                        forwarding.external_addresses.insert(*vm, own.address);
+                        vec![*vm]
+                    }
                     AnnouncedTarget::Balancer(balancer) => {
-                        forwarding.balancers.insert(own.address, own.uid);
+                        let (ports, preserves_clients) = (balancer.ports.clone(), balancer.preserves_clients);
+                        let settings = BalancerSettings { uid: own.uid, ports, preserves_clients };
+                        forwarding.balancers.insert(own.address, settings);
                         overlay.usable_endpoints(own, balancer)
                     }
                 };
@@ -35,21 +52,42 @@ impl Forwarding {
         forwarding
     }
 
+    fn addresses(&self) -> BTreeSet<IpAddr> {
+        self.balancers.keys().chain(self.external_addresses.values()).copied().collect()
+    }
+
     /// Call it when the rules for `values` are loaded. An endpoint that leaves its load balancer may finish its TCP
     /// connections.
     pub(crate) fn change_to(&mut self, values: &DesiredNetworks) {
         let before = std::mem::replace(self, Self::of(values));
         let removed: BTreeSet<_> = before.targets.difference(&self.targets).copied().collect();
-        let stays =
-            |address| before.balancers.get(&address).is_some_and(|uid| self.balancers.get(&address) == Some(uid));
-        let must_end = |Connection { is_tcp, original: [source, destination], reply: [target, outside] }| {
-            removed.contains(&(outside, source))
-                || removed.contains(&(destination, target)) && !(is_tcp && stays(destination))
+        let appeared: BTreeSet<_> = self.addresses().difference(&before.addresses()).copied().collect();
+        let is_changed = |address: &IpAddr| {
+            self.balancers.get(address).is_some_and(|now| before.balancers.get(address) != Some(now))
         };
-        if !removed.is_empty()
-            && let Err(error) = end_connections(must_end)
-        {
-            tracing::warn!(%error, "cannot end the connections to former targets of outside addresses");
+        let reconfigured: BTreeSet<_> = before.balancers.keys().copied().filter(is_changed).collect();
+        let has_new_owner = self.external_addresses != before.external_addresses;
+        if removed.is_empty() && appeared.is_empty() && reconfigured.is_empty() && !has_new_owner {
+            return;
+        }
+        let stays = |address| {
+            let both = before.balancers.get(&address).zip(self.balancers.get(&address));
+            both.is_some_and(|(old, new)| old.uid == new.uid)
+        };
+        let must_end = |Connection { is_tcp, original: [source, destination], reply: [target, outside] }| {
+            let has_lost_source = removed.contains(&(outside, source));
+            let has_lost_target = removed.contains(&(destination, target)) && !(is_tcp && stays(destination));
+            // It began while the address was elsewhere or nowhere. The filter now drops its packets.
+            let is_untranslated = target == destination && appeared.contains(&destination);
+            // A VM that gets an external address may finish the TCP connections that come from the host's address.
+            let is_masqueraded = target == destination
+                && outside != source
+                && self.external_addresses.get(&source).is_some_and(|external| *external != outside);
+            let has_old_settings = is_masqueraded || reconfigured.contains(&destination);
+            has_lost_source || has_lost_target || is_untranslated || (has_old_settings && !is_tcp)
+        };
+        if let Err(error) = end_connections(must_end) {
+            tracing::warn!(%error, "cannot end the connections that a change of outside addresses has outdated");
         }
     }
 }

@@ -253,3 +253,62 @@ fn udp_client_follows_a_changed_target() {
         }
     }
 }
+
+/// For each family, a UDP socket that keeps its port.
+fn fixed_sockets(guest: &Guest) -> [UdpSocket; 2] {
+    guest.addresses().map(|own| guest.namespace.run(|| UdpSocket::bind((own, 0)).unwrap()))
+}
+
+#[test]
+fn guest_keeps_sending_when_its_host_gets_the_address() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<2>(&lan);
+    let (server, client) = (hosts[0].add_guest(&network, 2), hosts[1].add_guest(&network, 3));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &[&server]);
+    serve_echo(&server.namespace, 7);
+    let (sockets, mut streams) = (fixed_sockets(&client), Vec::new());
+    // The address appears on the first host, moves to that of the client, and then leads to another port.
+    for (epoch, host, target_port) in [(1, 0, 5353), (2, 1, 5353), (2, 1, 5354)] {
+        directory.rules.announcements = announcements(&hosts[host], epoch, |family| {
+            let mut balancer = Balancer { health_check: None, ..balancer(&network, family) };
+            balancer.ports[2].target_port = target_port;
+            AnnouncedTarget::Balancer(balancer)
+        });
+        program(&mut hosts, &directory);
+        wait_until_announced(&hosts[host], false);
+        let mut inbox = Inbox::open(&server.namespace, target_port);
+        for (socket, address) in sockets.iter().zip(lan_addresses(80)) {
+            socket.send_to(address.to_string().as_bytes(), (address, 53)).unwrap();
+            inbox.wait_for(&address.to_string());
+        }
+        if epoch == 1 {
+            streams.extend(lan_addresses(80).map(|address| connect(&client.namespace, (address, 7))));
+        }
+    }
+    for mut stream in streams {
+        stream.write_all(b"anybody there?").unwrap();
+        let error = stream.read(&mut [0]).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "the client learns that it must connect again");
+    }
+}
+
+#[test]
+fn udp_sender_changes_to_its_new_external_address() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<1>(&lan);
+    let (owner, server) = (hosts[0].add_guest(&network, 2), lan.add_machine(99));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    let (sockets, mut inbox) = (fixed_sockets(&owner), Inbox::open(&server, 9));
+    let mut assert_comes_from = |machine| {
+        for ((socket, to), source) in sockets.iter().zip(lan_addresses(99)).zip(lan_addresses(machine)) {
+            socket.send_to(source.to_string().as_bytes(), (to, 9)).unwrap();
+            assert_eq!(inbox.wait_for(&source.to_string()), source);
+        }
+    };
+    assert_comes_from(1);
+    directory.rules.announcements =
+        announcements(&hosts[0], 1, |family| AnnouncedTarget::Vm(owner.addresses()[usize::from(family)]));
+    program(&mut hosts, &directory);
+    assert_comes_from(80);
+}
