@@ -90,7 +90,16 @@ mod tests {
         let (mac, network) = (MacAddress([0x52, 0x54, 0, 0, 0, 1]), "n1".parse().unwrap());
         let address = NicAddress { mac, v4: "10.0.0.2".parse().unwrap(), v6: "fd00::2".parse().unwrap() };
         let (vm, hostname): (VmUid, _) = ("vm1".parse().unwrap(), "web".parse().unwrap());
-        let card = HostNic { vm, index: 0, network, address, hostname, dns: GuestDns::default(), queues: 1 };
+        let card = HostNic {
+            vm,
+            index: 0,
+            network,
+            address,
+            hostname,
+            dns: GuestDns::default(),
+            queues: 1,
+            has_default_route: true,
+        };
         let met = |address: &str| {
             let address = address.parse().unwrap();
             Neighbour { network, mac, address, source: NeighbourSource::Arp }

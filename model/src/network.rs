@@ -137,6 +137,11 @@ impl NetworkSpec {
         self.provider().is_none()
     }
 
+    /// Whether DHCP can name a router to guests, be it Berth's or that of the network outside.
+    pub fn offers_router(&self) -> bool {
+        self.provider().is_none_or(|provider| provider.addressing != Addressing::None)
+    }
+
     /// Whether Berth assigns IPv4 addresses to NICs.
     pub fn assigns_addresses(&self) -> bool {
         self.v4 != Self::NO_V4
@@ -285,6 +290,8 @@ pub struct HostNic {
     pub dns: GuestDns,
     /// Number of queue pairs.
     pub queues: u32,
+    /// Whether the guest reaches everything outside of its networks through this NIC. At most one NIC of a VM does.
+    pub has_default_route: bool,
 }
 
 /// IPv4 subnets that no network may overlap, and why.

@@ -48,8 +48,11 @@ impl ExpectedNics {
 
 #[cfg(test)]
 mod tests {
+    use berth_model::network::{Addressing, Provider, Transport};
+    use berth_model::session::{DesiredNic, PlacedVm};
+
     use super::*;
-    use crate::testing::{desired_vm, vm};
+    use crate::testing::{desired_nic, desired_vm, vm};
 
     fn nics_of(number: u8) -> Vec<ExpectedNic> {
         desired_vm(number, 1).placed.host_nics().map(|(network, nic)| (network.clone(), nic)).collect()
@@ -77,5 +80,16 @@ mod tests {
         assert_eq!(expected(&now).find(&before), Some(&now[0]), "the current entry of the same NIC");
         now[0].1.address.mac.0[5] += 1;
         assert_eq!(expected(&now).find(&before), None, "another NIC has its index");
+    }
+
+    #[test]
+    fn first_nic_with_a_router_has_the_default_route() {
+        let mut placed = desired_vm(1, 1).placed;
+        placed.nics = [2, 1, 0].map(|index| DesiredNic { index, ..desired_nic(1) }).into();
+        let routes = |placed: &PlacedVm| placed.host_nics().map(|(_, nic)| nic.has_default_route).collect::<Vec<_>>();
+        assert_eq!(routes(&placed), [true, false, false]);
+        let unconfigured = Provider { interface: "eno2".parse().unwrap(), vlan: None, addressing: Addressing::None };
+        placed.nics[0].network.spec.link.transport = Transport::Provider(unconfigured);
+        assert_eq!(routes(&placed), [false, true, false]);
     }
 }

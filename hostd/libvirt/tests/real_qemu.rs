@@ -358,7 +358,16 @@ fn nic_hotplug_is_idempotent() {
     let (mac, network) = ("52:54:00:80:00:03".parse().unwrap(), host_network(1));
     let address = NicAddress { mac, v4: network.spec.gateway_v4(), v6: network.spec.gateway_v6() };
     let (hostname, dns) = (vm.spec.metadata.name.clone(), GuestDns::default());
-    let nic = HostNic { vm: vm.uid(), index: 2, network: network.uid, address, hostname, dns, queues: 1 };
+    let nic = HostNic {
+        vm: vm.uid(),
+        index: 2,
+        network: network.uid,
+        address,
+        hostname,
+        dns,
+        queues: 1,
+        has_default_route: true,
+    };
     let taps = TapDevices { names_and_mtus: vec![(tap.0.clone(), 1500)], vhost: false };
     for _ in 0..2 {
         vm.backend.plug(vm.uid(), HotplugDevice::Nic(nic.clone(), taps.clone()), &host.capabilities).unwrap();

@@ -15,6 +15,8 @@ use crate::guests::NetworkGuests;
 pub(crate) const LEASE_SECONDS: u32 = 365 * 24 * 3600;
 /// Time until a guest renews its lease.
 pub(crate) const RENEWAL_SECONDS: u32 = 12 * 3600;
+/// The same for a NIC without the default route. It gets the route in this way when the NIC before it was detached.
+const SHORT_RENEWAL_SECONDS: u32 = 120;
 /// Time until a guest without an answer asks all servers by broadcast.
 pub(crate) const REBINDING_SECONDS: u32 = 30 * 24 * 3600;
 
@@ -118,11 +120,14 @@ fn build_response(
     if kind != MessageType::Nak {
         if !is_inform {
             options.insert(DhcpOption::AddressLeaseTime(LEASE_SECONDS));
-            options.insert(DhcpOption::Renewal(RENEWAL_SECONDS));
+            let renewal = if nic.has_default_route { RENEWAL_SECONDS } else { SHORT_RENEWAL_SECONDS };
+            options.insert(DhcpOption::Renewal(renewal));
             options.insert(DhcpOption::Rebinding(REBINDING_SECONDS));
         }
         options.insert(DhcpOption::SubnetMask(spec.v4.netmask()));
-        options.insert(DhcpOption::Router(vec![gateway]));
+        if nic.has_default_route {
+            options.insert(DhcpOption::Router(vec![gateway]));
+        }
         let servers = guests.dns_servers_for(&nic.dns).into_iter().filter_map(|server| match server {
             IpAddr::V4(server) => Some(server),
             IpAddr::V6(_) => None,
@@ -174,6 +179,15 @@ mod tests {
         let question = build_request(MessageType::Request, nic.address.mac, Some(nic.address.v4));
         let given = parse_response(&respond(&guests, nic.address.mac, &question).unwrap());
         assert_eq!(given.opts().msg_type(), Some(MessageType::Ack));
+    }
+
+    #[test]
+    fn later_nic_gets_no_router_and_asks_again_soon() {
+        let (mut guests, mac) = (guests(1, 1), nic(1, 0).address.mac);
+        guests.nics[0].has_default_route = false;
+        let offer = parse_response(&respond(&guests, mac, &build_request(MessageType::Discover, mac, None)).unwrap());
+        assert_eq!(offer.opts().get(OptionCode::Router), None);
+        assert_eq!(offer.opts().get(OptionCode::Renewal), Some(&DhcpOption::Renewal(120)));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Decides about a guest's DNS query: answer it here, reject it, or forward it. A pure function.
 //!
-//! The host knows the names of guests in the same network. Private names of the host's environment, and names for addresses
+//! The host knows the names of guests in the networks of the VM that asks. Private names of the host's environment, and names for addresses
 //! in blocked ranges, are never resolved. All other queries go to upstream servers.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -37,8 +37,9 @@ pub struct PrivateNames {
     pub blocked: Vec<IpNet>,
 }
 
-/// Decides about one query of a guest in this network.
-pub fn decide_action(guests: &NetworkGuests, private: &PrivateNames, question: &[u8]) -> DnsAction {
+/// Decides about one query of a guest. A resolver asks only one gateway, so each answers for all `networks` of the guest.
+/// Of those that know a name, the first counts.
+pub fn decide_action(networks: &[&NetworkGuests], private: &PrivateNames, question: &[u8]) -> DnsAction {
     let Ok(message) = Message::from_vec(question) else { return DnsAction::Drop };
     if message.metadata.message_type != MessageType::Query {
         return DnsAction::Drop;
@@ -50,7 +51,7 @@ pub fn decide_action(guests: &NetworkGuests, private: &PrivateNames, question: &
     if query.query_class() != DNSClass::IN {
         return build_response(&message, ResponseCode::Refused, Vec::new());
     }
-    match look_up_name(guests, private, query) {
+    match look_up_name(networks, private, query) {
         NameLookup::Local(answers) => build_response(&message, ResponseCode::NoError, answers),
         NameLookup::Refused => build_response(&message, ResponseCode::NXDomain, Vec::new()),
         NameLookup::Upstream => DnsAction::Forward,
@@ -67,15 +68,16 @@ enum NameLookup {
     Upstream,
 }
 
-fn look_up_name(guests: &NetworkGuests, private: &PrivateNames, query: &Query) -> NameLookup {
+fn look_up_name(networks: &[&NetworkGuests], private: &PrivateNames, query: &Query) -> NameLookup {
     let (name, kind) = (query.name(), query.query_type());
     if let Ok(range) = name.parse_arpa_name() {
-        return reverse_lookup(guests, private, name, range, kind);
+        return reverse_lookup(networks, private, name, range, kind);
     }
-    let may_be_guest =
-        name.num_labels() == 1 || guests.search_domains().iter().any(|domain| name.base_name() == *domain);
-    let addresses = name.iter().next().filter(|_| may_be_guest).map(|label| guests.addresses_named(label));
-    if let Some(addresses) = addresses.filter(|addresses| !addresses.is_empty()) {
+    for guests in networks {
+        let may_be_guest =
+            name.num_labels() == 1 || guests.search_domains().iter().any(|domain| name.base_name() == *domain);
+        let addresses = name.iter().next().filter(|_| may_be_guest).map(|label| guests.addresses_named(label));
+        let Some(addresses) = addresses.filter(|addresses| !addresses.is_empty()) else { continue };
         let data: Vec<RData> = match kind {
             RecordType::A => addresses.into_iter().map(|v4| RData::A(A(v4))).collect(),
             RecordType::AAAA => {
@@ -98,20 +100,21 @@ fn look_up_name(guests: &NetworkGuests, private: &PrivateNames, query: &Query) -
 
 /// Looks up the name for an address.
 fn reverse_lookup(
-    guests: &NetworkGuests,
+    networks: &[&NetworkGuests],
     private: &PrivateNames,
     name: &Name,
     range: IpNet,
     kind: RecordType,
 ) -> NameLookup {
-    if let Some(guest) = guests.name_at(range.addr()).filter(|_| range.prefix_len() == range.max_prefix_len()) {
+    let found = networks.iter().find_map(|guests| Some((guests, guests.name_at(range.addr())?)));
+    if let Some((guests, guest)) = found.filter(|_| range.prefix_len() == range.max_prefix_len()) {
         let host = Name::from_ascii(guest.as_str()).and_then(|host| host.append_domain(&guests.guest_domain()));
         let record = host.map(|host| Record::from_rdata(name.clone(), TTL_SECONDS, RData::PTR(PTR(host))));
         return NameLookup::Local(record.into_iter().filter(|_| kind == RecordType::PTR).collect());
     }
-    let spec = &guests.network.spec;
+    let specs = networks.iter().map(|guests| &guests.network.spec);
     let is_inside = |net: &IpNet| net.contains(&range);
-    let is_closed = [IpNet::from(spec.v4), spec.v6.into()].iter().any(is_inside)
+    let is_closed = specs.flat_map(|spec| [IpNet::from(spec.v4), spec.v6.into()]).any(|subnet| is_inside(&subnet))
         || private.blocked.iter().any(is_inside)
         || is_forbidden_server(range.addr());
     if is_closed { NameLookup::Refused } else { NameLookup::Upstream }
@@ -184,7 +187,7 @@ mod tests {
             domains: vec![Name::from_ascii("hosts.example.").unwrap()],
             blocked: vec!["192.0.2.0/24".parse().unwrap()],
         };
-        match decide_action(&guests(1, 2), &private, &build_query(name, kind)) {
+        match decide_action(&[&guests(1, 2)], &private, &build_query(name, kind)) {
             DnsAction::Drop => "dropped".to_owned(),
             DnsAction::Forward => "asked outside".to_owned(),
             DnsAction::Answer(bytes) => {
@@ -240,9 +243,9 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_messages_never_panic(mut message in proptest::collection::vec(any::<u8>(), 0..300)) {
-            let _ = decide_action(&guests(1, 1), &PrivateNames::default(), &message);
+            let _ = decide_action(&[&guests(1, 1)], &PrivateNames::default(), &message);
             message.splice(..0, [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
-            let _ = decide_action(&guests(1, 1), &PrivateNames::default(), &message);
+            let _ = decide_action(&[&guests(1, 1)], &PrivateNames::default(), &message);
             let _ = server_failure(&message);
         }
     }

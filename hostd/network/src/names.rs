@@ -56,7 +56,7 @@ pub fn gateway_mac(number: u32) -> MacAddress {
 pub(crate) enum DeviceAlias {
     /// The device is the bridge of this network. Its DNS settings and its range of addresses are not stored.
     Bridge(HostNetwork),
-    /// The device is the tap of this NIC. The guest's DNS settings are not stored.
+    /// The device is the tap of this NIC. The guest's DNS settings, and which NIC has its default route, are not stored.
     Tap(HostNic),
     /// The device leads to other hosts, and was created with these settings.
     Uplink(String),
@@ -74,7 +74,7 @@ impl DeviceAlias {
                 format!("{ALIAS_PREFIX} {cluster} network {uid} {number} {project} {v4} {v6}{}", link_words(link))
             }
             Self::Uplink(settings) => format!("{ALIAS_PREFIX} {cluster} uplink {settings}"),
-            Self::Tap(HostNic { vm, index, network, address, hostname, dns: _, queues }) => {
+            Self::Tap(HostNic { vm, index, network, address, hostname, dns: _, queues, has_default_route: _ }) => {
                 let NicAddress { mac, v4, v6 } = address;
                 format!("{ALIAS_PREFIX} {cluster} nic {vm} {index} {network} {mac} {v4} {v6} {queues} {hostname}")
             }
@@ -111,6 +111,7 @@ impl DeviceAlias {
                 queues: parse_next_word(&mut words)?,
                 hostname: parse_next_word(&mut words)?,
                 dns: GuestDns::default(),
+                has_default_route: true,
             }),
             Some("uplink") => Self::Uplink(words.by_ref().collect::<Vec<_>>().join(" ")),
             Some(_) | None => return Err(ForeignAlias),

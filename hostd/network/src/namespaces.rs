@@ -186,9 +186,12 @@ impl TestHost {
             NicAddress { mac, v4, v6: spec.v6_address_for(v4) },
         );
         let (hostname, dns) = (name.parse().unwrap(), berth_model::vm::GuestDns::default());
-        let nic = HostNic { vm, index: 0, network: network.uid, address, hostname, dns, queues: 1 };
+        let nic =
+            HostNic { vm, index: 0, network: network.uid, address, hostname, dns, queues: 1, has_default_route: true };
         let (tap, namespace) = (tap_name(vm, 0), Namespace::default());
         self.namespace.connect(&tap, &namespace, "eth0");
+        // The routes below are the only ones, whenever an advertisement arrives.
+        namespace.run(|| std::fs::write("/proc/sys/net/ipv6/conf/eth0/accept_ra_defrtr", "0").unwrap());
         namespace.ip(&format!("link set eth0 address {mac} mtu {}", spec.link.mtu));
         if spec.assigns_addresses() {
             namespace.ip(&format!(
@@ -217,6 +220,13 @@ impl TestHost {
 
     pub fn add_guest(&mut self, network: &HostNetwork, position: u8) -> Guest {
         self.try_add_guest(network, position).unwrap()
+    }
+
+    /// Makes a guest's NIC one that has no default route.
+    pub fn remove_default_route(&mut self, guest: &Guest) {
+        guest.namespace.ip("-4 route del default; -6 route flush default");
+        let nic = HostNic { has_default_route: false, ..guest.nic.clone() };
+        self.namespace.run(|| self.daemon.net.ensure_nic(&guest.network, &nic).unwrap());
     }
 
     pub fn remove_guest(&mut self, guest: &Guest) {

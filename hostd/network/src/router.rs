@@ -3,6 +3,8 @@
 //! They tell guests to get their address by DHCP instead of choosing one, because the filter accepts only assigned
 //! addresses.
 
+use berth_model::network::HostNic;
+
 use crate::guests::NetworkGuests;
 
 /// Router lifetime in seconds: the maximum, 18 hours, so that guests keep their network if the daemon is down for a night.
@@ -15,8 +17,10 @@ const ON_LINK: u8 = 0b1000_0000;
 const INFINITE_LIFETIME: [u8; 4] = [0xff; 4];
 
 /// The first four bytes after the checksum, and the rest of the message.
-pub(crate) fn advertisement(guests: &NetworkGuests) -> ([u8; 4], Vec<u8>) {
-    let [high, low] = ROUTER_LIFETIME_SECONDS.to_be_bytes();
+pub(crate) fn advertisement(guests: &NetworkGuests, nic: &HostNic) -> ([u8; 4], Vec<u8>) {
+    // A lifetime of 0 says that the gateway is no default router, and leaves the rest valid.
+    let lifetime = if nic.has_default_route { ROUTER_LIFETIME_SECONDS } else { 0 };
+    let [high, low] = lifetime.to_be_bytes();
     let spec = &guests.network.spec;
     // Reachable time and retransmission timer are unspecified.
     let mut rest = vec![0; 8];
@@ -36,18 +40,18 @@ pub(crate) fn advertisement(guests: &NetworkGuests) -> ([u8; 4], Vec<u8>) {
         &spec.v6.network().octets(),
     ];
     option(3, &prefix.concat());
-    // Name servers come by DHCP alone: an advertisement is for all VMs of the network, and each may have servers of its own.
+    // Name servers come by DHCP alone.
     ([64, DHCP_MANAGED_FLAGS, high, low], rest)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::guests;
+    use crate::testing::{guests, nic};
 
     #[test]
     fn advertisement_has_managed_flag_and_all_options() {
-        let (head, rest) = advertisement(&guests(1, 1));
+        let (head, rest) = advertisement(&guests(1, 1), &nic(1, 0));
         assert_eq!(head, [64, 0b1100_0000, 0xff, 0xff]);
         assert_eq!(rest.len() % 8, 0, "the length of options is a multiple of eight bytes");
         let mut options = &rest[8..];

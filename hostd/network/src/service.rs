@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use berth_hostsys::tap::frame_socket;
 use berth_model::NetworkUid;
-use berth_model::network::MacAddress;
+use berth_model::network::{HostNic, MacAddress};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
@@ -182,23 +182,36 @@ impl NetworkResponder {
         let mut frame = [0; frames::MAX_FRAME_BYTES];
         let mut advertise = interval(ADVERTISEMENT_INTERVAL);
         advertise.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut changes, mut advertised) = (self.networks.clone(), BTreeMap::new());
         loop {
-            let answer = tokio::select! {
+            let answers = tokio::select! {
                 _ = advertise.tick() => {
-                    self.guests().filter(|guests| guests.network.spec.is_overlay()).map(|guests| advertisement(&guests, MacAddress([0x33, 0x33, 0, 0, 0, 1])))
+                    advertised.clear();
+                    self.due_advertisements(&mut advertised)
                 }
+                Ok(()) = changes.changed() => self.due_advertisements(&mut advertised),
                 read = socket.recv(&mut frame) => {
                     let read = read?;
-                    self.guests().and_then(|guests| answer_frame(&guests, &frame[..read]))
+                    self.guests().and_then(|guests| answer_frame(&guests, &frame[..read])).into_iter().collect()
                 }
             };
-            // If the link is full, the response is lost and the guest repeats its request.
-            if let Some(answer) = answer
-                && let Err(error) = socket.send(&answer).await
-            {
-                debug!(network = %self.uid, "cannot send an answer to a guest: {error}");
+            for answer in answers {
+                // If the link is full, the response is lost and the guest repeats its request.
+                if let Err(error) = socket.send(&answer).await {
+                    debug!(network = %self.uid, "cannot send an answer to a guest: {error}");
+                }
             }
         }
+    }
+
+    /// A router advertisement for each NIC that is new, or has got or lost the default route. `advertised` has what each
+    /// NIC was last told about that route.
+    fn due_advertisements(&self, advertised: &mut BTreeMap<MacAddress, bool>) -> Vec<Vec<u8>> {
+        let Some(guests) = self.guests().filter(|guests| guests.network.spec.is_overlay()) else { return Vec::new() };
+        let now = guests.nics.iter().map(|nic| (nic.address.mac, nic.has_default_route)).collect();
+        let before = std::mem::replace(advertised, now);
+        let due = guests.nics.iter().filter(|nic| before.get(&nic.address.mac) != Some(&nic.has_default_route));
+        due.map(|nic| advertisement(&guests, nic)).collect()
     }
 
     /// Answers DNS over UDP.
@@ -268,14 +281,20 @@ impl NetworkResponder {
 
     /// The decision about a query, and the upstream servers for it; `None` if it does not come from a known guest.
     fn decide_dns_action(&self, from: SocketAddr, question: &[u8]) -> Option<(DnsAction, UpstreamServers)> {
-        let guests = self.guests()?;
-        guests.by_address(from.ip())?;
+        let networks = Arc::clone(&self.networks.borrow());
+        let guests = networks.get(&self.uid)?;
+        let vm = guests.by_address(from.ip())?.vm;
+        let has_vm = |other: &&NetworkGuests| other.nics.iter().any(|nic| nic.vm == vm);
+        let is_other_overlay =
+            |other: &&NetworkGuests| other.network.uid != self.uid && other.network.spec.is_overlay();
+        let others = networks.values().map(Arc::as_ref).filter(is_other_overlay).filter(has_vm);
+        let visible: Vec<&NetworkGuests> = std::iter::once(guests.as_ref()).chain(others).collect();
         let Options { blocked: closed, dns_upstreams: upstreams, private_domains, .. } = &*self.options;
         let private = PrivateNames {
             domains: private_domains.iter().filter_map(|text| parse_domain(text)).collect(),
             blocked: closed.clone(),
         };
-        let fate = decide_action(&guests, &private, question);
+        let fate = decide_action(&visible, &private, question);
         Some((fate, UpstreamServers::choose(&guests.network.spec, upstreams, closed)))
     }
 }
@@ -296,13 +315,13 @@ pub fn answer_frame(guests: &NetworkGuests, frame: &[u8]) -> Option<Vec<u8>> {
             let message = dhcp6::respond(guests, mac, message)?;
             Some(frames::build_dhcp6_frame((gateway, GATEWAY_LINK_LOCAL), (mac, from), &message))
         }
-        GuestRequest::RouterSolicitation => guests.by_mac(mac).map(|_| advertisement(guests, mac)),
+        GuestRequest::RouterSolicitation => guests.by_mac(mac).map(|nic| advertisement(guests, nic)),
     }
 }
 
-/// A router advertisement of the gateway, to one NIC or to all.
-fn advertisement(guests: &NetworkGuests, to: MacAddress) -> Vec<u8> {
-    let (head, rest) = router::advertisement(guests);
+/// A router advertisement of the gateway. None is for all NICs, because the gateway is not the default router of all.
+fn advertisement(guests: &NetworkGuests, nic: &HostNic) -> Vec<u8> {
+    let ((head, rest), to) = (router::advertisement(guests, nic), nic.address.mac);
     frames::build_advertisement_frame((gateway_mac(guests.network.number), GATEWAY_LINK_LOCAL), to, head, &rest)
 }
 

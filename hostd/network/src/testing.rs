@@ -42,6 +42,7 @@ pub(crate) fn nic(number: u32, index: u32) -> HostNic {
         hostname: format!("guest-{number}-{index}").parse().unwrap(),
         dns: berth_model::vm::GuestDns::default(),
         queues: 1,
+        has_default_route: true,
     }
 }
 

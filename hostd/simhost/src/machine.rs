@@ -586,6 +586,7 @@ mod tests {
             hostname: name("web"),
             dns: GuestDns::default(),
             queues: 1,
+            has_default_route: true,
         };
         let devices = [0, 1].map(|index| Device::Nic(network.clone(), card(index)));
         let before = DomainSpec { devices: devices.to_vec(), ..*domain_spec(1, [0], Bytes::mib(64)) };

@@ -96,11 +96,12 @@ pub struct DesiredNic {
 }
 
 impl DesiredNic {
-    /// The NIC as the host creates it for this VM, with `queues` queue pairs.
+    /// The NIC as the host creates it for this VM, with `queues` queue pairs, if the VM has no other.
     pub fn to_host_nic(&self, vm: VmUid, hostname: &Name, dns: &GuestDns, queues: u32) -> HostNic {
         let Self { index, address, network } = self;
         let (hostname, dns) = (hostname.clone(), dns.clone());
-        HostNic { vm, index: *index, network: network.uid, address: *address, hostname, dns, queues }
+        let has_default_route = network.spec.offers_router();
+        HostNic { vm, index: *index, network: network.uid, address: *address, hostname, dns, queues, has_default_route }
     }
 }
 

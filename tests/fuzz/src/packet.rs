@@ -18,14 +18,23 @@ static GUESTS: LazyLock<NetworkGuests> = LazyLock::new(|| {
         v6: (v6.to_bits() + 5).into(),
     };
     let dns = GuestDns::default();
-    let nic = HostNic { vm: vm_uid(1), index: 0, network: network.uid, address, hostname: name("web"), dns, queues: 1 };
+    let nic = HostNic {
+        vm: vm_uid(1),
+        index: 0,
+        network: network.uid,
+        address,
+        hostname: name("web"),
+        dns,
+        queues: 1,
+        has_default_route: true,
+    };
     NetworkGuests { bridge_index: 1, network, nics: vec![nic], directory: None }
 });
 
 pub(crate) fn take(bytes: &[u8]) {
     match bytes.split_first() {
         Some((0, frame)) => _ = (answer_frame(&GUESTS, frame), parse_neighbour_frame(frame)),
-        Some((_, question)) => _ = dns::decide_action(&GUESTS, &PrivateNames::default(), question),
+        Some((_, question)) => _ = dns::decide_action(&[&*GUESTS], &PrivateNames::default(), question),
         None => {}
     }
 }

@@ -68,12 +68,30 @@ pub(super) fn add_address_translation(table: &mut Table, values: &DesiredNetwork
             let (external, subnets) = (family.name("external"), family.name("subnets"));
             format!("ct original {family} daddr @{external} {family} saddr @{subnets} masquerade")
         }));
+        sources.extend(unrouted_nic_rules(values));
         let announced =
             Family::BOTH.map(|family| format!("{family} daddr @{} jump destinations", family.name("external")));
         table.add_chain("inwards", Some("type nat hook prerouting priority dstnat; policy accept;"), announced);
         table.add_chain("destinations", None, destinations);
     }
     table.add_chain("sources", None, sources);
+}
+
+/// A guest would answer a client through the NIC with its default route, where the filter drops the address of another
+/// NIC. So connections to the other NICs come from their gateway.
+fn unrouted_nic_rules(values: &DesiredNetworks) -> Vec<String> {
+    let mut rules = Vec::new();
+    for nic in values.nics.values().filter(|nic| !nic.has_default_route) {
+        let Some(overlay) = values.overlays.get(&nic.network) else { continue };
+        if overlay.own_announcements().next().is_none() {
+            continue;
+        }
+        rules.extend(overlay.addresses_of(nic.address.v4).map(|address| {
+            let family = Family::of(address);
+            format!("ct original {family} daddr @{} {family} daddr {address} masquerade", family.name("external"))
+        }));
+    }
+    rules
 }
 
 /// New connections go to the endpoints in turn.

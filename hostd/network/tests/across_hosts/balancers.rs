@@ -312,3 +312,23 @@ fn udp_sender_changes_to_its_new_external_address() {
     program(&mut hosts, &directory);
     assert_comes_from(80);
 }
+
+#[test]
+fn external_address_works_without_the_default_route() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<1>(&lan);
+    let (owner, client) = (hosts[0].add_guest(&network, 2), lan.add_machine(99));
+    hosts[0].remove_default_route(&owner);
+    let mut directory = connect_hosts(&mut hosts, &network);
+    directory.rules.announcements =
+        announcements(&hosts[0], 1, |family| AnnouncedTarget::Vm(owner.addresses()[usize::from(family)]));
+    program(&mut hosts, &directory);
+    wait_until_announced(&hosts[0], false);
+    serve_http(&owner);
+    for address in lan_addresses(80) {
+        let mut stream = connect(&client, (address, 8080));
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+        let gateway = network.spec.address_like(network.spec.gateway_v4(), address);
+        assert!(std::io::read_to_string(stream).unwrap().ends_with(&format!("vm-2 {gateway}")));
+    }
+}

@@ -152,6 +152,39 @@ fn dns_answers_guests_forwards_and_ignores_outsiders() {
 }
 
 #[test]
+fn later_nic_gets_the_ipv6_route_when_it_becomes_first() {
+    let world = TestHost::new();
+    let later = HostNic { has_default_route: false, ..nic(1, 1) };
+    world.net.reconcile(&[network(1)], std::slice::from_ref(&later)).unwrap();
+    let port = Port::of(&later);
+    let router_lifetime = |frame: &[u8]| u16::from_be_bytes([frame[60], frame[61]]);
+    assert_eq!(router_lifetime(&solicit_router(&port)), 0);
+    world.net.reconcile(&[network(1)], &[nic(1, 1)]).unwrap();
+    port.wait_for("a default router", |frame| {
+        (frame[12..14] == [0x86, 0xdd] && frame[54] == 134 && router_lifetime(frame) > 0).then_some(())
+    });
+}
+
+#[test]
+fn gateway_resolves_names_of_all_networks_of_a_vm() {
+    let world = TestHost::new();
+    let (me, neighbour, friend) = (nic(1, 1), nic(1, 2), nic(2, 2));
+    let my_second = HostNic { vm: me.vm, index: 1, has_default_route: false, ..nic(2, 1) };
+    world
+        .net
+        .reconcile(&[network(1), network(2)], &[me.clone(), my_second, neighbour.clone(), friend.clone()])
+        .unwrap();
+    for (asker, expected) in [(&me, vec![RData::A(A(friend.address.v4))]), (&neighbour, Vec::new())] {
+        let port = Port::of(asker);
+        solicit_router(&port);
+        populate_neighbours(&port, asker, 1);
+        send_dns_query(&port, asker, network(1).spec.gateway_v4().into(), &build_dns_query(1, "guest-2-2."));
+        let answers: Vec<RData> = wait_for_dns_response(&port, 1).answers.into_iter().map(|found| found.data).collect();
+        assert_eq!(answers, expected);
+    }
+}
+
+#[test]
 fn dns_works_over_tcp() {
     let world = TestHost::new();
     let me = nic(1, 1);

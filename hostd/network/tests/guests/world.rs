@@ -134,6 +134,7 @@ pub(crate) fn nic(number: u8, place: u8) -> HostNic {
         hostname: format!("guest-{number}-{place}").parse().unwrap(),
         dns: berth_model::vm::GuestDns::default(),
         queues: 1,
+        has_default_route: true,
     }
 }
 
