@@ -1,14 +1,24 @@
 //! The network configuration in a guest's seed, as cloud-init reads it (version 2).
 //!
-//! NICs are matched by hardware address, so that it does not matter how the guest numbers them, and get everything by DHCP.
-//! DHCP answers are also right for a guest that was moved or has no cloud-init. Only the guest's own DNS servers and search
-//! domains are listed here too, for guests that ignore those from DHCP.
+//! NICs get everything by DHCP, whose answers are also right for a guest that was moved or has no cloud-init. Only the guest's
+//! own DNS servers and search domains are listed here too, for guests that ignore those from DHCP.
+//!
+//! Each NIC is listed twice. The entry with its hardware address works however the guest names it. But except for netplan,
+//! cloud-init replaces that address by the name that the NIC has at that moment, and in a slow guest udev renames it later.
+//! So another entry has the name that udev derives from the NIC's ACPI index.
+//!
+//! `set-name` would need one entry only, but cloud-init applies it at every boot and writes its files only at the first.
+//! Existing guests that call their NIC `eth0` would lose their network.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use berth_host::step::DomainSpec;
+use berth_model::network::HostNic;
 use berth_model::vm::GuestDns;
+
+/// Above the metrics that DHCP clients give a route by themselves; the highest is 1,024, of systemd-networkd.
+const FIRST_FALLBACK_METRIC: u32 = 2000;
 
 /// The configuration of all NICs. For a VM without NICs, it configures nothing.
 pub fn render(spec: &DomainSpec) -> String {
@@ -19,13 +29,22 @@ pub fn render(spec: &DomainSpec) -> String {
     text.push_str("ethernets:\n");
     for (_, nic) in spec.nics() {
         let (index, mac) = (nic.index, nic.address.mac);
-        let _ = write!(
-            text,
-            "  nic{index}:\n    match:\n      macaddress: \"{mac}\"\n    dhcp4: true\n    dhcp6: true\n{}",
-            nameservers(&spec.dns)
-        );
+        let settings = format!("    dhcp4: true\n    dhcp6: true\n{}{}", route_metrics(nic), nameservers(&spec.dns));
+        // If both entries mean the same name, the later one counts.
+        let _ = write!(text, "  eno{}:\n{settings}", index + 1);
+        let _ = write!(text, "  nic{index}:\n    match:\n      macaddress: \"{mac}\"\n{settings}");
     }
     text
+}
+
+/// A DHCP server outside of Berth offers its router to any NIC. The route is not turned off, because the guest keeps this
+/// configuration when its first NIC is detached. netplan demands the same overrides for both IP versions.
+fn route_metrics(nic: &HostNic) -> String {
+    if nic.has_default_route {
+        return String::new();
+    }
+    let metric = FIRST_FALLBACK_METRIC + nic.index;
+    format!("    dhcp4-overrides:\n      route-metric: {metric}\n    dhcp6-overrides:\n      route-metric: {metric}\n")
 }
 
 /// All values are quoted, because a domain may be called `null`.
@@ -92,22 +111,38 @@ mod tests {
         }
     }
 
-    #[test]
-    fn nics_use_dhcp_and_match_by_mac() {
+    fn card() -> DesiredNic {
         let network = host_network(1);
         let v4 = Ipv4Addr::new(10, 128, 16, 2);
         let address = NicAddress { mac: MacAddress([0x52, 0x54, 0, 0, 0, 7]), v4, v6: network.spec.v6_address_for(v4) };
-        let cards = vec![DesiredNic { index: 3, address, network }];
-        let plain = render(&spec(cards.clone(), &GuestDns::default()));
-        let expected = "version: 2\nethernets:\n  nic3:\n    match:\n      macaddress: \"52:54:00:00:00:07\"\n    \
-                        dhcp4: true\n    dhcp6: true\n";
-        assert_eq!(plain, expected);
+        DesiredNic { index: 3, address, network }
+    }
+
+    /// The configuration of [`card`] with these further settings.
+    fn expected(more: &str) -> String {
+        let settings = format!("    dhcp4: true\n    dhcp6: true\n{more}");
+        format!(
+            "version: 2\nethernets:\n  eno4:\n{settings}  nic3:\n    match:\n      macaddress: \"52:54:00:00:00:07\"\n{settings}"
+        )
+    }
+
+    #[test]
+    fn nics_use_dhcp_and_match_by_name_and_by_mac() {
+        assert_eq!(render(&spec(vec![card()], &GuestDns::default())), expected(""));
         let servers = vec!["9.9.9.9".parse().unwrap()];
-        let own = render(&spec(cards, &GuestDns { servers, search: vec!["null".into()], ..GuestDns::default() }));
-        assert_eq!(
-            own,
-            format!("{expected}    nameservers:\n      addresses: [\"9.9.9.9\"]\n      search: [\"null\"]\n")
-        );
+        let own =
+            render(&spec(vec![card()], &GuestDns { servers, search: vec!["null".into()], ..GuestDns::default() }));
+        assert_eq!(own, expected("    nameservers:\n      addresses: [\"9.9.9.9\"]\n      search: [\"null\"]\n"));
         assert_eq!(render(&spec(Vec::new(), &GuestDns::default())), "version: 2\n");
+    }
+
+    #[test]
+    fn routes_of_a_later_nic_have_a_high_metric() {
+        let mut spec = spec(vec![card()], &GuestDns::default());
+        let Device::Nic(_, nic) = &mut spec.devices[0] else { unreachable!() };
+        nic.has_default_route = false;
+        let metrics =
+            "    dhcp4-overrides:\n      route-metric: 2003\n    dhcp6-overrides:\n      route-metric: 2003\n";
+        assert_eq!(render(&spec), expected(metrics));
     }
 }
