@@ -33,10 +33,11 @@ use crate::console::{self, Consoles};
 use crate::daemon::Daemon;
 use crate::directories::{self, DirectorySync};
 use crate::driver::Handle;
+use crate::known_controllers::ControllersFile;
 use crate::ledger_writers::LedgerWriters;
 use crate::metrics::DaemonMetrics;
 use crate::start_error::{StartError, create_dir, directory_error};
-use crate::{facts, images, neighbours, renewal, storage, watchdog};
+use crate::{facts, images, needed_addresses, neighbours, renewal, storage, watchdog};
 
 /// How often a failed query to libvirt or to the hardware is repeated.
 const QUERY_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -62,7 +63,9 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
         let folders = create_dirs(&config)?;
         let closed = config.management.iter().copied().chain([IpNet::V4(GUEST_SUBNET_RANGE)]).collect();
         create_dir(&networks_dir, 0o700)?;
+        let learned = ControllersFile::in_dir(&config.data_dir).load().controllers;
         let options = berth_hostnet::Options {
+            controllers: [&config.controllers[..], &learned].concat(),
             blocked: closed,
             expects_directories: true,
             wireguard_key_file: networks_dir.join("wireguard.key"),
@@ -97,6 +100,8 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
     let answering = answering.map(|service| tokio::spawn(service.run(stop)));
     let meeting = tokio::spawn(neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
     let disk_faults = tokio::spawn(storage::disk_faults::watch(Arc::clone(backend.storage()), handle.clone()));
+    let guarding = needed_addresses::watch(backend.networks().clone(), handle.clone(), config.controllers.clone());
+    let guarding = AbortOnDropHandle::new(tokio::spawn(guarding));
     let looking = tokio::spawn(images::watch_images(Arc::clone(&backend), handle));
     let reloading = tokio::spawn(reload_credentials_on_sighup(daemon.credentials.clone()));
     let told = daemon.handle.controllers();
@@ -110,7 +115,7 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
     if let Some(watchdog) = watchdog.flatten() {
         watchdog.disarm().await;
     }
-    drop((watch, programming));
+    drop((watch, programming, guarding));
     backend.storage().stop().await;
     disk_faults.abort();
     gathering.abort();

@@ -7,6 +7,7 @@
 
 mod directory;
 mod link;
+mod needed;
 mod object;
 mod range;
 
@@ -25,6 +26,7 @@ pub use directory::{
     GroupId, Member, NetworkRules, Party, SharedAddress, TunnelEnd, Verdict,
 };
 pub use link::{Addressing, InterfaceName, InterfaceNameError, Link, Provider, Transport};
+pub use needed::{AddressRole, NeededAddress};
 pub use object::{
     AddressAssignment, AddressPoolSpec, AddressRequest, BalancedPort, ExternalAddressSpec, HealthCheck,
     LoadBalancerSpec, NetworkObject, NetworkObjectKey, NetworkObjectKind, NetworkObjectSpec, ObservedRules, Peer,

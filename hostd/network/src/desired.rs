@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_model::network::{HostNetwork, HostNic, MacAddress};
+use berth_model::network::{HostNetwork, HostNic, MacAddress, NeededAddress};
 use berth_model::{NetworkUid, VmUid};
 
 use crate::Error;
@@ -20,6 +20,8 @@ pub(crate) struct DesiredNetworks {
     pub(crate) overlays: BTreeMap<NetworkUid, Overlay>,
     /// Overlay networks without a directory that may have policies.
     pub(crate) unknown: BTreeSet<NetworkUid>,
+    /// Networks that get no gateway, each with the address that it would cut off. Their guests reach only each other.
+    pub(crate) refused: BTreeMap<NetworkUid, NeededAddress>,
 }
 
 impl DesiredNetworks {
@@ -94,7 +96,9 @@ impl DesiredNetworks {
     pub(crate) fn add_overlay(&mut self, overlay: Overlay) {
         let network = &overlay.directory.rules.network;
         let is_number_free = self.networks.values().all(|other| other.number != network.number);
-        if is_number_free && overlay.own_announcements().next().is_some() {
+        // The reason for a refusal is reported with the network, so that must be here for a refused address too.
+        let is_announcer = overlay.own_announcements().next().is_some() || !overlay.refused.is_empty();
+        if is_number_free && is_announcer {
             self.networks.insert(network.uid, network.clone());
         }
         if self.networks.contains_key(&network.uid) {

@@ -3,7 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use berth_model::{NetworkUid, VmUid};
+use berth_model::network::NeededAddress;
+use berth_model::{Name, NetworkUid, VmUid};
 
 /// Why a host's networks could not be set up. The message says what is needed and is used in a host's condition.
 #[derive(Debug, thiserror::Error)]
@@ -50,6 +51,13 @@ pub enum Error {
     InterfaceUnusable { name: String, reason: String },
     #[error("encrypted networks need WireGuard in the kernel and the package wireguard-tools: {0}")]
     EncryptionFailed(String),
+    #[error(
+        "this host is not the gateway of a network of project {project}, because it would no longer reach {needed}; \
+         move the VMs to a network with another subnet"
+    )]
+    NetworkRefused { project: Name, needed: NeededAddress },
+    #[error("refusing to announce {0}; use another address")]
+    AddressRefused(NeededAddress),
     /// A NIC belongs to a network that is missing in the request.
     #[error("NIC {index} of VM {vm} is in network {network}, which this host does not know")]
     UnknownNetwork {
@@ -72,6 +80,7 @@ impl Error {
             Self::NameTaken { .. } => "NameTaken",
             Self::InterfaceUnusable { .. } => "InterfaceUnusable",
             Self::EncryptionFailed(_) => "EncryptionFailed",
+            Self::NetworkRefused { .. } | Self::AddressRefused(_) => "AddressNeeded",
             Self::UnknownNetwork { .. } => "NetworkUnknown",
         }
     }

@@ -1,8 +1,10 @@
 //! One network as its service sees it: the guests, and the settings that they get.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use berth_model::Uid;
 use berth_model::network::{Directory, HostNetwork, HostNic, MacAddress};
 use berth_model::vm::{DnsPolicy, GuestDns};
 use hickory_proto::rr::Name;
@@ -16,6 +18,10 @@ pub struct NetworkGuests {
     pub nics: Vec<HostNic>,
     /// Has the guests of other hosts too.
     pub directory: Option<Arc<Directory>>,
+    /// Whether this host refuses to be the gateway.
+    pub is_refused: bool,
+    /// Why this host does not make some of its announcements.
+    pub refused_announcements: BTreeMap<Uid, String>,
 }
 
 impl NetworkGuests {

@@ -1,12 +1,12 @@
 //! The guest networks of this host: changes devices and filter to the desired state, and lists what exists.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_hostsys::tap::Tap;
-use berth_model::network::{HostNetwork, HostNic, MacAddress, Transport};
+use berth_model::network::{HostNetwork, HostNic, MacAddress, NeededAddress, Transport};
 use berth_model::{ClusterId, Name, NetworkUid, VmUid};
 use ipnet::IpNet;
 use tokio::sync::watch;
@@ -22,6 +22,7 @@ use crate::overlay::{Directories, HealthyEndpoints, Overlay};
 use crate::plan::{ObservedLinks, Step, alias_of, plan};
 use crate::rules::build_ruleset;
 use crate::service::{Networks, Service};
+use crate::surroundings::{Controllers, Surroundings};
 use crate::tables::Ruleset;
 use crate::uplinks::Uplinks;
 use crate::{Error, nft, sysctl};
@@ -33,6 +34,8 @@ pub struct Options {
     pub cluster: ClusterId,
     /// Name of this host.
     pub host: Name,
+    /// `address:port` of the controllers, until [`HostNet::keep_way_to`] is called.
+    pub controllers: Vec<String>,
     /// Addresses that guests can never reach through this host: the networks of hosts and controllers, and the range from
     /// which the cluster takes guests' subnets. 169.254.0.0/16 is always blocked.
     pub blocked: Vec<IpNet>,
@@ -55,6 +58,7 @@ impl Options {
         Self {
             cluster,
             host,
+            controllers: Vec::new(),
             blocked: Vec::new(),
             dns_upstreams: Vec::new(),
             private_domains: Vec::new(),
@@ -72,7 +76,12 @@ impl Options {
         let mut values = DesiredNetworks::default();
         values.adopt(&parse_aliases(&links()?, self.cluster), |_| true);
         let (answered, follows) = watch::channel(Networks::default());
+        // Names are looked up later, so that no DNS server delays the start.
+        let without_lookup = |address: &String| (address.clone(), address.parse().iter().map(SocketAddr::ip).collect());
+        let controllers = self.controllers.iter().map(without_lookup).collect();
         let state = Mutex::new(State {
+            surroundings: Surroundings::read(self.cluster, &controllers).map_err(Error::DevicesUnreadable)?,
+            controllers,
             without_policies: values.networks.keys().filter(|uid| !directories.contains_key(uid)).copied().collect(),
             desired: values,
             directories,
@@ -112,6 +121,10 @@ pub(crate) struct State {
     without_policies: BTreeSet<NetworkUid>,
     /// The IP addresses of hosts by their addresses in directories.
     host_addresses: BTreeMap<String, Option<IpAddr>>,
+    controllers: Controllers,
+    surroundings: Surroundings,
+    /// One of the addresses that this host should announce, but needs.
+    refused_address: Option<NeededAddress>,
     healthy_endpoints: HealthyEndpoints,
     uplinks: Uplinks,
     forwarding: Forwarding,
@@ -155,7 +168,7 @@ impl HostNet {
     ///
     /// Networks without a NIC are left out. A NIC that is not in the list is removed unless a program has its tap open.
     /// Call this when the daemon knows its VMs, and again from time to time: it repairs changes by other programs. If a
-    /// network cannot be connected to other hosts, it fails after it has done the rest.
+    /// network cannot be connected to other hosts, or it or an address is refused, it fails after it has done the rest.
     pub fn reconcile(&self, networks: &[HostNetwork], nics: &[HostNic]) -> Result<ReconcileResult, Error> {
         let mut state = self.lock_state();
         let mut values = DesiredNetworks::new(networks, nics)?;
@@ -167,7 +180,8 @@ impl HostNet {
         };
         let kept = values.adopt(&parse_aliases(&links, cluster), is_in_use);
         let unconnected = self.apply_networks(&mut state, values)?.into_values().next();
-        unconnected.map_or(Ok(ReconcileResult { in_use_nics: kept }), Err)
+        let failure = unconnected.or_else(|| state.refused_address.map(Error::AddressRefused));
+        failure.map_or(Ok(ReconcileResult { in_use_nics: kept }), Err)
     }
 
     /// Creates or changes one NIC and its network, and nothing else. When this returns, the tap is ready.
@@ -175,9 +189,12 @@ impl HostNet {
         let mut state = self.lock_state();
         let mut values = state.desired.clone();
         values.insert(network, nic)?;
-        // Networks of release 0.1 worked without tunnels, so their guests start without them.
-        let unconnected = self.apply_networks(&mut state, values)?.remove(&network.uid);
-        unconnected.filter(|_| network.spec.link.transport != Transport::Overlay).map_or(Ok(()), Err)
+        match self.apply_networks(&mut state, values)?.remove(&network.uid) {
+            Some(refusal @ Error::NetworkRefused { .. }) => Err(refusal),
+            // Networks of release 0.1 worked without tunnels, so their guests start without them.
+            Some(error) if network.spec.link.transport != Transport::Overlay => Err(error),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Removes one NIC, even if it is in use, and its network with the last NIC. Succeeds if the NIC does not exist.
@@ -220,6 +237,26 @@ impl HostNet {
         let in_use: BTreeSet<_> = ends.map(|end| &end.address).collect();
         host_addresses.retain(|name, _| in_use.contains(name));
         uplinks.forget_entries();
+    }
+
+    /// From now on, refuses networks and outside addresses that would cut this host off from the controllers at these
+    /// `address:port`. Returns the addresses that the host needs, sorted. It may wait for a DNS server.
+    pub fn keep_way_to(&self, controllers: &[String]) -> Result<Vec<NeededAddress>, Error> {
+        let known = self.lock_state().controllers.clone();
+        let look_up = |address: &String| match address.to_socket_addrs() {
+            Ok(found) => found.map(|found| found.ip()).collect(),
+            Err(_) => known.get(address).cloned().unwrap_or_default(),
+        };
+        let controllers = controllers.iter().map(|address| (address.clone(), look_up(address))).collect();
+        let found = Surroundings::read(self.shared.options.cluster, &controllers).map_err(Error::DevicesUnreadable)?;
+        let mut state = self.lock_state();
+        state.controllers = controllers;
+        if found != state.surroundings {
+            state.surroundings = found;
+            let values = state.desired.clone();
+            self.apply_networks(&mut state, values)?;
+        }
+        Ok(state.surroundings.needed_addresses())
     }
 
     /// This host's key for WireGuard; empty until it has an encrypted network.
@@ -271,7 +308,7 @@ impl HostNet {
     }
 
     /// Applies the filter before it changes devices, so that no NIC is ever unfiltered. The service is updated when the
-    /// gateway exists. Returns the networks that could not be connected to other hosts.
+    /// gateway exists. Returns the networks that are refused, or could not be connected to other hosts.
     fn apply_networks(&self, state: &mut State, local: DesiredNetworks) -> Result<BTreeMap<NetworkUid, Error>, Error> {
         let options @ Options { cluster, host, blocked: closed, tap_owner, .. } = &self.shared.options;
         let (values, tap_owner) = (state.with_overlays(&local, host), *tap_owner);
@@ -317,8 +354,12 @@ impl HostNet {
             has_changed
         });
         state.desired = local;
+        state.refused_address = values.overlays.values().find_map(|overlay| overlay.refused.values().next().copied());
         let resolve = |address: &str| state.host_addresses.get(address).copied().flatten();
-        Ok(state.uplinks.apply(&mut netlink, &values, seen, (options, resolve)))
+        let mut failures = state.uplinks.apply(&mut netlink, &values, seen, (options, resolve));
+        failures
+            .extend(values.networks.values().filter_map(|network| Some((network.uid, refusal_of(&values, network)?))));
+        Ok(failures)
     }
 }
 
@@ -333,7 +374,8 @@ impl State {
                 }
             }
             let resolve = |address: &str| self.host_addresses.get(address).copied().flatten();
-            values.add_overlay(Overlay::new(Arc::clone(directory), host.clone(), &self.healthy_endpoints, resolve));
+            let (healthy, surroundings) = (&self.healthy_endpoints, &self.surroundings);
+            values.add_overlay(Overlay::new(Arc::clone(directory), host.clone(), healthy, surroundings, resolve));
             if directory.rules.policies.is_empty() {
                 self.without_policies.insert(*uid);
             } else {
@@ -344,8 +386,14 @@ impl State {
         let overlays = values.networks.values().filter(|network| network.spec.is_overlay()).map(|network| network.uid);
         let is_unknown = |uid: &NetworkUid| !self.directories.contains_key(uid) && !self.without_policies.contains(uid);
         values.unknown = overlays.filter(|uid| self.expects_directories && is_unknown(uid)).collect();
+        let refusal = |network: &HostNetwork| Some((network.uid, self.surroundings.cut_off_by(&network.spec)?));
+        values.refused = values.networks.values().filter_map(refusal).collect();
         values
     }
+}
+
+fn refusal_of(values: &DesiredNetworks, network: &HostNetwork) -> Option<Error> {
+    Some(Error::NetworkRefused { project: network.project.clone(), needed: *values.refused.get(&network.uid)? })
 }
 
 /// All hosts choose the same of several addresses: the lowest, and IPv4 before IPv6.
@@ -363,8 +411,17 @@ fn build_guest_networks(netlink: &mut Netlink, values: &DesiredNetworks) -> Resu
         let bridge = netlink.link_index(&bridge_name(network.number)).map_err(Error::DevicesUnreadable)?;
         let nics = values.nics.values().filter(|nic| nic.network == uid).cloned().collect();
         let directory = values.overlays.get(&uid).map(|overlay| Arc::clone(&overlay.directory));
-        networks
-            .insert(uid, Arc::new(NetworkGuests { bridge_index: bridge, network: network.clone(), nics, directory }));
+        let refused = values.overlays.get(&uid).into_iter().flat_map(|overlay| &overlay.refused);
+        let reason = |needed| refusal_of(values, network).unwrap_or(Error::AddressRefused(needed)).to_string();
+        let guests = NetworkGuests {
+            bridge_index: bridge,
+            network: network.clone(),
+            nics,
+            directory,
+            is_refused: values.refused.contains_key(&uid),
+            refused_announcements: refused.map(|(announcement, needed)| (*announcement, reason(*needed))).collect(),
+        };
+        networks.insert(uid, Arc::new(guests));
     }
     Ok(Arc::new(networks))
 }

@@ -37,6 +37,7 @@ mod program;
 mod router;
 mod rules;
 mod service;
+mod surroundings;
 mod sysctl;
 mod tables;
 #[cfg(test)]

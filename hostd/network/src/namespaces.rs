@@ -245,6 +245,10 @@ impl TestHost {
         assert!(unconnected.is_empty(), "{unconnected:?}");
     }
 
+    pub fn set_controllers(&self, controllers: &[String]) {
+        self.namespace.run(|| self.daemon.net.keep_way_to(controllers).unwrap());
+    }
+
     pub fn forget(&mut self, network: NetworkUid) {
         self.directories.remove(&network);
         self.namespace.run(|| self.daemon.net.set_directories(Some(self.directories.clone())).unwrap());

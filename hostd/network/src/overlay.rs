@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use berth_model::network::{Announcement, Balancer, Directory, HostNic, MacAddress, NetworkSpec, Transport};
+use berth_model::network::{
+    Announcement, Balancer, Directory, HostNic, MacAddress, NeededAddress, NetworkSpec, Transport,
+};
 use berth_model::{Name, NetworkUid, Uid};
 
+use crate::surroundings::Surroundings;
 use crate::wireguard;
 
 /// UDP port of the tunnels. It is not VXLAN's usual 4789, so that it can be closed to all guests, which often use VXLAN
@@ -26,6 +29,8 @@ pub(crate) struct Overlay {
     /// None if no other host and no load balancer needs one.
     pub(crate) tunnel: Option<Tunnel>,
     pub(crate) healthy: HealthyEndpoints,
+    /// The announcements of this host that it does not make, each with the address that they or their network would take.
+    pub(crate) refused: BTreeMap<Uid, NeededAddress>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,6 +60,7 @@ impl Overlay {
         directory: Arc<Directory>,
         host: Name,
         healthy: &HealthyEndpoints,
+        surroundings: &Surroundings,
         resolve: impl Fn(&str) -> Option<IpAddr>,
     ) -> Self {
         let is_encrypted = directory.rules.network.spec.link.transport == Transport::EncryptedOverlay;
@@ -69,7 +75,12 @@ impl Overlay {
         let is_needed = !peers.is_empty() || directory.rules.balancers().next().is_some();
         let own = directory.rules.announcements.iter().filter_map(|own| healthy.get_key_value(&own.uid));
         let healthy = own.map(|(uid, endpoints)| (*uid, endpoints.clone())).collect();
-        Self { tunnel: is_needed.then_some(Tunnel { local, peers }), directory, host, healthy }
+        let cut_off = surroundings.cut_off_by(&directory.rules.network.spec);
+        let own = directory.rules.announcements.iter().filter(|announcement| announcement.host == host);
+        let refused = own
+            .filter_map(|own| Some((own.uid, cut_off.or_else(|| surroundings.conflict_with(own.address))?)))
+            .collect();
+        Self { tunnel: is_needed.then_some(Tunnel { local, peers }), directory, host, healthy, refused }
     }
 
     pub(crate) fn spec(&self) -> &NetworkSpec {
@@ -85,7 +96,8 @@ impl Overlay {
     }
 
     pub(crate) fn own_announcements(&self) -> impl Iterator<Item = &Announcement> {
-        self.directory.rules.announcements.iter().filter(|announcement| announcement.host == self.host)
+        let own = self.directory.rules.announcements.iter().filter(|announcement| announcement.host == self.host);
+        own.filter(|announcement| !self.refused.contains_key(&announcement.uid))
     }
 
     /// The address from which a load balancer forwards.

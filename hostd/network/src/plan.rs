@@ -53,7 +53,8 @@ pub(crate) struct ObservedLinks<'a> {
 pub(crate) fn plan(values: &DesiredNetworks, seen: ObservedLinks<'_>) -> Result<Vec<Step>, Error> {
     let mut steps = Vec::new();
     for network in values.networks.values() {
-        plan_bridge(network, seen, &mut steps)?;
+        let has_gateway = network.spec.is_overlay() && !values.refused.contains_key(&network.uid);
+        plan_bridge(network, has_gateway, seen, &mut steps)?;
     }
     for nic in values.nics.values() {
         // `DesiredNetworks` contains the network of each NIC.
@@ -92,7 +93,12 @@ fn is_unfinished_bridge(link: &Link) -> bool {
     link.kind == LinkKind::Bridge && link.alias.is_none() && link.mac.is_some() && link.mac == number().map(gateway_mac)
 }
 
-fn plan_bridge(network: &HostNetwork, seen: ObservedLinks<'_>, steps: &mut Vec<Step>) -> Result<(), Error> {
+fn plan_bridge(
+    network: &HostNetwork,
+    has_gateway: bool,
+    seen: ObservedLinks<'_>,
+    steps: &mut Vec<Step>,
+) -> Result<(), Error> {
     let HostNetwork { uid: _, number, project: _, spec } = network;
     let (name, mac, mtu) = (bridge_name(*number), gateway_mac(*number), spec.link.mtu.into());
     let alias = DeviceAlias::Bridge(network.clone()).text(seen.cluster);
@@ -122,7 +128,7 @@ fn plan_bridge(network: &HostNetwork, seen: ObservedLinks<'_>, steps: &mut Vec<S
         (spec.gateway_v6().into(), spec.v6.prefix_len()),
         (GATEWAY_LINK_LOCAL.into(), 64),
     ];
-    let wanted = if spec.is_overlay() { &gateway[..] } else { &[] };
+    let wanted = if has_gateway { &gateway[..] } else { &[] };
     let held: Vec<(IpAddr, u8)> = seen
         .addresses
         .iter()

@@ -97,7 +97,8 @@ impl Service {
                 }
                 goes_on
             });
-            for (&uid, guests) in wanted.iter().filter(|(_, guests)| guests.network.spec.assigns_addresses()) {
+            let is_served = |guests: &NetworkGuests| guests.network.spec.assigns_addresses() && !guests.is_refused;
+            for (&uid, guests) in wanted.iter().filter(|(_, guests)| is_served(guests)) {
                 running.entry(uid).or_insert_with(|| (Arc::clone(guests), tokio::spawn(self.new_responder(uid).run())));
             }
             tokio::select! {
@@ -119,7 +120,7 @@ impl Service {
 /// Whether the sockets for one value are also right for the other.
 fn can_reuse_sockets(one: &NetworkGuests, other: &NetworkGuests) -> bool {
     let place = |guests: &NetworkGuests| {
-        (guests.bridge_index, guests.network.number, guests.network.spec.v4, guests.network.spec.v6)
+        (guests.bridge_index, guests.network.number, guests.network.spec.v4, guests.network.spec.v6, guests.is_refused)
     };
     place(one) == place(other)
 }

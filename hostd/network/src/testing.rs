@@ -49,5 +49,12 @@ pub(crate) fn nic(number: u32, index: u32) -> HostNic {
 /// A network with this number of guests.
 pub(crate) fn guests(number: u32, count: u32) -> NetworkGuests {
     let nics = (0..count).map(|index| nic(number, index)).collect();
-    NetworkGuests { bridge_index: 1, network: network(number), nics, directory: None }
+    NetworkGuests {
+        bridge_index: 1,
+        network: network(number),
+        nics,
+        directory: None,
+        is_refused: false,
+        refused_announcements: [].into(),
+    }
 }

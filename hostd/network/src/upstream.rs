@@ -48,7 +48,7 @@ impl UpstreamServers {
 }
 
 /// The servers in a `resolv.conf` file.
-fn parse_resolv_conf(text: &str) -> Vec<IpAddr> {
+pub(crate) fn parse_resolv_conf(text: &str) -> Vec<IpAddr> {
     let server = |line: &str| line.trim().strip_prefix("nameserver")?.trim().parse().ok();
     text.lines().filter_map(server).collect()
 }

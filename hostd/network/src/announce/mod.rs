@@ -93,9 +93,10 @@ impl Announcer {
             .values()
             .filter_map(|guests| guests.directory.as_ref())
             .flat_map(|directory| &directory.rules.announcements);
+        self.problems = networks.values().flat_map(|guests| guests.refused_announcements.clone()).collect();
+        let all = all.filter(|announcement| !self.problems.contains_key(&announcement.uid));
         let own: Vec<&Announcement> = all.filter(|announcement| announcement.host == self.host).collect();
         let (mut previous, mut links) = (std::mem::take(&mut self.addresses), BTreeSet::new());
-        self.problems.clear();
         if !own.is_empty() {
             let read = || Netlink::open().and_then(|mut netlink| Ok((netlink.links()?, netlink.addresses()?)));
             let devices = spawn_blocking(read).await.map_err(io::Error::other).flatten();

@@ -4,6 +4,7 @@
 //! moment. Create a [`Netlink`] for a piece of work and drop it afterwards.
 
 mod connections;
+mod routes;
 mod uplink;
 
 use std::io;
@@ -25,6 +26,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 
 pub(crate) use connections::{Connection, end_connections};
+pub(crate) use routes::Route;
 
 /// The type of a network device, as far as it matters here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
