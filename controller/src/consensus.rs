@@ -139,6 +139,11 @@ impl Consensus for RaftConsensus {
         self.handle.members().into_iter().map(|member| member.api_addr).collect()
     }
 
+    fn controller_ips(&self) -> Vec<std::net::IpAddr> {
+        let addresses = self.handle.members().into_iter().flat_map(|member| [member.api_addr, member.raft_addr]);
+        addresses.filter_map(|address| berth_control::network::ip_of(&address)).collect()
+    }
+
     fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }

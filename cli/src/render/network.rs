@@ -68,6 +68,9 @@ pub(crate) fn show(one: &NetworkView, style: Style) -> String {
         rows.retain(|(label, _)| *label != "Link");
         rows.push(("Reach", "VMs on different hosts cannot reach each other yet: the cluster needs an upgrade".into()));
     }
+    if !status.problem.is_empty() {
+        rows.push(("Problem", status.problem.clone()));
+    }
     if !metadata.labels.is_empty() {
         rows.push(("Labels", key_value_list(&metadata.labels)));
     }

@@ -130,7 +130,7 @@ pub(crate) fn show(object: &NetworkObjectView, style: Style) -> String {
             let interface =
                 if spec.interface.is_empty() { "the one whose subnet contains the address" } else { &spec.interface };
             rows.extend([("Ranges", ranges), ("Used", used), ("Projects", projects), ("Hosts", or_all(&spec.hosts))]);
-            rows.push(("Interface", interface.to_owned()));
+            rows.extend([("Interface", interface.to_owned()), ("Problem", status.message.clone())]);
         }
         None => {}
     }

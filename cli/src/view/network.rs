@@ -86,11 +86,13 @@ pub(crate) struct NetworkStatusView {
     pub(crate) capacity: u32,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) hosts: Vec<NetworkHostView>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) problem: String,
 }
 
 impl From<v1::Network> for NetworkView {
     fn from(wire: v1::Network) -> Self {
-        let v1::Network { meta, spec, number, gateway_v4, gateway_v6, cards, capacity, hosts } = wire;
+        let v1::Network { meta, spec, number, gateway_v4, gateway_v6, cards, capacity, hosts, problem } = wire;
         let host = |v1::NetworkHost { name, nics, load_balancers, problem }| NetworkHostView {
             name,
             nics,
@@ -107,7 +109,7 @@ impl From<v1::Network> for NetworkView {
             kind: "Network",
             metadata: meta.into(),
             spec: NetworkSpecView { v4, v6, dns_upstreams: upstreams, dns_search: search, mtu, encrypted, provider },
-            status: NetworkStatusView { number, gateway_v4, gateway_v6, cards, capacity, hosts },
+            status: NetworkStatusView { number, gateway_v4, gateway_v6, cards, capacity, hosts, problem },
             spans_hosts,
         }
     }

@@ -73,6 +73,9 @@ async fn run_leadership(control: &Control, cluster: ClusterId, management: Vec<I
             last_heartbeats: control.last_heartbeats.drain(),
             now: control.environment.uptime(),
         });
+        if ticked {
+            reign.set_controllers(control.controller_ips());
+        }
         let began = std::time::Instant::now();
         let mut bodies = reign.reconcile(&view, look);
         control.planner_metrics.record_plan(began.elapsed());

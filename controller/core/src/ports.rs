@@ -1,5 +1,7 @@
 //! Traits for the services that this crate needs: consensus, clocks and random numbers, and the sealing key.
 
+use std::net::IpAddr;
+
 use async_trait::async_trait;
 use berth_model::session::UserData;
 use berth_model::{Millis, Sealed, Term, Timestamp};
@@ -74,6 +76,11 @@ pub trait Consensus: Send + Sync + 'static {
 
     /// `address:port` of the APIs of all members, by the membership that this member knows.
     fn controller_addresses(&self) -> Vec<String>;
+
+    /// The IP addresses at which members are reached, by clients or by each other. Names are not looked up.
+    fn controller_ips(&self) -> Vec<IpAddr> {
+        self.controller_addresses().iter().filter_map(|address| crate::network::ip_of(address)).collect()
+    }
 
     fn leadership(&self) -> watch::Receiver<Leadership>;
 }

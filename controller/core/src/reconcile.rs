@@ -2,7 +2,8 @@
 //!
 //! [`crate::leader`] runs it, and so does the simulation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use berth_model::{Actor, ClusterId, HostUid, Millis, Revision, Timestamp};
 use berth_planner::{Budget, PlannerIndex, QueuePosition};
@@ -10,6 +11,7 @@ use berth_state::{Batch, Body, Cluster, Command, PlanningBasis};
 use ipnet::IpNet;
 
 use crate::liveness::HeartbeatTable;
+use crate::network::NeededAddresses;
 
 /// How often the leader checks heartbeats, and plans even if nothing has changed.
 pub const RECONCILE_INTERVAL: Millis = Millis(1000);
@@ -32,6 +34,7 @@ pub struct HeartbeatCheck {
 pub struct Reconciler {
     cluster: ClusterId,
     management_subnets: Vec<IpNet>,
+    controllers: Vec<IpAddr>,
     heartbeats: HeartbeatTable,
     planning: PlacementRound,
 }
@@ -39,15 +42,19 @@ pub struct Reconciler {
 impl Reconciler {
     /// Starts at `now`, by [`crate::Environment::uptime`]. A cluster without an ID gets `cluster`. Guest networks
     /// must not overlap `management_subnets`, the subnets in which controllers and hosts reach each other.
-    pub fn new(cluster: ClusterId, mut management: Vec<IpNet>, now: Millis) -> Self {
-        management.sort_unstable();
-        management.dedup();
+    pub fn new(cluster: ClusterId, management: Vec<IpNet>, now: Millis) -> Self {
         Self {
             cluster,
             management_subnets: management,
+            controllers: Vec::new(),
             heartbeats: HeartbeatTable::new(now),
             planning: PlacementRound::default(),
         }
+    }
+
+    /// The IP addresses of the controllers, which subnets that apply chooses must not contain.
+    pub fn set_controllers(&mut self, controllers: Vec<IpAddr>) {
+        self.controllers = controllers;
     }
 
     /// Whether some pending VMs have not been planned for yet, so that the next step should follow at once.
@@ -68,8 +75,11 @@ impl Reconciler {
                 self.heartbeats.record(host, heard);
             }
             bodies.extend(self.heartbeats.liveness_changes(view, now));
-            if !view.reserved_subnets.iter().eq(&self.management_subnets) {
-                bodies.push(Body::ReserveSubnets { subnets: self.management_subnets.clone() });
+            let needed = NeededAddresses::all(view, &self.controllers);
+            let reserved: BTreeSet<IpNet> =
+                self.management_subnets.iter().copied().chain(needed.among_automatic_subnets()).collect();
+            if !view.reserved_subnets.iter().eq(&reserved) {
+                bodies.push(Body::ReserveSubnets { subnets: reserved.into_iter().collect() });
             }
         }
         bodies.extend(self.planning.plan(view, ticked));
@@ -193,10 +203,11 @@ mod tests {
     }
 
     #[test]
-    fn management_subnets_are_reserved() {
+    fn management_subnets_and_controllers_are_reserved() {
         let mut world = World::new();
         let management: Vec<IpNet> = vec!["10.128.0.0/19".parse().unwrap(), "10.9.0.0/16".parse().unwrap()];
         let mut reign = Reconciler::new(cluster_id(), management, Millis(0));
+        reign.set_controllers(vec![IpAddr::from([10, 128, 40, 7])]);
         let look = || Some(HeartbeatCheck { last_heartbeats: BTreeMap::new(), now: Millis(0) });
         let bodies = reign.reconcile(&world.cluster, look());
         let [body @ Body::ReserveSubnets { .. }] = &bodies[..] else { panic!("{bodies:?}") };
@@ -205,7 +216,7 @@ mod tests {
         let nics = vec![berth_model::vm::NicSpec::in_default_network()];
         world.apply_ok(create_vm_command(1, berth_model::vm::VmSpec { nics, ..vm_spec(1, Bytes::mib(128)) }));
         let network = world.cluster.networks.values().next().unwrap();
-        assert_eq!(network.spec.v4.to_string(), "10.128.32.0/20", "the first /20 after the reserved subnet");
+        assert_eq!(network.spec.v4.to_string(), "10.128.48.0/20", "the first /20 after the subnet and the controller");
     }
 
     #[test]

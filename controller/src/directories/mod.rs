@@ -113,7 +113,7 @@ async fn lead(control: &Control, hub: &DirectoryHub, is_leading: impl Fn() -> bo
             reports.remove(host);
         }
         let led_for = Millis::seconds(elected.elapsed().as_secs());
-        let commands = network::decide(&view, &directories, &reports, led_for);
+        let commands = network::decide(&view, &directories, &reports, led_for, &control.controller_ips());
         let busy = began.elapsed();
         if let Err(error) = control.propose_as_leader(commands).await {
             tracing::debug!(%error, "cannot commit what hosts report about networks; retrying");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_control::Answer;
 use berth_control::admit::{self, CreateNetwork, Target};
+use berth_control::network::NeededAddresses;
 use berth_model::access::Right;
 use berth_model::host::Liveness;
 use berth_model::network::{DnsConfig, Network, NetworkObjectKind};
@@ -120,7 +121,9 @@ impl NetworkService for Service {
         let view = reader.authorise_in_project(Right::NetworkRead, &project).map_err(error::status)?;
         let target = caller::target(None, &request.project, &request.name);
         let network = admit::find_network(view, &target).map_err(error::status)?;
-        let network = Some(v1::Network { hosts: hosts_of(view, network), ..to_wire(view, network) });
+        let found = NeededAddresses::all(view, &self.0.cluster_handle.controller_ips()).find_in_network(&network.spec);
+        let problem = found.map(|found| format!("it contains {found}")).unwrap_or_default();
+        let network = Some(v1::Network { hosts: hosts_of(view, network), problem, ..to_wire(view, network) });
         Ok(Response::new(v1::NetworkAnswer { network, revision: view.revision.0, request_id: String::new() }))
     }
 

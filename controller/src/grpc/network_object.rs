@@ -80,6 +80,9 @@ pub(super) fn to_wire(view: &Cluster, object: &NetworkObject) -> v1::NetworkObje
             let assignments = view.network_objects.values().filter_map(|user| user.assignment.as_ref());
             let used = assignments.filter(|assignment| assignment.pool == object.meta.name).count();
             status.used_addresses = u32::try_from(used).unwrap_or(u32::MAX);
+            let needed = berth_control::network::NeededAddresses::all(view, &[]);
+            let found = spec.ranges.iter().find_map(|range| needed.find_in(*range));
+            status.message = found.map(|found| format!("it contains {found}")).unwrap_or_default();
             Kind::AddressPool(spec.into())
         }
     };

@@ -294,8 +294,7 @@ pub enum Body {
         network: NetworkUid,
         expect: Precondition,
     },
-    /// The configuration of a leader names other management subnets than the state. Controllers and hosts reach each
-    /// other in them.
+    /// The state has other subnets than those in which, as the leader knows, controllers and hosts reach each other.
     ReserveSubnets {
         /// All of them, in ascending order.
         subnets: Vec<IpNet>,

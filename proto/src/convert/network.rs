@@ -29,6 +29,7 @@ pub fn network_to_wire(network: &Network, cards: u32) -> v1::Network {
         cards,
         capacity: spec.nic_capacity(),
         hosts: Vec::new(),
+        problem: String::new(),
     }
 }
 

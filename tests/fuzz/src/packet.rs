@@ -28,7 +28,14 @@ static GUESTS: LazyLock<NetworkGuests> = LazyLock::new(|| {
         queues: 1,
         has_default_route: true,
     };
-    NetworkGuests { bridge_index: 1, network, nics: vec![nic], directory: None }
+    NetworkGuests {
+        bridge_index: 1,
+        network,
+        nics: vec![nic],
+        directory: None,
+        is_refused: false,
+        refused_announcements: [].into(),
+    }
 });
 
 pub(crate) fn take(bytes: &[u8]) {

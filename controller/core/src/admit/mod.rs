@@ -7,6 +7,7 @@ mod account;
 mod catalog;
 mod host;
 mod import;
+mod needed_addresses;
 mod network;
 mod network_config;
 mod network_object;
@@ -37,6 +38,7 @@ pub use account::{
 pub use catalog::{create_instance_type, create_preference, delete_instance_type, delete_preference};
 pub use host::{HostTarget, UpdateHost, confirm_dead, find_host, remove_host, update_host};
 pub use import::{ImportImage, import_image};
+pub use needed_addresses::{check_controller_address, keep_needed_addresses};
 pub use network::{CreateNetwork, attach_nic, create_network, delete_network, detach_nic, find_network};
 pub use network_object::{
     AllowAddress, NetworkObjectRequest, allow_address, create_network_object, delete_network_object,

@@ -1,6 +1,7 @@
 //! Changes to networks, and to the objects on top of them.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use berth_model::access::Right;
 use berth_model::network::NetworkObjectKind;
@@ -22,10 +23,21 @@ fn required_right(kind: NetworkObjectKind, target: &Target) -> RequiredRight<'_>
 }
 
 impl Control {
+    /// The IP addresses of the controllers, by the membership that this member knows.
+    pub fn controller_ips(&self) -> Vec<IpAddr> {
+        self.consensus.controller_ips()
+    }
+
+    /// Whether a controller may get this `address:port`. `field` is its name in the request.
+    pub fn check_controller_address(&self, field: &str, address: &str) -> Result<(), Error> {
+        admit::check_controller_address(&self.applied_state(), field, address)
+    }
+
     pub async fn create_network(&self, caller: &Caller, request: &CreateNetwork) -> Result<Answer, Error> {
         let random = self.environment.random();
         self.propose_change(caller, RequiredRight::InProject(Right::NetworkCreate, &request.project), |view| {
-            admit::create_network(view, request, random)
+            let body = admit::create_network(view, request, random)?;
+            admit::keep_needed_addresses(view, &self.controller_ips(), body)
         })
         .await
     }
@@ -46,8 +58,11 @@ impl Control {
         request: &NetworkObjectRequest,
     ) -> Result<Answer, Error> {
         let (right, random) = (required_right(request.kind(), target), self.environment.random());
-        self.propose_change(caller, right, |view| admit::create_network_object(view, target, labels, request, random))
-            .await
+        self.propose_change(caller, right, |view| {
+            let body = admit::create_network_object(view, target, labels, request, random)?;
+            admit::keep_needed_addresses(view, &self.controller_ips(), body)
+        })
+        .await
     }
 
     pub async fn update_network_object(
@@ -57,7 +72,11 @@ impl Control {
         request: &NetworkObjectRequest,
     ) -> Result<Answer, Error> {
         let right = required_right(request.kind(), target);
-        self.propose_change(caller, right, |view| admit::update_network_object(view, target, request)).await
+        self.propose_change(caller, right, |view| {
+            let body = admit::update_network_object(view, target, request)?;
+            admit::keep_needed_addresses(view, &self.controller_ips(), body)
+        })
+        .await
     }
 
     pub async fn delete_network_object(

@@ -10,9 +10,10 @@ use berth_model::vm::Vm;
 use berth_state::network_objects::NetworkCommand;
 use berth_state::{Cluster, Precondition};
 
+use super::NeededAddresses;
 use super::compile::{is_running, nic_in};
 
-pub(super) fn decide(view: &Cluster) -> Vec<NetworkCommand> {
+pub(super) fn decide(view: &Cluster, needed: &NeededAddresses<'_>) -> Vec<NetworkCommand> {
     let mut counts: BTreeMap<HostUid, u32> = BTreeMap::new();
     for host in view.network_objects.values().filter_map(|object| object.assignment.as_ref()?.host) {
         *counts.entry(host).or_default() += 1;
@@ -46,6 +47,7 @@ pub(super) fn decide(view: &Cluster) -> Vec<NetworkCommand> {
             }
             _ => continue,
         };
+        let wanted = wanted.filter(|_| needed.find_in(assignment.address.into()).is_none());
         if wanted != assignment.host {
             commands.push(NetworkCommand::Announce { key: key.clone(), host: wanted });
             if let Some(host) = wanted {

@@ -8,18 +8,21 @@
 mod announcers;
 mod compile;
 mod directories;
+mod needed;
 mod observe;
 #[cfg(test)]
 mod tests;
 mod trace;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use berth_model::{Millis, Name};
 use berth_state::{Body, Cluster};
 
 pub use announcers::endpoints_of;
 pub use directories::{Directories, NetworkDirectory};
+pub use needed::{NeededAddresses, ip_of};
 pub use observe::{AddressClaim, AnnouncementReport, HostReport};
 pub use trace::{TraceStep, TraceTarget, trace};
 
@@ -31,10 +34,17 @@ pub type HostReports = BTreeMap<Name, HostReport>;
 const RESTORE_PATIENCE: Millis = Millis(30_000);
 
 /// The commands that the leader must propose now. `led_for`: how long it has been the leader.
-pub fn decide(view: &Cluster, directories: &Directories, reports: &HostReports, led_for: Millis) -> Vec<Body> {
+pub fn decide(
+    view: &Cluster,
+    directories: &Directories,
+    reports: &HostReports,
+    led_for: Millis,
+    controllers: &[IpAddr],
+) -> Vec<Body> {
+    let needed = NeededAddresses::of_members(view, controllers);
     let is_waiting = led_for < RESTORE_PATIENCE && view.hosts.values().any(|host| host.awaiting_report_since.is_some());
-    let moves = if is_waiting { Vec::new() } else { announcers::decide(view) };
+    let moves = if is_waiting { Vec::new() } else { announcers::decide(view, &needed) };
     // What was observed of an object is void after these.
-    let commands = if moves.is_empty() { observe::decide(view, directories, reports) } else { moves };
+    let commands = if moves.is_empty() { observe::decide(view, directories, reports, &needed) } else { moves };
     commands.into_iter().map(Body::from).collect()
 }

@@ -9,7 +9,7 @@ use berth_state::Cluster;
 use berth_state::network_objects::NetworkCommand;
 
 use super::compile::concerns;
-use super::{Directories, HostReports};
+use super::{Directories, HostReports, NeededAddresses};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HostReport {
@@ -39,7 +39,12 @@ pub struct AddressClaim {
     pub at: Timestamp,
 }
 
-pub(super) fn decide(view: &Cluster, directories: &Directories, reports: &HostReports) -> Vec<NetworkCommand> {
+pub(super) fn decide(
+    view: &Cluster,
+    directories: &Directories,
+    reports: &HostReports,
+    needed: &NeededAddresses<'_>,
+) -> Vec<NetworkCommand> {
     let mut obstacles = BTreeMap::new();
     let mut commands = Vec::new();
     for (key, object) in view.network_objects.iter().filter(|(key, _)| key.kind.is_in_project()) {
@@ -60,6 +65,10 @@ pub(super) fn decide(view: &Cluster, directories: &Directories, reports: &HostRe
             observed.message = obstacle.unwrap_or_default();
         }
         observe_announcer(view, object, reports, &mut observed);
+        if let Some(found) = object.assignment.as_ref().and_then(|held| needed.find_in(held.address.into())) {
+            let message = format!("no host announces {found}; create it again with another address");
+            observed = ObservedRules { message, ..ObservedRules::default() };
+        }
         if let NetworkObjectSpec::SharedAddress(shared) = &object.spec {
             observed.holder = latest_claim(view, shared, reports).or(observed.holder);
         }

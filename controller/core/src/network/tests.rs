@@ -27,6 +27,7 @@ struct Leader {
     world: World,
     directories: Directories,
     reports: HostReports,
+    controllers: Vec<IpAddr>,
 }
 
 impl Leader {
@@ -36,7 +37,7 @@ impl Leader {
         for (number, app) in (1..).zip(apps) {
             world.run_app(number, app, 1 + number % 3);
         }
-        Self { world, directories: Directories::default(), reports: HostReports::new() }
+        Self { world, directories: Directories::default(), reports: HostReports::new(), controllers: Vec::new() }
     }
 
     fn network(&self) -> NetworkUid {
@@ -52,7 +53,7 @@ impl Leader {
         let mut sent = Vec::new();
         loop {
             sent.extend(self.directories.update(&Arc::new(self.world.cluster.clone()), &self.reports).into_values());
-            let commands = decide(&self.world.cluster, &self.directories, &self.reports, Millis(0));
+            let commands = decide(&self.world.cluster, &self.directories, &self.reports, Millis(0), &self.controllers);
             if commands.is_empty() {
                 return sent;
             }
@@ -167,6 +168,19 @@ fn address_of_a_silent_host_moves_within_15_s() {
 }
 
 #[test]
+fn address_of_a_controller_is_withdrawn() {
+    let mut leader = Leader::with_apps(["web"]);
+    leader.world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(balancer("web"))));
+    leader.settle();
+    assert!(leader.announcer("web").is_some());
+    leader.controllers.push(IpAddr::from([192, 0, 2, 10]));
+    leader.settle();
+    assert_eq!(leader.directory().rules.announcements, []);
+    let web = leader.world.network_object(LoadBalancer, "web");
+    assert!(!web.is_ready() && web.observed.message.contains("192.0.2.10, the address of a controller"), "{web:?}");
+}
+
+#[test]
 fn restore_moves_no_address_while_hosts_report() {
     let mut leader = Leader::with_apps(["web"; 3]);
     leader.world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(balancer("web"))));
@@ -178,7 +192,7 @@ fn restore_moves_no_address_while_hosts_report() {
     leader.directories.update(&view, &leader.reports);
     assert_eq!(*leader.directory(), before);
     let moves = |seconds| {
-        let commands = decide(&view, &leader.directories, &leader.reports, Millis::seconds(seconds));
+        let commands = decide(&view, &leader.directories, &leader.reports, Millis::seconds(seconds), &[]);
         commands.iter().filter(|command| command.name() == "AnnounceAddress").count()
     };
     assert_eq!([29, 30].map(moves), [0, 1]);

@@ -19,6 +19,7 @@ type Answer = Result<v1::MemberAnswer, Status>;
 pub(super) async fn add(shared: &ServiceContext, request: Request<v1::AddMemberRequest>) -> Answer {
     let actor = caller::authorise_cluster_wide(shared, &request, Right::ClusterUpdate).await?;
     let new = new_member(request.into_inner())?;
+    check_addresses(shared, &new.api_addr, &new.raft_addr)?;
     let member = shared.raft_handle.add_member(new, CHANGE_TIMEOUT).await.map_err(membership_error_status)?;
     tracing::info!(%actor, member.name, member.id, "added a member");
     Ok(member_after_change(shared, &member))
@@ -43,6 +44,7 @@ pub(super) async fn update(shared: &ServiceContext, request: Request<v1::UpdateM
     let status = shared.raft_handle.status();
     let known = status.members.into_iter().map(|member| member.member).find(|member| member.id == id);
     let known = known.ok_or_else(|| member_not_found(id))?;
+    check_addresses(shared, &api_address, &raft_address)?;
     let or = |given: String, known: String| if given.is_empty() { known } else { given };
     let member = Member {
         api_addr: or(api_address, known.api_addr),
@@ -53,6 +55,13 @@ pub(super) async fn update(shared: &ServiceContext, request: Request<v1::UpdateM
     let member = shared.raft_handle.update_member(member, CHANGE_TIMEOUT).await.map_err(membership_error_status)?;
     tracing::info!(%actor, member.name, member.id, api = member.api_addr, "updated a member");
     Ok(member_after_change(shared, &member))
+}
+
+fn check_addresses(shared: &ServiceContext, api_address: &str, raft_address: &str) -> Result<(), Status> {
+    for (field, address) in [("api_address", api_address), ("raft_address", raft_address)] {
+        shared.cluster_handle.check_controller_address(field, address).map_err(error::status)?;
+    }
+    Ok(())
 }
 
 pub(super) async fn remove(shared: &ServiceContext, request: Request<v1::RemoveMemberRequest>) -> Answer {

@@ -19,7 +19,8 @@ mod storage;
 mod vm;
 mod volume;
 
-pub use network::{preview_network, preview_nics};
+pub use network::{AUTO_SUBNET_POOL, preview_network, preview_nics};
+pub use network_object::preview_address;
 pub use power::{is_confirmed_down, stays_down};
 pub(crate) use storage::release_boot_disk;
 

@@ -23,7 +23,7 @@ use crate::hash::sha256;
 use crate::outcome::{Change, Outcome, Rejection};
 
 /// Range for subnets that are assigned automatically: 2,048 of /20.
-const AUTO_SUBNET_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 128, 0, 0), 9);
+pub const AUTO_SUBNET_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 128, 0, 0), 9);
 /// Prefix length of such a subnet, which has room for 4,093 NICs.
 const AUTO_SUBNET_PREFIX_LENGTH: u8 = 20;
 

@@ -274,6 +274,19 @@ fn check_pool_keeps_addresses(cluster: &Cluster, pool: &Name, spec: Option<&Addr
     Ok(())
 }
 
+/// Returns the address that an object would get now. For admission, which may use an older state.
+///
+/// # Errors
+///
+/// The rejection that a command with this request would get.
+pub fn preview_address(
+    cluster: &Cluster,
+    project: &Name,
+    request: &AddressRequest,
+) -> Result<AddressAssignment, Rejection> {
+    assign_address(cluster, project, request)
+}
+
 fn assign_address(cluster: &Cluster, project: &Name, request: &AddressRequest) -> Result<AddressAssignment, Rejection> {
     let assignments = cluster.network_objects.values().filter_map(|object| object.assignment.as_ref());
     let used: BTreeSet<IpAddr> = assignments.map(|assignment| assignment.address).collect();

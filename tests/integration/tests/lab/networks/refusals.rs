@@ -55,6 +55,9 @@ async fn wrong_network_settings_name_their_field() {
             wrong.push(format!("{line}: {}", output.err));
         }
     }
+    let controller = world.lab().member("c1").unwrap().api_address().ip();
+    let output = world.cli().run(&["address", "pool", "create", "a", "--range", &controller.to_string()]).await;
+    assert!(output.err.contains("the address of a controller"), "{output:#?}");
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert_eq!(api.last_requested_revision().await, before);
 }
