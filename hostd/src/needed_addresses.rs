@@ -16,9 +16,22 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs until it is aborted. `configured` are the controllers of the configuration.
 pub(crate) async fn watch(net: HostNet, handle: Handle, configured: Vec<String>) {
+    tokio::join!(follow_controllers(&net, &handle, &configured), report_refusals(&net, &handle));
+}
+
+async fn report_refusals(net: &HostNet, handle: &Handle) {
+    let mut refusals = net.refusals();
+    // The directories of an earlier daemon may have been programmed already.
+    refusals.mark_changed();
+    while refusals.changed().await.is_ok() {
+        handle.send(Input::NetworkRefusalsChanged).await;
+    }
+}
+
+async fn follow_controllers(net: &HostNet, handle: &Handle, configured: &[String]) {
     let (mut learned, mut reported) = (handle.controllers(), None);
     loop {
-        let (net, controllers) = (net.clone(), [&configured[..], &learned.borrow_and_update().controllers].concat());
+        let (net, controllers) = (net.clone(), [configured, &learned.borrow_and_update().controllers].concat());
         match spawn_blocking(move || net.keep_way_to(&controllers)).await {
             Ok(Ok(needed)) if reported.as_ref() == Some(&needed) => {}
             Ok(Ok(needed)) => {

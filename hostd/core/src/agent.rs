@@ -250,6 +250,7 @@ impl Agent {
                     self.has_changes |= condition::set(&mut self.conditions, found);
                 }
             }
+            Input::NetworkRefusalsChanged => self.tap_changes.add([]),
             Input::GuestAddresses(addresses) => {
                 if self.guest_addresses != addresses {
                     self.guest_addresses = addresses;

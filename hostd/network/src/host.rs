@@ -88,7 +88,12 @@ impl Options {
             expects_directories: self.expects_directories,
             ..State::default()
         });
-        let shared = Arc::new(Shared { options: self.clone(), state, guest_networks: answered });
+        let shared = Arc::new(Shared {
+            options: self.clone(),
+            state,
+            guest_networks: answered,
+            refusals: watch::Sender::default(),
+        });
         let service = Service::new(self, follows, FilterGuard(Arc::downgrade(&shared)));
         Ok((HostNet { shared }, service))
     }
@@ -109,6 +114,7 @@ pub(crate) struct Shared {
     state: Mutex<State>,
     /// The networks and guests that the service answers.
     guest_networks: watch::Sender<Networks>,
+    refusals: watch::Sender<BTreeSet<NeededAddress>>,
 }
 
 #[derive(Debug, Default)]
@@ -123,8 +129,6 @@ pub(crate) struct State {
     host_addresses: BTreeMap<String, Option<IpAddr>>,
     controllers: Controllers,
     surroundings: Surroundings,
-    /// One of the addresses that this host should announce, but needs.
-    refused_address: Option<NeededAddress>,
     healthy_endpoints: HealthyEndpoints,
     uplinks: Uplinks,
     forwarding: Forwarding,
@@ -180,7 +184,7 @@ impl HostNet {
         };
         let kept = values.adopt(&parse_aliases(&links, cluster), is_in_use);
         let unconnected = self.apply_networks(&mut state, values)?.into_values().next();
-        let failure = unconnected.or_else(|| state.refused_address.map(Error::AddressRefused));
+        let failure = unconnected.or_else(|| self.shared.refusals.borrow().first().copied().map(Error::AddressRefused));
         failure.map_or(Ok(ReconcileResult { in_use_nics: kept }), Err)
     }
 
@@ -257,6 +261,12 @@ impl HostNet {
             self.apply_networks(&mut state, values)?;
         }
         Ok(state.surroundings.needed_addresses())
+    }
+
+    /// The addresses for whose sake this host refuses a network or an outside address. When they change, so does the result
+    /// of [`HostNet::reconcile`].
+    pub fn refusals(&self) -> watch::Receiver<BTreeSet<NeededAddress>> {
+        self.shared.refusals.subscribe()
     }
 
     /// This host's key for WireGuard; empty until it has an encrypted network.
@@ -354,7 +364,9 @@ impl HostNet {
             has_changed
         });
         state.desired = local;
-        state.refused_address = values.overlays.values().find_map(|overlay| overlay.refused.values().next().copied());
+        let of_addresses = values.overlays.values().flat_map(|overlay| overlay.refused.values());
+        let refusals = values.refused.values().chain(of_addresses).copied().collect();
+        self.shared.refusals.send_if_modified(|held| std::mem::replace(held, refusals) != *held);
         let resolve = |address: &str| state.host_addresses.get(address).copied().flatten();
         let mut failures = state.uplinks.apply(&mut netlink, &values, seen, (options, resolve));
         failures

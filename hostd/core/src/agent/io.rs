@@ -66,6 +66,8 @@ pub enum Input {
     GuestAddresses(BTreeMap<VmUid, Vec<SeenAddress>>),
     /// Updated conditions of the host; conditions of other kinds stay.
     Conditions(Vec<Condition>),
+    /// The host has begun or ceased to refuse a network or an outside address, which its condition must show.
+    NetworkRefusalsChanged,
     /// All image files that were checked so far.
     Images(BTreeMap<Sha256Digest, ImageOnHost>),
     /// A guest is paused because a request to a disk has failed. Repeated every few seconds while that lasts.
