@@ -1,7 +1,7 @@
 //! The serial console of a VM, on a terminal or through a pipe.
 //!
 //! On a terminal, every key goes to the guest, also Ctrl-C; only Ctrl-] disconnects. Otherwise, standard input is not read:
-//! it may be the rest of the script that runs this command. `--input` sends a file, or standard input, as it is; its end does
+//! it may be the rest of the script that runs this command, and a warning says so. `--input` sends a file, or standard input, as it is; its end does
 //! not end the console, so that `echo reboot | berth vm console web-1 --input -` shows the answer. If the
 //! controller in between fails, another one continues at the same byte. The host keeps the last 64 KiB; anything beyond that
 //! is reported as lost.
@@ -11,7 +11,10 @@ mod terminal;
 mod tests;
 mod text;
 
+use std::fs::File;
 use std::io::{self, IsTerminal, Read};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileTypeExt as _;
 use std::time::Duration;
 
 use berth_proto::v1;
@@ -115,7 +118,14 @@ pub(crate) async fn run(
             Some(if interactive { Box::new(file.chain(io::stdin())) as Box<dyn Read + Send> } else { file })
         }
         None if io::stdin().is_terminal() && !request.args.log => Some(Box::new(io::stdin()) as Box<dyn Read + Send>),
-        None => None,
+        None => {
+            if !request.args.log && !request.args.read_only && is_redirected(&io::stdin()) {
+                printer.print_note(
+                    "warning: standard input is not sent to the guest; add '--input -' to send it, or --read-only to only watch",
+                );
+            }
+            None
+        }
     };
     // Without input, other clients can write.
     request.args.read_only |= source.is_none() && !request.args.take_over;
@@ -145,6 +155,15 @@ pub(crate) async fn run(
         },
         _ = terminate.recv() => Ok(ExitStatus::Interrupted),
     }
+}
+
+/// Whether data may come from a pipe or file. It is not read to find out, because it may be the rest of a script.
+fn is_redirected(input: &impl AsFd) -> bool {
+    let metadata = input.as_fd().try_clone_to_owned().and_then(|input| File::from(input).metadata());
+    metadata.is_ok_and(|metadata| {
+        let kind = metadata.file_type();
+        kind.is_fifo() || kind.is_socket() || (kind.is_file() && metadata.len() > 0)
+    })
 }
 
 /// Connects, and reconnects through another controller when the stream breaks. `why_not` is why there is no connection now.

@@ -318,6 +318,24 @@ async fn only_certificates_with_right_role_are_accepted() {
     assert_eq!(operator.last_requested_revision().await, before, "something changed");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn console_warns_when_it_ignores_piped_input() {
+    let world = World::up(0).await;
+    let (cli, directory) = (world.cli(), tempfile::tempdir().unwrap());
+    for (script, warns) in [
+        ("echo reboot | berth vm console web-1", true),
+        ("echo reboot > keys; berth vm console web-1 --until login: < keys", true),
+        ("echo reboot | berth vm console web-1 --input -", false),
+        ("echo reboot | berth vm console web-1 --read-only", false),
+        ("echo reboot | berth vm console web-1 --log", false),
+        ("berth vm console web-1 < /dev/null", false),
+    ] {
+        let said = cli.run_script(directory.path(), script).await;
+        said.assert_failed(1, "BE-2002");
+        assert_eq!(said.err.contains("standard input is not sent to the guest; add '--input -'"), warns, "{said:#?}");
+    }
+}
+
 fn write_manifest(folder: &Path, name: &str, text: &str) -> String {
     let path = folder.join(name);
     std::fs::write(&path, text).unwrap();
