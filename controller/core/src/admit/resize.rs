@@ -15,6 +15,23 @@ pub(super) fn check_stop_confirmed(vm: &Vm) -> Result<(), Error> {
     Err(Error::new(ErrorKind::Precondition, "BE-2015", message).hint("try again in a moment"))
 }
 
+/// Release 0.1 rejected all of these changes, with one of two codes. Scripts may still look for them, so a rejection with
+/// another code names the earlier one.
+pub(super) fn name_earlier_code(mut error: Error, from: &VmSpec, to: &VmSpec) -> Error {
+    let is_size_of_unpinned_vm = differs_only_in_live_settings(from, to) && !to.performance.is_pinned();
+    let earlier = if is_size_of_unpinned_vm { "BE-2014" } else { "BE-2010" };
+    if error.code != earlier {
+        error.message = format!("{} ({earlier} in release 0.1)", error.message);
+    }
+    error
+}
+
+/// Whether nothing differs but rules, run settings, CPUs and memory.
+pub(super) fn differs_only_in_live_settings(from: &VmSpec, to: &VmSpec) -> bool {
+    let VmSpec { rules, run, grace, instance_type, cpus, memory, .. } = to.clone();
+    VmSpec { rules, run, grace, instance_type, cpus, memory, ..from.clone() } == *to
+}
+
 /// Chooses resources on the VM's host, which has its disk.
 ///
 /// Whether the VM is stopped is checked last: a client that gets this rejection knows that the change works once it is.

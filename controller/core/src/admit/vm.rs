@@ -335,7 +335,8 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     match &vm.assignment {
         None => spec::check_fits_some_host(view, &spec)?,
         Some(held) if !applies_in_place(&vm.spec, &spec) => {
-            return resize::resize_stopped(view, vm, held, spec, expect);
+            return resize::resize_stopped(view, vm, held, spec.clone(), expect)
+                .map_err(|error| resize::name_earlier_code(error, &vm.spec, &spec));
         }
         // Whether the host has enough free is decided by apply.
         Some(_) => {}
@@ -346,13 +347,12 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
 /// Whether a VM takes a new spec without a restart: other rules and run settings, and more CPUs and memory up to its maximum,
 /// unless it is pinned.
 fn applies_in_place(from: &VmSpec, to: &VmSpec) -> bool {
-    let VmSpec { rules, run, grace, instance_type, cpus, memory, .. } = to.clone();
-    let is_same_otherwise = VmSpec { rules, run, grace, instance_type, cpus, memory, ..from.clone() } == *to;
+    let (cpus, memory) = (to.cpus, to.memory);
     let grows = (from.cpus..=from.max_cpus()).contains(&cpus)
         && (from.memory..=from.max_memory()).contains(&memory)
         && (memory.0 - from.memory.0).is_multiple_of(VmSpec::MEMORY_STEP.0)
         && !to.performance.is_pinned();
-    is_same_otherwise && ((cpus, memory) == (from.cpus, from.memory) || grows)
+    resize::differs_only_in_live_settings(from, to) && ((cpus, memory) == (from.cpus, from.memory) || grows)
 }
 
 fn update_size(view: &Cluster, asked: &BTreeSet<&str>, to: &CreateVm, spec: &mut VmSpec) -> Result<(), Error> {
