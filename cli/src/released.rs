@@ -28,7 +28,7 @@ use crate::failure::{Failure, exit_status_for};
 use crate::printer::Printer;
 use crate::settings::{ConfigFile, Settings};
 use crate::view::API_VERSION;
-use crate::{commands, manifest::yaml};
+use crate::{commands, manifest, manifest::yaml};
 use filled::{FILL_TEXT, FillMode, MessageFiller};
 
 /// Every command that prints JSON, and the alternative that its answer must contain.
@@ -37,6 +37,9 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("account invite x1", ""),
     ("account list", ""),
     ("account update x1 --give x1", ""),
+    ("address list", ""),
+    ("address list --shared", ""),
+    ("address pool list", ""),
     ("audit accesses", ""),
     ("audit export", ""),
     ("audit list", ""),
@@ -98,9 +101,12 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("job cancel x1 --no-wait", ""),
     ("job list", ""),
     ("job show x1", ""),
+    ("lb list", ""),
     ("network create x1", ""),
     ("network list", ""),
+    ("network policy list", ""),
     ("network show x1", ""),
+    ("network trace x1 x1 --port 1", ""),
     ("pool create x1 --kind directory --path /x1 --no-wait", ""),
     ("pool list", ""),
     ("pool show x1", ""),
@@ -485,6 +491,18 @@ fn released_client_configuration_is_accepted() {
                 ),
                 _ => {}
             }
+        }
+    }
+}
+
+/// The manifests of VMs are checked in `berth-released`.
+#[test]
+fn released_manifests_of_other_kinds_are_accepted() {
+    // Release 0.1 has manifests only for VMs.
+    for release in releases().iter().filter(|release| release.version != "0.1") {
+        let text = std::fs::read_to_string(configuration(release).join("objects.yaml")).unwrap();
+        if let Err(failure) = manifest::parse("objects.yaml", &text) {
+            panic!("objects.yaml of release {} is rejected today:\n{}", release.version, failure.render(false));
         }
     }
 }

@@ -1,0 +1,3 @@
+# What release 0.2 requires, and no more.
+clusters:
+  - name: lab

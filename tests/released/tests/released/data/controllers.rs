@@ -1,0 +1,245 @@
+//! The log, snapshot and backup of controllers.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant, SystemTime};
+
+use berth_integration::{kubectl_path, program_path};
+use berth_pki::{Authority, Identity, Role, San, SealingKey, Validity};
+use berth_released::{Release, releases};
+use berth_state::Cluster;
+use nix::sched::{CloneFlags, unshare};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::{backup_and_key, copy, data, listed, read_json, run};
+
+/// The files in `lists`, and the commands that print them.
+const LISTS: [(&str, &str); 23] = [
+    ("account", "account list"),
+    ("address", "address list --all-projects"),
+    ("address-pool", "address pool list"),
+    ("backup", "backup list --all-projects"),
+    ("boot-disk", "volume list --boot-disks --all-projects"),
+    ("host", "host list"),
+    ("image", "image list"),
+    ("instancetype", "instancetype list"),
+    ("job", "job list --all-projects"),
+    ("lb", "lb list --all-projects"),
+    ("network", "network list --all-projects"),
+    ("policy", "network policy list --all-projects"),
+    ("pool", "pool list"),
+    ("preference", "preference list"),
+    ("project", "project list"),
+    ("role", "role list"),
+    ("secret", "secret list --all-projects"),
+    ("shared-address", "address list --shared --all-projects"),
+    ("snapshot", "snapshot list --all-projects"),
+    ("storageclass", "storageclass list"),
+    ("token", "token list"),
+    ("vm", "vm list --all-projects"),
+    ("volume", "volume list --all-projects"),
+];
+
+/// Sentences for people: they may be reworded.
+const TEXTS: [&str; 3] = ["message", "purpose", "why"];
+
+/// Collects values that are missing or different now. New keys are ignored.
+fn lost(path: &str, then: &Value, now: &Value, ignored: &[&str], found: &mut Vec<String>) {
+    match (then, now) {
+        (Value::Object(then), Value::Object(now)) => {
+            for (key, value) in then.iter().filter(|(key, _)| ![ignored, &TEXTS].concat().contains(&key.as_str())) {
+                lost(&format!("{path}.{key}"), value, now.get(key).unwrap_or(&Value::Null), ignored, found);
+            }
+        }
+        (Value::Array(then), Value::Array(now)) if then.len() == now.len() => {
+            for (index, (then, now)) in then.iter().zip(now).enumerate() {
+                lost(&format!("{path}[{index}]"), then, now, ignored, found);
+            }
+        }
+        _ if then == now => {}
+        _ => found.push(format!("{path}: was {then}, is now {now}")),
+    }
+}
+
+/// The cluster's CA from the state.
+fn authority(cluster: &Cluster, key: &SealingKey) -> Authority {
+    let issuer = cluster.authority.as_ref().and_then(|held| held.issuer.as_ref()).expect("the state contains a CA");
+    let sealed = &issuer.key;
+    let opened = key.open(&sealed.key_id, &sealed.nonce, &sealed.ciphertext, b"authority").unwrap();
+    Authority::from_pem(&issuer.certificate, std::str::from_utf8(opened.as_bytes()).unwrap()).unwrap()
+}
+
+/// A controller with the stored data, alone in a network namespace, so that it cannot reach the stored addresses of the
+/// others.
+struct Controller {
+    process: Child,
+    folder: TempDir,
+}
+
+impl Drop for Controller {
+    fn drop(&mut self) {
+        // Errors are expected if it has already ended.
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+}
+
+impl Controller {
+    fn start(release: &Release, stored: &str) -> Self {
+        // Child processes of this thread are in the new namespace too.
+        unshare(CloneFlags::CLONE_NEWNET).expect("this test creates a network namespace: run it as root");
+        run(Command::new("ip").args(["link", "set", "lo", "up"]));
+        let folder = tempfile::tempdir().unwrap();
+        let own = folder.path().join("c1");
+        copy(release, stored, &own);
+        fs::set_permissions(own.join("sealing.key"), fs::Permissions::from_mode(0o600)).unwrap();
+        let config = fs::read_to_string(own.join("controller.toml")).unwrap();
+        let settings: toml::Table = config.parse().unwrap();
+        let endpoint = settings["api_listen"].as_str().unwrap();
+        let (address, _) = endpoint.split_once(':').unwrap();
+        run(Command::new("ip").args(["address", "add", &format!("{address}/32"), "dev", "lo"]));
+        let former_dir = settings["data_dir"].as_str().unwrap().strip_suffix("/c1/data").unwrap();
+        fs::write(own.join("controller.toml"), config.replace(former_dir, folder.path().to_str().unwrap())).unwrap();
+
+        let (cluster, key) = backup_and_key(release);
+        let authority = authority(&cluster, &key);
+        let day = Validity::for_days(SystemTime::now(), 1);
+        let issue = |role, name: &str, sans: &[San], to: &Path| {
+            fs::create_dir_all(to).unwrap();
+            let identity = Identity::new(authority.cluster(), role, name).unwrap();
+            authority.issue(&identity, sans, day).unwrap().save(to).unwrap();
+        };
+        fs::create_dir_all(folder.path().join("ca")).unwrap();
+        authority.save(&folder.path().join("ca")).unwrap();
+        issue(Role::Controller, "c1", &San::for_server("c1", address), &own.join("tls"));
+        issue(Role::Operator, "admin", &[], &folder.path().join("admin"));
+        let admin = folder.path().join("admin");
+        let client = format!(
+            "current: lab\nclusters:\n  - name: lab\n    endpoints: [\"{endpoint}\"]\n    ca: {0}/ca.pem\n    \
+             cert: {0}/cert.pem\n    key: {0}/key.pem\n",
+            admin.display()
+        );
+        fs::write(admin.join("config.yaml"), client).unwrap();
+
+        let log = fs::File::create(folder.path().join("log")).unwrap();
+        let mut command = Command::new(program_path("berth-controller"));
+        command.arg("--config").arg(own.join("controller.toml")).stdout(log.try_clone().unwrap()).stderr(log);
+        let controller = Self { process: command.spawn().unwrap(), folder };
+        controller.wait_until_up();
+        controller
+    }
+
+    /// A client of this controller.
+    fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.env_clear().env("HOME", self.folder.path()).stdin(Stdio::null());
+        command.env("BERTH_CONFIG", self.folder.path().join("admin/config.yaml"));
+        command
+    }
+
+    fn berth(&self, words: &[&str]) -> Result<Value, String> {
+        let output = self.command(&program_path("berth")).args(words).args(["-o", "json"]).output().unwrap();
+        if output.status.success() {
+            Ok(serde_json::from_slice(&output.stdout).unwrap())
+        } else {
+            Err(String::from_utf8_lossy(&output.stderr).into_owned())
+        }
+    }
+
+    fn wait_until_up(&self) {
+        let began = Instant::now();
+        while let Err(why) = self.berth(&["--stale", "vm", "list"]) {
+            if began.elapsed() > Duration::from_secs(30) {
+                let log = fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
+                panic!("the controller does not respond: {why}\n{log}");
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// Checks that the controller returns everything in the lists, except for these keys.
+    fn shows(&self, release: &Release, folder: &str, ignored: &[&str]) {
+        let mut found = Vec::new();
+        for file in fs::read_dir(data(release, folder)).unwrap() {
+            let file = file.unwrap().file_name().into_string().unwrap();
+            let (kind, command) = LISTS.iter().find(|(kind, _)| file == format!("{kind}.json")).unwrap();
+            let then = read_json(release, &format!("{folder}/{file}")).unwrap();
+            let words: Vec<_> = command.split(' ').chain(["--stale"]).collect();
+            let now = self.berth(&words).unwrap_or_else(|why| panic!("{kind}: {why}"));
+            lost(kind, &then, &now, ignored, &mut found);
+        }
+        assert!(found.is_empty(), "these values differ from release {}:\n{}", release.version, found.join("\n"));
+    }
+}
+
+#[test]
+fn data_of_last_release_has_every_kind_of_object() {
+    let release = releases().pop().unwrap();
+    for (kind, _) in LISTS {
+        assert!(!listed(&release, kind).is_empty(), "release {} has no {kind}", release.version);
+    }
+}
+
+#[test]
+fn released_controller_logs_open() {
+    for release in releases() {
+        Controller::start(&release, "c1").shows(&release, "lists", &[]);
+    }
+}
+
+#[test]
+fn released_controller_snapshots_open() {
+    for release in releases() {
+        // This controller is the leader and may record again why a VM has no host, which changes revisions.
+        Controller::start(&release, "restored").shows(&release, "restored-lists", &["revision"]);
+    }
+}
+
+#[test]
+fn released_kubernetes_objects_are_served() {
+    // It may be downloaded, which is impossible in the controller's namespace.
+    let kubectl = kubectl_path();
+    for release in releases() {
+        let Some(then) = read_json(&release, "kube.json") else { continue };
+        let controller = Controller::start(&release, "restored");
+        let config = controller.folder.path().join("kubeconfig");
+        run(controller.command(&program_path("berth")).args(["kubeconfig", "--file"]).arg(&config));
+        let mut get = controller.command(&kubectl);
+        get.args(["get", "--show-managed-fields", "-o", "json", "--kubeconfig"]).arg(config);
+        let output = get.arg("-f").arg(release.dir.join("kube.yaml")).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let mut found = Vec::new();
+        lost("", &then, &serde_json::from_slice(&output.stdout).unwrap(), &["resourceVersion"], &mut found);
+        assert!(found.is_empty(), "these values differ from release {}:\n{}", release.version, found.join("\n"));
+    }
+}
+
+#[test]
+fn released_backups_open_with_their_secrets() {
+    for release in releases() {
+        let (cluster, key) = backup_and_key(&release);
+        assert!(cluster.sealed_values().count() > 0);
+        for (holder, sealed) in cluster.sealed_values() {
+            assert!(key.can_open(&sealed.key_id), "{holder:?}");
+        }
+        authority(&cluster, &key);
+        for (kinds, count) in [
+            (&["vm"][..], cluster.vms.len()),
+            (&["host"], cluster.hosts.len()),
+            (&["volume", "boot-disk"], cluster.volumes.len()),
+            (&["network"], cluster.networks.len()),
+            (&["project"], cluster.projects.len()),
+            (&["snapshot", "backup"], cluster.storage.snapshots.len()),
+            (&["job"], cluster.storage.jobs.len()),
+            (&["policy", "lb", "address", "shared-address", "address-pool"], cluster.network_objects.len()),
+        ] {
+            let objects: Vec<_> = kinds.iter().flat_map(|kind| listed(&release, kind)).collect();
+            let uids: BTreeSet<_> = objects.iter().map(|object| object["metadata"]["uid"].as_str().unwrap()).collect();
+            assert_eq!(uids.len(), count, "{kinds:?} of release {}: {uids:?}", release.version);
+        }
+    }
+}
