@@ -58,6 +58,7 @@ calls! {
     CreateVmRequest, VmServiceClient, create_vm, VmAnswer;
     GetVmRequest, VmServiceClient, get_vm, VmAnswer;
     ListVmsRequest, VmServiceClient, list_vms, ListVmsResponse;
+    UpdateVmRequest, VmServiceClient, update_vm, VmAnswer;
     StartVmRequest, VmServiceClient, start_vm, VmAnswer;
     StopVmRequest, VmServiceClient, stop_vm, VmAnswer;
     RestartVmRequest, VmServiceClient, restart_vm, VmAnswer;

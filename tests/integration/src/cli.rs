@@ -28,7 +28,7 @@ impl Cli {
     }
 
     /// Uses `berth` of another release.
-    pub(crate) const fn from_program(program: PathBuf, config: PathBuf) -> Self {
+    pub const fn from_program(program: PathBuf, config: PathBuf) -> Self {
         Self { program, config }
     }
 

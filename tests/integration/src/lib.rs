@@ -39,7 +39,9 @@ mod world;
 pub use api::{Api, ApiRequest, connection_rejection, error_code};
 pub use cli::{Cli, CommandOutput, run_controller, run_hostd};
 pub use host::{Domain, Host, is_process_running};
-pub use machine::{GuestImage, checkout, image, kubectl_path, packages, program_path, tiny_image};
+pub use machine::{
+    GuestImage, checkout, image, kubectl_path, packages, program_dir, program_path, released_program_dir, tiny_image,
+};
 pub use manual::documented_commands;
 pub use programs::Programs;
 pub use provider::IdentityProvider;

@@ -20,7 +20,10 @@ pub struct GuestImage {
 }
 
 /// The directory in which cargo puts programs: the parent of the tests' directory, or the directory of this program.
-pub(crate) fn program_dir() -> PathBuf {
+///
+/// # Panics
+/// If the path of this program is unknown.
+pub fn program_dir() -> PathBuf {
     let own = std::env::current_exe().expect("the path of this program is known");
     let folder = own.parent().expect("a program is in a directory");
     let is_of_tests = folder.file_name().is_some_and(|name| name == "deps");
@@ -95,12 +98,12 @@ pub fn kubectl_path() -> PathBuf {
     PathBuf::from(said.trim())
 }
 
-/// The directory with the programs of the last release: `./x test` passes it in an environment variable, otherwise `./x
-/// released` finds or builds them.
+/// The directory with the programs of a release: `./x test` and `./x soak release` pass it in an environment variable,
+/// otherwise `./x released` finds or builds those of the last release.
 ///
 /// # Panics
 /// When they cannot be built.
-pub(crate) fn released_program_dir() -> PathBuf {
+pub fn released_program_dir() -> PathBuf {
     let said = std::env::var("BERTH_RELEASED").unwrap_or_else(|_| run_x_command(&["released"]));
     PathBuf::from(said.trim())
 }

@@ -1,5 +1,6 @@
 //! The cluster of one test. It starts in a second or two, and is removed when the test ends, even by a panic.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use berth_lab::{Binaries, Lab, MemberKind, Options};
@@ -46,6 +47,12 @@ impl World {
     /// When this machine cannot run a lab, or the cluster does not start.
     pub async fn up_with_programs(programs: &Programs, hosts: u8) -> Self {
         Self::up_with(programs.binaries(), 3, 0, hosts).await
+    }
+
+    /// One controller with the program in this directory, and no hosts.
+    pub async fn up_single_controller(program_dir: &Path) -> Self {
+        machine::binaries(0);
+        Self::up_with(Binaries::in_dir(program_dir), 1, 0, 0).await
     }
 
     async fn up_with(binaries: Binaries, controllers: u8, empty: u8, hosts: u8) -> Self {

@@ -31,6 +31,7 @@ mod placement;
 mod ports;
 mod projects;
 mod scripts;
+mod situations;
 mod storage;
 mod upgrade;
 mod usage;

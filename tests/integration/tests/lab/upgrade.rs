@@ -1,4 +1,6 @@
-//! Upgrades a running cluster from release 0.1 to the current programs, one process after the other.
+//! Upgrades a running cluster from a release to the current programs, one process after the other.
+//!
+//! Each push does so from the last release, `./x soak release` from every one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,6 +14,13 @@ use crate::{DOMAIN_CHANGE_TIMEOUT, uid};
 
 async fn cluster_version(cli: &Cli) -> u64 {
     cli.run_json(&["cluster", "status"]).await["clusterVersion"].as_u64().unwrap()
+}
+
+/// The newest cluster version that one of the controllers supports. Those of release 0.1 do not report it.
+async fn newest_cluster_version(cli: &Cli) -> u64 {
+    let status = cli.run_json(&["cluster", "status"]).await;
+    let members = status["members"].as_array().unwrap();
+    members.iter().filter_map(|member| member["newestClusterVersion"].as_u64()).max().unwrap()
 }
 
 /// Restarts a process with the currently selected program.
@@ -31,7 +40,7 @@ async fn assert_cluster_works(world: &World, [old, new]: [&Cli; 2], leader: &str
         assert_eq!(cli.run_json(&["vm", "show", "kept"]).await["metadata"]["labels"][release], round);
     }
     let [seen_by_old, seen_by_new] = [old.run_json(&["volume", "list"]).await, new.run_json(&["volume", "list"]).await];
-    assert_eq!(seen_by_old["items"], without_new_keys(seen_by_new["items"].clone()));
+    assert_eq!(seen_by_old["items"], without_new_keys(&seen_by_new["items"], &seen_by_old["items"]));
     let written = world.api(leader).revision().await;
     for api in world.apis() {
         wait_until("each member has the changes", Duration::from_secs(20), async || match api.local_revision().await {
@@ -42,15 +51,17 @@ async fn assert_cluster_works(world: &World, [old, new]: [&Cli; 2], leader: &str
     }
 }
 
-/// A list of volumes without the keys that release 0.1 does not print.
-fn without_new_keys(mut volumes: Value) -> Value {
-    for volume in volumes.as_array_mut().unwrap() {
-        volume["status"]
-            .as_object_mut()
-            .unwrap()
-            .retain(|key, _| !["pool", "method", "methodReason"].contains(&&**key));
+/// What the current command line prints, without the keys that the released one does not print.
+fn without_new_keys(new: &Value, old: &Value) -> Value {
+    match (new, old) {
+        (Value::Object(new), Value::Object(old)) => {
+            new.iter().filter_map(|(key, value)| Some((key.clone(), without_new_keys(value, old.get(key)?)))).collect()
+        }
+        (Value::Array(new), Value::Array(old)) if new.len() == old.len() => {
+            new.iter().zip(old).map(|(new, old)| without_new_keys(new, old)).collect()
+        }
+        _ => new.clone(),
     }
-    volumes
 }
 
 /// Replaces a label of the VM `kept` by the next one until `stop`. A lost change leaves a label behind. Returns the last one.
@@ -68,15 +79,21 @@ async fn write_continuously(apis: Vec<Api>, stop: Arc<AtomicBool>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_of_release_0_1_is_upgraded_while_vms_run() {
+async fn released_cluster_is_upgraded_while_vms_run() {
     let programs = Programs::released();
     let world = World::up_with_programs(&programs, 1).await;
     let (old, new) = (&programs.released_cli(&world), &world.cli());
+    let released_version = cluster_version(old).await;
     world.add_tiny_image().await;
     let api = world.api("c1");
     let vm = uid(&api.send_ok(request::create_vm("kept")).await.vm.unwrap());
     api.wait_for_phase("kept", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
     let qemu = world.host("h1").vm_domain(&vm);
+    // Snapshots exist since cluster version 2.
+    let has_snapshot = released_version >= 2;
+    if has_snapshot {
+        old.run_ok(&["snapshot", "create", "released", "--vm", "kept", "--freeze", "0"]).await;
+    }
     let stop = Arc::new(AtomicBool::new(false));
     let load = tokio::spawn(write_continuously(world.apis(), Arc::clone(&stop)));
 
@@ -87,10 +104,12 @@ async fn cluster_of_release_0_1_is_upgraded_while_vms_run() {
         restart_process(&world, name);
         assert_cluster_works(&world, [old, new], name, name).await;
         if name != "c3" {
-            new.run(&["cluster", "raise-version", "--to", "2"]).await.assert_failed(1, "BE-5062");
+            let next = (released_version + 1).to_string();
+            new.run(&["cluster", "raise-version", "--to", &next]).await.assert_failed(1, "BE-5062");
         }
     }
-    assert_eq!(cluster_version(new).await, 1);
+    assert_eq!(cluster_version(new).await, released_version);
+    let newest_version = newest_cluster_version(new).await;
 
     // A downgrade is possible until the cluster version is raised.
     programs.use_released();
@@ -106,10 +125,14 @@ async fn cluster_of_release_0_1_is_upgraded_while_vms_run() {
     api.wait_for_phase("later", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
 
     let raised = new.run_json(&["cluster", "raise-version"]).await;
-    assert_eq!((&raised["clusterVersion"], &raised["previousVersion"]), (&Value::from(2), &Value::from(1)));
+    assert_eq!(raised["clusterVersion"], newest_version);
+    assert_eq!(raised["previousVersion"], released_version);
     assert_cluster_works(&world, [old, new], "c2", "raised").await;
     // A disk that the old daemon created takes part in jobs.
     new.run_ok(&["snapshot", "create", "upgraded", "--vm", "kept"]).await;
+    if has_snapshot {
+        new.run_ok(&["volume", "create", "copy", "--from-snapshot", "released"]).await;
+    }
     stop.store(true, Ordering::Relaxed);
     let last = load.await.unwrap();
     println!("figure: last change during the upgrade: {last}");
@@ -117,18 +140,28 @@ async fn cluster_of_release_0_1_is_upgraded_while_vms_run() {
     assert_eq!(labels.into_keys().filter(|label| label.starts_with("load-")).collect::<Vec<_>>(), [last]);
     world.assert_identical_lists().await;
 
-    // After that, a controller of the old release stops with an explanation, and loses no data.
+    // Just after a release, there is no newer cluster version yet.
+    if newest_version > released_version {
+        assert_released_controller_stops(&world, &programs).await;
+        assert_cluster_works(&world, [old, new], "c3", "end").await;
+    }
+    assert!(qemu.is_running());
+}
+
+/// In a newer cluster version, a controller of the release stops with an explanation, and loses no data.
+async fn assert_released_controller_stops(world: &World, programs: &Programs) {
+    // The first is the wording of release 0.1. Later ones meet a newer record or the newer cluster version first.
+    let reasons =
+        ["this program may be older than the record", "a newer release", "this program supports only versions up to"];
     programs.use_released();
     world.stop("c3");
     world.lab().start("c3").unwrap();
     wait_until("the old controller has stopped and logged the reason", Duration::from_secs(30), async || {
         let (_, log) = world.lab().log_tails(1).into_iter().find(|(name, _)| name == "c3").unwrap();
         let has_ended = world.lab().pid("c3").unwrap().is_none();
-        if has_ended && log.contains("this program may be older than the record") { Ok(()) } else { Err(log) }
+        if has_ended && reasons.iter().any(|reason| log.contains(reason)) { Ok(()) } else { Err(log) }
     })
     .await;
     programs.use_current();
     world.start("c3");
-    assert_cluster_works(&world, [old, new], "c3", "end").await;
-    assert!(qemu.is_running());
 }
