@@ -64,8 +64,8 @@ enum Command {
     Provider,
     /// Unpack kubectl for the tests, and print its path
     Kubectl,
-    /// Build the programs of the last release, and print their directory
-    Released,
+    /// Build the programs of a release, and print their directory
+    Released(released::Args),
     /// Boot a VM on a local cluster, show how it runs, and show that it survives the death of a controller and of a host daemon
     Demo,
     /// Run the benchmarks, which compare Berth with other systems; builds the release profile first
@@ -96,7 +96,7 @@ fn main() -> ExitCode {
         Command::Bundle(args) => bundle::run(&args),
         Command::Provider => provider::ensure().map(|folder| println!("{}", folder.display())),
         Command::Kubectl => kubectl::ensure().map(|program| println!("{}", program.display())),
-        Command::Released => released::print(),
+        Command::Released(args) => released::print(&args),
         Command::Demo => demo::run(),
         Command::Bench(args) => bench::run(&args),
         Command::Lab(args) => lab::run(&args),

@@ -1,87 +1,179 @@
-//! Builds the programs of an earlier release from its commit, to test that the current ones work with them.
+//! Builds the programs and lab tests of earlier releases from their commits, to test that the current programs work with them.
+
+mod differences;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use crate::checkout::{self, Locked};
 use crate::dependencies;
 use crate::lab;
+use crate::test;
+pub(crate) use differences::Differences;
 
-/// The release that the current programs must be compatible with, and its commit.
-const RELEASE: (&str, &str) = ("0.1", "4f1d59b");
+/// A release that the current programs must be compatible with.
+#[derive(Debug)]
+pub(crate) struct Release {
+    pub(crate) version: &'static str,
+    commit: &'static str,
+    /// Parts of the names of its lab tests that `./x soak release` runs: those that use a cluster as operators and
+    /// programs do. Tests that take minutes are left out, and so is what the tests of an earlier release cover.
+    pub(crate) tests: &'static [&'static str],
+}
+
+/// Oldest first.
+pub(crate) const RELEASES: [Release; 2] = [
+    Release {
+        version: "0.1",
+        commit: "4f1d59b",
+        tests: &[
+            "access::",
+            "controllers::",
+            "joining::",
+            "networks::",
+            "placement::",
+            "projects::",
+            "vms::",
+            "volumes::",
+        ],
+    },
+    Release {
+        version: "0.2",
+        commit: "85a7b594",
+        tests: &[
+            "kube::applied_vm",
+            "kube::kubectl_manages",
+            "manifests::",
+            "networks::",
+            "storage::travel::",
+            "validation::",
+        ],
+    },
+];
+
+/// The only release that each push builds.
+pub(crate) const NEWEST: &Release = &RELEASES[RELEASES.len() - 1];
+
 pub(crate) const PROGRAMS: [&str; 3] = ["berth", "berth-controller", "berth-hostd"];
+/// The test binary of `tests/integration` that is built with the programs.
+pub(crate) const TESTS: &str = "lab";
+/// File beside the test binary with the changes that were made to its source.
+const CHANGES: &str = "changes.txt";
 
-pub(crate) fn part() -> Result<Locked> {
-    Locked::open(&format!("released/{}", RELEASE.0))
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Version of the release
+    #[arg(default_value = NEWEST.version, value_parser = RELEASES.map(|release| release.version))]
+    version: String,
 }
 
-/// Returns the directory with the release's programs, built once per machine. None if the checkout lacks the release's commit.
-pub(crate) fn programs() -> Result<Option<PathBuf>> {
-    let part = part()?;
-    let kept = part.path.join("programs");
-    if kept.exists() {
-        return Ok(Some(kept));
+impl Release {
+    fn part_name(&self) -> String {
+        format!("released/{}", self.version)
     }
-    let Some(source) = source(&part)? else { return Ok(None) };
-    let words = ["--bins", "-p", "berth-cli", "-p", "berth-controller", "-p", "berth-hostd"];
-    checkout::run(&mut cargo(source.path(), &words))?;
-    let new = part.unfinished()?;
-    for program in PROGRAMS {
-        fs::copy(source.path().join("target/debug").join(program), new.path().join(program))?;
-    }
-    fs::rename(new.keep(), &kept).with_context(|| format!("cannot rename to {}", kept.display()))?;
-    Ok(Some(kept))
-}
 
-/// Extracts the release's source into a temporary directory. None if the checkout lacks its commit, like a shallow clone.
-pub(crate) fn source(part: &Locked) -> Result<Option<tempfile::TempDir>> {
-    let (release, commit) = RELEASE;
-    if let Err(why) =
-        checkout::output(checkout::command("git").args(["cat-file", "-e", &format!("{commit}^{{commit}}")]))
-    {
-        eprintln!(
-            "NOT TESTED with release {release}: this checkout does not have its commit; \
-             in a shallow clone, run `git fetch --unshallow`. {why:#}"
-        );
-        return Ok(None);
+    /// Where [`Self::build`] puts programs and test binary.
+    pub(crate) fn built_dir(&self) -> Result<PathBuf> {
+        Ok(checkout::cache()?.join(self.part_name()).join("built"))
     }
-    let source = part.unfinished()?;
-    let mut archive = checkout::command("git").args(["archive", commit]).stdout(Stdio::piped()).spawn()?;
-    let text = archive.stdout.take().context("git archive has no output")?;
-    checkout::run(Command::new("tar").arg("-x").arg("-C").arg(source.path()).stdin(text))?;
-    ensure!(archive.wait()?.success(), "git archive {commit} failed");
-    share_dependencies(source.path())?;
-    Ok(Some(source))
+
+    /// Builds programs and test binary once per machine, and returns their directory. None if the checkout lacks the
+    /// release's commit, like a shallow clone.
+    pub(crate) fn build(&self) -> Result<Option<PathBuf>> {
+        let part = Locked::open(&self.part_name())?;
+        let (kept, differences) = (self.built_dir()?, Differences::of(self)?);
+        if fs::read_to_string(kept.join(CHANGES)).is_ok_and(|changes| changes == differences.changes()) {
+            return Ok(Some(kept));
+        }
+        if !self.is_in_checkout() {
+            return Ok(None);
+        }
+        // The source is kept, because tests read files at the path at which they were compiled.
+        let source = part.path.join("source");
+        for outdated in [&kept, &source].into_iter().filter(|dir| dir.exists()) {
+            fs::remove_dir_all(outdated).with_context(|| format!("cannot remove {}", outdated.display()))?;
+        }
+        self.extract(&source)?;
+        differences.apply(&source)?;
+        let target = part.unfinished()?;
+        share_dependencies(&source, target.path())?;
+        let tests = compile(&source, target.path())?;
+
+        let new = part.unfinished()?;
+        for program in PROGRAMS {
+            fs::copy(target.path().join("debug").join(program), new.path().join(program))?;
+        }
+        fs::copy(tests, new.path().join(TESTS))?;
+        fs::write(new.path().join(CHANGES), differences.changes())?;
+        fs::rename(new.keep(), &kept).with_context(|| format!("cannot rename to {}", kept.display()))?;
+        Ok(Some(kept))
+    }
+
+    /// Like [`Self::build`], but a missing commit is an error.
+    pub(crate) fn require(&self) -> Result<PathBuf> {
+        self.build()?.with_context(|| format!("cannot build release {}", self.version))
+    }
+
+    fn is_in_checkout(&self) -> bool {
+        let commit = format!("{}^{{commit}}", self.commit);
+        let found = checkout::output(checkout::command("git").args(["cat-file", "-e", &commit]));
+        if let Err(why) = &found {
+            eprintln!(
+                "NOT TESTED with release {}: this checkout does not have its commit; \
+                 in a shallow clone, run `git fetch --unshallow`. {why:#}",
+                self.version
+            );
+        }
+        found.is_ok()
+    }
+
+    fn extract(&self, to: &Path) -> Result<()> {
+        fs::create_dir(to).with_context(|| format!("cannot create {}", to.display()))?;
+        let mut archive = checkout::command("git").args(["archive", self.commit]).stdout(Stdio::piped()).spawn()?;
+        let text = archive.stdout.take().context("git archive has no output")?;
+        checkout::run(Command::new("tar").arg("-x").arg("-C").arg(to).stdin(text))?;
+        ensure!(archive.wait()?.success(), "git archive {} failed", self.commit);
+        Ok(())
+    }
 }
 
 /// Replaces the release's build profiles by the current ones, so that common dependencies need not be built again.
-fn share_dependencies(source: &Path) -> Result<()> {
+fn share_dependencies(source: &Path, target: &Path) -> Result<()> {
     let profiles = |text: &str| text.find("[profile.").unwrap_or(text.len());
     let manifest = source.join("Cargo.toml");
     let released = fs::read_to_string(&manifest)?;
     let today = fs::read_to_string(checkout::root().join("Cargo.toml"))?;
     fs::write(&manifest, format!("{}{}", &released[..profiles(&released)], &today[profiles(&today)..]))?;
-    let target = source.join("target");
-    fs::create_dir_all(&target)?;
-    dependencies::copy(&lab::target(), &target)
+    dependencies::copy(&lab::target(), target)
 }
 
-/// A `cargo build` in the release's source.
-pub(crate) fn cargo(source: &Path, words: &[&str]) -> Command {
+/// Returns the path of the test binary. With it, the whole workspace and simulated hosts, dependencies get the features
+/// that they have in today's build.
+fn compile(source: &Path, target: &Path) -> Result<String> {
     let mut cargo = checkout::cargo();
     // Warnings of a newer compiler must not fail the build.
-    for wrapper in ["RUSTC_WORKSPACE_WRAPPER", "CLIPPY_ARGS", "CARGO_TARGET_DIR"] {
-        cargo.env_remove(wrapper);
-    }
-    cargo.current_dir(source).args(["build", "--locked"]).args(words);
-    cargo
+    cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env_remove("CLIPPY_ARGS");
+    cargo.env("CARGO_TARGET_DIR", target).env("CARGO_INCREMENTAL", "0").current_dir(source);
+    cargo.args(["build", "--locked", "--workspace", "--features", checkout::FEATURES, "--test", TESTS]);
+    cargo.args(test::SIMULATIONS.iter().flat_map(|package| ["--exclude", package]));
+    cargo.args(PROGRAMS.iter().flat_map(|program| ["--bin", program]));
+    let built = checkout::output(cargo.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit()))?;
+    built.lines().find_map(tests_of).context("cargo did not report the release's test binary")
 }
 
-pub(crate) fn print() -> Result<()> {
-    let programs = programs()?.context("cannot build the programs of the last release")?;
-    println!("{}", programs.display());
+/// Path of the test binary, if this line of cargo's JSON output reports it.
+fn tests_of(line: &str) -> Option<String> {
+    let message: Value = serde_json::from_str(line).ok()?;
+    let is_it = message["target"]["name"] == TESTS && message["package_id"].as_str()?.contains("integration");
+    message["executable"].as_str().filter(|_| is_it).map(str::to_owned)
+}
+
+pub(crate) fn print(args: &Args) -> Result<()> {
+    let release = RELEASES.iter().find(|release| release.version == args.version).expect("clap accepts only these");
+    println!("{}", release.require()?.display());
     Ok(())
 }

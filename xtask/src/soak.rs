@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::checkout;
 use crate::image;
 use crate::lab;
+use crate::released::Release;
 use crate::steps::Steps;
 
 #[derive(Debug, clap::Args)]
@@ -71,7 +72,7 @@ enum Part {
     Appliance,
     /// Store the usage history of 250 VMs for 30 days, and measure memory, disk space and CPU time
     Usage,
-    /// Run the last release's tests with a mix of its programs and the current ones. Needs root
+    /// Upgrade from each release, and run its tests with a mix of its programs and the current ones. Needs root
     Release,
     /// Use the Kubernetes API with real clients in Python, Go, JavaScript and Rust, and with the virtctl in $VIRTCTL. Needs root
     Kube,
@@ -99,8 +100,10 @@ enum Program {
     Cargo,
     /// The fuzz target of this name.
     Search(String),
-    /// The last release's tests, with these current programs.
-    Mixture(&'static [&'static str]),
+    /// The tests of a release, with these current programs.
+    Mixture(&'static Release, &'static [&'static str]),
+    /// Today's tests that use the programs of a release.
+    WithRelease(&'static Release),
     /// The flow of this client of the Kubernetes API.
     Client(&'static str),
 }
@@ -142,7 +145,7 @@ impl Phase {
             }
             Program::Cargo => checkout::cargo(),
             Program::Search(target) => checkout::command(&fuzz::binary(target).to_string_lossy()),
-            Program::Mixture(_) | Program::Client(_) => checkout::command("./x"),
+            Program::Mixture(..) | Program::WithRelease(_) | Program::Client(_) => checkout::command("./x"),
         };
         command.args(&self.words).envs(self.environment.iter().map(|(key, value)| (*key, value)));
         command
@@ -303,9 +306,14 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         }
         let words = match args.part {
             // The same build as for the tests, so that it is shared.
-            Part::Release => return release::build(),
             Part::Kube => return kube::build(),
-            Part::Guests | Part::Storage | Part::Network | Part::Install | Part::Server | Part::Appliance => {
+            Part::Guests
+            | Part::Storage
+            | Part::Network
+            | Part::Install
+            | Part::Server
+            | Part::Appliance
+            | Part::Release => {
                 return crate::test::build();
             }
             Part::Raft | Part::Life => "build --workspace --features berth-hostd/sim --all-targets",
@@ -328,7 +336,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let begun = std::time::Instant::now();
         let remedy = match &phase.program {
             Program::Search(target) => fuzz::replay(target),
-            Program::Mixture(_) | Program::Client(_) => format!("alone: ./x soak {part} --only '{}'", phase.name),
+            Program::Mixture(..) | Program::WithRelease(_) | Program::Client(_) => {
+                format!("alone: ./x soak {part} --only '{}'", phase.name)
+            }
             Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => phase.alone(),
         };
         if steps.run(&phase.name, &remedy, || match &phase.program {
@@ -337,7 +347,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
                 checkout::run(&mut phase.command())?;
                 fuzz::keep(target)
             }
-            Program::Mixture(todays) => release::run(todays),
+            Program::Mixture(release, todays) => release::run_mixture(release, todays),
+            Program::WithRelease(release) => release::run_todays_tests(release),
             Program::Client(client) => kube::run(client),
             Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => {
                 checkout::run(phase.command().envs(tiny.iter().map(|tiny| ("BERTH_IMAGE_TINY", tiny))))

@@ -24,7 +24,7 @@ use crate::tools::{self, CARGO_NEXTEST};
 const PROPERTY_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 
 /// Crates with simulations, whose tests are built with the profile `simulation`.
-const SIMULATIONS: [&str; 2] = ["berth-sim", "berth-raftsim"];
+pub(crate) const SIMULATIONS: [&str; 2] = ["berth-sim", "berth-raftsim"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -84,7 +84,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     });
     if !args.unit {
         steps.run("programs of the last release", "run this step alone with ./x released", || {
-            match released::programs()? {
+            match released::NEWEST.build()? {
                 Some(programs) => nextest.env("BERTH_RELEASED", programs),
                 None => nextest.args(["-E", "not test(/^upgrade::/)"]),
             };

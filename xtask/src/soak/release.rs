@@ -1,81 +1,64 @@
-//! Runs the last release's tests with a mix of its programs and the current ones.
+//! Runs the tests of each release with a mix of its programs and the current ones.
 //!
 //! The tests start the programs in their own directory. With some of these replaced by current ones, they show whether users
 //! of the release would notice a difference.
 
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
 
 use anyhow::{Context, Result};
-use serde_json::Value;
 
-use super::Phase;
+use super::{Phase, Program};
 use crate::checkout;
 use crate::image;
+use crate::kubectl;
 use crate::lab;
 use crate::provider;
-use crate::released;
-use crate::test;
+use crate::released::{self, Differences, RELEASES, Release};
 
-/// The current programs in each mix; the others are the release's.
+/// The current programs in each mix; the others are the release's. Each program meets each of its peers in both versions.
 const MIXTURES: [(&str, &[&str]); 3] = [
-    ("new controllers", &["berth-controller"]),
+    ("only new controllers", &["berth-controller"]),
     ("new controllers and hosts", &["berth-controller", "berth-hostd"]),
-    ("new berth", &["berth"]),
+    ("new hosts and berth", &["berth-hostd", "berth"]),
 ];
 
-/// The release's test binary.
-const TESTS: &str = "lab";
-/// Directory for it and the release's programs, in the release's part of the cache.
-const KEPT: &str = "tests";
-
-/// Test modules that use a cluster as operators and programs do. Tests that take minutes are left out.
-const MODULES: [&str; 8] =
-    ["access::", "controllers::", "joining::", "networks::", "placement::", "projects::", "vms::", "volumes::"];
-
-/// Builds the current programs, and once per machine the release with its tests.
-pub(super) fn build() -> Result<()> {
-    let part = released::part()?;
-    let kept = part.path.join(KEPT);
-    if !kept.exists() {
-        let source = released::source(&part)?.context("cannot build the last release")?;
-        let words = ["--workspace", "--features", checkout::FEATURES, "--all-targets", "--message-format=json"];
-        let mut cargo = released::cargo(source.path(), &words);
-        let built = checkout::output(cargo.stderr(Stdio::inherit()))?;
-        let tests = built.lines().find_map(tests_of).context("cargo did not report the release's test binary")?;
-        let new = part.unfinished()?;
-        for program in released::PROGRAMS {
-            fs::copy(source.path().join("target/debug").join(program), new.path().join(program))?;
-        }
-        fs::copy(tests, new.path().join(TESTS))?;
-        fs::rename(new.keep(), &kept)?;
-    }
-    test::build()
-}
-
-/// Path of the test binary, if this line of cargo's JSON output reports it.
-fn tests_of(line: &str) -> Option<String> {
-    let message: Value = serde_json::from_str(line).ok()?;
-    let is_it = message["target"]["name"] == TESTS && message["package_id"].as_str()?.contains("integration");
-    message["executable"].as_str().filter(|_| is_it).map(str::to_owned)
-}
-
 pub(super) fn phases() -> Vec<Phase> {
-    MIXTURES.iter().map(|(name, todays)| Phase::new(*name, super::Program::Mixture(todays), "")).collect()
+    let mut phases = Vec::new();
+    for release in &RELEASES {
+        let name = |what: &str| format!("{} {what}", release.version);
+        phases.push(Phase::new(name("upgrade and error codes"), Program::WithRelease(release), ""));
+        for (mixture, todays) in MIXTURES {
+            phases.push(Phase::new(name(mixture), Program::Mixture(release, todays), ""));
+        }
+    }
+    phases
+}
+
+/// Runs those of today's tests that use the programs of a release.
+pub(super) fn run_todays_tests(release: &Release) -> Result<()> {
+    let filter = "test(/^(upgrade::|situations::release_)/)";
+    let mut tests = Phase::integration_tests(release.version, filter).command();
+    tests.env("BERTH_RELEASED", release.require()?).env("BERTH_RELEASED_VERSION", release.version);
+    tests.env("BERTH_IMAGE_TINY", image::ensure("tiny", false)?.to_json());
+    checkout::run(tests.arg("--run-ignored=all"))
 }
 
 /// Runs the release's tests with these current programs.
-pub(super) fn run(todays: &[&str]) -> Result<()> {
-    let (kept, todays_folder, folder) = (released::part()?.path.join(KEPT), lab::binaries(), tempfile::tempdir()?);
+pub(super) fn run_mixture(release: &Release, todays: &[&str]) -> Result<()> {
+    let (kept, todays_folder, folder) = (release.require()?, lab::binaries(), tempfile::tempdir()?);
     let put = |from: &Path, name: &str| {
         fs::copy(from.join(name), folder.path().join(name)).with_context(|| format!("cannot copy {name}"))
     };
     for program in released::PROGRAMS {
         put(if todays.contains(&program) { &todays_folder } else { &kept }, program)?;
     }
-    put(&kept, TESTS)?;
-    let mut tests = checkout::command(&folder.path().join(TESTS).to_string_lossy());
-    tests.env("BERTH_PROVIDER", provider::ensure()?).env("BERTH_IMAGE_TINY", image::ensure("tiny", false)?.to_json());
-    checkout::run(tests.arg("--test-threads=1").args(MODULES))
+    put(&kept, released::TESTS)?;
+    let mut tests = checkout::command(&folder.path().join(released::TESTS).to_string_lossy());
+    tests.env("BERTH_PROVIDER", provider::ensure()?).env("BERTH_KUBECTL", kubectl::ensure()?);
+    tests.env("BERTH_IMAGE_TINY", image::ensure("tiny", false)?.to_json());
+    for variable in Differences::of(release)?.variables(todays) {
+        tests.env(variable, "1");
+    }
+    checkout::run(tests.arg("--test-threads=1").args(release.tests))
 }
