@@ -25,7 +25,7 @@ struct Collected {
 impl Repository {
     /// Backs up a disk, which must not change meanwhile. A backup with the same ID is replaced.
     ///
-    /// Only changed chunks are read if the parent exists and the export has its bitmap; otherwise all data is.
+    /// Only changed chunks are read if the parent is whole and the export has its bitmap; otherwise all data is.
     pub fn backup(
         &self,
         id: BackupId,
@@ -44,7 +44,10 @@ impl Repository {
             Some(parent) => usable_parent(&*store, BackupId { backup: parent.backup, ..id }, layout)?,
             None => None,
         };
-        let existing = chunk::list(&*store, id.series)?;
+        let chunk::Listing { existing, marked } = chunk::list(&*store, id.series)?;
+        // Damage seldom comes alone, so nothing of a damaged parent is taken over without being verified.
+        let is_whole = |parent: &Manifest| parent.chunks.iter().all(|(_, digest)| !marked.contains(&Sha256Digest(*digest)));
+        let parent = parent.filter(is_whole);
         let (mut collected, mut to_read) = (Collected::default(), Vec::new());
         for (index, ChunkStatus { has_data, is_dirty }) in disk.status(layout, control.cancel)?.into_iter().enumerate()
         {
@@ -66,9 +69,12 @@ impl Repository {
             if let Some(digest) = digest.filter(|digest| lock(&collected).claimed.insert(*digest)) {
                 // An existing chunk is verified, so that a full backup repairs damage instead of inheriting it.
                 match existing.contains(&digest).then(|| chunk::load(store, id.series, digest, data.len())) {
-                    Some(Ok(_)) => {}
-                    None | Some(Err(BackupError::Damaged(_))) => stored = chunk::save(store, id.series, digest, &data)?,
+                    Some(Ok(Some(_))) => {}
+                    None | Some(Ok(None) | Err(BackupError::Damaged(_))) => stored = chunk::save(store, id.series, digest, &data)?,
                     Some(Err(error)) => return Err(error),
+                }
+                if marked.contains(&digest) {
+                    store.delete(&chunk::damage_marker_key(id.series, digest))?;
                 }
             }
             let mut collected = lock(&collected);

@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
+use nix::errno::Errno;
+
 use crate::BackupError;
 use crate::repository::{MAX_OBJECT_BYTES, Store};
 
@@ -16,7 +18,13 @@ impl Store for Directory<'_> {
         // A longer file fails its checksum.
         let read =
             File::open(self.0.join(key)).and_then(|file| file.take(MAX_OBJECT_BYTES as u64).read_to_end(&mut data));
-        Ok(if_exists(read).map_err(|error| self.error("read", key, &error))?.map(|_| data))
+        match if_exists(read) {
+            Ok(read) => Ok(read.map(|_| data)),
+            Err(error) if key.starts_with("series/") && is_bad_data(&error) => {
+                Err(BackupError::Damaged(format!("{} cannot be read ({error})", self.0.join(key).display())))
+            }
+            Err(error) => Err(self.error("read", key, &error)),
+        }
     }
 
     fn put(&self, key: &str, data: Vec<u8>) -> Result<(), BackupError> {
@@ -86,6 +94,11 @@ impl Directory<'_> {
             self.0.join(key).display()
         ))
     }
+}
+
+/// How file systems report a bad sector, or data that does not match their own checksum.
+fn is_bad_data(error: &io::Error) -> bool {
+    matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::EIO | Errno::EBADMSG | Errno::EUCLEAN))
 }
 
 fn remove_empty(dir: &Path) {

@@ -9,6 +9,7 @@
 mod backup;
 mod chunk;
 mod credentials;
+mod damage;
 mod device;
 mod directory;
 mod manifest;

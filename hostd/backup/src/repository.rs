@@ -99,7 +99,8 @@ impl Repository {
             }
         }
         store.list(&chunk::prefix(id.series), &mut |key| {
-            if chunk::digest_in(key).is_none_or(|digest| !used.contains(&digest)) {
+            let digest = chunk::digest_in(key).or_else(|| chunk::marked_digest_in(key));
+            if digest.is_none_or(|digest| !used.contains(&digest)) {
                 garbage.push(key.to_owned());
             }
         })?;

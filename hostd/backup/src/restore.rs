@@ -5,10 +5,11 @@ use std::sync::Mutex;
 use berth_model::Bytes;
 use berth_model::image::Sha256Digest;
 
+use crate::damage::ChunkLoader;
 use crate::manifest::Layout;
 use crate::nbd::{ChunkStatus, Disk};
 use crate::repository::{load_manifest, lock};
-use crate::{BackupError, BackupId, Control, Export, Repository, TargetContent, chunk};
+use crate::{BackupError, BackupId, Control, Export, Repository, TargetContent};
 
 impl Repository {
     /// Replaces the content of a disk, and flushes it. The rest of a larger disk becomes zeros. Each chunk is verified
@@ -41,11 +42,15 @@ impl Repository {
             (0..target.count()).filter(|index| status[*index].has_data || manifest.chunk(*index).is_some()).collect();
         let total = indexes.iter().map(|index| target.length(*index) as u64).sum();
         let shared = Mutex::new((disk, 0));
+        let loader = ChunkLoader::default();
         self.in_parallel(&indexes, control.cancel, |store, &index| {
             let data = match manifest.chunk(index) {
-                Some(digest) => chunk::load(store, id.series, digest, manifest.layout.length(index))?,
+                Some(digest) => loader.load(store, id.series, digest, manifest.layout.length(index))?,
                 None => Vec::new(),
             };
+            if loader.check().is_err() {
+                return Ok(());
+            }
             let (disk, done) = &mut *lock(&shared);
             disk.write(target.offset(index), &data, status[index].has_data)?;
             if status[index].has_data && data.len() < target.length(index) {
@@ -55,6 +60,7 @@ impl Repository {
             (control.progress)(*done, total);
             Ok(())
         })?;
+        loader.check()?;
         lock(&shared).0.flush()
     }
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicBool;
 
 use berth_transfer::{Client, HttpError, HttpSettings, printable, redacted};
 use bytes::Bytes;
+use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, StatusCode};
 use roxmltree::{Document, Node};
 use rusty_s3::Method;
@@ -108,8 +109,13 @@ impl<'a> Bucket<'a> {
             query.iter().copied(),
             std::iter::empty(),
         );
+        let mut headers = HeaderMap::new();
+        if matches!(method, Method::Put) {
+            // S3 demands it also for an empty object.
+            headers.insert(CONTENT_LENGTH, body.len().into());
+        }
         let method = method.to_str().parse().expect("S3 uses standard methods");
-        let response = self.client.send(method, &signed, HeaderMap::new(), body.clone())?;
+        let response = self.client.send(method, &signed, headers, body.clone())?;
         let (status, is_transient) = (response.status(), response.is_transient_failure());
         let body = response.bytes(MAX_OBJECT_BYTES)?;
         if is_transient || (status == StatusCode::BAD_REQUEST && error_code(&body) == "RequestTimeout") {

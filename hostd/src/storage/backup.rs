@@ -229,7 +229,7 @@ impl Tasks {
             (false, Some(_), None) => {
                 full_copy("the changes since the previous backup are unknown, as after a crash, move or restore".into())
             }
-            (false, Some(_), Some(_)) => full_copy("the previous backup is missing or does not fit the volume".into()),
+            (false, Some(_), Some(_)) => full_copy("the previous backup is missing, is damaged or does not fit the volume".into()),
         };
         Ok(CopiedDisk { provenance, stored: summary.stored })
     }

@@ -126,6 +126,54 @@ fn directory_keeps_incremental_backups() {
     assert!(!dir.path().join("series/volume").exists());
 }
 
+/// `damage_chunks` damages all chunks that exist.
+fn check_repair(repository: &Repository, damage_chunks: &dyn Fn()) {
+    let disk = Disk::new("4M", &["-P 1 0 1M", "-P 2 1M 1M", "-P 3 2M 1M"]);
+    disk.backup(repository, "a", None);
+    disk.write(&["-P 4 2M 1M"]);
+    disk.backup(repository, "b", Some("a"));
+    damage_chunks();
+    assert_fails(Disk::new("4M", &[]).restore(repository, "a"), "does not match its checksum");
+    assert_eq!(damaged(repository, &["a", "b"]), ["a", "b"]);
+    // The markers outlive a deletion in their series.
+    repository.delete(id("other"), &RUNNING).unwrap();
+    assert!(!disk.backup(repository, "c", Some("b")).incremental);
+    assert_eq!(damaged(repository, &["a", "b", "c"]), ["a"], "the disk no longer has the third chunk of a");
+    disk.assert_equals(repository, "b");
+    assert!(disk.backup(repository, "d", Some("c")).incremental);
+    for name in ["a", "b", "c", "d"] {
+        repository.delete(id(name), &RUNNING).unwrap();
+    }
+}
+
+fn damaged(repository: &Repository, names: &[&str]) -> Vec<String> {
+    let backups: Vec<_> = names.iter().map(|name| id(name).backup).collect();
+    repository.find_damage(id("a").series, &backups).unwrap().keys().map(ToString::to_string).collect()
+}
+
+#[test]
+fn next_backup_repairs_known_damage() {
+    let (dir, repository) = directory();
+    check_repair(&repository, &|| chunk_files(&dir).iter().for_each(|file| fs::write(file, "rot").unwrap()));
+    assert!(!dir.path().join("series/volume").exists());
+}
+
+#[test]
+fn damage_ends_when_the_files_are_put_back() {
+    let ((dir, repository), disk) = (directory(), Disk::new("4M", &["-P 1 0 1M"]));
+    disk.backup(&repository, "a", None);
+    for file in [chunk_files(&dir).remove(0), dir.path().join("series/volume/backups/a")] {
+        let original = fs::read(&file).unwrap();
+        fs::remove_file(&file).unwrap();
+        assert_eq!(damaged(&repository, &["a"]), ["a"]);
+        fs::write(&file, "rot").unwrap();
+        assert_fails(Disk::new("4M", &[]).restore(&repository, "a"), "is damaged");
+        assert_eq!(damaged(&repository, &["a"]), ["a"]);
+        fs::write(&file, original).unwrap();
+        assert_eq!((damaged(&repository, &["a"]).len(), chunk_files(&dir).len()), (0, 1));
+    }
+}
+
 #[test]
 fn grown_disk_stays_incremental() {
     let ((_dir, repository), disk) = (directory(), Disk::new("2560k", &["-P 1 0 2560k"]));

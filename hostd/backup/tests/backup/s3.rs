@@ -7,7 +7,7 @@ use std::time::Duration;
 use berth_backup::{Credentials, HttpSettings, Location, Repository};
 use berth_transfer::testing::{Request, Server, respond};
 
-use crate::{assert_fails, check_life_cycle};
+use crate::{assert_fails, check_life_cycle, check_repair};
 
 fn repository(url: String) -> Repository {
     let http = HttpSettings { retry_delay: Duration::ZERO, ..HttpSettings::default() };
@@ -74,6 +74,11 @@ fn unreliable_store_keeps_incremental_backups() {
     repository.write_marker().unwrap();
     check_life_cycle(&repository, &|| {
         store.lock().unwrap().objects.keys().filter(|key| key.contains("chunks")).count()
+    });
+    check_repair(&repository, &|| {
+        for (_, data) in store.lock().unwrap().objects.iter_mut().filter(|(key, _)| key.contains("chunks")) {
+            *data = b"rot".to_vec();
+        }
     });
     assert!(store.lock().unwrap().objects.keys().eq(["a/b/berth-backup-pool"]));
 }
