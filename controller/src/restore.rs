@@ -105,6 +105,8 @@ impl Restore {
             "{} is now the only member of cluster {ours}: incarnation {}, revision {}, restored from revision {} of the backup\n\
              {authority}- start this controller, then check 'berth cluster status' and 'berth host orphans'\n\
              - VMs created after the backup keep running as orphans: use 'berth vm adopt' or 'berth host remove-orphan'\n\
+             - disks and VMs moved or restored after the backup are adopted, from cluster version 3 on; until then, do not \
+             delete or restore them, and keep their orphans\n\
              - VMs deleted after the backup exist again\n\
              - add controllers with 'berth cluster member add'; their data directories must be empty\n",
             config.name, made.incarnation, made.revision, head.revision

@@ -28,7 +28,7 @@ fn source(snapshot: &SnapshotView) -> String {
 /// Space that all its disks take.
 pub(crate) fn stored_size(snapshot: &SnapshotView) -> String {
     let disks = snapshot.status.disks.iter();
-    if snapshot.status.ready { data_size(disks.map(|disk| disk.stored_bytes).sum()) } else { "-".into() }
+    if snapshot.status.is_written() { data_size(disks.map(|disk| disk.stored_bytes).sum()) } else { "-".into() }
 }
 
 pub(crate) fn consistency(snapshot: &SnapshotView) -> String {
@@ -37,6 +37,16 @@ pub(crate) fn consistency(snapshot: &SnapshotView) -> String {
         "frozen" => "frozen (the guest had flushed its file systems)".into(),
         "crash" => single_line(format!("crash (as after a power cut: {})", snapshot.status.consistency_reason)),
         other => text_or_dash(other).into(),
+    }
+}
+
+fn phase(snapshot: &SnapshotView) -> (&'static str, Tone) {
+    if snapshot.status.ready {
+        ("Ready", Tone::Good)
+    } else if snapshot.status.is_damaged() {
+        ("Damaged", Tone::Bad)
+    } else {
+        ("Creating", Tone::Waiting)
     }
 }
 
@@ -51,10 +61,11 @@ pub(crate) fn list(snapshots: &[SnapshotView], all_projects: bool, style: Style)
     for snapshot in snapshots {
         let SnapshotView { metadata, status, .. } = snapshot;
         let pools: BTreeSet<_> = status.disks.iter().map(|disk| disk.pool.as_str()).collect();
+        let (phase, tone) = phase(snapshot);
         table.add_row([
             Cell::plain(&metadata.project),
             Cell::plain(&metadata.name),
-            if status.ready { Cell::toned("Ready", Tone::Good) } else { Cell::toned("Creating", Tone::Waiting) },
+            Cell::toned(phase, tone),
             Cell::plain(Bytes(status.disks.iter().map(|disk| disk.size.0).sum()).to_string()),
             Cell::plain(stored_size(snapshot)),
             Cell::plain(Vec::from_iter(pools).join(",")),
@@ -74,10 +85,16 @@ pub(crate) fn show(snapshot: &SnapshotView, style: Style) -> String {
         ("Uid", metadata.uid.clone()),
         ("Kind", noun(spec.backup).into()),
         ("Source", source(snapshot)),
-        ("Phase", if status.ready { "Ready".into() } else { format!("Creating, by job {}", metadata.uid) }),
+        (
+            "Phase",
+            if status.is_written() { phase(snapshot).0.into() } else { format!("Creating, by job {}", metadata.uid) },
+        ),
         ("Consistency", consistency(snapshot)),
         ("Created", time_with_age(metadata.created_at, style)),
     ];
+    for disk in status.disks.iter().filter(|disk| !disk.damage.is_empty()) {
+        rows.push(("Damage", single_line(format!("{}: {}", disk.volume, disk.damage))));
+    }
     if !metadata.labels.is_empty() {
         rows.push(("Labels", key_value_list(&metadata.labels)));
     }
@@ -87,7 +104,7 @@ pub(crate) fn show(snapshot: &SnapshotView, style: Style) -> String {
         table.add_row([
             Cell::plain(&disk.volume),
             Cell::plain(disk.size.to_string()),
-            Cell::plain(if status.ready { data_size(disk.stored_bytes) } else { "-".into() }),
+            Cell::plain(if status.is_written() { data_size(disk.stored_bytes) } else { "-".into() }),
             Cell::plain(&disk.pool),
             Cell::plain(text_or_dash(&disk.host)),
             Cell::plain(disk.provenance.as_ref().map_or_else(|| "-".into(), job::method)),

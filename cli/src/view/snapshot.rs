@@ -48,12 +48,32 @@ pub(crate) struct SnapshotDiskView {
     pub(crate) host: String,
     #[serde(flatten)]
     pub(crate) provenance: Option<ProvenanceView>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) damage: String,
+}
+
+impl SnapshotStatusView {
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.disks.iter().any(|disk| !disk.damage.is_empty())
+    }
+
+    pub(crate) fn is_written(&self) -> bool {
+        self.ready || self.is_damaged()
+    }
 }
 
 impl From<v1::SnapshotDisk> for SnapshotDiskView {
     fn from(wire: v1::SnapshotDisk) -> Self {
-        let v1::SnapshotDisk { volume, size_bytes, stored_bytes, pool, host, provenance } = wire;
-        Self { volume, size: Bytes(size_bytes), stored_bytes, pool, host, provenance: provenance.map(Into::into) }
+        let v1::SnapshotDisk { volume, size_bytes, stored_bytes, pool, host, provenance, damage } = wire;
+        Self {
+            volume,
+            size: Bytes(size_bytes),
+            stored_bytes,
+            pool,
+            host,
+            provenance: provenance.map(Into::into),
+            damage,
+        }
     }
 }
 

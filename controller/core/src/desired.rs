@@ -127,7 +127,7 @@ pub fn affected_hosts(change: &Change) -> impl Iterator<Item = (HostUid, Changed
             let is_heard_of_as_before = before.as_deref().is_some_and(|host| host.liveness == after.liveness);
             [(!vms.is_empty() || !is_heard_of_as_before).then(|| after.uid()), None]
         }
-        // A job holds its VM, and only the end of a job changes where the disks of a placed VM are.
+        // A job holds its VM, and its end changes where the disks are. Their adoption changes the VM itself.
         ObjectVersions::Job { after: Some(job), .. } => {
             vms.extend(job.vm);
             [job.vm_host, None]

@@ -106,11 +106,12 @@ impl From<Rejection> for Error {
             Rejection::OrphanNotFound { .. } => Self::new(ErrorKind::NotFound, "BE-5034", message)
                 .hint("'berth host orphans' lists the orphans; if this one is gone, there is nothing left to do"),
             Rejection::OrphanResourcesUnknown { .. } => Self::new(ErrorKind::Precondition, "BE-5035", message)
-                .hint("create a new VM and copy the data to it, then remove the orphan with 'berth host remove-orphan'"),
+                .hint("restart berth-hostd on that host; if the error stays, create a new VM and copy the data to it, then \
+                     remove the orphan with 'berth host remove-orphan'"),
             Rejection::OrphanVmExists { .. } => Self::new(ErrorKind::Precondition, "BE-5036", message)
                 .hint(
                     "if 'berth vm show' shows that the VM waits for a host, adopt the orphan; if the VM is placed on \
-                     another host, remove the orphan, which deletes its disk",
+                     another host, the orphan may have the newer data, so see BE-6085 before you remove it with its disk",
                 ),
             Rejection::NotChangeableWhilePlaced { .. } => Self::new(ErrorKind::Precondition, "BE-2010", message)
                 .hint("stop the VM to change its size; its image and firmware stay as they are"),

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use berth_control::admit::{self, Target};
-use berth_control::storage::host_for_file;
-use berth_model::Uid;
+use berth_control::storage::{host_for_file, is_marked_damaged};
 use berth_model::access::Right;
 use berth_model::host::Host;
 use berth_model::storage::{JobResult, Task, TaskStatus, Work};
+use berth_model::{Name, Uid};
 use berth_proto::status::to_status;
 use berth_proto::v1;
 use berth_state::Rejection;
@@ -38,7 +38,7 @@ pub(super) async fn start(
         admit::find_snapshot(view, &Target::named(&request.project, &request.name)).map_err(error::status)?;
     let file = &admit::find_snapshot_disk(snapshot, &request.volume).map_err(error::status)?.file;
     let refused = |reason| error::status(Rejection::StorageRefused { reason }.into());
-    if !snapshot.is_ready() {
+    if !snapshot.is_written() {
         return Err(refused(format!("{} is still being written", snapshot.meta.name)));
     }
     let (host, location) = host_for_file(view, file)
@@ -61,7 +61,7 @@ pub(super) async fn start(
     let (context, host) = (context.clone(), Arc::clone(&view.hosts[&host.uid()]));
     tokio::spawn(async move {
         let failure = tokio::select! {
-            result = forward(&context, &host, task, request.offset, &sender) => result.err(),
+            result = forward(&context, &host, &project, task, request.offset, &sender) => result.err(),
             () = context.shutdown.cancelled() => Some(Status::unavailable("this controller is shutting down")),
             () = sender.closed() => None,
         };
@@ -75,6 +75,7 @@ pub(super) async fn start(
 async fn forward(
     context: &ServiceContext,
     host: &Host,
+    project: &Name,
     task: Task,
     offset: u64,
     sender: &ExportSender,
@@ -88,14 +89,23 @@ async fn forward(
     {
         crate::storage::fetch_image(&context.cluster_handle, hosts, host.uid(), image).await.map_err(failed)?;
     }
-    loop {
+    let failure = loop {
         match hosts.run_task(host, &task).await.map_err(unavailable)? {
-            TaskStatus::Ended(JobResult::Failed { message }) => return Err(failed(message)),
-            TaskStatus::Ended(_) => break,
+            TaskStatus::Ended(JobResult::Failed { message }) => break Some(message),
+            TaskStatus::Ended(_) => break None,
             TaskStatus::Running(progress) => {
                 drop(sender.send(Ok(v1::ExportChunk { progress: Some(progress.into()), ..Default::default() })).await);
             }
         }
+    };
+    let control = &context.cluster_handle;
+    if let Work::Export(disk) = &task.work
+        && (failure.is_some() || is_marked_damaged(&control.applied_state(), project, &disk.file))
+    {
+        crate::storage::update_marks(control, hosts, host, project, &disk.file).await;
+    }
+    if let Some(message) = failure {
+        return Err(failed(message));
     }
     let request = v1::HostExportRequest { task: task.id.to_string(), offset };
     let mut chunks =

@@ -26,6 +26,7 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
             .map(|host| host.meta.name.to_string())
             .unwrap_or_default(),
         provenance: disk.provenance.as_ref().map(Into::into),
+        damage: snapshot.damage.get(&disk.file.id).cloned().unwrap_or_default(),
     };
     let (consistency, reason) = match &snapshot.consistency {
         None => ("", ""),
@@ -37,7 +38,7 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
         meta: Some((&snapshot.meta).into()),
         vm: snapshot.vm.as_ref().map(|vm| vm.name.to_string()).unwrap_or_default(),
         disks: snapshot.disks.iter().map(disk_to_wire).collect(),
-        ready: snapshot.is_ready(),
+        ready: snapshot.is_written() && snapshot.damage.is_empty(),
         backup: snapshot.is_backup(),
         consistency: consistency.into(),
         consistency_reason: reason.into(),

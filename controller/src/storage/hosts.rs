@@ -1,11 +1,13 @@
 //! Calls to the storage service of hosts.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use berth_model::host::Host;
-use berth_model::storage::{JobResult, Peer, PoolOnHost, PoolProbe, Progress, Task, TaskStatus, Work};
+use berth_model::storage::{
+    BackupCheck, DiskListing, DiskSearch, JobResult, Peer, PoolOnHost, PoolProbe, Progress, Task, TaskStatus, Work,
+};
 use berth_model::{Name, Uid};
 use berth_pki::ticket::{self, Right, Ticket};
 use berth_proto::v1::host_storage_service_client::HostStorageServiceClient;
@@ -16,8 +18,12 @@ use tonic::{Response, Status};
 
 use crate::peers::PeerConnector;
 
-/// Hosts answer every call within about three seconds.
+/// Hosts answer most calls within about three seconds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// For the others, which read a file for every disk in a pool or for every backup of a volume.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(300);
+/// Enough for a shared pool with 100,000 disks.
+const MAX_LISTING_BYTES: usize = 64 << 20;
 /// A reader of a job rather gets no progress than waits for it.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that was not used for this long is closed.
@@ -54,6 +60,18 @@ impl StorageHosts {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        self.call_within(CALL_TIMEOUT, host, call).await
+    }
+
+    async fn call_within<T, F>(
+        &self,
+        limit: Duration,
+        host: &Host,
+        call: impl FnOnce(HostStorageServiceClient<Channel>) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
         let key = (host.meta.name.clone(), host.address.clone());
         let known = self.connections().get(&key).map(|(channel, _)| channel.clone());
         let channel = match known {
@@ -66,7 +84,7 @@ impl StorageHosts {
             }
         };
         self.connections().insert(key.clone(), (channel.clone(), Instant::now()));
-        let answer = timeout(CALL_TIMEOUT, call(HostStorageServiceClient::new(channel))).await;
+        let answer = timeout(limit, call(HostStorageServiceClient::new(channel))).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::unavailable("the host did not respond in time")));
         answer.map(Response::into_inner).inspect_err(|_| drop(self.connections().remove(&key)))
     }
@@ -108,6 +126,27 @@ impl StorageHosts {
             return Err(invalid_answer(&ConvertError::new("pools", "does not match the request")));
         }
         answer.pools.into_iter().map(|pool| pool.try_into().map_err(|error| invalid_answer(&error))).collect()
+    }
+
+    /// Returns the damaged backups, each with the reason.
+    pub(super) async fn check_backups(
+        &self,
+        host: &Host,
+        check: &BackupCheck,
+    ) -> Result<BTreeMap<Uid, String>, Status> {
+        let request = v1::HostBackupCheck::from(check);
+        let call =
+            self.call_within(LISTING_TIMEOUT, host, |mut client| async move { client.check_backups(request).await });
+        let mut reasons = call.await?.reasons;
+        Ok(check.backups.iter().filter_map(|backup| Some((*backup, reasons.remove(backup.as_str())?))).collect())
+    }
+
+    pub(super) async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, Status> {
+        let request = v1::HostDiskSearch::from(search);
+        let call = self.call_within(LISTING_TIMEOUT, host, |client| async move {
+            client.max_decoding_message_size(MAX_LISTING_BYTES).list_disks(request).await
+        });
+        call.await?.try_into().map_err(|error| invalid_answer(&error))
     }
 
     /// Permits `reader` to read one image or disk from `owner`, once and within a minute.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_control::storage::{firmware_task, job_task, limit_result};
+use berth_control::storage::{backups_to_check, firmware_task, job_task, limit_result};
 use berth_control::{Consistency, Control};
 use berth_model::host::Host;
 use berth_model::storage::{DiskLocation, Job, JobAction, JobResult, SnapshotConsistency, Task, TaskStatus, Work};
@@ -14,7 +14,7 @@ use berth_state::storage::StorageCommand;
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::{RETRY_DELAY, StorageHosts, Workers, fresh_uid, next_change};
+use super::{RETRY_DELAY, StorageHosts, Workers, fresh_uid, next_change, update_marks};
 
 /// Pause before the removal of a file is tried again. Its job never fails, or the space would be lost.
 const DELETE_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -111,6 +111,10 @@ impl JobRunner {
                 anyhow::bail!(message.clone());
             }
             tracing::warn!(job = %job.meta.uid, "the job to {} failed: {message}", job.description);
+        }
+        // Before the job ends, so that whoever waits for it sees the marks, and a new leader checks again.
+        for file in backups_to_check(view, job, &result) {
+            update_marks(&self.control, &self.hosts, host, &job.meta.project, file).await;
         }
         Ok(self
             .control

@@ -1,11 +1,14 @@
-//! While this controller leads: checks the pools of hosts, sends them the tasks of jobs, and distributes images.
+//! While this controller leads: checks the pools of hosts, sends them the tasks of jobs, distributes images, and
+//! after a restore looks for disks that have moved.
 //!
 //! Nothing here must be remembered. A new leader finds all work in the state, and hosts recognise tasks that they have.
 
+mod damage;
 mod hosts;
 mod images;
 mod jobs;
 mod probes;
+mod search;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +20,7 @@ use berth_state::Cluster;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+pub(crate) use damage::update_marks;
 pub(crate) use hosts::StorageHosts;
 pub(crate) use images::fetch as fetch_image;
 
@@ -44,6 +48,7 @@ pub(crate) async fn run(control: Control, hosts: StorageHosts) {
         let _workers = [
             tokio::spawn(probes::run(control.clone(), hosts.clone())),
             tokio::spawn(jobs::run(control.clone(), hosts.clone())),
+            tokio::spawn(search::run(control.clone(), hosts.clone())),
             tokio::spawn(images::distribute(control.clone(), hosts.clone())),
             tokio::spawn(images::clean_up(control.clone(), hosts.clone())),
         ]

@@ -643,9 +643,9 @@ impl Body {
                 2
             }
             Self::CreateNetwork { network } if network.has_link_settings() => 2,
+            Self::Storage(command) => command.required_cluster_version(),
             Self::ResizeVm { .. }
             | Self::RenameVm { .. }
-            | Self::Storage(_)
             | Self::Kube(_)
             | Self::Network(_)
             | Self::Transaction { .. }

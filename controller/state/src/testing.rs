@@ -54,8 +54,13 @@ impl World {
 
     /// A new cluster with the image of `berth_model::testing::image_ref`.
     pub fn new() -> Self {
+        Self::with_version(Cluster::NEWEST_VERSION)
+    }
+
+    /// The same with this cluster version.
+    pub fn with_version(version: u32) -> Self {
         let mut world = Self::empty();
-        world.apply_ok(Body::Bootstrap { cluster: cluster_id(), version: Cluster::NEWEST_VERSION });
+        world.apply_ok(Body::Bootstrap { cluster: cluster_id(), version });
         world.apply_ok(create_image_command("tiny", 1));
         world
     }

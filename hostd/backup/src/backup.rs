@@ -46,7 +46,8 @@ impl Repository {
         };
         let chunk::Listing { existing, marked } = chunk::list(&*store, id.series)?;
         // Damage seldom comes alone, so nothing of a damaged parent is taken over without being verified.
-        let is_whole = |parent: &Manifest| parent.chunks.iter().all(|(_, digest)| !marked.contains(&Sha256Digest(*digest)));
+        let is_whole =
+            |parent: &Manifest| parent.chunks.iter().all(|(_, digest)| !marked.contains(&Sha256Digest(*digest)));
         let parent = parent.filter(is_whole);
         let (mut collected, mut to_read) = (Collected::default(), Vec::new());
         for (index, ChunkStatus { has_data, is_dirty }) in disk.status(layout, control.cancel)?.into_iter().enumerate()
@@ -70,7 +71,9 @@ impl Repository {
                 // An existing chunk is verified, so that a full backup repairs damage instead of inheriting it.
                 match existing.contains(&digest).then(|| chunk::load(store, id.series, digest, data.len())) {
                     Some(Ok(Some(_))) => {}
-                    None | Some(Ok(None) | Err(BackupError::Damaged(_))) => stored = chunk::save(store, id.series, digest, &data)?,
+                    None | Some(Ok(None) | Err(BackupError::Damaged(_))) => {
+                        stored = chunk::save(store, id.series, digest, &data)?;
+                    }
                     Some(Err(error)) => return Err(error),
                 }
                 if marked.contains(&digest) {

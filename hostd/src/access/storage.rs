@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use berth_model::image::Sha256Digest;
-use berth_model::storage::{DiskLocation, PoolProbe};
+use berth_model::storage::{BackupCheck, DiskLocation, DiskSearch, PoolProbe};
 use berth_pki::ticket::{Right, TicketVerifier};
 use berth_proto::convert::parse_field;
 use berth_proto::status::to_status;
@@ -52,7 +52,7 @@ impl Service {
         let (tasks, (sender, receiver)) = (Arc::clone(&self.tasks), mpsc::channel(QUEUE_LENGTH));
         spawn_blocking(move || {
             if let Err(error) = send(&tasks, &sender) {
-                let _ = sender.blocking_send(Err(Status::failed_precondition(error.to_string()))); // the reader may be gone
+                let _ = sender.blocking_send(Err(failed(error))); // the reader may be gone
             }
             drop(slot);
         });
@@ -88,6 +88,22 @@ impl HostStorageService for Service {
         Ok(Response::new(v1::HostPoolStates { pools }))
     }
 
+    async fn check_backups(
+        &self,
+        request: Request<v1::HostBackupCheck>,
+    ) -> Result<Response<v1::HostBackupDamage>, Status> {
+        let (tasks, check) = (Arc::clone(&self.tasks), BackupCheck::try_from(request.into_inner()).map_err(invalid)?);
+        let damaged = spawn_blocking(move || tasks.check_backups(&check)).await.map_err(panicked)?.map_err(failed)?;
+        let reasons = damaged.into_iter().map(|(backup, reason)| (backup.to_string(), reason)).collect();
+        Ok(Response::new(v1::HostBackupDamage { reasons }))
+    }
+
+    async fn list_disks(&self, request: Request<v1::HostDiskSearch>) -> Result<Response<v1::HostDiskListing>, Status> {
+        let (tasks, search) = (Arc::clone(&self.tasks), DiskSearch::try_from(request.into_inner()).map_err(invalid)?);
+        let listing = spawn_blocking(move || tasks.list_disks(&search)).await.map_err(panicked)?.map_err(failed)?;
+        Ok(Response::new((&listing).into()))
+    }
+
     async fn write_upload(
         &self,
         request: Request<v1::HostUploadChunk>,
@@ -98,8 +114,7 @@ impl HostStorageService for Service {
         }
         let (tasks, task) = (Arc::clone(&self.tasks), parse_field(&task, "task").map_err(invalid)?);
         let written = spawn_blocking(move || tasks.write_upload(task, offset, &data)).await.map_err(panicked)?;
-        let received =
-            written.map_err(|error| Status::failed_precondition(error.to_string()))?.ok_or_else(unknown_task)?;
+        let received = written.map_err(failed)?.ok_or_else(unknown_task)?;
         Ok(Response::new(v1::HostUploadState { received }))
     }
 
@@ -164,6 +179,10 @@ impl HostTransferService for Service {
 
 fn invalid(error: impl std::fmt::Display) -> Status {
     to_status(Code::InvalidArgument, "BE-1012", error.to_string(), None)
+}
+
+fn failed(error: impl std::fmt::Display) -> Status {
+    Status::failed_precondition(error.to_string())
 }
 
 fn unknown_task() -> Status {

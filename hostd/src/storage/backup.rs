@@ -3,6 +3,7 @@
 //! Each backup starts a dirty bitmap in its volume, named after it. The next one reads only the blocks in the bitmap of its
 //! parent. That bitmap stays until the backup after it, so a failed backup does not make the next one a full one.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,7 +16,8 @@ use berth_libvirt::backup::{BITMAP_PREFIX, BackupDisk};
 use berth_libvirt::killpoint::reached;
 use berth_model::session::UserData;
 use berth_model::storage::{
-    CopiedDisk, CopyMethod, CopyTask, DiskLocation, JobResult, PoolKind, PoolRef, Provenance, SnapshotConsistency,
+    BackupCheck, CopiedDisk, CopyMethod, CopyTask, DiskLocation, JobResult, PoolKind, PoolRef, Provenance,
+    SnapshotConsistency,
 };
 use berth_model::{Bytes, Millis, Uid, VmUid};
 
@@ -67,6 +69,12 @@ impl Tasks {
     pub(super) fn delete_backup(&self, entry: &Entry, location: &DiskLocation) -> Result<()> {
         let (repository, id) = self.open_backup(entry, location)?;
         Ok(repository.delete(id, &entry.monitor.is_cancelled)?)
+    }
+
+    /// Returns the backups that are known to be damaged, each with the reason. Blocks.
+    pub fn check_backups(&self, check: &BackupCheck) -> Result<BTreeMap<Uid, String>> {
+        let BackupCheck { pool, secret, series, backups } = check;
+        Ok(self.repository(pool, secret.as_ref())?.find_damage(series.0, backups)?)
     }
 
     /// Restores a backup into the disk that `create` makes for its size. Returns its firmware state.
@@ -229,7 +237,9 @@ impl Tasks {
             (false, Some(_), None) => {
                 full_copy("the changes since the previous backup are unknown, as after a crash, move or restore".into())
             }
-            (false, Some(_), Some(_)) => full_copy("the previous backup is missing, is damaged or does not fit the volume".into()),
+            (false, Some(_), Some(_)) => {
+                full_copy("the previous backup is missing, is damaged or does not fit the volume".into())
+            }
         };
         Ok(CopiedDisk { provenance, stored: summary.stored })
     }

@@ -6,8 +6,9 @@ use std::fs::File;
 use anyhow::{Context as _, Result, bail, ensure};
 use berth_backup::TargetContent;
 use berth_hoststorage::StorageError;
-use berth_hoststorage::disk::{Content, Disk, Sidecar, mark_moved};
+use berth_hoststorage::disk::{Content, Disk, Sidecar};
 use berth_hoststorage::format::ImageFormat;
+use berth_hoststorage::moved::mark_moved;
 use berth_libvirt::block::LiveDisk;
 use berth_libvirt::killpoint::reached;
 use berth_model::storage::{
@@ -21,6 +22,7 @@ use berth_proto::v1::host_read_request::Subject;
 use super::live::LiveCopy;
 use super::lock;
 use super::record::{self, Record};
+use super::search::write_owner;
 use super::tasks::{Entry, Tasks, Waiting};
 use crate::random::random;
 
@@ -134,6 +136,9 @@ impl Tasks {
                 self.storage.load_image(target)?;
             }
             let target = &*target;
+            if let Some(owner) = copy.owner {
+                write_owner(target, owner)?;
+            }
             let (provenance, firmware) = match (&copy.source, &copy.from) {
                 (None, _) => (target.fill(monitor)?, None),
                 (Some(source), _) if source.pool.kind.is_for_backups() => {
@@ -189,6 +194,9 @@ impl Tasks {
         for ((copy, target), provenance) in copies.iter().zip(&targets).zip(provenances) {
             let mut record = Record::new(moment, provenance, consistency.clone());
             record.checksum = copy.is_snapshot.then(|| target.checksum(monitor)).transpose()?;
+            if let Some(replaced) = copy.replaced {
+                mark_moved(target.pool.directory(), replaced, Some(&copy.target.file));
+            }
             record.write(target)?;
             reached("copy: recorded");
         }
@@ -200,7 +208,8 @@ impl Tasks {
         if source.pool.kind.has_overlays() && !target.is_device() && source.file.image == target.location.file.image {
             let end = self.receive_disk(entry, source, &target.create_file()?)?;
             if end.size == 0 {
-                target.remove()?;
+                // Only the file, because its owner must stay.
+                target.pool.remove(&target.location.file)?;
                 target.fill(&entry.monitor)?;
             }
             target.adopt_copy()?;

@@ -10,6 +10,7 @@ mod images;
 mod live;
 mod probe;
 mod record;
+mod search;
 pub mod tasks;
 mod thin;
 pub(crate) mod transfer;
@@ -22,10 +23,11 @@ use std::time::{Duration, Instant};
 
 use berth_host::step::{DiskLocations, DomainSpec};
 use berth_hoststorage::StorageError;
-use berth_hoststorage::disk::{self, Disk};
+use berth_hoststorage::disk::Disk;
 use berth_hoststorage::format::ImageFormat;
 use berth_hoststorage::images::Images;
 use berth_hoststorage::monitor::Monitor;
+use berth_hoststorage::moved;
 use berth_hoststorage::pool::Pools;
 use berth_libvirt::{BaseImage, DiskFormat, DiskKind, HostIoSupport, LibvirtBackend, SpareSlots, VolumeFile};
 use berth_model::image::Sha256Digest;
@@ -103,7 +105,14 @@ impl HostStorage {
         let spare_slots = firmware::spare_slots(&self.disk(&location)?)?;
         let disk = self.prepare(VolumeUid(vm.0), Some(domain.image), domain.disk_size, &domain.locations)?;
         self.install_firmware(vm, &disk)?;
+        moved::unmark_vm_leaving(self.pools.local().directory(), vm)?;
         Ok((self.volume_file(&disk)?, spare_slots))
+    }
+
+    /// What the old host of a VM does before the VM is moved.
+    fn prepare_departure(&self, vm: VmUid, boot_disk: &DiskLocation) -> Result<(), StorageError> {
+        moved::mark_vm_leaving(self.pools.local().directory(), vm);
+        self.save_firmware(vm, &self.disk(boot_disk)?)
     }
 
     /// Creates, checks or grows a volume that no guest is using.
@@ -134,9 +143,16 @@ impl HostStorage {
     ) -> Result<Disk, StorageError> {
         let location = locate(volume, image, size, locations);
         let disk = self.disk_with_image(&location)?;
+        // The marker of the last use is in the built-in pool, whichever pool the controllers name.
+        let markers = self.pools.local().directory();
+        if let Err(error) = moved::check_not_moved(markers, &location.file)
+            && disk.is_uncreated()?
+        {
+            return Err(error);
+        }
         disk.prepare(&self.daemon)?;
         if location.pool.kind != PoolKind::Local || location.file.id != volume.0 {
-            disk::mark_moved(self.pools.local().directory(), volume.0, Some(&location.file));
+            moved::mark_moved(markers, volume.0, Some(&location.file));
         }
         Ok(disk)
     }

@@ -56,9 +56,12 @@ impl Record {
     }
 
     pub(super) fn to_result(&self, disk: &Disk) -> Result<CopiedDisk> {
-        let stored_bytes = disk.pool.stored(&disk.location.file)?.0;
-        let result = v1::HostCopiedDisk { method: self.method.clone(), reason: self.reason.clone(), stored_bytes };
-        result.try_into().context("the record of the copy names an unknown method")
+        Ok(CopiedDisk { provenance: self.provenance()?, stored: disk.pool.stored(&disk.location.file)? })
+    }
+
+    pub(super) fn provenance(&self) -> Result<Provenance> {
+        let wire = v1::HostCopiedDisk { method: self.method.clone(), reason: self.reason.clone(), stored_bytes: 0 };
+        Ok(CopiedDisk::try_from(wire).context("the record of the copy names an unknown method")?.provenance)
     }
 }
 

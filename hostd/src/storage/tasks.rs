@@ -297,7 +297,7 @@ impl Tasks {
             Work::Copy { vm, mode, copies } => return self.copy(entry, *vm, *mode, copies).map(Some),
             Work::FetchImage { digest, from } => self.fetch_image(entry, *digest, from)?,
             Work::RemoveImages(digests) => self.remove_images(entry, digests)?,
-            Work::SaveFirmware { vm, disk } => self.storage.save_firmware(*vm, &self.storage.disk(disk)?)?,
+            Work::SaveFirmware { vm, disk } => self.storage.prepare_departure(*vm, disk)?,
             Work::Delete(disk) if disk.pool.kind.is_for_backups() => self.delete_backup(entry, disk)?,
             Work::Delete(disk) => self.storage.disk(disk)?.remove()?,
             Work::Export(disk) => self.export(entry, disk)?,

@@ -19,7 +19,7 @@ use crate::monitor::Monitor;
 use crate::overlay::{check_header, file_name};
 use crate::pool::{Pool, Pools};
 use crate::sparse::{self, BlockHasher, Blocks};
-use crate::{StorageError, qemu_img};
+use crate::{StorageError, moved, qemu_img};
 
 /// A small file that belongs to a disk.
 #[derive(Clone, Copy, Debug)]
@@ -28,16 +28,29 @@ pub enum Sidecar {
     Record,
     /// UEFI variables and TPM state of a boot disk.
     Firmware,
+    /// Names the volume for which a job writes the disk.
+    Owner,
 }
 
 impl Sidecar {
-    fn name(self, disk: Uid) -> String {
+    const fn suffix(self) -> &'static str {
         match self {
-            Self::Record => format!("{disk}.json"),
-            Self::Firmware => format!("{disk}.firmware"),
+            Self::Record => ".json",
+            Self::Firmware => ".firmware",
+            Self::Owner => ".owner",
         }
     }
 
+    pub fn name(self, disk: Uid) -> String {
+        format!("{disk}{}", self.suffix())
+    }
+
+    /// The disk for which a file with this name is this sidecar.
+    pub fn disk_of(self, name: &str) -> Option<Uid> {
+        name.strip_suffix(self.suffix())?.parse().ok()
+    }
+
+    /// Leaves [`Self::Owner`].
     pub(crate) fn remove_all(dir: &Directory, disk: Uid) -> Result<(), StorageError> {
         dir.remove_written(&scratch_name(disk))?;
         [Self::Record, Self::Firmware].into_iter().try_for_each(|sidecar| dir.remove_written(&sidecar.name(disk)))
@@ -113,15 +126,7 @@ impl Disk {
         match self.pool.activate(&self.location.file)? {
             false if !self.location.file.is_created_on_use => Err(StorageError::DiskMissing(self.path.clone())),
             true => Ok(false),
-            false => {
-                let (dir, marker) = (self.pool.directory(), moved_marker(self.location.file.id));
-                match dir.read(&marker)?.map(|place| String::from_utf8_lossy(&place).into_owned()) {
-                    Some(place) if place != place_of(&self.location.file) => {
-                        Err(StorageError::DiskMoved { place, marker: dir.path_of(&marker) })
-                    }
-                    _ => Ok(true),
-                }
-            }
+            false => moved::check_not_moved(self.pool.directory(), &self.location.file).map(|()| true),
         }
     }
 
@@ -183,6 +188,17 @@ impl Disk {
         }
         let size = sparse::length_of(&file).map_err(StorageError::io("reading", &self.path))?;
         Ok(Content { options: qemu_img::device_options(&self.path), size: Bytes(size) })
+    }
+
+    /// Whether its header names a backing file.
+    pub fn is_overlay(&self) -> Result<bool, StorageError> {
+        if self.is_device() {
+            return Ok(false);
+        }
+        let header = berth_diskformat::read_disk_header(&self.open()?);
+        let header = header
+            .map_err(|error| StorageError::DiskMismatch { path: self.path.clone(), message: error.to_string() })?;
+        Ok(header.backing.is_some())
     }
 
     /// Size of the sectors for which its image, or else the disk itself, was partitioned.
@@ -296,29 +312,14 @@ impl Disk {
         if let Err(error @ StorageError::InUse(_)) = self.lock() {
             return Err(error);
         }
-        Sidecar::remove_all(self.pool.directory(), self.location.file.id)?;
+        let (dir, id) = (self.pool.directory(), self.location.file.id);
+        Sidecar::remove_all(dir, id)?;
+        // That of a LUN stays: it outdates what other hosts have stored about earlier disks on this LUN.
+        if self.location.file.device.is_none() {
+            dir.remove_written(&Sidecar::Owner.name(id))?;
+        }
         self.pool.remove(&self.location.file)
     }
-}
-
-/// Notes that the data of a disk is also in `target`, or on another host. Once the disk is gone, it is not created again,
-/// even if controllers that were restored from a backup ask for that.
-pub fn mark_moved(dir: &Directory, disk: Uid, target: Option<&DiskFile>) {
-    let (name, place) = (moved_marker(disk), target.map_or_else(|| "another host".into(), place_of).into_bytes());
-    // Not an error, because a full pool must not keep its disks from leaving.
-    if dir.read(&name).ok().flatten().as_ref() != Some(&place)
-        && let Err(error) = dir.write(&name, &place)
-    {
-        tracing::warn!(%disk, %error, "cannot note where the disk has moved");
-    }
-}
-
-pub(crate) fn moved_marker(disk: Uid) -> String {
-    format!("{disk}.moved")
-}
-
-fn place_of(file: &DiskFile) -> String {
-    format!("disk {} in pool {}", file.id, file.pool)
 }
 
 fn scratch_name(disk: Uid) -> String {

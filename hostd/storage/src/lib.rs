@@ -17,6 +17,7 @@ pub use berth_diskformat as format;
 pub mod images;
 mod iso;
 pub mod monitor;
+pub mod moved;
 pub mod netconfig;
 pub mod overlay;
 pub mod pool;
@@ -58,10 +59,17 @@ pub enum StorageError {
         /// How it differs from the requested disk.
         message: String,
     },
-    #[error("the disk {} does not exist; restore its volume from a snapshot or backup", .0.display())]
+    #[error(
+        "the disk {} does not exist; if the controllers were restored from a backup, it may have moved, so change nothing \
+         and see BE-6085; otherwise restore its volume from a snapshot or backup",
+        .0.display()
+    )]
     DiskMissing(PathBuf),
-    #[error("its data was moved to {place}, which the controllers do not know; copy it back, or remove {} to get a new disk", marker.display())]
-    DiskMoved { place: String, marker: PathBuf },
+    #[error(
+        "its data was moved to {place}, which the controllers do not know yet; change nothing, and see BE-6085 if they \
+         do not adopt that disk within a minute"
+    )]
+    DiskMoved { place: String },
     #[error("the disk {} is in use by a guest or another program; stop that first", .0.display())]
     InUse(PathBuf),
     /// A pool cannot be used; a sentence with cause and remedy.

@@ -17,9 +17,9 @@ use berth_model::{Bytes, VmUid, VolumeUid};
 use nix::fcntl::OFlag;
 
 use crate::directory::{Directory, unique_name};
-use crate::disk::{Sidecar, moved_marker};
+use crate::disk::Sidecar;
 use crate::images::BaseImage;
-use crate::{StorageError, qemu_img};
+use crate::{StorageError, moved, qemu_img};
 use berth_diskformat::{self as format, Header, ImageFormat};
 
 /// Minimum free space for a new disk: an overlay starts small, but a booting guest writes at once.
@@ -134,7 +134,7 @@ impl DiskDirectory {
     /// Removes a VM's disk, its UEFI variables and temporary files of a crash. Returns whether the disk existed.
     pub fn remove(&self, vm: VmUid) -> Result<bool, StorageError> {
         Sidecar::remove_all(&self.dir, vm.0)?;
-        self.dir.remove_written(&moved_marker(vm.0))?;
+        moved::update_for_removed_vm(&self.dir, vm)?;
         let nvram = self.nvram_path(vm);
         self.dir.remove(&nvram_name(vm)).map_err(StorageError::io("removing", nvram))?;
         self.remove_disk(vm)

@@ -265,6 +265,8 @@ pub(crate) fn copy(source: &DiskLocation, target: &DiskLocation) -> CopyTask {
         target: target.clone(),
         parent: None,
         is_snapshot: false,
+        owner: None,
+        replaced: None,
     }
 }
 

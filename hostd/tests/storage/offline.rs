@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_model::image::Sha256Digest;
 use berth_model::storage::*;
+use berth_model::{Incarnation, Revision, VolumeUid};
 use berth_pki::Role;
 use berth_pki::ticket::{self, Right, Ticket};
 
@@ -130,4 +131,29 @@ async fn host_reads_only_what_its_ticket_names() {
     std::io::copy(&mut second.tasks.open_export(id).unwrap().0, &mut fs::File::create(first.path(&exported)).unwrap())
         .unwrap();
     first.io(&exported, &CONTENT);
+}
+
+#[tokio::test]
+async fn disks_are_listed_by_owner_or_by_marker() {
+    let host = Host::new(&TestAuthority::new(), "h1", NO_LIBVIRT);
+    let list = || host.tasks.list_disks(&DiskSearch { pools: vec![local()], skipped: [].into() }).unwrap();
+    let mut first = new_disk(&local(), Some(host.import().await));
+    first.file.is_created_on_use = true;
+    let (volume, second, third) =
+        (VolumeUid(first.file.id), new_disk(&local(), first.file.image), new_disk(&local(), None));
+
+    // As a controller of release 0.2 asks for it.
+    host.copy(None, CopyMode::Move, copy(&first, &second)).await.unwrap();
+    let [found] = &list().disks[..] else { panic!("{:?}", list()) };
+    assert_eq!((found.volume, found.id, found.is_standalone, found.owner), (volume, second.file.id, false, None));
+
+    let owner = Some(DiskOwner { volume, incarnation: Incarnation(1), revision: Revision(9) });
+    host.copy(None, CopyMode::Move, CopyTask { owner, ..copy(&second, &third) }).await.unwrap();
+    host.run(Work::Delete(second)).await;
+    let [found] = &list().disks[..] else { panic!("{:?}", list()) };
+    assert_eq!((found.volume, found.id, found.is_standalone, found.owner), (volume, third.file.id, true, owner));
+    assert_eq!(list().completed[&local().name], [third.file.id].into());
+
+    fs::remove_file(host.path(&third).with_extension("json")).unwrap();
+    assert_eq!(list().disks, [], "without its record, the disk is incomplete");
 }

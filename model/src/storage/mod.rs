@@ -8,6 +8,7 @@ mod file;
 mod import;
 mod job;
 mod pool;
+mod search;
 mod snapshot;
 mod task;
 
@@ -15,5 +16,6 @@ pub use file::{CopyMethod, DiskFile, DiskLocation, Provenance, VmStorage, Volume
 pub use import::{Checksum, ChecksumError, ImageImport, ImageSource, ImportedImage, SecretRef};
 pub use job::{CopiedDisk, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
 pub use pool::{Pool, PoolCapabilities, PoolKind, PoolOnHost, PoolRef, PoolSpec, StorageClass, StorageClassSpec};
+pub use search::{DiskListing, DiskOwner, DiskSearch, FoundDisk};
 pub use snapshot::{Snapshot, SnapshotDisk, SnapshotVm};
-pub use task::{CopyMode, CopyTask, Peer, PoolProbe, Progress, ShareProof, Task, TaskStatus, Work};
+pub use task::{BackupCheck, CopyMode, CopyTask, Peer, PoolProbe, Progress, ShareProof, Task, TaskStatus, Work};

@@ -1,9 +1,11 @@
 //! Snapshots: the data of a volume, or of all disks of a VM, at one moment. A backup is a snapshot in a backup pool.
 
+use std::collections::BTreeMap;
+
 use super::{DiskFile, Provenance, SnapshotConsistency};
 use crate::vm::VmSpec;
 use crate::volume::VolumeSpec;
-use crate::{Bytes, Meta, Name, VmUid, VolumeUid};
+use crate::{Bytes, Meta, Name, Uid, VmUid, VolumeUid};
 
 /// A snapshot in the replicated state. It stays usable when its volumes and its VM are deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,6 +17,8 @@ pub struct Snapshot {
     pub disks: Vec<SnapshotDisk>,
     /// None until its job has ended.
     pub consistency: Option<SnapshotConsistency>,
+    /// Why disks of a backup cannot be restored, by the ID of their file, as a host last found it in the pool.
+    pub damage: BTreeMap<Uid, String>,
 }
 
 /// The VM of a snapshot, from which another one can be made.
@@ -40,7 +44,8 @@ pub struct SnapshotDisk {
 }
 
 impl Snapshot {
-    pub const fn is_ready(&self) -> bool {
+    /// Whether its job has ended. It may have been damaged since.
+    pub const fn is_written(&self) -> bool {
         self.consistency.is_some()
     }
 

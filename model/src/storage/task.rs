@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 
-use super::{Checksum, DiskLocation, ImageSource, JobResult, PoolRef};
+use super::{Checksum, DiskLocation, DiskOwner, ImageSource, JobResult, PoolRef};
 use crate::image::Sha256Digest;
 use crate::session::UserData;
 use crate::{Bytes, Millis, Name, Uid, VmUid, VolumeUid};
@@ -32,7 +32,8 @@ pub enum Work {
     FetchImage { digest: Sha256Digest, from: Peer },
     /// Removes those of these images that the host has imported or fetched itself, and that none of its disks uses.
     RemoveImages(Vec<Sha256Digest>),
-    /// Stores the UEFI variables and the TPM state of a VM beside its boot disk. Copies of the disk include them.
+    /// Stores the UEFI variables and the TPM state of a VM beside its boot disk, before it is moved to another host.
+    /// Copies of the disk include them.
     SaveFirmware { vm: VmUid, disk: DiskLocation },
     Copy {
         /// The VM on this host that may be using the sources. The work begins when the VM's entry in the desired set
@@ -73,6 +74,21 @@ pub struct CopyTask {
     pub is_snapshot: bool,
     /// For a backup: ID of the latest earlier backup of the volume in this pool.
     pub parent: Option<Uid>,
+    /// None if the target is a snapshot, or if the controller is of release 0.2.
+    pub owner: Option<DiskOwner>,
+    /// For a restore: ID of the disk that the target replaces in its pool, if that one is created at its first use.
+    pub replaced: Option<Uid>,
+}
+
+/// Request to find out which backups of a volume are known to be damaged.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupCheck {
+    pub pool: PoolRef,
+    /// Data of the secret of an S3 pool.
+    pub secret: Option<UserData>,
+    pub series: VolumeUid,
+    /// IDs of backups that were written completely.
+    pub backups: Vec<Uid>,
 }
 
 /// Another host, with the permission to read one image or disk from it.

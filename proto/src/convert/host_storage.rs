@@ -7,9 +7,9 @@ use berth_model::host::StoragePool;
 use berth_model::image::ImageSpec;
 use berth_model::session::UserData;
 use berth_model::storage::{
-    CopiedDisk, CopyMethod, CopyMode, CopyTask, DiskFile, DiskLocation, ImageSource, ImportedImage, JobResult, Peer,
-    PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef, Progress, Provenance, SecretRef, ShareProof,
-    SnapshotConsistency, Task, TaskStatus, VmStorage, Work,
+    BackupCheck, CopiedDisk, CopyMethod, CopyMode, CopyTask, DiskFile, DiskLocation, ImageSource, ImportedImage,
+    JobResult, Peer, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef, Progress, Provenance, SecretRef,
+    ShareProof, SnapshotConsistency, Task, TaskStatus, VmStorage, Work,
 };
 use berth_model::{Bytes, Millis};
 
@@ -164,7 +164,7 @@ impl TryFrom<v1::HostPeer> for Peer {
 
 impl From<&CopyTask> for v1::HostDiskCopy {
     fn from(copy: &CopyTask) -> Self {
-        let CopyTask { source, source_volume, from, target, parent, is_snapshot } = copy;
+        let CopyTask { source, source_volume, from, target, parent, is_snapshot, owner, replaced } = copy;
         Self {
             source: source.as_ref().map(Into::into),
             source_volume: to_text(*source_volume),
@@ -172,6 +172,8 @@ impl From<&CopyTask> for v1::HostDiskCopy {
             target: Some(target.into()),
             parent: to_text(*parent),
             is_snapshot: *is_snapshot,
+            owner: owner.as_ref().map(Into::into),
+            replaced: to_text(*replaced),
         }
     }
 }
@@ -180,7 +182,7 @@ impl TryFrom<v1::HostDiskCopy> for CopyTask {
     type Error = ConvertError;
 
     fn try_from(wire: v1::HostDiskCopy) -> Result<Self, ConvertError> {
-        let v1::HostDiskCopy { source, source_volume, from, target, parent, is_snapshot } = wire;
+        let v1::HostDiskCopy { source, source_volume, from, target, parent, is_snapshot, owner, replaced } = wire;
         Ok(Self {
             source: convert_optional(source, "source")?,
             source_volume: parse_optional(source_volume, "source_volume")?,
@@ -188,6 +190,34 @@ impl TryFrom<v1::HostDiskCopy> for CopyTask {
             target: convert_required(target, "target")?,
             parent: parse_optional(parent, "parent")?,
             is_snapshot,
+            owner: convert_optional(owner, "owner")?,
+            replaced: parse_optional(replaced, "replaced")?,
+        })
+    }
+}
+
+impl From<&BackupCheck> for v1::HostBackupCheck {
+    fn from(check: &BackupCheck) -> Self {
+        let BackupCheck { pool, secret, series, backups } = check;
+        Self {
+            pool: Some(pool.into()),
+            secret: secret.as_ref().map(|data| data.0.clone()),
+            series: series.to_string(),
+            backups: to_names(backups).items,
+        }
+    }
+}
+
+impl TryFrom<v1::HostBackupCheck> for BackupCheck {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostBackupCheck) -> Result<Self, ConvertError> {
+        let v1::HostBackupCheck { pool, secret, series, backups } = wire;
+        Ok(Self {
+            pool: convert_required(pool, "pool")?,
+            secret: secret.map(UserData),
+            series: parse_field(&series, "series")?,
+            backups: parse_each(&backups, "backups")?,
         })
     }
 }

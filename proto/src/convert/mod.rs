@@ -10,6 +10,7 @@ mod credential;
 mod desired;
 mod device;
 mod directory;
+mod disk_search;
 mod enums;
 mod guest;
 mod handshake;

@@ -117,6 +117,7 @@ fn snapshot_shows_consistency_and_method() {
         pool: "fast".into(),
         host: "h1".into(),
         provenance: Some(reflink()),
+        damage: String::new(),
     };
     let view = SnapshotView::from(v1::Snapshot {
         meta: Some(meta("monday", "s1")),

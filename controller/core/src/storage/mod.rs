@@ -1,7 +1,9 @@
 //! Decides what the leader asks of the storage of hosts. The controller program makes the calls.
 
+mod damage;
 mod images;
 mod probes;
+mod search;
 mod tasks;
 
 use std::sync::Arc;
@@ -10,11 +12,13 @@ use berth_model::access::Right;
 use berth_model::session::UserData;
 use berth_model::storage::{Job, JobAction, PoolKind, SecretRef};
 use berth_model::{Name, Uid};
-use berth_state::Cluster;
 use berth_state::storage::StorageCommand;
+use berth_state::{Body, Cluster};
 
+pub use damage::{backups_to_check, damage_notes, is_marked_damaged, written_backups};
 pub use images::{MissingImages, needs_clean_up, removable_images};
 pub use probes::{ProbeRound, limit_pool_state};
+pub use search::{disk_adoptions, disk_searches, moved_orphans};
 pub use tasks::{firmware_task, host_for_file, job_task, limit_result};
 
 use crate::error::{Error, ErrorKind};
@@ -23,10 +27,20 @@ use crate::{Control, admit, reconcile};
 
 impl Control {
     /// Proposes what the leader has learned from a host.
-    pub async fn record_storage(&self, command: StorageCommand) -> Result<(), Error> {
+    pub async fn record_storage(&self, command: impl Into<Body>) -> Result<(), Error> {
         let batch = reconcile::build_leader_batch(vec![command.into()], self.environment.now());
         for answer in self.consensus.propose_as_leader(&batch).await? {
             answer.result?;
+        }
+        Ok(())
+    }
+
+    /// Proposes [`damage_notes`], on any member. A note about a backup that has changed meanwhile has no effect.
+    pub async fn record_damage(&self, notes: &[StorageCommand]) -> Result<(), Error> {
+        // Each has a text of up to 4 kB, and an entry of the log should stay small.
+        for notes in notes.chunks(100) {
+            let bodies = notes.iter().cloned().map(Body::from).collect();
+            self.consensus.propose(&reconcile::build_leader_batch(bodies, self.environment.now())).await?;
         }
         Ok(())
     }

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use berth_model::host::Host;
 use berth_model::storage::{
-    CopyMode, CopyTask, DiskCopy, DiskFile, DiskLocation, Job, JobAction, JobResult, Peer, SnapshotConsistency, Work,
+    CopyMode, CopyTask, DiskCopy, DiskFile, DiskLocation, DiskOwner, Job, JobAction, JobResult, Peer,
+    SnapshotConsistency, Work,
 };
 use berth_model::{Millis, Uid};
 use berth_state::Cluster;
@@ -38,6 +39,7 @@ pub fn job_task<'a>(
         JobAction::Restore => CopyMode::PointInTime { freeze: Millis(0) },
         JobAction::Move { .. } | JobAction::MoveVm => CopyMode::Move,
     };
+    let incarnation = view.info?.incarnation;
     let copy_task = |copy: &DiskCopy| {
         let source = match &copy.source {
             Some(file) => Some(view.locate(file)?),
@@ -57,6 +59,8 @@ pub fn job_task<'a>(
             target: view.locate(&copy.target)?,
             is_snapshot: copy.target_volume.is_none(),
             parent: latest_backup(view, job, &copy.target),
+            owner: copy.target_volume.map(|volume| DiskOwner { volume, incarnation, revision: job.meta.revision }),
+            replaced: replaced_disk(view, job, copy),
         })
     };
     let copies = job.copies.iter().map(copy_task).collect::<Option<_>>()?;
@@ -94,9 +98,14 @@ fn waits_for_series(view: &Cluster, job: &Job) -> bool {
             .any(|other| turn(other) < turn(job) && series_of(other).iter().any(|series| own.contains(series)))
 }
 
+fn replaced_disk(view: &Cluster, job: &Job, copy: &DiskCopy) -> Option<Uid> {
+    let volume = view.volume(copy.target_volume.filter(|_| job.action == JobAction::Restore)?)?;
+    view.volume_file(&volume).filter(|file| file.is_created_on_use).map(|file| file.id)
+}
+
 fn latest_backup(view: &Cluster, job: &Job, target: &DiskFile) -> Option<Uid> {
     target.series?;
-    let ready = view.snapshots_by_name(Some(&job.meta.project), None).filter(|snapshot| snapshot.is_ready());
+    let ready = view.snapshots_by_name(Some(&job.meta.project), None).filter(|snapshot| snapshot.is_written());
     let files = ready.flat_map(|snapshot| snapshot.disks.iter().map(|disk| (snapshot.meta.revision, &disk.file)));
     let same_series = files.filter(|(_, file)| file.series == target.series && file.pool == target.pool);
     same_series.max_by_key(|(revision, _)| *revision).map(|(_, file)| file.id)

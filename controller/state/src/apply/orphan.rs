@@ -31,7 +31,8 @@ pub(super) fn prune_orphan_placements(cluster: &mut Cluster, host: HostUid, orph
     }
 }
 
-/// Stores orphan placements only for VMs that the host lists as orphans and that are not placed anywhere.
+/// Stores orphan placements only for VMs that the host lists as orphans and that are not placed there. Until cluster
+/// version 3, they must not be placed anywhere. Since then, such a VM may follow its disks to this host.
 pub(super) fn store_orphan_placements(
     cluster: &mut Cluster,
     host: HostUid,
@@ -42,7 +43,8 @@ pub(super) fn store_orphan_placements(
     };
     let listed: BTreeSet<VmUid> = held.orphans.iter().map(|orphan| orphan.vm).collect();
     for holding in holdings {
-        let placed = cluster.vms.get(&holding.vm).is_some_and(|vm| vm.assignment.is_some());
+        let assignment = cluster.vms.get(&holding.vm).and_then(|vm| vm.assignment.as_ref());
+        let placed = assignment.is_some_and(|assignment| assignment.host == host || !cluster.has_storage_recovery());
         let known = cluster.orphan_placements.get(&(host, holding.vm)).is_some_and(|known| **known == *holding);
         if listed.contains(&holding.vm) && !placed && !known {
             cluster.put_orphan_placement(host, holding.clone());

@@ -6,6 +6,7 @@
 //! halts the member (invariant: Unknown records halt).
 
 mod batch_v2;
+mod extension;
 mod kube;
 mod network;
 mod seed_data;

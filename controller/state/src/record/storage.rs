@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::stored::{StoredForm, stored_enum, stored_struct};
 use super::v1::{self, Expect, ImageSpec, IoLimits, Meta, VmSpec, VolumeSpec, to_postcard};
-use super::{RecordError, kind};
+use super::{RecordError, extension, kind};
 use crate::{Cluster, storage as command};
 
 stored_enum! {
@@ -69,6 +69,9 @@ stored_enum! {
         DeleteSnapshot { project: Name, name: Name, expect: Expect },
         CancelJob { job: Uid },
         FinishJob { job: Uid, host: HostUid, result: JobResult },
+        // Only since cluster version 3.
+        NoteDamage { project: Name, name: Name, file: Uid, damage: Option<String>, expect: Expect },
+        AdoptDisks { disks: Vec<PresentDisk> },
     }
 }
 
@@ -108,9 +111,6 @@ stored_struct! {
     SnapshotDisk = model::SnapshotDisk {
         volume: VolumeUid, name: Name, spec: VolumeSpec, file: DiskFile, stored: Bytes, provenance: Option<Provenance>,
     }
-    Snapshot = model::Snapshot {
-        meta: Meta, vm: Option<SnapshotVm>, disks: Vec<SnapshotDisk>, consistency: Option<Consistency>,
-    }
     DiskCopy = model::DiskCopy {
         source: Option<DiskFile>, source_volume: Option<VolumeUid>, target: DiskFile, target_volume: Option<VolumeUid>,
     }
@@ -131,6 +131,31 @@ stored_struct! {
         uid: Uid, project: Name, name: Name, labels: BTreeMap<String, String>, annotations: BTreeMap<String, String>,
     }
     BootDisk = command::BootDisk { content: BootContent, class: Option<Name>, is_retained: bool }
+    PresentDisk = command::PresentDisk {
+        volume: VolumeUid,
+        expect: Expect,
+        pool: Name,
+        host: Option<HostUid>,
+        id: Uid,
+        device: Option<String>,
+        is_standalone: bool,
+        provenance: Option<Provenance>,
+    }
+}
+
+/// Followed by [`SnapshotExtension`]s.
+#[derive(Debug, Serialize, Deserialize)]
+struct Snapshot {
+    meta: Meta,
+    vm: Option<SnapshotVm>,
+    disks: Vec<SnapshotDisk>,
+    consistency: Option<Consistency>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum SnapshotExtension {
+    /// Since cluster version 3.
+    Damage(BTreeMap<Uid, String>),
 }
 
 /// Stored like the spec itself; the box keeps the other commands small.
@@ -155,7 +180,32 @@ pub(crate) fn encode_class(class: model::StorageClass) -> Vec<u8> {
 }
 
 pub(crate) fn encode_disk_snapshot(snapshot: model::Snapshot) -> Vec<u8> {
-    to_postcard(&Snapshot::to_stored(snapshot))
+    let model::Snapshot { meta, vm, disks, consistency, damage } = snapshot;
+    let frozen = Snapshot {
+        meta: StoredForm::to_stored(meta),
+        vm: StoredForm::to_stored(vm),
+        disks: StoredForm::to_stored(disks),
+        consistency: StoredForm::to_stored(consistency),
+    };
+    extension::encode(&frozen, (!damage.is_empty()).then_some(SnapshotExtension::Damage(damage)))
+}
+
+pub(super) fn decode_disk_snapshot(bytes: &[u8]) -> Result<model::Snapshot, RecordError> {
+    let (Snapshot { meta, vm, disks, consistency }, extensions) =
+        extension::decode(kind::SNAPSHOT_DISK_SNAPSHOT, bytes)?;
+    let mut snapshot = model::Snapshot {
+        meta: meta.into_model(),
+        vm: vm.into_model(),
+        disks: disks.into_model(),
+        consistency: consistency.into_model(),
+        damage: BTreeMap::new(),
+    };
+    for extension in extensions {
+        match extension {
+            SnapshotExtension::Damage(damage) => snapshot.damage = damage,
+        }
+    }
+    Ok(snapshot)
 }
 
 pub(crate) fn encode_job(job: model::Job) -> Vec<u8> {
@@ -225,7 +275,7 @@ pub(super) fn insert_object(cluster: &mut Cluster, record_kind: u16, body: &[u8]
             storage.classes.insert(class.meta.name.clone(), Arc::new(class));
         }
         kind::SNAPSHOT_DISK_SNAPSHOT => {
-            let snapshot: model::Snapshot = berth_frame::decode_body::<Snapshot>(record_kind, body)?.into_model();
+            let snapshot = decode_disk_snapshot(body)?;
             storage.index.update_snapshot(None, Some(&snapshot));
             storage.snapshots.insert((snapshot.meta.project.clone(), snapshot.meta.name.clone()), Arc::new(snapshot));
         }

@@ -1,10 +1,10 @@
-//! Commands about pools, classes, copies of disks and jobs, with the rights that they need. All need cluster version 2.
+//! Commands about pools, classes, copies of disks and jobs, with the rights that they need.
 
 use std::collections::BTreeMap;
 
 use berth_model::access::Right;
 use berth_model::storage::{
-    ImageImport, JobAction, JobResult, PoolKind, PoolOnHost, PoolSpec, SecretRef, StorageClassSpec,
+    ImageImport, JobAction, JobResult, PoolKind, PoolOnHost, PoolSpec, Provenance, SecretRef, StorageClassSpec,
 };
 use berth_model::vm::VmSpec;
 use berth_model::volume::VolumeSpec;
@@ -73,6 +73,23 @@ pub struct BootDisk {
 pub enum SnapshotSource {
     Volume(VolumeUid),
     Vm(VmUid),
+}
+
+/// The disk that a volume has by now, according to the hosts.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PresentDisk {
+    pub volume: VolumeUid,
+    /// The volume as it was before the hosts were asked.
+    pub expect: Precondition,
+    pub pool: Name,
+    /// None in a shared pool.
+    pub host: Option<HostUid>,
+    pub id: Uid,
+    /// In a block pool: the LUN.
+    pub device: Option<String>,
+    pub is_standalone: bool,
+    /// None if it was created at its first use.
+    pub provenance: Option<Provenance>,
 }
 
 /// `job` is the UID of the job that a command starts.
@@ -175,9 +192,25 @@ pub enum StorageCommand {
         host: HostUid,
         result: JobResult,
     },
+    /// A host has found one disk of a backup damaged, or without `damage` whole again.
+    NoteDamage {
+        project: Name,
+        name: Name,
+        file: Uid,
+        damage: Option<String>,
+        expect: Precondition,
+    },
+    /// After a restore of the cluster, hosts have reported newer disks for one free volume, or for disks of one VM.
+    AdoptDisks {
+        disks: Vec<PresentDisk>,
+    },
 }
 
 impl StorageCommand {
+    pub(crate) const fn required_cluster_version(&self) -> u32 {
+        if matches!(self, Self::NoteDamage { .. } | Self::AdoptDisks { .. }) { 3 } else { 2 }
+    }
+
     /// Name in logs, metrics and history.
     pub const fn name(&self) -> &'static str {
         match self {
@@ -199,6 +232,8 @@ impl StorageCommand {
             Self::DeleteSnapshot { .. } => "DeleteSnapshot",
             Self::CancelJob { .. } => "CancelJob",
             Self::FinishJob { .. } => "FinishJob",
+            Self::NoteDamage { .. } => "NoteDamage",
+            Self::AdoptDisks { .. } => "AdoptDisks",
         }
     }
 
@@ -230,7 +265,9 @@ impl StorageCommand {
             [(right, None)].into_iter().chain(secret).collect()
         };
         Some(match self {
-            Self::NotePools { .. } | Self::FinishJob { .. } => return None,
+            Self::NotePools { .. } | Self::FinishJob { .. } | Self::NoteDamage { .. } | Self::AdoptDisks { .. } => {
+                return None;
+            }
             Self::CreatePool { spec: PoolSpec { kind: PoolKind::S3 { secret, .. }, .. }, .. } => {
                 with_secret(Right::ClusterUpdate, Some(secret))
             }

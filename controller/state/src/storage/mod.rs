@@ -16,7 +16,7 @@ use berth_model::volume::{IoLimits, Volume};
 use berth_model::{Bytes, HostUid, Name, Revision, Uid, VmUid, VolumeUid};
 use imbl::{OrdMap, OrdSet};
 
-pub use command::{BootContent, BootDisk, NewObject, SnapshotSource, StorageCommand, VolumeContent};
+pub use command::{BootContent, BootDisk, NewObject, PresentDisk, SnapshotSource, StorageCommand, VolumeContent};
 
 use crate::cluster::{Cluster, iter_by_name};
 use crate::digest::DigestTag;
@@ -115,6 +115,11 @@ impl Cluster {
         self.info.is_some_and(|info| info.version >= 2)
     }
 
+    /// Whether the cluster version has marks for damaged backups, and the adoption of disks after a restore.
+    pub fn has_storage_recovery(&self) -> bool {
+        self.info.is_some_and(|info| info.version >= 3)
+    }
+
     pub fn pool(&self, name: &Name) -> Option<&Pool> {
         let stored = self.storage.pools.get(name).map(AsRef::as_ref);
         stored.or_else(|| (*name == Pool::local().meta.name).then(Pool::local))
@@ -207,7 +212,7 @@ impl Cluster {
     }
 
     /// Every file that a volume with a record, a snapshot or a running job refers to. Visits all of them.
-    pub(crate) fn all_files(&self) -> impl Iterator<Item = DiskFile> {
+    pub fn all_files(&self) -> impl Iterator<Item = DiskFile> {
         let volumes = self.volumes.values().filter_map(|volume| self.volume_file(volume));
         let snapshots = self.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks).map(|disk| &disk.file);
         volumes.chain(snapshots.chain(self.running_jobs().flat_map(|job| job.files())).cloned())

@@ -4,7 +4,7 @@ use berth_model::host::StoragePool;
 use berth_model::image::{ImageSpec, Sha256Digest};
 use berth_model::session::UserData;
 use berth_model::storage::*;
-use berth_model::{Bytes, HostUid, Millis, Uid, VmUid, VolumeUid};
+use berth_model::{Bytes, HostUid, Incarnation, Millis, Revision, Uid, VmUid, VolumeUid};
 use proptest::prelude::*;
 
 use crate::v1;
@@ -54,6 +54,8 @@ fn tasks_round_trip() {
         target: disks[1].clone(),
         parent: Some(Uid::from_bits(6)),
         is_snapshot: true,
+        owner: Some(owner()),
+        replaced: Some(Uid::from_bits(8)),
     };
     let sources = [
         ImageSource::Urls(vec!["a".into()]),
@@ -120,4 +122,27 @@ fn pool_probes_and_states_round_trip() {
     for state in [ready, PoolOnHost::Unavailable { reason: "a".into() }] {
         assert_eq!(PoolOnHost::try_from(v1::HostPoolState::from(&state)), Ok(state));
     }
+}
+
+fn owner() -> DiskOwner {
+    DiskOwner { volume: VolumeUid(Uid::from_bits(1)), incarnation: Incarnation(2), revision: Revision(3) }
+}
+
+#[test]
+fn searches_and_listings_round_trip() {
+    let (pool, id) = (locations().remove(0).pool, Uid::from_bits(4));
+    let search = DiskSearch { pools: vec![pool.clone()], skipped: [pool.name.clone()].into() };
+    assert_eq!(DiskSearch::try_from(v1::HostDiskSearch::from(&search)), Ok(search));
+    let disk = FoundDisk {
+        volume: owner().volume,
+        pool: pool.name.clone(),
+        id,
+        device: Some("lun".into()),
+        is_standalone: true,
+        provenance: Some(Provenance { method: CopyMethod::Reflink, reason: "a".into() }),
+        owner: Some(owner()),
+    };
+    let listing =
+        DiskListing { disks: vec![disk], completed: [(pool.name, [id].into())].into(), open: ["b".into()].into() };
+    assert_eq!(DiskListing::try_from(v1::HostDiskListing::from(&listing)), Ok(listing));
 }

@@ -7,7 +7,7 @@ use berth_model::image::Image;
 use berth_model::storage::{CopiedDisk, DiskFile, Job, JobAction, JobResult, Snapshot};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
-use berth_model::{Bytes, HostUid, Meta, Name, Stamp, Uid, VolumeUid};
+use berth_model::{Bytes, HostUid, Meta, Name, Stamp, Uid, VmUid, VolumeUid};
 
 use super::{copy, derive_uid, not_found, refused};
 use crate::{Change, Cluster, Outcome, Rejection};
@@ -116,8 +116,8 @@ pub(super) fn finish(
         ) if disks.len() == job.copies.len() => switch_volumes(cluster, changes, &job, disks),
         _ => return Err(refused(format!("the result does not fit job {uid}"))),
     }
-    if job.action == JobAction::MoveVm {
-        leave_host(cluster, changes, &job);
+    if let (JobAction::MoveVm, Some(vm)) = (&job.action, job.vm) {
+        leave_host(cluster, changes, vm, job.host, true);
     }
     end(cluster, changes, job, result.clone());
     Ok(Outcome::Job(uid))
@@ -154,12 +154,18 @@ fn switch_volumes(cluster: &mut Cluster, changes: &mut Vec<Change>, job: &Job, d
     }
 }
 
-/// Ends the placement of a moved VM. It is placed on the job's host once the old one has reported it gone.
-fn leave_host(cluster: &mut Cluster, changes: &mut Vec<Change>, job: &Job) {
-    let Some(mut vm) = job.vm.and_then(|uid| cluster.vms.get(&uid)).map(|vm| Vm::clone(vm)) else { return };
+/// Ends the placement of a moved VM. It is placed on the next host once the old one has reported it gone.
+pub(super) fn leave_host(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    vm: VmUid,
+    next_host: Option<HostUid>,
+    with_disk: bool,
+) {
+    let Some(mut vm) = cluster.vms.get(&vm).map(|vm| Vm::clone(vm)) else { return };
     if let Some(boot_disk) = cluster.volume(VolumeUid(vm.meta.uid)) {
         let mut boot_disk = boot_disk.into_owned();
-        boot_disk.storage.next_host = job.host;
+        boot_disk.storage.next_host = next_host;
         cluster.put_volume(changes, boot_disk);
     }
     let Some(assignment) = vm.assignment.clone() else { return };
@@ -167,13 +173,7 @@ fn leave_host(cluster: &mut Cluster, changes: &mut Vec<Change>, job: &Job) {
         let mut host = Host::clone(host);
         let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
         let (stamp, volumes) = (Stamp { incarnation, epoch: assignment.epoch }, vm.all_volumes().collect());
-        host.evictions.push(Eviction {
-            vm: vm.uid(),
-            stamp,
-            resources: assignment.resources,
-            volumes,
-            with_disk: true,
-        });
+        host.evictions.push(Eviction { vm: vm.uid(), stamp, resources: assignment.resources, volumes, with_disk });
         host.evictions.sort_by_key(|eviction| eviction.vm);
         cluster.put_host(changes, host);
     }

@@ -1,5 +1,6 @@
 //! Commands about pools, copies of disks and jobs (invariant: Jobs write only new files).
 
+mod adopt;
 mod boot_disk;
 mod copy;
 mod create;
@@ -74,6 +75,10 @@ fn dispatch(cluster: &mut Cluster, changes: &mut Vec<Change>, command: &StorageC
         }
         StorageCommand::CancelJob { job } => job::cancel(cluster, changes, *job),
         StorageCommand::FinishJob { job, host, result } => job::finish(cluster, changes, *job, *host, result),
+        StorageCommand::NoteDamage { project, name, file, damage, expect } => {
+            snapshot::store_damage(cluster, changes, (project, name), *file, damage.as_ref(), *expect)
+        }
+        StorageCommand::AdoptDisks { disks } => adopt::disks(cluster, changes, disks),
     }
 }
 

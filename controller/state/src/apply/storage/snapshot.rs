@@ -1,10 +1,11 @@
-//! Creates and deletes snapshots and backups.
+//! Creates and deletes snapshots and backups, and marks damaged backups.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_model::storage::{JobAction, PoolKind, Snapshot, SnapshotDisk, SnapshotVm};
 use berth_model::vm::VmSpec;
-use berth_model::{Millis, Name, VolumeUid};
+use berth_model::{Millis, Name, Uid, VolumeUid};
 
 use super::copy::{self, CopyRequest};
 use super::{check_revision, find_volume, job, not_found, pool, refused};
@@ -21,7 +22,7 @@ pub(super) fn find_ready<'a>(
 ) -> Result<&'a Arc<Snapshot>, Rejection> {
     let snapshot = cluster.snapshot(project, name).ok_or_else(|| not_found("snapshot", name))?;
     check_revision("snapshot", name, snapshot.meta.revision, expect)?;
-    if !snapshot.is_ready() {
+    if !snapshot.is_written() {
         check_unused(cluster, project, name)?;
     }
     Ok(snapshot)
@@ -80,8 +81,8 @@ pub(super) fn create(
         file: copy.target.clone(),
         provenance: None,
     });
-    let snapshot =
-        Snapshot { meta: new.to_meta(cluster.last_entry_time), vm, disks: disks.collect(), consistency: None };
+    let meta = new.to_meta(cluster.last_entry_time);
+    let snapshot = Snapshot { meta, vm, disks: disks.collect(), consistency: None, damage: BTreeMap::new() };
     cluster.set_snapshot(changes, (new.project.clone(), new.name.clone()), Some(snapshot));
     job::start(cluster, changes, job)
 }
@@ -98,6 +99,28 @@ pub(super) fn delete(
     cluster.set_snapshot(changes, (project.clone(), name.clone()), None);
     for disk in &snapshot.disks {
         job::delete_file(cluster, changes, project, disk.file.clone());
+    }
+    Ok(Outcome::Done)
+}
+
+pub(super) fn store_damage(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    (project, name): (&Name, &Name),
+    file: Uid,
+    damage: Option<&String>,
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
+    let before = cluster.snapshot(project, name).filter(|backup| backup.disks.iter().any(|disk| disk.file.id == file));
+    let before = before.ok_or_else(|| not_found("backup", name))?;
+    check_revision("backup", name, before.meta.revision, expect)?;
+    if before.damage.get(&file) != damage {
+        let mut backup = Snapshot::clone(before);
+        match damage {
+            Some(damage) => backup.damage.insert(file, damage.clone()),
+            None => backup.damage.remove(&file),
+        };
+        cluster.set_snapshot(changes, (project.clone(), name.clone()), Some(backup));
     }
     Ok(Outcome::Done)
 }

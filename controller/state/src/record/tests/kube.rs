@@ -79,7 +79,7 @@ fn kube_batch_golden_bytes() {
 
 #[test]
 fn kube_snapshot_golden_bytes() {
-    let mut world = World::new();
+    let mut world = World::with_version(2);
     world.apply_ok(put(KubeAction::Create, KubeKind::Secret).into());
     assert_golden("v3-kube-snapshot.hex", GOLDEN_SNAPSHOT, &split_records(&encode_snapshot(&world.cluster).unwrap()));
     let stored: Vec<u8> = parse_golden(GOLDEN_SNAPSHOT).flat_map(|(_, bytes)| bytes).collect();

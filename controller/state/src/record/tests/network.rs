@@ -108,7 +108,8 @@ fn network_batch_golden_bytes() {
 
 #[test]
 fn network_snapshot_golden_bytes() {
-    let cluster = world_and_commands().0.cluster;
+    let mut cluster = world_and_commands().0.cluster;
+    cluster.info.as_mut().unwrap().version = 2;
     assert_golden("v3-network-snapshot.hex", GOLDEN_SNAPSHOT, &split_records(&encode_snapshot(&cluster).unwrap()));
     let stored: Vec<u8> = parse_golden(GOLDEN_SNAPSHOT).flat_map(|(_, bytes)| bytes).collect();
     assert!(decode_snapshot(&stored).unwrap() == cluster);

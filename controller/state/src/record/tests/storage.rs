@@ -11,10 +11,11 @@ use berth_model::volume::IoLimits;
 use berth_model::{Bytes, Name, Revision, VolumeUid};
 
 use super::{assert_golden, parse_golden, split_records};
+use crate::record::storage::{decode_disk_snapshot, encode_disk_snapshot};
 use crate::record::{
     decode_batch, decode_command_answers, decode_snapshot, encode_batch, encode_command_answers, encode_snapshot,
 };
-use crate::storage::{BootContent, BootDisk, SnapshotSource, StorageCommand, VolumeContent};
+use crate::storage::{BootContent, BootDisk, PresentDisk, SnapshotSource, StorageCommand, VolumeContent};
 use crate::testing::World;
 use crate::testing::storage::{create_snapshot, create_volume_in, move_volume, new_object};
 use crate::{Batch, Body, Command, CommandAnswer, Outcome, Precondition, Rejection};
@@ -22,6 +23,7 @@ use crate::{Batch, Body, Command, CommandAnswer, Outcome, Precondition, Rejectio
 const GOLDEN_BATCHES: &str = include_str!("../golden/v2-storage-batches.hex");
 const GOLDEN_ANSWERS: &str = include_str!("../golden/v2-storage-answers.hex");
 const GOLDEN_SNAPSHOT: &str = include_str!("../golden/v3-storage-snapshot.hex");
+const GOLDEN_RECOVERY: &str = include_str!("../golden/cluster-3-storage.hex");
 
 fn class_spec() -> StorageClassSpec {
     let limits = IoLimits { iops: Some(100), bandwidth: Some(Bytes::mib(1)) };
@@ -169,8 +171,44 @@ fn storage_answers_golden_bytes() {
 
 #[test]
 fn storage_snapshot_golden_bytes() {
-    let cluster = world_with_all_jobs().cluster;
+    let mut cluster = world_with_all_jobs().cluster;
+    cluster.info.as_mut().unwrap().version = 2;
     assert_golden("v3-storage-snapshot.hex", GOLDEN_SNAPSHOT, &split_records(&encode_snapshot(&cluster).unwrap()));
     let stored: Vec<u8> = parse_golden(GOLDEN_SNAPSHOT).flat_map(|(_, bytes)| bytes).collect();
     assert!(decode_snapshot(&stored).unwrap() == cluster);
+}
+
+#[test]
+fn cluster_version_3_golden_bytes() {
+    let mut world = world_with_all_jobs();
+    let (project, called, expect) = (Name::default_project(), name("backup"), Precondition::default());
+    let backup = |world: &World| (**world.cluster.snapshot(&project, &called).unwrap()).clone();
+    let file = backup(&world).disks[0].file.id;
+    let damage = Some("rot".into());
+    let note =
+        Body::from(StorageCommand::NoteDamage { project: project.clone(), name: called.clone(), file, damage, expect });
+    world.apply_ok(note.clone());
+    let disk = PresentDisk {
+        volume: volume_uid(2),
+        expect,
+        pool: name("san"),
+        host: Some(host_uid(1)),
+        id: file,
+        device: Some("lun".into()),
+        is_standalone: true,
+        provenance: Some(Provenance { method: CopyMethod::FullCopy, reason: "why".into() }),
+    };
+    let bodies = [note, StorageCommand::AdoptDisks { disks: vec![disk] }.into()];
+    assert!(bodies.iter().all(|body| body.required_cluster_version() == 3));
+    let batch = Batch {
+        proposed_at: NOW,
+        commands: bodies.map(|body| Command { request: None, actor: operator_actor(), body }).into(),
+    };
+    let (batch_bytes, mut backup_bytes) = (encode_batch(&batch).unwrap(), encode_disk_snapshot(backup(&world)));
+    let written = [("Batch".into(), batch_bytes.clone()), ("DamagedBackup".into(), backup_bytes.clone())];
+    assert_golden("cluster-3-storage.hex", GOLDEN_RECOVERY, &written);
+    assert_eq!(decode_batch(&batch_bytes).unwrap(), batch);
+    assert!(decode_snapshot(&encode_snapshot(&world.cluster).unwrap()).unwrap() == world.cluster);
+    backup_bytes.extend([1, 0]);
+    assert!(decode_disk_snapshot(&backup_bytes).is_err(), "an unknown extension is never skipped");
 }

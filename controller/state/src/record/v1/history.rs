@@ -146,7 +146,7 @@ pub(in crate::record) fn decode_body(kind: history::ObjectKind, body: &[u8]) -> 
         history::ObjectKind::Volume => StoredObject::Volume(Box::new(storage::decode_volume(body)?)),
         history::ObjectKind::Pool => StoredObject::Pool(read::<storage::Pool, _>(body)?),
         history::ObjectKind::StorageClass => StoredObject::StorageClass(read::<storage::StorageClass, _>(body)?),
-        history::ObjectKind::Snapshot => StoredObject::Snapshot(read::<storage::Snapshot, _>(body)?),
+        history::ObjectKind::Snapshot => StoredObject::Snapshot(Box::new(storage::decode_disk_snapshot(body)?)),
         history::ObjectKind::Job => StoredObject::Job(read::<storage::Job, _>(body)?),
         history::ObjectKind::Kube => {
             return Err(RecordError::Incomplete("the history does not keep the bodies of Kubernetes objects".into()));

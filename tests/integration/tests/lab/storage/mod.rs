@@ -4,6 +4,7 @@ mod crashes;
 mod full_pool;
 mod guest;
 mod one_writer;
+mod recovery;
 mod travel;
 
 use std::path::{Path, PathBuf};

@@ -1,0 +1,99 @@
+//! Gives volumes the disks that they got after the backup from which the cluster was restored.
+//!
+//! No file is removed, not even the one that a volume had so far: a guest may have written to it since the restore.
+
+use std::collections::BTreeSet;
+
+use berth_model::vm::{DomainState, Vm};
+use berth_model::{HostUid, VmUid, VolumeUid};
+
+use super::{check_no_job, find_volume, job, not_found, pool, refused};
+use crate::apply::hotplug;
+use crate::apply::vm::find_undeleted_vm;
+use crate::storage::PresentDisk;
+use crate::{Change, Cluster, Outcome, Precondition, Rejection};
+
+pub(super) fn disks(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    disks: &[PresentDisk],
+) -> Result<Outcome, Rejection> {
+    let mut holders = BTreeSet::new();
+    for disk in disks {
+        holders.extend(switch_volume(cluster, changes, disk)?);
+    }
+    for holder in holders {
+        let vm = find_undeleted_vm(cluster, holder, Precondition::default())?;
+        check_no_job(cluster, VolumeUid(holder.0))?;
+        match new_host(cluster, &vm, disks) {
+            Some(host) => job::leave_host(cluster, changes, holder, Some(host), false),
+            None => detach_distant_volumes(cluster, changes, Vm::clone(&vm)),
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// Returns the VM that has the volume.
+fn switch_volume(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    disk: &PresentDisk,
+) -> Result<Option<VmUid>, Rejection> {
+    let PresentDisk { volume, expect, pool, host, id, device, is_standalone, provenance } = disk.clone();
+    let mut volume = find_volume(cluster, volume, expect)?;
+    check_no_job(cluster, volume.uid())?;
+    if pool::find(cluster, &pool)?.spec.kind.is_shared() == host.is_some() {
+        return Err(refused(format!("disk {id} does not fit pool {pool}")));
+    }
+    if let Some(host) = host.filter(|host| !cluster.hosts.contains_key(host)) {
+        return Err(not_found("host", host));
+    }
+    // Only a disk with the UID of its volume is created at its first use, and so may exist in several places.
+    let file = (id != volume.meta.uid).then_some(id);
+    if cluster.all_files().any(|known| Some(known.id) == file || device.is_some() && known.device == device) {
+        return Err(refused(format!("disk {id} or its LUN belongs to something else")));
+    }
+    if pool != *volume.storage.pool_name() {
+        volume.storage.class = None;
+    }
+    volume.host = host;
+    volume.storage.set_pool(&pool);
+    volume.storage.file = file;
+    volume.storage.device = device;
+    volume.storage.is_standalone = is_standalone;
+    volume.storage.provenance = provenance;
+    let holder = volume.holder;
+    cluster.put_volume(changes, volume);
+    Ok(holder)
+}
+
+/// The host to which the whole VM was moved: that of its boot disk, or one that has it as an orphan.
+fn new_host(cluster: &Cluster, vm: &Vm, disks: &[PresentDisk]) -> Option<HostUid> {
+    let assigned = vm.assignment.as_ref().map(|assignment| assignment.host);
+    let boot_host = cluster.boot_disk(vm).host;
+    if boot_host.is_some() && boot_host != assigned {
+        return boot_host;
+    }
+    // A VM whose disk is missing tries to start again and again.
+    if vm.observed.as_ref().is_some_and(|seen| seen.state.is_active() && seen.state != DomainState::Starting) {
+        return None;
+    }
+    let has_its_disks = |host: &HostUid| boot_host.is_none() || disks.iter().any(|disk| disk.host == Some(*host));
+    let with_orphan = cluster.orphan_placements.keys().filter(|(_, orphan)| *orphan == vm.uid());
+    with_orphan.map(|(host, _)| *host).find(|host| Some(*host) != assigned && has_its_disks(host))
+}
+
+/// A volume on another host than its VM was detached before it was moved there.
+fn detach_distant_volumes(cluster: &mut Cluster, changes: &mut Vec<Change>, mut vm: Vm) {
+    let Some(host) = vm.assignment.as_ref().map(|assignment| assignment.host) else { return };
+    let is_distant = |uid: &VolumeUid| cluster.volumes[uid].host.is_some_and(|there| there != host);
+    for volume in vm.all_volumes().filter(is_distant).collect::<Vec<_>>() {
+        vm.spec.disks.retain(|disk| disk.volume != volume);
+        vm.detaching.retain(|device| device.key().volume() != Some(volume));
+        vm.meta.generation = vm.meta.generation.next();
+        crate::apply::volume::set_owner(cluster, changes, volume, None, None);
+    }
+    // Also without a detached volume, because it makes the leader send the new locations to the host.
+    hotplug::bump_plug_count(&mut vm);
+    cluster.put_vm(changes, |_| vm);
+}
