@@ -145,7 +145,7 @@ pub struct KubeObject {
     pub name: String,
     /// UIDs in its owner references, which may be any text.
     pub owner_uids: Vec<String>,
-    /// Who changed its spec last. What follows from the spec is done with this actor's rights.
+    /// Who asked for what is still to be done, which is done with this actor's rights. Usually its spec's last writer.
     pub author: Actor,
     pub progress: KubeProgress,
     /// JSON, sealed for its UID.

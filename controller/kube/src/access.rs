@@ -110,6 +110,9 @@ impl<'a> Permissions<'a> {
         let has_all =
             |project: Option<&Name>| rights.iter().all(|right| self.view.is_allowed(self.actor, *right, project));
         if !resource.is_namespaced() {
+            if !resource.is_review() && !self.bindings_permit_outside_namespace(resource, access) {
+                return false;
+            }
             // These belong to projects, and a list has those that the client may see.
             let project = match resource {
                 Resource::Namespace if access.is_read() => Some(access.name.as_str()),
@@ -139,6 +142,18 @@ impl<'a> Permissions<'a> {
             }
             (None, Some(_)) => false,
         }
+    }
+
+    /// No Role can name what is in no namespace. A ServiceAccount sees a volume if it may see its claim, and the rest,
+    /// which every member of a project sees, if it is bound to anything.
+    fn bindings_permit_outside_namespace(&self, resource: Resource, access: &Access) -> bool {
+        let Some((rules, bound)) = &self.bindings else { return true };
+        if resource != Resource::PersistentVolume {
+            return !rules.is_empty() || !bound.is_empty();
+        }
+        let name = access.name.split_once('.').map(|(_, claim)| claim.to_owned()).unwrap_or_default();
+        let claim = Access { resource: Resource::Claim.plural().into(), name, ..access.clone() };
+        bound.contains(&Right::VolumeRead) || rules.iter().any(|rule| permits(rule, access) || permits(rule, &claim))
     }
 
     pub(crate) fn check(&self, access: &Access) -> Result<()> {

@@ -38,6 +38,9 @@ impl SecretData {
 
 pub(super) fn add_token(draft: &mut Draft, stored: &KubeObject, mut secret: Value) -> Step {
     let (view, project) = (draft.view(), &stored.meta.project);
+    for right in KubeKind::ServiceAccount.required_rights(KubeAction::Update) {
+        view.authorise(&stored.author, right, Some(project))?;
+    }
     let name = secret["metadata"]["annotations"][ACCOUNT_ANNOTATION].text();
     let missing = || Blocked::Waiting(PROVISIONING, format!("it waits for the ServiceAccount {:?}", shortened(name)));
     let account = view.kube.find(KubeKind::ServiceAccount, project, name).ok_or_else(missing)?;

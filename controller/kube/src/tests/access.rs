@@ -108,3 +108,24 @@ async fn roles_of_a_namespace_have_a_size_limit() {
     test.create(ROLES, &role("a")).await;
     test.refused(403, &format!("POST {ROLES}"), &role("b")).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn account_without_a_binding_reads_nothing() {
+    let mut test = Test::new();
+    let token = test.robot_token(json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get"]}])).await;
+    let (operator, robot) = (test.client.clone(), test.client_of(&token).await.unwrap());
+    test.client = robot.clone();
+    test.get("/apis/storage.k8s.io/v1/storageclasses").await;
+    test.refused(403, "GET /api/v1/persistentvolumes", &Value::Null).await;
+    test.client = operator;
+    test.delete(&format!("{BINDINGS}/robot")).await;
+    test.client = robot;
+    for resource in crate::resource::Resource::ALL.iter().filter(|resource| !resource.is_review()) {
+        let prefix = if resource.group().is_empty() { "api" } else { "apis" };
+        let namespace = if resource.is_namespaced() { "namespaces/default/" } else { "" };
+        let path = format!("/{prefix}/{}/{namespace}{}", resource.api_version(), resource.plural());
+        for rest in ["", "?watch=true", "/default"] {
+            test.refused(403, &format!("GET {path}{rest}"), &Value::Null).await;
+        }
+    }
+}

@@ -2,6 +2,7 @@
 
 mod access;
 mod bad_input;
+mod deferred;
 mod objects;
 mod vms;
 mod watches;

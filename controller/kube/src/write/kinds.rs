@@ -5,12 +5,13 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use berth_control::Draft;
 use berth_control::admit::{self, UpdateVolume};
 use berth_model::Name;
-use berth_model::kube::{KubeAction, KubeKind, KubeObject};
+use berth_model::kube::{KubeKind, KubeObject};
 use berth_model::volume::Volume;
 use berth_state::storage::StorageCommand;
 use berth_state::{Cluster, Precondition};
 use serde_json::Value;
 
+use super::deferred;
 use super::store::Change;
 use crate::access::{cluster_role, is_own_service_account};
 use crate::json::{Json as _, shortened};
@@ -62,7 +63,7 @@ pub(super) fn check(draft: &Draft, change: Change<'_>, old: &Value, new: &Value)
                 ["immutable", "data", "binaryData"].into_iter().try_for_each(keep)?;
             }
             if new["type"] == TOKEN_TYPE {
-                check_token_secret(draft, change, &project, old, new)?;
+                check_token_secret(old, new)?;
             }
         }
         Resource::Role => {
@@ -78,6 +79,7 @@ pub(super) fn check(draft: &Draft, change: Change<'_>, old: &Value, new: &Value)
                 return Err(Status::required("spec.cpu.guest"));
             }
             quantity::parse(&new["spec"]["memory"]["guest"]).ok_or_else(|| Status::required("spec.memory.guest"))?;
+            deferred::check_instancetype_devices(draft, change, old, new)?;
         }
         Resource::DataVolume if old.is_null() => drop(volume::data_volume(&new["spec"], "spec")?),
         Resource::DataVolume => keep("spec")?,
@@ -116,18 +118,13 @@ fn check_data(resource: Resource, object: &Value) -> Result<()> {
     }
 }
 
-/// Whoever gets a token can act as its ServiceAccount.
-fn check_token_secret(draft: &Draft, change: Change<'_>, project: &Name, old: &Value, new: &Value) -> Result<()> {
+fn check_token_secret(old: &Value, new: &Value) -> Result<()> {
     let field = format!("metadata.annotations[{ACCOUNT_ANNOTATION}]");
     let [old_account, account] = [old, new].map(|secret| &secret["metadata"]["annotations"][ACCOUNT_ANNOTATION]);
     if account.is_blank() {
         return Err(Status::required(&field));
     }
-    if !old.is_null() {
-        return if old_account == account { Ok(()) } else { Err(Status::immutable(&field)) };
-    }
-    let rights = KubeKind::ServiceAccount.required_rights(KubeAction::Update);
-    Ok(rights.into_iter().try_for_each(|right| draft.view().authorise(change.actor, right, Some(project)))?)
+    if old.is_null() || old_account == account { Ok(()) } else { Err(Status::immutable(&field)) }
 }
 
 fn check_binding(project: &Name, binding: &Value) -> Result<Vec<String>> {

@@ -1,6 +1,7 @@
 //! Creates, replaces and patches objects. A request becomes one transaction, which stores the object and makes the
 //! changes that follow from it at once.
 
+mod deferred;
 pub(crate) mod delete;
 mod kinds;
 mod metadata;

@@ -9,7 +9,7 @@ use berth_state::Precondition;
 use berth_state::kube::KubeCommand;
 use serde_json::Value;
 
-use super::{kinds, metadata, vm};
+use super::{deferred, kinds, metadata, vm};
 use crate::json::Json as _;
 use crate::patch::apply::Writer;
 use crate::reconcile::{self, Mode};
@@ -128,12 +128,15 @@ impl Change<'_> {
         let is_spec_changed = !has_same_spec(&old_content, &new_content);
         let mut stored = self.record(draft, &key, new_content)?;
         if is_spec_changed && self.current.is_some() {
-            (stored.meta.generation, stored.author) = (stored.meta.generation.next(), self.actor.clone());
+            stored.meta.generation = stored.meta.generation.next();
         }
         let warnings = match resource {
             Resource::VirtualMachine => vm::check(draft, self, old, object, &mut stored.progress)?,
             _ => kinds::check(draft, self, old, object)?,
         };
+        if is_spec_changed {
+            stored.author = deferred::authorise(draft, self, &stored, old, object)?;
+        }
         if matches!(key.kind, KubeKind::Role | KubeKind::RoleBinding) {
             kinds::check_rbac_size(draft.view(), &stored)?;
         }
