@@ -52,7 +52,7 @@ pub(crate) struct Create {
     /// Container disk that a host downloads
     #[arg(long, value_name = "REFERENCE", conflicts_with = "size")]
     pub(crate) registry: Option<String>,
-    /// File to upload, unless a host has it; `-` is standard input. Repeat the command to continue an upload
+    /// File to upload, unless a host has it; `-` is standard input. Repeat the command until a host has it
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["sha256", "size"])]
     pub(crate) file: Option<PathBuf>,
     /// SHA-256 or SHA-512 that the source must have, before it is unpacked

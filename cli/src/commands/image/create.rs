@@ -2,19 +2,36 @@
 //!
 //! In release 0.1, `--file` only registered the digest of a file, which operators copied to the hosts before or afterwards.
 //! So a file that hosts can use as it is keeps its digest, and is registered whenever an upload is needless or impossible.
+//! The same command uploads the file of such an image later.
+
+use std::time::Duration;
 
 use berth_model::image::ImageSpec;
 use berth_proto::v1;
+use tokio::time::{Instant, sleep};
 
 use super::file::ImageFile;
 use super::{get, service_client, upload};
 use crate::args::image::Create;
-use crate::commands::request::{none_if_rejected, plain_write, qualified_secret, send};
+use crate::args::job::JobWaitArgs;
+use crate::commands::request::{none_if_not_found, none_if_rejected, plain_write, qualified_secret, send};
 use crate::commands::{Session, host, job, require_field};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 use crate::view::{ImageView, JobView};
+
+/// A host that has just joined reports within this time.
+const FIRST_HOST_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What the hosts that are alive have of a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum FileOnHosts {
+    Present,
+    Missing,
+    NoHostAlive,
+}
 
 pub(in crate::commands) async fn run(
     mut session: Session<'_>,
@@ -26,7 +43,7 @@ pub(in crate::commands) async fn run(
         (Some(file), _) => Box::pin(create_from_file(session, &create, &file)).await?,
         (None, Some((sha256, virtual_size))) => register(session, &create, ImageSpec { sha256, virtual_size }).await?,
         (None, None) => {
-            let job = start_import(session, &create, None).await?;
+            let job = start_import(session, &create, &create.name, None).await?;
             finish_import(session, &create, job).await?;
         }
     }
@@ -38,18 +55,40 @@ async fn create_from_file(session: &mut Session<'_>, create: &Create, file: &Ima
         let spec = file.spec().map_err(|failure| failure.hint("omit --no-upload, so that a host converts it"))?;
         return register(session, create, spec).await;
     }
-    if let Ok(spec) = file.spec()
-        && !needs_upload(session, &create.name, spec).await?
-    {
-        return register(session, create, spec).await;
+    if let Ok(spec) = file.spec() {
+        match none_if_rejected(get(session, &create.name).await)? {
+            Some(image) if image.spec.sha256 == spec.sha256.to_string() => {
+                match find_file(session, create, spec, Some(&image)).await? {
+                    FileOnHosts::Missing => return Box::pin(supply_file(session, create, file, spec)).await,
+                    FileOnHosts::NoHostAlive => warn_of_no_host(session),
+                    FileOnHosts::Present => {}
+                }
+                // A repeated command sends the same request as the first, because it may have the same request ID.
+                if image.status.import.is_none() {
+                    return register(session, create, spec).await;
+                }
+            }
+            Some(image) if image.status.import.is_none() => return register(session, create, spec).await,
+            Some(_) => {}
+            None => match find_file(session, create, spec, None).await? {
+                FileOnHosts::Missing => {}
+                FileOnHosts::Present => return register(session, create, spec).await,
+                FileOnHosts::NoHostAlive => {
+                    warn_of_no_host(session);
+                    return register(session, create, spec).await;
+                }
+            },
+        }
     }
-    let job = match (start_import(session, create, Some(file)).await, file.spec()) {
+    let job = match (start_import(session, create, &create.name, Some(file)).await, file.spec()) {
         (Ok(job), _) => job,
         (Err(failure), Ok(spec))
             if failure.status() == ExitStatus::Failed && failure.code_text() != Some("BE-2001") =>
         {
             register(session, create, spec).await?;
-            session.printer.print_note(&format!("warning: the file was not uploaded: {failure}"));
+            session
+                .printer
+                .print_note(&format!("warning: the file was not uploaded: {failure}; repeat the command to upload it"));
             return Ok(());
         }
         (Err(failure), _) => return Err(failure),
@@ -58,16 +97,67 @@ async fn create_from_file(session: &mut Session<'_>, create: &Create, file: &Ima
     finish_import(session, create, job).await
 }
 
-/// Whether a host could receive the file, and none has it.
-async fn needs_upload(session: &mut Session<'_>, name: &str, spec: ImageSpec) -> Result<bool, Failure> {
-    // A repeated command sends the same request as the first: it continues the upload, and may have the same request ID.
-    if let Some(image) = none_if_rejected(get(session, name).await)? {
-        return Ok(image.status.import.is_some());
+fn warn_of_no_host(session: &mut Session<'_>) {
+    session.printer.print_note(
+        "warning: the file was not uploaded, because no host is alive; VMs with this image wait until you repeat the command",
+    );
+}
+
+/// Waits a moment if no host is alive. `image` is the one that has this file, if it exists.
+async fn find_file(
+    session: &mut Session<'_>,
+    create: &Create,
+    spec: ImageSpec,
+    image: Option<&ImageView>,
+) -> Result<FileOnHosts, Failure> {
+    let presence = |is_present| if is_present { FileOnHosts::Present } else { FileOnHosts::Missing };
+    let limit = create.waiting.wait_timeout.map_or(FIRST_HOST_TIMEOUT, |given| given.min(FIRST_HOST_TIMEOUT));
+    let (sha256, started) = (spec.sha256.to_string(), Instant::now());
+    loop {
+        let Some((hosts, _)) = none_if_rejected(host::list::fetch(session).await)? else {
+            let mut copies = image.iter().flat_map(|image| &image.status.copies);
+            return Ok(presence(copies.any(|copy| copy.refused.is_none())));
+        };
+        let alive: Vec<_> = hosts.iter().filter(|host| host.status.liveness == "Alive").collect();
+        if !alive.is_empty() {
+            let mut copies = alive.iter().flat_map(|host| &host.status.images);
+            return Ok(presence(copies.any(|copy| copy.sha256 == sha256 && copy.refused.is_none())));
+        }
+        if create.waiting.no_wait || started.elapsed() >= limit {
+            return Ok(FileOnHosts::NoHostAlive);
+        }
+        sleep(POLL_INTERVAL).await;
     }
-    let Some((hosts, _)) = none_if_rejected(host::list::fetch(session).await)? else { return Ok(true) };
-    let alive: Vec<_> = hosts.iter().filter(|host| host.status.liveness == "Alive").collect();
-    let (sha256, mut copies) = (spec.sha256.to_string(), alive.iter().flat_map(|host| &host.status.images));
-    Ok(!alive.is_empty() && !copies.any(|copy| copy.sha256 == sha256 && copy.refused.is_none()))
+}
+
+/// Uploads the file of an image that exists. An import needs a free name, so it gets one for its duration; hosts store
+/// files by their digest, and keep this one for the image.
+async fn supply_file(
+    session: &mut Session<'_>,
+    create: &Create,
+    file: &ImageFile,
+    spec: ImageSpec,
+) -> Result<(), Failure> {
+    let name = format!("upload-{:.32}", spec.sha256.to_string());
+    // An interrupted command may have left a finished one, whose file is gone.
+    if none_if_not_found(get(session, &name).await)?.is_some_and(|image| !image.spec.sha256.is_empty()) {
+        delete(session, &name).await?;
+    }
+    let not_uploaded =
+        |failure: Failure| failure.note(format!("image {} exists, but no host has its file", create.name));
+    let job = start_import(session, create, &name, Some(file)).await.map_err(not_uploaded)?;
+    Box::pin(upload::run(session, &job, file)).await?;
+    // Also with `--no-wait`, because the name must be removed afterwards.
+    job::wait::finish(session, job, JobWaitArgs { no_wait: false, ..create.waiting }).await.map_err(not_uploaded)?;
+    delete(session, &name).await?;
+    let image = get(session, &create.name).await?;
+    session.print(&image, |_| format!("uploaded the file of image {}\n", create.name))
+}
+
+async fn delete(session: &mut Session<'_>, name: &str) -> Result<(), Failure> {
+    let (write, kind) = plain_write(None, format!("berth image show {name}"));
+    let request = v1::DeleteImageRequest { write, name: name.to_owned() };
+    none_if_not_found(send!(session, &kind, service_client, delete_image, request)).map(drop)
 }
 
 async fn register(session: &mut Session<'_>, create: &Create, spec: ImageSpec) -> Result<(), Failure> {
@@ -93,16 +183,19 @@ async fn register(session: &mut Session<'_>, create: &Create, spec: ImageSpec) -
 async fn start_import(
     session: &mut Session<'_>,
     create: &Create,
+    name: &str,
     file: Option<&ImageFile>,
 ) -> Result<JobView, Failure> {
-    let (write, kind) = plain_write(create.request_id.as_deref(), format!("berth image show {}", create.name));
+    // The user's request ID belongs to the request that creates the image.
+    let request_id = create.request_id.as_deref().filter(|_| name == create.name);
+    let (write, kind) = plain_write(request_id, format!("berth image show {name}"));
     let checksum = match file {
         Some(file) => format!("sha256:{}", file.sha256),
         None => create.checksum.as_ref().map(ToString::to_string).unwrap_or_default(),
     };
     let request = v1::ImportImageRequest {
         write,
-        name: create.name.clone(),
+        name: name.to_owned(),
         urls: create.urls.clone(),
         registry: create.registry.clone().unwrap_or_default(),
         upload_size_bytes: file.map_or(0, |file| file.size),

@@ -80,3 +80,20 @@ async fn altered_or_missing_image_file_is_never_used() {
     assert_eq!(status(&placed).host_name, "h1");
     world.assert_identical_lists().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_create_uploads_the_missing_file() {
+    let world = World::up_with_empty_machines(1, 0, 1).await;
+    let (cli, file) = (world.cli(), tempfile::NamedTempFile::new().unwrap());
+    // The smallest file that is taken for an ISO image.
+    file.as_file().set_len(65_536).unwrap();
+    file.as_file().write_all_at(b"\x01CD001\x01", 32_768).unwrap();
+    let create = ["image", "create", "cd", "--file", file.path().to_str().unwrap()];
+    let registered = cli.run_json(&[&create[..], &["--no-upload"]].concat()).await;
+
+    assert_eq!(cli.run_ok(&create).await, "uploaded the file of image cd\n");
+    world.wait_for_verified_image("h1", registered["spec"]["sha256"].as_str().unwrap()).await;
+    let images = cli.run_json(&["image", "list"]).await;
+    assert_eq!(images["items"].as_array().unwrap().len(), 1, "{images:#}");
+    cli.run(&create).await.assert_failed(1, "BE-2001");
+}
