@@ -30,6 +30,7 @@ pub(crate) enum Verb {
         request_id: Option<String>,
     },
     /// Grant roles to an account, and revoke them
+    #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         named: ObjectArgs,
@@ -75,6 +76,7 @@ pub(crate) enum RoleVerb {
         request_id: Option<String>,
     },
     /// Replace the rights of a role, for all accounts that have it
+    #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         named: ObjectArgs,

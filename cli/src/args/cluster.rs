@@ -65,6 +65,7 @@ pub(crate) enum MemberVerb {
         waiting: MemberWaitArgs,
     },
     /// Change the address or failure domain of a member
+    #[command(after_help = super::UPDATE_HELP)]
     Update {
         /// Name of the member
         name: String,

@@ -32,6 +32,7 @@ pub(crate) enum HostVerb {
         range: UsageArgs,
     },
     /// Change labels, zone, rack, groups, taints or overcommit ratios of a host; its VMs stay
+    #[command(after_help = super::UPDATE_HELP)]
     Update(Box<Update>),
     /// Mark a host as unschedulable, so that no new VMs are placed on it; its VMs stay
     Cordon(ObjectArgs),

@@ -28,6 +28,11 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args as ClapArgs, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 
+/// Ends the help of every command that updates an object.
+const UPDATE_HELP: &str = "\
+An update changes the settings that you name, and keeps the others. A default that came from a changed setting is worked \
+out again. Where the help says that options replace several settings together, a warning names what that has removed.";
+
 /// Manage virtual machines and the Berth cluster that runs them
 #[derive(Parser, Debug)]
 #[command(
@@ -295,7 +300,7 @@ pub(crate) struct Apply {
     /// Manifest, or directory with manifests; `-` is standard input; may be repeated
     #[arg(short, long = "file", value_name = "FILE", required = true)]
     pub(crate) files: Vec<PathBuf>,
-    /// Only show what would change, and which hosts new VMs would get
+    /// Only check the changes, and show what would change and which hosts new VMs would get
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// If a change requires a stopped VM, stop it, change it and start it again

@@ -7,7 +7,7 @@ use berth_model::network::MacAddress;
 use berth_proto::v1;
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::network_object::{ObjectVerb, PolicyArgs};
+use super::network_object::{ObjectVerb, PolicyArgs, PolicyUpdateArgs};
 use super::vm::{WaitArgs, parse_key_value};
 
 #[derive(Subcommand, Debug)]
@@ -43,7 +43,7 @@ pub(crate) enum Verb {
     },
     /// Manage network policies, which restrict the connections of VMs
     #[command(subcommand)]
-    Policy(ObjectVerb<PolicyArgs, PolicyArgs>),
+    Policy(ObjectVerb<PolicyArgs, PolicyUpdateArgs>),
     /// Show where a connection from a VM is allowed or dropped, and by which rule; exits with 1 if it is dropped
     Trace(Trace),
 }
@@ -161,6 +161,7 @@ pub(crate) enum NicVerb {
         writing: NicWriteArgs,
     },
     /// Let a NIC use a further address of its subnet, as keepalived and kube-vip need, or forbid that again
+    #[command(after_help = super::UPDATE_HELP)]
     Update {
         /// Name of the VM
         vm: String,

@@ -34,6 +34,7 @@ pub(crate) enum ObjectVerb<C: Args, U: Args> {
         new: NewObjectArgs,
     },
     /// Change one, and wait until the change is in force
+    #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
@@ -82,7 +83,6 @@ ports; without peers with all, and without ports to all.
   projects:SELECTOR   VMs of these projects; a `vms:` right after it narrows them
   cidr:SUBNET         addresses; each `except:SUBNET` after it leaves some out
   port:PORT           such as 443, 53/udp or 8000-8999
-An update replaces all settings.
 
 Example:
   berth network policy create db --select app=db --ingress 'vms:app=web port:5432' --egress none")]
@@ -101,13 +101,47 @@ pub(crate) struct PolicyArgs {
     egress: Vec<RuleArg>,
 }
 
+/// None if the option is not given.
+fn to_rules(given: Vec<RuleArg>) -> Option<v1::PolicyRules> {
+    (!given.is_empty()).then(|| v1::PolicyRules { rules: given.into_iter().filter_map(|rule| rule.0).collect() })
+}
+
 impl Settings<v1::NetworkPolicySpec> for PolicyArgs {
     fn put_into(self, spec: &mut v1::NetworkPolicySpec) {
-        let [ingress, egress] = [self.ingress, self.egress].map(|given| {
-            (!given.is_empty())
-                .then(|| v1::PolicyRules { rules: given.into_iter().filter_map(|rule| rule.0).collect() })
-        });
+        let (ingress, egress) = (to_rules(self.ingress), to_rules(self.egress));
         *spec = v1::NetworkPolicySpec { network: self.network.unwrap_or_default(), vms: self.select, ingress, egress };
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct PolicyUpdateArgs {
+    /// Labels of the VMs that the policy restricts; together with --ingress or --egress, it replaces the whole policy
+    #[arg(long, value_name = "SELECTOR", required_unless_present_any = ["network", "ingress", "egress"])]
+    select: Option<String>,
+    /// Network in which it applies; '' means all overlay networks of the project
+    #[arg(long, value_name = "NAME")]
+    network: Option<String>,
+    /// Connections to these VMs that are allowed, as in 'berth network policy create --help'; may be repeated
+    #[arg(long, value_name = "RULE")]
+    ingress: Vec<RuleArg>,
+    /// Connections from these VMs that are allowed; may be repeated
+    #[arg(long, value_name = "RULE")]
+    egress: Vec<RuleArg>,
+}
+
+impl Settings<v1::NetworkPolicySpec> for PolicyUpdateArgs {
+    fn put_into(self, spec: &mut v1::NetworkPolicySpec) {
+        let (ingress, egress) = (to_rules(self.ingress), to_rules(self.egress));
+        // Scripts of release 0.2 know only this form, and remove a direction by leaving it out.
+        let is_whole_policy = self.select.is_some() && (ingress.is_some() || egress.is_some());
+        let current = std::mem::take(spec);
+        let kept = if is_whole_policy { v1::NetworkPolicySpec::default() } else { current };
+        *spec = v1::NetworkPolicySpec {
+            network: self.network.unwrap_or(kept.network),
+            vms: self.select.unwrap_or(kept.vms),
+            ingress: ingress.or(kept.ingress),
+            egress: egress.or(kept.egress),
+        };
     }
 }
 
@@ -144,8 +178,6 @@ pub(crate) struct NewBalancerArgs {
 impl Settings<v1::LoadBalancerSpec> for NewBalancerArgs {
     fn put_into(self, spec: &mut v1::LoadBalancerSpec) {
         (spec.network, spec.address) = (self.network, Some(self.address.into()));
-        // An empty check is filled in below.
-        spec.health_check = Some(v1::HealthCheck::default());
         self.balancer.put_into(spec);
     }
 }
@@ -181,6 +213,10 @@ impl Settings<v1::LoadBalancerSpec> for BalancerArgs {
     fn put_into(self, spec: &mut v1::LoadBalancerSpec) {
         // A check on the default port follows the ports.
         let previous_target = default_check_port(spec);
+        if previous_target.is_none() {
+            // Without a TCP port, no check was the default.
+            spec.health_check.get_or_insert_default();
+        }
         if let Some(check) = spec.health_check.as_mut().filter(|check| Some(check.port) == previous_target) {
             check.port = 0;
         }
@@ -273,4 +309,50 @@ pub(crate) enum AddressVerb {
     /// Manage address pools, from which load balancers and VMs get outside addresses
     #[command(subcommand)]
     Pool(ObjectVerb<PoolArgs, PoolArgs>),
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line<A: Args> {
+        #[command(flatten)]
+        settings: A,
+    }
+
+    /// The spec after these command lines.
+    fn after<A: Args + Settings<S>, S: Default>(lines: &[&str]) -> S {
+        let mut spec = S::default();
+        for line in lines {
+            Line::<A>::try_parse_from(["berth"].into_iter().chain(line.split(' ')))
+                .unwrap()
+                .settings
+                .put_into(&mut spec);
+        }
+        spec
+    }
+
+    #[test]
+    fn policy_update_keeps_what_is_not_named() {
+        let policy = after::<PolicyUpdateArgs, v1::NetworkPolicySpec>;
+        let first = "--select app=db --network lan --ingress port:1 --egress none";
+        assert_eq!(policy(&[first, "--ingress port:2"]), policy(&[&first.replace("port:1", "port:2")]));
+        assert_eq!(policy(&[first, "--select app=web"]), policy(&[&first.replace("db", "web")]));
+        let whole = "--select app=db --ingress port:2";
+        assert_eq!(policy(&[first, whole]), policy(&[whole]));
+    }
+
+    #[test]
+    fn default_check_follows_the_ports() {
+        let port =
+            |lines: &[&str]| after::<BalancerArgs, v1::LoadBalancerSpec>(lines).health_check.map(|check| check.port);
+        assert_eq!(port(&["--port 80", "--port 443:8443"]), Some(8443));
+        assert_eq!(port(&["--port 80", "--port 53/udp"]), None);
+        assert_eq!(port(&["--port 53/udp", "--port 53/udp --port 53"]), Some(53));
+        assert_eq!(port(&["--port 80 --check tcp:9", "--port 443"]), Some(9));
+        assert_eq!(port(&["--port 80 --check none", "--port 443"]), None);
+    }
 }

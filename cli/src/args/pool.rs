@@ -23,6 +23,7 @@ pub(crate) enum Verb {
         name: String,
     },
     /// Change the overcommit of a pool, or add LUNs to it
+    #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
@@ -111,6 +112,7 @@ pub(crate) enum ClassVerb {
     #[command(alias = "ls")]
     List,
     /// Make a storage class the default, or end that
+    #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,

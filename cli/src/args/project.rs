@@ -32,6 +32,7 @@ pub(crate) enum Verb {
         request_id: Option<String>,
     },
     /// Change the quota of a project; existing objects stay
+    #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         named: ObjectArgs,

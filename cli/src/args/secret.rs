@@ -31,6 +31,7 @@ pub(crate) enum Verb {
         request_id: Option<String>,
     },
     /// Replace the content of a secret; existing VMs keep the old content
+    #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         named: ObjectArgs,

@@ -69,6 +69,7 @@ pub(crate) enum Verb {
     /// memory settings from --pages to --max-memory, which --performance and --preference reset too; the guest settings
     /// from --system to --seed, and --cd; the DNS options. To remove the values of a kind, use --drop. Placement rules
     /// apply when the VM is placed the next time.
+    #[command(after_help = super::UPDATE_HELP)]
     Update(Box<Update>),
     /// Adopt an orphan, which runs on a host but is unknown to the cluster, as a VM
     Adopt {

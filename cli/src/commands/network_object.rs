@@ -175,14 +175,49 @@ async fn update<S: Spec>(
 ) -> Result<ExitStatus, Failure> {
     session.require_fresh_reads();
     let current = get(&mut session, S::KIND, &object.name).await?;
-    let mut spec = require_field(current.spec.and_then(S::of), "spec")?;
+    let mut spec = require_field(current.spec.clone().and_then(S::of), "spec")?;
     change(&mut spec);
     object.expected_uid.get_or_insert(current.metadata.uid);
     let (write, effect) = object_write(&object, check_command(&session, S::KIND));
     let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.wrap()) }));
     let question = v1::PutNetworkObjectRequest { write, project, name: object.name, spec, ..Default::default() };
     let answer = send!(session, &effect, service_client, update_network_object, question)?;
+    let updated = answer.object.as_ref().and_then(|object| object.spec.as_ref()?.kind.as_ref());
+    if let Some((before, after)) = current.spec.as_ref().zip(updated) {
+        warn_of_removals(&mut session, &current.metadata.name, before, after);
+    }
     finish(&mut session, S::KIND, "updated", answer, waiting).await
+}
+
+/// Says which restrictions and checks an object loses, because that happens when a setting is merely left out.
+pub(super) fn warn_of_removals(session: &mut Session<'_>, name: &str, before: &Kind, after: &Kind) {
+    let mut warn = |what: String| session.printer.print_note(&format!("warning: {what}"));
+    match (before, after) {
+        (Kind::Policy(before), Kind::Policy(after)) => {
+            let directions = [("ingress", &before.ingress, &after.ingress), ("egress", &before.egress, &after.egress)];
+            for (direction, _, _) in directions.iter().filter(|(_, before, after)| before.is_some() && after.is_none())
+            {
+                warn(format!("policy {name} no longer restricts {direction}, because the new settings leave it out"));
+            }
+            if !before.network.is_empty() && after.network.is_empty() {
+                warn(format!("policy {name} is no longer limited to network {}", before.network));
+            }
+        }
+        (Kind::LoadBalancer(before), Kind::LoadBalancer(after))
+            if before.health_check.is_some() && after.health_check.is_none() =>
+        {
+            warn(format!("load balancer {name} no longer checks its endpoints"));
+        }
+        (Kind::AddressPool(before), Kind::AddressPool(after)) => {
+            if !before.projects.is_empty() && after.projects.is_empty() {
+                warn(format!("address pool {name} is no longer limited to certain projects"));
+            }
+            if !before.hosts.is_empty() && after.hosts.is_empty() {
+                warn(format!("address pool {name} is no longer limited to certain hosts"));
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Waits until the object is ready, and prints it.
@@ -225,6 +260,12 @@ pub(super) async fn wait_until_ready(
         sleep(POLL_INTERVAL).await;
         object = get(session, kind, &name).await?;
     }
+    if let v1::NetworkObjectStatus { serving: Some(is_serving), message, .. } = &object.status
+        && !message.is_empty()
+    {
+        let extent = if *is_serving { "only some connections" } else { "nothing at present" };
+        session.printer.print_note(&format!("warning: {} {name} serves {extent}: {message}", words(kind).0));
+    }
     Ok(object)
 }
 
@@ -263,5 +304,8 @@ pub(super) async fn trace(
     let question = v1::TraceConnectionRequest { consistency, project, from, to, port, ipv6 };
     let trace = TraceView::from(send!(session, &RequestKind::Read, service_client, trace_connection, question)?);
     session.print(&trace, |style| render::network_object::trace(&trace, style))?;
+    if trace.allowed {
+        session.printer.print_note("not checked: firewalls in the guests, and whether a program listens");
+    }
     Ok(if trace.allowed { ExitStatus::Ok } else { ExitStatus::Failed })
 }

@@ -52,6 +52,8 @@ fn ports_text(ports: &[v1::BalancedPort]) -> String {
 fn readiness(status: &v1::NetworkObjectStatus) -> String {
     match (status.ready, status.message.as_str()) {
         (ready, "") => yes_or_no(ready).to_owned(),
+        (true, message) if status.serving == Some(false) => format!("yes, but it serves nothing: {message}"),
+        (true, message) => format!("yes, but {message}"),
         (ready, message) => format!("{}: {message}", yes_or_no(ready)),
     }
 }
@@ -62,8 +64,8 @@ pub(crate) fn list(objects: &[NetworkObjectView], all_projects: bool, style: Sty
     let mut table = Table::new(["PROJECT", "NAME", first.0, second.0, third.0, "READY"]);
     for object in objects {
         let [first, second, third] = summary(object).map(|(_, value)| Cell::plain(text_or_dash(&value)));
-        let ready =
-            Cell::toned(readiness(&object.status), if object.status.ready { Tone::Good } else { Tone::Waiting });
+        let is_good = object.status.ready && object.status.message.is_empty();
+        let ready = Cell::toned(readiness(&object.status), if is_good { Tone::Good } else { Tone::Waiting });
         table.add_row([
             Cell::plain(&object.metadata.project),
             Cell::plain(&object.metadata.name),

@@ -128,6 +128,7 @@ fn serialize_status<S: serde::Serializer>(status: &v1::NetworkObjectStatus, seri
         endpoints,
         holder,
         used_addresses,
+        serving,
     } = status;
     let endpoints = (!endpoints.is_empty()).then(|| {
         each(endpoints, |v1::BalancerEndpoint { address, vm, state }| {
@@ -135,7 +136,8 @@ fn serialize_status<S: serde::Serializer>(status: &v1::NetworkObjectStatus, seri
         })
     });
     compact(json!({
-        "ready": ready, "message": message, "address": address, "pool": pool, "host": host, "innerAddress": inner_address,
+        "ready": ready, "serving": serving, "message": message, "address": address, "pool": pool, "host": host,
+        "innerAddress": inner_address,
         "endpoints": endpoints, "holder": holder, "usedAddresses": (*used_addresses > 0).then_some(used_addresses),
     }))
     .serialize(serializer)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use berth_control::Answer;
 use berth_control::admit::{self, AllowAddress, NetworkObjectRequest, Target};
-use berth_control::network::{self, TraceStep, TraceTarget};
+use berth_control::network::{self, Serving, TraceStep, TraceTarget};
 use berth_control::reader::Reader;
 use berth_model::access::Right;
 use berth_model::network::{NetworkObject, NetworkObjectKind, NetworkObjectSpec, PortRange, SharedAddressSpec};
@@ -90,6 +90,20 @@ pub(super) fn to_wire(view: &Cluster, object: &NetworkObject) -> v1::NetworkObje
     v1::NetworkObject { meta: Some((&object.meta).into()), spec, status: Some(status) }
 }
 
+/// Like [`to_wire`], for an object of the present state.
+fn with_serving(view: &Cluster, object: &NetworkObject) -> v1::NetworkObject {
+    let mut wire = to_wire(view, object);
+    let status = wire.status.get_or_insert_default();
+    match network::serving(view, object) {
+        None => {}
+        Some(_) if !status.ready => status.serving = Some(false),
+        Some(Serving::Yes) => status.serving = Some(true),
+        Some(Serving::Partly(why)) => (status.serving, status.message) = (Some(true), why),
+        Some(Serving::No(why)) => (status.serving, status.message) = (Some(false), why),
+    }
+    wire
+}
+
 fn with_endpoints(view: &Cluster, object: &NetworkObject) -> v1::NetworkObject {
     let preserves_clients = matches!(&object.spec, NetworkObjectSpec::LoadBalancer(spec) if spec.preserves_clients);
     let announcer = object.assignment.as_ref().and_then(|assignment| assignment.host);
@@ -105,7 +119,7 @@ fn with_endpoints(view: &Cluster, object: &NetworkObject) -> v1::NetworkObject {
             state: state.into(),
         }
     });
-    let mut wire = to_wire(view, object);
+    let mut wire = with_serving(view, object);
     wire.status.get_or_insert_default().endpoints = endpoints.collect();
     wire
 }
@@ -153,7 +167,7 @@ impl NetworkObjectService for Service {
         let page: Vec<_> = found.by_ref().take(PAGE_SIZE).collect();
         let last = page.last().filter(|_| found.next().is_some());
         let next_page_token = last.map(|last| format!("{}/{}", last.meta.project, last.meta.name)).unwrap_or_default();
-        let objects = page.into_iter().map(|object| to_wire(view, object)).collect();
+        let objects = page.into_iter().map(|object| with_serving(view, object)).collect();
         Ok(Response::new(v1::ListNetworkObjectsResponse { objects, next_page_token, revision: view.revision.0 }))
     }
 
@@ -238,7 +252,11 @@ impl NetworkObjectService for Service {
             Ok(address) => TraceTarget::Address(address),
             Err(_) => TraceTarget::Vm { vm: find(&request.to)?, is_ipv6: request.ipv6 },
         };
-        let steps = network::trace(view, find(&request.from)?, to, port.map(|port| (port.protocol, port.first)));
+        let may_read = |project: &Name| {
+            [Right::NetworkRead, Right::VmRead].iter().all(|right| reader.allows(*right, Some(project)))
+        };
+        let port = port.map(|port| (port.protocol, port.first));
+        let steps = network::trace(view, find(&request.from)?, to, port, &may_read);
         let steps = steps.into_iter().map(|TraceStep { stage, passes, message }| v1::TraceStep {
             stage: stage.into(),
             passes,

@@ -8,9 +8,11 @@ use super::super::{Session, WriteOptions, require_field};
 use super::{get, service_client, start, stop, wait_for_effect};
 use crate::args::vm::{ResetField, Update, VmChangeArgs, WaitArgs};
 use crate::client::RequestKind;
+use crate::commands::request::none_if_rejected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::view::VmView;
+use crate::view::vm::VmSpecView;
 use crate::wait::{self, Goal};
 
 /// Builds the new spec, and the list of fields that change.
@@ -53,7 +55,7 @@ fn build_spec_update(update: &Update) -> Result<(v1::VmSpec, Vec<String>), Failu
 }
 
 /// Code of a change that is possible once the VM is stopped.
-const MUST_BE_STOPPED_CODE: &str = "BE-2015";
+pub(in crate::commands) const MUST_BE_STOPPED_CODE: &str = "BE-2015";
 
 async fn request_update(
     session: &mut Session<'_>,
@@ -66,6 +68,15 @@ async fn request_update(
         .await
 }
 
+pub(in crate::commands) fn check_restartable(vm: &VmView) -> Result<(), Failure> {
+    if vm.spec.run_strategy != "Once" {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("VM {} has the run strategy Once, so it cannot be restarted", vm.metadata.name))
+        .code("BE-2014")
+        .hint("change its run strategy first: 'berth vm update --run-strategy'"))
+}
+
 /// Stops the VM, changes it, and starts it again even if the change fails.
 async fn update_with_restart(
     session: &mut Session<'_>,
@@ -75,11 +86,7 @@ async fn update_with_restart(
 ) -> Result<v1::VmAnswer, Failure> {
     let name = question.name.clone();
     let vm = get(session, name.clone()).await?;
-    if vm.spec.run_strategy == "Once" {
-        return Err(Failure::failed(format!("VM {name} has the run strategy Once, so it cannot be restarted"))
-            .code("BE-2014")
-            .hint("change its run strategy first: 'berth vm update --run-strategy'"));
-    }
+    check_restartable(&vm)?;
     let change = VmChangeArgs {
         name: name.clone(),
         // Stopping the VM changes its revision, which was checked before.
@@ -133,6 +140,33 @@ pub(in crate::commands) async fn change_spec(
     }
 }
 
+/// Fields of the API whose change replaces the values of several options.
+const FIELDS_OF_SEVERAL_OPTIONS: [&str; 6] = ["performance", "preference", "tuning", "guest", "dns", "rules.affinity"];
+
+/// The earlier values that an update has replaced only because their options belong to one that it named.
+fn unnamed_changes(named: &VmSpecView, before: &VmSpecView, after: &VmSpecView) -> Vec<String> {
+    let mut changes = Vec::new();
+    for (option, anti) in [("--near", false), ("--apart", true)] {
+        let has_rule =
+            |spec: &VmSpecView| spec.rules.iter().flat_map(|rules| &rules.affinity).any(|rule| rule.anti == anti);
+        if has_rule(before) && !has_rule(after) {
+            changes.push(format!("the rules of {option}"));
+        }
+    }
+    let [named, before, after] = [named, before, after].map(|spec| serde_json::json!(spec));
+    for group in ["tuning", "guest", "dns"] {
+        for (key, value) in before[group].as_object().into_iter().flatten() {
+            let is_named = !named[group][key].is_null() && named[group][key] != "";
+            // The output leaves out a default policy if it is the only DNS setting.
+            let is_default_policy = key == "policy" && value == "network";
+            if !is_named && !is_default_policy && after[group][key] != *value {
+                changes.push(format!("{group}.{key} (was {value})"));
+            }
+        }
+    }
+    changes
+}
+
 /// Waits only with `--restart`: 'berth vm explain' and 'berth vm watch' show the effect of other changes.
 pub(in crate::commands) async fn run(mut session: Session<'_>, update: Update) -> Result<ExitStatus, Failure> {
     let (spec, fields) = build_spec_update(&update)?;
@@ -143,9 +177,21 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, update: Update) -
     let Update { name, expected_uid, expected_revision, request_id, restart, wait_timeout, .. } = update;
     let WriteOptions { write, request_kind: effect } =
         WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, wait::check_command(&project, &name));
+    let before = if fields.iter().any(|field| FIELDS_OF_SEVERAL_OPTIONS.contains(&field.as_str())) {
+        none_if_rejected(get(&mut session, name.clone()).await)?
+    } else {
+        None
+    };
+    let named = VmSpecView::from(spec.clone());
     let question = v1::UpdateVmRequest { write: Some(write), project, name, spec: Some(spec), fields: fields.clone() };
     let answer = change_spec(&mut session, &effect, question, restart, wait_timeout).await?;
     let vm = VmView::from(require_field(answer.vm, "VM")?);
+    let resets = before.map(|before| unnamed_changes(&named, &before.spec, &vm.spec)).unwrap_or_default();
+    if !resets.is_empty() {
+        session
+            .printer
+            .print_note(&format!("warning: settings that you did not name were reset: {}", resets.join(", ")));
+    }
     session.print(&vm, |_| {
         let says_rules = fields.iter().any(|field| field.starts_with("rules"));
         let when = if says_rules && vm.status.placement.is_some() {
@@ -179,6 +225,19 @@ mod tests {
         assert_eq!(fields, ["cpus", "rules.affinity", "rules.spread", "preference"]);
         assert_eq!((spec.cpus, spec.rules.unwrap().affinity.len()), (Some(4), 1));
         assert!(build_spec_update(&parse_args(&[])).unwrap().1.is_empty());
+    }
+
+    #[test]
+    fn settings_that_are_reset_with_others_are_named() {
+        let spec = |line: &str| {
+            VmSpecView::from(build_spec_update(&parse_args(&line.split(' ').collect::<Vec<_>>())).unwrap().0)
+        };
+        let before = spec("--apart host:app=web --dns-server 192.0.2.1 --dns-search a.example");
+        let after = spec("--near zone:app=db --dns-search b.example");
+        assert_eq!(
+            unnamed_changes(&after, &before, &after),
+            ["the rules of --apart", "dns.servers (was [\"192.0.2.1\"])"]
+        );
     }
 
     #[test]

@@ -325,7 +325,14 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
         spec.image = spec::find_image(view, &to.image)?;
     }
     if asked.contains("image") || asked.contains("disk_size_bytes") {
-        let wanted = if asked.contains("disk_size_bytes") { to.disk_size } else { Some(held.disk_size.0) };
+        let wanted = if asked.contains("disk_size_bytes") {
+            to.disk_size
+        } else if held.disk_size == held.image.virtual_size {
+            // A size that came from the image follows it, but a disk does not shrink unasked.
+            Some(held.disk_size.max(spec.image.virtual_size).0)
+        } else {
+            Some(held.disk_size.0)
+        };
         spec.disk_size = spec::resolve_disk_size(wanted, &spec.image)?;
     }
     replace_rules(&asked, &to.rules, &mut spec.rules);

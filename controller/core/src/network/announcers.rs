@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use berth_model::HostUid;
 use berth_model::host::{Host, Liveness};
-use berth_model::network::{AddressAssignment, LoadBalancerSpec, NetworkObject, NetworkObjectSpec};
+use berth_model::network::{AddressAssignment, LoadBalancerSpec, Network, NetworkObject, NetworkObjectSpec};
 use berth_model::vm::Vm;
 use berth_state::network_objects::NetworkCommand;
 use berth_state::{Cluster, Precondition};
@@ -75,7 +75,8 @@ fn choose_host(
     let is_permitted = |host: &Host| host.inventory.supports_tunnels() && pool.hosts.matches(&host.meta.labels);
     let current = assignment.host.and_then(|host| view.hosts.get(&host)).filter(|host| is_permitted(host));
     let healthy = current.filter(|host| host.liveness == Liveness::Alive).map(|host| host.uid());
-    let serves = |host| view.vms_on(host).any(|vm| endpoint_address(view, object, spec, vm).is_some());
+    let network = view.network_by_name(&object.meta.project, &spec.network)?;
+    let serves = |host| view.vms_on(host).any(|vm| endpoint_address(view, network, spec, vm).is_some());
     if healthy.is_some_and(|host| !spec.preserves_clients || serves(host)) {
         return healthy;
     }
@@ -94,9 +95,9 @@ fn choose_host(
 }
 
 /// The address at which a VM is an endpoint, if it is one.
-fn endpoint_address(view: &Cluster, object: &NetworkObject, spec: &LoadBalancerSpec, vm: &Vm) -> Option<IpAddr> {
-    let network = view.network_by_name(&object.meta.project, &spec.network)?;
-    let address = network.spec.address_like(nic_in(vm, network.uid())?.address.v4, object.assignment.as_ref()?.address);
+fn endpoint_address(view: &Cluster, network: &Network, spec: &LoadBalancerSpec, vm: &Vm) -> Option<IpAddr> {
+    let v4 = nic_in(vm, network.uid())?.address.v4;
+    let address = if spec.address.is_ipv6 { network.spec.v6_address_for(v4).into() } else { v4.into() };
     let is_selected = spec.vms.as_ref().is_some_and(|vms| vms.matches(&vm.meta.labels)) && is_running(view, vm);
     (is_selected || spec.endpoints.contains(&address)).then_some(address)
 }
@@ -104,7 +105,8 @@ fn endpoint_address(view: &Cluster, object: &NetworkObject, spec: &LoadBalancerS
 /// The endpoints of a load balancer in ascending order, each with the VM that has the address.
 pub fn endpoints_of<'a>(view: &'a Cluster, object: &'a NetworkObject) -> BTreeMap<IpAddr, Option<&'a Vm>> {
     let NetworkObjectSpec::LoadBalancer(spec) = &object.spec else { return BTreeMap::new() };
+    let Some(network) = view.network_by_name(&object.meta.project, &spec.network) else { return BTreeMap::new() };
     let vms = view.vms_by_name(Some(&object.meta.project), None);
-    let of_vms = vms.filter_map(|vm| Some((endpoint_address(view, object, spec, vm)?, Some(&**vm))));
+    let of_vms = vms.filter_map(|vm| Some((endpoint_address(view, network, spec, vm)?, Some(&**vm))));
     spec.endpoints.iter().map(|address| (*address, None)).chain(of_vms).collect()
 }

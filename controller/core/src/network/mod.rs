@@ -10,6 +10,7 @@ mod compile;
 mod directories;
 mod needed;
 mod observe;
+mod serving;
 #[cfg(test)]
 mod tests;
 mod trace;
@@ -24,6 +25,7 @@ pub use announcers::endpoints_of;
 pub use directories::{Directories, NetworkDirectory};
 pub use needed::{NeededAddresses, ip_of};
 pub use observe::{AddressClaim, AnnouncementReport, HostReport};
+pub use serving::{Serving, serving};
 pub use trace::{TraceStep, TraceTarget, trace};
 
 /// The last report of each host that is connected to the leader.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use berth_model::host::Liveness;
 use berth_model::network::NetworkObjectKind::{ExternalAddress, LoadBalancer, Policy, SharedAddress};
 use berth_model::network::{
-    AddressRequest, CompiledPolicy, Directory, DirectoryChange, ExternalAddressSpec, LoadBalancerSpec,
+    AddressRequest, CompiledPolicy, Directory, DirectoryChange, ExternalAddressSpec, HealthCheck, LoadBalancerSpec,
     NetworkObjectSpec, Peer, PolicyRule, PolicySpec, Protocol, Transport,
 };
 use berth_model::testing::{NOW, host_uid, name, vm_uid};
@@ -20,7 +20,7 @@ use berth_state::testing::network::{
 use berth_state::testing::{World, delete_vm_command};
 use proptest::prelude::*;
 
-use super::{AddressClaim, AnnouncementReport, Directories, HostReports, TraceTarget, decide, trace};
+use super::{AddressClaim, AnnouncementReport, Directories, HostReports, Serving, TraceTarget, decide, serving, trace};
 use crate::liveness::{HEARTBEAT_INTERVAL, HeartbeatTable};
 
 struct Leader {
@@ -285,7 +285,7 @@ fn trace_names_the_rule_or_the_reason() {
     leader.world.apply_ok(create_object("db", ingress_policy("db", "web", 5432)));
     let world = &leader.world;
     let steps = |to, port| {
-        let steps = trace(&world.cluster, world.current_vm(vm_uid(1)), to, Some((Protocol::Tcp, port)));
+        let steps = trace(&world.cluster, world.current_vm(vm_uid(1)), to, Some((Protocol::Tcp, port)), &|_| true);
         steps.iter().map(|step| format!("{} {}: {}", step.stage, step.passes, step.message)).collect::<Vec<_>>()
     };
     let db = TraceTarget::Vm { vm: world.current_vm(vm_uid(2)), is_ipv6: false };
@@ -303,6 +303,89 @@ fn trace_names_the_rule_or_the_reason() {
     assert_eq!(last(db), "ingress false: no ingress rule allows it in the policies that select vm-2: db");
     assert_eq!(last(TraceTarget::Address([10, 128, 0, 77].into())), "path false: no VM has 10.128.0.77");
     assert!(last(TraceTarget::Address([169, 254, 169, 254].into())).starts_with("path false: "));
+}
+
+impl Leader {
+    /// The step that drops a TCP connection of VM 1, or the last one.
+    fn last_step(&self, to: [u8; 4], port: u16) -> String {
+        let (view, from) = (&self.world.cluster, self.world.current_vm(vm_uid(1)));
+        let steps = trace(view, from, TraceTarget::Address(to.into()), Some((Protocol::Tcp, port)), &|_| true);
+        steps.last().map(|step| format!("{} {}: {}", step.stage, step.passes, step.message)).unwrap()
+    }
+
+    fn create(&mut self, called: &str, spec: NetworkObjectSpec) {
+        self.world.apply_ok(create_object(called, spec));
+        self.settle();
+    }
+}
+
+fn policy_with_ingress(of: &str, rules: Vec<PolicyRule>) -> NetworkObjectSpec {
+    NetworkObjectSpec::Policy(PolicySpec { network: None, vms: app(of), ingress: Some(rules), egress: None })
+}
+
+#[test]
+fn trace_follows_outside_addresses_to_their_vms() {
+    let (balanced, external) = ([192, 0, 2, 10], [192, 0, 2, 11]);
+    let mut leader = Leader::with_apps(["web", "db"]);
+    leader.create("lb", NetworkObjectSpec::LoadBalancer(balancer("db")));
+    leader.create("own", external_address(vm_uid(2)));
+    assert_eq!(leader.last_step(balanced, 9), "balancer false: it does not balance port 9/tcp");
+    for address in [balanced, external] {
+        assert_eq!(leader.last_step(address, 80), "destination true: vm-2 runs on h3");
+    }
+    leader.create("closed", policy_with_ingress("db", Vec::new()));
+    for address in [balanced, external] {
+        assert!(leader.last_step(address, 80).starts_with("ingress false: no ingress rule allows it"));
+    }
+
+    // On another host, the client is recognised only by an external address.
+    leader.create("open", ingress_policy("db", "web", 80));
+    assert!(leader.last_step(external, 80).starts_with("ingress false"));
+    assert!(leader.last_step([192, 0, 2, 12], 80).contains("no load balancer or VM has it"));
+    leader.create("client", external_address(vm_uid(1)));
+    assert!(leader.last_step(external, 80).starts_with("destination true"));
+
+    leader.world.apply_ok(set_app(vm_uid(2), "other"));
+    assert!(leader.last_step(balanced, 80).starts_with("balancer false: no running VM"));
+}
+
+#[test]
+fn trace_says_what_it_does_not_check() {
+    let mut leader = Leader::with_apps(["web", "db"]);
+    leader.create("own", external_address(vm_uid(2)));
+    assert!(leader.last_step([198, 51, 100, 1], 80).ends_with("is not checked"));
+    assert!(leader.last_step([10, 128, 0, 1], 80).starts_with("path false: the gateway"));
+    assert!(leader.last_step([10, 128, 0, 1], 53).starts_with("path true: the gateway"));
+    let (world, to) = (&leader.world, TraceTarget::Address([192, 0, 2, 10].into()));
+    let hidden = trace(&world.cluster, world.current_vm(vm_uid(1)), to, None, &|_| false).pop().unwrap().message;
+    assert!(hidden.ends_with("are not checked") && !hidden.contains("vm-2"), "{hidden}");
+}
+
+#[test]
+fn balancer_says_why_it_serves_nothing() {
+    let mut leader = Leader::with_apps(["db"]);
+    let health_check = Some(HealthCheck { port: 80, http_path: None });
+    leader.create("lb", NetworkObjectSpec::LoadBalancer(LoadBalancerSpec { health_check, ..balancer("web") }));
+    for host in ["h1", "h2", "h3"] {
+        leader.confirm(host);
+    }
+    let state =
+        |leader: &Leader| serving(&leader.world.cluster, leader.world.network_object(LoadBalancer, "lb")).unwrap();
+    assert!(leader.world.network_object(LoadBalancer, "lb").is_ready(), "clients wait for this before they create VMs");
+    assert_eq!(state(&leader), Serving::No("no running VM in network default matches its selector".into()));
+    leader.world.apply_ok(set_app(vm_uid(1), "web"));
+    assert_eq!(state(&leader), Serving::Yes);
+    leader.create("a", ingress_policy("web", "db", 22));
+    assert_eq!(state(&leader), Serving::No("these policies drop all its connections: a".into()));
+    leader.create("b", ingress_policy("web", "db", 80));
+    assert!(matches!(state(&leader), Serving::Partly(why) if why.contains("only VMs")));
+    leader.create("c", policy_with_ingress("web", vec![PolicyRule::default()]));
+    assert_eq!(state(&leader), Serving::Yes);
+    for report in leader.reports.values_mut().flat_map(|report| report.announcements.values_mut()) {
+        report.unhealthy_endpoints = vec![[10, 128, 0, 2].into()];
+    }
+    leader.settle();
+    assert_eq!(state(&leader), Serving::No("every endpoint fails the health check".into()));
 }
 
 proptest! {

@@ -288,6 +288,17 @@ fn immutable_fields_are_rejected() {
 }
 
 #[test]
+fn default_disk_size_follows_a_larger_image() {
+    let mut world = world();
+    let (mut create, larger) = (berth_state::testing::create_image_command("large", 9), Bytes(IMAGE_SIZE.0 * 2));
+    let Body::CreateImage { spec, .. } = &mut create else { unreachable!() };
+    spec.virtual_size = larger;
+    world.apply_ok(create);
+    let request = CreateVm { image: "large".into(), ..CreateVm::default() };
+    assert_eq!(updated_spec(&world, &["image"], request).unwrap().0.disk_size, larger);
+}
+
+#[test]
 fn instance_types_and_preferences_respect_vm_limits() {
     let world = world();
     let view = &world.cluster;

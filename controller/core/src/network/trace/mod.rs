@@ -1,14 +1,20 @@
 //! Follows a new connection through the rules that hosts get, for `berth network trace`.
 
-use std::net::IpAddr;
+mod outside;
+
+use std::net::{IpAddr, SocketAddr};
 
 use berth_model::Name;
-use berth_model::host::Liveness;
+use berth_model::host::{Host, Liveness};
 use berth_model::network::{Direction, Network, NetworkRules, Party, Protocol, Verdict, reserved_range_reason};
 use berth_model::vm::{Nic, Vm};
 use berth_state::Cluster;
 
 use super::compile::{compile, is_running, nic_in};
+use super::serving::shared_address_holder;
+
+const DNS_PORT: u16 = 53;
+const DHCP_PORT: u16 = 67;
 
 #[derive(Clone, Copy, Debug)]
 pub enum TraceTarget<'a> {
@@ -26,10 +32,18 @@ pub struct TraceStep {
 /// Why the connection passes a stage, or why not.
 type Finding = Result<String, String>;
 
-/// The steps up to the first that drops the connection. `port`: none for a ping.
-pub fn trace(view: &Cluster, from: &Vm, to: TraceTarget<'_>, port: Option<(Protocol, u16)>) -> Vec<TraceStep> {
+/// The steps up to the first that drops the connection. `port`: none for a ping. The connection is followed into the
+/// projects for which `may_read` is true.
+pub fn trace(
+    view: &Cluster,
+    from: &Vm,
+    to: TraceTarget<'_>,
+    port: Option<(Protocol, u16)>,
+    may_read: &dyn Fn(&Name) -> bool,
+) -> Vec<TraceStep> {
     let mut steps = Vec::new();
-    for (stage, finding) in [("source", state_of(view, from))].into_iter().chain(follow(view, from, to, port)) {
+    let findings = follow(view, from, to, port, may_read);
+    for (stage, finding) in [("source", state_of(view, from))].into_iter().chain(findings) {
         let passes = finding.is_ok();
         steps.push(TraceStep { stage, passes, message: finding.unwrap_or_else(|why| why) });
         if !passes {
@@ -44,6 +58,7 @@ fn follow(
     from: &Vm,
     to: TraceTarget<'_>,
     port: Option<(Protocol, u16)>,
+    may_read: &dyn Fn(&Name) -> bool,
 ) -> Vec<(&'static str, Finding)> {
     let Some((nic, network, address, to)) = route(view, from, to) else {
         let why = match to {
@@ -54,23 +69,36 @@ fn follow(
     };
     let destination = to.map(|vm| ("destination", state_of(view, vm)));
     if let Some(provider) = network.spec.provider() {
-        let path = format!("the provider network {} on {}; no policy applies", network.meta.name, provider.interface);
+        let (name, interface) = (&network.meta.name, &provider.interface);
+        let beyond = if to.is_some() { "its switches are" } else { "the way from there is" };
+        let path = format!("the provider network {name} on {interface}; no policy applies, and {beyond} not checked");
         return [("path", Ok(path))].into_iter().chain(destination).collect();
+    }
+    if address == network.spec.gateway_v4() || address == network.spec.gateway_v6() {
+        return vec![("path", path_to_gateway(network, port))];
     }
     let (rules, groups) = compile(view, network);
     let (own_groups, peer_groups) = (groups.of(view, from), to.map(|vm| groups.of(view, vm)).unwrap_or_default());
     let source = Party { address: network.spec.address_like(nic.address.v4, address), groups: &own_groups };
     let target = Party { address, groups: &peer_groups };
     let mut findings = vec![("egress", judge(&rules, Direction::Egress, &from.meta.name, (source, target), port))];
-    match to {
-        Some(to) => findings.extend([
+    match (to, outside::object_with_address(view, address)) {
+        (Some(to), _) => findings.extend([
             (
                 "path",
                 path_between(view, network, [from, to]).map(|path| format!("{} to {address} {path}", source.address)),
             ),
             ("ingress", judge(&rules, Direction::Ingress, &to.meta.name, (target, source), port)),
         ]),
-        None => findings.push(("path", path_outwards(view, network, address))),
+        (None, Some(object)) if may_read(&object.meta.project) => {
+            let client = outside::Client { vm: from, network, address: source.address };
+            findings.extend(outside::follow(view, client, object, port));
+        }
+        (None, Some(_)) => {
+            let why = "it belongs to a project that you may not read, whose ports and policies are not checked";
+            findings.push(("path", Ok(format!("to {address} through the gateway on the VM's host; {why}"))));
+        }
+        (None, None) => findings.push(("path", path_outwards(view, from, network, address))),
     }
     findings.into_iter().chain(destination).collect()
 }
@@ -93,18 +121,24 @@ fn route<'a>(
             let has_it =
                 |vm: &Vm| nic_in(vm, nic.network).is_some_and(|nic| nic.address.assigned().any(|own| own == address));
             let vm = view.vms_by_name(Some(&from.meta.project), None).find(|vm| has_it(vm));
-            Some((nic, network, address, vm.map(AsRef::as_ref)))
+            let holder = on_link.and_then(|_| shared_address_holder(view, &from.meta.project, address));
+            Some((nic, network, address, vm.map(AsRef::as_ref).or(holder)))
         }
     }
 }
 
-fn host_name<'a>(view: &'a Cluster, vm: &Vm) -> Option<&'a Name> {
-    Some(&view.hosts.get(&vm.assignment.as_ref()?.host)?.meta.name)
+fn host_of<'a>(view: &'a Cluster, vm: &Vm) -> Option<&'a Host> {
+    view.hosts.get(&vm.assignment.as_ref()?.host).map(AsRef::as_ref)
+}
+
+/// The address at which controllers reach a host.
+fn address_of(host: &Host) -> Option<IpAddr> {
+    host.address.parse::<SocketAddr>().ok().map(|address| address.ip())
 }
 
 fn state_of(view: &Cluster, vm: &Vm) -> Finding {
-    match host_name(view, vm) {
-        Some(host) if is_running(view, vm) => Ok(format!("{} runs on {host}", vm.meta.name)),
+    match host_of(view, vm) {
+        Some(host) if is_running(view, vm) => Ok(format!("{} runs on {}", vm.meta.name, host.meta.name)),
         _ => Err(format!("{} is {}", vm.meta.name, crate::status::phase_of(view, vm))),
     }
 }
@@ -129,7 +163,7 @@ fn judge(
 
 fn path_between(view: &Cluster, network: &Network, vms: [&Vm; 2]) -> Finding {
     let name = &network.meta.name;
-    let [Some(first), Some(second)] = vms.map(|vm| view.hosts.get(&vm.assignment.as_ref()?.host)) else {
+    let [Some(first), Some(second)] = vms.map(|vm| host_of(view, vm)) else {
         return Ok(format!("in network {name}"));
     };
     let hosts = (&first.meta.name, &second.meta.name);
@@ -144,17 +178,25 @@ fn path_between(view: &Cluster, network: &Network, vms: [&Vm; 2]) -> Finding {
     Ok(format!("in network {name}, through the tunnel from {} to {}{doubt}", hosts.0, hosts.1))
 }
 
-fn path_outwards(view: &Cluster, network: &Network, address: IpAddr) -> Finding {
-    let is_shared = view.network_objects_in(&network.meta.project).any(|object| {
-        matches!(&object.spec, berth_model::network::NetworkObjectSpec::SharedAddress(shared) if shared.address == address)
-    });
+/// Policies do not apply to the gateway.
+fn path_to_gateway(network: &Network, port: Option<(Protocol, u16)>) -> Finding {
+    let answers = format!("the gateway of network {} answers only pings, DNS and DHCP", network.meta.name);
+    match port {
+        None | Some((Protocol::Tcp | Protocol::Udp, DNS_PORT) | (Protocol::Udp, DHCP_PORT)) => Ok(answers),
+        Some(_) => Err(answers),
+    }
+}
+
+fn path_outwards(view: &Cluster, from: &Vm, network: &Network, address: IpAddr) -> Finding {
     let is_in = |network: &Network| {
         [network.spec.v4.into(), network.spec.v6.into()].iter().any(|subnet: &ipnet::IpNet| subnet.contains(&address))
     };
-    if network.spec.is_for_guests(address) && !is_shared {
+    if is_in(network) {
         Err(format!("no VM has {address}"))
-    } else if is_in(network) {
-        Ok(format!("{address} is the gateway or a shared address of network {}", network.meta.name))
+    } else if let Some((pool, _)) = view.address_pools().find(|(_, pool)| pool.contains(address)) {
+        Err(format!("{address} is in the address pool {pool}, and no load balancer or VM has it"))
+    } else if host_of(view, from).and_then(address_of) == Some(address) {
+        Err(format!("{address} is the VM's own host, which it reaches only as its gateway"))
     } else if view.networks.values().any(|other| other.spec.is_overlay() && is_in(other)) {
         Err(format!("{address} is in another network, and networks are isolated from each other"))
     } else if view.reserved_subnets.iter().any(|subnet| subnet.contains(&address)) {
@@ -162,6 +204,6 @@ fn path_outwards(view: &Cluster, network: &Network, address: IpAddr) -> Finding 
     } else if let Some(why) = reserved_range_reason(address.into()) {
         Err(format!("{address} is not routed: {why}"))
     } else {
-        Ok(format!("to {address} through the gateway on the VM's host"))
+        Ok(format!("to {address} through the gateway on the VM's host; the way from there is not checked"))
     }
 }
