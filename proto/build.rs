@@ -18,6 +18,7 @@ const PROTO_FILES: &[&str] = &[
     "instancetype",
     "host",
     "placement",
+    "dry_run",
     "cluster",
     "access",
     "peer",

@@ -29,5 +29,10 @@ pub mod v1 {
 
 pub use convert::ConvertError;
 
+/// Maximum size of a [`v1::DryRunRequest`], which has the user data and the secrets of many objects.
+pub const MAX_DRY_RUN_BYTES: usize = 16 << 20;
+/// Maximum number of steps in a [`v1::DryRunRequest`].
+pub const MAX_DRY_RUN_STEPS: usize = 5000;
+
 /// Compiled descriptors of all files in `proto/berth/v1`, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -172,8 +172,8 @@ async fn apply_file(
             .code("BE-2003")
             .hint("edit it again"));
     }
-    let options = Options { dry_run: false, restart, wait_timeout: RESTART_TIMEOUT };
-    apply::apply_object(session, options, objects.remove(0)).await
+    let mut options = Options { dry_run: None, restart, wait_timeout: RESTART_TIMEOUT };
+    apply::apply_object(session, &mut options, objects.remove(0)).await
 }
 
 /// A field that the original has and the edited manifest has not. `apply` would leave it as it is.

@@ -120,9 +120,40 @@ async fn file_is_registered_if_upload_is_needless_or_impossible() {
         let hosts = answer("ListHosts", &v1::ListHostsResponse { hosts, ..v1::ListHostsResponse::default() });
         let mut steps = vec![error("GetImage", Code::NotFound, "BE-2002"), hosts];
         steps.extend(import.into_iter().chain([image("CreateImage")]));
-        let request = run("image create x --file FILE", &path, steps).await.unwrap().pop().unwrap();
+        let request = run("image create x --file FILE --no-wait", &path, steps).await.unwrap().pop().unwrap();
         assert_eq!(v1::CreateImageRequest::decode(&*request).unwrap().spec.unwrap().sha256, sha256);
     }
+}
+
+#[tokio::test]
+async fn file_is_uploaded_to_a_host_that_joins_meanwhile() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("disk.raw");
+    berth_diskformat::testing::create_raw_disk(&path, 8);
+    let hosts = |hosts| answer("ListHosts", &v1::ListHostsResponse { hosts, ..v1::ListHostsResponse::default() });
+    let steps = vec![
+        error("GetImage", Code::NotFound, "BE-2002"),
+        hosts(Vec::new()),
+        hosts(vec![v1::Host { liveness: v1::Liveness::Alive.into(), ..v1::Host::default() }]),
+        job("ImportImage", v1::JobPhase::Running),
+        answer("UploadImage", &v1::UploadImageResponse { received_bytes: u64::MAX }),
+        job("GetJob", v1::JobPhase::Succeeded),
+        image("GetImage"),
+    ];
+    run("image create x --file FILE", &path, steps).await.unwrap();
+}
+
+#[tokio::test]
+async fn dry_run_plans_new_vms_with_an_older_controller() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let manifest = "{ apiVersion: berth/v1, kind: VirtualMachine, metadata: { name: a }, spec: { image: x } }";
+    std::fs::write(&file, manifest).unwrap();
+    let steps = vec![
+        error("GetVm", Code::NotFound, "BE-2002"),
+        ("DryRun", vec![Err(Status::unimplemented(""))]),
+        answer("PlanVms", &v1::PlanVmsResponse::default()),
+    ];
+    run("apply --dry-run -f FILE", file.path(), steps).await.unwrap();
 }
 
 #[tokio::test]

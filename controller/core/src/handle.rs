@@ -3,6 +3,7 @@
 mod account;
 mod catalog;
 mod draft;
+mod dry_run;
 mod host;
 mod network;
 mod project;
@@ -13,6 +14,7 @@ mod vm_plan;
 mod volume;
 
 pub use draft::Draft;
+pub use dry_run::DryRun;
 pub use vm_plan::PlannedVm;
 
 use std::sync::Arc;

@@ -36,6 +36,6 @@ mod testing;
 pub mod watch_cache;
 
 pub use error::{Error, ErrorKind};
-pub use handle::{Answer, Caller, Consistency, Control, Draft, PlannedVm};
+pub use handle::{Answer, Caller, Consistency, Control, Draft, DryRun, PlannedVm};
 pub use ports::{Consensus, ConsensusError, Environment, Leadership, Seal};
 pub use publish::{Publisher, StateReaders};

@@ -16,6 +16,7 @@ mod certificate;
 mod cluster;
 mod credential;
 mod directory;
+mod dry_run;
 mod error;
 mod export;
 mod history;
@@ -56,6 +57,7 @@ use berth_proto::v1::certificate_service_server::CertificateServiceServer;
 use berth_proto::v1::cluster_service_server::ClusterServiceServer;
 use berth_proto::v1::credential_service_server::CredentialServiceServer;
 use berth_proto::v1::directory_service_server::DirectoryServiceServer;
+use berth_proto::v1::dry_run_service_server::DryRunServiceServer;
 use berth_proto::v1::history_service_server::HistoryServiceServer;
 use berth_proto::v1::host_service_server::HostServiceServer;
 use berth_proto::v1::image_service_server::ImageServiceServer;
@@ -198,6 +200,12 @@ pub(crate) async fn serve(
             limit
         ))
         .add_service(guarded!(PlacementServiceServer, placement::Service::new(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(
+            DryRunServiceServer,
+            dry_run::Service::new(context.clone()),
+            OPERATOR_ROLES,
+            berth_proto::MAX_DRY_RUN_BYTES
+        ))
         .add_service(guarded!(PreferenceServiceServer, preference::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(SecretServiceServer, secret::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(ProjectServiceServer, project::Service(context.clone()), OPERATOR_ROLES, limit))

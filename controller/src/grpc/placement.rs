@@ -46,7 +46,9 @@ impl Service {
     }
 }
 
-async fn run_blocking<T: Send + 'static>(question: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+pub(super) async fn run_blocking<T: Send + 'static>(
+    question: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
     let asked = tokio::task::spawn_blocking(question).await;
     asked.map_err(|failed| error::internal("cannot calculate capacity or placement", &failed))
 }
@@ -279,7 +281,7 @@ impl PlacementService for Service {
     }
 }
 
-fn plan_to_wire(control: &Control, request: &CreateVm, planned: Result<PlannedVm, Error>) -> v1::VmPlan {
+pub(super) fn plan_to_wire(control: &Control, request: &CreateVm, planned: Result<PlannedVm, Error>) -> v1::VmPlan {
     match planned {
         Ok(PlannedVm { vm, status: _, explanation }) => v1::VmPlan {
             explanation: Some(explanation_to_wire(explanation, MAX_EXAMPLES)),

@@ -159,6 +159,7 @@ fn reflection_lists_every_service() {
             "ClusterService",
             "CredentialService",
             "DirectoryService",
+            "DryRunService",
             "HistoryService",
             "HostAccessService",
             "HostService",

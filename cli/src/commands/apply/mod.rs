@@ -3,6 +3,7 @@
 //! It goes on after a failure, so that the same command can be repeated until everything is as in the manifests.
 
 mod difference;
+mod dry_run;
 mod network_objects;
 mod objects;
 mod storage;
@@ -15,6 +16,7 @@ use berth_proto::v1;
 use serde::Serialize;
 
 use self::difference::Difference;
+use self::dry_run::Plan;
 use super::vm::create::creation_goal;
 use super::{Session, network_object};
 use crate::args::{Apply, Output};
@@ -28,8 +30,6 @@ use crate::wait::{self, Target};
 #[derive(Debug)]
 pub(super) enum Change {
     Created,
-    /// A dry run: the VM would be created by this request.
-    Planned(Box<v1::CreateVmRequest>),
     Updated(Vec<Difference>),
     Unchanged,
 }
@@ -98,9 +98,10 @@ impl AppliedObject {
 }
 
 /// How changes are made.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Options {
-    pub(super) dry_run: bool,
+    /// In a dry run, it collects the requests instead of sending them.
+    pub(super) dry_run: Option<Plan>,
     /// Whether a running VM may be restarted for a change that needs it.
     pub(super) restart: bool,
     pub(super) wait_timeout: Duration,
@@ -138,18 +139,18 @@ fn project_of<'a>(object: &'a Object, project: &'a str) -> &'a str {
 
 pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Object>) -> Result<ExitStatus, Failure> {
     let Apply { files: _, dry_run, restart, wait, wait_timeout } = apply;
-    let options = Options { dry_run, restart, wait_timeout };
     let default_project = session.global.project.clone();
-    let (mut results, mut planned, mut created) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut results, mut plans, mut created) = (Vec::new(), Vec::new(), Vec::new());
     let (mut worst, mut programmed) = (ExitStatus::Ok, Vec::new());
     for object in objects {
         let project = project_of(&object, &default_project).to_owned();
         let mut applied = AppliedObject::new(&object, &project);
         let network_kind = network_object_kind(&object);
         session.global.project = project;
+        let mut options = Options { dry_run: dry_run.then(Plan::default), restart, wait_timeout };
         let applying = async {
             check_policies_applied(&applied, &results)?;
-            apply_object(&mut session, options, object).await
+            apply_object(&mut session, &mut options, object).await
         };
         let result = tokio::select! {
             // A wait for a job has the better message.
@@ -157,6 +158,7 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
             result = Box::pin(applying) => result,
             _ = tokio::signal::ctrl_c() => Err(Failure::new(ExitStatus::Interrupted, "interrupted; repeat the command to continue")),
         };
+        plans.extend(options.dry_run);
         if let Some(kind) = network_kind.filter(|_| result.is_ok()) {
             programmed.push((kind, applied.project.clone(), applied.name.clone()));
         }
@@ -166,10 +168,6 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
                 if applied.kind == "VirtualMachine" {
                     created.push((applied.project.clone(), applied.name.clone()));
                 }
-            }
-            Ok(Change::Planned(request)) => {
-                applied.outcome = Outcome::Created;
-                planned.push((results.len(), *request));
             }
             Ok(Change::Updated(changes)) => (applied.outcome, applied.changes) = (Outcome::Updated, changes),
             Ok(Change::Unchanged) => {}
@@ -191,8 +189,8 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
         }
         results.push(applied);
     }
-    if !planned.is_empty() {
-        vm::plan_hosts(&mut session, &mut results, planned).await?;
+    if dry_run && worst != ExitStatus::Unavailable {
+        Box::pin(dry_run::check(&mut session, &mut results, &plans)).await?;
         if results.iter().any(|applied| applied.outcome == Outcome::Failed) {
             worst = ExitStatus::Failed;
         }
@@ -234,7 +232,7 @@ fn check_policies_applied(object: &AppliedObject, earlier: &[AppliedObject]) -> 
 /// Also used by `berth edit`.
 pub(super) async fn apply_object(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     object: Object,
 ) -> Result<Change, Failure> {
     match object {

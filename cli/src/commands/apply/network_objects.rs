@@ -8,18 +8,19 @@ use berth_proto::{ConvertError, v1};
 use serde_json::Value;
 
 use super::difference::Difference;
+use super::dry_run::change;
 use super::objects::{immutable_label_differences, unchanged_or_error};
 use super::{Change, Options};
 use crate::commands::Session;
 use crate::commands::network_object::{self, Spec};
-use crate::commands::request::{none_if_not_found, plain_write, send};
+use crate::commands::request::{none_if_not_found, plain_write};
 use crate::failure::Failure;
 use crate::manifest::{Metadata, NetworkObjectSpec};
 use crate::view::network_object::{kind_name, spec_to_json};
 
 pub(super) async fn apply<S: Spec + Clone>(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     metadata: Metadata,
     spec: impl NetworkObjectSpec<Wire = S>,
 ) -> Result<Change, Failure> {
@@ -47,15 +48,32 @@ pub(super) async fn apply<S: Spec + Clone>(
             Change::Updated(changes)
         }
     };
-    if !options.dry_run {
-        let (write, effect) = plain_write(None, network_object::check_command(session, S::KIND));
-        let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec) }));
-        let request = v1::PutNetworkObjectRequest { write, project, name, spec, labels: metadata.labels };
-        if current.is_some() {
-            send!(session, &effect, network_object::service_client, update_network_object, request)?;
-        } else {
-            send!(session, &effect, network_object::service_client, create_network_object, request)?;
-        }
+    let (write, effect) = plain_write(None, network_object::check_command(session, S::KIND));
+    let (project, wire_spec) =
+        (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.clone()) }));
+    let request =
+        v1::PutNetworkObjectRequest { write, project, name: name.clone(), spec: wire_spec, labels: metadata.labels };
+    if current.is_some() {
+        change!(
+            session,
+            options,
+            &effect,
+            network_object::service_client,
+            update_network_object as UpdateNetworkObject,
+            request
+        )?;
+    } else {
+        change!(
+            session,
+            options,
+            &effect,
+            network_object::service_client,
+            create_network_object as CreateNetworkObject,
+            request
+        )?;
+    }
+    if let Some(before) = current.and_then(|current| current.spec) {
+        network_object::warn_of_removals(session, &name, &before, &spec);
     }
     Ok(change)
 }

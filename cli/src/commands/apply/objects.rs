@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::difference::{Difference, differences};
+use super::dry_run::change;
 use super::{Change, Options};
 use crate::args::account::Grant;
 use crate::args::job::JobWaitArgs;
@@ -51,7 +52,7 @@ pub(super) fn immutable_label_differences(metadata: &Metadata, labels: &BTreeMap
 
 pub(super) async fn apply_project(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: ProjectManifest,
 ) -> Result<Change, Failure> {
     let name = manifest.metadata.name.to_string();
@@ -61,15 +62,13 @@ pub(super) async fn apply_project(
         none_if_not_found(send!(session, &RequestKind::Read, project::service_client, get_project, question))?;
     let (write, effect) = plain_write(None, format!("berth project show {name}"));
     let Some(current) = current else {
-        if !options.dry_run {
-            let question = v1::CreateProjectRequest {
-                write,
-                name,
-                labels: manifest.metadata.labels,
-                quota: quota.unwrap_or_default(),
-            };
-            send!(session, &effect, project::service_client, create_project, question)?;
-        }
+        let question = v1::CreateProjectRequest {
+            write,
+            name,
+            labels: manifest.metadata.labels,
+            quota: quota.unwrap_or_default(),
+        };
+        change!(session, options, &effect, project::service_client, create_project as CreateProject, question)?;
         return Ok(Change::Created);
     };
     let ProjectView { metadata, quota: has, .. } = require_field(current.project, "project")?.into();
@@ -85,16 +84,14 @@ pub(super) async fn apply_project(
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    if !options.dry_run {
-        let question = v1::UpdateProjectRequest { write, name, set_quota: quota, remove_quota };
-        send!(session, &effect, project::service_client, update_project, question)?;
-    }
+    let question = v1::UpdateProjectRequest { write, name, set_quota: quota, remove_quota };
+    change!(session, options, &effect, project::service_client, update_project as UpdateProject, question)?;
     Ok(Change::Updated(changes))
 }
 
 pub(super) async fn apply_role(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: RoleManifest,
 ) -> Result<Change, Failure> {
     let (name, mut rights) = (manifest.metadata.name.to_string(), manifest.rights);
@@ -104,10 +101,8 @@ pub(super) async fn apply_role(
     let current = roles.into_iter().map(RoleView::from).find(|role| role.metadata.name == name);
     let (write, effect) = plain_write(None, "berth role list".into());
     let Some(RoleView { rights: mut has, .. }) = current else {
-        if !options.dry_run {
-            let question = v1::CreateRoleRequest { write, name, rights };
-            send!(session, &effect, account::service_client, create_role, question)?;
-        }
+        let question = v1::CreateRoleRequest { write, name, rights };
+        change!(session, options, &effect, account::service_client, create_role as CreateRole, question)?;
         return Ok(Change::Created);
     };
     has.sort();
@@ -115,16 +110,14 @@ pub(super) async fn apply_role(
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    if !options.dry_run {
-        let question = v1::UpdateRoleRequest { write, name, rights };
-        send!(session, &effect, account::service_client, update_role, question)?;
-    }
+    let question = v1::UpdateRoleRequest { write, name, rights };
+    change!(session, options, &effect, account::service_client, update_role as UpdateRole, question)?;
     Ok(Change::Updated(changes))
 }
 
 pub(super) async fn apply_account(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: AccountManifest,
 ) -> Result<Change, Failure> {
     let (name, roles) = (manifest.metadata.name.to_string(), manifest.roles);
@@ -142,10 +135,8 @@ pub(super) async fn apply_account(
     };
     let Some(AccountView { metadata, roles: has, .. }) = current else {
         let grants = grants(roles.iter().flatten().collect())?;
-        if !options.dry_run {
-            let question = v1::CreateAccountRequest { write, name, labels: manifest.metadata.labels, grants };
-            send!(session, &effect, account::service_client, create_account, question)?;
-        }
+        let question = v1::CreateAccountRequest { write, name, labels: manifest.metadata.labels, grants };
+        change!(session, options, &effect, account::service_client, create_account as CreateAccount, question)?;
         return Ok(Change::Created);
     };
     unchanged_or_error("Account", &name, &immutable_label_differences(&manifest.metadata, &metadata.labels))?;
@@ -155,16 +146,14 @@ pub(super) async fn apply_account(
     if give.is_empty() && take.is_empty() {
         return Ok(Change::Unchanged);
     }
-    if !options.dry_run {
-        let question = v1::UpdateAccountRequest { write, name, give, take };
-        send!(session, &effect, account::service_client, update_account, question)?;
-    }
+    let question = v1::UpdateAccountRequest { write, name, give, take };
+    change!(session, options, &effect, account::service_client, update_account as UpdateAccount, question)?;
     Ok(Change::Updated(differences("roles", &json!(roles), &json!(has))))
 }
 
 pub(super) async fn apply_instance_type(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: InstanceTypeManifest,
 ) -> Result<Change, Failure> {
     let (name, spec) = (manifest.metadata.name.to_string(), manifest.spec);
@@ -184,18 +173,23 @@ pub(super) async fn apply_instance_type(
             &differences("spec", &to_json(&spec)?, &to_json(&current.spec)?),
         );
     }
-    if !options.dry_run {
-        let (write, effect) = plain_write(None, format!("berth instancetype show {name}"));
-        let ByteAmount(Bytes(memory_bytes)) = spec.memory;
-        let question = v1::CreateInstanceTypeRequest { write, name, cpus: spec.cpus, memory_bytes };
-        send!(session, &effect, instancetype::service_client, create_instance_type, question)?;
-    }
+    let (write, effect) = plain_write(None, format!("berth instancetype show {name}"));
+    let ByteAmount(Bytes(memory_bytes)) = spec.memory;
+    let question = v1::CreateInstanceTypeRequest { write, name, cpus: spec.cpus, memory_bytes };
+    change!(
+        session,
+        options,
+        &effect,
+        instancetype::service_client,
+        create_instance_type as CreateInstanceType,
+        question
+    )?;
     Ok(Change::Created)
 }
 
 pub(super) async fn apply_preference(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: PreferenceManifest,
 ) -> Result<Change, Failure> {
     let name = manifest.metadata.name.to_string();
@@ -209,18 +203,16 @@ pub(super) async fn apply_preference(
         changes.extend(differences("spec.guest", &to_json(&guest)?, &to_json(&current.guest)?));
         return unchanged_or_error("Preference", &name, &changes);
     }
-    if !options.dry_run {
-        let (write, effect) = plain_write(None, format!("berth preference show {name}"));
-        let (tuning, guest) = (Some((&tuning).into()), Some((&guest).into()));
-        let question = v1::CreatePreferenceRequest { write, name, tuning, guest };
-        send!(session, &effect, preference::service_client, create_preference, question)?;
-    }
+    let (write, effect) = plain_write(None, format!("berth preference show {name}"));
+    let (tuning, guest) = (Some((&tuning).into()), Some((&guest).into()));
+    let question = v1::CreatePreferenceRequest { write, name, tuning, guest };
+    change!(session, options, &effect, preference::service_client, create_preference as CreatePreference, question)?;
     Ok(Change::Created)
 }
 
 pub(super) async fn apply_network(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: NetworkManifest,
 ) -> Result<Change, Failure> {
     let (name, project, spec) = (manifest.metadata.name.to_string(), session.global.project.clone(), manifest.spec);
@@ -234,24 +226,22 @@ pub(super) async fn apply_network(
         changes.extend(immutable_label_differences(&manifest.metadata, &current.metadata.labels));
         return unchanged_or_error("Network", &name, &changes);
     }
-    if !options.dry_run {
-        let (write, effect) = plain_write(None, format!("berth network show {name} --project {project}"));
-        let upstreams = spec.dns_upstreams.iter().flatten().map(ToString::to_string).collect();
-        let dns = Some(v1::DnsConfig { upstreams, search: spec.dns_search.unwrap_or_default() });
-        let (v4, v6) = (spec.v4.unwrap_or_default(), spec.v6.unwrap_or_default());
-        let (mtu, encrypted) = (spec.mtu.unwrap_or_default(), spec.encrypted.unwrap_or_default());
-        let spec = v1::NetworkSpec { v4, v6, dns, mtu, encrypted, provider: spec.provider.map(Into::into) };
-        let (labels, spec) = (manifest.metadata.labels, Some(spec));
-        let question = v1::CreateNetworkRequest { write, project, name, spec, labels };
-        send!(session, &effect, network::service_client, create_network, question)?;
-    }
+    let (write, effect) = plain_write(None, format!("berth network show {name} --project {project}"));
+    let upstreams = spec.dns_upstreams.iter().flatten().map(ToString::to_string).collect();
+    let dns = Some(v1::DnsConfig { upstreams, search: spec.dns_search.unwrap_or_default() });
+    let (v4, v6) = (spec.v4.unwrap_or_default(), spec.v6.unwrap_or_default());
+    let (mtu, encrypted) = (spec.mtu.unwrap_or_default(), spec.encrypted.unwrap_or_default());
+    let spec = v1::NetworkSpec { v4, v6, dns, mtu, encrypted, provider: spec.provider.map(Into::into) };
+    let (labels, spec) = (manifest.metadata.labels, Some(spec));
+    let question = v1::CreateNetworkRequest { write, project, name, spec, labels };
+    change!(session, options, &effect, network::service_client, create_network as CreateNetwork, question)?;
     Ok(Change::Created)
 }
 
 /// Replaces the content every time, because the cluster shows it to nobody.
 pub(super) async fn apply_secret(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: SecretManifest,
 ) -> Result<Change, Failure> {
     let (name, project) = (manifest.metadata.name.to_string(), session.global.project.clone());
@@ -271,16 +261,12 @@ pub(super) async fn apply_secret(
     let exists = secret_exists(session, &name).await?;
     let (write, effect) = plain_write(None, format!("berth secret list --project {project}"));
     if !exists {
-        if !options.dry_run {
-            let question = v1::CreateSecretRequest { write, project, name, labels: manifest.metadata.labels, data };
-            send!(session, &effect, secret::service_client, create_secret, question)?;
-        }
+        let question = v1::CreateSecretRequest { write, project, name, labels: manifest.metadata.labels, data };
+        change!(session, options, &effect, secret::service_client, create_secret as CreateSecret, question)?;
         return Ok(Change::Created);
     }
-    if !options.dry_run {
-        let question = v1::UpdateSecretRequest { write, project, name, data };
-        send!(session, &effect, secret::service_client, update_secret, question)?;
-    }
+    let question = v1::UpdateSecretRequest { write, project, name, data };
+    change!(session, options, &effect, secret::service_client, update_secret as UpdateSecret, question)?;
     Ok(Change::Updated(Vec::new()))
 }
 
@@ -306,7 +292,7 @@ async fn secret_exists(session: &mut Session<'_>, name: &str) -> Result<bool, Fa
 
 pub(super) async fn apply_volume(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: VolumeManifest,
 ) -> Result<Change, Failure> {
     let (name, project, spec) = (manifest.metadata.name.to_string(), session.global.project.clone(), manifest.spec);
@@ -318,33 +304,32 @@ pub(super) async fn apply_volume(
     let current = none_if_not_found(send!(session, &RequestKind::Read, volume::service_client, get_volume, question))?;
     let (write, effect) = plain_write(None, volume::check_command(&project, &name));
     let Some(current) = current else {
-        if !options.dry_run {
-            let Metadata { labels, annotations, .. } = manifest.metadata;
-            let storage_class = spec.storage_class.unwrap_or_default();
-            if !storage_class.is_empty() {
-                pool::require_support(session).await?;
-            }
-            let spec = Some(v1::VolumeSpec {
-                size_bytes: size_bytes.unwrap_or_default(),
-                image: spec.image.unwrap_or_default(),
-                iops_limit,
-                bandwidth_limit_bytes,
-                ..v1::VolumeSpec::default()
-            });
-            let question = v1::CreateVolumeRequest {
-                write,
-                project,
-                name,
-                labels,
-                annotations,
-                spec,
-                storage_class,
-                ..v1::CreateVolumeRequest::default()
-            };
-            let answer = send!(session, &effect, volume::service_client, create_volume, question)?;
-            if let Some(job) = answer.volume.and_then(|volume| volume.job) {
-                Box::pin(job::wait::finish(session, job.into(), JobWaitArgs::default())).await?;
-            }
+        let Metadata { labels, annotations, .. } = manifest.metadata;
+        let storage_class = spec.storage_class.unwrap_or_default();
+        if !storage_class.is_empty() {
+            pool::require_support(session).await?;
+        }
+        let spec = Some(v1::VolumeSpec {
+            size_bytes: size_bytes.unwrap_or_default(),
+            image: spec.image.unwrap_or_default(),
+            iops_limit,
+            bandwidth_limit_bytes,
+            ..v1::VolumeSpec::default()
+        });
+        let question = v1::CreateVolumeRequest {
+            write,
+            project,
+            name,
+            labels,
+            annotations,
+            spec,
+            storage_class,
+            ..v1::CreateVolumeRequest::default()
+        };
+        let answer =
+            change!(session, options, &effect, volume::service_client, create_volume as CreateVolume, question)?;
+        if let Some(job) = answer.and_then(|answer| answer.volume?.job) {
+            Box::pin(job::wait::finish(session, job.into(), JobWaitArgs::default())).await?;
         }
         return Ok(Change::Created);
     };
@@ -358,10 +343,8 @@ pub(super) async fn apply_volume(
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    if !options.dry_run {
-        let question = v1::UpdateVolumeRequest { write, project, name, size_bytes, iops_limit, bandwidth_limit_bytes };
-        send!(session, &effect, volume::service_client, update_volume, question)?;
-    }
+    let question = v1::UpdateVolumeRequest { write, project, name, size_bytes, iops_limit, bandwidth_limit_bytes };
+    change!(session, options, &effect, volume::service_client, update_volume as UpdateVolume, question)?;
     Ok(Change::Updated(changes))
 }
 

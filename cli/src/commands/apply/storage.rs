@@ -6,17 +6,18 @@ use berth_proto::v1;
 use serde_json::json;
 
 use super::difference::{Difference, differences};
+use super::dry_run::change;
 use super::objects::{to_json, unchanged_or_error};
 use super::{Change, Options};
 use crate::args::job::JobWaitArgs;
-use crate::commands::request::{none_if_not_found, plain_write, qualified_secret, send};
+use crate::commands::request::{none_if_not_found, plain_write, qualified_secret};
 use crate::commands::{Session, image, job, pool, storageclass};
 use crate::failure::Failure;
 use crate::manifest::{ByteAmount, ImageManifest, ImageSpec, Metadata, PoolManifest, StorageClassManifest};
 
 pub(super) async fn apply_pool(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: PoolManifest,
 ) -> Result<Change, Failure> {
     let (name, mut spec) = (manifest.metadata.name.to_string(), manifest.spec);
@@ -32,9 +33,8 @@ pub(super) async fn apply_pool(
     let (write, kind) = plain_write(None, pool::check_command(&name));
     let Some(current) = none_if_not_found(pool::get(session, &name).await)? else {
         let spec = spec.to_wire(true).map_err(|why| Failure::failed(format!("Pool {name}: {why}")).code("BE-1007"))?;
-        if !options.dry_run {
-            let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
-            send!(session, &kind, pool::service_client, create_pool, request)?;
+        let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
+        if change!(session, options, &kind, pool::service_client, create_pool as CreatePool, request)?.is_some() {
             pool::wait_until_checked(session, &name, options.wait_timeout).await?;
         }
         return Ok(Change::Created);
@@ -46,21 +46,15 @@ pub(super) async fn apply_pool(
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    if !options.dry_run {
-        let request = v1::UpdatePoolRequest {
-            write,
-            name,
-            overcommit_percent: spec.overcommit_percent,
-            add_devices: spec.devices,
-        };
-        send!(session, &kind, pool::service_client, update_pool, request)?;
-    }
+    let request =
+        v1::UpdatePoolRequest { write, name, overcommit_percent: spec.overcommit_percent, add_devices: spec.devices };
+    change!(session, options, &kind, pool::service_client, update_pool as UpdatePool, request)?;
     Ok(Change::Updated(changes))
 }
 
 pub(super) async fn apply_class(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: StorageClassManifest,
 ) -> Result<Change, Failure> {
     let (name, spec) = (manifest.metadata.name.to_string(), manifest.spec);
@@ -74,17 +68,20 @@ pub(super) async fn apply_class(
         }
         if !current.status.implicit {
             reject_immutable("StorageClass", &name, &changes, |field| field == "spec.default")?;
-            if !options.dry_run {
-                let request = v1::UpdateStorageClassRequest { write, name, is_default: spec.default == Some(true) };
-                send!(session, &kind, pool::service_client, update_storage_class, request)?;
-            }
+            let request = v1::UpdateStorageClassRequest { write, name, is_default: spec.default == Some(true) };
+            change!(
+                session,
+                options,
+                &kind,
+                pool::service_client,
+                update_storage_class as UpdateStorageClass,
+                request
+            )?;
             return Ok(Change::Updated(changes));
         }
     }
-    if !options.dry_run {
-        let request = v1::CreateStorageClassRequest { write, name, spec: Some(spec.into()) };
-        send!(session, &kind, pool::service_client, create_storage_class, request)?;
-    }
+    let request = v1::CreateStorageClassRequest { write, name, spec: Some(spec.into()) };
+    change!(session, options, &kind, pool::service_client, create_storage_class as CreateStorageClass, request)?;
     Ok(Change::Created)
 }
 
@@ -101,7 +98,7 @@ fn reject_immutable(
 /// An import that runs is awaited, and one that has failed is repeated.
 pub(super) async fn apply_image(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: ImageManifest,
 ) -> Result<Change, Failure> {
     let Metadata { name, labels, annotations, .. } = manifest.metadata;
@@ -119,11 +116,9 @@ pub(super) async fn apply_image(
             let desired = json!({ "sha256": sha256, "virtualSize": size });
             return unchanged_or_error("Image", &name, &differences("spec", &desired, &to_json(&current.spec)?));
         }
-        if !options.dry_run {
-            let spec = Some(v1::ImageSpec { sha256, virtual_size_bytes });
-            let request = v1::CreateImageRequest { write, name, labels, annotations, spec };
-            send!(session, &kind, image::service_client, create_image, request)?;
-        }
+        let spec = Some(v1::ImageSpec { sha256, virtual_size_bytes });
+        let request = v1::CreateImageRequest { write, name, labels, annotations, spec };
+        change!(session, options, &kind, image::service_client, create_image as CreateImage, request)?;
         return Ok(Change::Created);
     }
     if !annotations.is_empty() {
@@ -147,19 +142,19 @@ pub(super) async fn apply_image(
         }
         return unchanged_or_error("Image", &name, &changes);
     }
-    if !options.dry_run {
-        let request = v1::ImportImageRequest {
-            write,
-            name,
-            labels,
-            urls: url.into_iter().chain(mirrors).collect(),
-            registry: registry.unwrap_or_default(),
-            upload_size_bytes: 0,
-            checksum: checksum.unwrap_or_default(),
-            secret: secret.map(|secret| qualified_secret(&session.global.project, secret)).unwrap_or_default(),
-        };
-        let job = job::from_answer(send!(session, &kind, image::service_client, import_image, request)?)?;
-        job::wait::finish(session, job, JobWaitArgs::default()).await?;
+    let request = v1::ImportImageRequest {
+        write,
+        name,
+        labels,
+        urls: url.into_iter().chain(mirrors).collect(),
+        registry: registry.unwrap_or_default(),
+        upload_size_bytes: 0,
+        checksum: checksum.unwrap_or_default(),
+        secret: secret.map(|secret| qualified_secret(&session.global.project, secret)).unwrap_or_default(),
+    };
+    if let Some(answer) = change!(session, options, &kind, image::service_client, import_image as ImportImage, request)?
+    {
+        job::wait::finish(session, job::from_answer(answer)?, JobWaitArgs::default()).await?;
     }
     Ok(Change::Created)
 }

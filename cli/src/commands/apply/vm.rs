@@ -4,11 +4,12 @@ use berth_proto::v1;
 use serde_json::{Value, json};
 
 use super::difference::{Difference, differences};
+use super::dry_run::{Step, change};
 use super::objects::check_class;
-use super::{AppliedObject, Change, Options, Outcome};
+use super::{Change, Options};
 use crate::client::RequestKind;
 use crate::commands::request::{command_in, none_if_not_found, send};
-use crate::commands::vm::{plan_vms, service_client, update};
+use crate::commands::vm::{service_client, update};
 use crate::commands::{Session, WriteOptions, pool, require_field, volume};
 use crate::failure::Failure;
 use crate::manifest::{Metadata, VmManifest};
@@ -37,7 +38,7 @@ struct VmChanges {
 
 pub(super) async fn apply(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     manifest: VmManifest,
 ) -> Result<Change, Failure> {
     let (name, project) = (manifest.metadata.name.to_string(), session.global.project.clone());
@@ -57,14 +58,11 @@ pub(super) async fn apply(
         if request.boot_disk.is_some() {
             pool::require_support(session).await?;
         }
-        if options.dry_run {
-            return Ok(Change::Planned(Box::new(request)));
-        }
         let WriteOptions { write, request_kind: effect } =
             WriteOptions::new(None, None, None, wait::check_command(&project, &name));
         let question = v1::CreateVmRequest { write: Some(write), ..request };
-        let answer = send!(session, &effect, service_client, create_vm, question)?;
-        for warning in answer.warnings {
+        let answer = change!(session, options, &effect, service_client, create_vm as CreateVm, question)?;
+        for warning in answer.into_iter().flat_map(|answer| answer.warnings) {
             session.printer.print_note(&format!("warning: {warning}"));
         }
         return Ok(Change::Created);
@@ -75,9 +73,7 @@ pub(super) async fn apply(
     if changes == VmChanges::default() {
         return Ok(Change::Unchanged);
     }
-    if !options.dry_run {
-        Box::pin(execute(session, options, &current, &changes, &metadata, spec)).await?;
-    }
+    Box::pin(execute(session, options, &current, &changes, &metadata, spec)).await?;
     Ok(Change::Updated(changes.differences))
 }
 
@@ -217,7 +213,7 @@ fn compare_disks(wanted: &VmSpecView, current: &VmView, changes: &mut VmChanges)
 
 async fn execute(
     session: &mut Session<'_>,
-    options: Options,
+    options: &mut Options,
     current: &VmView,
     changes: &VmChanges,
     metadata: &Metadata,
@@ -235,30 +231,30 @@ async fn execute(
         let set = changes.labels.iter().map(|key| (key.clone(), metadata.labels[key].clone())).collect();
         let (project, name) = (project.clone(), name.clone());
         let question = v1::UpdateLabelsRequest { write, project, name, set, remove: Vec::new() };
-        send!(session, &effect, service_client, update_labels, question)?;
+        change!(session, options, &effect, service_client, update_labels as UpdateLabels, question)?;
     }
     for mac in &changes.detach_nics {
         let (write, effect) = writing();
         let question = v1::DetachNicRequest { write, project: project.clone(), name: name.clone(), mac: mac.clone() };
-        send!(session, &effect, service_client, detach_nic, question)?;
+        change!(session, options, &effect, service_client, detach_nic as DetachNic, question)?;
     }
     for volume in &changes.detach_disks {
         let (write, effect) = writing();
         let (project, name, volume) = (project.clone(), name.clone(), volume.clone());
         let question = v1::DetachDiskRequest { write, project, name, volume };
-        send!(session, &effect, service_client, detach_disk, question)?;
+        change!(session, options, &effect, service_client, detach_disk as DetachDisk, question)?;
     }
     for NicView { network, mac, ip } in changes.attach_nics.iter().cloned() {
         let (write, effect) = writing();
         let nic = Some(v1::NicSpec { network, mac, v4: ip });
         let question = v1::AttachNicRequest { write, project: project.clone(), name: name.clone(), nic };
-        send!(session, &effect, service_client, attach_nic, question)?;
+        change!(session, options, &effect, service_client, attach_nic as AttachNic, question)?;
     }
     for disk in spec.disks.iter().filter(|disk| changes.attach_disks.contains(&disk.name)) {
         let (write, effect) = writing();
         let (project, name, disk) = (project.clone(), name.clone(), Some(disk.clone()));
         let question = v1::AttachDiskRequest { write, project, name, disk };
-        send!(session, &effect, service_client, attach_disk, question)?;
+        change!(session, options, &effect, service_client, attach_disk as AttachDisk, question)?;
     }
     if !changes.fields.is_empty() {
         let (write, effect) = writing();
@@ -269,76 +265,15 @@ async fn execute(
             spec: Some(v1::VmSpec { user_data: None, user_data_secret: String::new(), disks: Vec::new(), ..spec }),
             fields: changes.fields.clone(),
         };
-        update::change_spec(session, &effect, question, options.restart, options.wait_timeout).await?;
-    }
-    Ok(())
-}
-
-/// Adds to the results of a dry run which hosts the new VMs would get together.
-pub(super) async fn plan_hosts(
-    session: &mut Session<'_>,
-    results: &mut [AppliedObject],
-    planned: Vec<(usize, v1::CreateVmRequest)>,
-) -> Result<(), Failure> {
-    // What does not exist yet cannot be planned with.
-    let new: Vec<(&'static str, String)> = results
-        .iter()
-        .filter(|applied| applied.outcome == Outcome::Created && applied.kind != "VirtualMachine")
-        .map(|applied| (applied.kind, applied.name.clone()))
-        .collect();
-    let needs_new = |request: &v1::CreateVmRequest| new.iter().find(|(kind, name)| uses(request, kind, name));
-    let (mut positions, mut requests) = (Vec::new(), Vec::new());
-    for (position, request) in planned {
-        match needs_new(&request) {
-            Some((kind, name)) => session.printer.print_note(&format!(
-                "VM {} uses {kind} {name}, which does not exist yet, so its host cannot be planned",
-                request.name
-            )),
-            None => {
-                positions.push(position);
-                requests.push(request);
+        match &mut options.dry_run {
+            Some(plan) => {
+                plan.steps.push(Step::UpdateVm(question));
+                plan.restart = options.restart.then(|| update::check_restartable(current));
             }
-        }
-    }
-    if requests.is_empty() {
-        return Ok(());
-    }
-    let (plans, _) = plan_vms(session, requests).await?;
-    for (position, plan) in positions.into_iter().zip(plans) {
-        let applied = &mut results[position];
-        match plan {
-            Ok(explanation) if explanation.chosen.is_empty() => {
-                let reasons: Vec<_> =
-                    explanation.hosts.iter().map(|host| format!("{}: {}", host.host, host.why)).collect();
-                applied.error = Some(format!("no host can take this VM: {}", reasons.join("; ")));
-                applied.outcome = Outcome::Failed;
-                let failure = Failure::failed(format!("no host can take {}", applied.title())).code("BE-3002");
-                session.printer.print_failure(&reasons.into_iter().fold(failure, Failure::note));
-            }
-            Ok(explanation) => applied.host = Some(explanation.chosen),
-            Err(failure) => {
-                session.printer.print_failure(&failure.clone().note(format!("this is about {}", applied.title())));
-                (applied.outcome, applied.error) = (Outcome::Failed, Some(failure.to_string()));
-            }
+            None => drop(update::change_spec(session, &effect, question, options.restart, options.wait_timeout).await?),
         }
     }
     Ok(())
-}
-
-/// Whether a request refers to this object.
-fn uses(request: &v1::CreateVmRequest, kind: &str, name: &str) -> bool {
-    let spec = request.spec.clone().unwrap_or_default();
-    match kind {
-        "Project" => request.project == name,
-        "InstanceType" => spec.instance_type == name,
-        "Preference" => spec.preference == name,
-        "Pool" | "StorageClass" => request.boot_disk.as_ref().is_some_and(|disk| disk.storage_class == name),
-        "Image" => spec.image == name,
-        "Network" => spec.nics.iter().flat_map(|nics| &nics.nics).any(|nic| nic.network == name),
-        "Secret" => spec.user_data_secret == name,
-        "Volume" => spec.disks.iter().any(|disk| disk.name == name),
-        _ => false,
-    }
 }
 
 #[cfg(test)]

@@ -250,10 +250,7 @@ async fn dry_run_together(mut session: Session<'_>, requests: Vec<v1::CreateVmRe
 type Plans = (Vec<Result<ExplanationView, Failure>>, u64);
 
 /// Asks which hosts new VMs would get if they were created one after the other.
-pub(in crate::commands) async fn plan_vms(
-    session: &mut Session<'_>,
-    requests: Vec<v1::CreateVmRequest>,
-) -> Result<Plans, Failure> {
+async fn plan_vms(session: &mut Session<'_>, requests: Vec<v1::CreateVmRequest>) -> Result<Plans, Failure> {
     let names: Vec<_> = requests.iter().map(|request| request.name.clone()).collect();
     let question = v1::PlanVmsRequest { vms: requests };
     let v1::PlanVmsResponse { vms, revision } = session

@@ -27,8 +27,6 @@ pub(super) mod stop;
 pub(super) mod update;
 pub(super) mod watch;
 
-pub(super) use create::plan_vms;
-
 use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::vm_service_client::VmServiceClient;

@@ -44,7 +44,7 @@ impl Control {
     }
 
     /// Creates and places the VM in this copy of the state.
-    fn plan_vm(
+    pub(super) fn plan_vm(
         &self,
         view: &mut Cluster,
         index: &mut PlannerIndex,

@@ -317,6 +317,7 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
             Operators,
             GetCapacityRequest { project: project.clone(), spec: request::create_vm("any").spec }
         ),
+        row!("DryRunService/DryRun", Members, DryRunRequest {}),
         row!("PlacementService/GetHostCapacity", ClusterReaders, GetHostCapacityRequest {}),
         row!("PlacementService/GetSurvival", ClusterReaders, GetSurvivalRequest {}),
         row!("PlacementService/ListProposals", ClusterReaders, ListProposalsRequest {}),

@@ -84,6 +84,7 @@ spec:
 { apiVersion: berth/v1, kind: Project, metadata: { name: shop }, quota: { vms: 2, memory: 1GiB } }
 ";
     let file = write("shop.yaml", shop);
+    assert_eq!(outcomes(&cli.run_json(&["apply", "-f", &file, "--dry-run"]).await), ["created"; 5]);
     assert_eq!(outcomes(&cli.run_json(&["apply", "-f", &file]).await), ["created"; 5]);
     assert_eq!(
         outcomes(&cli.run_json(&["apply", "-f", &file]).await),
@@ -118,9 +119,68 @@ spec:
         assert_eq!(planned.exit, Some(1), "{count} VMs cannot all fit: {planned:#?}");
     }
 
+    check_dry_run(&world, directory.path()).await;
     check_edit_command(&world, directory.path()).await;
     check_network_objects(&world, directory.path()).await;
     world.assert_identical_lists().await;
+}
+
+/// Kind, metadata and further fields of objects in the order in which they are applied, and whether each is accepted.
+const MIXED_OBJECTS: &[(&str, &str, &str, bool)] = &[
+    ("Project", "name: dry", "quota: { vms: 1 }", true),
+    ("Role", "name: odd", "rights: [vm.fly]", false),
+    ("Account", "name: odd", "roles: [odd]", false),
+    ("InstanceType", "name: odd", "spec: { cpus: 0, memory: 1GiB }", false),
+    ("Secret", "name: seed, project: missing", "data: a", false),
+    ("StorageClass", "name: odd", "spec: { pool: missing }", false),
+    ("Network", "name: one, project: dry", "spec: { v4: 10.60.0.0/16 }", true),
+    ("Network", "name: two, project: dry", "spec: { v4: 10.60.1.0/24 }", false),
+    (
+        "LoadBalancer",
+        "name: web, project: dry",
+        "spec: { network: one, vms: a, ports: [{ port: 80 }], address: { pool: missing } }",
+        false,
+    ),
+    ("Volume", "name: odd, project: dry", "spec: { size: 1GiB, image: missing }", false),
+    ("VirtualMachine", "name: a, project: dry", SMALL_VM, true),
+    ("VirtualMachine", "name: b, project: dry", SMALL_VM, false),
+    ("VirtualMachine", "name: part-2", "spec: { image: tiny, disks: [{ name: missing }] }", false),
+];
+const SMALL_VM: &str = "spec: { image: tiny, cpus: 1, memory: 128MiB, performance: density, runStrategy: Halted }";
+
+/// A dry run changes nothing, rejects what the real command rejects, and says what it cannot check.
+async fn check_dry_run(world: &World, directory: &Path) {
+    let (cli, file) = (world.cli(), directory.join("dry.yaml"));
+    let apply = async |objects: &[(&str, &str, &str, bool)], options: &[&str]| {
+        let manifests = objects.iter().map(|(kind, metadata, fields, _)| {
+            format!("{{ apiVersion: berth/v1, kind: {kind}, metadata: {{ {metadata} }}, {fields} }}\n")
+        });
+        std::fs::write(&file, manifests.collect::<Vec<_>>().join("---\n")).unwrap();
+        let output = cli.run(&[&["apply", "-o", "json", "-f", file.to_str().unwrap()], options].concat()).await;
+        let results: Value = serde_json::from_str(&output.out).unwrap();
+        let accepted: Vec<_> = outcomes(&results).iter().map(|outcome| *outcome != "failed").collect();
+        let expected: Vec<_> = objects.iter().map(|(.., is_accepted)| *is_accepted).collect();
+        assert_eq!(accepted, expected, "{output:#?}");
+        assert_eq!(output.exit, Some(expected.contains(&false).into()));
+        output.err
+    };
+    let before = world.api("c1").last_requested_revision().await;
+    apply(MIXED_OBJECTS, &["--dry-run"]).await;
+    let for_hosts = [
+        ("Pool", "name: fast", "spec: { kind: directory, path: /srv/fast }", true),
+        ("Image", "name: new", "spec: { url: 'https://files.example/new.qcow2' }", true),
+        ("Volume", "name: new", "spec: { image: new, storageClass: fast }", true),
+        (
+            "VirtualMachine",
+            "name: new",
+            "spec: { image: new, cpus: 1, memory: 128MiB, performance: density, storageClass: fast, disks: [{ name: new }] }",
+            true,
+        ),
+    ];
+    let notes = apply(&for_hosts, &["--dry-run"]).await;
+    assert!(notes.contains("not checked for Pool fast") && notes.contains("not checked for Image new"), "{notes}");
+    assert_eq!(world.api("c1").last_requested_revision().await, before);
+    apply(MIXED_OBJECTS, &[]).await;
 }
 
 /// `berth edit` with an editor that replaces a word, and with one that writes nonsense.
@@ -179,6 +239,11 @@ spec:
     let changed = apply(&changed, &[]).await;
     assert!(changed.out.contains("updated NetworkPolicy shop/web (spec.egress: [] -> none)"), "{changed:#?}");
     assert!(changed.err.contains("cannot be changed: spec.address"), "{changed:#?}");
+    assert!(changed.err.contains("policy web no longer restricts egress"), "{changed:#?}");
+    let whole = ["network", "policy", "update", "web", "--project", "shop", "--select", "app=web", "--egress", "none"];
+    let updated = cli.run(&whole).await;
+    assert!(updated.err.contains("policy web no longer restricts ingress"), "{updated:#?}");
+    assert_eq!(cli.run_json(&["lb", "show", "web", "--project", "shop"]).await["status"]["serving"], false);
     let policy = manifests.split("---").nth(2).unwrap();
     assert_eq!(apply(policy, &["--wait"]).await.exit, Some(0));
     let edit = "EDITOR='sed -i s/8443/9443/' berth edit lb web --project shop\n";
