@@ -2,6 +2,7 @@
 //!
 //! The requests take the same way as real ones, so no check exists twice, and each sees what those before it did.
 
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
@@ -81,6 +82,10 @@ impl Consensus for PrivateLog {
 
     fn controller_addresses(&self) -> Vec<String> {
         self.real.controller_addresses()
+    }
+
+    fn controller_ips(&self) -> Vec<IpAddr> {
+        self.real.controller_ips()
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {

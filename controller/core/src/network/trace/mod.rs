@@ -2,7 +2,7 @@
 
 mod outside;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use berth_model::Name;
 use berth_model::host::{Host, Liveness};
@@ -133,7 +133,7 @@ fn host_of<'a>(view: &'a Cluster, vm: &Vm) -> Option<&'a Host> {
 
 /// The address at which controllers reach a host.
 fn address_of(host: &Host) -> Option<IpAddr> {
-    host.address.parse::<SocketAddr>().ok().map(|address| address.ip())
+    super::ip_of(&host.address)
 }
 
 fn state_of(view: &Cluster, vm: &Vm) -> Finding {
