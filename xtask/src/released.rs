@@ -23,6 +23,8 @@ pub(crate) struct Release {
     /// Parts of the names of its lab tests that `./x soak release` runs: those that use a cluster as operators and
     /// programs do. Tests that take minutes are left out, and so is what the tests of an earlier release cover.
     pub(crate) tests: &'static [&'static str],
+    /// Those among them that fail now and then because of a bug in the release's controller. They run only with today's.
+    pub(crate) need_fixed_controller: &'static [&'static str],
 }
 
 /// Oldest first.
@@ -40,6 +42,8 @@ pub(crate) const RELEASES: [Release; 2] = [
             "vms::",
             "volumes::",
         ],
+        // `berth vm update` fails with BE-2003 if the host reports on the VM at the same moment.
+        need_fixed_controller: &["volumes::a_guest_sees_volumes"],
     },
     Release {
         version: "0.2",
@@ -52,6 +56,7 @@ pub(crate) const RELEASES: [Release; 2] = [
             "storage::travel::",
             "validation::",
         ],
+        need_fixed_controller: &[],
     },
 ];
 

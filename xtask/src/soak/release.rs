@@ -60,5 +60,8 @@ pub(super) fn run_mixture(release: &Release, todays: &[&str]) -> Result<()> {
     for variable in Differences::of(release)?.variables(todays) {
         tests.env(variable, "1");
     }
+    if !todays.contains(&"berth-controller") {
+        tests.args(release.need_fixed_controller.iter().flat_map(|test| ["--skip", test]));
+    }
     checkout::run(tests.arg("--test-threads=1").args(release.tests))
 }
