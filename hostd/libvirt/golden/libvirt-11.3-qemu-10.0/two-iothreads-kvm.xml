@@ -58,7 +58,7 @@
     <controller type="pci" model="pcie-root-port" index="1"/>
     <controller type="pci" model="pcie-root-port" index="2"/>
     <disk type="file" device="disk">
-      <driver name="qemu" type="qcow2" cache="none" io="native" discard="unmap" queues="4">
+      <driver name="qemu" type="qcow2" cache="none" io="native" discard="unmap" error_policy="stop" rerror_policy="stop" queues="4">
         <iothreads>
           <iothread id="1"/>
           <iothread id="2"/>
