@@ -117,7 +117,7 @@ fn released_backups_of_volumes_are_restored() {
             let server = NbdServer::start(&options, &folder.path().join("socket"), Access::ReadWrite).unwrap();
             let id = BackupId { series: backup.series.unwrap().0, backup: backup.id };
             let control = Control { cancel: &AtomicBool::new(false), progress: &|_, _| () };
-            repository.restore(id, None, server.export(), control).unwrap();
+            repository.restore(id, None, server.export(), berth_backup::TargetContent::Unknown, control).unwrap();
             server.stop().unwrap();
             let content = format!("data of release {}\n", release.version);
             assert!(fs::read(&disk).unwrap().starts_with(content.as_bytes()), "{id:?}");
