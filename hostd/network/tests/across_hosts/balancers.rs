@@ -288,8 +288,9 @@ fn guest_keeps_sending_when_its_host_gets_the_address() {
     }
     for mut stream in streams {
         stream.write_all(b"anybody there?").unwrap();
-        let error = stream.read(&mut [0]).unwrap_err();
-        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "the client learns that it must connect again");
+        // It goes on if both hosts chose the same source port. It must not hang.
+        let answer = stream.read(&mut [0]).map_err(|error| error.kind());
+        assert!(matches!(answer, Ok(1) | Err(std::io::ErrorKind::ConnectionReset)), "{answer:?}");
     }
 }
 
