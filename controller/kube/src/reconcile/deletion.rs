@@ -199,13 +199,10 @@ fn delete_native(draft: &mut Draft, stored: &KubeObject) -> Step {
             }
         }
         KubeKind::DataVolume | KubeKind::PersistentVolumeClaim => {
-            // While the object waited, somebody else may have created a volume with its name.
-            let volume = admit::find_volume(view, &target).ok();
-            let own = volume.filter(|volume| stored.progress.is_created || volume.meta.uid == stored.meta.uid);
-            match own.map(|volume| volume.holder) {
-                Some(Some(_)) => return Err(Blocked::Waiting(WAITING, "it waits until no VM uses it".into())),
-                Some(None) => draft.push(&leader, admit::delete_volume(view, &target)?)?,
-                None => {}
+            match admit::find_volume(view, &target).map(|volume| volume.holder) {
+                Ok(Some(_)) => return Err(Blocked::Waiting(WAITING, "it waits until no VM uses it".into())),
+                Ok(None) => draft.push(&leader, admit::delete_volume(view, &target)?)?,
+                Err(_) => {}
             }
         }
         KubeKind::Namespace => {

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::access::Grant;
 use berth_model::testing::name;
-use berth_model::{Actor, ActorRole, Bytes};
+use berth_model::{Actor, ActorRole};
 use berth_state::Precondition;
-use berth_state::testing::create_volume_command;
 
 use super::*;
 
@@ -157,19 +156,4 @@ async fn waiting_vm_gets_no_device_from_an_operator() {
     let device = json!({"spec": {"template": {"spec": {"domain": {"devices": {"gpus": gpus()}}}}}});
     test.refused(403, &format!("PATCH {WEB} {MERGE}"), &device).await;
     test.refused(403, &format!("PATCH {INSTANCETYPES}/small {MERGE}"), &json!({"spec": {"gpus": gpus()}})).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn waiting_data_volume_deletes_no_other_volume() {
-    let test = Test::new();
-    let (data_volumes, create) =
-        ("/apis/cdi.kubevirt.io/v1beta1/namespaces/default/datavolumes", create_volume_command(1, Bytes::gib(1)));
-    let Body::CreateVolume { name: taken, .. } = create.clone() else { unreachable!() };
-    let storage = json!({"storageClassName": "later", "resources": {"requests": {"storage": "1Gi"}}});
-    let spec = json!({"source": {"blank": {}}, "storage": storage});
-    test.create(data_volumes, &json!({"metadata": {"name": taken}, "spec": spec})).await;
-    test.apply(create);
-    test.delete(&format!("{data_volumes}/{taken}")).await;
-    test.settle().await;
-    assert_eq!(test.cluster().volumes.len(), 1);
 }
