@@ -289,7 +289,8 @@ fn immutable_fields_are_rejected() {
 
 #[test]
 fn default_disk_size_follows_a_larger_image() {
-    let mut world = world();
+    let mut world = World::new();
+    world.add_vm(1, VmSpec { disk_size: IMAGE_SIZE, ..vm_spec(2, Bytes::mib(128)) });
     let (mut create, larger) = (berth_state::testing::create_image_command("large", 9), Bytes(IMAGE_SIZE.0 * 2));
     let Body::CreateImage { spec, .. } = &mut create else { unreachable!() };
     spec.virtual_size = larger;
