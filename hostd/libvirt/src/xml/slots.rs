@@ -11,7 +11,8 @@ use roxmltree::Node;
 use crate::element::Element;
 use crate::metadata::child;
 
-const BRIDGE_MODEL: &str = "pcie-to-pci-bridge";
+/// libvirt accepts a `pcie-to-pci-bridge` only behind a root port, and this one on the root bus too.
+const BRIDGE_MODEL: &str = "pci-bridge";
 /// Slot 0 of a bridge belongs to its hot-plug controller.
 const SLOTS_PER_BRIDGE: u32 = 31;
 /// Slot of the first bridge on the root bus. It is above the root ports, so the guest numbers their buses first.
