@@ -9,6 +9,7 @@ use berth_host::backend::BackendError;
 use berth_model::VmUid;
 use serde_json::{Value, json};
 use virt::domain::Domain;
+use virt::error::ErrorNumber;
 
 use crate::block::{LiveDisk, monitor, query_device, unexpected};
 use crate::element::Element;
@@ -86,11 +87,14 @@ impl LibvirtBackend {
     /// Asks for the end of a backup. Returns whether the domain has none any more.
     pub fn end_backup(&self, vm: VmUid) -> Result<bool, BackendError> {
         self.run_on_disks(vm, "ending the backup of", |domain| {
-            let has_backup = ffi::has_backup(domain)?;
-            if has_backup {
-                ffi::abort_domain_job(domain)?;
+            if !ffi::has_backup(domain)? {
+                return Ok(true);
             }
-            Ok(!has_backup)
+            match ffi::abort_domain_job(domain) {
+                // An earlier request has ended it just now.
+                Err(error) if error.code() == ErrorNumber::OperationInvalid => Ok(false),
+                other => Ok(other.map(|()| false)?),
+            }
         })
     }
 }
