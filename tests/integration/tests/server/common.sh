@@ -7,12 +7,12 @@ ip address add 10.0.0.1/32 dev lo
 ln -s /given/*.deb /root
 cd /root
 echo 128 > /proc/sys/vm/nr_hugepages
-trap 'echo "failed: $BASH_COMMAND"; show_logs' ERR
+trap 'echo "failed: $BASH_COMMAND" >&2; show_logs' ERR
 
 show_logs() {
-    journalctl --no-pager --lines 60 --unit 'berth-*' --unit libvirtd
-    dmesg | grep DENIED | tail
-    tail /var/log/berth/consoles/*/*
+    journalctl --no-pager --output cat --lines 30 --unit 'berth-*' --unit libvirtd
+    dmesg | sed -n '/DENIED/p'
+    tail /var/log/berth/consoles/*/* || true
     systemctl --no-pager --failed
 } >&2
 

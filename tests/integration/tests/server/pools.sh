@@ -5,7 +5,9 @@ printf '[nfsd]\ngrace-time=10\nlease-time=10\nvers3=n\n' > /etc/nfs.conf
 systemctl start nfs-server
 exportfs -o rw,root_squash,fsid=0 10.0.0.1:/srv/export
 mount -t nfs4 10.0.0.1:/ /mnt/nfs
-refused no_root_squash berth pool create nfs --kind shared-directory --path /mnt/nfs
+refused 'no host can use it' berth pool create nfs --kind shared-directory --path /mnt/nfs
+# A server that has just started opens no files for some seconds.
+wait_until sh -c 'berth pool show nfs | grep no_root_squash'
 exportfs -o rw,no_root_squash,fsid=0 10.0.0.1:/srv/export
 exportfs -f
 wait_until sh -c 'berth pool show nfs --output json | grep fileSystem'
@@ -14,9 +16,9 @@ guest_still_writes
 
 step 'thin volumes stay thin'
 # The pool is smaller than one of the volumes.
-truncate -s 600M lvm.img
+truncate -s 200M lvm.img
 vgcreate group "$(losetup --find --show lvm.img)"
-lvcreate --type thin-pool --size 512M --name thin group
+lvcreate --type thin-pool --size 128M --name thin group
 berth pool create thin --kind lvm-thin --thin-pool group/thin --overcommit 1000%
 berth volume create copy --from-volume data --class thin
 berth volume move data --class thin

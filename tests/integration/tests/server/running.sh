@@ -17,13 +17,13 @@ read_counter() { dd if=/dev/vdc bs=4096 count=1 iflag=direct | head -n 1; }
 GUEST
 guest_still_writes() {
     berth vm console db --new --until wrote --timeout 5m > /dev/null
-    expect 'lost writes' 0 "$(cat /var/log/berth/consoles/*/* | grep -c LOST)"
+    expect 'lost writes' '' "$(sed -n '/LOST/p' /var/log/berth/consoles/*/*)"
 }
 
 step 'hot-plug'
 berth vm create db --image tiny --cpus 1 --max-cpus 2 --memory 256MiB --max-memory 512MiB --performance standard --user-data writer.sh
 guest_prints db 'has 2 disks and 1 NICs'
-berth volume create data --size 1GiB
+berth volume create data --size 160MiB
 berth volume create extra --size 16MiB
 berth vm disk attach db data
 berth vm disk attach db extra --bus scsi
@@ -35,7 +35,8 @@ berth vm update db --cpus 2 --memory 384MiB
 check_runs_as_on_a_server db
 
 step 'consoles'
-printf '\nroot\necho $((6 * 7))th\n' | berth vm console db --input - --until 42th --timeout 5m > /dev/null
+echo root | berth vm console db --input - --until '~# ' --timeout 5m > /dev/null
+echo 'echo $((6 * 7))th' | berth vm console db --input - --until 42th --timeout 5m > /dev/null
 berth vm screenshot db screen.png
 head -c 4 screen.png | grep -q PNG
 berth vm vnc db --listen 127.0.0.1:5999 &
