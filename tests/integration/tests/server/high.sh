@@ -14,3 +14,4 @@ expect 'queues of the disk' 2 "$(ask_qemu "$queues" .return)"
 # The kernel has a worker for each queue pair: a process before Linux 6.4, and a thread of QEMU since then.
 expect 'workers of vhost-net' 2 "$(cat /proc/[0-9]*/task/*/comm 2> /dev/null | grep -cx "vhost-$qemu")"
 expect 'limit of native AIO' 1048576 "$(cat /proc/sys/fs/aio-max-nr)"
+expect 'access list of the directory for TPM sockets' drwxrwx---+ "$(ls -ld /run/libvirt/qemu/swtpm | cut -d ' ' -f 1)"
