@@ -25,8 +25,9 @@ use kvm_ioctls::{Kvm, VcpuExit, VcpuFd};
 use nix::sys::pthread::pthread_kill;
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 
-/// Timeout of the whole preflight: about a thousand times what it needs where KVM works.
-pub const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of the whole preflight: it needs milliseconds where KVM works. The limit is generous, because a host that is
+/// overloaded while its daemon starts would otherwise emulate all VMs until the next start.
+pub const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// After the deadline: interval of signals to the guest's thread, and total time before the thread is abandoned.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(10);

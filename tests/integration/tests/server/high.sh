@@ -1,4 +1,5 @@
 step 'the template high, as kernel and QEMU see it'
+berth host show h1 | grep KvmUsable
 berth vm create fast --image tiny --cpus 2 --memory 128MiB --performance high
 check_runs_as_on_a_server fast
 qemu=$(qemu_of fast)
