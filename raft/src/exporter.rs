@@ -197,7 +197,7 @@ mod tests {
         registry.register_collector(Box::new(OnePeer));
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         assert!(text.contains("x{peer=\"c2\"} 3\n"), "{text}");
-        let listed = include_str!("../../monitoring/metrics/controller.txt");
+        let listed = include_str!("../../packaging/monitoring/metrics/controller.txt");
         for metric in ["berth_raft_peer_lag_entries", "berth_raft_peer_silent_milliseconds"] {
             assert!(listed.contains(&format!("{metric} gauge peer\n")), "{metric}");
         }

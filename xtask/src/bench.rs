@@ -96,6 +96,6 @@ fn guest_program() -> Result<PathBuf> {
     let program = lab::target().join("release/disk-load");
     let mut compiler = checkout::command("rustc");
     compiler.args(["--edition", "2024", "-O", "-C", "target-feature=+crt-static", "-C", "strip=symbols"]);
-    checkout::run(compiler.arg("-o").arg(&program).arg("bench/guest/disk_load.rs"))?;
+    checkout::run(compiler.arg("-o").arg(&program).arg("tests/bench/guest/disk_load.rs"))?;
     Ok(program)
 }

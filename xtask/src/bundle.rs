@@ -33,7 +33,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let root = checkout::root();
     let mut files = vec![root.join("packaging/install-offline"), medium, update];
     files.push(create_tar(path("netboot.tar"), &netboot, &["."])?);
-    let manual = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "LICENSE", "docs", "monitoring"];
+    let manual = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "LICENSE", "docs", "packaging/monitoring"];
     files.push(create_tar(path("docs.tar"), &root, &manual)?);
     for name in &args.images {
         let disk = path(&format!("{name}.qcow2"));

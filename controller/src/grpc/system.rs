@@ -1,6 +1,5 @@
 //! API service for the system image of machines. A controller updates its own machine, and passes on what is for a host.
 
-use berth_appliance::{received, update};
 use berth_control::admit;
 use berth_model::access::Right;
 use berth_model::host::Liveness;
@@ -9,6 +8,7 @@ use berth_proto::v1;
 use berth_proto::v1::host_system_service_client::HostSystemServiceClient;
 use berth_proto::v1::install_update_input::Input;
 use berth_proto::v1::system_service_server::SystemService;
+use berth_update::{install, received};
 use nix::time::{ClockId, clock_gettime};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -72,7 +72,7 @@ impl SystemService for Service {
         }
         let uptime = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec());
         Ok(Response::new(v1::SystemInfo {
-            version: update::running_version().unwrap_or_default(),
+            version: install::running_version().unwrap_or_default(),
             uptime_ms: u64::try_from(uptime).unwrap_or_default().saturating_mul(1000),
         }))
     }

@@ -1,7 +1,7 @@
 //! Metrics of a controller, and the port on which they are served.
 //!
 //! The port is separate, so that a firewall can distinguish monitoring from operation. It uses mutual TLS and accepts the roles
-//! `scraper` and `operator`. All metrics are listed in `monitoring/metrics/controller.txt`.
+//! `scraper` and `operator`. All metrics are listed in `packaging/monitoring/metrics/controller.txt`.
 
 mod api;
 mod cluster;

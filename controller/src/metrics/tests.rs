@@ -47,11 +47,12 @@ async fn metric_names_match_list() {
     );
     register(&metrics, &log, &control, &credentials);
     metrics.register(ApiMetrics::new).record_request("VmService/GetVm", tonic::Code::Ok, Duration::from_millis(1));
-    let (mut names, listed) = (metrics.describe_metrics(), include_str!("../../../monitoring/metrics/controller.txt"));
+    let (mut names, listed) =
+        (metrics.describe_metrics(), include_str!("../../../packaging/monitoring/metrics/controller.txt"));
     log.shutdown().await;
     // This member is alone, so the label of its peers does not appear; a test of berth-raft covers it.
     for metric in ["raft_peer_lag_entries gauge", "raft_peer_silent_milliseconds gauge"] {
         names = names.replace(metric, &format!("{metric} peer"));
     }
-    assert!(names == listed, "monitoring/metrics/controller.txt should be:\n{names}");
+    assert!(names == listed, "packaging/monitoring/metrics/controller.txt should be:\n{names}");
 }

@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use berth_appliance::{received, update};
 use berth_proto::v1;
 use berth_proto::v1::host_system_service_server::HostSystemService;
+use berth_update::{install, received};
 use tonic::{Request, Response, Status, Streaming};
 
 pub(super) struct Service {
@@ -18,7 +18,7 @@ impl HostSystemService for Service {
     async fn read_system(&self, _: Request<v1::ReadSystemRequest>) -> Result<Response<v1::SystemInfo>, Status> {
         let uptime = berth_hostsys::time_since_boot().as_millis();
         Ok(Response::new(v1::SystemInfo {
-            version: update::running_version().unwrap_or_default(),
+            version: install::running_version().unwrap_or_default(),
             uptime_ms: u64::try_from(uptime).unwrap_or(u64::MAX),
         }))
     }

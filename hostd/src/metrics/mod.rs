@@ -4,7 +4,7 @@
 //! seconds at most for new VM metrics. Then it gets the previous ones with their age, so that monitoring continues while
 //! a QEMU process hangs. The number of time series is limited by the VMs of the host and their devices.
 //!
-//! `monitoring/metrics/hostd.txt` lists the names. Metrics that KubeVirt also has use its names and labels.
+//! `packaging/monitoring/metrics/hostd.txt` lists the names. Metrics that KubeVirt also has use its names and labels.
 
 mod daemon;
 mod host;
@@ -99,7 +99,8 @@ mod tests {
             registry.register_collector(Box::new(vms::VmCollector::new(figures, placements)));
         });
         metrics.register_certificate_expiry(std::time::SystemTime::now);
-        let (names, listed) = (metrics.describe_metrics(), include_str!("../../../monitoring/metrics/hostd.txt"));
-        assert!(names == listed, "monitoring/metrics/hostd.txt should be:\n{names}");
+        let (names, listed) =
+            (metrics.describe_metrics(), include_str!("../../../packaging/monitoring/metrics/hostd.txt"));
+        assert!(names == listed, "packaging/monitoring/metrics/hostd.txt should be:\n{names}");
     }
 }

@@ -35,7 +35,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "berth-controller",
         &[
-            "berth-appliance",
             "berth-control",
             "berth-frame",
             "berth-join",
@@ -48,12 +47,12 @@ const ARROWS: &[(&str, &[&str])] = &[
             "berth-raft",
             "berth-state",
             "berth-telemetry",
+            "berth-update",
         ],
     ),
     (
         "berth-hostd",
         &[
-            "berth-appliance",
             "berth-backup",
             "berth-frame",
             "berth-host",
@@ -69,13 +68,13 @@ const ARROWS: &[(&str, &[&str])] = &[
             "berth-rng",
             "berth-simhost",
             "berth-telemetry",
+            "berth-update",
             "berth-usage",
         ],
     ),
     (
         "berth-cli",
         &[
-            "berth-appliance",
             "berth-diskformat",
             "berth-frame",
             "berth-hostsys",
@@ -85,9 +84,11 @@ const ARROWS: &[(&str, &[&str])] = &[
             "berth-pki",
             "berth-proto",
             "berth-telemetry",
+            "berth-update",
         ],
     ),
-    ("berth-appliance", &["berth-model", "berth-pki", "berth-proto"]),
+    ("berth-update", &["berth-pki", "berth-proto"]),
+    ("berth-appliance", &["berth-model", "berth-pki", "berth-update"]),
     ("berth-lab", &["berth-pki", "berth-proto"]),
     ("berth-linearizability", &["berth-rng"]),
     ("berth-released", &[]),

@@ -1,6 +1,6 @@
 //! Checks that dashboards and alerts use existing metrics, and that each alert has a runbook and a test.
 //!
-//! `monitoring/metrics` lists the metrics; tests of the programs compare these lists with what the programs export.
+//! `packaging/monitoring/metrics` lists the metrics; tests of the programs compare these lists with what the programs export.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,7 +20,7 @@ const BEFORE_LABELS: &[&str] = &["by", "without", "on", "ignoring", "group_left"
 /// All other keywords of PromQL.
 const WORDS: &[&str] = &["and", "or", "unless", "bool", "offset", "atan2"];
 
-/// Contents of `monitoring/` and `docs/runbooks/`.
+/// Contents of `packaging/monitoring/` and `docs/runbooks/`.
 #[derive(Debug, Default)]
 pub(super) struct Monitoring {
     /// All series that the programs export.
@@ -69,7 +69,7 @@ struct AlertTest {
 
 impl Monitoring {
     pub(super) fn read(root: &Path) -> Result<Self> {
-        let folder = root.join("monitoring");
+        let folder = root.join("packaging/monitoring");
         let text = |path: &Path| fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
         let mut all = Self { runbooks: names(&root.join("docs/runbooks"))?, ..Self::default() };
         for name in names(&folder.join("metrics"))? {
@@ -77,17 +77,17 @@ impl Monitoring {
         }
         for name in names(&folder.join("dashboards"))? {
             let board: Value = serde_json::from_str(&text(&folder.join("dashboards").join(&name))?)
-                .with_context(|| format!("monitoring/dashboards/{name} is not valid JSON"))?;
-            queries(&board, &format!("monitoring/dashboards/{name}"), &mut all.expressions);
+                .with_context(|| format!("packaging/monitoring/dashboards/{name} is not valid JSON"))?;
+            queries(&board, &format!("packaging/monitoring/dashboards/{name}"), &mut all.expressions);
         }
         let rules: Rules = serde_saphyr::from_str(&text(&folder.join("alerts.yaml"))?)
-            .context("cannot parse monitoring/alerts.yaml")?;
+            .context("cannot parse packaging/monitoring/alerts.yaml")?;
         for Rule { alert, expr } in rules.groups.into_iter().flat_map(|group| group.rules) {
-            all.expressions.push((format!("monitoring/alerts.yaml, {alert}"), expr));
+            all.expressions.push((format!("packaging/monitoring/alerts.yaml, {alert}"), expr));
             all.alerts.insert(alert);
         }
         let tests: Tests = serde_saphyr::from_str(&text(&folder.join("alerts.test.yaml"))?)
-            .context("cannot parse monitoring/alerts.test.yaml")?;
+            .context("cannot parse packaging/monitoring/alerts.test.yaml")?;
         let tests = tests.tests.into_iter().flat_map(|test| test.alert_rule_test);
         all.fired.extend(tests.filter(|test| !test.exp_alerts.is_empty()).map(|test| test.alertname));
         Ok(all)
@@ -188,7 +188,7 @@ pub(super) fn expressions(all: &Monitoring) -> Vec<Finding> {
             rule: "monitoring",
             what: format!("{place} uses the unknown metric {name}"),
             why: "an empty graph, or an alert that cannot fire, looks like a healthy cluster",
-            fix: "use a name from monitoring/metrics".to_owned(),
+            fix: "use a name from packaging/monitoring/metrics".to_owned(),
         })
     });
     findings.collect()
@@ -211,7 +211,7 @@ pub(super) fn alerts(all: &Monitoring) -> Vec<Finding> {
             findings.push(finding(
                 format!("{alert} fires in no test"),
                 "an untested alert may never fire",
-                "add a test to monitoring/alerts.test.yaml".to_owned(),
+                "add a test to packaging/monitoring/alerts.test.yaml".to_owned(),
             ));
         }
     }
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn alert_rules_pass_their_tests() {
         let mut promtool = checkout::command("promtool");
-        promtool.args(["test", "rules", "monitoring/alerts.test.yaml"]);
+        promtool.args(["test", "rules", "packaging/monitoring/alerts.test.yaml"]);
         let run = promtool.output().expect("cannot run promtool; ./x setup installs it (Debian package prometheus)");
         let said = [run.stdout, run.stderr].map(|said| String::from_utf8_lossy(&said).into_owned()).concat();
         assert!(run.status.success(), "{said}");

@@ -3,7 +3,7 @@
 use super::Finding;
 
 /// Directories of the crates that call C libraries and the kernel.
-const UNSAFE_ALLOWED: &[&str] = &["hostd/libvirt/", "hostd/sys/"];
+const UNSAFE_ALLOWED: &[&str] = &["hostd/libvirt/", "lib/sys/"];
 
 /// Maximum lines of code of a file, without tests.
 const LONGEST: usize = 600;
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn unsafe_is_allowed_in_ffi_crates() {
-        assert_eq!(no_unsafe(&[file("hostd/sys/src/kvm.rs", "unsafe { ioctl() }")]), []);
+        assert_eq!(no_unsafe(&[file("lib/sys/src/kvm.rs", "unsafe { ioctl() }")]), []);
         assert_eq!(no_unsafe(&[file("hostd/libvirt/src/ffi.rs", "unsafe { call() }")]), []);
     }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use berth_appliance::update_file;
 use berth_proto::v1;
 use berth_proto::v1::host_service_client::HostServiceClient;
 use berth_proto::v1::install_update_input::Input;
@@ -64,7 +63,7 @@ pub(in crate::commands) async fn run(
     only: &[String],
     yes: bool,
 ) -> Result<ExitStatus, Failure> {
-    let version = update_file::read_version(&file).map_err(|error| Failure::usage(format!("{error:#}")))?;
+    let version = berth_update::file::read_version(&file).map_err(|error| Failure::usage(format!("{error:#}")))?;
     let machines = list_machines(&mut session).await?;
     if let Some(unknown) = only.iter().find(|name| machines.iter().all(|machine| machine.name != **name)) {
         let known: Vec<_> = machines.iter().map(|machine| machine.name.as_str()).collect();

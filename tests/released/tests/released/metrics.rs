@@ -10,8 +10,8 @@ without an error. Keep the old metric beside the new one.";
 
 /// The programs' own tests compare these lists with what the programs serve.
 const LISTS: [(&str, &str); 2] = [
-    ("berth-controller", include_str!("../../../../monitoring/metrics/controller.txt")),
-    ("berth-hostd", include_str!("../../../../monitoring/metrics/hostd.txt")),
+    ("berth-controller", include_str!("../../../../packaging/monitoring/metrics/controller.txt")),
+    ("berth-hostd", include_str!("../../../../packaging/monitoring/metrics/hostd.txt")),
 ];
 
 #[test]

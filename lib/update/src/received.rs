@@ -15,8 +15,8 @@ use berth_proto::v1::install_update_input::Input;
 use serde::{Deserialize, Serialize};
 use tonic::{Code, Response, Status, Streaming};
 
-use crate::update::{self, Update};
-use crate::{command, status};
+use crate::install::{self, Update};
+use crate::{command, problem};
 
 /// Where the daemons put updates.
 const DIRECTORIES: [&str; 2] = ["/var/lib/berth/hostd/updates", "/var/lib/berth/controller/beside/updates"];
@@ -76,7 +76,7 @@ struct Receiver {
 impl Receiver {
     /// Fails if this machine does not run Berth's system image, or another update is in progress.
     fn begin(directory: &Path) -> Result<Self> {
-        update::running_version()?;
+        install::running_version()?;
         Self::open(directory)
     }
 
@@ -131,7 +131,7 @@ pub fn install_all() -> Result<()> {
         remove_if_exists(&file)?;
         write_result(directory, &outcome)?;
         let problem = outcome.version.is_none().then(|| format!("An update was not installed: {}", outcome.error));
-        status::set_problem(problem.as_deref())?;
+        problem::set(problem.as_deref())?;
     }
     if is_installed {
         std::thread::sleep(RESTART_DELAY);

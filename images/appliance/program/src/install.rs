@@ -9,14 +9,15 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use berth_pki::Bundle;
+use berth_update::command;
 use serde::Deserialize;
 
 use crate::answers::{Answers, MachineRole, Membership};
 use crate::console::{Consoles, Dialogue};
 use crate::disks::{self, DATA_LABEL, Device, UNFINISHED_LABEL};
 use crate::network::{self, Interface};
+use crate::questions;
 use crate::setup::{ANSWERS_FILE, SETUP_DIR};
-use crate::{command, questions};
 
 /// The answer file, in the partition BERTH of the medium or of a second one.
 const ANSWER_FILE: &str = "berth-install.toml";

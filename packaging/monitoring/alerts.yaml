@@ -1,5 +1,5 @@
 # Prometheus alerts for a Berth cluster. Each alert has a page in docs/runbooks and a test in alerts.test.yaml:
-# `promtool test rules monitoring/alerts.test.yaml`. The job names are those in docs/operations/metrics.md.
+# `promtool test rules packaging/monitoring/alerts.test.yaml`. The job names are those in docs/operations/metrics.md.
 groups:
   - name: berth-controllers
     rules:

@@ -1,9 +1,8 @@
 //! Disks of this machine, and whether one of them can be installed on.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use berth_update::command;
 use serde::Deserialize;
-
-use crate::command;
 
 /// Two system slots, the boot partition, and some room for data.
 const MIN_SIZE: u64 = 8_000_000_000;

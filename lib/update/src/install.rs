@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use crate::{command, update_file};
+use crate::{command, file};
 
 const PUBLIC_KEY: &str = "/usr/lib/berth/update-key.pub";
 /// `/usr/lib/sysupdate.d` takes new versions from here.
@@ -21,7 +21,7 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
 /// A daemon that ended so often since the start of the machine will not recover.
 const MAX_RESTARTS: u32 = 10;
 /// The daemons, with the configuration that each has once it joined a cluster.
-pub(crate) const DAEMONS: [(&str, &str); 2] =
+pub const DAEMONS: [(&str, &str); 2] =
     [("berth-controller", "/etc/berth/controller.toml"), ("berth-hostd", "/etc/berth/hostd.toml")];
 
 /// Install an update file into the slot that is not in use; the machine uses it from its next start
@@ -57,7 +57,7 @@ impl Update {
             fs::remove_dir_all(parts).context("cannot remove an earlier update")?;
         }
         fs::create_dir_all(parts).with_context(|| format!("cannot create {PARTS_DIR}"))?;
-        let installed = update_file::unpack(&self.file, &key, parts).and_then(|version| {
+        let installed = file::unpack(&self.file, &key, parts).and_then(|version| {
             // The boot loader would never start an older one.
             let running = running_version()?;
             let is_newer = command::output("systemd-analyze", &["compare-versions", &version, "gt", &running]).is_ok();

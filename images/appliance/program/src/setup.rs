@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
+use berth_update::{command, problem};
 use serde::Deserialize;
 
 use crate::answers::{Answers, MachineRole, Membership};
-use crate::command;
 use crate::status;
 
 pub(crate) const SETUP_DIR: &str = "/etc/berth/setup";
@@ -28,7 +28,7 @@ const CLUSTER_TIMEOUT: &str = "10m";
 /// Sets the machine up. The console shows the reason if that fails.
 pub fn run() -> Result<()> {
     let done = set_up();
-    status::set_problem(done.as_ref().err().map(|error| format!("{error:#}")).as_deref())?;
+    problem::set(done.as_ref().err().map(|error| format!("{error:#}")).as_deref())?;
     done
 }
 

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use berth_appliance::update::Update;
-use berth_appliance::{install, received, setup, status, update, update_file};
+use berth_appliance::{install, setup, status};
+use berth_update::install::{Update, check_health};
+use berth_update::{file, received};
 use clap::{Parser, Subcommand};
 
 /// Install, set up and update a machine that runs Berth's system image
@@ -49,15 +50,15 @@ impl Command {
             Self::Install => install::run().map(|()| String::new()),
             Self::Setup => setup::run().map(|()| String::new()),
             Self::Status => status::run().map(|()| String::new()),
-            Self::CheckHealth => update::check_health().map(|()| String::new()),
+            Self::CheckHealth => check_health().map(|()| String::new()),
             Self::InstallReceived => received::install_all().map(|()| String::new()),
             Self::CreateUpdate { key, out, parts } => {
-                let key = update_file::load_or_generate_key(key)?;
+                let key = file::load_or_generate_key(key)?;
                 if let Some(out) = out {
                     let parts: Vec<_> = parts.iter().map(PathBuf::as_path).collect();
-                    update_file::create(out, &key, &parts)?;
+                    file::create(out, &key, &parts)?;
                 }
-                Ok(update_file::public_key(&key) + "\n")
+                Ok(file::public_key(&key) + "\n")
             }
         }
     }

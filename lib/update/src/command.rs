@@ -8,17 +8,17 @@ use anyhow::{Context as _, Result, bail};
 ///
 /// # Errors
 /// Contains what the program wrote to standard error.
-pub(crate) fn output(program: &str, words: &[&str]) -> Result<String> {
+pub fn output(program: &str, words: &[&str]) -> Result<String> {
     run(Command::new(program).args(words))
 }
 
 /// As [`output`], for a command with an environment of its own.
-pub(crate) fn run(command: &mut Command) -> Result<String> {
+pub fn run(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output_bytes(command)?).into_owned())
 }
 
 /// As [`run`], for output in any encoding.
-pub(crate) fn output_bytes(command: &mut Command) -> Result<Vec<u8>> {
+pub fn output_bytes(command: &mut Command) -> Result<Vec<u8>> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("cannot run {program}"))?;
     if !output.status.success() {

@@ -2,7 +2,7 @@
 //!
 //! Each program has one registry. Its parts register their metrics at start, and the text is created for each request. Names
 //! begin with `berth_`, unless there is a common name for the same thing. Dashboards and alerts depend on the names, as scripts
-//! depend on error codes. All of them are listed in `monitoring/metrics`.
+//! depend on error codes. All of them are listed in `packaging/monitoring/metrics`.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -6,22 +6,17 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use berth_update::install::{DAEMONS, running_version};
+use berth_update::problem;
 
 use crate::console::{Consoles, Dialogue as _};
 use crate::setup::{self, SETUP_DIR};
-use crate::update::{DAEMONS, running_version};
 
-const PROBLEM_FILE: &str = "/run/berth-problem";
 /// Survives a restart: without the invitation, nobody can log in to a new cluster.
 const INVITATION_FILE: &str = "/etc/berth/invitation";
 pub(crate) const INVITATION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 const INTERVAL: Duration = Duration::from_secs(5);
-
-/// Shows why the machine has not joined its cluster or installed an update, until it restarts.
-pub(crate) fn set_problem(text: Option<&str>) -> Result<()> {
-    fs::write(PROBLEM_FILE, text.unwrap_or_default()).with_context(|| format!("cannot write {PROBLEM_FILE}"))
-}
 
 /// Shows how the first operator logs in, as long as the invitation is valid.
 pub(crate) fn set_invitation(command: &str) -> Result<()> {
@@ -74,7 +69,7 @@ impl Facts {
             address: setup::own_address().map(|address| address.to_string()).unwrap_or_default(),
             is_set_up: !Path::new(SETUP_DIR).exists(),
             daemons: joined.map(|(daemon, _)| (*daemon, state(daemon))).collect(),
-            problem: read(PROBLEM_FILE),
+            problem: read(problem::FILE),
             invitation: if is_invitation_valid() { read(INVITATION_FILE) } else { String::new() },
         }
     }
