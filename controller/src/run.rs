@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use berth_control::{Control, Publisher, leader};
+use berth_control::leader::{self, AnyDuty};
+use berth_control::{Control, Publisher};
+use berth_model::Millis;
 use berth_pki::{AcceptLimits, AllowedRoles, Credentials, Role};
 use berth_telemetry::Metrics;
 use berth_telemetry::supervisor::{self, LoopMonitor};
@@ -17,16 +19,19 @@ use crate::authority;
 use crate::config::Config;
 use crate::connector::{TlsConnector, incoming};
 use crate::consensus::RaftConsensus;
+use crate::directory_hub::DirectoryHub;
 use crate::divergence::{self, Halt};
 use crate::environment::SystemEnvironment;
 use crate::grpc;
 use crate::health;
+use crate::hosts::GrpcHosts;
 use crate::metrics::{self, ApiMetrics, RequestMetricsLayer};
 use crate::oidc_login::OidcLogin;
 use crate::packaged_images;
 use crate::peers::PeerConnector;
 use crate::sealing::{self, SealingKeyFile};
 use crate::state_machine::ClusterStateMachine;
+use crate::storage_hosts::StorageHosts;
 
 /// Time that calls in flight have to finish at a shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,7 +90,10 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let seal = Arc::new(key.clone());
     let consensus = RaftConsensus::new(log.clone(), halt.clone(), views.cluster.clone());
     let control = Control::new(Arc::new(consensus), Arc::new(SystemEnvironment), seal, views);
-    let leading = tokio::spawn(leader::run(control.clone(), config.cluster(), config.management.clone()));
+    let peers = PeerConnector::new(credentials.clone());
+    let hosts = GrpcHosts { storage: StorageHosts::new(peers.clone()), directories: DirectoryHub::default() };
+    let duties = leader_duties(&config, control.clone(), hosts.directories.clone(), journal.clone());
+    let leading = tokio::spawn(leader::run(control.clone(), Arc::new(hosts.clone()), duties));
 
     let heeding = tokio::spawn(authority::follow_revocations(control.clone(), credentials.clone()));
     let ending = tokio::spawn(authority::revoke_removed_members(control.clone(), log.clone()));
@@ -99,11 +107,6 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let addresses = (config.api_address().to_owned(), config.shared_addresses());
     let renewing = tokio::spawn(authority::maintain_own_certificate(control.clone(), credentials.clone(), addresses));
 
-    let peers = PeerConnector::new(credentials.clone());
-    let storage_hosts = crate::storage::StorageHosts::new(peers.clone());
-    let storing = tokio::spawn(crate::storage::run(control.clone(), storage_hosts.clone()));
-    let directory_hub = crate::directories::DirectoryHub::default();
-    let directories = tokio::spawn(crate::directories::run(control.clone(), directory_hub.clone()));
     let sealing =
         tokio::spawn(sealing::follow_key_replacements(key.clone(), control.clone(), log.clone(), peers.clone()));
     let guarding = tokio::spawn(divergence::compare_periodically(control.clone(), log.clone(), peers, halt));
@@ -126,8 +129,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let clients =
         berth_pki::accept_any(api, credentials.acceptor_config_with_anonymous().with_http1(), AcceptLimits::default());
     let shared = grpc::ServiceContext {
-        storage_hosts,
-        directory_hub,
+        hosts,
         cluster_handle: control,
         raft_handle: log.clone(),
         peers: PeerConnector::new(credentials.clone()),
@@ -170,8 +172,6 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         }
     };
     leading.abort();
-    storing.abort();
-    directories.abort();
     guarding.abort();
     heeding.abort();
     ending.abort();
@@ -183,6 +183,21 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         tracing::warn!("{error}");
     }
     outcome
+}
+
+/// Returns the function that creates the duties of a term.
+fn leader_duties(
+    config: &Config,
+    control: Control,
+    directories: DirectoryHub,
+    journal: berth_kube::Journal,
+) -> impl FnMut(Millis) -> Vec<AnyDuty> + use<> {
+    let (cluster, management) = (config.cluster(), config.management.clone());
+    move |now| {
+        let mut duties = leader::duties(cluster, management.clone(), directories.clone(), now);
+        duties.push(AnyDuty::new(berth_kube::Reconciliation::new(control.clone(), journal.clone())));
+        duties
+    }
 }
 
 /// Whether another member responded recently: within several heartbeats, and before it counts as lost.

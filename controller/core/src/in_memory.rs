@@ -1,15 +1,21 @@
 //! A controller in memory, for the tests of the APIs.
 
+use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
+use berth_model::host::Host;
 use berth_model::session::UserData;
+use berth_model::storage::{BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus};
 use berth_model::testing::NOW;
-use berth_model::{Millis, Sealed, Term, Timestamp};
+use berth_model::{Millis, Sealed, Term, Timestamp, Uid};
 use berth_state::invariants::check_invariants;
 use berth_state::{Batch, Change, Cluster, CommandAnswer, apply, record};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
+use crate::ports::{CallError, Hosts, Readable};
 use crate::{Consensus, ConsensusError, Control, Environment, Leadership, Publisher, Seal};
 
 type Observer = Box<dyn Fn(&Cluster, &[Change]) + Send + Sync>;
@@ -72,9 +78,13 @@ impl Consensus for Log {
     }
 }
 
-/// A fixed clock and predictable random numbers, so that an input always has the same effect.
+/// A fixed wall clock and predictable random numbers, so that an input always has the same effect.
 #[derive(Debug)]
-struct FixedEnvironment(Mutex<u128>);
+struct FixedEnvironment {
+    random_count: Mutex<u128>,
+    /// By tokio's clock, which tests control.
+    started: Instant,
+}
 
 impl Environment for FixedEnvironment {
     fn now(&self) -> Timestamp {
@@ -82,11 +92,11 @@ impl Environment for FixedEnvironment {
     }
 
     fn uptime(&self) -> Millis {
-        Millis(1)
+        Millis(self.started.elapsed().as_millis().try_into().unwrap_or(u64::MAX))
     }
 
     fn random(&self) -> u128 {
-        let mut drawn = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut drawn = self.random_count.lock().unwrap_or_else(PoisonError::into_inner);
         *drawn += 1;
         0x00ff_0000_0000 + *drawn
     }
@@ -106,6 +116,39 @@ impl Seal for NoSeal {
     }
 }
 
+/// Hosts that never answer a call.
+#[derive(Debug)]
+pub struct SilentHosts;
+
+#[async_trait]
+impl Hosts for SilentHosts {
+    async fn run_task(&self, _: &Host, _: &Task) -> Result<TaskStatus, CallError> {
+        pending().await
+    }
+
+    async fn probe_pools(&self, _: &Host, _: &[PoolProbe]) -> Result<Vec<PoolOnHost>, CallError> {
+        pending().await
+    }
+
+    async fn check_backups(&self, _: &Host, _: &BackupCheck) -> Result<BTreeMap<Uid, String>, CallError> {
+        pending().await
+    }
+
+    async fn list_disks(&self, _: &Host, _: &DiskSearch) -> Result<DiskListing, CallError> {
+        pending().await
+    }
+
+    async fn directory_report(&self) {
+        pending::<()>().await;
+    }
+
+    fn permit(&self, _: &Host, _: &Host, _: Readable<'_>) -> Option<Peer> {
+        None
+    }
+
+    fn close_idle_connections(&self) {}
+}
+
 /// A controller that is the leader.
 #[derive(Debug)]
 pub struct TestController {
@@ -122,7 +165,8 @@ impl TestController {
         let leadership = watch::Sender::new(leadership);
         let log =
             Arc::new(Log { observer: Box::new(observer), agreed: Mutex::new(cluster.clone()), publisher, leadership });
-        let (clock, seal) = (Arc::new(FixedEnvironment(Mutex::new(0))), Arc::new(NoSeal));
+        let (clock, seal) =
+            (Arc::new(FixedEnvironment { random_count: Mutex::new(0), started: Instant::now() }), Arc::new(NoSeal));
         Self { control: Control::new(Arc::clone(&log) as _, clock, seal, views), log }
     }
 }

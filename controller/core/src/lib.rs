@@ -15,7 +15,7 @@ pub mod events;
 pub mod handle;
 pub mod handshake;
 pub mod hosts;
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 pub mod in_memory;
 pub mod leader;
 pub mod liveness;

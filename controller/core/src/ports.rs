@@ -1,10 +1,16 @@
-//! Traits for the services that this crate needs: consensus, clocks and random numbers, and the sealing key.
+//! Traits for the services that this crate needs: consensus, hosts, clocks and random numbers, and the sealing key.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use async_trait::async_trait;
+use berth_model::host::Host;
+use berth_model::image::Sha256Digest;
 use berth_model::session::UserData;
-use berth_model::{Millis, Sealed, Term, Timestamp};
+use berth_model::storage::{
+    BackupCheck, DiskListing, DiskLocation, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus,
+};
+use berth_model::{Millis, Sealed, Term, Timestamp, Uid};
 use berth_state::{Batch, CommandAnswer};
 use tokio::sync::watch;
 
@@ -83,6 +89,47 @@ pub trait Consensus: Send + Sync + 'static {
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership>;
+}
+
+/// Why a host gave no answer.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum CallError {
+    /// Its daemon is of a release without this call.
+    #[error("{0}")]
+    Unsupported(String),
+    /// It may or may not have received the call.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// What one host may read from another.
+#[derive(Clone, Copy, Debug)]
+pub enum Readable<'a> {
+    Image(Sha256Digest),
+    Disk(&'a DiskLocation),
+}
+
+/// The hosts, apart from their sessions. Every call to a host has a timeout.
+#[async_trait]
+pub trait Hosts: Send + Sync + 'static {
+    /// Sends a task. The host answers when it has ended, or after two seconds.
+    async fn run_task(&self, host: &Host, task: &Task) -> Result<TaskStatus, CallError>;
+
+    /// Returns one state for each probe.
+    async fn probe_pools(&self, host: &Host, probes: &[PoolProbe]) -> Result<Vec<PoolOnHost>, CallError>;
+
+    /// Returns the damaged backups, each with the reason.
+    async fn check_backups(&self, host: &Host, check: &BackupCheck) -> Result<BTreeMap<Uid, String>, CallError>;
+
+    async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, CallError>;
+
+    /// Returns once a host has reported about its directories since the last such call returned.
+    async fn directory_report(&self);
+
+    /// Permits `reader` to read from `owner`, once and within a minute. None if no ticket can be signed.
+    fn permit(&self, reader: &Host, owner: &Host, subject: Readable<'_>) -> Option<Peer>;
+
+    fn close_idle_connections(&self);
 }
 
 /// Clocks and random numbers.

@@ -1,6 +1,6 @@
-//! The control loop of the leader, without I/O: takes the state and the heartbeats, and returns commands to propose.
+//! The leader's decisions about placement and liveness: takes the state and the heartbeats, and returns commands to propose.
 //!
-//! [`crate::leader`] runs it, and so does the simulation.
+//! [`crate::leader`] decides when it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,7 +29,7 @@ pub struct HeartbeatCheck {
     pub now: Millis,
 }
 
-/// The control loop of one leader, from its first linearizable read in its term.
+/// Placement and liveness under one leader, from its first linearizable read in its term.
 #[derive(Debug)]
 pub struct Reconciler {
     cluster: ClusterId,

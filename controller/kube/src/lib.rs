@@ -40,6 +40,7 @@ use percent_encoding::percent_decode_str;
 use tokio_util::sync::CancellationToken;
 
 pub use journal::Journal;
+pub use reconcile::leader::Reconciliation;
 pub use status::Status;
 pub use subresource::guest::{GuestEndpoint, GuestFileSystem, GuestInfo, GuestOperation, Guests};
 pub use wire::response::Response;
@@ -47,6 +48,9 @@ pub use wire::response::Response;
 use status::Result;
 use wire::body::MAX_BODY_BYTES;
 use wire::request::Call;
+
+/// Short against the five minutes for which a list can be continued.
+const PAGE_EXPIRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub type RequestBody = UnsyncBoxBody<Bytes, std::io::Error>;
 
@@ -85,9 +89,18 @@ impl std::fmt::Debug for Api {
 }
 
 impl Api {
-    /// The journal must get every log entry before `control` shows it. [`Api::run`] must run too.
+    /// The journal must get every log entry before `control` shows it. [`Api::drop_expired_pages`] must run too, and
+    /// the leader needs a [`Reconciliation`] among its duties.
     pub fn new(control: Control, journal: Journal, guests: Arc<dyn Guests>, shutdown: CancellationToken) -> Self {
         Self { control, journal, guests, pinned_views: Arc::default(), shutdown }
+    }
+
+    /// Frees the states that are kept for lists whose next page nobody requests. Runs until it is aborted.
+    pub async fn drop_expired_pages(self) {
+        loop {
+            tokio::time::sleep(PAGE_EXPIRY_INTERVAL).await;
+            self.pinned_views.drop_expired();
+        }
     }
 
     /// The ServiceAccount that has this token; none if it is not valid.

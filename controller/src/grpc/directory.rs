@@ -1,10 +1,11 @@
 //! API service for the directories of networks: moves messages between a host and the [`DirectoryHub`].
 //!
-//! [`DirectoryHub`]: crate::directories::DirectoryHub
+//! [`DirectoryHub`]: crate::directory_hub::DirectoryHub
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
 
+use berth_control::leader::NewStream;
 use berth_control::network::{AddressClaim, AnnouncementReport, HostReport};
 use berth_model::{Name, NetworkUid, Timestamp};
 use berth_proto::convert::parse_field;
@@ -17,7 +18,6 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{ServiceContext, caller, error};
-use crate::directories::NewStream;
 
 pub(super) struct Service(pub(super) ServiceContext);
 
@@ -79,13 +79,16 @@ impl DirectoryService for Service {
         let malformed = |problem: ConvertError| error::malformed(&problem);
         let host: Name =
             parse_field(&caller::actor(&request)?.name, "the name in the certificate").map_err(malformed)?;
-        let (mut reports, hub) = (request.into_inner(), self.0.directory_hub.clone());
+        let (mut reports, hub) = (request.into_inner(), self.0.hosts.directories.clone());
         let first = reports.message().await?.ok_or_else(|| error::missing("the first report"))?;
         let digests = parse_digests(&first, |network| network.digest).map_err(malformed)?;
         let first = parse_report(first).map_err(malformed)?;
-        let (updates, outgoing) = mpsc::channel(MAX_WAITING_UPDATES);
-        hub.open(host.clone(), NewStream { digests, updates });
-        hub.report(host.clone(), first);
+        // Only a leader empties the hub. A stream that ends makes the host try again.
+        if !self.0.cluster_handle.leadership().is_leader {
+            return Ok(Response::new(Box::pin(futures::stream::empty())));
+        }
+        let (queue, outgoing) = mpsc::channel(MAX_WAITING_UPDATES);
+        hub.open(host.clone(), NewStream { digests, queue }, first);
         let reading = AbortOnDropHandle::new(tokio::spawn(async move {
             while let Ok(Some(report)) = reports.message().await {
                 match parse_report(report) {

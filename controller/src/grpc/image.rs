@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use berth_control::admit::{CreateImage, ImportImage};
+use berth_control::storage::{UploadStage, upload_stage};
 use berth_control::{Answer, Consistency, ErrorKind};
 use berth_model::Name;
 use berth_model::access::Right;
-use berth_model::storage::{ImageSource, JobAction, JobResult};
 use berth_proto::convert::image_to_wire;
 use berth_proto::status::to_status;
 use berth_proto::v1;
@@ -74,15 +74,13 @@ impl ImageService for Service {
         reader.authorise_cluster_wide(Right::ImageUpdate).map_err(error::status)?;
         let v1::UploadImageRequest { job, offset, data } = request.into_inner();
         let (view, job) = reader.find_job("", &job).map_err(error::status)?;
-        let source = if let JobAction::Import { request, .. } = &job.action { Some(&request.source) } else { None };
-        let Some(ImageSource::Upload { size }) = source else {
-            return Err(error::malformed(&berth_proto::ConvertError::new("job", "is not an upload")));
-        };
-        let received_bytes = match (&job.end, job.host.and_then(|host| view.hosts.get(&host))) {
-            (None, Some(host)) => {
+        let stage = upload_stage(view, job)
+            .ok_or_else(|| error::malformed(&berth_proto::ConvertError::new("job", "is not an upload")))?;
+        let received_bytes = match stage {
+            UploadStage::Receiving(host) => {
                 let chunk = v1::HostUploadChunk { task: job.task_id().to_string(), offset, data };
                 let written =
-                    self.0.storage_hosts.call(host, |mut client| async move { client.write_upload(chunk).await }).await;
+                    self.0.hosts.storage.call(host, |mut client| async move { client.write_upload(chunk).await }).await;
                 let explain = |status: Status| match status.code() {
                     Code::FailedPrecondition | Code::InvalidArgument => {
                         let message = format!("host {} cannot store the upload: {}", host.meta.name, status.message());
@@ -92,10 +90,10 @@ impl ImageService for Service {
                 };
                 written.map_err(explain)?.received
             }
-            (Some((_, JobResult::Failed { message })), _) => {
-                return Err(to_status(Code::FailedPrecondition, "BE-6040", message.clone(), None));
+            UploadStage::Failed(message) => {
+                return Err(to_status(Code::FailedPrecondition, "BE-6040", message.to_owned(), None));
             }
-            _ => size.0,
+            UploadStage::Complete(size) => size.0,
         };
         Ok(Response::new(v1::UploadImageResponse { received_bytes }))
     }

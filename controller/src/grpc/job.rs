@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use berth_control::Answer;
+use berth_control::storage::forgotten_job;
 use berth_model::access::Right;
-use berth_model::storage::{Job, JobResult};
+use berth_model::storage::Job;
 use berth_proto::convert::job_to_wire;
 use berth_proto::v1;
 use berth_proto::v1::job_service_server::JobService;
@@ -25,7 +26,7 @@ pub(super) fn to_wire(view: &Cluster, job: &Job) -> v1::Job {
 pub(super) async fn with_progress(context: &ServiceContext, view: &Cluster, job: &Job) -> v1::Job {
     let progress = match job.host.and_then(|host| view.hosts.get(&host)).filter(|_| job.is_running()) {
         Some(host) if view.runs_tasks(host) => {
-            context.storage_hosts.progress(host, job.task_id()).await.map(Into::into)
+            context.hosts.storage.progress(host, job.task_id()).await.map(Into::into)
         }
         Some(host) => {
             Some(v1::JobProgress { phase: format!("waiting for host {}", host.meta.name), ..Default::default() })
@@ -56,18 +57,7 @@ impl JobService for Service {
         let view = self.0.cluster_handle.applied_state();
         let job = match view.storage.jobs.get(&first.meta.uid) {
             Some(job) => with_progress(&self.0, &view, job).await,
-            // A removal is forgotten when it succeeds, and an import when its image is deleted.
-            None => {
-                let result = if first.files().next().is_some() {
-                    JobResult::Done
-                } else {
-                    JobResult::Failed { message: "its image was deleted".into() }
-                };
-                to_wire(
-                    &view,
-                    &Job { end: first.end.clone().or(Some((view.last_entry_time, result))), ..Job::clone(first) },
-                )
-            }
+            None => to_wire(&view, &forgotten_job(&view, first)),
         };
         Ok(Response::new(v1::JobAnswer { job: Some(job), revision: view.revision.0, request_id: String::new() }))
     }

@@ -85,6 +85,7 @@ use tonic::transport::Server;
 
 use crate::access_log::AccessLog;
 use crate::health::HealthReceiver;
+use crate::hosts::GrpcHosts;
 use crate::metrics::RequestMetricsLayer;
 use crate::oidc_login::OidcLogin;
 use crate::peers::PeerConnector;
@@ -109,8 +110,7 @@ pub(crate) struct ServiceContext {
     pub(crate) cluster_handle: Control,
     pub(crate) raft_handle: Handle,
     pub(crate) peers: PeerConnector,
-    pub(crate) storage_hosts: crate::storage::StorageHosts,
-    pub(crate) directory_hub: crate::directories::DirectoryHub,
+    pub(crate) hosts: GrpcHosts,
     /// This member as configured. Its current addresses are in the membership.
     pub(crate) own_member: Member,
     /// Addresses that lead to any controller, as `host:port`.
@@ -175,7 +175,7 @@ pub(crate) async fn serve(
     let (limit, rate_limits) =
         (MAX_OPERATOR_REQUEST_BYTES, limits::RateLimitLayer::with_access_log(context.access_log.clone()));
     let kube = kube::Server::new(context.clone(), journal, by_token.clone(), rate_limits.clone());
-    let _reconciler = AbortOnDropHandle::new(tokio::spawn(kube.clone().reconcile()));
+    let _page_expiry = AbortOnDropHandle::new(tokio::spawn(kube.api().drop_expired_pages()));
     Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))

@@ -1,6 +1,7 @@
 //! API service for pools and storage classes.
 
 use berth_control::admit::{self, CreatePool, CreateStorageClass};
+use berth_control::storage::{UsableClass, usable_classes};
 use berth_control::{Answer, Error, ErrorKind};
 use berth_model::access::Right;
 use berth_model::host::{Host, Liveness};
@@ -183,18 +184,11 @@ impl PoolService for Service {
     ) -> Result<Response<v1::ListStorageClassesResponse>, Status> {
         let (reader, _) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        // A class replaces the pool that has its name.
-        let pools = view.pools().map(|pool| (&pool.meta.name, (&pool.meta, true)));
-        let classes = view.storage.classes.iter().map(|(name, class)| (name, (&class.meta, false)));
-        let all: std::collections::BTreeMap<_, _> = pools.chain(classes).collect();
-        let storage_classes = all
-            .into_iter()
-            .filter_map(|(name, (meta, implicit))| {
-                let mut spec = view.class_spec(name)?;
-                spec.is_default |= meta.uid == Pool::local().meta.uid && view.default_class().is_none();
-                Some(v1::StorageClass { implicit, ..class_to_wire(meta, &spec) })
-            })
-            .collect();
+        let to_wire = |UsableClass { meta, spec, is_implicit }| v1::StorageClass {
+            implicit: is_implicit,
+            ..class_to_wire(meta, &spec)
+        };
+        let storage_classes = usable_classes(view).into_iter().map(to_wire).collect();
         Ok(Response::new(v1::ListStorageClassesResponse { storage_classes, revision: view.revision.0 }))
     }
 

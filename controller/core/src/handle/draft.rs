@@ -66,6 +66,11 @@ impl Draft {
         self.steps.append(&mut batch.commands);
         Ok(())
     }
+
+    /// Removes the commands so far, and returns the one that executes all of them or none.
+    pub fn take_transaction(&mut self) -> Body {
+        Body::Transaction { steps: std::mem::take(&mut self.steps) }
+    }
 }
 
 impl Control {
@@ -77,8 +82,7 @@ impl Control {
     /// Executes all commands of a draft, and returns a view that includes them. None: the state has changed so that one
     /// of them was rejected, and nothing was executed.
     pub async fn commit(&self, draft: &mut Draft) -> Result<Option<Arc<Cluster>>, Error> {
-        let body = Body::Transaction { steps: std::mem::take(&mut draft.steps) };
-        let batch = reconcile::build_leader_batch(vec![body], self.environment.now());
+        let batch = reconcile::build_leader_batch(vec![draft.take_transaction()], self.environment.now());
         match self.consensus.propose(&batch).await?.pop().filter(|answer| answer.result.is_ok()) {
             Some(answer) => Ok(Some(self.wait_until_applied(answer).await?.view)),
             None => Ok(None),

@@ -5,13 +5,11 @@ use std::net::IpAddr;
 
 use berth_model::access::Right;
 use berth_model::network::NetworkObjectKind;
-use berth_state::Body;
 use berth_state::network_objects::right_to_change;
 
 use super::{Answer, Caller, Control, RequiredRight};
 use crate::admit::{self, AllowAddress, CreateNetwork, NetworkObjectRequest, Target};
 use crate::error::Error;
-use crate::reconcile;
 
 fn required_right(kind: NetworkObjectKind, target: &Target) -> RequiredRight<'_> {
     let right = right_to_change(kind);
@@ -94,13 +92,5 @@ impl Control {
     pub async fn allow_address(&self, caller: &Caller, vm: &Target, request: AllowAddress) -> Result<Answer, Error> {
         let (right, random) = (RequiredRight::InProject(Right::VmUpdate, &vm.project), self.environment.random());
         self.propose_change(caller, right, |view| admit::allow_address(view, vm, request, random)).await
-    }
-
-    /// Commits decisions of the leader. Those that are rejected were overtaken by other changes.
-    pub async fn propose_as_leader(&self, mut bodies: Vec<Body>) -> Result<(), Error> {
-        while let Some(next) = reconcile::next_proposal(&mut bodies) {
-            self.consensus.propose_as_leader(&reconcile::build_leader_batch(next, self.environment.now())).await?;
-        }
-        Ok(())
     }
 }

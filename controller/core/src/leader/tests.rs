@@ -1,20 +1,66 @@
 //! Tests of the leader's loop with a clock that the tests control.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use berth_model::Bytes;
-use berth_model::host::Liveness;
+use async_trait::async_trait;
+use berth_model::host::{Host, Liveness};
 use berth_model::session::{ToController, ToHost};
-use berth_model::testing::{MachineShape, cluster_id, host_uid, vm_spec, vm_uid};
+use berth_model::storage::{
+    BackupCheck, DiskListing, DiskSearch, ImageImport, ImageSource, JobResult, Peer, PoolOnHost, PoolProbe, Progress,
+    Task, TaskStatus,
+};
+use berth_model::testing::{MachineShape, cluster_id, host_uid, vm_spec, vm_uid, volume_uid};
+use berth_model::{Bytes, Millis, Uid};
+use berth_state::storage::{SnapshotSource, StorageCommand, VolumeContent};
+use berth_state::testing::storage::{create_snapshot, create_volume_in, new_object};
 use berth_state::testing::{World, create_vm_command};
 
-use crate::leader;
+use super::streams::tests::TestLink;
+use crate::in_memory::SilentHosts;
+use crate::leader::{self, AnyDuty, Duty, Step};
 use crate::liveness::{LOST_AFTER, SUSPECT_AFTER};
-use crate::ports::ConsensusError;
+use crate::ports::{CallError, ConsensusError, Hosts, Readable};
 use crate::testing::{FakeHost, Member, NextResult, first_report, leadership_as_follower, leadership_as_leader};
 
 fn run_leader(member: &Member) -> tokio::task::JoinHandle<()> {
-    tokio::spawn(leader::run(member.cluster_handle.clone(), cluster_id(), Vec::new()))
+    run_leader_with(member, Vec::new)
+}
+
+/// Runs all duties and some more. No host answers their calls, which must not delay anything else.
+fn run_leader_with(
+    member: &Member,
+    mut more: impl FnMut() -> Vec<AnyDuty> + Send + 'static,
+) -> tokio::task::JoinHandle<()> {
+    let duties = move |now| leader::duties(cluster_id(), Vec::new(), TestLink, now).into_iter().chain(more()).collect();
+    tokio::spawn(leader::run(member.cluster_handle.clone(), Arc::new(SilentHosts), duties))
+}
+
+/// A duty that calls a function at each look, and another when the reply to its first request is sent.
+struct Hooks {
+    on_look: Box<dyn FnMut() + Send>,
+    on_reply: fn(),
+}
+
+impl Duty for Hooks {
+    type Event = ();
+
+    fn start(&mut self, step: &mut Step<'_, ()>) {
+        let on_reply = self.on_reply;
+        step.read(move |_| on_reply());
+    }
+
+    fn look(&mut self, _: &mut Step<'_, ()>) {
+        (self.on_look)();
+    }
+
+    fn handle(&mut self, (): (), _: &mut Step<'_, ()>) {}
+}
+
+async fn panic_message(leader: tokio::task::JoinHandle<()>) -> &'static str {
+    let ended = tokio::time::timeout(Duration::from_secs(60), leader).await.expect("the loop ends");
+    *ended.unwrap_err().into_panic().downcast().unwrap()
 }
 
 async fn advance_time(seconds: u64) {
@@ -200,4 +246,160 @@ async fn deposed_leader_stops_proposing() {
     member.set_leadership(leadership_as_leader(3));
     advance_time(1).await;
     assert!(member.committed_state().vms[&vm_uid(1)].assignment.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_in_a_step_ends_the_loop() {
+    let member = Member::new();
+    let duty = || vec![AnyDuty::new(Hooks { on_look: Box::new(|| panic!("in a step")), on_reply: || () })];
+    assert_eq!(panic_message(run_leader_with(&member, duty)).await, "in a step");
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_in_a_request_to_the_log_ends_the_loop() {
+    let member = Member::new();
+    let duty = || vec![AnyDuty::new(Hooks { on_look: Box::new(|| ()), on_reply: || panic!("in a read") })];
+    assert_eq!(panic_message(run_leader_with(&member, duty)).await, "in a read");
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_in_a_call_to_a_host_ends_the_loop() {
+    let member = Member::of(world_with_job());
+    let leader = run_leader_with_hosts(&member, |_| panic!("in a call"));
+    assert_eq!(panic_message(leader).await, "in a call");
+}
+
+/// With the real clock: a paused one stands still while a step runs.
+#[tokio::test]
+async fn blocked_step_does_not_delay_placement() {
+    let mut world = World::new();
+    world.add_host(1, MachineShape::with_cores(8).inventory());
+    let member = Member::of(world);
+    let (entered_sender, mut entered) = tokio::sync::mpsc::channel(1);
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let on_look = Box::new(move || {
+        entered_sender.try_send(()).ok();
+        released.recv().ok();
+    });
+    let mut duty = Some(AnyDuty::new(Hooks { on_look, on_reply: || () }));
+    run_leader_with(&member, move || duty.take().into_iter().collect());
+    entered.recv().await.unwrap();
+    member.commit_through_other_member(create_vm_command(1, vm_spec(2, Bytes::mib(128))));
+    let mut states = member.cluster_handle.state_changes();
+    let placed = states.wait_for(|view| view.vms[&vm_uid(1)].assignment.is_some());
+    assert!(tokio::time::timeout(Duration::from_secs(60), placed).await.is_ok());
+    drop(release);
+}
+
+#[tokio::test(start_paused = true)]
+async fn useful_move_is_proposed_once() {
+    let mut world = World::new();
+    let first_host = world.add_host(1, MachineShape::with_cores(8).inventory());
+    world.add_host(2, MachineShape::with_cores(8).inventory());
+    for number in 1..=2 {
+        let vm = world.add_vm(number, vm_spec(3, Bytes::mib(128)));
+        world.assign(vm, first_host, (number - 1) * 3..number * 3, 0);
+    }
+    world.now = world.now.plus(Millis(11 * 60 * 1000));
+    world.add_vm(3, vm_spec(1, Bytes::mib(128)));
+    let member = Member::of(world);
+    let duties = |_| vec![AnyDuty::new(super::rebalance::Rebalance)];
+    tokio::spawn(leader::run(member.cluster_handle.clone(), Arc::new(SilentHosts), duties));
+    advance_time(1000).await;
+    assert_eq!(member.proposed_command_names(), ["NoteProposals"]);
+    let moves: Vec<_> =
+        member.committed_state().move_proposals.iter().map(|stored| (stored.vm, stored.from, stored.to)).collect();
+    assert_eq!(moves, [(vm_uid(1), host_uid(1), host_uid(2))]);
+}
+
+/// Hosts that answer tasks by a function, and no other call.
+struct TaskHosts<F>(F);
+
+#[async_trait]
+impl<F: Fn(&Task) -> Result<TaskStatus, CallError> + Send + Sync + 'static> Hosts for TaskHosts<F> {
+    async fn run_task(&self, _: &Host, task: &Task) -> Result<TaskStatus, CallError> {
+        advance_time(2).await;
+        self.0(task)
+    }
+
+    async fn probe_pools(&self, host: &Host, probes: &[PoolProbe]) -> Result<Vec<PoolOnHost>, CallError> {
+        SilentHosts.probe_pools(host, probes).await
+    }
+
+    async fn check_backups(&self, host: &Host, check: &BackupCheck) -> Result<BTreeMap<Uid, String>, CallError> {
+        SilentHosts.check_backups(host, check).await
+    }
+
+    async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, CallError> {
+        SilentHosts.list_disks(host, search).await
+    }
+
+    async fn directory_report(&self) {
+        SilentHosts.directory_report().await;
+    }
+
+    fn permit(&self, _: &Host, _: &Host, _: Readable<'_>) -> Option<Peer> {
+        None
+    }
+
+    fn close_idle_connections(&self) {}
+}
+
+/// Runs only the jobs, so that hosts without heartbeats stay alive.
+fn run_leader_with_hosts(
+    member: &Member,
+    answer: impl Fn(&Task) -> Result<TaskStatus, CallError> + Send + Sync + 'static,
+) -> tokio::task::JoinHandle<()> {
+    let duties = |_| vec![AnyDuty::new(super::jobs::Jobs::default())];
+    tokio::spawn(leader::run(member.cluster_handle.clone(), Arc::new(TaskHosts(answer)), duties))
+}
+
+/// The job `first` writes a snapshot.
+fn world_with_job() -> World {
+    let mut world = World::with_pools();
+    world.apply_ok(create_volume_in(1, "nfs", VolumeContent::Spec));
+    world.apply_ok(create_snapshot("first", SnapshotSource::Volume(volume_uid(1)), None));
+    world
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_job_ends_and_its_removal_is_repeated() {
+    let member = Member::of(world_with_job());
+    let tasks = Arc::new(Mutex::new(Vec::new()));
+    let received = Arc::clone(&tasks);
+    run_leader_with_hosts(&member, move |task| {
+        let mut received = received.lock().unwrap();
+        received.push(task.id);
+        match received.len() {
+            1 => Err(CallError::Failed("the connection broke".into())),
+            2 => Ok(TaskStatus::Running(Progress::default())),
+            3 | 4 => Ok(TaskStatus::Ended(JobResult::Failed { message: "the pool is gone".into() })),
+            _ => Ok(TaskStatus::Ended(JobResult::Done)),
+        }
+    });
+    advance_time(60).await;
+    let tasks = tasks.lock().unwrap().clone();
+    assert_eq!(tasks.len(), 5, "{tasks:?}");
+    assert_eq!(tasks[..3], [new_object("first").uid; 3]);
+    assert_ne!(tasks[3], tasks[4], "the host remembers the failure under the first ID");
+    assert_eq!(member.proposed_command_names(), ["FinishJob", "FinishJob"]);
+    assert_eq!(member.committed_state().running_jobs().count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn download_of_cancelled_import_is_stopped() {
+    let mut world = World::with_pools();
+    let request = ImageImport { source: ImageSource::Upload { size: Bytes::mib(1) }, checksum: None, secret: None };
+    world.apply_ok(StorageCommand::ImportImage { image: new_object("new"), request }.into());
+    let member = Member::of(world);
+    let cancellations = Arc::new(Mutex::new(Vec::new()));
+    let received = Arc::clone(&cancellations);
+    run_leader_with_hosts(&member, move |task| {
+        received.lock().unwrap().push(task.is_cancelled);
+        Ok(TaskStatus::Running(Progress::default()))
+    });
+    advance_time(3).await;
+    member.commit_through_other_member(StorageCommand::CancelJob { job: new_object("new").uid }.into());
+    advance_time(60).await;
+    assert_eq!(*cancellations.lock().unwrap(), [false, false, true]);
 }

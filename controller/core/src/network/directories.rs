@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use berth_model::host::Host;
 use berth_model::network::{Directory, DirectoryChange, Member, Network, Transport, TunnelEnd};
-use berth_model::{Name, NetworkUid, VmUid};
+use berth_model::{Name, NetworkUid, Revision, VmUid};
 use berth_state::Cluster;
 use imbl::ordmap::DiffItem;
 
@@ -42,6 +42,11 @@ type Candidates = BTreeMap<NetworkUid, BTreeMap<Ipv4Addr, Option<Member>>>;
 impl Directories {
     pub fn get(&self, network: NetworkUid) -> Option<&NetworkDirectory> {
         self.networks.get(&network)
+    }
+
+    /// Of the state that they show.
+    pub fn revision(&self) -> Revision {
+        self.view.revision
     }
 
     /// The networks that concern a host.

@@ -4,15 +4,17 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::storage::{DiskFile, Job, JobResult, Snapshot};
+use berth_model::storage::{BackupCheck, DiskFile, Job, JobResult, Snapshot};
 use berth_model::{Name, Uid};
 use berth_state::storage::StorageCommand;
-use berth_state::{Cluster, Precondition};
+use berth_state::{Body, Cluster, Precondition};
 
-use super::limit_text;
+use super::secrets::secret_of_pool;
+use super::text::limit_text;
+use crate::ports::{CallError, Seal};
 
 /// The backups whose series may have more or less known damage after a job with this result.
-pub fn backups_to_check<'a>(view: &Cluster, job: &'a Job, result: &JobResult) -> Vec<&'a DiskFile> {
+pub(crate) fn backups_to_check<'a>(view: &Cluster, job: &'a Job, result: &JobResult) -> Vec<&'a DiskFile> {
     let has_failed = matches!(result, JobResult::Failed { .. });
     let read = job.copies.iter().filter_map(|copy| copy.source.as_ref());
     let read = read.filter(|file| has_failed && !job.is_cancelled || is_marked_damaged(view, &job.meta.project, file));
@@ -20,35 +22,54 @@ pub fn backups_to_check<'a>(view: &Cluster, job: &'a Job, result: &JobResult) ->
     read.chain(written).filter(|file| file.series.is_some()).collect()
 }
 
-pub fn is_marked_damaged(view: &Cluster, project: &Name, file: &DiskFile) -> bool {
+pub(crate) fn is_marked_damaged(view: &Cluster, project: &Name, file: &DiskFile) -> bool {
     series_of(view, project, file).any(|(backup, id)| id == file.id && backup.damage.contains_key(&id))
 }
 
-/// IDs of the complete backups in the series of `file`. That one counts as complete even if its job has not ended yet.
-pub fn written_backups(view: &Cluster, project: &Name, file: &DiskFile) -> Vec<Uid> {
-    let written = series_of(view, project, file).filter(|(backup, id)| backup.is_written() || *id == file.id);
-    written.map(|(_, id)| id).collect()
+/// A question to a host about the backups in the series of one file.
+#[derive(Debug)]
+pub(crate) struct DamageCheck {
+    /// From before the host was asked, so that its answer cannot remove a newer mark.
+    view: Cluster,
+    project: Name,
+    file: DiskFile,
 }
 
-/// The commands for marks that differ from what a host found. `view` is from before it was asked.
-pub fn damage_notes(
-    view: &Cluster,
-    project: &Name,
-    file: &DiskFile,
-    found: &BTreeMap<Uid, String>,
-) -> Vec<StorageCommand> {
-    let mut notes = Vec::new();
-    for (backup, id) in series_of(view, project, file) {
-        let mut damage = found.get(&id).cloned();
-        damage.iter_mut().for_each(limit_text);
-        if backup.damage.get(&id) != damage.as_ref() {
-            // An older answer must not remove a newer mark.
-            let expect = Precondition { revision: damage.is_none().then_some(backup.meta.revision) };
-            let (project, name) = (project.clone(), backup.meta.name.clone());
-            notes.push(StorageCommand::NoteDamage { project, name, file: id, damage, expect });
-        }
+impl DamageCheck {
+    /// Needs a linearizable view. None if the file is no backup, or if nothing can be asked or marked.
+    pub(crate) fn new(view: &Cluster, seal: &dyn Seal, project: &Name, file: &DiskFile) -> Option<(Self, BackupCheck)> {
+        let series = file.series.filter(|_| view.has_storage_recovery())?;
+        let pool = view.pool(&file.pool)?.to_ref();
+        let secret = secret_of_pool(view, seal, &file.pool).inspect_err(|error| log_failure(file, error)).ok()?;
+        // `file` counts as complete even if its job has not ended yet.
+        let written = series_of(view, project, file).filter(|(backup, id)| backup.is_written() || *id == file.id);
+        let request = BackupCheck { pool, secret, series, backups: written.map(|(_, id)| id).collect() };
+        Some((Self { view: view.clone(), project: project.clone(), file: file.clone() }, request))
     }
-    notes
+
+    /// The commands for marks that differ from what the host found. Without an answer, the marks stay.
+    pub(crate) fn marks(&self, answer: Result<BTreeMap<Uid, String>, CallError>) -> Vec<Body> {
+        let Self { view, project, file } = self;
+        let Ok(found) = answer.inspect_err(|error| log_failure(file, error)) else { return Vec::new() };
+        let mut commands = Vec::new();
+        for (backup, id) in series_of(view, project, file) {
+            let mut damage = found.get(&id).cloned();
+            if let Some(damage) = &mut damage {
+                limit_text(damage);
+                tracing::warn!(pool = %file.pool, backup = %backup.meta.name, damage, "a backup is damaged");
+            }
+            if backup.damage.get(&id) != damage.as_ref() {
+                let expect = Precondition { revision: damage.is_none().then_some(backup.meta.revision) };
+                let (project, name) = (project.clone(), backup.meta.name.clone());
+                commands.push(StorageCommand::NoteDamage { project, name, file: id, damage, expect }.into());
+            }
+        }
+        commands
+    }
+}
+
+fn log_failure(file: &DiskFile, error: &impl std::fmt::Display) {
+    tracing::warn!(pool = %file.pool, "cannot check backups for damage: {error}");
 }
 
 /// The backups that share chunks with `file`, each with the ID of its disk.

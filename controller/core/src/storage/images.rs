@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use berth_model::host::{Host, StoragePool};
 use berth_model::image::Sha256Digest;
-use berth_model::storage::JobAction;
+use berth_model::storage::{JobAction, JobResult, Peer, Task, TaskStatus, Work};
 use berth_model::vm::Vm;
-use berth_model::{Bytes, HostUid, VmUid};
+use berth_model::{Bytes, HostUid, Uid, VmUid};
 use berth_state::Cluster;
 use imbl::ordmap::DiffItem;
+
+use crate::ports::{CallError, Readable};
 
 /// With less free space in its built-in pool, a host removes images that it does not use. That is well before the pool
 /// refuses new disks.
@@ -22,13 +24,13 @@ fn is_short_of_space(host: &Host, more: Bytes) -> bool {
 }
 
 /// Whether a host should remove the images that it does not use.
-pub fn needs_clean_up(host: &Host) -> bool {
+pub(crate) fn needs_clean_up(host: &Host) -> bool {
     is_short_of_space(host, Bytes(0))
 }
 
 /// Finds the images that hosts need and lack. It follows the state by its differences, and so never visits all VMs.
 #[derive(Debug, Default)]
-pub struct MissingImages {
+pub(crate) struct MissingImages {
     last_view: Arc<Cluster>,
     /// VMs whose hosts lacked an image in that view.
     waiting: BTreeSet<VmUid>,
@@ -36,7 +38,7 @@ pub struct MissingImages {
 
 impl MissingImages {
     /// Every image that a host should fetch: for its VMs, for its jobs, and as the second copy of an import.
-    pub fn update(&mut self, view: &Arc<Cluster>) -> BTreeSet<(HostUid, Sha256Digest)> {
+    pub(crate) fn update(&mut self, view: &Arc<Cluster>) -> BTreeSet<(HostUid, Sha256Digest)> {
         let before = std::mem::replace(&mut self.last_view, Arc::clone(view));
         for item in before.vms.diff(&view.vms) {
             if let DiffItem::Add(uid, _) | DiffItem::Update { new: (uid, _), .. } = item {
@@ -87,8 +89,68 @@ fn second_copies(view: &Cluster) -> impl Iterator<Item = (HostUid, Sha256Digest)
     })
 }
 
+/// The copy of an image from one host to another.
+#[derive(Debug)]
+pub(crate) struct ImageFetch {
+    pub(crate) host: Arc<Host>,
+    pub(crate) image: Sha256Digest,
+    source: Arc<Host>,
+    task: Uid,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FetchError {
+    #[error("no host that has the image is alive")]
+    NoSource,
+    #[error("cannot sign a ticket")]
+    NoTicket,
+    #[error("{0}")]
+    NoAnswer(CallError),
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl ImageFetch {
+    /// The source is chosen at random, which spreads the load and avoids a faulty one next time.
+    pub(crate) fn new(
+        view: &Cluster,
+        host: &Arc<Host>,
+        image: Sha256Digest,
+        random: impl Fn() -> u128,
+    ) -> Result<Self, FetchError> {
+        let sources = view.image_sources(image).filter(|source| source.uid() != host.uid());
+        let source = sources.min_by_key(|_| random()).ok_or(FetchError::NoSource)?;
+        let source = Arc::clone(&view.hosts[&source.uid()]);
+        Ok(Self { host: Arc::clone(host), image, source, task: Uid::from_bits(random()) })
+    }
+
+    /// Each call needs a new one, because tickets expire.
+    pub(crate) fn task(
+        &self,
+        permit: impl FnOnce(&Host, &Host, Readable<'_>) -> Option<Peer>,
+    ) -> Result<Task, FetchError> {
+        let from = permit(&self.host, &self.source, Readable::Image(self.image)).ok_or(FetchError::NoTicket)?;
+        Ok(Task {
+            id: self.task,
+            work: Work::FetchImage { digest: self.image, from },
+            secret: None,
+            is_cancelled: false,
+        })
+    }
+
+    /// None while the host is working: the task is sent again.
+    pub(crate) fn outcome(answer: Result<TaskStatus, CallError>) -> Option<Result<(), FetchError>> {
+        match answer {
+            Ok(TaskStatus::Running(_)) => None,
+            Ok(TaskStatus::Ended(JobResult::Failed { message })) => Some(Err(FetchError::Failed(message))),
+            Ok(TaskStatus::Ended(_)) => Some(Ok(())),
+            Err(error) => Some(Err(FetchError::NoAnswer(error))),
+        }
+    }
+}
+
 /// Images that a host which is short of space does not use. The last copy of an image stays while anything refers to it.
-pub fn removable_images(view: &Cluster, host: &Host) -> Vec<Sha256Digest> {
+pub(crate) fn removable_images(view: &Cluster, host: &Host) -> Vec<Sha256Digest> {
     // An import stores its file a moment before the image gets its name.
     let is_importing =
         view.running_jobs().any(|job| job.host == Some(host.uid()) && matches!(job.action, JobAction::Import { .. }));

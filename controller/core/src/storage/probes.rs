@@ -10,14 +10,14 @@ use berth_model::storage::{Pool, PoolKind, PoolOnHost, PoolProbe, ShareProof};
 use berth_model::{Bytes, HostUid, Uid};
 use berth_state::Cluster;
 
-use super::limit_text;
+use super::text::limit_text;
 
 /// Hosts that are asked to write, one after the other, before a pool counts as unavailable in a round.
 const MAX_WRITERS: usize = 4;
 
 /// What the leader knows about shared pools, all by the UID of the pool.
 #[derive(Debug, Default)]
-pub struct ProbeRound {
+pub(crate) struct ProbeRound {
     number: usize,
     /// The values that were written in this round.
     written: BTreeMap<Uid, Uid>,
@@ -33,14 +33,14 @@ const fn is_shared_directory(pool: &Pool) -> bool {
 
 impl ProbeRound {
     /// Starts the next round.
-    pub fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.number += 1;
         self.written.clear();
         self.failures.clear();
     }
 
     /// The hosts that may write the value or the marker of a pool, in the order in which to ask them.
-    pub fn writers<'a>(&self, view: &'a Cluster, pool: &Pool) -> Vec<&'a Host> {
+    pub(crate) fn writers<'a>(&self, view: &'a Cluster, pool: &Pool) -> Vec<&'a Host> {
         if !is_shared_directory(pool) && (pool.is_initialised || !pool.spec.kind.is_shared()) {
             return Vec::new();
         }
@@ -63,13 +63,13 @@ impl ProbeRound {
     }
 
     /// What a writer is asked, without the secret.
-    pub fn write_probe(pool: &Pool, value: Uid) -> PoolProbe {
+    pub(crate) fn write_probe(pool: &Pool, value: Uid) -> PoolProbe {
         let proof = is_shared_directory(pool).then_some(ShareProof::Write(value));
         PoolProbe { pool: pool.to_ref(), may_initialise: !pool.is_initialised, proof, secret: None }
     }
 
     /// Records the answer of a writer. Returns whether it has written.
-    pub fn record_write(&mut self, pool: &Pool, host: &Host, value: Uid, state: &PoolOnHost) -> bool {
+    pub(crate) fn record_write(&mut self, pool: &Pool, host: &Host, value: Uid, state: &PoolOnHost) -> bool {
         if let PoolOnHost::Unavailable { reason } = state {
             self.failures.entry(pool.meta.uid).or_insert_with(|| format!("on host {}: {reason}", host.meta.name));
             return false;
@@ -80,7 +80,7 @@ impl ProbeRound {
     }
 
     /// What a host is asked after the writers, without the secret; or its state, if asking cannot show anything.
-    pub fn probe(&self, view: &Cluster, pool: &Pool, host: &Host) -> Result<PoolProbe, PoolOnHost> {
+    pub(crate) fn probe(&self, view: &Cluster, pool: &Pool, host: &Host) -> Result<PoolProbe, PoolOnHost> {
         let written = self.written.get(&pool.meta.uid).copied();
         if written.is_none() {
             if let Some(reason) = self.failures.get(&pool.meta.uid) {
@@ -99,7 +99,7 @@ impl ProbeRound {
 }
 
 /// Limits what a host can put into the log about a pool.
-pub fn limit_pool_state(pool: &Pool, mut state: PoolOnHost) -> PoolOnHost {
+pub(crate) fn limit_pool_state(pool: &Pool, mut state: PoolOnHost) -> PoolOnHost {
     match &mut state {
         PoolOnHost::Unavailable { reason } => limit_text(reason),
         PoolOnHost::Ready { space, capabilities, devices } => {

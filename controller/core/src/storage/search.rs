@@ -12,13 +12,13 @@ use berth_model::{HostUid, Revision, Uid, VmUid, VolumeUid};
 use berth_state::storage::{PresentDisk, StorageCommand};
 use berth_state::{Body, Cluster, Precondition};
 
-use super::limit_text;
+use super::text::limit_text;
 
 /// Hosts that list a shared directory in one round. It may have a disk for every VM of the cluster.
 const MAX_READERS: usize = 3;
 
 /// What each host is asked. Each `round` has other readers of shared directories, in case some cannot answer.
-pub fn disk_searches(view: &Cluster, round: usize) -> Vec<(&Host, DiskSearch)> {
+pub(crate) fn disk_searches(view: &Cluster, round: usize) -> Vec<(&Host, DiskSearch)> {
     let mut hosts: Vec<&Host> = view.hosts.values().map(AsRef::as_ref).filter(|host| view.runs_tasks(host)).collect();
     let first = (round * MAX_READERS).checked_rem(hosts.len()).unwrap_or(0);
     hosts.rotate_left(first);
@@ -40,7 +40,7 @@ pub fn disk_searches(view: &Cluster, round: usize) -> Vec<(&Host, DiskSearch)> {
 }
 
 /// One command for each VM or free volume with newer disks. `view` is from before the hosts were asked.
-pub fn disk_adoptions(view: &Cluster, listings: &BTreeMap<HostUid, DiskListing>) -> Vec<StorageCommand> {
+pub(crate) fn disk_adoptions(view: &Cluster, listings: &BTreeMap<HostUid, DiskListing>) -> Vec<StorageCommand> {
     let findings = Findings::new(view, listings);
     let mut by_holder: BTreeMap<Uid, Vec<PresentDisk>> = BTreeMap::new();
     let mut waiting = BTreeSet::new();
@@ -59,7 +59,7 @@ pub fn disk_adoptions(view: &Cluster, listings: &BTreeMap<HostUid, DiskListing>)
 }
 
 /// Commands that adopt the domains of VMs which have followed their disks to another host.
-pub fn moved_orphans(view: &Cluster) -> Vec<Body> {
+pub(crate) fn moved_orphans(view: &Cluster) -> Vec<Body> {
     let is_awaited = |host: HostUid, vm: VmUid| {
         let is_still_there =
             |old: &Host| old.liveness == Liveness::Alive && view.has_unconfirmed_eviction(old.uid(), vm);

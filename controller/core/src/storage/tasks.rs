@@ -10,11 +10,11 @@ use berth_model::storage::{
 use berth_model::{Millis, Uid};
 use berth_state::Cluster;
 
-use super::limit_text;
+use super::text::limit_text;
 
 /// The host that works on a job, and its work; none while the job must wait. `peer` permits the first host to read a
 /// disk from the second.
-pub fn job_task<'a>(
+pub(crate) fn job_task<'a>(
     view: &'a Cluster,
     job: &Job,
     peer: impl Fn(&Host, &Host, &DiskLocation) -> Option<Peer>,
@@ -68,14 +68,14 @@ pub fn job_task<'a>(
 }
 
 /// What the old host of a VM must do before the VM is moved.
-pub fn firmware_task<'a>(view: &'a Cluster, job: &Job) -> Option<(&'a Host, Work)> {
+pub(crate) fn firmware_task<'a>(view: &'a Cluster, job: &Job) -> Option<(&'a Host, Work)> {
     let vm = view.vms.get(&job.vm.filter(|_| job.action == JobAction::MoveVm && !job.is_cancelled)?)?;
     let disk = view.locate(&view.volume_file(&view.boot_disk(vm))?)?;
     Some((view.hosts.get(&job.vm_host?)?, Work::SaveFirmware { vm: vm.uid(), disk }))
 }
 
 /// A host that can open a file now, preferably one that has its image.
-pub fn host_for_file<'a>(view: &'a Cluster, file: &DiskFile) -> Option<&'a Host> {
+pub(crate) fn host_for_file<'a>(view: &'a Cluster, file: &DiskFile) -> Option<&'a Host> {
     let pool = view.pool(&file.pool)?;
     let can_open = |host: &&Host| {
         file.host.is_none_or(|uid| uid == host.uid()) && view.runs_tasks(host) && view.pool_space(pool, host).is_ok()
@@ -112,7 +112,7 @@ fn latest_backup(view: &Cluster, job: &Job, target: &DiskFile) -> Option<Uid> {
 }
 
 /// Limits what a host can put into the log with the result of a job.
-pub fn limit_result(job: &Job, mut result: JobResult) -> JobResult {
+pub(crate) fn limit_result(job: &Job, mut result: JobResult) -> JobResult {
     match &mut result {
         JobResult::Done => {}
         JobResult::Failed { message } => limit_text(message),

@@ -1,62 +1,65 @@
-//! Runs [`advance`] while this controller leads, for the objects that wait and for those that a change concerns.
+//! The leader's duty to [`advance`] the objects that wait, and those that a change concerns.
+//!
+//! It works in rounds. The next one starts only when all transactions of the last have their results, so that no object is
+//! advanced twice from the same state.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use berth_model::Revision;
+use berth_control::leader::{Duty, Step};
+use berth_control::{Control, Draft};
 use berth_model::kube::KubeKey;
+use berth_model::{Millis, Revision};
 use berth_state::Cluster;
-use futures::{StreamExt as _, stream};
-use tokio::time::{Instant, sleep, timeout};
 
 use super::{Mode, advance, image};
+use crate::journal::Journal;
+use crate::show;
 use crate::source::Source;
 use crate::status::Result;
-use crate::{Api, show};
 
-/// Pause after each round, so that a busy cluster's changes are seen in batches. It is longer after a long round.
-const BATCH_DELAY: Duration = Duration::from_millis(20);
+/// Pause between two rounds, so that a busy cluster's changes are seen in batches.
+const BATCH_DELAY: Millis = Millis(20);
 /// A round also starts without a change, because a failed import is tried again after some time.
-const IDLE_INTERVAL: Duration = Duration::from_secs(5);
-const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(200);
-const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(30);
+const IDLE_INTERVAL: Millis = Millis::seconds(5);
+/// Finding unused images visits all objects, and is not urgent.
+const CLEAN_UP_INTERVAL: Millis = Millis::seconds(30);
 /// Transactions that wait for the log at the same time share its syncs.
 const MAX_PENDING_COMMITS: usize = 16;
 
-impl Api {
-    /// Does the work that no request waits for, until it is aborted.
-    pub async fn run(self) {
-        let mut states = self.control.state_changes();
-        let (mut position, mut retries, mut next_clean_up) = (None, Vec::new(), Instant::now());
-        loop {
-            self.pinned_views.drop_expired();
-            let view = std::sync::Arc::clone(&states.borrow_and_update());
-            if !self.control.leadership().is_leader || !view.has_storage_jobs() {
-                position = None;
-                sleep(LEADERSHIP_INTERVAL).await;
-                continue;
-            }
-            let began = Instant::now();
-            let concerned = position.and_then(|position| self.concerned(&view, position).ok());
-            let mut keys = concerned.unwrap_or_else(|| view.kube.all().map(|stored| stored.key()).collect());
-            keys.extend(view.kube.unsettled().cloned().chain(retries));
-            position = Some(view.revision);
-            let attempts =
-                stream::iter(keys).map(|key| self.advance_and_commit(key)).buffer_unordered(MAX_PENDING_COMMITS);
-            retries = attempts.filter_map(std::future::ready).collect().await;
-            if began >= next_clean_up {
-                next_clean_up = began + CLEAN_UP_INTERVAL;
-                let mut draft = self.control.draft(&self.control.applied_state());
-                image::clean_up(&mut draft);
-                if !draft.is_empty() {
-                    // What fails is found again next time.
-                    drop(self.control.commit(&mut draft).await);
-                }
-            }
-            sleep(began.elapsed().clamp(BATCH_DELAY, Duration::from_secs(1))).await;
-            if matches!(timeout(IDLE_INTERVAL, states.changed()).await, Ok(Err(_))) {
-                return;
-            }
+/// Does the work that no request waits for.
+#[derive(Debug)]
+pub struct Reconciliation {
+    /// Only to create drafts.
+    control: Control,
+    journal: Journal,
+    /// The revision up to which changes were considered; none before the first round.
+    position: Option<Revision>,
+    /// What is left of this round.
+    remaining: BTreeSet<KubeKey>,
+    /// What has failed, for the next round.
+    retries: Vec<KubeKey>,
+    pending_commits: usize,
+    next_clean_up: Millis,
+}
+
+#[derive(Debug)]
+pub enum Event {
+    Tick,
+    /// With the object whose transaction must be tried again, if any.
+    Proposed(Option<KubeKey>),
+}
+
+impl Reconciliation {
+    /// `journal` is that of the [`crate::Api`].
+    pub const fn new(control: Control, journal: Journal) -> Self {
+        Self {
+            control,
+            journal,
+            position: None,
+            remaining: BTreeSet::new(),
+            retries: Vec::new(),
+            pending_commits: 0,
+            next_clean_up: Millis(0),
         }
     }
 
@@ -79,17 +82,78 @@ impl Api {
         Ok(keys)
     }
 
-    /// Returns the key if it must be tried again.
-    async fn advance_and_commit(&self, key: KubeKey) -> Option<KubeKey> {
-        tokio::task::consume_budget().await;
-        let mut draft = self.control.draft(&self.control.applied_state());
-        let is_done = match advance(&mut draft, &key, Mode::Background) {
-            Ok(()) => draft.is_empty() || matches!(self.control.commit(&mut draft).await, Ok(Some(_))),
-            Err(status) => {
-                tracing::debug!("cannot reconcile {key}, retrying: {}", status.message);
-                false
+    fn continue_round(&mut self, step: &mut Step<'_, Event>) {
+        while self.pending_commits < MAX_PENDING_COMMITS
+            && let Some(key) = self.remaining.pop_first()
+        {
+            let mut draft = self.control.draft(step.view);
+            match advance(&mut draft, &key, Mode::Background) {
+                Ok(()) => self.commit(&mut draft, Some(key), step),
+                Err(status) => {
+                    tracing::debug!("cannot reconcile {key}, retrying: {}", status.message);
+                    self.retries.push(key);
+                }
             }
-        };
-        (!is_done).then_some(key)
+        }
+        if self.pending_commits == 0 && step.now >= self.next_clean_up {
+            self.next_clean_up = Millis(step.now.0 + CLEAN_UP_INTERVAL.0);
+            let mut draft = self.control.draft(step.view);
+            image::clean_up(&mut draft);
+            // What fails is found again next time.
+            self.commit(&mut draft, None, step);
+        }
+    }
+
+    fn commit(&mut self, draft: &mut Draft, key: Option<KubeKey>, step: &mut Step<'_, Event>) {
+        if draft.is_empty() {
+            return;
+        }
+        self.pending_commits += 1;
+        step.propose(vec![draft.take_transaction()], |result| {
+            let is_done = result.is_ok_and(|answers| answers.iter().all(|answer| answer.result.is_ok()));
+            Event::Proposed(key.filter(|_| !is_done))
+        });
+    }
+}
+
+impl Duty for Reconciliation {
+    type Event = Event;
+
+    fn start(&mut self, step: &mut Step<'_, Event>) {
+        step.after(IDLE_INTERVAL, Event::Tick);
+    }
+
+    fn look(&mut self, step: &mut Step<'_, Event>) {
+        let view = step.view;
+        if !view.has_storage_jobs() {
+            return;
+        }
+        let concerned = self.position.and_then(|position| self.concerned(view, position).ok());
+        self.remaining = concerned.unwrap_or_else(|| view.kube.all().map(|stored| stored.key()).collect());
+        self.remaining.extend(view.kube.unsettled().cloned().chain(self.retries.drain(..)));
+        self.position = Some(view.revision);
+        self.continue_round(step);
+    }
+
+    fn handle(&mut self, event: Event, step: &mut Step<'_, Event>) {
+        match event {
+            Event::Tick => {
+                step.after(IDLE_INTERVAL, Event::Tick);
+                step.look_again();
+            }
+            Event::Proposed(retry) => {
+                self.pending_commits -= 1;
+                self.retries.extend(retry);
+                self.continue_round(step);
+            }
+        }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.pending_commits > 0
+    }
+
+    fn pause(&self, _view: &Cluster) -> Millis {
+        BATCH_DELAY
     }
 }

@@ -6,7 +6,7 @@
 
 pub(crate) mod deletion;
 mod image;
-mod leader;
+pub(crate) mod leader;
 pub(crate) mod secret;
 mod vm;
 mod volume;

@@ -9,14 +9,16 @@ mod watches;
 
 use std::time::Duration;
 
+use berth_control::in_memory::SilentHosts;
+use berth_control::leader::{self, AnyDuty};
 use berth_model::Revision;
 use berth_state::testing::{World, create_project_command};
 use berth_state::{Batch, Body, Cluster, Command};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::Client;
 use crate::testing::TestApi;
+use crate::{Client, Reconciliation};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
@@ -34,7 +36,9 @@ impl Test {
         let mut world = World::with_pools();
         world.apply_ok(create_project_command("shop", []));
         let inner = TestApi::new(&world.cluster);
-        tokio::spawn(inner.api.clone().run());
+        let (control, journal) = (inner.controller.control.clone(), inner.api.journal.clone());
+        let duties = move |_| vec![AnyDuty::new(Reconciliation::new(control.clone(), journal.clone()))];
+        tokio::spawn(leader::run(inner.controller.control.clone(), std::sync::Arc::new(SilentHosts), duties));
         Self { inner, client: TestApi::operator() }
     }
 

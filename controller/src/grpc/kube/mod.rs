@@ -23,7 +23,6 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body;
 use tonic::transport::server::Connected as _;
 use tower::{Layer, Service};
@@ -35,8 +34,6 @@ use crate::access_log::AccessLogEntry;
 
 /// How long a connection with HTTP/1.1 may stay without a request. Go clients close theirs after 90 seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Keeps a panic that repeats from filling the log.
-const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// Limits the headers of a request, and what a slow watch holds of its response.
 const MAX_BUFFER_BYTES: usize = 32 << 10;
 
@@ -62,12 +59,8 @@ impl Server {
         Self(Arc::new(Shared { api, context, token_connections, rate_limits }))
     }
 
-    /// Runs [`Api::run`], and again after a panic: without it, no object that waits would get any further.
-    pub(super) async fn reconcile(self) {
-        while let Err(error) = AbortOnDropHandle::new(tokio::spawn(self.0.api.clone().run())).await {
-            tracing::error!(%error, "the reconciliation of Kubernetes objects failed; starting it again");
-            tokio::time::sleep(RESTART_DELAY).await;
-        }
+    pub(super) fn api(&self) -> Api {
+        self.0.api.clone()
     }
 
     /// Serves the connections that do not use HTTP/2, and yields the others.

@@ -1,4 +1,7 @@
 //! Calls to the storage service of hosts.
+//!
+//! A job calls its host every two seconds, so connections are kept for a while. They are not kept for ever, because most
+//! hosts of a large cluster have no job.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use berth_model::host::Host;
 use berth_model::storage::{
-    BackupCheck, DiskListing, DiskSearch, JobResult, Peer, PoolOnHost, PoolProbe, Progress, Task, TaskStatus, Work,
+    BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Progress, Task, TaskStatus,
 };
 use berth_model::{Name, Uid};
 use berth_pki::ticket::{self, Right, Ticket};
@@ -47,7 +50,7 @@ impl StorageHosts {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn close_idle_connections(&self) {
+    pub(crate) fn close_idle_connections(&self) {
         self.connections().retain(|_, (_, used)| used.elapsed() < IDLE_TIMEOUT);
     }
 
@@ -96,19 +99,6 @@ impl StorageHosts {
         status.try_into().map_err(|error| invalid_answer(&error))
     }
 
-    /// Runs work that belongs to no job until it has ended. `work` is called for each call, because tickets expire.
-    pub(super) async fn complete(&self, host: &Host, work: impl Fn() -> Option<Work>) -> Result<JobResult, Status> {
-        let id = super::fresh_uid();
-        loop {
-            let work = work().ok_or_else(|| Status::internal("cannot sign a ticket"))?;
-            if let TaskStatus::Ended(result) =
-                self.run_task(host, &Task { id, work, secret: None, is_cancelled: false }).await?
-            {
-                return Ok(result);
-            }
-        }
-    }
-
     pub(crate) async fn progress(&self, host: &Host, task: Uid) -> Option<Progress> {
         let request = v1::HostTaskId { id: task.to_string() };
         let call = self.call(host, |mut client| async move { client.get_task(request).await });
@@ -119,7 +109,7 @@ impl StorageHosts {
     }
 
     /// Returns one state for each probe.
-    pub(super) async fn probe(&self, host: &Host, probes: &[PoolProbe]) -> Result<Vec<PoolOnHost>, Status> {
+    pub(crate) async fn probe(&self, host: &Host, probes: &[PoolProbe]) -> Result<Vec<PoolOnHost>, Status> {
         let request = v1::HostPoolProbes { probes: probes.iter().map(Into::into).collect() };
         let answer = self.call(host, |mut client| async move { client.probe_pools(request).await }).await?;
         if answer.pools.len() != probes.len() {
@@ -129,7 +119,7 @@ impl StorageHosts {
     }
 
     /// Returns the damaged backups, each with the reason.
-    pub(super) async fn check_backups(
+    pub(crate) async fn check_backups(
         &self,
         host: &Host,
         check: &BackupCheck,
@@ -141,7 +131,7 @@ impl StorageHosts {
         Ok(check.backups.iter().filter_map(|backup| Some((*backup, reasons.remove(backup.as_str())?))).collect())
     }
 
-    pub(super) async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, Status> {
+    pub(crate) async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, Status> {
         let request = v1::HostDiskSearch::from(search);
         let call = self.call_within(LISTING_TIMEOUT, host, |client| async move {
             client.max_decoding_message_size(MAX_LISTING_BYTES).list_disks(request).await
@@ -150,7 +140,7 @@ impl StorageHosts {
     }
 
     /// Permits `reader` to read one image or disk from `owner`, once and within a minute.
-    pub(super) fn peer(&self, reader: &Host, owner: &Host, right: Right, subject: String) -> Option<Peer> {
+    pub(crate) fn peer(&self, reader: &Host, owner: &Host, right: Right, subject: String) -> Option<Peer> {
         let sign = |nonce| {
             let expires_at_ms = crate::environment::now().as_millis() + ticket::MAX_TTL_MS;
             let holder = reader.meta.name.to_string();

@@ -1,0 +1,58 @@
+//! What duties ask of the log and of hosts. Each request carries the way back to its duty, with the type of its answer.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use berth_model::Uid;
+use berth_model::host::Host;
+use berth_model::storage::{BackupCheck, DiskListing, DiskSearch, PoolOnHost, PoolProbe, Task, TaskStatus};
+use berth_state::{Body, CommandAnswer};
+
+use crate::ports::{CallError, ConsensusError};
+
+/// The result of a proposal: one answer for each command.
+pub type Proposed = Result<Vec<CommandAnswer>, ConsensusError>;
+
+/// Every request must get its reply, if need be after a timeout, or its duty waits until the term ends.
+#[derive(Debug)]
+pub enum Request {
+    /// Confirm that this member still leads, and has applied everything that is committed.
+    Read(Reply<Result<(), ConsensusError>>),
+    /// Commit these commands as one entry. Proposals enter the log in the order of their requests.
+    Propose(Vec<Body>, Reply<Proposed>),
+    /// Call the port of a host.
+    Call(Arc<Host>, HostCall),
+    /// Reply when a host has reported about its directories.
+    AwaitDirectoryReport(Reply<()>),
+    /// A round of calls has ended, whose connections may not be needed for minutes.
+    CloseIdleConnections,
+}
+
+/// See [`crate::ports::Hosts`].
+#[derive(Debug)]
+pub enum HostCall {
+    RunTask(Box<Task>, Reply<Result<TaskStatus, CallError>>),
+    ProbePools(Vec<PoolProbe>, Reply<Result<Vec<PoolOnHost>, CallError>>),
+    CheckBackups(Box<BackupCheck>, Reply<Result<BTreeMap<Uid, String>, CallError>>),
+    ListDisks(DiskSearch, Reply<Result<DiskListing, CallError>>),
+}
+
+/// Passes an answer to the duty that asked. The duty sees it after [`super::Agenda::notify`].
+pub struct Reply<T>(Box<dyn FnOnce(T) + Send>);
+
+impl<T> Reply<T> {
+    pub(super) fn new(deliver: impl FnOnce(T) + Send + 'static) -> Self {
+        Self(Box::new(deliver))
+    }
+
+    pub fn send(self, answer: T) {
+        self.0(answer);
+    }
+}
+
+impl<T> fmt::Debug for Reply<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Reply")
+    }
+}
