@@ -95,31 +95,31 @@ pub(crate) struct ReadLog {
 
 /// Reads both files and verifies all links. Returns at most the `most` newest entries. `committed` is the position of the log
 /// that was committed last.
-pub(crate) fn read_and_verify(folder: &Path, most: usize, committed: Option<AccessLogHead>) -> io::Result<ReadLog> {
+pub(crate) fn read_and_verify(dir: &Path, max: usize, committed: Option<AccessLogHead>) -> io::Result<ReadLog> {
     let mut found = ReadLog::default();
     let mut has_committed = committed.is_none();
-    let mut begun = false;
+    let mut has_started = false;
     for name in [PREVIOUS_FILE_NAME, CURRENT_FILE_NAME] {
-        let file = match File::open(folder.join(name)) {
+        let file = match File::open(dir.join(name)) {
             Ok(file) => BufReader::new(file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error),
         };
         for (at, row) in file.split(b'\n').enumerate() {
             let row = String::from_utf8_lossy(&row?).into_owned();
-            let broken = |why: &str| Some(format!("{name}, line {}: {why}", at + 1));
-            let parted = row.split_once(' ').and_then(|(link, text)| Some((unhex(link)?, text)));
-            let Some((link, text)) = parted else {
+            let broken = |reason: &str| Some(format!("{name}, line {}: {reason}", at + 1));
+            let fields = row.split_once(' ').and_then(|(link, text)| Some((unhex(link)?, text)));
+            let Some((link, text)) = fields else {
                 found.problem = found.problem.or_else(|| broken("not a valid entry"));
                 continue;
             };
             if at == 0 {
                 // The first line has the position before the file; entries before the older file are gone.
                 let head = AccessLogHead { entries: text.parse().unwrap_or(u64::MAX), link };
-                if begun && head != found.head {
+                if has_started && head != found.head {
                     found.problem = found.problem.or_else(|| broken("does not continue where the older file ends"));
                 }
-                (begun, found.head) = (true, head);
+                (has_started, found.head) = (true, head);
             } else {
                 let entry: Option<AccessLogEntry> = serde_json::from_str(text).ok();
                 match entry
@@ -128,7 +128,7 @@ pub(crate) fn read_and_verify(folder: &Path, most: usize, committed: Option<Acce
                     Some(entry) => {
                         found.head = AccessLogHead { entries: entry.number, link };
                         found.entries.push_back(entry);
-                        if found.entries.len() > most {
+                        if found.entries.len() > max {
                             found.entries.pop_front();
                         }
                     }
@@ -144,7 +144,7 @@ pub(crate) fn read_and_verify(folder: &Path, most: usize, committed: Option<Acce
     }
     if !has_committed {
         found.problem = found.problem.or_else(|| {
-            let entries = committed.map_or(0, |held| held.entries);
+            let entries = committed.map_or(0, |committed_head| committed_head.entries);
             Some(format!(
                 "entry {entries} was committed, but is missing or changed: the log was truncated or rewritten"
             ))
@@ -162,17 +162,17 @@ struct Writer {
 }
 
 impl Writer {
-    fn open(folder: &Path, most: u64) -> io::Result<Self> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        let path = folder.join(CURRENT_FILE_NAME);
+    fn open(dir: &Path, max: u64) -> io::Result<Self> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let path = dir.join(CURRENT_FILE_NAME);
         let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(&path)?;
         // Remove an incomplete last line, which a crash can leave; its position was never committed.
-        let whole = fs::read(&path)?.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end as u64 + 1);
-        file.set_len(whole)?;
+        let complete_len = fs::read(&path)?.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end as u64 + 1);
+        file.set_len(complete_len)?;
         file.seek(SeekFrom::End(0))?;
-        let head = read_and_verify(folder, 0, None)?.head;
-        let mut writer = Self { dir: folder.to_owned(), file, bytes: whole, head, max_file_bytes: most };
-        if whole == 0 {
+        let head = read_and_verify(dir, 0, None)?.head;
+        let mut writer = Self { dir: dir.to_owned(), file, bytes: complete_len, head, max_file_bytes: max };
+        if complete_len == 0 {
             writer.begin_file()?;
         }
         Ok(writer)
@@ -241,31 +241,33 @@ impl LogRateLimit {
 impl AccessLog {
     /// Writes the log in this directory, on a separate thread, until the last clone is dropped. Must be called within a tokio
     /// runtime.
-    pub(crate) fn start(folder: &Path, control: Control, member: String) -> io::Result<Self> {
+    pub(crate) fn start(dir: &Path, control: Control, member: String) -> io::Result<Self> {
         let (sender, waiting) = sync_channel(MAX_QUEUED_ENTRIES);
-        let (told, heads) = tokio::sync::watch::channel(AccessLogHead::default());
-        let (log, pace) = (folder.to_owned(), Arc::<Mutex<LogRateLimit>>::default());
-        let lost = Arc::clone(&pace);
-        std::thread::Builder::new().name("accesses".into()).spawn(move || run_writer(&log, &waiting, &lost, &told))?;
-        tokio::spawn(commit_log_heads(control, member, heads));
-        Ok(Self { dir: folder.to_owned(), entry_queue: sender, rate_limit: pace })
+        let (head_sender, head_receiver) = tokio::sync::watch::channel(AccessLogHead::default());
+        let (log, rate_limit) = (dir.to_owned(), Arc::<Mutex<LogRateLimit>>::default());
+        let lost = Arc::clone(&rate_limit);
+        std::thread::Builder::new()
+            .name("accesses".into())
+            .spawn(move || run_writer(&log, &waiting, &lost, &head_sender))?;
+        tokio::spawn(commit_log_heads(control, member, head_receiver));
+        Ok(Self { dir: dir.to_owned(), entry_queue: sender, rate_limit })
     }
 
     /// Adds an entry. Never waits: an entry that cannot be queued at once is only counted.
     pub(crate) fn record(&self, entry: AccessLogEntry) {
-        let mut pace = self.rate_limit.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rate_limit = self.rate_limit.lock().unwrap_or_else(PoisonError::into_inner);
         let at_ms = crate::environment::now().as_millis();
-        let Some(suppressed) = pace.admit(at_ms, entry.outcome != "ok") else { return };
+        let Some(suppressed) = rate_limit.admit(at_ms, entry.outcome != "ok") else { return };
         let entry = AccessLogEntry { at_ms, suppressed, ..entry };
         if let Err(TrySendError::Full(lost) | TrySendError::Disconnected(lost)) = self.entry_queue.try_send(entry) {
-            pace.suppressed += lost.suppressed + 1;
+            rate_limit.suppressed += lost.suppressed + 1;
         }
     }
 }
 
 /// Writes entries until all senders are dropped. After a failure it opens the log again, which removes an incomplete line.
 fn run_writer(
-    folder: &Path,
+    dir: &Path,
     entries: &Receiver<AccessLogEntry>,
     lost: &Mutex<LogRateLimit>,
     head: &tokio::sync::watch::Sender<AccessLogHead>,
@@ -276,7 +278,7 @@ fn run_writer(
     loop {
         if writer.is_none() && tried.is_none_or(|tried| tried.elapsed() >= REOPEN_DELAY) {
             tried = Some(Instant::now());
-            writer = match Writer::open(folder, MAX_FILE_BYTES) {
+            writer = match Writer::open(dir, MAX_FILE_BYTES) {
                 Ok(writer) => Some(writer),
                 Err(error) => {
                     tracing::error!(
@@ -321,12 +323,16 @@ fn run_writer(
 }
 
 /// Commits the position of the log whenever it has changed.
-async fn commit_log_heads(control: Control, member: String, mut heads: tokio::sync::watch::Receiver<AccessLogHead>) {
-    while heads.changed().await.is_ok() {
-        let head = *heads.borrow_and_update();
+async fn commit_log_heads(
+    control: Control,
+    member: String,
+    mut head_receiver: tokio::sync::watch::Receiver<AccessLogHead>,
+) {
+    while head_receiver.changed().await.is_ok() {
+        let head = *head_receiver.borrow_and_update();
         if let Err(error) = control.store_access_log_head(&member, head).await {
             tracing::debug!("the position of the access log is not committed yet: {error}");
-            heads.mark_changed();
+            head_receiver.mark_changed();
         }
         tokio::time::sleep(HEAD_COMMIT_INTERVAL).await;
     }
@@ -345,8 +351,8 @@ mod tests {
         }
     }
 
-    fn write_test_entries(folder: &Path, count: u32, most: u64) -> AccessLogHead {
-        let mut writer = Writer::open(folder, most).unwrap();
+    fn write_test_entries(dir: &Path, count: u32, max: u64) -> AccessLogHead {
+        let mut writer = Writer::open(dir, max).unwrap();
         for number in 0..count {
             writer.write(entry(&format!("operator/{number}"))).unwrap();
         }
@@ -355,39 +361,39 @@ mod tests {
 
     #[test]
     fn log_continues_across_restarts_and_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut head = write_test_entries(folder.path(), 3, 1000);
+        let dir = tempfile::tempdir().unwrap();
+        let mut head = write_test_entries(dir.path(), 3, 1000);
         for _ in 0..5 {
-            head = write_test_entries(folder.path(), 3, 1000);
+            head = write_test_entries(dir.path(), 3, 1000);
         }
         assert_eq!(head.entries, 18);
-        let found = read_and_verify(folder.path(), 2, Some(head)).unwrap();
+        let found = read_and_verify(dir.path(), 2, Some(head)).unwrap();
         assert_eq!((found.problem, found.head), (None, head));
         assert_eq!(found.entries.iter().map(|entry| entry.number).collect::<Vec<_>>(), [17, 18]);
     }
 
     #[test]
     fn incomplete_last_line_is_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let head = write_test_entries(folder.path(), 3, 1 << 20);
-        let path = folder.path().join(CURRENT_FILE_NAME);
+        let dir = tempfile::tempdir().unwrap();
+        let head = write_test_entries(dir.path(), 3, 1 << 20);
+        let path = dir.path().join(CURRENT_FILE_NAME);
         let mut bytes = fs::read(&path).unwrap();
         bytes.extend_from_slice(b"0123 {\"numb");
         fs::write(&path, bytes).unwrap();
-        assert_eq!(write_test_entries(folder.path(), 0, 1 << 20), head);
-        assert_eq!(read_and_verify(folder.path(), 0, Some(head)).unwrap().problem, None);
+        assert_eq!(write_test_entries(dir.path(), 0, 1 << 20), head);
+        assert_eq!(read_and_verify(dir.path(), 0, Some(head)).unwrap().problem, None);
     }
 
     #[test]
     fn tampering_is_detected() {
-        let folder = tempfile::tempdir().unwrap();
-        let head = write_test_entries(folder.path(), 9, 1 << 20);
-        let path = folder.path().join(CURRENT_FILE_NAME);
+        let dir = tempfile::tempdir().unwrap();
+        let head = write_test_entries(dir.path(), 9, 1 << 20);
+        let path = dir.path().join(CURRENT_FILE_NAME);
         let text = fs::read_to_string(&path).unwrap();
         let lines: Vec<&str> = text.lines().collect();
         let problem = |lines: &[&str]| {
             fs::write(&path, lines.join("\n") + "\n").unwrap();
-            read_and_verify(folder.path(), 0, Some(head)).unwrap().problem
+            read_and_verify(dir.path(), 0, Some(head)).unwrap().problem
         };
         assert_eq!(problem(&lines), None);
         let altered = lines[4].replace("operator/3", "operator/4");
@@ -397,19 +403,19 @@ mod tests {
         assert!(problem(&lines[..8]).unwrap().contains("committed"), "cut off");
         // In a log that was rewritten from the start, every link is valid, but the committed one is missing.
         fs::remove_file(&path).unwrap();
-        let mut writer = Writer::open(folder.path(), 1 << 20).unwrap();
+        let mut writer = Writer::open(dir.path(), 1 << 20).unwrap();
         for _ in 0..9 {
             writer.write(entry("operator/eve")).unwrap();
         }
-        assert!(read_and_verify(folder.path(), 0, Some(head)).unwrap().problem.unwrap().contains("committed"));
+        assert!(read_and_verify(dir.path(), 0, Some(head)).unwrap().problem.unwrap().contains("committed"));
     }
 
     #[test]
     fn excess_refusals_are_counted_not_written() {
-        let mut pace = LogRateLimit::default();
-        let written = (0..500).filter(|_| pace.admit(7_000, true).is_some()).count();
+        let mut rate_limit = LogRateLimit::default();
+        let written = (0..500).filter(|_| rate_limit.admit(7_000, true).is_some()).count();
         assert_eq!(written, 10);
-        assert_eq!(pace.admit(7_999, false), Some(490), "refusals do not suppress successful accesses");
-        assert_eq!((pace.admit(8_000, true), pace.admit(8_001, true)), (Some(0), Some(0)));
+        assert_eq!(rate_limit.admit(7_999, false), Some(490), "refusals do not suppress successful accesses");
+        assert_eq!((rate_limit.admit(8_000, true), rate_limit.admit(8_001, true)), (Some(0), Some(0)));
     }
 }

@@ -96,28 +96,34 @@ pub(crate) struct CertificateParams<'a> {
 pub(crate) fn issue(
     control: &Control,
     view: &Cluster,
-    wanted: &CertificateParams<'_>,
+    params: &CertificateParams<'_>,
 ) -> Result<(String, String), IssueError> {
     let (certificate, key) = control.authority_key_pair(view)?;
     let authority = Authority::from_pem(&certificate, &String::from_utf8_lossy(&key.0))?;
-    issue_with_authority(&authority, view, wanted)
+    issue_with_authority(&authority, view, params)
 }
 
 /// Like [`issue`], with an authority that is already loaded.
 pub(crate) fn issue_with_authority(
     authority: &Authority,
     view: &Cluster,
-    wanted: &CertificateParams<'_>,
+    params: &CertificateParams<'_>,
 ) -> Result<(String, String), IssueError> {
-    let &CertificateParams { identity: who, address, shared_addresses, request, validity, issued_at_revision: epoch } =
-        wanted;
-    let mut names = address.map(|at| San::for_server(who.name(), at)).unwrap_or_default();
+    let &CertificateParams {
+        identity: subject,
+        address,
+        shared_addresses,
+        request,
+        validity,
+        issued_at_revision: epoch,
+    } = params;
+    let mut names = address.map(|at| San::for_server(subject.name(), at)).unwrap_or_default();
     names.extend(shared_addresses.iter().map(|shared| San::from_address(shared)));
-    let mut certificate = authority.issue_for_request(request, who, &names, validity, epoch.0)?;
-    let held = view.authority.as_ref();
-    certificate.push_str(&held.map(|held| held.cross_signed_chain()).unwrap_or_default());
-    let believed = held.and_then(|held| held.trusted_certificates());
-    Ok((believed.unwrap_or_else(|| authority.cert_pem().to_owned()), certificate))
+    let mut certificate = authority.issue_for_request(request, subject, &names, validity, epoch.0)?;
+    let stored = view.authority.as_ref();
+    certificate.push_str(&stored.map(|stored| stored.cross_signed_chain()).unwrap_or_default());
+    let trusted = stored.and_then(|stored| stored.trusted_certificates());
+    Ok((trusted.unwrap_or_else(|| authority.cert_pem().to_owned()), certificate))
 }
 
 /// Creates a successor of the cluster's authority, and the entry by which the current one stays trusted.
@@ -143,17 +149,22 @@ const MAX_CONCURRENT_CHECKS: usize = 64;
 
 /// Returns the peers that would lose access if the former authority were no longer trusted; none if no former one is trusted.
 pub(crate) async fn outdated_peers(log: &Handle, credentials: &Credentials, view: &Cluster) -> Vec<OutdatedPeer> {
-    if !view.authority.iter().flat_map(|held| &held.former).any(|former| former.is_trusted) {
+    if !view.authority.iter().flat_map(|authority| &authority.former).any(|former| former.is_trusted) {
         return Vec::new();
     }
-    let issuer = view.authority.iter().flat_map(|held| &held.issuer).next().map_or("", |held| &held.certificate);
-    let members = log.status().members.into_iter().map(|known| known.member);
+    let issuer = view
+        .authority
+        .iter()
+        .flat_map(|authority| &authority.issuer)
+        .next()
+        .map_or("", |authority| &authority.certificate);
+    let members = log.status().members.into_iter().map(|status| status.member);
     let members = members.map(|member| (ActorRole::Controller, member.name, member.api_addr));
     let hosts = view.hosts.values().map(|host| (ActorRole::Host, host.meta.name.to_string(), host.address.clone()));
-    let everybody: Vec<_> = members.chain(hosts).collect();
-    let looks = everybody.into_iter().map(|(kind, name, address)| async move {
+    let peers: Vec<_> = members.chain(hosts).collect();
+    let checks = peers.into_iter().map(|(kind, name, address)| async move {
         let expect = ExpectedPeer::with_name(certificate_role(kind), name.clone());
-        let why = match berth_pki::server_certificate_issued_by(
+        let reason = match berth_pki::server_certificate_issued_by(
             issuer,
             &address,
             credentials,
@@ -166,9 +177,9 @@ pub(crate) async fn outdated_peers(log: &Handle, credentials: &Credentials, view
             Ok(false) => "its certificate was issued by the former authority".to_owned(),
             Err(error) => error.to_string(),
         };
-        Some(OutdatedPeer { peer: Actor { role: kind, name }, reason: why })
+        Some(OutdatedPeer { peer: Actor { role: kind, name }, reason })
     });
-    futures::stream::iter(looks).buffer_unordered(MAX_CONCURRENT_CHECKS).filter_map(std::future::ready).collect().await
+    futures::stream::iter(checks).buffer_unordered(MAX_CONCURRENT_CHECKS).filter_map(std::future::ready).collect().await
 }
 
 /// Rejects the certificates that are revoked in this state from now on.
@@ -180,38 +191,39 @@ pub(crate) fn apply_revocations(view: &Cluster, credentials: &Credentials) {
 
 /// Applies new revocations for as long as the member runs.
 pub(crate) async fn follow_revocations(control: Control, credentials: Credentials) {
-    let mut seen = None;
-    while let Some(now) = control.wait_authority_change(seen.as_ref()).await {
+    let mut last_seen = None;
+    while let Some(now) = control.wait_authority_change(last_seen.as_ref()).await {
         apply_revocations(&control.applied_state(), &credentials);
-        seen = Some(now);
+        last_seen = Some(now);
     }
 }
 
 /// Revokes the certificates of removed controllers. Every controller detects removals, but only the leader acts.
 pub(crate) async fn revoke_removed_members(control: Control, log: Handle) {
-    let mut known = BTreeSet::new();
+    let mut status = BTreeSet::new();
     // Removed members, with the revision at which the removal was detected.
-    let mut gone: BTreeMap<String, Revision> = BTreeMap::new();
-    let mut look = tokio::time::interval(MEMBER_CHECK_INTERVAL);
+    let mut removed: BTreeMap<String, Revision> = BTreeMap::new();
+    let mut interval = tokio::time::interval(MEMBER_CHECK_INTERVAL);
     loop {
-        look.tick().await;
-        let now: BTreeSet<_> = log.status().members.into_iter().map(|known| known.member.name).collect();
+        interval.tick().await;
+        let now: BTreeSet<_> = log.status().members.into_iter().map(|status| status.member.name).collect();
         if now.is_empty() {
             continue;
         }
         let view = control.applied_state();
-        gone.extend(known.difference(&now).map(|name: &String| (name.clone(), view.revision)));
-        known = now;
-        let has_ended = |name: &String, noticed: Revision| {
+        removed.extend(status.difference(&now).map(|name: &String| (name.clone(), view.revision)));
+        status = now;
+        let has_ended = |name: &String, noticed_at: Revision| {
             let mut ended = view.authority.iter().flat_map(|authority| &authority.revoked);
-            ended
-                .any(|ended| ended.who.role == ActorRole::Controller && ended.who.name == *name && ended.from > noticed)
+            ended.any(|ended| {
+                ended.who.role == ActorRole::Controller && ended.who.name == *name && ended.from > noticed_at
+            })
         };
-        gone.retain(|name, noticed| !known.contains(name) && !has_ended(name, *noticed));
+        removed.retain(|name, noticed_at| !status.contains(name) && !has_ended(name, *noticed_at));
         if !control.leadership().is_leader {
             continue;
         }
-        for name in gone.keys() {
+        for name in removed.keys() {
             match control.revoke_controller(name).await {
                 Ok(()) => tracing::info!(member.name = name, "revoked the certificates of a removed member"),
                 Err(error) => {
@@ -226,7 +238,7 @@ pub(crate) async fn revoke_removed_members(control: Control, log: Handle) {
 }
 
 /// Stores the authority from this directory in the cluster, unless the cluster already has one.
-pub(crate) async fn import_authority(control: Control, folder: PathBuf) {
+pub(crate) async fn import_authority(control: Control, dir: PathBuf) {
     loop {
         let view = control.applied_state();
         let has_one = view.authority.as_ref().is_some_and(|authority| authority.issuer.is_some());
@@ -234,17 +246,17 @@ pub(crate) async fn import_authority(control: Control, folder: PathBuf) {
             return;
         }
         if view.info.is_some() {
-            match store_authority(&control, &folder, &view).await {
+            match store_authority(&control, &dir, &view).await {
                 Ok(()) => {
                     tracing::info!(
-                        folder = %folder.display(),
+                        dir = %dir.display(),
                         "stored the certificate authority in the cluster; this controller no longer needs the directory, but \
                          keep a copy of it in a safe place"
                     );
                 }
                 Err(error) => {
                     tracing::warn!(
-                        folder = %folder.display(),
+                        dir = %dir.display(),
                         "cannot store the certificate authority in the cluster, retrying: {error:#}"
                     );
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -255,8 +267,8 @@ pub(crate) async fn import_authority(control: Control, folder: PathBuf) {
     }
 }
 
-async fn store_authority(control: &Control, folder: &std::path::Path, view: &Cluster) -> anyhow::Result<()> {
-    let authority = Authority::load(folder)?;
+async fn store_authority(control: &Control, dir: &std::path::Path, view: &Cluster) -> anyhow::Result<()> {
+    let authority = Authority::load(dir)?;
     let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
     anyhow::ensure!(
         authority.cluster() == cluster,
@@ -282,20 +294,21 @@ pub(crate) async fn maintain_own_certificate(
     credentials: Credentials,
     addresses: (String, Vec<String>),
 ) {
-    let mut seen = None;
+    let mut last_seen = None;
     // A member that has just started does not know the current state yet.
-    while let Some(held) = wait_for_authority_change(&control, seen.as_ref()).await {
+    while let Some(authority) = wait_for_authority_change(&control, last_seen.as_ref()).await {
         wait_until_caught_up(&control).await;
-        let held = control.applied_state().authority.clone().unwrap_or(held);
-        let follows =
-            held.trusted_certificates().is_none_or(|authorities| match credentials.set_trusted_cas(&authorities) {
+        let authority = control.applied_state().authority.clone().unwrap_or(authority);
+        let follows = authority.trusted_certificates().is_none_or(|authorities| {
+            match credentials.set_trusted_cas(&authorities) {
                 Ok(_) => true,
                 Err(error) => {
                     tracing::info!("this controller needs a new certificate: {error}");
                     false
                 }
-            });
-        seen = Some(held);
+            }
+        });
+        last_seen = Some(authority);
         let has_all_names = addresses.1.iter().all(|shared| credentials.is_valid_at(shared));
         if follows && has_all_names && !credentials.needs_renewal(SystemTime::now()) {
             continue;
@@ -308,7 +321,7 @@ pub(crate) async fn maintain_own_certificate(
             Err(error) => {
                 tracing::error!("cannot renew the certificate of this controller, retrying: {error:#}");
                 tokio::time::sleep(RENEWAL_RETRY_DELAY).await;
-                seen = None;
+                last_seen = None;
             }
         }
     }
@@ -317,9 +330,9 @@ pub(crate) async fn maintain_own_certificate(
 /// Returns the authority when it differs from `seen`, or when it is time to check the certificate again.
 async fn wait_for_authority_change(
     control: &Control,
-    seen: Option<&Arc<AuthorityState>>,
+    last_seen: Option<&Arc<AuthorityState>>,
 ) -> Option<Arc<AuthorityState>> {
-    match tokio::time::timeout(CERTIFICATE_CHECK_INTERVAL, control.wait_authority_change(seen)).await {
+    match tokio::time::timeout(CERTIFICATE_CHECK_INTERVAL, control.wait_authority_change(last_seen)).await {
         Ok(changed) => changed,
         Err(_) => control.applied_state().authority.clone(),
     }
@@ -332,7 +345,7 @@ fn renew(
     (address, shared_addresses): &(String, Vec<String>),
 ) -> anyhow::Result<()> {
     let request = CertificateRequest::generate()?;
-    let wanted = CertificateParams {
+    let params = CertificateParams {
         identity: credentials.identity(),
         address: Some(address),
         shared_addresses,
@@ -340,6 +353,6 @@ fn renew(
         validity: default_validity(Role::Controller),
         issued_at_revision: view.revision,
     };
-    let (ca, certificate) = issue(control, view, &wanted)?;
+    let (ca, certificate) = issue(control, view, &params)?;
     Ok(credentials.renew(&request.into_issued(ca, certificate)?)?)
 }

@@ -167,8 +167,8 @@ impl Config {
         ensure!(!members.is_empty(), "bootstrap.members is empty; add at least this controller");
         for (at, member) in members.iter().enumerate() {
             ensure!(member.id != 0, "bootstrap.members[{at}].id is 0; IDs start at 1");
-            let twin = members[..at].iter().any(|other| other.id == member.id || other.name == member.name);
-            ensure!(!twin, "bootstrap.members[{at}] has the same ID or name as another member");
+            let is_duplicate = members[..at].iter().any(|other| other.id == member.id || other.name == member.name);
+            ensure!(!is_duplicate, "bootstrap.members[{at}] has the same ID or name as another member");
         }
         let Some(own) = members.iter().find(|member| member.name == self.name) else {
             bail!(
@@ -325,10 +325,10 @@ mod tests {
 
     #[test]
     fn bootstrap_addresses_are_ignored_once_data_exists() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("CURRENT"), "gen-1").unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("CURRENT"), "gen-1").unwrap();
         let moved = VALID_CONFIG
-            .replace("/var/lib/berth/controller", folder.path().to_str().unwrap())
+            .replace("/var/lib/berth/controller", dir.path().to_str().unwrap())
             .replace("api_listen = \"10.0.0.1", "api_listen = \"10.0.0.9");
         toml::from_str::<Config>(&moved).unwrap().check().unwrap();
     }

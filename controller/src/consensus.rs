@@ -30,17 +30,17 @@ pub(crate) struct RaftConsensus {
 impl RaftConsensus {
     /// Starts a task that passes on changes of the leadership until the log ends. `state` is what this member has applied.
     pub(crate) fn new(handle: Handle, halt: Halt, state: watch::Receiver<Arc<Cluster>>) -> Self {
-        let mut theirs = handle.leadership();
+        let mut raft_leadership = handle.leadership();
         let mut halted = halt.changes();
-        let (sender, leadership) = watch::channel(convert_leadership(&theirs.borrow_and_update(), false));
+        let (sender, leadership) = watch::channel(convert_leadership(&raft_leadership.borrow_and_update(), false));
         tokio::spawn(async move {
             loop {
                 let changed = tokio::select! {
-                    changed = theirs.changed() => changed,
+                    changed = raft_leadership.changed() => changed,
                     changed = halted.changed() => changed,
                 };
                 let is_halted = halted.borrow_and_update().is_some();
-                sender.send_replace(convert_leadership(&theirs.borrow_and_update(), is_halted));
+                sender.send_replace(convert_leadership(&raft_leadership.borrow_and_update(), is_halted));
                 if changed.is_err() {
                     return;
                 }
@@ -57,7 +57,7 @@ impl RaftConsensus {
 
     /// Rejects requests while this member must not serve.
     fn check_not_halted(&self) -> Result<(), ConsensusError> {
-        self.halt.reason().map_or(Ok(()), |why| Err(ConsensusError::Diverged(why)))
+        self.halt.reason().map_or(Ok(()), |reason| Err(ConsensusError::Diverged(reason)))
     }
 }
 
@@ -82,10 +82,10 @@ impl RaftConsensus {
 }
 
 /// A member that must not serve does not lead either, whatever the log reports.
-fn convert_leadership(known: &berth_raft::Leadership, is_halted: bool) -> Leadership {
-    let leads = known.is_leader && !is_halted;
-    let leader = known.leader.as_ref().filter(|_| leads || !known.is_leader);
-    Leadership { term: Term(known.term), is_leader: leads, leader_api: leader.map(|leader| leader.api_addr.clone()) }
+fn convert_leadership(reported: &berth_raft::Leadership, is_halted: bool) -> Leadership {
+    let leads = reported.is_leader && !is_halted;
+    let leader = reported.leader.as_ref().filter(|_| leads || !reported.is_leader);
+    Leadership { term: Term(reported.term), is_leader: leads, leader_api: leader.map(|leader| leader.api_addr.clone()) }
 }
 
 /// Rejects commands that need a newer cluster version, because a member of the older release would halt at them (invariant:

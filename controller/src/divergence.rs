@@ -57,9 +57,9 @@ impl Halt {
         if is_fatal {
             self.fatal_reason.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&reason);
         }
-        self.reason.send_if_modified(|held| {
-            let changed = *held != reason;
-            *held = reason;
+        self.reason.send_if_modified(|current| {
+            let changed = *current != reason;
+            *current = reason;
             changed
         });
     }
@@ -67,7 +67,7 @@ impl Halt {
 
 /// Compares for as long as the member runs.
 pub(crate) async fn compare_periodically(control: Control, log: Handle, peers: PeerConnector, halt: Halt) {
-    let mut told = Comparison::Consistent;
+    let mut last_comparison = Comparison::Consistent;
     let mut every = tokio::time::interval(COMPARISON_INTERVAL);
     every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -76,24 +76,24 @@ pub(crate) async fn compare_periodically(control: Control, log: Handle, peers: P
         let status = log.status();
         let voters = status.members.iter().filter(|member| member.role == VotingRole::Voter);
         let (own_id, count) = (status.id, voters.clone().count());
-        let asked = voters.filter(|member| member.member.id != own_id).map(|member| {
+        let queries = voters.filter(|member| member.member.id != own_id).map(|member| {
             let (name, address) = (member.member.name.clone(), member.member.api_addr.clone());
             fetch_checkpoints(&peers, name, address)
         });
-        let heard: BTreeMap<_, _> = futures::future::join_all(asked).await.into_iter().flatten().collect();
-        let verdict = compare(&own, &heard, count);
-        if verdict != told {
-            act_on_comparison(&verdict, &log, &halt).await;
-            told = verdict.clone();
+        let answers: BTreeMap<_, _> = futures::future::join_all(queries).await.into_iter().flatten().collect();
+        let comparison = compare(&own, &answers, count);
+        if comparison != last_comparison {
+            act_on_comparison(&comparison, &log, &halt).await;
+            last_comparison = comparison.clone();
         }
-        if let Comparison::Diverged(_) = verdict {
+        if let Comparison::Diverged(_) = comparison {
             return;
         }
     }
 }
 
-async fn act_on_comparison(verdict: &Comparison, log: &Handle, halt: &Halt) {
-    match verdict {
+async fn act_on_comparison(comparison: &Comparison, log: &Handle, halt: &Halt) {
+    match comparison {
         Comparison::Consistent => {
             halt.set(None, false);
             tracing::info!("the states of all members that respond agree again");
@@ -127,20 +127,20 @@ async fn act_on_comparison(verdict: &Comparison, log: &Handle, halt: &Halt) {
             );
             tracing::error!(code = "BE-5031", "this controller stopped serving: {reason}");
             halt.set(Some(reason), true);
-            if let Err(why) = log.transfer_leadership(None, REQUEST_TIMEOUT).await {
-                tracing::debug!("leadership was not transferred: {why}");
+            if let Err(cause) = log.transfer_leadership(None, REQUEST_TIMEOUT).await {
+                tracing::debug!("leadership was not transferred: {cause}");
             }
         }
     }
 }
 
 async fn fetch_checkpoints(peers: &PeerConnector, name: String, address: String) -> Option<(String, Vec<Checkpoint>)> {
-    let asked = async {
+    let queries = async {
         let channel = peers.controller_channel(&address);
         let answer = PeerServiceClient::new(channel).get_checkpoints(v1::GetCheckpointsRequest {}).await.ok()?;
         Some(answer.into_inner().checkpoints.into_iter().filter_map(checkpoint_from_wire).collect())
     };
-    let checkpoints = tokio::time::timeout(REQUEST_TIMEOUT, asked).await.ok()??;
+    let checkpoints = tokio::time::timeout(REQUEST_TIMEOUT, queries).await.ok()??;
     Some((name, checkpoints))
 }
 
@@ -152,10 +152,10 @@ fn checkpoint_from_wire(wire: v1::Checkpoint) -> Option<Checkpoint> {
 /// This member's checkpoints, for other members.
 pub(crate) fn own_checkpoints(control: &Control) -> v1::GetCheckpointsResponse {
     let view = control.applied_state();
-    let checkpoint = |held: &Checkpoint| v1::Checkpoint {
-        number: held.number,
-        revision: held.revision.0,
-        digest: held.digest.to_bytes().to_vec(),
+    let checkpoint = |current: &Checkpoint| v1::Checkpoint {
+        number: current.number,
+        revision: current.revision.0,
+        digest: current.digest.to_bytes().to_vec(),
     };
     v1::GetCheckpointsResponse { checkpoints: view.checkpoints.iter().map(checkpoint).collect() }
 }

@@ -14,7 +14,7 @@ pub(crate) type HealthReceiver = watch::Receiver<Option<String>>;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Follows the state of the log until the program stops, and tells the watchdog that this loop is running.
-pub(crate) fn watch_log_health(log: Handle, shutdown: CancellationToken, pulse: LoopMonitor) -> HealthReceiver {
+pub(crate) fn watch_log_health(log: Handle, shutdown: CancellationToken, monitor: LoopMonitor) -> HealthReceiver {
     let (sender, receiver) = watch::channel(unavailable_reason(&log.status().state));
     tokio::spawn(async move {
         let mut every = tokio::time::interval(CHECK_INTERVAL);
@@ -23,16 +23,18 @@ pub(crate) fn watch_log_health(log: Handle, shutdown: CancellationToken, pulse: 
                 () = shutdown.cancelled() => return,
                 _ = every.tick() => {}
             }
-            pulse.tick();
+            monitor.tick();
             let now = unavailable_reason(&log.status().state);
-            sender.send_if_modified(|known| {
-                let differs = *known != now;
+            sender.send_if_modified(|current| {
+                let differs = *current != now;
                 if differs {
-                    match (&now, &known) {
-                        (Some(why), _) => tracing::error!("this controller does not take part in the cluster: {why}"),
+                    match (&now, &current) {
+                        (Some(reason), _) => {
+                            tracing::error!("this controller does not take part in the cluster: {reason}");
+                        }
                         (None, _) => tracing::info!("this controller takes part in the cluster again"),
                     }
-                    *known = now;
+                    *current = now;
                 }
                 differs
             });
@@ -46,6 +48,6 @@ pub(crate) fn unavailable_reason(state: &ServiceState) -> Option<String> {
     match state {
         ServiceState::Running => None,
         ServiceState::Stopped => Some("this controller is shutting down".into()),
-        ServiceState::Failed(why) | ServiceState::Excluded(why) => Some(why.clone()),
+        ServiceState::Failed(reason) | ServiceState::Excluded(reason) => Some(reason.clone()),
     }
 }

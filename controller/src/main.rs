@@ -19,8 +19,8 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if let Some(command) = &arguments.command {
         return match command.run() {
-            Ok(told) => {
-                print_result(&told);
+            Ok(summary) => {
+                print_result(&summary);
                 ExitCode::SUCCESS
             }
             Err(error) => exit_with_error(&error, 1),

@@ -37,24 +37,25 @@ impl OidcLogin {
     pub(crate) fn start(login: &OidcConfig) -> anyhow::Result<Self> {
         let ca = login.read_ca_file()?;
         let provider = login.provider(&ca)?;
-        let (keys, keeping) = berth_oidc::create_key_cache(move || {
+        let (keys, refresh) = berth_oidc::create_key_cache(move || {
             let provider = provider.clone();
             async move {
-                provider.fetch_keys().await.inspect_err(|why| {
-                    tracing::warn!("cannot read the keys of the identity provider, so a login failed: {why}");
+                provider.fetch_keys().await.inspect_err(|reason| {
+                    tracing::warn!("cannot read the keys of the identity provider, so a login failed: {reason}");
                 })
             }
         });
-        tokio::spawn(keeping);
+        tokio::spawn(refresh);
         let OidcConfig { issuer, client_id, claim, scopes, ca: _ } = login.clone();
-        let told = v1::LoginStartResponse { issuer, client_id, scopes, ca };
-        Ok(Self { client: login.client(), account_claim: claim, keys, login_settings: told })
+        let start_response = v1::LoginStartResponse { issuer, client_id, scopes, ca };
+        Ok(Self { client: login.client(), account_claim: claim, keys, login_settings: start_response })
     }
 
     /// Validates an ID token and returns the account name in it.
     pub(crate) async fn authenticate(&self, id_token: &str) -> Result<String, LoginError> {
-        let said = self.keys.verify_token(&self.client, id_token).await?;
-        said.claim(&self.account_claim)
+        let claims = self.keys.verify_token(&self.client, id_token).await?;
+        claims
+            .claim(&self.account_claim)
             .map(str::to_owned)
             .ok_or_else(|| LoginError::MissingAccountClaim(self.account_claim.clone()))
     }

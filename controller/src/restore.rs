@@ -67,10 +67,10 @@ impl Restore {
         let (head, cluster) = backup::read(BufReader::new(file)).with_context(|| {
             format!("BE-5032: cannot restore the backup {from}; if it is damaged, use another copy or an older backup")
         })?;
-        let ours = config.cluster().to_string();
+        let own_cluster = config.cluster().to_string();
         ensure!(
-            head.cluster == ours,
-            "BE-5033: the backup is from cluster {:?}, but the configuration is for cluster {ours:?}; a backup can only restore \
+            head.cluster == own_cluster,
+            "BE-5033: the backup is from cluster {:?}, but the configuration is for cluster {own_cluster:?}; a backup can only restore \
              its own cluster",
             head.cluster
         );
@@ -90,11 +90,11 @@ impl Restore {
             key.key_id()
         );
         let cluster = berth_state::restore::drop_unreadable_keys(&cluster, key.key_id(), |id| key.can_open(id));
-        let made = write_data_directory(&config, &config.data_dir, &cluster, 1, Incarnation(self.min_incarnation))?;
+        let written = write_data_directory(&config, &config.data_dir, &cluster, 1, Incarnation(self.min_incarnation))?;
         give_files_to_unit(&self.config)?;
-        let issuer = cluster.authority.as_ref().and_then(|held| held.issuer.as_ref());
-        let believed = fs::read_to_string(&config.tls.ca).unwrap_or_default();
-        let is_known = issuer.is_none_or(|issuer| believed.contains(issuer.certificate.trim()));
+        let issuer = cluster.authority.as_ref().and_then(|stored| stored.issuer.as_ref());
+        let trusted = fs::read_to_string(&config.tls.ca).unwrap_or_default();
+        let is_known = issuer.is_none_or(|issuer| trusted.contains(issuer.certificate.trim()));
         let authority = if is_known {
             ""
         } else {
@@ -102,14 +102,14 @@ impl Restore {
              controller, and let hosts and operators join again afterwards\n"
         };
         Ok(format!(
-            "{} is now the only member of cluster {ours}: incarnation {}, revision {}, restored from revision {} of the backup\n\
+            "{} is now the only member of cluster {own_cluster}: incarnation {}, revision {}, restored from revision {} of the backup\n\
              {authority}- start this controller, then check 'berth cluster status' and 'berth host orphans'\n\
              - VMs created after the backup keep running as orphans: use 'berth vm adopt' or 'berth host remove-orphan'\n\
              - disks and VMs moved or restored after the backup are adopted, from cluster version 3 on; until then, do not \
              delete or restore them, and keep their orphans\n\
              - VMs deleted after the backup exist again\n\
              - add controllers with 'berth cluster member add'; their data directories must be empty\n",
-            config.name, made.incarnation, made.revision, head.revision
+            config.name, written.incarnation, written.revision, head.revision
         ))
     }
 }
@@ -118,12 +118,12 @@ impl ForceNewCluster {
     /// Creates the cluster, and returns a report for the operator.
     pub fn run(&self) -> anyhow::Result<String> {
         let config = Config::load(&self.config)?;
-        let ours = config.cluster().to_string();
+        let own_cluster = config.cluster().to_string();
         ensure!(
-            self.i_know_that_acknowledged_changes_may_be_lost == ours,
+            self.i_know_that_acknowledged_changes_may_be_lost == own_cluster,
             "BE-5033: this makes {} the only member of the cluster: acknowledged changes may be lost, and the other controllers \
              no longer belong to it. If a majority of all controllers, counting this one, can be started, do that \
-             instead. If not, repeat the command with --i-know-that-acknowledged-changes-may-be-lost {ours}",
+             instead. If not, repeat the command with --i-know-that-acknowledged-changes-may-be-lost {own_cluster}",
             config.name
         );
         let data = &config.data_dir;
@@ -133,15 +133,16 @@ impl ForceNewCluster {
         let cluster = found.machine.snapshot();
         ensure!(
             cluster.info.is_some_and(|info| info.id == config.cluster()),
-            "BE-5033: {} contains no state of cluster {ours}, so no cluster can be created from it",
+            "BE-5033: {} contains no state of cluster {own_cluster}, so no cluster can be created from it",
             data.display()
         );
         let (revision, term) = (cluster.revision, found.last_term + 1);
-        let (fresh, kept) = (sibling_path(data, "forced"), sibling_path(data, &format!("before-revision-{revision}")));
-        let made = write_data_directory(&config, &fresh, &cluster, term, Incarnation(self.min_incarnation))?;
-        fs::rename(data, &kept).with_context(|| {
-            let (data, kept, fresh) = (data.display(), kept.display(), fresh.display());
-            format!("cannot move {data} to {kept}; correct the cause, delete {fresh}, and repeat the command")
+        let (fresh, previous) =
+            (sibling_path(data, "forced"), sibling_path(data, &format!("before-revision-{revision}")));
+        let written = write_data_directory(&config, &fresh, &cluster, term, Incarnation(self.min_incarnation))?;
+        fs::rename(data, &previous).with_context(|| {
+            let (data, previous, fresh) = (data.display(), previous.display(), fresh.display());
+            format!("cannot move {data} to {previous}; correct the cause, delete {fresh}, and repeat the command")
         })?;
         fs::rename(&fresh, data).with_context(|| {
             let (fresh, data) = (fresh.display(), data.display());
@@ -151,7 +152,7 @@ impl ForceNewCluster {
         let others: Vec<_> = found.members.iter().filter(|member| member.id != config.id()).collect();
         let others: Vec<_> = others.iter().map(|member| member.name.as_str()).collect();
         Ok(format!(
-            "{} is now the only member of cluster {ours}: incarnation {}, revision {}, created from its data up to revision \
+            "{} is now the only member of cluster {own_cluster}: incarnation {}, revision {}, created from its data up to revision \
              {revision}\n\
              - ACKNOWLEDGED CHANGES THAT DID NOT REACH THIS CONTROLLER ARE LOST\n\
              - no longer members: {}. Never start them with their old data; empty their data directories before you add them \
@@ -159,18 +160,18 @@ impl ForceNewCluster {
              - the old data directory was moved to {}\n\
              - start this controller, then check 'berth cluster status' and 'berth host orphans'\n",
             config.name,
-            made.incarnation,
-            made.revision,
+            written.incarnation,
+            written.revision,
             if others.is_empty() { "none known".to_owned() } else { others.join(", ") },
-            kept.display()
+            previous.display()
         ))
     }
 }
 
 /// A path next to the data directory.
-fn sibling_path(data: &Path, what: &str) -> PathBuf {
+fn sibling_path(data: &Path, suffix: &str) -> PathBuf {
     let mut name = data.file_name().unwrap_or_default().to_owned();
-    name.push(format!(".{what}"));
+    name.push(format!(".{suffix}"));
     data.with_file_name(name)
 }
 
@@ -188,14 +189,14 @@ fn write_data_directory(
     at_least: Incarnation,
 ) -> anyhow::Result<RestoredCluster> {
     let now = environment::now();
-    let dice = SystemEnvironment.random().to_le_bytes();
-    let (random, lineage) = dice.split_at(8);
+    let random_bytes = SystemEnvironment.random().to_le_bytes();
+    let (random, incarnation_bytes) = random_bytes.split_at(8);
     let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("each half of 16 bytes has 8 bytes"));
     let renewed = berth_state::restore::start_next_incarnation(cluster, now, number(random), at_least);
     let Some(info) = renewed.info else {
         bail!("BE-5033: the state contains no cluster ID, because its cluster was never formed")
     };
-    let made = RestoredCluster { incarnation: info.incarnation.0, revision: renewed.revision.0 };
+    let written = RestoredCluster { incarnation: info.incarnation.0, revision: renewed.revision.0 };
     let member = Member {
         id: config.id(),
         name: config.name.to_string(),
@@ -205,11 +206,11 @@ fn write_data_directory(
     };
     // Later than the log of any earlier incarnation, so that no member's ID is ever used again.
     let base = (term, now.as_millis());
-    berth_raft::create_from_state(data, &member, base, number(lineage), move |out| {
+    berth_raft::create_from_state(data, &member, base, number(incarnation_bytes), move |out| {
         Ok(record::write_snapshot(&renewed, out)?)
     })
     .with_context(|| {
         format!("BE-5033: cannot create a cluster in {}; if it has old data, move the directory away", data.display())
     })?;
-    Ok(made)
+    Ok(written)
 }

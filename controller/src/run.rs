@@ -66,8 +66,8 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     options.max_payload_bytes = MAX_LOG_ENTRY_BYTES;
     let store_limit = options.max_store_bytes;
     let raft_stop = CancellationToken::new();
-    let taking_part = {
-        let (address, door) =
+    let start_log = {
+        let (address, acceptor) =
             (config.raft_listen.clone(), credentials.acceptor_config(AllowedRoles::only([Role::Controller])));
         let (halt, commands) = (halt.clone(), metrics.register(metrics::register_applied_commands));
         let (stop, journal) = (raft_stop.clone().cancelled_owned(), journal.clone());
@@ -81,11 +81,11 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
             };
             let (log, service) = berth_raft::open_supervised(options, machine).await?;
             let limits = AcceptLimits { max_handshakes: MAX_PEER_HANDSHAKES, ..AcceptLimits::default() };
-            let members = berth_pki::accept(listener, door, limits);
+            let members = berth_pki::accept(listener, acceptor, limits);
             anyhow::Ok((log, tokio::spawn(service.run(incoming(members), stop))))
         }
     };
-    let (log, raft_served) = consensus.spawn(taking_part).await??;
+    let (log, raft_served) = consensus.spawn(start_log).await??;
 
     let seal = Arc::new(key.clone());
     let consensus = RaftConsensus::new(log.clone(), halt.clone(), views.cluster.clone());
@@ -95,21 +95,21 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let duties = leader_duties(&config, control.clone(), hosts.directories.clone(), journal.clone());
     let leading = tokio::spawn(leader::run(control.clone(), Arc::new(hosts.clone()), duties));
 
-    let heeding = tokio::spawn(authority::follow_revocations(control.clone(), credentials.clone()));
-    let ending = tokio::spawn(authority::revoke_removed_members(control.clone(), log.clone()));
-    if let Some(folder) = config.authority.clone() {
-        tokio::spawn(authority::import_authority(control.clone(), folder));
+    let revocations = tokio::spawn(authority::follow_revocations(control.clone(), credentials.clone()));
+    let removed_members = tokio::spawn(authority::revoke_removed_members(control.clone(), log.clone()));
+    if let Some(dir) = config.authority.clone() {
+        tokio::spawn(authority::import_authority(control.clone(), dir));
     }
     let first = config.bootstrap.as_ref().and_then(|bootstrap| bootstrap.members.first());
     if first.is_some_and(|member| member.id == config.id()) {
         tokio::spawn(packaged_images::register(control.clone()));
     }
     let addresses = (config.api_address().to_owned(), config.shared_addresses());
-    let renewing = tokio::spawn(authority::maintain_own_certificate(control.clone(), credentials.clone(), addresses));
+    let renewal = tokio::spawn(authority::maintain_own_certificate(control.clone(), credentials.clone(), addresses));
 
     let sealing =
         tokio::spawn(sealing::follow_key_replacements(key.clone(), control.clone(), log.clone(), peers.clone()));
-    let guarding = tokio::spawn(divergence::compare_periodically(control.clone(), log.clone(), peers, halt));
+    let digest_comparison = tokio::spawn(divergence::compare_periodically(control.clone(), log.clone(), peers, halt));
 
     metrics::register(&metrics, &log, &control, &credentials);
     if let Some(listener) = metrics_at {
@@ -125,7 +125,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     )
     .context("cannot start the thread that writes the access log")?;
     let logins = config.login.as_ref().map(OidcLogin::start).transpose()?;
-    let pulse = LoopMonitor::default();
+    let log_monitor = LoopMonitor::default();
     let clients =
         berth_pki::accept_any(api, credentials.acceptor_config_with_anonymous().with_http1(), AcceptLimits::default());
     let shared = grpc::ServiceContext {
@@ -141,12 +141,12 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         own_member: config.own_member(),
         shared_addresses: config.shared_addresses(),
         store_limit,
-        health: health::watch_log_health(log.clone(), shutdown.clone(), pulse.clone()),
+        health: health::watch_log_health(log.clone(), shutdown.clone(), log_monitor.clone()),
         request_counter: RequestMetricsLayer(metrics.register(ApiMetrics::new)),
         shutdown: shutdown.clone(),
     };
     tracing::info!(name = %config.name, api = config.api_listen, raft = config.raft_listen, "controller is up");
-    supervisor::notify_ready(vec![("log", pulse)]);
+    supervisor::notify_ready(vec![("log", log_monitor)]);
     let serving = grpc::serve(shared, journal, clients);
     tokio::pin!(serving);
     let outcome = tokio::select! {
@@ -158,9 +158,9 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
             // there is nothing to wait for.
             if log.leadership().borrow().is_leader
                 && has_live_peer(&log.status())
-                && let Err(why) = log.transfer_leadership(None, DRAIN_TIMEOUT).await
+                && let Err(reason) = log.transfer_leadership(None, DRAIN_TIMEOUT).await
             {
-                tracing::info!("leadership was not transferred: {why}");
+                tracing::info!("leadership was not transferred: {reason}");
             }
             match tokio::time::timeout(DRAIN_TIMEOUT, &mut serving).await {
                 Ok(ended) => ended.context("the API stopped"),
@@ -172,10 +172,10 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         }
     };
     leading.abort();
-    guarding.abort();
-    heeding.abort();
-    ending.abort();
-    renewing.abort();
+    digest_comparison.abort();
+    revocations.abort();
+    removed_members.abort();
+    renewal.abort();
     sealing.abort();
     raft_stop.cancel();
     log.shutdown().await;

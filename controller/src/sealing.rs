@@ -25,13 +25,14 @@ use crate::authority::wait_until_caught_up;
 use crate::peers::PeerConnector;
 
 /// The key of a file, or during a replacement the new key from this state.
-pub(crate) fn resolve_sealing_key(kept: SealingKey, state: &Cluster) -> Result<SealingKey, SealError> {
+pub(crate) fn resolve_sealing_key(stored: SealingKey, state: &Cluster) -> Result<SealingKey, SealError> {
     match state.wrapped_sealing_key() {
-        Some((id, handed)) if kept.key_id() != id => {
-            let text = kept.open(&handed.key_id, &handed.nonce, &handed.ciphertext, WRAPPED_KEY_CONTEXT)?;
-            Ok(SealingKey::parse(text.as_bytes())?.with_former(&kept))
+        Some((id, wrapped_key)) if stored.key_id() != id => {
+            let text =
+                stored.open(&wrapped_key.key_id, &wrapped_key.nonce, &wrapped_key.ciphertext, WRAPPED_KEY_CONTEXT)?;
+            Ok(SealingKey::parse(text.as_bytes())?.with_former(&stored))
         }
-        Some(_) | None => Ok(kept),
+        Some(_) | None => Ok(stored),
     }
 }
 
@@ -46,8 +47,8 @@ pub(crate) struct SealingKeyFile {
 impl SealingKeyFile {
     /// Loads the key from this file. `state` is what this member has applied.
     pub(crate) fn load(path: PathBuf, state: watch::Receiver<Arc<Cluster>>) -> Result<Self, SealError> {
-        let kept = Arc::new(RwLock::new(SealingKey::load(&path)?));
-        Ok(Self { path, key: kept, state })
+        let stored = Arc::new(RwLock::new(SealingKey::load(&path)?));
+        Ok(Self { path, key: stored, state })
     }
 
     /// The key as it is in the file.
@@ -80,19 +81,19 @@ impl SealingKeyFile {
 
     /// Updates the file to the key of the cluster, and removes the former key once nothing needs it.
     fn update_key_file(&self, replaced: &Replaced) -> anyhow::Result<()> {
-        let kept = self.stored_key();
+        let stored = self.stored_key();
         match &replaced.wrapped {
-            Some(_) if kept.key_id() != replaced.id => self.store_key(self.current_key()?)?,
-            None if kept.key_id() != replaced.id => {
+            Some(_) if stored.key_id() != replaced.id => self.store_key(self.current_key()?)?,
+            None if stored.key_id() != replaced.id => {
                 anyhow::bail!(
                     "{} contains key {}, but the cluster uses key {}; copy this file from another controller, then restart \
                      this one",
                     self.path.display(),
-                    kept.key_id(),
+                    stored.key_id(),
                     replaced.id
                 )
             }
-            None if kept.has_former() => self.store_key(kept.without_former())?,
+            None if stored.has_former() => self.store_key(stored.without_former())?,
             Some(_) | None => {}
         }
         Ok(())
@@ -107,10 +108,10 @@ impl Seal for SealingKeyFile {
     }
 
     fn open(&self, sealed: &Sealed, context: &[u8]) -> Result<UserData, String> {
-        let kept = self.stored_key();
-        let key = if kept.can_open(&sealed.key_id) { Ok(kept) } else { self.current_key() };
-        let plain = key.and_then(|key| key.open(&sealed.key_id, &sealed.nonce, &sealed.ciphertext, context));
-        plain.map(|plain| UserData(plain.into_bytes())).map_err(|error| error.to_string())
+        let stored = self.stored_key();
+        let key = if stored.can_open(&sealed.key_id) { Ok(stored) } else { self.current_key() };
+        let plaintext = key.and_then(|key| key.open(&sealed.key_id, &sealed.nonce, &sealed.ciphertext, context));
+        plaintext.map(|plaintext| UserData(plaintext.into_bytes())).map_err(|error| error.to_string())
     }
 
     fn keyed_hash(&self, hash: [u8; 32]) -> [u8; 32] {
@@ -125,8 +126,8 @@ const KEY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Follows replacements of the key for as long as the member runs. The leader seals all secrets with the new key.
 pub(crate) async fn follow_key_replacements(key: SealingKeyFile, control: Control, log: Handle, peers: PeerConnector) {
-    let mut seen = None;
-    while let Some(authority) = control.wait_authority_change(seen.as_ref()).await {
+    let mut last_seen = None;
+    while let Some(authority) = control.wait_authority_change(last_seen.as_ref()).await {
         wait_until_caught_up(&control).await;
         let authority = control.applied_state().authority.clone().unwrap_or(authority);
         if let Some(replaced) = &authority.sealing {
@@ -149,7 +150,7 @@ pub(crate) async fn follow_key_replacements(key: SealingKeyFile, control: Contro
                 }
             }
         }
-        seen = Some(authority);
+        last_seen = Some(authority);
     }
 }
 
@@ -168,9 +169,9 @@ async fn complete_replacement(
     while !control.reseal_next_batch().await.context("cannot seal all secrets with the new key")? {}
     for member in log.status().members {
         let mut client = PeerServiceClient::new(peers.controller_channel(&member.member.api_addr));
-        let asked = tokio::time::timeout(KEY_QUERY_TIMEOUT, client.get_own_status(v1::GetOwnStatusRequest {})).await;
-        let keeps = asked.is_ok_and(|said| said.is_ok_and(|said| said.get_ref().sealing_key == id));
-        if !keeps {
+        let answer = tokio::time::timeout(KEY_QUERY_TIMEOUT, client.get_own_status(v1::GetOwnStatusRequest {})).await;
+        let has_key = answer.is_ok_and(|response| response.is_ok_and(|response| response.get_ref().sealing_key == id));
+        if !has_key {
             tracing::info!(
                 "keeping the former sealing key until controller {} confirms that it has stored the new one",
                 member.member.name

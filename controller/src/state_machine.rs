@@ -49,18 +49,18 @@ impl StateMachine for ClusterStateMachine {
     /// An unreadable record halts this member and is never skipped (invariant: Unknown records halt). The log stops when its
     /// state machine panics, but the process keeps running and reports why it does not serve.
     fn apply(&mut self, entries: &[Entry]) -> Vec<Bytes> {
-        if let Some(why) = self.halt.fatal_reason() {
-            panic!("BE-5031: this controller stopped serving: {why}");
+        if let Some(reason) = self.halt.fatal_reason() {
+            panic!("BE-5031: this controller stopped serving: {reason}");
         }
         let mut answers = Vec::with_capacity(entries.len());
         let mut all_changes = Vec::new();
         for entry in entries {
             let batch = record::decode_batch(&entry.payload)
-                .unwrap_or_else(|why| panic!("log entry {} cannot be read: {why}", entry.index));
+                .unwrap_or_else(|reason| panic!("log entry {} cannot be read: {reason}", entry.index));
             let (applied, changes) = apply::apply(&mut self.cluster, &batch);
             self.applied_commands.inc_by(batch.commands.len() as u64);
             let answer = record::encode_command_answers(&applied)
-                .unwrap_or_else(|why| panic!("the answer to log entry {} cannot be encoded: {why}", entry.index));
+                .unwrap_or_else(|reason| panic!("the answer to log entry {} cannot be encoded: {reason}", entry.index));
             answers.push(Bytes::from(answer));
             self.journal.record(&self.cluster, &changes);
             all_changes.extend(changes);

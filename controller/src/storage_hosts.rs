@@ -76,8 +76,8 @@ impl StorageHosts {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let key = (host.meta.name.clone(), host.address.clone());
-        let known = self.connections().get(&key).map(|(channel, _)| channel.clone());
-        let channel = match known {
+        let existing = self.connections().get(&key).map(|(channel, _)| channel.clone());
+        let channel = match existing {
             Some(channel) => channel,
             None => {
                 self.close_idle_connections();

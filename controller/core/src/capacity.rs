@@ -44,8 +44,8 @@ pub fn count_capacity(view: &Arc<Cluster>, request: &CreateVm) -> Result<(Fittin
     let vm = Vm::new(meta, spec);
     let mut index = PlannerIndex::new(&view);
     let found = berth_planner::count_fitting_vms(&view, &mut index, &vm, MAX_COUNTED_VMS);
-    let why = (found.total == 0).then(|| berth_planner::explain(&view, &mut index, &vm));
-    Ok((found, why))
+    let explanation = (found.total == 0).then(|| berth_planner::explain(&view, &mut index, &vm));
+    Ok((found, explanation))
 }
 
 /// An image that no host has, for questions in which the image does not matter.
@@ -92,31 +92,31 @@ pub fn host_details<'a>(view: &Cluster, hosts: impl IntoIterator<Item = &'a Arc<
     hosts
         .into_iter()
         .filter_map(|host| {
-            let room = berth_planner::host_capacity(view, &mut index, host.uid())?;
+            let capacity = berth_planner::host_capacity(view, &mut index, host.uid())?;
             Some(HostDetail {
-                closed_reason: closed_reason(host, &room),
-                threads: thread_roles(view, &room),
-                capacity: room,
+                closed_reason: closed_reason(host, &capacity),
+                threads: thread_roles(view, &capacity),
+                capacity,
             })
         })
         .collect()
 }
 
-fn closed_reason(host: &Host, room: &HostCapacity) -> Option<String> {
+fn closed_reason(host: &Host, capacity: &HostCapacity) -> Option<String> {
     if host.liveness != Liveness::Alive {
         Some(format!("it is {}: it sends no heartbeats", host.liveness))
     } else if host.spec.cordoned {
         Some("it is cordoned".into())
     } else {
-        room.overbooked_reason.as_ref().map(|why| format!("it is overbooked: {why}"))
+        capacity.overbooked_reason.as_ref().map(|explanation| format!("it is overbooked: {explanation}"))
     }
 }
 
-fn thread_roles(view: &Cluster, room: &HostCapacity) -> BTreeMap<ThreadId, (ThreadRole, String)> {
+fn thread_roles(view: &Cluster, capacity: &HostCapacity) -> BTreeMap<ThreadId, (ThreadRole, String)> {
     let mut parts = BTreeMap::new();
-    for (thread, used) in room.nodes.iter().flat_map(|node| &node.threads) {
+    for (thread, used) in capacity.nodes.iter().flat_map(|node| &node.threads) {
         if let ThreadUse::Exclusive(vm) = used {
-            parts.insert(thread.id, thread_role(view, *vm, thread.id, &room.host));
+            parts.insert(thread.id, thread_role(view, *vm, thread.id, &capacity.host));
         }
     }
     parts
@@ -124,15 +124,15 @@ fn thread_roles(view: &Cluster, room: &HostCapacity) -> BTreeMap<ThreadId, (Thre
 
 fn thread_role(view: &Cluster, vm: VmUid, thread: ThreadId, host: &Name) -> (ThreadRole, String) {
     let Some(vm) = view.vms.get(&vm) else { return (ThreadRole::Held, String::new()) };
-    let called = format!("{}/{}", vm.meta.project, vm.meta.name);
-    let here = view.host_by_name(host).map(|host| host.uid());
-    let part = match vm.assignment.as_ref().filter(|held| Some(held.host) == here) {
-        Some(held) if held.resources.vcpus.contains(&thread) => ThreadRole::Vcpu,
-        Some(held) if held.resources.dedicated.contains(thread) => ThreadRole::Dedicated,
-        Some(held) if held.resources.idle.contains(thread) => ThreadRole::Idle,
+    let label = format!("{}/{}", vm.meta.project, vm.meta.name);
+    let host_uid = view.host_by_name(host).map(|host| host.uid());
+    let role = match vm.assignment.as_ref().filter(|assignment| Some(assignment.host) == host_uid) {
+        Some(assignment) if assignment.resources.vcpus.contains(&thread) => ThreadRole::Vcpu,
+        Some(assignment) if assignment.resources.dedicated.contains(thread) => ThreadRole::Dedicated,
+        Some(assignment) if assignment.resources.idle.contains(thread) => ThreadRole::Idle,
         Some(_) | None => ThreadRole::Held,
     };
-    (part, called)
+    (role, label)
 }
 
 /// The effect of losing each host, in the order of host names.

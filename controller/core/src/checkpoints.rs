@@ -34,14 +34,18 @@ pub enum Comparison {
 /// Compares the checkpoints of this member with those of others, by their names. `voters` counts all voters,
 /// including unreachable ones.
 pub fn compare(own: &[Checkpoint], others: &BTreeMap<String, Vec<Checkpoint>>, voters: usize) -> Comparison {
-    let mut verdict = Comparison::Consistent;
-    for mine in own {
-        let mut groups: BTreeMap<Digest, usize> = BTreeMap::from([(mine.digest, 1)]);
+    let mut comparison = Comparison::Consistent;
+    for own_checkpoint in own {
+        let mut groups: BTreeMap<Digest, usize> = BTreeMap::from([(own_checkpoint.digest, 1)]);
         let mut differing = Vec::new();
-        for (name, theirs) in others {
-            let Some(held) = theirs.iter().find(|held| held.number == mine.number) else { continue };
-            *groups.entry(held.digest).or_default() += 1;
-            if held.digest != mine.digest {
+        for (name, their_checkpoints) in others {
+            let Some(checkpoint) =
+                their_checkpoints.iter().find(|checkpoint| checkpoint.number == own_checkpoint.number)
+            else {
+                continue;
+            };
+            *groups.entry(checkpoint.digest).or_default() += 1;
+            if checkpoint.digest != own_checkpoint.digest {
                 differing.push(name.clone());
             }
         }
@@ -50,16 +54,16 @@ pub fn compare(own: &[Checkpoint], others: &BTreeMap<String, Vec<Checkpoint>>, v
         }
         let is_majority = |count: &usize| 2 * count > voters;
         match groups.iter().find(|(_, count)| is_majority(count)) {
-            Some((digest, _)) if *digest == mine.digest => {
-                if verdict == Comparison::Consistent {
-                    verdict = Comparison::OthersDiverged(differing);
+            Some((digest, _)) if *digest == own_checkpoint.digest => {
+                if comparison == Comparison::Consistent {
+                    comparison = Comparison::OthersDiverged(differing);
                 }
             }
-            Some(_) => return Comparison::Diverged(mine.number),
-            None => verdict = Comparison::Undecided(mine.number),
+            Some(_) => return Comparison::Diverged(own_checkpoint.number),
+            None => comparison = Comparison::Undecided(own_checkpoint.number),
         }
     }
-    verdict
+    comparison
 }
 
 #[cfg(test)]
@@ -78,8 +82,8 @@ mod tests {
         points.iter().map(point).collect()
     }
 
-    fn other_members(heard: &[(&str, &[(u64, u64)])]) -> BTreeMap<String, Vec<Checkpoint>> {
-        heard.iter().map(|(name, points)| ((*name).to_owned(), test_checkpoints(points))).collect()
+    fn other_members(answers: &[(&str, &[(u64, u64)])]) -> BTreeMap<String, Vec<Checkpoint>> {
+        answers.iter().map(|(name, points)| ((*name).to_owned(), test_checkpoints(points))).collect()
     }
 
     #[test]
@@ -101,8 +105,8 @@ mod tests {
             compare(&test_checkpoints(wrong), &other_members(&[("c2", right), ("c3", right)]), 3),
             Comparison::Diverged(2)
         );
-        let told = compare(&test_checkpoints(right), &other_members(&[("c2", right), ("c3", wrong)]), 3);
-        assert_eq!(told, Comparison::OthersDiverged(vec!["c3".into()]));
+        let comparison = compare(&test_checkpoints(right), &other_members(&[("c2", right), ("c3", wrong)]), 3);
+        assert_eq!(comparison, Comparison::OthersDiverged(vec!["c3".into()]));
     }
 
     #[test]
@@ -141,7 +145,7 @@ mod tests {
     #[test]
     fn difference_at_older_checkpoint_is_detected() {
         let own = test_checkpoints(&[(1, 7), (2, 8)]);
-        let heard = other_members(&[("c2", &[(1, 5), (2, 8)]), ("c3", &[(1, 5), (2, 8)])]);
-        assert_eq!(compare(&own, &heard, 3), Comparison::Diverged(1));
+        let answers = other_members(&[("c2", &[(1, 5), (2, 8)]), ("c3", &[(1, 5), (2, 8)])]);
+        assert_eq!(compare(&own, &answers, 3), Comparison::Diverged(1));
     }
 }

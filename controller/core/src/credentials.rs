@@ -58,44 +58,47 @@ pub struct PresentedToken<'a> {
 }
 
 /// Validates the name for a certificate, by the rules for names of accounts, hosts and controllers.
-fn validate_identity_name(who: &Actor) -> Result<Name, Error> {
-    admit::parse_name(&format!("{} name", who.role), &who.name)
+fn validate_identity_name(subject: &Actor) -> Result<Name, Error> {
+    admit::parse_name(&format!("{} name", subject.role), &subject.name)
 }
 
 fn validate_token_request(request: &CreateToken) -> Result<(Name, Sha256Hash, TokenPurpose), Error> {
-    let CreateToken { name, secret_hash: hash, lifetime_secs: lasting, purpose } = request;
+    let CreateToken { name, secret_hash, lifetime_secs, purpose } = request;
     let name = admit::parse_name("token name", name)?;
-    let odd = |message: String, hint: &str| Error::invalid("BE-1056", message).hint(hint);
-    let hash = hash.as_slice().try_into().map_err(|_| {
-        odd(format!("a SHA-256 hash has 32 bytes, this has {}", hash.len()), "'berth token create' generates it")
+    let invalid = |message: String, hint: &str| Error::invalid("BE-1056", message).hint(hint);
+    let secret_hash = secret_hash.as_slice().try_into().map_err(|_| {
+        invalid(
+            format!("a SHA-256 hash has 32 bytes, this has {}", secret_hash.len()),
+            "'berth token create' generates it",
+        )
     })?;
     let (purpose, longest) = match purpose {
         PurposeRequest::Account(account) => {
             (TokenPurpose::Account { account: admit::parse_name("account name", account)? }, MAX_ACCOUNT_TOKEN_SECS)
         }
-        PurposeRequest::Join(who) => {
-            let is_any_host = who.role == ActorRole::Host && who.name.is_empty();
-            let name = if is_any_host { None } else { Some(validate_identity_name(who)?) };
-            (TokenPurpose::Join { role: who.role, name, used_by: None }, MAX_JOIN_TOKEN_SECS)
+        PurposeRequest::Join(subject) => {
+            let is_any_host = subject.role == ActorRole::Host && subject.name.is_empty();
+            let name = if is_any_host { None } else { Some(validate_identity_name(subject)?) };
+            (TokenPurpose::Join { role: subject.role, name, used_by: None }, MAX_JOIN_TOKEN_SECS)
         }
         PurposeRequest::JoinHosts(count) => {
             (TokenPurpose::JoinHosts { count: *count, used_by: Vec::new() }, MAX_HOSTS_TOKEN_SECS)
         }
     };
-    if !(1..=longest).contains(lasting) {
-        let message = format!("the lifetime of this token must be from 1 to {longest} seconds, not {lasting}");
-        return Err(odd(message, "create a new token when this one expires"));
+    if !(1..=longest).contains(lifetime_secs) {
+        let message = format!("the lifetime of this token must be from 1 to {longest} seconds, not {lifetime_secs}");
+        return Err(invalid(message, "create a new token when this one expires"));
     }
-    Ok((name, hash, purpose))
+    Ok((name, secret_hash, purpose))
 }
 
 impl Control {
     pub async fn create_token(&self, caller: &Caller, request: &CreateToken) -> Result<Answer, Error> {
         let (random, now) = (self.environment.random(), self.environment.now());
         self.propose_change(caller, RequiredRight::AnyRole, |_| {
-            let (name, hash, purpose) = validate_token_request(request)?;
+            let (name, secret_hash, purpose) = validate_token_request(request)?;
             let expires_at = now.plus(Millis::seconds(request.lifetime_secs));
-            Ok(Body::CreateToken { uid: Uid::from_bits(random), name, secret_hash: hash, expires_at, purpose })
+            Ok(Body::CreateToken { uid: Uid::from_bits(random), name, secret_hash, expires_at, purpose })
         })
         .await
     }
@@ -111,10 +114,10 @@ impl Control {
     }
 
     /// Revokes all certificates of a host, controller or account.
-    pub async fn revoke_certificates(&self, caller: &Caller, who: &Actor) -> Result<Answer, Error> {
+    pub async fn revoke_certificates(&self, caller: &Caller, subject: &Actor) -> Result<Answer, Error> {
         self.propose_change(caller, RequiredRight::AnyRole, |view| {
             let body = Body::EndCertificates {
-                subject: Actor { role: who.role, name: validate_identity_name(who)?.to_string() },
+                subject: Actor { role: subject.role, name: validate_identity_name(subject)?.to_string() },
             };
             may_ask(view, &caller.actor, &body)?;
             Ok(body)
@@ -123,11 +126,11 @@ impl Control {
     }
 
     /// Checks a join token. Returns this member's applied state and the name for which the token was created.
-    pub fn check_join_token(&self, shown: PresentedToken<'_>) -> Result<(Arc<Cluster>, Option<String>), Error> {
+    pub fn check_join_token(&self, presented: PresentedToken<'_>) -> Result<(Arc<Cluster>, Option<String>), Error> {
         let view = self.applied_state();
         let token = view.valid_token(
-            &admit::parse_name("token name", shown.name)?,
-            &shown.secret_hash,
+            &admit::parse_name("token name", presented.name)?,
+            &presented.secret_hash,
             self.environment.now(),
         )?;
         let named = match &token.purpose {
@@ -138,24 +141,24 @@ impl Control {
     }
 
     /// Checks whether this identity could join now, without using the token.
-    pub fn check_join(&self, who: &Actor, token: &str, secret_hash: &Sha256Hash) -> Result<Arc<Cluster>, Error> {
-        validate_identity_name(who)?;
+    pub fn check_join(&self, subject: &Actor, token: &str, secret_hash: &Sha256Hash) -> Result<Arc<Cluster>, Error> {
+        validate_identity_name(subject)?;
         let view = self.applied_state();
-        view.check_join(self.environment.now(), who, &admit::parse_name("token name", token)?, secret_hash)?;
+        view.check_join(self.environment.now(), subject, &admit::parse_name("token name", token)?, secret_hash)?;
         Ok(view)
     }
 
     /// Uses up a join token. The revision in the answer becomes the epoch of the certificate.
-    pub async fn redeem_join_token(&self, who: Actor, shown: PresentedToken<'_>) -> Result<Answer, Error> {
-        let (token, now) = (admit::parse_name("token name", shown.name)?, self.environment.now());
-        validate_identity_name(&who)?;
-        self.propose_change(&Caller { actor: who, request: None }, RequiredRight::None, |view| {
+    pub async fn redeem_join_token(&self, subject: Actor, presented: PresentedToken<'_>) -> Result<Answer, Error> {
+        let (token, now) = (admit::parse_name("token name", presented.name)?, self.environment.now());
+        validate_identity_name(&subject)?;
+        self.propose_change(&Caller { actor: subject, request: None }, RequiredRight::None, |view| {
             // Checked here so that requests with an invalid token cost no log entry.
-            view.valid_token(&token, &shown.secret_hash, now)?;
+            view.valid_token(&token, &presented.secret_hash, now)?;
             Ok(Body::Join {
                 token: token.clone(),
-                secret_hash: shown.secret_hash,
-                public_key_hash: shown.public_key_hash,
+                secret_hash: presented.secret_hash,
+                public_key_hash: presented.public_key_hash,
             })
         })
         .await
@@ -163,15 +166,17 @@ impl Control {
 
     /// Stores the key and certificate of the certificate authority, unless there is one already.
     pub async fn store_authority(&self, certificate: String, key: &[u8]) -> Result<(), Error> {
-        let sealed =
-            self.seal.seal(key, AUTHORITY_CONTEXT).map_err(|why| Error::new(ErrorKind::Internal, "BE-9001", why))?;
+        let sealed = self
+            .seal
+            .seal(key, AUTHORITY_CONTEXT)
+            .map_err(|cause| Error::new(ErrorKind::Internal, "BE-9001", cause))?;
         self.propose_internal(Body::KeepAuthority { issuer: Issuer { certificate, key: sealed } }).await
     }
 
     /// Revokes the certificates of a removed controller.
     pub async fn revoke_controller(&self, name: &str) -> Result<(), Error> {
-        let who = Actor { role: ActorRole::Controller, name: name.to_owned() };
-        self.propose_internal(Body::EndCertificates { subject: who }).await
+        let subject = Actor { role: ActorRole::Controller, name: name.to_owned() };
+        self.propose_internal(Body::EndCertificates { subject }).await
     }
 
     /// Commits the position of a controller's access log.
@@ -188,8 +193,10 @@ impl Control {
         key: &[u8],
         former: FormerIssuer,
     ) -> Result<Answer, Error> {
-        let sealed =
-            self.seal.seal(key, AUTHORITY_CONTEXT).map_err(|why| Error::new(ErrorKind::Internal, "BE-9001", why))?;
+        let sealed = self
+            .seal
+            .seal(key, AUTHORITY_CONTEXT)
+            .map_err(|cause| Error::new(ErrorKind::Internal, "BE-9001", cause))?;
         let body = Body::ReplaceAuthority { issuer: Issuer { certificate, key: sealed }, former };
         self.propose_change(caller, RequiredRight::AnyRole, |_| Ok(body.clone())).await
     }
@@ -221,26 +228,26 @@ impl Control {
                 "set `authority` to the key's directory in one controller's configuration, and restart that controller",
             )
         };
-        let issuer = view.authority.as_ref().and_then(|held| held.issuer.as_ref()).ok_or_else(missing)?;
+        let issuer = view.authority.as_ref().and_then(|stored| stored.issuer.as_ref()).ok_or_else(missing)?;
         let key = self
             .seal
             .open(&issuer.key, AUTHORITY_CONTEXT)
-            .map_err(|why| Error::new(ErrorKind::Internal, "BE-9001", why))?;
+            .map_err(|cause| Error::new(ErrorKind::Internal, "BE-9001", cause))?;
         Ok((issuer.certificate.clone(), key))
     }
 
     /// Waits until the authority differs from the given one. None when this member shuts down.
-    pub async fn wait_authority_change(&self, seen: Option<&Arc<Authority>>) -> Option<Arc<Authority>> {
-        let is_new = |now: &Arc<Authority>| seen.is_none_or(|seen| !Arc::ptr_eq(seen, now));
+    pub async fn wait_authority_change(&self, last_seen: Option<&Arc<Authority>>) -> Option<Arc<Authority>> {
+        let is_new = |now: &Arc<Authority>| last_seen.is_none_or(|last_seen| !Arc::ptr_eq(last_seen, now));
         let mut views = self.state_readers.cluster.clone();
         let view = views.wait_for(|view| view.authority.as_ref().is_some_and(is_new)).await.ok()?;
         view.authority.clone()
     }
 
     /// The account of a valid account token, according to this member's applied state.
-    pub fn account_of_token(&self, token: &str, hash: &Sha256Hash) -> Result<Name, Error> {
+    pub fn account_of_token(&self, token: &str, secret_hash: &Sha256Hash) -> Result<Name, Error> {
         let view = self.applied_state();
-        let token = view.valid_token(&admit::parse_name("token name", token)?, hash, self.environment.now())?;
+        let token = view.valid_token(&admit::parse_name("token name", token)?, secret_hash, self.environment.now())?;
         match &token.purpose {
             TokenPurpose::Account { account } => Ok(account.clone()),
             TokenPurpose::Join { .. } | TokenPurpose::JoinHosts { .. } => {
@@ -261,8 +268,8 @@ pub fn may_read_token(reader: &crate::reader::Reader, purpose: &TokenPurpose) ->
 mod tests {
     use super::*;
 
-    fn create_request(name: &str, lasting: u64, purpose: PurposeRequest) -> CreateToken {
-        CreateToken { name: name.into(), secret_hash: vec![1; 32], lifetime_secs: lasting, purpose }
+    fn create_request(name: &str, lifetime_secs: u64, purpose: PurposeRequest) -> CreateToken {
+        CreateToken { name: name.into(), secret_hash: vec![1; 32], lifetime_secs, purpose }
     }
 
     fn join_purpose(role: ActorRole, name: &str) -> PurposeRequest {
@@ -271,21 +278,21 @@ mod tests {
 
     #[test]
     fn token_request_validates_name_lifetime_and_purpose() {
-        let speak = || PurposeRequest::Account("ci".into());
-        assert!(validate_token_request(&create_request("ci-1", MAX_ACCOUNT_TOKEN_SECS, speak())).is_ok());
+        let account_purpose = || PurposeRequest::Account("ci".into());
+        assert!(validate_token_request(&create_request("ci-1", MAX_ACCOUNT_TOKEN_SECS, account_purpose())).is_ok());
         assert!(
             validate_token_request(&create_request("h", MAX_JOIN_TOKEN_SECS, join_purpose(ActorRole::Host, "")))
                 .is_ok()
         );
         for (wrong, code) in [
-            (create_request("Ci", 60, speak()), "BE-1001"),
-            (create_request("ci", 0, speak()), "BE-1056"),
-            (create_request("ci", MAX_ACCOUNT_TOKEN_SECS + 1, speak()), "BE-1056"),
+            (create_request("Ci", 60, account_purpose()), "BE-1001"),
+            (create_request("ci", 0, account_purpose()), "BE-1056"),
+            (create_request("ci", MAX_ACCOUNT_TOKEN_SECS + 1, account_purpose()), "BE-1056"),
             (create_request("h", MAX_JOIN_TOKEN_SECS + 1, join_purpose(ActorRole::Host, "h1")), "BE-1056"),
             (create_request("h", MAX_HOSTS_TOKEN_SECS + 1, PurposeRequest::JoinHosts(40)), "BE-1056"),
             (create_request("c", 60, join_purpose(ActorRole::Controller, "")), "BE-1001"),
             (create_request("o", 60, join_purpose(ActorRole::Operator, "a.b")), "BE-1001"),
-            (CreateToken { secret_hash: vec![1; 20], ..create_request("ci", 60, speak()) }, "BE-1056"),
+            (CreateToken { secret_hash: vec![1; 20], ..create_request("ci", 60, account_purpose()) }, "BE-1056"),
         ] {
             assert_eq!(validate_token_request(&wrong).unwrap_err().code, code, "{wrong:?}");
         }

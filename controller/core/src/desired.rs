@@ -27,7 +27,7 @@ impl Default for ChangedVms {
 impl ChangedVms {
     pub fn merge(&mut self, other: Self) {
         match (&mut *self, other) {
-            (Self::Some(held), Self::Some(vms)) => held.extend(vms),
+            (Self::Some(current), Self::Some(vms)) => current.extend(vms),
             (Self::Some(_), Self::All) => *self = Self::All,
             (Self::All, _) => {}
         }
@@ -64,20 +64,20 @@ impl SentSet {
         &mut self,
         view: &Cluster,
         host: HostUid,
-        concern: &ChangedVms,
+        changed_vms: &ChangedVms,
         seal: &dyn Seal,
     ) -> DesiredSetDelta {
         let incarnation = view.info.map(|info| info.incarnation).unwrap_or_default();
         let is_known = incarnation == self.incarnation;
         self.incarnation = incarnation;
         let evictions = view.hosts.get(&host).map_or(&[][..], |host| &host.evictions);
-        let there = || evictions.iter().map(|ended| ended.vm).chain(view.vms_on(host).map(|vm| vm.uid()));
+        let evicted = || evictions.iter().map(|ended| ended.vm).chain(view.vms_on(host).map(|vm| vm.uid()));
         let unopened = std::mem::take(&mut self.unreadable);
-        let vms: BTreeSet<VmUid> = match concern {
+        let vms: BTreeSet<VmUid> = match changed_vms {
             ChangedVms::Some(vms) if is_known => vms.iter().copied().chain(unopened).collect(),
-            ChangedVms::Some(_) | ChangedVms::All => there().chain(self.vms.iter().copied()).collect(),
+            ChangedVms::Some(_) | ChangedVms::All => evicted().chain(self.vms.iter().copied()).collect(),
         };
-        let mut news = DesiredSetDelta::default();
+        let mut delta = DesiredSetDelta::default();
         for vm in vms {
             // No VM is placed on a host that may still run it because of an eviction.
             let placed = view.vms.get(&vm).filter(|vm| assigned_host(vm) == Some(host));
@@ -92,17 +92,17 @@ impl SentSet {
             match entry {
                 Ok(Some(entry)) => {
                     self.vms.insert(vm);
-                    news.entries.push(entry);
+                    delta.entries.push(entry);
                 }
-                Ok(None) => news.removed.extend(self.vms.take(&vm)),
-                Err(why) => {
-                    news.removed.extend(self.vms.take(&vm));
-                    news.unreadable.push((vm, why));
+                Ok(None) => delta.removed.extend(self.vms.take(&vm)),
+                Err(reason) => {
+                    delta.removed.extend(self.vms.take(&vm));
+                    delta.unreadable.push((vm, reason));
                     self.unreadable.insert(vm);
                 }
             }
         }
-        news
+        delta
     }
 }
 
@@ -124,8 +124,8 @@ pub fn affected_hosts(change: &Change) -> impl Iterator<Item = (HostUid, Changed
             let (old, new) = (before.as_deref().map_or(&[][..], |host| &host.evictions), &after.evictions[..]);
             let ended = new.iter().filter(|ended| !old.contains(ended));
             vms.extend(ended.chain(old.iter().filter(|ended| !new.contains(ended))).map(|ended| ended.vm));
-            let is_heard_of_as_before = before.as_deref().is_some_and(|host| host.liveness == after.liveness);
-            [(!vms.is_empty() || !is_heard_of_as_before).then(|| after.uid()), None]
+            let has_same_liveness = before.as_deref().is_some_and(|host| host.liveness == after.liveness);
+            [(!vms.is_empty() || !has_same_liveness).then(|| after.uid()), None]
         }
         // A job holds its VM, and its end changes where the disks are. Their adoption changes the VM itself.
         ObjectVersions::Job { after: Some(job), .. } => {
@@ -159,12 +159,12 @@ pub fn affected_hosts(change: &Change) -> impl Iterator<Item = (HostUid, Changed
 fn host_relevant_fields(vm: &Vm) -> impl PartialEq {
     let Vm { meta, spec, restart_count, power, nics, plug_count, detaching: _, assignment, unplaced: _, observed: _ } =
         vm;
-    let said = (*restart_count, *power, *plug_count);
-    (&meta.project, &meta.name, meta.is_deleting(), spec, said, nics, assignment)
+    let counters = (*restart_count, *power, *plug_count);
+    (&meta.project, &meta.name, meta.is_deleting(), spec, counters, nics, assignment)
 }
 
 fn assigned_host(vm: &Vm) -> Option<HostUid> {
-    vm.assignment.as_ref().map(|held| held.host)
+    vm.assignment.as_ref().map(|current| current.host)
 }
 
 fn build_entry(view: &Cluster, vm: &Vm, incarnation: Incarnation, seal: &dyn Seal) -> Result<DesiredEntry, String> {
@@ -228,11 +228,11 @@ fn build_entry(view: &Cluster, vm: &Vm, incarnation: Incarnation, seal: &dyn Sea
 
 /// The NICs of a VM, each with the network settings that the host needs.
 fn build_nics(view: &Cluster, vm: &Vm) -> Vec<DesiredNic> {
-    let card = |nic: &Nic| {
+    let desired_nic = |nic: &Nic| {
         let network = view.networks.get(&nic.network)?.to_host_network();
         Some(DesiredNic { index: nic.index, address: nic.address, network })
     };
-    vm.nics.iter().filter_map(card).collect()
+    vm.nics.iter().filter_map(desired_nic).collect()
 }
 
 #[cfg(test)]

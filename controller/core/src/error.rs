@@ -217,7 +217,7 @@ impl From<HistoryError> for Error {
             .hint(
                 "check on another controller; if all report this, their data was altered: keep a copy and investigate",
             ),
-            HistoryError::BrokenChain(ChainError::Record(why)) => HistoryError::Record(why).into(),
+            HistoryError::BrokenChain(ChainError::Record(reason)) => HistoryError::Record(reason).into(),
             HistoryError::FutureRevision { .. } => {
                 Self::new(ErrorKind::OutOfRange, "BE-5030", message).hint("request an existing revision, or omit it")
             }
@@ -240,29 +240,33 @@ impl From<ConsensusError> for Error {
                 "the cluster has no leader at present; nothing was changed",
             )
             .hint("a majority of controllers must run and reach each other; see 'berth cluster status'"),
-            ConsensusError::OutcomeUnknown(why) => {
-                Self::new(ErrorKind::Unknown, "BE-5002", format!("it is not known whether the change was made: {why}"))
-                    .hint("repeat with the same request ID: it is never executed twice")
-            }
-            ConsensusError::Diverged(why) => {
-                Self::new(ErrorKind::Unavailable, "BE-5031", format!("this controller does not serve requests: {why}"))
-                    .hint("use another controller; the log of this one says what to do")
-            }
-            ConsensusError::Behind(why) => {
-                let message = format!("this controller has not caught up with the others yet: {why}");
+            ConsensusError::OutcomeUnknown(reason) => Self::new(
+                ErrorKind::Unknown,
+                "BE-5002",
+                format!("it is not known whether the change was made: {reason}"),
+            )
+            .hint("repeat with the same request ID: it is never executed twice"),
+            ConsensusError::Diverged(reason) => Self::new(
+                ErrorKind::Unavailable,
+                "BE-5031",
+                format!("this controller does not serve requests: {reason}"),
+            )
+            .hint("use another controller; the log of this one says what to do"),
+            ConsensusError::Behind(reason) => {
+                let message = format!("this controller has not caught up with the others yet: {reason}");
                 Self::new(ErrorKind::Unavailable, "BE-5003", message).hint("try again, or use another controller")
             }
-            ConsensusError::Stopped(why) => {
-                Self::new(ErrorKind::Unavailable, "BE-5003", format!("this controller cannot serve requests: {why}"))
+            ConsensusError::Stopped(reason) => {
+                Self::new(ErrorKind::Unavailable, "BE-5003", format!("this controller cannot serve requests: {reason}"))
                     .hint("use another controller, and check the log of this one")
             }
-            ConsensusError::Full(why) => Self::new(
+            ConsensusError::Full(reason) => Self::new(
                 ErrorKind::Exhausted,
                 "BE-5018",
-                format!("the controllers' store is full, nothing was changed: {why}"),
+                format!("the controllers' store is full, nothing was changed: {reason}"),
             )
             .hint("see 'berth cluster status'; add disk space to the controllers, or find out what is growing"),
-            ConsensusError::UnsupportedByMembers(why) => Self::new(ErrorKind::Precondition, "BE-5062", why),
+            ConsensusError::UnsupportedByMembers(reason) => Self::new(ErrorKind::Precondition, "BE-5062", reason),
             ConsensusError::TooLarge { bytes, limit } => Self::new(
                 ErrorKind::Invalid,
                 "BE-1009",

@@ -27,23 +27,23 @@ pub struct VmEvent {
 /// The events of one change, in order; empty if it means nothing to people.
 pub fn events_of_change(view: &Cluster, change: &VmChange) -> Vec<VmEvent> {
     let VmChange { record, before, after } = change;
-    let told = match (before.as_deref(), after.as_deref()) {
+    let events = match (before.as_deref(), after.as_deref()) {
         (None, None) => Vec::new(),
         (None, Some(vm)) => {
-            let mut told = vec![("Created".to_owned(), size_text(vm))];
-            told.extend(vm.assignment.as_ref().map(|held| placement_event(view, held)));
-            told
+            let mut events = vec![("Created".to_owned(), size_text(vm))];
+            events.extend(vm.assignment.as_ref().map(|assignment| placement_event(view, assignment)));
+            events
         }
         (Some(_), None) => vec![("Removed".to_owned(), "the deletion is complete".to_owned())],
         (Some(before), Some(after)) => {
-            let mut told = Vec::new();
+            let mut events = Vec::new();
             if record.actor.role == ActorRole::Operator {
-                let what = if before.spec == after.spec { "requested" } else { "its spec was changed" };
-                told.push((record.command.clone(), what.to_owned()));
+                let change_text = if before.spec == after.spec { "requested" } else { "its spec was changed" };
+                events.push((record.command.clone(), change_text.to_owned()));
             }
-            told.extend(placement_change_event(view, before, after));
-            told.extend(observed_events(before.observed.as_ref(), after.observed.as_ref()));
-            told
+            events.extend(placement_change_event(view, before, after));
+            events.extend(observed_events(before.observed.as_ref(), after.observed.as_ref()));
+            events
         }
     };
     let event = |(reason, message)| VmEvent {
@@ -53,7 +53,7 @@ pub fn events_of_change(view: &Cluster, change: &VmChange) -> Vec<VmEvent> {
         message,
         actor: record.actor.clone(),
     };
-    told.into_iter().map(event).collect()
+    events.into_iter().map(event).collect()
 }
 
 type ReasonAndMessage = (String, String);
@@ -62,12 +62,12 @@ fn size_text(vm: &Vm) -> String {
     format!("with {} CPUs, {} of memory and image {}", vm.spec.cpus, vm.spec.memory, vm.spec.image.name)
 }
 
-fn host_name(view: &Cluster, held: &Assignment) -> String {
-    view.hosts.get(&held.host).map_or_else(|| held.host.to_string(), |host| host.meta.name.to_string())
+fn host_name(view: &Cluster, assignment: &Assignment) -> String {
+    view.hosts.get(&assignment.host).map_or_else(|| assignment.host.to_string(), |host| host.meta.name.to_string())
 }
 
-fn placement_event(view: &Cluster, held: &Assignment) -> ReasonAndMessage {
-    ("Placed".to_owned(), format!("on host {}", host_name(view, held)))
+fn placement_event(view: &Cluster, assignment: &Assignment) -> ReasonAndMessage {
+    ("Placed".to_owned(), format!("on host {}", host_name(view, assignment)))
 }
 
 fn placement_change_event(view: &Cluster, before: &Vm, after: &Vm) -> Option<ReasonAndMessage> {
@@ -87,40 +87,40 @@ fn placement_change_event(view: &Cluster, before: &Vm, after: &Vm) -> Option<Rea
 /// Events that follow from a new report of the host.
 fn observed_events(before: Option<&Observed>, after: Option<&Observed>) -> Vec<ReasonAndMessage> {
     let Some(after) = after else { return Vec::new() };
-    let mut told = Vec::new();
+    let mut events = Vec::new();
     let ended = after.last_end.filter(|end| before.and_then(|before| before.last_end) != Some(*end));
     let state = Some(after.state).filter(|state| before.map(|before| before.state) != Some(*state));
     // If a run ended and the next one started between two reports, only the end shows it.
     if let Some(end) = ended
         && !matches!(after.state, DomainState::Stopped(_))
     {
-        told.push(("RunEnded".to_owned(), status::stop_reason_text(end.reason).to_owned()));
+        events.push(("RunEnded".to_owned(), status::stop_reason_text(end.reason).to_owned()));
     }
     match state {
-        Some(DomainState::Starting) => told.push(("Starting".to_owned(), String::new())),
-        Some(DomainState::Running) => told.push(("Running".to_owned(), String::new())),
-        Some(DomainState::Paused) => told.push(("Paused".to_owned(), "its guest is paused".to_owned())),
-        Some(DomainState::Stopping) => told.push(("Stopping".to_owned(), "its guest is shutting down".to_owned())),
+        Some(DomainState::Starting) => events.push(("Starting".to_owned(), String::new())),
+        Some(DomainState::Running) => events.push(("Running".to_owned(), String::new())),
+        Some(DomainState::Paused) => events.push(("Paused".to_owned(), "its guest is paused".to_owned())),
+        Some(DomainState::Stopping) => events.push(("Stopping".to_owned(), "its guest is shutting down".to_owned())),
         Some(DomainState::Stopped(reason)) => {
-            told.push(("Stopped".to_owned(), status::stop_reason_text(reason).to_owned()));
+            events.push(("Stopped".to_owned(), status::stop_reason_text(reason).to_owned()));
         }
         Some(DomainState::Panicked) => {
-            told.push(("Panicked".to_owned(), "its guest's kernel panicked".to_owned()));
+            events.push(("Panicked".to_owned(), "its guest's kernel panicked".to_owned()));
         }
         None if ended.is_some() && after.state == DomainState::Running => {
-            told.push(("Running".to_owned(), "it was restarted".to_owned()));
+            events.push(("Running".to_owned(), "it was restarted".to_owned()));
         }
         None => {}
     }
-    if let Some((reason, sentence)) = &after.trouble
+    if let Some((reason, message)) = &after.trouble
         && before.is_none_or(|before| before.trouble != after.trouble)
     {
-        told.push((reason.clone(), sentence.clone()));
+        events.push((reason.clone(), message.clone()));
     }
     if !after.degraded.is_empty() && before.is_none_or(|before| before.degraded != after.degraded) {
-        told.push(("Degraded".to_owned(), after.degraded.join("; ")));
+        events.push(("Degraded".to_owned(), after.degraded.join("; ")));
     }
-    told
+    events
 }
 
 #[cfg(test)]

@@ -133,8 +133,8 @@ impl Control {
             Consistency::Lease => self.consensus.lease_barrier().await?,
             Consistency::Stale => {}
         }
-        if let Some(why) = self.consensus.halt_reason() {
-            return Err(ConsensusError::Diverged(why).into());
+        if let Some(reason) = self.consensus.halt_reason() {
+            return Err(ConsensusError::Diverged(reason).into());
         }
         Ok(self.applied_state())
     }

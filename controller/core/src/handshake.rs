@@ -39,7 +39,7 @@ impl HandshakeError {
         match self {
             Self::NotLeader { leader } => ToHost::Redirect { leader: leader.clone() },
             Self::Refused(refused) => ToHost::Refuse { code: refused.code().into(), message: refused.to_string() },
-            Self::Malformed(why) => ToHost::Refuse { code: "BE-1009".into(), message: why.clone() },
+            Self::Malformed(reason) => ToHost::Refuse { code: "BE-1009".into(), message: reason.clone() },
         }
     }
 }
@@ -56,17 +56,17 @@ pub struct PendingSession {
 /// knows.
 pub fn accept_hello(
     hello: &Hello,
-    proved: &str,
-    lead: &Leadership,
+    certified_name: &str,
+    leadership: &Leadership,
     info: Option<ClusterInfo>,
 ) -> Result<PendingSession, HandshakeError> {
     report_limits::check_hello(hello).map_err(HandshakeError::Malformed)?;
-    let (true, Some(info)) = (lead.is_leader, info) else {
-        return Err(HandshakeError::NotLeader { leader: lead.leader_api.clone() });
+    let (true, Some(info)) = (leadership.is_leader, info) else {
+        return Err(HandshakeError::NotLeader { leader: leadership.leader_api.clone() });
     };
-    let leading = LeaderIdentity { cluster: info.id, incarnation: info.incarnation, term: lead.term };
-    let (session, welcome) = HostSession::accept(leading, hello, proved).map_err(HandshakeError::Refused)?;
-    Ok(PendingSession { session, welcome, term: lead.term })
+    let leader = LeaderIdentity { cluster: info.id, incarnation: info.incarnation, term: leadership.term };
+    let (session, welcome) = HostSession::accept(leader, hello, certified_name).map_err(HandshakeError::Refused)?;
+    Ok(PendingSession { session, welcome, term: leadership.term })
 }
 
 impl PendingSession {
@@ -85,9 +85,9 @@ impl PendingSession {
 
     /// Creates the session and its Welcome message. `lead` and `view` must come from after a linearizable read that
     /// started after the Hello (invariant: No start without a lease).
-    pub fn establish(self, lead: &Leadership, view: &Cluster) -> Result<(HostSession, ToHost), HandshakeError> {
-        if !lead.is_leader || lead.term != self.term {
-            return Err(HandshakeError::NotLeader { leader: lead.leader_api.clone() });
+    pub fn establish(self, leadership: &Leadership, view: &Cluster) -> Result<(HostSession, ToHost), HandshakeError> {
+        if !leadership.is_leader || leadership.term != self.term {
+            return Err(HandshakeError::NotLeader { leader: leadership.leader_api.clone() });
         }
         self.session.check_identity(view).map_err(HandshakeError::Refused)?;
         Ok((self.session, self.welcome))
@@ -122,11 +122,11 @@ mod tests {
     #[test]
     fn follower_redirects_host_to_leader() {
         let info = World::new().cluster.info;
-        for lead in [leadership_as_follower(1), leadership_without_leader(1)] {
-            let Err(HandshakeError::NotLeader { leader }) = accept_hello(&hello(1), "h1", &lead, info) else {
+        for leadership in [leadership_as_follower(1), leadership_without_leader(1)] {
+            let Err(HandshakeError::NotLeader { leader }) = accept_hello(&hello(1), "h1", &leadership, info) else {
                 panic!("expected a redirect")
             };
-            assert_eq!(leader, lead.leader_api);
+            assert_eq!(leader, leadership.leader_api);
         }
         assert!(
             matches!(
@@ -140,11 +140,14 @@ mod tests {
     #[test]
     fn leader_change_during_read_rejects_host() {
         let world = World::new();
-        let arrival = || accept_hello(&hello(1), "h1", &leadership_as_leader(1), world.cluster.info).unwrap();
-        for lead in [leadership_as_follower(2), leadership_as_leader(2)] {
-            assert!(matches!(arrival().establish(&lead, &world.cluster), Err(HandshakeError::NotLeader { .. })));
+        let pending_session = || accept_hello(&hello(1), "h1", &leadership_as_leader(1), world.cluster.info).unwrap();
+        for leadership in [leadership_as_follower(2), leadership_as_leader(2)] {
+            assert!(matches!(
+                pending_session().establish(&leadership, &world.cluster),
+                Err(HandshakeError::NotLeader { .. })
+            ));
         }
-        let (_, welcome) = arrival().establish(&leadership_as_leader(1), &world.cluster).unwrap();
+        let (_, welcome) = pending_session().establish(&leadership_as_leader(1), &world.cluster).unwrap();
         assert!(matches!(welcome, ToHost::Welcome(Welcome { cluster, .. }) if cluster == cluster_id()));
     }
 
@@ -152,12 +155,12 @@ mod tests {
     fn duplicate_host_name_is_rejected() {
         let mut world = World::new();
         world.add_host(1, MachineShape::with_cores(8).inventory());
-        let mut twin = hello(2);
-        twin.name = hello(1).name;
-        let arrival = accept_hello(&twin, "h1", &leadership_as_leader(1), world.cluster.info).unwrap();
-        let Err(away) = arrival.establish(&leadership_as_leader(1), &world.cluster) else {
+        let mut duplicate = hello(2);
+        duplicate.name = hello(1).name;
+        let pending_session = accept_hello(&duplicate, "h1", &leadership_as_leader(1), world.cluster.info).unwrap();
+        let Err(rejection) = pending_session.establish(&leadership_as_leader(1), &world.cluster) else {
             panic!("expected a refusal")
         };
-        assert!(matches!(away.to_message(), ToHost::Refuse { code, .. } if code == "BE-2001"));
+        assert!(matches!(rejection.to_message(), ToHost::Refuse { code, .. } if code == "BE-2001"));
     }
 }

@@ -52,21 +52,21 @@ impl SessionRegistry {
     /// Registers a session and closes older ones of the same host. The result is notified when a newer session
     /// replaces this one.
     fn register(&self, host: HostUid, name: &Name) -> Arc<Notify> {
-        let bell = Arc::new(Notify::new());
+        let subscription = Arc::new(Notify::new());
         let mut newest = self.lock();
-        let same = newest.by_uid.insert(host, Arc::clone(&bell));
-        let namesake = newest.by_name.insert(name.clone(), Arc::clone(&bell));
+        let same = newest.by_uid.insert(host, Arc::clone(&subscription));
+        let namesake = newest.by_name.insert(name.clone(), Arc::clone(&subscription));
         same.iter().chain(&namesake).for_each(|older| older.notify_one());
-        bell
+        subscription
     }
 
     /// Removes a session, unless a newer one has replaced it.
-    fn unregister(&self, host: HostUid, name: &Name, bell: &Arc<Notify>) {
+    fn unregister(&self, host: HostUid, name: &Name, subscription: &Arc<Notify>) {
         let mut newest = self.lock();
-        if newest.by_uid.get(&host).is_some_and(|newest| Arc::ptr_eq(newest, bell)) {
+        if newest.by_uid.get(&host).is_some_and(|newest| Arc::ptr_eq(newest, subscription)) {
             newest.by_uid.remove(&host);
         }
-        if newest.by_name.get(name).is_some_and(|newest| Arc::ptr_eq(newest, bell)) {
+        if newest.by_name.get(name).is_some_and(|newest| Arc::ptr_eq(newest, subscription)) {
             newest.by_name.remove(name);
         }
     }
@@ -100,7 +100,7 @@ impl Control {
     /// to the host says which.
     pub async fn serve_host(
         &self,
-        proved: &str,
+        certified_name: &str,
         inbound: &mut mpsc::Receiver<ToController>,
         outbound: &mpsc::Sender<ToHost>,
     ) -> Result<(), Error> {
@@ -113,34 +113,37 @@ impl Control {
         let mut leadership = self.consensus.leadership();
         // All hosts reconnect when their leader fails. Without this wait each would be redirected and return at once,
         // again and again.
-        let is_known = |lead: &Leadership| lead.is_leader || lead.leader_api.is_some();
-        drop(tokio::time::timeout(LEADER_WAIT_TIMEOUT, leadership.wait_for(is_known)).await);
-        let lead = leadership.borrow_and_update().clone();
-        let arrival = match handshake::accept_hello(&hello, proved, &lead, self.applied_state().info) {
-            Ok(arrival) => arrival,
-            Err(away) => return send_rejection(proved, away, outbound).await,
+        let is_known = |leadership_at_start: &Leadership| {
+            leadership_at_start.is_leader || leadership_at_start.leader_api.is_some()
         };
+        drop(tokio::time::timeout(LEADER_WAIT_TIMEOUT, leadership.wait_for(is_known)).await);
+        let leadership_at_start = leadership.borrow_and_update().clone();
+        let pending_session =
+            match handshake::accept_hello(&hello, certified_name, &leadership_at_start, self.applied_state().info) {
+                Ok(pending_session) => pending_session,
+                Err(rejection) => return send_rejection(certified_name, rejection, outbound).await,
+            };
         // Everything that is sent next was read after the Hello of this host (invariant: No start without a lease).
         if let Err(error) = self.consensus.read_barrier().await {
             send(outbound, ToHost::Redirect { leader: None }).await;
             return Err(error.into());
         }
-        if let Some((higher, term)) = arrival.term_override() {
+        if let Some((higher, term)) = pending_session.term_override() {
             tracing::warn!(
-                host.name = proved,
+                host.name = certified_name,
                 "the host has seen term {higher}, but a majority knows none above {term}: the controllers' data is an older \
                  copy; VMs that the cluster does not know keep running and are listed as orphans"
             );
         }
         let now = leadership.borrow_and_update().clone();
-        let (mut session, welcome) = match arrival.establish(&now, &self.applied_state()) {
+        let (mut session, welcome) = match pending_session.establish(&now, &self.applied_state()) {
             Ok(entered) => entered,
-            Err(away) => return send_rejection(proved, away, outbound).await,
+            Err(rejection) => return send_rejection(certified_name, rejection, outbound).await,
         };
-        tracing::info!(host.name = proved, host.id = %session.host(), boot = %hello.boot, "host session started");
+        tracing::info!(host.name = certified_name, host.id = %session.host(), boot = %hello.boot, "host session started");
         // Close the older session before this host receives anything that allows VM starts.
         let superseded = self.sessions.register(session.host(), session.name());
-        let bell = self.state_readers.subscriptions.subscribe(session.host());
+        let subscription = self.state_readers.subscriptions.subscribe(session.host());
         self.last_heartbeats.record(session.host(), self.environment.uptime());
         send(outbound, welcome).await;
         self.send_desired(&mut session, &ChangedVms::All, outbound).await;
@@ -150,20 +153,20 @@ impl Control {
             biased;
             () = superseded.notified() => {
                 tracing::warn!(
-                    host.name = proved,
+                    host.name = certified_name,
                     host.id = %session.host(),
                     "closing this session: a newer one has the same host name or UID; if this repeats, two machines use the \
                      identity of this host"
                 );
                 Ok(())
             }
-            ended = self.run_session(&mut session, inbound, outbound, &bell, &mut leadership, &lead) => ended,
+            ended = self.run_session(&mut session, inbound, outbound, &subscription, &mut leadership, &leadership_at_start) => ended,
         };
         self.sessions.unregister(session.host(), session.name(), &superseded);
         if let Err(error) = &ended {
             send(outbound, handshake::closing_message(error)).await;
         }
-        tracing::info!(host.name = proved, host.id = %session.host(), "host session ended");
+        tracing::info!(host.name = certified_name, host.id = %session.host(), "host session ended");
         ended
     }
 
@@ -172,16 +175,16 @@ impl Control {
         session: &mut HostSession,
         inbound: &mut mpsc::Receiver<ToController>,
         outbound: &mpsc::Sender<ToHost>,
-        bell: &Subscription,
+        subscription: &Subscription,
         leadership: &mut tokio::sync::watch::Receiver<Leadership>,
-        lead: &Leadership,
+        leadership_at_start: &Leadership,
     ) -> Result<(), Error> {
-        let (to_fold, mut folding) = mpsc::channel::<(u64, Vec<Body>)>(MAX_PENDING_REPORTS);
+        let (report_sender, mut pending_reports) = mpsc::channel::<(u64, Vec<Body>)>(MAX_PENDING_REPORTS);
         let host = session.name().clone();
-        let fold = async {
-            while let Some((number, bodies)) = folding.recv().await {
+        let propose_reports = async {
+            while let Some((report_number, bodies)) = pending_reports.recv().await {
                 self.propose_report(&host, bodies).await?;
-                send(outbound, ToHost::ReportAck { number }).await;
+                send(outbound, ToHost::ReportAck { number: report_number }).await;
             }
             Ok::<(), Error>(())
         };
@@ -190,12 +193,12 @@ impl Control {
                 tokio::select! {
                     changed = leadership.changed() => {
                         let now = leadership.borrow_and_update().clone();
-                        if changed.is_err() || !now.is_leader || now.term != lead.term {
+                        if changed.is_err() || !now.is_leader || now.term != leadership_at_start.term {
                             send(outbound, ToHost::Redirect { leader: now.leader_api }).await;
                             return Ok(());
                         }
                     }
-                    concern = bell.changed() => self.send_desired(session, &concern, outbound).await,
+                    changed_vms = subscription.changed() => self.send_desired(session, &changed_vms, outbound).await,
                     message = inbound.recv() => match message {
                         None => return Ok(()),
                         Some(message) => {
@@ -204,9 +207,9 @@ impl Control {
                                 self.last_heartbeats.answered_heartbeats.fetch_add(1, Ordering::Relaxed);
                             }
                             match session.handle(message)? {
-                                SessionAction::Reply(word) => send(outbound, word).await,
-                                SessionAction::Propose { report_number: number, bodies } => {
-                                    if to_fold.try_send((number, bodies)).is_err() {
+                                SessionAction::Reply(reply) => send(outbound, reply).await,
+                                SessionAction::Propose { report_number, bodies } => {
+                                    if report_sender.try_send((report_number, bodies)).is_err() {
                                         return Err(Error::invalid("BE-1009", "too many unacknowledged reports"));
                                     }
                                 }
@@ -220,27 +223,27 @@ impl Control {
         };
         tokio::select! {
             ended = listen => ended,
-            failed = fold => failed,
+            failed = propose_reports => failed,
         }
     }
 
-    async fn send_desired(&self, session: &mut HostSession, concern: &ChangedVms, outbound: &mpsc::Sender<ToHost>) {
+    async fn send_desired(&self, session: &mut HostSession, changed_vms: &ChangedVms, outbound: &mpsc::Sender<ToHost>) {
         let view = self.applied_state();
-        let (word, unopened) = session.desired_update(&view, concern, &*self.seal);
-        for (vm, why) in unopened {
-            tracing::error!(vm.id = %vm, "VM not sent to its host: cannot decrypt the data for its guest: {why}");
+        let (reply, unopened) = session.desired_update(&view, changed_vms, &*self.seal);
+        for (vm, reason) in unopened {
+            tracing::error!(vm.id = %vm, "VM not sent to its host: cannot decrypt the data for its guest: {reason}");
         }
-        if let Some(word) = word {
-            send(outbound, word).await;
+        if let Some(reply) = reply {
+            send(outbound, reply).await;
         }
     }
 
     async fn send_controllers_and_trust(&self, session: &mut HostSession, outbound: &mpsc::Sender<ToHost>) {
-        let (there, gone) = (
+        let (controllers, trust) = (
             session.controllers_update(self.consensus.controller_addresses()),
             session.trust_update(&self.applied_state()),
         );
-        for message in there.into_iter().chain(gone) {
+        for message in controllers.into_iter().chain(trust) {
             send(outbound, message).await;
         }
     }
@@ -257,15 +260,19 @@ impl Control {
     }
 }
 
-async fn send_rejection(proved: &str, away: HandshakeError, outbound: &mpsc::Sender<ToHost>) -> Result<(), Error> {
-    send(outbound, away.to_message()).await;
-    match away {
+async fn send_rejection(
+    certified_name: &str,
+    rejection: HandshakeError,
+    outbound: &mpsc::Sender<ToHost>,
+) -> Result<(), Error> {
+    send(outbound, rejection.to_message()).await;
+    match rejection {
         HandshakeError::NotLeader { .. } => Ok(()),
         HandshakeError::Refused(refused) => {
-            tracing::warn!(host.name = proved, code = refused.code(), "{refused}");
+            tracing::warn!(host.name = certified_name, code = refused.code(), "{refused}");
             Ok(())
         }
-        HandshakeError::Malformed(why) => Err(Error::invalid("BE-1009", why)),
+        HandshakeError::Malformed(reason) => Err(Error::invalid("BE-1009", reason)),
     }
 }
 

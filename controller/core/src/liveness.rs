@@ -44,10 +44,10 @@ impl HeartbeatTable {
     /// Corrects for a leader that was blocked, by a slow disk or a stopped process, and received nothing meanwhile:
     /// the time since the last check beyond [`STALL_AFTER`] does not count as silence of the hosts.
     fn skip_stall(&mut self, now: Millis) {
-        let away = now.0.saturating_sub(self.last_checked_at.0).saturating_sub(STALL_AFTER.0);
-        if away > 0 {
+        let stalled_for = now.0.saturating_sub(self.last_checked_at.0).saturating_sub(STALL_AFTER.0);
+        if stalled_for > 0 {
             for last in self.last_heartbeats.values_mut().chain([&mut self.counting_since]) {
-                *last = Millis((last.0 + away).min(now.0));
+                *last = Millis((last.0 + stalled_for).min(now.0));
             }
         }
         self.last_checked_at = now;
@@ -61,12 +61,12 @@ impl HeartbeatTable {
             .filter_map(|host| {
                 let last = self.last_heartbeats.get(&host.uid()).copied().unwrap_or(self.counting_since);
                 let silence = Millis(now.0.saturating_sub(last.0));
-                let known = self.last_heartbeats.contains_key(&host.uid());
+                let has_heartbeat = self.last_heartbeats.contains_key(&host.uid());
                 let liveness = if silence >= LOST_AFTER {
                     Liveness::Lost
                 } else if silence >= SUSPECT_AFTER {
                     Liveness::Suspect
-                } else if known {
+                } else if has_heartbeat {
                     Liveness::Alive
                 } else {
                     // No message to this leader yet: keep the liveness that the previous leader set.

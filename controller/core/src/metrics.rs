@@ -45,11 +45,11 @@ const PHASES: [VmPhase; 10] = [
 impl ClusterMetrics {
     /// Computes the metrics. Visits every VM, which takes some milliseconds for ten thousand.
     pub fn of(view: &Cluster, now: Timestamp) -> Self {
-        let mut figures = Self {
+        let mut metrics = Self {
             vms_by_phase: PHASES.into_iter().map(|phase| (phase, 0)).collect(),
             hosts_by_liveness: [Liveness::Alive, Liveness::Suspect, Liveness::Lost]
                 .into_iter()
-                .map(|how| (how, 0))
+                .map(|liveness| (liveness, 0))
                 .collect(),
             overbooked_hosts: 0,
             orphans: 0,
@@ -58,21 +58,21 @@ impl ClusterMetrics {
         };
         for vm in view.vms.values() {
             let phase = status::phase_of(view, vm);
-            *figures.vms_by_phase.entry(phase).or_default() += 1;
+            *metrics.vms_by_phase.entry(phase).or_default() += 1;
             if phase == VmPhase::Pending {
                 // A VM that lost its host waits only since then.
                 let waiting_since = vm.unplaced.as_ref().map_or(vm.meta.created_at, |unplaced| unplaced.since);
-                figures.longest_wait = figures.longest_wait.max(now.since(waiting_since));
+                metrics.longest_wait = metrics.longest_wait.max(now.since(waiting_since));
             }
         }
         for host in view.hosts.values() {
-            *figures.hosts_by_liveness.entry(host.liveness).or_default() += 1;
-            figures.orphans += host.orphans.len() as u64;
+            *metrics.hosts_by_liveness.entry(host.liveness).or_default() += 1;
+            metrics.orphans += host.orphans.len() as u64;
             let is_overbooked =
-                view.bookings(host.uid()).is_some_and(|held| held.overbooked_reason(&host.inventory).is_some());
-            figures.overbooked_hosts += u64::from(is_overbooked);
+                view.bookings(host.uid()).is_some_and(|bookings| bookings.overbooked_reason(&host.inventory).is_some());
+            metrics.overbooked_hosts += u64::from(is_overbooked);
         }
-        figures
+        metrics
     }
 }
 
@@ -153,11 +153,11 @@ mod tests {
         world.assign(placed, host, 0..2, 0);
         world.add_vm(2, vm_spec(2, Bytes::mib(128)));
         let created = world.cluster.vms.values().map(|vm| vm.meta.created_at).max().unwrap();
-        let figures = ClusterMetrics::of(&world.cluster, created.plus(Millis(5000)));
-        assert_eq!(figures.vms_by_phase.len(), PHASES.len());
-        assert_eq!((figures.vms_by_phase[&VmPhase::Assigned], figures.vms_by_phase[&VmPhase::Pending]), (1, 1));
-        assert_eq!(figures.vms_by_phase.values().sum::<u64>(), 2);
-        assert_eq!(figures.hosts_by_liveness.values().sum::<u64>(), 1);
-        assert_eq!((figures.overbooked_hosts, figures.orphans, figures.longest_wait), (0, 0, Millis(5000)));
+        let metrics = ClusterMetrics::of(&world.cluster, created.plus(Millis(5000)));
+        assert_eq!(metrics.vms_by_phase.len(), PHASES.len());
+        assert_eq!((metrics.vms_by_phase[&VmPhase::Assigned], metrics.vms_by_phase[&VmPhase::Pending]), (1, 1));
+        assert_eq!(metrics.vms_by_phase.values().sum::<u64>(), 2);
+        assert_eq!(metrics.hosts_by_liveness.values().sum::<u64>(), 1);
+        assert_eq!((metrics.overbooked_hosts, metrics.orphans, metrics.longest_wait), (0, 0, Millis(5000)));
     }
 }

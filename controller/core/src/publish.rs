@@ -25,8 +25,8 @@ impl Subscription {
         std::mem::take(&mut self.changed_vms.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn notify(&self, concern: ChangedVms) {
-        self.changed_vms.lock().unwrap_or_else(PoisonError::into_inner).merge(concern);
+    fn notify(&self, changed_vms: ChangedVms) {
+        self.changed_vms.lock().unwrap_or_else(PoisonError::into_inner).merge(changed_vms);
         self.notifier.notify_one();
     }
 }
@@ -38,25 +38,29 @@ pub struct Subscriptions(Arc<Mutex<BTreeMap<HostUid, Vec<Arc<Subscription>>>>>);
 impl Subscriptions {
     /// Subscribes to changes of one host. Dropping the result ends the subscription.
     pub fn subscribe(&self, host: HostUid) -> Arc<Subscription> {
-        let bell = Arc::new(Subscription::default());
-        let mut bells = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = bells.entry(host).or_default();
-        waiting.retain(|held| Arc::strong_count(held) > 1);
-        waiting.push(Arc::clone(&bell));
-        bell
+        let subscription = Arc::new(Subscription::default());
+        let mut subscriptions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let waiting = subscriptions.entry(host).or_default();
+        waiting.retain(|existing| Arc::strong_count(existing) > 1);
+        waiting.push(Arc::clone(&subscription));
+        subscription
     }
 
     fn notify(&self, concerns: &BTreeMap<HostUid, ChangedVms>) {
-        let bells = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for (host, concern) in concerns {
-            bells.get(host).into_iter().flatten().for_each(|bell| bell.notify(concern.clone()));
+        let subscriptions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for (host, changed_vms) in concerns {
+            subscriptions
+                .get(host)
+                .into_iter()
+                .flatten()
+                .for_each(|subscription| subscription.notify(changed_vms.clone()));
         }
     }
 
     fn notify_all(&self) {
-        let bells = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for bell in bells.values().flatten() {
-            bell.notify(ChangedVms::All);
+        let subscriptions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for subscription in subscriptions.values().flatten() {
+            subscription.notify(ChangedVms::All);
         }
     }
 }
@@ -84,27 +88,28 @@ impl Publisher {
     /// Creates a publisher with an empty state, and the receiving side.
     pub fn new() -> (Self, StateReaders) {
         let (cluster, receiver) = watch::channel(Arc::new(Cluster::default()));
-        let window = WatchCache::new(berth_model::Revision::default());
-        let bells = Subscriptions::default();
-        let views = StateReaders { cluster: receiver, watch_cache: window.clone(), subscriptions: bells.clone() };
-        (Self { cluster: Arc::new(cluster), watch_cache: window, subscriptions: bells }, views)
+        let watch_cache = WatchCache::new(berth_model::Revision::default());
+        let subscriptions = Subscriptions::default();
+        let views =
+            StateReaders { cluster: receiver, watch_cache: watch_cache.clone(), subscriptions: subscriptions.clone() };
+        (Self { cluster: Arc::new(cluster), watch_cache, subscriptions }, views)
     }
 
     /// Publishes the state after some log entries, with their changes.
     pub fn publish(&self, cluster: &Cluster, changes: &[Change]) {
-        let shown = self.cluster.borrow().revision;
-        if cluster.revision < shown {
+        let published = self.cluster.borrow().revision;
+        if cluster.revision < published {
             // Reopened, and not yet as far as before: readers keep the newer state, which has the same history.
             return;
         }
-        let new = changes.partition_point(|change| change.revision <= shown);
+        let new = changes.partition_point(|change| change.revision <= published);
         let changes = &changes[new..];
         let events = watch_cache::build_events(cluster, changes);
         self.cluster.send_replace(Arc::new(cluster.clone()));
         self.watch_cache.push(cluster.revision, events);
         let mut concerns: BTreeMap<HostUid, ChangedVms> = BTreeMap::new();
-        for (host, concern) in changes.iter().flat_map(affected_hosts) {
-            concerns.entry(host).or_default().merge(concern);
+        for (host, changed_vms) in changes.iter().flat_map(affected_hosts) {
+            concerns.entry(host).or_default().merge(changed_vms);
         }
         self.subscriptions.notify(&concerns);
     }

@@ -64,15 +64,15 @@ impl Reconciler {
 
     /// Returns commands to propose for this state; empty if there is nothing to do. `look` is given once per
     /// [`RECONCILE_INTERVAL`].
-    pub fn reconcile(&mut self, view: &Cluster, look: Option<HeartbeatCheck>) -> Vec<Body> {
+    pub fn reconcile(&mut self, view: &Cluster, check: Option<HeartbeatCheck>) -> Vec<Body> {
         if view.info.is_none() {
             return vec![Body::Bootstrap { cluster: self.cluster, version: Cluster::NEWEST_VERSION }];
         }
-        let ticked = look.is_some();
+        let is_tick = check.is_some();
         let mut bodies = Vec::new();
-        if let Some(HeartbeatCheck { last_heartbeats: heard, now }) = look {
-            for (host, heard) in heard {
-                self.heartbeats.record(host, heard);
+        if let Some(HeartbeatCheck { last_heartbeats, now }) = check {
+            for (host, last_heartbeats) in last_heartbeats {
+                self.heartbeats.record(host, last_heartbeats);
             }
             bodies.extend(self.heartbeats.liveness_changes(view, now));
             let needed = NeededAddresses::all(view, &self.controllers);
@@ -82,7 +82,7 @@ impl Reconciler {
                 bodies.push(Body::ReserveSubnets { subnets: reserved.into_iter().collect() });
             }
         }
-        bodies.extend(self.planning.plan(view, ticked));
+        bodies.extend(self.planning.plan(view, is_tick));
         bodies
     }
 
@@ -136,20 +136,20 @@ impl PlacementRound {
         self.in_progress.is_some()
     }
 
-    fn plan(&mut self, view: &Cluster, ticked: bool) -> Vec<Body> {
+    fn plan(&mut self, view: &Cluster, is_tick: bool) -> Vec<Body> {
         let is_planned_for =
-            |seen: &RoundStart| seen.basis.matches(view) && (!ticked || seen.revision == view.revision);
+            |start: &RoundStart| start.basis.matches(view) && (!is_tick || start.revision == view.revision);
         if self.in_progress.is_none() && self.last_completed.as_ref().is_some_and(is_planned_for) {
             return Vec::new();
         }
-        let (began, after) = self.in_progress.take().map_or_else(
+        let (started, after) = self.in_progress.take().map_or_else(
             || (RoundStart { revision: view.revision, basis: view.planning_basis() }, None),
-            |(began, turn)| (began, Some(turn)),
+            |(started, position)| (started, Some(position)),
         );
         let plan = berth_planner::plan(view, &mut self.index, after, Budget::default());
         match plan.next {
-            Some(turn) => self.in_progress = Some((began, turn)),
-            None => self.last_completed = Some(began),
+            Some(position) => self.in_progress = Some((started, position)),
+            None => self.last_completed = Some(started),
         }
         plan.commands
     }
@@ -170,21 +170,21 @@ mod tests {
         world.apply_ok(create_vm_command(1, vm_spec(2, Bytes::mib(128))));
         world.apply_ok(create_vm_command(2, vm_spec(2, Bytes::mib(128))));
         let mut planning = PlacementRound::default();
-        let mut begins = |world: &World, ticked| {
-            let before = planning.last_completed.as_ref().map(|seen| seen.revision);
-            planning.plan(&world.cluster, ticked);
-            planning.last_completed.as_ref().map(|seen| seen.revision) != before
+        let mut starts_round = |world: &World, is_tick| {
+            let before = planning.last_completed.as_ref().map(|start| start.revision);
+            planning.plan(&world.cluster, is_tick);
+            planning.last_completed.as_ref().map(|start| start.revision) != before
         };
-        assert!(begins(&world, false), "the first round");
-        assert!(!begins(&world, true), "nothing has changed");
+        assert!(starts_round(&world, false), "the first round");
+        assert!(!starts_round(&world, true), "nothing has changed");
         let set = BTreeMap::from([("colour".to_owned(), "red".to_owned())]);
         world.apply_ok(Body::SetLabels { vm: vm_uid(1), set, remove: Vec::new(), expect: Precondition::default() });
-        assert!(!begins(&world, false), "the pending VMs are the same");
-        assert!(begins(&world, true), "specs of VMs may have changed");
+        assert!(!starts_round(&world, false), "the pending VMs are the same");
+        assert!(starts_round(&world, true), "specs of VMs may have changed");
         world.apply_ok(create_vm_command(3, vm_spec(2, Bytes::mib(128))));
-        assert!(begins(&world, false), "another VM is pending");
+        assert!(starts_round(&world, false), "another VM is pending");
         world.add_host(1, MachineShape::with_cores(8).inventory());
-        assert!(begins(&world, false), "a host was added");
+        assert!(starts_round(&world, false), "a host was added");
     }
 
     #[test]
@@ -192,27 +192,27 @@ mod tests {
         let mut world = World::new();
         world.add_host(1, MachineShape::with_cores(8).inventory());
         world.apply_ok(create_vm_command(1, vm_spec(2, Bytes::mib(128))));
-        let mut reign = Reconciler::new(cluster_id(), Vec::new(), Millis(0));
-        let look =
+        let mut reconciler = Reconciler::new(cluster_id(), Vec::new(), Millis(0));
+        let check =
             || Some(HeartbeatCheck { last_heartbeats: BTreeMap::from([(host_uid(1), Millis(0))]), now: Millis(0) });
-        let first = reign.reconcile(&world.cluster, look());
+        let first = reconciler.reconcile(&world.cluster, check());
         assert_eq!(first.len(), 1);
-        assert!(reign.reconcile(&world.cluster, look()).is_empty(), "already proposed");
-        reign.retry_all();
-        assert_eq!(reign.reconcile(&world.cluster, look()), first);
+        assert!(reconciler.reconcile(&world.cluster, check()).is_empty(), "already proposed");
+        reconciler.retry_all();
+        assert_eq!(reconciler.reconcile(&world.cluster, check()), first);
     }
 
     #[test]
     fn management_subnets_and_controllers_are_reserved() {
         let mut world = World::new();
         let management: Vec<IpNet> = vec!["10.128.0.0/19".parse().unwrap(), "10.9.0.0/16".parse().unwrap()];
-        let mut reign = Reconciler::new(cluster_id(), management, Millis(0));
-        reign.set_controllers(vec![IpAddr::from([10, 128, 40, 7])]);
-        let look = || Some(HeartbeatCheck { last_heartbeats: BTreeMap::new(), now: Millis(0) });
-        let bodies = reign.reconcile(&world.cluster, look());
+        let mut reconciler = Reconciler::new(cluster_id(), management, Millis(0));
+        reconciler.set_controllers(vec![IpAddr::from([10, 128, 40, 7])]);
+        let check = || Some(HeartbeatCheck { last_heartbeats: BTreeMap::new(), now: Millis(0) });
+        let bodies = reconciler.reconcile(&world.cluster, check());
         let [body @ Body::ReserveSubnets { .. }] = &bodies[..] else { panic!("{bodies:?}") };
         world.apply_ok(body.clone());
-        assert!(reign.reconcile(&world.cluster, look()).is_empty(), "the subnets are reserved already");
+        assert!(reconciler.reconcile(&world.cluster, check()).is_empty(), "the subnets are reserved already");
         let nics = vec![berth_model::vm::NicSpec::in_default_network()];
         world.apply_ok(create_vm_command(1, berth_model::vm::VmSpec { nics, ..vm_spec(1, Bytes::mib(128)) }));
         let network = world.cluster.networks.values().next().unwrap();
@@ -221,9 +221,9 @@ mod tests {
 
     #[test]
     fn commands_are_split_into_proposals() {
-        let one = Body::DeleteImage { name: "tiny".parse().unwrap() };
-        let mut bodies = vec![one; 2 * MAX_COMMANDS_PER_PROPOSAL + 1];
-        let sizes: Vec<_> = std::iter::from_fn(|| next_proposal(&mut bodies)).map(|part| part.len()).collect();
+        let body = Body::DeleteImage { name: "tiny".parse().unwrap() };
+        let mut bodies = vec![body; 2 * MAX_COMMANDS_PER_PROPOSAL + 1];
+        let sizes: Vec<_> = std::iter::from_fn(|| next_proposal(&mut bodies)).map(|proposal| proposal.len()).collect();
         assert_eq!(sizes, [MAX_COMMANDS_PER_PROPOSAL, MAX_COMMANDS_PER_PROPOSAL, 1]);
     }
 }

@@ -43,20 +43,20 @@ pub(crate) fn truncate_report(report: &mut Report) -> Result<(), String> {
         ("orphan placements", report.orphan_placements.len(), MAX_OBJECTS),
         (
             "CPU threads of an orphan placement",
-            report.orphan_placements.iter().map(|held| held.resources.vcpus.len()).max().unwrap_or(0),
+            report.orphan_placements.iter().map(|placement| placement.resources.vcpus.len()).max().unwrap_or(0),
             threads,
         ),
         (
             "memory parts of an orphan placement",
-            report.orphan_placements.iter().map(|held| held.resources.memory.len()).max().unwrap_or(0),
+            report.orphan_placements.iter().map(|placement| placement.resources.memory.len()).max().unwrap_or(0),
             MAX_NUMA_NODES,
         ),
-        ("CPU threads", inventory.map_or(0, |held| held.topology.threads.len()), threads),
-        ("memory nodes", inventory.map_or(0, |held| held.memory.len()), MAX_NUMA_NODES),
-        ("hugepage pools", inventory.map_or(0, |held| held.hugepages.len()), MAX_NUMA_NODES),
+        ("CPU threads", inventory.map_or(0, |placement| placement.topology.threads.len()), threads),
+        ("memory nodes", inventory.map_or(0, |placement| placement.memory.len()), MAX_NUMA_NODES),
+        ("hugepage pools", inventory.map_or(0, |placement| placement.hugepages.len()), MAX_NUMA_NODES),
     ];
-    if let Some((what, count, most)) = counts.iter().find(|(_, count, most)| count > most) {
-        return Err(format!("the host reports {count} {what}, at most {most} are allowed"));
+    if let Some((field, count, max)) = counts.iter().find(|(_, count, max)| count > max) {
+        return Err(format!("the host reports {count} {field}, at most {max} are allowed"));
     }
     if let Some(inventory) = &mut report.inventory {
         truncate_texts(&mut inventory.versions);
@@ -74,12 +74,12 @@ pub(crate) fn truncate_report(report: &mut Report) -> Result<(), String> {
             sanitise_text(reason);
         }
     }
-    for (_, said) in &mut report.vms {
-        if let VmReport::Seen(observed) = said {
+    for (_, vm_report) in &mut report.vms {
+        if let VmReport::Seen(observed) = vm_report {
             truncate_texts(&mut observed.degraded);
-            if let Some((reason, sentence)) = &mut observed.trouble {
+            if let Some((reason, message)) = &mut observed.trouble {
                 sanitise_text(reason);
-                sanitise_text(sentence);
+                sanitise_text(message);
             }
         }
     }
@@ -122,15 +122,15 @@ mod tests {
 
     #[test]
     fn long_texts_and_lists_are_truncated() {
-        let mut seen = observed(Epoch(1), DomainState::Running);
-        seen.trouble = Some(("StartFailed".into(), "ß€".repeat(MAX_TEXT_BYTES)));
-        seen.degraded = vec!["a\u{1b}[2Jb\nc".into(); 1000];
-        let mut report = Report { vms: vec![(vm_uid(1), VmReport::Seen(seen))], ..Report::default() };
+        let mut observation = observed(Epoch(1), DomainState::Running);
+        observation.trouble = Some(("StartFailed".into(), "ß€".repeat(MAX_TEXT_BYTES)));
+        observation.degraded = vec!["a\u{1b}[2Jb\nc".into(); 1000];
+        let mut report = Report { vms: vec![(vm_uid(1), VmReport::Seen(observation))], ..Report::default() };
         truncate_report(&mut report).unwrap();
-        let VmReport::Seen(seen) = &report.vms[0].1 else { panic!("expected a state") };
-        let sentence = &seen.trouble.as_ref().unwrap().1;
-        assert!(sentence.len() <= MAX_TEXT_BYTES && sentence.len() > MAX_TEXT_BYTES - 5 && sentence.starts_with("ß€ß"));
-        assert_eq!((seen.degraded.len(), &seen.degraded[0][..]), (MAX_MESSAGES, "a [2Jb c"));
+        let VmReport::Seen(observation) = &report.vms[0].1 else { panic!("expected a state") };
+        let message = &observation.trouble.as_ref().unwrap().1;
+        assert!(message.len() <= MAX_TEXT_BYTES && message.len() > MAX_TEXT_BYTES - 5 && message.starts_with("ß€ß"));
+        assert_eq!((observation.degraded.len(), &observation.degraded[0][..]), (MAX_MESSAGES, "a [2Jb c"));
     }
 
     #[test]

@@ -17,23 +17,23 @@ const MAX_RESEAL_BYTES: usize = 1 << 20;
 /// Size of the data stored with each value, in bytes, at most.
 const MAX_VALUE_OVERHEAD_BYTES: usize = 512;
 
-fn wrap_key_error(why: String) -> Error {
+fn wrap_key_error(reason: String) -> Error {
     let message = "the new sealing key cannot be encrypted for the other controllers; the sealing key was not replaced";
     let mut error = Error::new(ErrorKind::Internal, "BE-9001", message);
-    error.context = Some(why);
+    error.context = Some(reason);
     error
 }
 
 /// This error is only logged, so its message contains the reason.
-fn reseal_error(of: &SealedOwner, why: &str) -> Error {
-    let what = match of {
+fn reseal_error(owner: &SealedOwner, reason: &str) -> Error {
+    let description = match owner {
         SealedOwner::Vm { vm } => format!("the user data of VM {vm}"),
         SealedOwner::Secret { project, name } => format!("secret {project}/{name}"),
         SealedOwner::Kube(key) => format!("the Kubernetes object {key}"),
         SealedOwner::Authority => "the private key of the certificate authority".to_owned(),
     };
     let message = format!(
-        "{what} cannot be encrypted with the new sealing key, so the former key is kept until a retry succeeds: {why}"
+        "{description} cannot be encrypted with the new sealing key, so the former key is kept until a retry succeeds: {reason}"
     );
     Error::new(ErrorKind::Internal, "BE-9001", message)
 }
@@ -44,8 +44,8 @@ pub fn kube_context(uid: Uid) -> Vec<u8> {
 }
 
 /// Encryption context of a sealed value.
-fn encryption_context(view: &Cluster, of: &SealedOwner) -> Option<Vec<u8>> {
-    Some(match of {
+fn encryption_context(view: &Cluster, owner: &SealedOwner) -> Option<Vec<u8>> {
+    Some(match owner {
         SealedOwner::Vm { vm } => vm.0.as_str().as_bytes().to_vec(),
         SealedOwner::Secret { project, name } => view.secret(project, name)?.meta.uid.as_str().as_bytes().to_vec(),
         SealedOwner::Kube(key) => kube_context(view.kube.get(key)?.meta.uid),
@@ -56,29 +56,30 @@ fn encryption_context(view: &Cluster, of: &SealedOwner) -> Option<Vec<u8>> {
 impl Control {
     /// Replaces the sealing key with `key`, which has this ID.
     pub async fn replace_sealing_key(&self, caller: &Caller, id: &str, key: &[u8]) -> Result<Answer, Error> {
-        let handed = self.seal.seal(key, WRAPPED_KEY_CONTEXT).map_err(wrap_key_error)?;
-        let body = Body::ReplaceSealingKey { id: id.to_owned(), wrapped_key: handed };
+        let wrapped_key = self.seal.seal(key, WRAPPED_KEY_CONTEXT).map_err(wrap_key_error)?;
+        let body = Body::ReplaceSealingKey { id: id.to_owned(), wrapped_key };
         self.propose_change(caller, RequiredRight::AnyRole, |_| Ok(body.clone())).await
     }
 
     /// Encrypts some of the values again that still use the former key. Returns whether none is left.
     pub async fn reseal_next_batch(&self) -> Result<bool, Error> {
         let view = self.applied_state();
-        let Some((id, handed)) = view.wrapped_sealing_key() else { return Ok(true) };
+        let Some((id, wrapped_key)) = view.wrapped_sealing_key() else { return Ok(true) };
         let (mut values, mut bytes) = (Vec::new(), 0);
         // Values with an even older key were lost in a restore: nobody can decrypt them.
-        for (of, held) in view.sealed_values().filter(|(_, held)| held.key_id == handed.key_id) {
-            bytes += held.ciphertext.len() + MAX_VALUE_OVERHEAD_BYTES;
+        for (owner, sealed) in view.sealed_values().filter(|(_, sealed)| sealed.key_id == wrapped_key.key_id) {
+            bytes += sealed.ciphertext.len() + MAX_VALUE_OVERHEAD_BYTES;
             if bytes > MAX_RESEAL_BYTES && !values.is_empty() {
                 break;
             }
-            let context = encryption_context(&view, &of).ok_or_else(|| reseal_error(&of, "it no longer exists"))?;
-            let plain = self.seal.open(held, &context).map_err(|why| reseal_error(&of, &why))?;
-            let data = self.seal.seal(&plain.0, &context).map_err(|why| reseal_error(&of, &why))?;
+            let context =
+                encryption_context(&view, &owner).ok_or_else(|| reseal_error(&owner, "it no longer exists"))?;
+            let plaintext = self.seal.open(sealed, &context).map_err(|reason| reseal_error(&owner, &reason))?;
+            let data = self.seal.seal(&plaintext.0, &context).map_err(|reason| reseal_error(&owner, &reason))?;
             if data.key_id != id {
-                return Err(reseal_error(&of, &format!("this controller does not have the key {id}")));
+                return Err(reseal_error(&owner, &format!("this controller does not have the key {id}")));
             }
-            values.push(ResealedValue { of, before: held.nonce.clone(), data });
+            values.push(ResealedValue { of: owner, before: sealed.nonce.clone(), data });
         }
         if values.is_empty() {
             return Ok(true);

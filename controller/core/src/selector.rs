@@ -12,9 +12,9 @@ pub struct Selector(placement::Selector);
 
 impl Selector {
     pub fn parse(text: &str) -> Result<Self, Error> {
-        text.parse().map(Self).map_err(|why| {
-            let shown: String = text.chars().take(80).collect();
-            Error::invalid("BE-1013", format!("label selector {shown:?}: {why}"))
+        text.parse().map(Self).map_err(|reason| {
+            let excerpt: String = text.chars().take(80).collect();
+            Error::invalid("BE-1013", format!("label selector {excerpt:?}: {reason}"))
                 .hint("write terms such as app=web, tier!=db, zone in (a,b), gpu, !old, joined by commas")
         })
     }

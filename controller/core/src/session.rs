@@ -145,24 +145,28 @@ pub struct HostSession {
 impl HostSession {
     /// Accepts a host or returns the reason why not. `proved` is the name in its certificate. Send the Welcome only
     /// after a linearizable read in this term that started after the Hello; a deposed leader fails that read.
-    pub fn accept(leading: LeaderIdentity, hello: &Hello, proved: &str) -> Result<(Self, ToHost), SessionRefusal> {
+    pub fn accept(
+        leader: LeaderIdentity,
+        hello: &Hello,
+        certified_name: &str,
+    ) -> Result<(Self, ToHost), SessionRefusal> {
         let host = hello.name.to_string();
-        if host != proved {
-            return Err(SessionRefusal::NameMismatch { hello_name: host, certificate_name: proved.to_owned() });
+        if host != certified_name {
+            return Err(SessionRefusal::NameMismatch { hello_name: host, certificate_name: certified_name.to_owned() });
         }
-        if let Some(theirs) = hello.cluster.filter(|theirs| *theirs != leading.cluster) {
-            return Err(SessionRefusal::OtherCluster { host, theirs, ours: leading.cluster });
+        if let Some(theirs) = hello.cluster.filter(|theirs| *theirs != leader.cluster) {
+            return Err(SessionRefusal::OtherCluster { host, theirs, ours: leader.cluster });
         }
-        if hello.incarnation > leading.incarnation {
+        if hello.incarnation > leader.incarnation {
             return Err(SessionRefusal::StaleCluster {
                 host,
                 host_incarnation: hello.incarnation,
-                own_incarnation: leading.incarnation,
+                own_incarnation: leader.incarnation,
             });
         }
         // The Welcome is sent only after a majority confirmed, after the Hello, that there is no higher term than
         // this one.
-        let overrides = (hello.incarnation == leading.incarnation && hello.term > leading.term).then_some(hello.term);
+        let overrides = (hello.incarnation == leader.incarnation && hello.term > leader.term).then_some(hello.term);
         let range = |range: berth_model::session::ProtocolRange| format!("{} to {}", range.oldest, range.newest);
         let protocol = SUPPORTED_PROTOCOLS.newest_common(hello.protocol).ok_or_else(|| {
             SessionRefusal::NoCommonProtocol { host, theirs: range(hello.protocol), ours: range(SUPPORTED_PROTOCOLS) }
@@ -174,9 +178,9 @@ impl HostSession {
             boot_id: hello.boot.clone(),
         };
         let welcome = ToHost::Welcome(Welcome {
-            cluster: leading.cluster,
-            incarnation: leading.incarnation,
-            term: leading.term,
+            cluster: leader.cluster,
+            incarnation: leader.incarnation,
+            term: leader.term,
             protocol,
             heartbeat_every: HEARTBEAT_INTERVAL,
             overrides,
@@ -199,11 +203,11 @@ impl HostSession {
     /// host's VMs and their secrets only. `view` must have been read linearizably after the Hello.
     pub fn check_identity(&self, view: &Cluster) -> Result<(), SessionRefusal> {
         let HostFacts { uid, name, .. } = &self.facts;
-        if let Some(known) = view.hosts.get(uid).filter(|known| known.meta.name != *name) {
+        if let Some(stored) = view.hosts.get(uid).filter(|stored| stored.meta.name != *name) {
             return Err(SessionRefusal::IdentityTaken {
                 host: name.to_string(),
                 uid: *uid,
-                owner_name: known.meta.name.clone(),
+                owner_name: stored.meta.name.clone(),
             });
         }
         match view.host_by_name(name) {
@@ -229,7 +233,7 @@ impl HostSession {
     pub fn desired_update(
         &mut self,
         view: &Cluster,
-        concern: &ChangedVms,
+        changed_vms: &ChangedVms,
         seal: &dyn Seal,
     ) -> (Option<ToHost>, Vec<(VmUid, String)>) {
         let revision = view.revision;
@@ -241,19 +245,19 @@ impl HostSession {
         self.is_alive = view.hosts.get(&self.host()).is_some_and(is_alive);
         let (host, is_first) = (self.host(), self.last_sent_set.is_none());
         let is_behind = std::mem::take(&mut self.has_skipped_view);
-        let concern = if is_first || is_behind { &ChangedVms::All } else { concern };
-        let (sent_at, wanted) = self.last_sent_set.get_or_insert_default();
+        let changed_vms = if is_first || is_behind { &ChangedVms::All } else { changed_vms };
+        let (sent_at, desired) = self.last_sent_set.get_or_insert_default();
         *sent_at = revision;
         let DesiredSetDelta { entries, removed: forgotten, unreadable: unopened } =
-            wanted.update(view, host, concern, seal);
-        let word = if is_first {
+            desired.update(view, host, changed_vms, seal);
+        let message = if is_first {
             Some(ToHost::DesiredSet { revision, entries })
         } else if entries.is_empty() && forgotten.is_empty() {
             None
         } else {
             Some(ToHost::DesiredDelta { revision, entries, forgotten })
         };
-        (word, unopened)
+        (message, unopened)
     }
 
     /// A message with the controllers' addresses if they have changed since the last one.
@@ -269,7 +273,7 @@ impl HostSession {
     /// A message with the trusted authorities and revoked controllers if they have changed since the last one.
     pub fn trust_update(&mut self, view: &Cluster) -> Option<ToHost> {
         let authority = view.authority.as_ref()?;
-        if self.sent_authority.as_ref().is_some_and(|told| Arc::ptr_eq(told, authority)) {
+        if self.sent_authority.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, authority)) {
             return None;
         }
         let of = |authority: &Arc<Authority>| {
@@ -299,7 +303,7 @@ impl HostSession {
             ToController::Heartbeat { number } => Ok(SessionAction::Reply(self.answer_heartbeat(number))),
             ToController::Report(report) => {
                 let (number, mut report) = (report.number, *report);
-                report_limits::truncate_report(&mut report).map_err(|why| Error::invalid("BE-1009", why))?;
+                report_limits::truncate_report(&mut report).map_err(|reason| Error::invalid("BE-1009", reason))?;
                 let holdings = std::mem::take(&mut report.orphan_placements);
                 let out_of_turn = || Error::invalid("BE-1007", format!("report {number} is out of sequence"));
                 let mut bodies = vec![self.accept_report(report).ok_or_else(out_of_turn)?];

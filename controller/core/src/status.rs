@@ -12,7 +12,7 @@ use berth_model::{Condition, ConditionStatus, Timestamp};
 use berth_state::Cluster;
 
 pub fn derive_vm_status(view: &Cluster, vm: &Vm) -> VmStatus {
-    vm_status_on(vm, vm.assignment.as_ref().and_then(|held| view.hosts.get(&held.host)).map(AsRef::as_ref))
+    vm_status_on(vm, vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host)).map(AsRef::as_ref))
 }
 
 /// The status of a VM that is placed on this host, or on none.
@@ -34,30 +34,33 @@ pub fn vm_status_on(vm: &Vm, host: Option<&Host>) -> VmStatus {
 
 /// The assigned addresses of each NIC, in the order of the NICs, followed by others that the guest was seen to use.
 fn guest_addresses(vm: &Vm) -> Vec<GuestAddress> {
-    let seen = vm.observed.as_ref().map_or(&[][..], |seen| &seen.addresses);
-    let mut known: Vec<GuestAddress> = Vec::with_capacity(2 * vm.nics.len());
-    for (asked, nic) in vm.spec.nics.iter().zip(&vm.nics) {
+    let observed = vm.observed.as_ref().map_or(&[][..], |observed| &observed.addresses);
+    let mut addresses: Vec<GuestAddress> = Vec::with_capacity(2 * vm.nics.len());
+    for (spec, nic) in vm.spec.nics.iter().zip(&vm.nics) {
         for address in nic.address.assigned() {
-            let (mac, network) = (nic.address.mac, Some(asked.network.clone()));
-            known.push(GuestAddress { address, mac, network, sources: vec![AddressSource::Assigned] });
+            let (mac, network) = (nic.address.mac, Some(spec.network.clone()));
+            addresses.push(GuestAddress { address, mac, network, sources: vec![AddressSource::Assigned] });
         }
     }
-    for SeenAddress { mac, address, source } in seen {
-        match known.iter_mut().find(|known| known.mac == *mac && known.address == *address) {
-            Some(known) if known.sources.contains(source) => {}
-            Some(known) => known.sources.push(*source),
+    for SeenAddress { mac, address, source } in observed {
+        match addresses.iter_mut().find(|addresses| addresses.mac == *mac && addresses.address == *address) {
+            Some(addresses) if addresses.sources.contains(source) => {}
+            Some(addresses) => addresses.sources.push(*source),
             None => {
-                let network = known.iter().find(|known| known.mac == *mac).and_then(|known| known.network.clone());
-                known.push(GuestAddress { address: *address, mac: *mac, network, sources: vec![*source] });
+                let network = addresses
+                    .iter()
+                    .find(|addresses| addresses.mac == *mac)
+                    .and_then(|addresses| addresses.network.clone());
+                addresses.push(GuestAddress { address: *address, mac: *mac, network, sources: vec![*source] });
             }
         }
     }
-    known
+    addresses
 }
 
 /// The phase of a VM.
 pub fn phase_of(view: &Cluster, vm: &Vm) -> VmPhase {
-    let host = vm.assignment.as_ref().and_then(|held| view.hosts.get(&held.host));
+    let host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
     phase_and_message(vm, host.map(AsRef::as_ref)).0
 }
 
@@ -81,11 +84,10 @@ fn phase_and_message(vm: &Vm, host: Option<&Host>) -> (VmPhase, String) {
         );
         return (VmPhase::Unknown, message);
     }
-    let Some(observed) = observed.filter(|seen| seen.epoch == assignment.epoch) else {
+    let Some(observed) = observed.filter(|observed_addresses| observed_addresses.epoch == assignment.epoch) else {
         return (VmPhase::Assigned, String::new());
     };
-    let problem =
-        observed.trouble.as_ref().map_or_else(String::new, |(reason, sentence)| with_error_code(reason, sentence));
+    let problem = observed.trouble.as_ref().map_or_else(String::new, |(reason, text)| with_error_code(reason, text));
     let is_halted = vm.effective_run_strategy() == RunStrategy::Halted;
     match observed.state {
         DomainState::Running if is_halted => (VmPhase::Stopping, problem),
@@ -96,9 +98,9 @@ fn phase_and_message(vm: &Vm, host: Option<&Host>) -> (VmPhase, String) {
         DomainState::Stopping => (VmPhase::Stopping, problem),
         DomainState::Starting => (VmPhase::Starting, problem),
         DomainState::Paused if !vm.power.paused && problem.is_empty() => {
-            let why = "the VM is paused; unless this was requested, QEMU paused it after a disk error, such as a full \
+            let cause = "the VM is paused; unless this was requested, QEMU paused it after a disk error, such as a full \
                        disk: remove the cause, then run 'berth vm resume'";
-            (VmPhase::Paused, why.into())
+            (VmPhase::Paused, cause.into())
         }
         DomainState::Paused => (VmPhase::Paused, problem),
         DomainState::Stopped(reason) => stopped_phase_and_message(vm, observed, reason, problem),
@@ -152,16 +154,16 @@ pub const fn stop_reason_text(reason: StopReason) -> &'static str {
 }
 
 /// Appends the error code to the last error of a VM; the page of the code says what to do.
-fn with_error_code(reason: &str, sentence: &str) -> String {
+fn with_error_code(reason: &str, message: &str) -> String {
     let code = match reason {
         "ImageMissing" => "BE-6001",
         "ImageRefused" => "BE-6002",
         "StartFailed" => "BE-6003",
         "Unreachable" => "BE-6004",
         "NoSpace" => "BE-6006",
-        _ => return sentence.to_owned(),
+        _ => return message.to_owned(),
     };
-    format!("{sentence} [{code}]")
+    format!("{message} [{code}]")
 }
 
 fn failing_message(reason: StopReason, failures: u32, problem: &str) -> String {
@@ -171,9 +173,9 @@ fn failing_message(reason: StopReason, failures: u32, problem: &str) -> String {
         StopReason::Crashed | StopReason::Panicked => "; it is restarted after a delay",
         StopReason::StartFailed => "; the start is retried after a delay",
     };
-    let why = stop_reason_text(reason);
+    let cause = stop_reason_text(reason);
     let times = if failures > 1 { format!(" ({failures} failures in a row)") } else { String::new() };
-    if problem.is_empty() { format!("{why}{next}{times}") } else { format!("{why}{next}{times}: {problem}") }
+    if problem.is_empty() { format!("{cause}{next}{times}") } else { format!("{cause}{next}{times}: {problem}") }
 }
 
 /// How the previous run ended if it did not end normally. This explains why a VM was restarted.
@@ -188,7 +190,7 @@ fn last_run_condition(vm: &Vm) -> Option<Condition> {
         | StopReason::Unknown
         | StopReason::Panicked => ConditionStatus::False,
     };
-    let word = match reason {
+    let reason_text = match reason {
         StopReason::Crashed => "Crashed",
         StopReason::Panicked => "GuestPanicked",
         _ => "Unknown",
@@ -197,7 +199,7 @@ fn last_run_condition(vm: &Vm) -> Option<Condition> {
         0 => String::new(),
         count => format!("; failed starts or crashes in a row: {count}"),
     };
-    Some(condition("LastRunEndedWell", status, word, format!("{}{failures}", stop_reason_text(reason)), at))
+    Some(condition("LastRunEndedWell", status, reason_text, format!("{}{failures}", stop_reason_text(reason)), at))
 }
 
 pub(crate) fn pending_message(vm: &Vm) -> String {
@@ -206,7 +208,7 @@ pub(crate) fn pending_message(vm: &Vm) -> String {
         Some(unplaced) if unplaced.hosts == 0 => "the cluster has no hosts yet".into(),
         Some(unplaced) => {
             let mut reasons: Vec<_> =
-                unplaced.refusals.iter().take(3).map(|(name, why)| format!("{name} {why}")).collect();
+                unplaced.refusals.iter().take(3).map(|(name, reason)| format!("{name} {reason}")).collect();
             let more = unplaced.hosts as usize - reasons.len().min(unplaced.hosts as usize);
             if more > 0 {
                 reasons.push(format!("and {more} more"));
@@ -228,8 +230,8 @@ fn condition(
 
 /// Why the VM was placed on this host. Each page of a list repeats it hundreds of times, so it is short;
 /// docs/operations/placement.md describes the comparison.
-fn placement_reason(held: &Assignment) -> String {
-    let nodes = match held.resources.memory.len() {
+fn placement_reason(assignment: &Assignment) -> String {
+    let nodes = match assignment.resources.memory.len() {
         1 => "its memory is on one NUMA node".to_owned(),
         nodes => format!("its memory is on {nodes} NUMA nodes"),
     };
@@ -238,7 +240,9 @@ fn placement_reason(held: &Assignment) -> String {
 
 fn placed_condition(vm: &Vm) -> Condition {
     match (&vm.assignment, &vm.unplaced) {
-        (Some(held), _) => condition("Placed", ConditionStatus::True, "Assigned", placement_reason(held), held.at),
+        (Some(assignment), _) => {
+            condition("Placed", ConditionStatus::True, "Assigned", placement_reason(assignment), assignment.at)
+        }
         (None, None) => condition("Placed", ConditionStatus::False, "Waiting", pending_message(vm), vm.meta.created_at),
         (None, Some(found)) => {
             condition("Placed", ConditionStatus::False, "NoHostFits", pending_message(vm), found.since)
@@ -248,7 +252,7 @@ fn placed_condition(vm: &Vm) -> Condition {
 
 /// Ready only after the host has verified it (invariant: Ready means verified).
 fn ready_condition(vm: &Vm, phase: VmPhase, message: &str) -> Condition {
-    let since = vm.observed.as_ref().map_or(vm.meta.created_at, |seen| seen.since);
+    let since = vm.observed.as_ref().map_or(vm.meta.created_at, |observed| observed.since);
     let status = match phase {
         VmPhase::Running => ConditionStatus::True,
         VmPhase::Unknown => ConditionStatus::Unknown,
@@ -270,10 +274,10 @@ fn accelerated_condition(vm: &Vm, host: Option<&Host>) -> Option<Condition> {
     Some(match observed.accelerator? {
         Accelerator::Kvm => condition("Accelerated", ConditionStatus::True, "Kvm", "", observed.since),
         Accelerator::Tcg => {
-            let why = host
+            let reason = host
                 .and_then(|host| host.inventory.accelerator.failed_step.clone())
                 .map_or_else(String::new, |step| format!(": the host's KVM failed the preflight at step {step}"));
-            let message = format!("runs under software emulation (TCG), many times slower than KVM{why}");
+            let message = format!("runs under software emulation (TCG), many times slower than KVM{reason}");
             condition("Accelerated", ConditionStatus::False, "Tcg", message, observed.since)
         }
     })
@@ -302,8 +306,8 @@ pub enum VolumePhase {
 /// Phase of a volume, and the VM to which it belongs.
 pub fn volume_phase<'a>(view: &'a Cluster, volume: &Volume) -> (VolumePhase, Option<&'a Vm>) {
     let Some(vm) = volume.holder.and_then(|holder| view.vms.get(&holder)) else { return (VolumePhase::Free, None) };
-    let is_plugged = vm.observed.as_ref().is_some_and(|seen| {
-        seen.plugged.contains(&DeviceKey::Disk(volume.uid())) || volume.is_boot_disk() && seen.state.is_active()
+    let is_plugged = vm.observed.as_ref().is_some_and(|observed| {
+        observed.plugged.contains(&DeviceKey::Disk(volume.uid())) || volume.is_boot_disk() && observed.state.is_active()
     });
     let phase = if vm.detaching.contains(&DetachingDevice::Disk(volume.uid())) {
         VolumePhase::Releasing
@@ -344,14 +348,15 @@ pub fn host_conditions(view: &Cluster, host: &Host) -> Vec<Condition> {
         Liveness::Suspect | Liveness::Lost => ConditionStatus::Unknown,
     };
     conditions.push(condition("Ready", alive, &host.liveness.to_string(), "", since));
-    if let Some(why) = view.bookings(host.uid()).and_then(|held| held.overbooked_reason(&host.inventory)) {
+    if let Some(reason) = view.bookings(host.uid()).and_then(|assignment| assignment.overbooked_reason(&host.inventory))
+    {
         let mut concerned: Vec<_> = view.vms_on(host.uid()).map(|vm| vm.meta.name.to_string()).collect();
         let more = concerned.len().saturating_sub(20);
         concerned.truncate(20);
         if more > 0 {
             concerned.push(format!("and {more} more"));
         }
-        let message = format!("{why}; no new VMs are placed on it; VMs on this host: {}", concerned.join(", "));
+        let message = format!("{reason}; no new VMs are placed on it; VMs on this host: {}", concerned.join(", "));
         conditions.push(condition("Overbooked", ConditionStatus::True, "ReportedLess", message, since));
     }
     conditions.sort_by(|a, b| a.kind.cmp(&b.kind));

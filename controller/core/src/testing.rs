@@ -53,19 +53,19 @@ pub(crate) struct FakeLog {
 
 impl FakeLog {
     fn commit_batch(&self, batch: &Batch, as_leader: bool) -> Result<Vec<CommandAnswer>, ConsensusError> {
-        let mut held = self.state.lock().unwrap();
-        held.proposals.push(batch.clone());
-        let fates = if as_leader { &mut held.next_leader_results } else { &mut held.next_results };
-        let fate = if fates.is_empty() { None } else { Some(fates.remove(0)) };
-        if let Some(NextResult::Fails(error)) = fate {
+        let mut state = self.state.lock().unwrap();
+        state.proposals.push(batch.clone());
+        let results = if as_leader { &mut state.next_leader_results } else { &mut state.next_results };
+        let result = if results.is_empty() { None } else { Some(results.remove(0)) };
+        if let Some(NextResult::Fails(error)) = result {
             return Err(error);
         }
-        let (answers, changes) = apply::apply(&mut held.committed_state, batch);
-        held.unapplied_changes.extend(changes);
-        if !held.is_lagging {
-            held.catch_up();
+        let (answers, changes) = apply::apply(&mut state.committed_state, batch);
+        state.unapplied_changes.extend(changes);
+        if !state.is_lagging {
+            state.catch_up();
         }
-        match fate {
+        match result {
             Some(NextResult::AnswerLost) => {
                 Err(ConsensusError::OutcomeUnknown("the connection to the leader broke".into()))
             }
@@ -99,9 +99,9 @@ impl Consensus for FakeLog {
         if !self.leadership.borrow().is_leader && self.leadership.borrow().leader_api.is_none() {
             return Err(ConsensusError::NoLeader);
         }
-        let mut held = self.state.lock().unwrap();
-        held.read_barrier_count += 1;
-        held.catch_up();
+        let mut state = self.state.lock().unwrap();
+        state.read_barrier_count += 1;
+        state.catch_up();
         Ok(())
     }
 
@@ -124,8 +124,8 @@ pub(crate) struct Clock {
 
 impl Clock {
     /// Moves the wall clock forward or back.
-    pub(crate) fn shift_wall_clock(&self, by: i64) {
-        self.wall_clock_offset_ms.fetch_add(by, Ordering::Relaxed);
+    pub(crate) fn shift_wall_clock(&self, offset_ms: i64) {
+        self.wall_clock_offset_ms.fetch_add(offset_ms, Ordering::Relaxed);
     }
 }
 
@@ -174,7 +174,7 @@ impl Member {
     pub(crate) fn of(world: World) -> Self {
         let (publisher, views) = Publisher::new();
         publisher.publish_snapshot(&world.cluster);
-        let held = LogState {
+        let state = LogState {
             committed_state: world.cluster,
             unapplied_changes: Vec::new(),
             publisher,
@@ -187,7 +187,7 @@ impl Member {
             controller_addresses: Vec::new(),
         };
         let log =
-            Arc::new(FakeLog { state: Mutex::new(held), leadership: watch::Sender::new(leadership_as_leader(1)) });
+            Arc::new(FakeLog { state: Mutex::new(state), leadership: watch::Sender::new(leadership_as_leader(1)) });
         let clock = Arc::new(Clock {
             start: Instant::now(),
             wall_clock_offset_ms: AtomicI64::new(0),
@@ -208,7 +208,8 @@ impl Member {
 
     /// Sets the addresses of the members' APIs.
     pub(crate) fn set_controller_addresses(&self, controllers: &[&str]) {
-        self.log.state.lock().unwrap().controller_addresses = controllers.iter().map(|one| (*one).to_owned()).collect();
+        self.log.state.lock().unwrap().controller_addresses =
+            controllers.iter().map(|address| (*address).to_owned()).collect();
     }
 
     /// From now on this member applies changes only at read barriers.
@@ -218,19 +219,19 @@ impl Member {
 
     /// Applies all missing changes and stops lagging.
     pub(crate) fn catch_up(&self) {
-        let mut held = self.log.state.lock().unwrap();
-        held.is_lagging = false;
-        held.catch_up();
+        let mut state = self.log.state.lock().unwrap();
+        state.is_lagging = false;
+        state.catch_up();
     }
 
     /// Sets the result of the next proposal of a client.
-    pub(crate) fn set_next_result(&self, fate: NextResult) {
-        self.log.state.lock().unwrap().next_results.push(fate);
+    pub(crate) fn set_next_result(&self, result: NextResult) {
+        self.log.state.lock().unwrap().next_results.push(result);
     }
 
     /// Sets the result of the next proposal that this member makes as the leader.
-    pub(crate) fn set_next_leader_result(&self, fate: NextResult) {
-        self.log.state.lock().unwrap().next_leader_results.push(fate);
+    pub(crate) fn set_next_leader_result(&self, result: NextResult) {
+        self.log.state.lock().unwrap().next_leader_results.push(result);
     }
 
     /// Commits a command through another member.
@@ -248,8 +249,8 @@ impl Member {
 
     /// Names of all proposed commands.
     pub(crate) fn proposed_command_names(&self) -> Vec<&'static str> {
-        let held = self.log.state.lock().unwrap();
-        held.proposals.iter().flat_map(|batch| &batch.commands).map(|command| command.body.name()).collect()
+        let state = self.log.state.lock().unwrap();
+        state.proposals.iter().flat_map(|batch| &batch.commands).map(|command| command.body.name()).collect()
     }
 
     pub(crate) fn read_barrier_count(&self) -> usize {
@@ -269,8 +270,8 @@ impl Member {
     pub(crate) async fn connect_as(&self, hello: Hello) -> FakeHost {
         let (to, mut inbound) = mpsc::channel(8);
         let (outbound, from) = mpsc::channel(16);
-        let (control, proved) = (self.cluster_handle.clone(), hello.name.to_string());
-        let task = tokio::spawn(async move { control.serve_host(&proved, &mut inbound, &outbound).await });
+        let (control, certified_name) = (self.cluster_handle.clone(), hello.name.to_string());
+        let task = tokio::spawn(async move { control.serve_host(&certified_name, &mut inbound, &outbound).await });
         to.send(ToController::Hello(hello)).await.unwrap();
         FakeHost { sender: to, receiver: from, task }
     }
@@ -335,9 +336,9 @@ pub(crate) fn first_report() -> Report {
 }
 
 /// A request for a VM with two CPUs and 128 MiB.
-pub(crate) fn create_vm_request(called: &str) -> CreateVm {
+pub(crate) fn create_vm_request(vm_name: &str) -> CreateVm {
     CreateVm {
-        name: called.into(),
+        name: vm_name.into(),
         cpus: Some(2),
         memory: Some(128 << 20),
         image: name("tiny").to_string(),
@@ -346,8 +347,8 @@ pub(crate) fn create_vm_request(called: &str) -> CreateVm {
     }
 }
 
-pub(crate) fn target(called: &str) -> Target {
-    Target { name: called.into(), ..Target::default() }
+pub(crate) fn target(vm_name: &str) -> Target {
+    Target { name: vm_name.into(), ..Target::default() }
 }
 
 /// An operator without a request ID.

@@ -39,7 +39,7 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
         let revision = change.revision;
         match &change.object {
             ObjectVersions::Vm { before, after } => {
-                let what = match (before, after) {
+                let kind = match (before, after) {
                     (None, Some(vm)) => {
                         WatchEventKind::Added(strip_user_data(vm), Arc::new(status::derive_vm_status(view, vm)))
                     }
@@ -49,7 +49,7 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
                     (Some(vm), None) => WatchEventKind::Deleted(strip_user_data(vm)),
                     (None, None) => continue,
                 };
-                events.push(WatchEvent { revision, kind: what });
+                events.push(WatchEvent { revision, kind });
             }
             ObjectVersions::Host { before: Some(before), after: Some(after) } if affects_vm_status(before, after) => {
                 // A VM that changes later in this list has its own event there, which may be its first.
@@ -86,9 +86,9 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
 fn strip_user_data(vm: &Arc<Vm>) -> Arc<Vm> {
     let Some(sealed) = &vm.spec.user_data else { return Arc::clone(vm) };
     let emptied = Sealed { key_id: sealed.key_id.clone(), nonce: Vec::new(), ciphertext: Vec::new() };
-    let mut slim = Vm::clone(vm);
-    slim.spec.user_data = Some(emptied);
-    Arc::new(slim)
+    let mut stripped = Vm::clone(vm);
+    stripped.spec.user_data = Some(emptied);
+    Arc::new(stripped)
 }
 
 /// Whether a change of a host affects the status of its VMs.
@@ -127,10 +127,10 @@ impl WatchCache {
     pub const CAPACITY: usize = 20_000;
 
     /// An empty cache that starts at the revision of a restored or empty state.
-    pub fn new(begin: Revision) -> Self {
+    pub fn new(start: Revision) -> Self {
         Self {
-            buffer: Arc::new(Mutex::new(Buffer { events: VecDeque::new(), complete_after: begin })),
-            newest_revision: watch::Sender::new(begin),
+            buffer: Arc::new(Mutex::new(Buffer { events: VecDeque::new(), complete_after: start })),
+            newest_revision: watch::Sender::new(start),
         }
     }
 
@@ -141,11 +141,11 @@ impl WatchCache {
     /// Adds events; `revision` is that of the state after them.
     pub fn push(&self, revision: Revision, events: Vec<WatchEvent>) {
         {
-            let mut kept = self.buffer();
-            kept.events.extend(events);
-            while kept.events.len() > Self::CAPACITY {
-                if let Some(gone) = kept.events.pop_front() {
-                    kept.complete_after = gone.revision;
+            let mut buffer = self.buffer();
+            buffer.events.extend(events);
+            while buffer.events.len() > Self::CAPACITY {
+                if let Some(evicted) = buffer.events.pop_front() {
+                    buffer.complete_after = evicted.revision;
                 }
             }
         }
@@ -153,24 +153,25 @@ impl WatchCache {
     }
 
     /// Clears the cache after a snapshot was installed, because the changes in between are unknown.
-    pub fn reset(&self, begin: Revision) {
+    pub fn reset(&self, start: Revision) {
         {
-            let mut kept = self.buffer();
-            kept.events.clear();
-            kept.complete_after = begin;
+            let mut buffer = self.buffer();
+            buffer.events.clear();
+            buffer.complete_after = start;
         }
-        self.newest_revision.send_replace(begin);
+        self.newest_revision.send_replace(start);
     }
 
     /// The events after `after`, in order, and the revision up to which they are complete.
     pub fn events_after(&self, after: Revision) -> Result<(Vec<WatchEvent>, Revision), CompactedError> {
         let newest = *self.newest_revision.borrow();
-        let kept = self.buffer();
-        if after < kept.complete_after {
-            return Err(CompactedError { requested: after, oldest: kept.complete_after });
+        let buffer = self.buffer();
+        if after < buffer.complete_after {
+            return Err(CompactedError { requested: after, oldest: buffer.complete_after });
         }
-        let first = kept.events.partition_point(|event| event.revision <= after);
-        let events: Vec<_> = kept.events.range(first..).take_while(|event| event.revision <= newest).cloned().collect();
+        let first = buffer.events.partition_point(|event| event.revision <= after);
+        let events: Vec<_> =
+            buffer.events.range(first..).take_while(|event| event.revision <= newest).cloned().collect();
         Ok((events, newest.max(after)))
     }
 

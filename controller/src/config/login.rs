@@ -77,8 +77,8 @@ mod tests {
     #[test]
     fn invalid_login_settings_are_rejected() {
         let good = "issuer = \"https://login.example.com\"\nclient_id = \"berth\"\n";
-        let folder = tempfile::tempdir().unwrap();
-        let (empty, ca) = (folder.path().join("empty.pem"), folder.path().join("ca.pem"));
+        let dir = tempfile::tempdir().unwrap();
+        let (empty, ca) = (dir.path().join("empty.pem"), dir.path().join("ca.pem"));
         std::fs::write(&empty, "nothing\n").unwrap();
         let day = berth_pki::Validity::for_days(std::time::SystemTime::now(), 1);
         std::fs::write(&ca, berth_pki::Authority::generate("lab", day).unwrap().cert_pem()).unwrap();

@@ -39,7 +39,7 @@ impl FromStr for InitialMember {
             Some((at, of)) => (at, parse_failure_domain(of)?),
             None => (rest, String::new()),
         };
-        let name = name.parse().map_err(|why| format!("{name:?} is not a valid controller name: {why}"))?;
+        let name = name.parse().map_err(|reason| format!("{name:?} is not a valid controller name: {reason}"))?;
         Ok(Self { name, address: parse_address(at)?, failure_domain: of })
     }
 }
@@ -72,10 +72,10 @@ pub struct Init {
 impl Init {
     /// Writes all files and returns instructions for the operator. Existing keys are never replaced.
     pub fn run(&self) -> anyhow::Result<String> {
-        let seats = self.members()?;
-        let home = self.out.as_ref().unwrap_or(&self.place.root);
-        for made in ["authority", "operator", "scraper", "bundles", "sealing.key"] {
-            let path = home.join(made);
+        let members = self.members()?;
+        let base_dir = self.out.as_ref().unwrap_or(&self.place.root);
+        for entry in ["authority", "operator", "scraper", "bundles", "sealing.key"] {
+            let path = base_dir.join(entry);
             ensure!(
                 !path.exists(),
                 "{} already exists, and keys of a cluster are never overwritten; choose another directory with --out, \
@@ -100,64 +100,64 @@ impl Init {
             Ok(authority.issue(&Identity::new(&cluster, role, name)?, names, Validity::for_days(now, VALIDITY_DAYS))?)
         };
         let sealing = SealingKey::generate()?;
-        create_private_dir(home)?;
-        create_private_dir(&home.join("authority"))?;
-        authority.save(&home.join("authority"))?;
+        create_private_dir(base_dir)?;
+        create_private_dir(&base_dir.join("authority"))?;
+        authority.save(&base_dir.join("authority"))?;
         if self.out.is_some() {
-            sealing.save(&home.join("sealing.key"))?;
+            sealing.save(&base_dir.join("sealing.key"))?;
         }
 
-        let bundles = home.join("bundles");
+        let bundles = base_dir.join("bundles");
         create_private_dir(&bundles)?;
-        let mut told = format!("Created cluster {cluster} with {}.\n", count_text(seats.len()));
+        let mut summary = format!("Created cluster {cluster} with {}.\n", count_text(members.len()));
         let mut installed = None;
-        for seat in &seats {
-            let issued = issue(Role::Controller, &seat.name, &San::for_server(&seat.name, &seat.api))?;
-            let bundle = Bundle::new(seat.clone(), seats.clone(), &issued, Some(sealing.to_text()));
-            if self.out.is_none() && seat.name == self.name.as_str() {
+        for member in &members {
+            let issued = issue(Role::Controller, &member.name, &San::for_server(&member.name, &member.api))?;
+            let bundle = Bundle::new(member.clone(), members.clone(), &issued, Some(sealing.to_text()));
+            if self.out.is_none() && member.name == self.name.as_str() {
                 installed = Some(join::install(
                     &bundle,
                     None,
                     &self.place,
-                    Some(&std::path::absolute(home.join("authority"))?),
+                    Some(&std::path::absolute(base_dir.join("authority"))?),
                 )?);
             } else {
-                let path = bundles.join(format!("{}.bundle", seat.name));
+                let path = bundles.join(format!("{}.bundle", member.name));
                 bundle.save(&path)?;
                 let _ = writeln!(
-                    told,
+                    summary,
                     "{}: copy {} to its machine, then run there: berth-controller join {}.bundle",
-                    seat.name,
+                    member.name,
                     path.display(),
-                    seat.name
+                    member.name
                 );
             }
         }
-        let endpoints: Vec<&str> = seats.iter().map(|seat| seat.api.as_str()).collect();
-        let operator = home.join("operator");
+        let endpoints: Vec<&str> = members.iter().map(|member| member.api.as_str()).collect();
+        let operator = base_dir.join("operator");
         write_client_files(&operator, &issue(Role::Operator, self.operator.as_str(), &[])?, Some(&endpoints))?;
-        write_client_files(&home.join("scraper"), &issue(Role::Scraper, "metrics", &[])?, None)?;
+        write_client_files(&base_dir.join("scraper"), &issue(Role::Scraper, "metrics", &[])?, None)?;
 
         if let Some(config) = installed {
             unit::give_files_to_unit(&config)?;
-            let started = unit::start_unit(&config, seats.len() > 1)?;
-            let _ = writeln!(told, "{}: {started}", self.name);
+            let started = unit::start_unit(&config, members.len() > 1)?;
+            let _ = writeln!(summary, "{}: {started}", self.name);
         }
-        let storing = if self.out.is_none() {
+        let storage_advice = if self.out.is_none() {
             "This controller stores it in the cluster state, encrypted, as soon as the cluster runs."
         } else {
             "Copy it to a controller and set `authority` in its configuration: that stores it encrypted in the cluster."
         };
         let _ = write!(
-            told,
+            summary,
             "To use the cluster as an operator: export BERTH_CONFIG={}\n\
              The certificate authority in {} issues every certificate of this cluster: keep it secret, and keep a copy in a safe \
              place.\n\
-             {storing} From then on, the cluster issues certificates itself.\n",
+             {storage_advice} From then on, the cluster issues certificates itself.\n",
             operator.join("config.yaml").display(),
-            home.join("authority").display()
+            base_dir.join("authority").display()
         );
-        Ok(told)
+        Ok(summary)
     }
 
     /// The first members, in the order of their IDs.
@@ -169,9 +169,10 @@ impl Init {
         };
         let all: Vec<&InitialMember> = std::iter::once(&own).chain(&self.members).collect();
         for (at, member) in all.iter().enumerate() {
-            let twin = all[..at].iter().any(|other| other.name == member.name || other.address == member.address);
+            let is_duplicate =
+                all[..at].iter().any(|other| other.name == member.name || other.address == member.address);
             ensure!(
-                !twin,
+                !is_duplicate,
                 "two members have the same name or the same address; one of them is {:?} at {}",
                 member.name,
                 member.address
@@ -185,7 +186,9 @@ impl Init {
         );
         Ok((1..)
             .zip(all)
-            .map(|(id, one)| MemberConfig::new(id, one.name.as_str(), &one.address, &one.failure_domain))
+            .map(|(id, argument)| {
+                MemberConfig::new(id, argument.name.as_str(), &argument.address, &argument.failure_domain)
+            })
             .collect())
     }
 }
@@ -195,9 +198,9 @@ fn count_text(count: usize) -> String {
 }
 
 /// Writes a client's certificate and, if there are `endpoints`, a configuration of `berth`.
-fn write_client_files(folder: &Path, issued: &IssuedCertificate, endpoints: Option<&[&str]>) -> anyhow::Result<()> {
-    create_private_dir(folder)?;
-    issued.save(folder)?;
+fn write_client_files(dir: &Path, issued: &IssuedCertificate, endpoints: Option<&[&str]>) -> anyhow::Result<()> {
+    create_private_dir(dir)?;
+    issued.save(dir)?;
     if let Some(endpoints) = endpoints {
         let listed: Vec<String> = endpoints.iter().map(|endpoint| format!("{endpoint:?}")).collect();
         let text = format!(
@@ -205,8 +208,7 @@ fn write_client_files(folder: &Path, issued: &IssuedCertificate, endpoints: Opti
             berth_pki::bundle::MANAGED_CONFIG_HEADER,
             listed.join(", ")
         );
-        write_public(&folder.join("config.yaml"), text.as_bytes())
-            .context("cannot write the operator's configuration")?;
+        write_public(&dir.join("config.yaml"), text.as_bytes()).context("cannot write the operator's configuration")?;
     }
     Ok(())
 }

@@ -48,12 +48,12 @@ impl Join {
             Some(path) => Bundle::load(path)?,
             None => self.join_with_token()?,
         };
-        let given = match &self.sealing_key {
+        let provided = match &self.sealing_key {
             Some(path) => Some(read_sealing_key(path)?),
             None => None,
         };
         let authority = self.authority.as_ref().map(std::path::absolute).transpose()?;
-        let config = install(&bundle, given, &self.place, authority.as_deref())?;
+        let config = install(&bundle, provided, &self.place, authority.as_deref())?;
         unit::give_files_to_unit(&config)?;
         let started = unit::start_unit(&config, true)?;
         let waits = if bundle.initial_members.is_empty() {
@@ -91,8 +91,8 @@ impl Join {
             }
         } else {
             for path in [tls.join("key.pem"), place.config(), place.sealing_key()] {
-                let why = "this machine is already a controller; move it away first";
-                ensure!(!path.exists(), "{} already exists: {why}", path.display());
+                let reason = "this machine is already a controller; move it away first";
+                ensure!(!path.exists(), "{} already exists: {reason}", path.display());
             }
         }
         check_not_member(place)?;
@@ -100,14 +100,14 @@ impl Join {
         create_private_dir(&tls)?;
         // If the command is interrupted from here on, repeating it continues with the same key.
         let request = CertificateRequest::load_or_generate(&tls.join("key.joining"))?;
-        let newcomer = JoinIdentity { role: Role::Controller, name: name.as_str() };
+        let new_member = JoinIdentity { role: Role::Controller, name: name.as_str() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let joined = runtime.block_on(berth_join::join(&self.controllers, &token.parse()?, &newcomer, request));
+        let joined = runtime.block_on(berth_join::join(&self.controllers, &token.parse()?, &new_member, request));
         let JoinResult { issued, member, .. } = joined.map_err(describe_join_error)?;
         let Member { id, api_address: api, raft_address: raft, failure_domain: domain, sealing_key } =
             member.context("the response of the cluster has no ID and addresses for this controller; use the same version as the other controllers")?;
-        let seat = MemberConfig { id, name: name.to_string(), api, raft, domain };
-        Ok(Bundle::new(seat, Vec::new(), &issued, Some(sealing_key)))
+        let own_member = MemberConfig { id, name: name.to_string(), api, raft, domain };
+        Ok(Bundle::new(own_member, Vec::new(), &issued, Some(sealing_key)))
     }
 }
 
@@ -128,20 +128,20 @@ fn read_sealing_key(path: &Path) -> anyhow::Result<Zeroizing<String>> {
 /// directory of the cluster's certificate authority, if it is on this machine.
 pub(super) fn install(
     bundle: &Bundle,
-    given: Option<Zeroizing<String>>,
+    provided: Option<Zeroizing<String>>,
     place: &Paths,
     authority: Option<&Path>,
 ) -> anyhow::Result<PathBuf> {
     let place = &place.absolute()?;
-    let sealing = match (&bundle.sealing_key, given) {
-        (Some(held), Some(given)) => {
-            ensure!(**held == *given, "the sealing key in the bundle differs from the one in --sealing-key");
-            given
+    let sealing = match (&bundle.sealing_key, provided) {
+        (Some(stored), Some(provided)) => {
+            ensure!(**stored == *provided, "the sealing key in the bundle differs from the one in --sealing-key");
+            provided
         }
-        (Some(held), None) => held.clone(),
-        (None, Some(given)) => given,
+        (Some(stored), None) => stored.clone(),
+        (None, Some(provided)) => provided,
         (None, None) => match read_private(&place.sealing_key()) {
-            Ok(there) => Zeroizing::new(String::from_utf8_lossy(&there).into_owned()),
+            Ok(existing) => Zeroizing::new(String::from_utf8_lossy(&existing).into_owned()),
             Err(_) => bail!(
                 "the bundle contains no sealing key; copy the file from another controller and specify it with --sealing-key"
             ),
@@ -235,7 +235,7 @@ struct Bootstrap<'a> {
 
 /// Contents of `controller.toml` for the member of a bundle.
 fn render_config(bundle: &Bundle, place: &Paths, authority: Option<&Path>) -> String {
-    let Bundle { cluster, member, initial_members: first, .. } = bundle;
+    let Bundle { cluster, member, initial_members, .. } = bundle;
     let tls = place.tls();
     let file = ConfigFile {
         name: &member.name,
@@ -248,7 +248,7 @@ fn render_config(bundle: &Bundle, place: &Paths, authority: Option<&Path>) -> St
         sealing_key: place.sealing_key(),
         authority,
         tls: Tls { ca: tls.join("ca.pem"), cert: tls.join("cert.pem"), key: tls.join("key.pem") },
-        bootstrap: (!first.is_empty()).then_some(Bootstrap { cluster, members: first }),
+        bootstrap: (!initial_members.is_empty()).then_some(Bootstrap { cluster, members: initial_members }),
     };
     let text = toml::to_string(&file).expect("texts, numbers and tables of these can be written");
     format!(

@@ -35,10 +35,10 @@ pub struct Paths {
 impl Paths {
     /// Makes the paths absolute, because the configuration must not depend on the directory in which the program is started.
     fn absolute(&self) -> anyhow::Result<Self> {
-        let whole = |path: &Path| {
+        let absolute = |path: &Path| {
             std::path::absolute(path).with_context(|| format!("cannot resolve the path {}", path.display()))
         };
-        Ok(Self { root: whole(&self.root)?, data_dir: whole(&self.data_dir)? })
+        Ok(Self { root: absolute(&self.root)?, data_dir: absolute(&self.data_dir)? })
     }
 
     fn config(&self) -> PathBuf {
@@ -68,7 +68,8 @@ impl Paths {
 
 /// Parses the name of a failure domain.
 fn parse_failure_domain(text: &str) -> Result<String, String> {
-    let name: Name = text.parse().map_err(|why| format!("{text:?} is not a valid name of a failure domain: {why}"))?;
+    let name: Name =
+        text.parse().map_err(|reason| format!("{text:?} is not a valid name of a failure domain: {reason}"))?;
     Ok(name.to_string())
 }
 
@@ -95,12 +96,12 @@ fn create_private_dir(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Fails if the file exists with other content.
-fn check_overwrite(path: &Path, bytes: &[u8], what: &str) -> anyhow::Result<()> {
+fn check_overwrite(path: &Path, bytes: &[u8], description: &str) -> anyhow::Result<()> {
     match fs::read(path) {
-        Ok(there) => {
+        Ok(existing) => {
             ensure!(
-                there == bytes,
-                "{} already exists with other content, and {what} is never overwritten; move it away, or choose another \
+                existing == bytes,
+                "{} already exists with other content, and {description} is never overwritten; move it away, or choose another \
                  directory",
                 path.display()
             );

@@ -36,9 +36,9 @@ impl Renew {
         let config = Config::load(&self.config)?;
         let tls = &config.tls;
         let issued = match &self.authority {
-            Some(folder) => {
-                let authority = Authority::load(folder)
-                    .with_context(|| format!("cannot load the certificate authority from {}", folder.display()))?;
+            Some(dir) => {
+                let authority = Authority::load(dir)
+                    .with_context(|| format!("cannot load the certificate authority from {}", dir.display()))?;
                 let old = std::fs::read(&tls.cert).with_context(|| format!("cannot read {}", tls.cert.display()))?;
                 let names = San::for_server(config.name.as_str(), config.api_address());
                 authority.reissue(&old, &names, default_validity(Role::Controller))?
@@ -62,7 +62,7 @@ fn issue_from_own_state(config: &Config) -> anyhow::Result<berth_pki::IssuedCert
             })?;
     let view = found.machine.snapshot();
     let key = resolve_sealing_key(key, &view)?;
-    let issuer = view.authority.as_ref().and_then(|held| held.issuer.as_ref()).with_context(|| {
+    let issuer = view.authority.as_ref().and_then(|stored| stored.issuer.as_ref()).with_context(|| {
         format!(
             "{} does not store the certificate authority of the cluster; specify its directory with --authority",
             config.name
@@ -71,16 +71,16 @@ fn issue_from_own_state(config: &Config) -> anyhow::Result<berth_pki::IssuedCert
     let sealed = &issuer.key;
     let opened = key.open(&sealed.key_id, &sealed.nonce, &sealed.ciphertext, AUTHORITY_CONTEXT)?;
     let authority = Authority::from_pem(&issuer.certificate, &String::from_utf8_lossy(opened.as_bytes()))?;
-    let who = Identity::new(config.cluster().to_string(), Role::Controller, config.name.as_str())?;
+    let subject = Identity::new(config.cluster().to_string(), Role::Controller, config.name.as_str())?;
     let request = CertificateRequest::generate()?;
-    let wanted = CertificateParams {
-        identity: &who,
+    let params = CertificateParams {
+        identity: &subject,
         address: Some(config.api_address()),
         shared_addresses: &config.shared_addresses(),
         request: request.der(),
         validity: default_validity(Role::Controller),
         issued_at_revision: view.revision,
     };
-    let (ca, certificate) = issue_with_authority(&authority, &view, &wanted)?;
+    let (ca, certificate) = issue_with_authority(&authority, &view, &params)?;
     Ok(request.into_issued(ca, certificate)?)
 }

@@ -15,10 +15,10 @@ enum Program {
     Join(Join),
 }
 
-fn run(words: &[&str], place: &Path) -> anyhow::Result<String> {
+fn run(arguments: &[&str], place: &Path) -> anyhow::Result<String> {
     let root = place.join("etc").display().to_string();
     let data = place.join("data").display().to_string();
-    let all = ["berth-controller"].iter().chain(words).copied();
+    let all = ["berth-controller"].iter().chain(arguments).copied();
     match Program::try_parse_from(all.chain(["--root", &root, "--data-dir", &data]))? {
         Program::Init(init) => init.run(),
         Program::Join(join) => join.run(),
@@ -59,18 +59,18 @@ fn init_and_join_form_cluster_of_three() {
     let etc = first.path().join("etc");
     let bundle = etc.join("bundles/c2.bundle");
     assert!(!etc.join("bundles/c1.bundle").exists(), "init configures this machine without a bundle");
-    let told = run(&["join", bundle.to_str().unwrap()], second.path()).unwrap();
-    assert!(told.contains("controller \"c2\" (id 2)"), "{told}");
+    let output = run(&["join", bundle.to_str().unwrap()], second.path()).unwrap();
+    assert!(output.contains("controller \"c2\" (id 2)"), "{output}");
 
-    let one = Config::load(&etc.join("controller.toml")).unwrap();
+    let first_config = Config::load(&etc.join("controller.toml")).unwrap();
     let two = Config::load(&second.path().join("etc/controller.toml")).unwrap();
-    assert_eq!((one.id(), two.id()), (1, 2));
-    assert_eq!(one.bootstrap_members(), two.bootstrap_members());
-    assert_eq!(one.cluster(), two.cluster());
+    assert_eq!((first_config.id(), two.id()), (1, 2));
+    assert_eq!(first_config.bootstrap_members(), two.bootstrap_members());
+    assert_eq!(first_config.cluster(), two.cluster());
     assert_eq!(two.metrics_listen.as_deref(), Some("10.0.0.2:7442"));
     assert_eq!(two.bootstrap_members()[2].raft_addr, "c3.example.net:7441");
-    assert_eq!(read_private(&one.sealing_key).unwrap(), read_private(&two.sealing_key).unwrap());
-    for config in [&one, &two] {
+    assert_eq!(read_private(&first_config.sealing_key).unwrap(), read_private(&two.sealing_key).unwrap());
+    for config in [&first_config, &two] {
         let tls = &config.tls;
         let credentials = Credentials::load_files(&tls.ca, &tls.cert, &tls.key).unwrap();
         assert_eq!(credentials.identity().name(), config.name.as_str());
@@ -81,7 +81,7 @@ fn init_and_join_form_cluster_of_three() {
     assert_eq!(Credentials::load(&etc.join("scraper")).unwrap().identity().role(), Role::Scraper);
     let text = std::fs::read_to_string(etc.join("operator/config.yaml")).unwrap();
     assert!(text.contains("[\"10.0.0.1:7440\", \"10.0.0.2:7440\", \"c3.example.net:7440\"]"), "{text}");
-    assert_eq!(Authority::load(&etc.join("authority")).unwrap().cluster(), one.cluster().to_string());
+    assert_eq!(Authority::load(&etc.join("authority")).unwrap().cluster(), first_config.cluster().to_string());
 }
 
 #[test]
@@ -134,22 +134,22 @@ fn bundle_without_sealing_key_needs_key_file() {
 
 #[test]
 fn init_with_out_only_writes_bundles() {
-    let here = temp_dir();
-    let out = here.path().join("new").display().to_string();
-    run(&[&INIT_THREE_MEMBERS[..], &["--out", &out]].concat(), here.path()).unwrap();
-    assert!(!here.path().join("etc").exists());
+    let dir = temp_dir();
+    let out = dir.path().join("new").display().to_string();
+    run(&[&INIT_THREE_MEMBERS[..], &["--out", &out]].concat(), dir.path()).unwrap();
+    assert!(!dir.path().join("etc").exists());
     for name in ["c1", "c2", "c3"] {
-        let bundle = Bundle::load(&here.path().join(format!("new/bundles/{name}.bundle"))).unwrap();
+        let bundle = Bundle::load(&dir.path().join(format!("new/bundles/{name}.bundle"))).unwrap();
         assert_eq!((bundle.member.name.as_str(), bundle.initial_members.len()), (name, 3));
     }
 }
 
 #[test]
 fn invalid_init_writes_nothing() {
-    let here = temp_dir();
-    let refused = |words: &[&str]| {
-        let refused = run(&[&["init", "--name", "c1"], words].concat(), here.path()).unwrap_err().to_string();
-        assert!(!here.path().join("etc").exists());
+    let dir = temp_dir();
+    let refused = |arguments: &[&str]| {
+        let refused = run(&[&["init", "--name", "c1"], arguments].concat(), dir.path()).unwrap_err().to_string();
+        assert!(!dir.path().join("etc").exists());
         refused
     };
     assert!(refused(&["--address", "10.0.0.1", "--member", "c2=10.0.0.2"]).contains("1, 3 or 5"));

@@ -77,22 +77,29 @@ impl Service {
         target: v1::AttachTarget,
         typed: impl Stream<Item = v1::attach_input::Input> + Send + 'static,
     ) -> Result<Output, Status> {
-        let (actor, v1::AttachTarget { project, name, expected_uid, door }) = (caller.to_string(), target);
-        let right = match door.as_ref().and_then(|door| door.door.as_ref()) {
-            Some(v1::door::Door::Console(door)) if door.read_only || door.log => v1::TicketRight::ConsoleRead,
+        let (actor, v1::AttachTarget { project, name, expected_uid, door: endpoint }) = (caller.to_string(), target);
+        let right = match endpoint.as_ref().and_then(|endpoint| endpoint.door.as_ref()) {
+            Some(v1::door::Door::Console(endpoint)) if endpoint.read_only || endpoint.log => {
+                v1::TicketRight::ConsoleRead
+            }
             Some(v1::door::Door::Console(_)) => v1::TicketRight::Console,
             Some(v1::door::Door::Vnc(_)) => v1::TicketRight::Vnc,
             Some(v1::door::Door::Port(_)) => v1::TicketRight::Port,
             None => return Err(error::missing("target.door")),
         };
-        let ask = v1::IssueTicketRequest { project, name, expected_uid, right: right.into(), actor: actor.clone() };
-        let revoked =
-            until_revoked(self.0.cluster_handle.clone(), caller.clone(), required_right(right), ask.project.clone());
-        let about = describe_target(&ask);
-        let (mut host, ticket) = self.connect_to_host(caller, ask).await?;
-        self.record_access(&actor, from, "AccessService/Attach", about);
+        let ticket_request =
+            v1::IssueTicketRequest { project, name, expected_uid, right: right.into(), actor: actor.clone() };
+        let revoked = until_revoked(
+            self.0.cluster_handle.clone(),
+            caller.clone(),
+            required_right(right),
+            ticket_request.project.clone(),
+        );
+        let description = describe_target(&ticket_request);
+        let (mut host, ticket) = self.connect_to_host(caller, ticket_request).await?;
+        self.record_access(&actor, from, "AccessService/Attach", description);
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_INPUTS);
-        let open = v1::host_attach_input::Input::Open(v1::HostAttachOpen { ticket, door, actor });
+        let open = v1::host_attach_input::Input::Open(v1::HostAttachOpen { ticket, door: endpoint, actor });
         let open = v1::HostAttachInput { input: Some(open) };
         sender.try_send(open).expect("the channel is new and empty");
         tokio::spawn(forward_input(typed, sender));
@@ -115,20 +122,21 @@ impl Service {
     ) -> Result<Response<v1::OperateResponse>, Status> {
         let (actor, v1::OperateRequest { project, name, expected_uid, operation, within_ms }) =
             (caller.to_string(), request);
-        let asked = operation.as_ref().and_then(|operation| operation.operation.as_ref());
-        let right = ticket_right_for(asked.ok_or_else(|| error::missing("operation"))?);
-        let ask = v1::IssueTicketRequest { project, name, expected_uid, right: right.into(), actor: actor.clone() };
-        let about = describe_target(&ask);
-        let (mut host, ticket) = self.connect_to_host(caller, ask).await?;
-        self.record_access(&actor, from, "AccessService/Operate", about);
-        let within = if within_ms == 0 {
+        let requested_timeout = operation.as_ref().and_then(|operation| operation.operation.as_ref());
+        let right = ticket_right_for(requested_timeout.ok_or_else(|| error::missing("operation"))?);
+        let ticket_request =
+            v1::IssueTicketRequest { project, name, expected_uid, right: right.into(), actor: actor.clone() };
+        let description = describe_target(&ticket_request);
+        let (mut host, ticket) = self.connect_to_host(caller, ticket_request).await?;
+        self.record_access(&actor, from, "AccessService/Operate", description);
+        let timeout = if within_ms == 0 {
             OPERATION_TIMEOUTS.0
         } else {
             Duration::from_millis(within_ms).min(OPERATION_TIMEOUTS.1)
         };
-        let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-        let doing = host.operate(v1::HostOperateRequest { ticket, operation, actor, within_ms });
-        match tokio::time::timeout(within + RESPONSE_MARGIN, doing).await {
+        let within_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        let call = host.operate(v1::HostOperateRequest { ticket, operation, actor, within_ms });
+        match tokio::time::timeout(timeout + RESPONSE_MARGIN, call).await {
             Ok(Ok(done)) => Ok(done),
             // An error without our code is not from the host: the operation may have started, so its outcome is unknown.
             Ok(Err(status)) if status.metadata().contains_key(CODE_KEY) => Err(status),
@@ -140,21 +148,28 @@ impl Service {
     }
 
     /// Records in the access log that a client got access to a VM.
-    fn record_access(&self, actor: &str, from: String, method: &str, about: String) {
+    fn record_access(&self, actor: &str, from: String, method: &str, description: String) {
         let (actor, method, outcome) = (actor.to_owned(), method.to_owned(), "ok".to_owned());
-        self.0.access_log.record(AccessLogEntry { actor, from, method, about, outcome, ..AccessLogEntry::default() });
+        self.0.access_log.record(AccessLogEntry {
+            actor,
+            from,
+            method,
+            about: description,
+            outcome,
+            ..AccessLogEntry::default()
+        });
     }
 
     /// Connects to the host of a VM, and gets a ticket for it.
     async fn connect_to_host(
         &self,
         caller: Actor,
-        ask: v1::IssueTicketRequest,
+        ticket_request: v1::IssueTicketRequest,
     ) -> Result<(HostAccessServiceClient<Channel>, Vec<u8>), Status> {
         let reader = self.0.cluster_handle.reader(caller, Consistency::Linearizable).await.map_err(error::status)?;
-        let project = admit::parse_project(&ask.project).map_err(error::status)?;
-        reader.authorise_in_project(required_right(ask.right()), &project).map_err(error::status)?;
-        let issued = peer::obtain_ticket(&self.0, ask).await?;
+        let project = admit::parse_project(&ticket_request.project).map_err(error::status)?;
+        reader.authorise_in_project(required_right(ticket_request.right()), &project).map_err(error::status)?;
+        let issued = peer::obtain_ticket(&self.0, ticket_request).await?;
         let channel = self.0.peers.connect_host(&issued.host_address, &issued.host_name).await.map_err(|failure| {
             let problem = berth_pki::find_connection_problem(&failure).map(|problem| problem.to_string());
             let problem = problem.unwrap_or_else(|| failure.to_string());
@@ -171,9 +186,9 @@ impl Service {
 }
 
 /// VM and right for the access log, such as `default/web by vm.console`.
-fn describe_target(ask: &v1::IssueTicketRequest) -> String {
-    let project = if ask.project.is_empty() { "default" } else { &ask.project };
-    format!("{project}/{} by {}", ask.name, required_right(ask.right()))
+fn describe_target(ticket_request: &v1::IssueTicketRequest) -> String {
+    let project = if ticket_request.project.is_empty() { "default" } else { &ticket_request.project };
+    format!("{project}/{} by {}", ticket_request.name, required_right(ticket_request.right()))
 }
 
 /// How often to check whether the caller still has the right.

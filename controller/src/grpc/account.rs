@@ -22,12 +22,12 @@ fn grants_from_wire(grants: Vec<v1::Grant>) -> Vec<GrantRequest> {
 
 fn account_answer(caller: Caller, answer: &Answer, target: &Target, request_id: String) -> Response<v1::AccountAnswer> {
     let reader = Reader::of(caller.actor, Arc::clone(&answer.view));
-    let account = admit::find_account(&answer.view, target).ok().and_then(|held| visible_account(&reader, held));
+    let account = admit::find_account(&answer.view, target).ok().and_then(|stored| visible_account(&reader, stored));
     Response::new(v1::AccountAnswer { account, revision: answer.revision.0, request_id })
 }
 
 fn role_answer(answer: &Answer, name: &str, request_id: String) -> Response<v1::RoleAnswer> {
-    let role = answer.view.roles.get(name).map(|held| role_to_wire(held));
+    let role = answer.view.roles.get(name).map(|account| role_to_wire(account));
     Response::new(v1::RoleAnswer { role, revision: answer.revision.0, request_id })
 }
 
@@ -38,10 +38,10 @@ fn visible_account(reader: &Reader, account: &Account) -> Option<v1::Account> {
     if is_own || reader.allows(Right::AccountRead, None) {
         return Some(account_to_wire(account));
     }
-    let is_seen = |project: &Option<Name>| {
+    let is_visible = |project: &Option<Name>| {
         project.as_ref().is_some_and(|project| reader.allows(Right::MemberRead, Some(project)))
     };
-    let grants: Vec<_> = account.grants.iter().filter(|grant| is_seen(&grant.project)).map(grant_to_wire).collect();
+    let grants: Vec<_> = account.grants.iter().filter(|grant| is_visible(&grant.project)).map(grant_to_wire).collect();
     (!grants.is_empty()).then(|| v1::Account { grants, ..account_to_wire(account) })
 }
 
@@ -53,7 +53,7 @@ impl AccountService for Service {
     ) -> Result<Response<v1::ListAccountsResponse>, Status> {
         let (reader, _) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let accounts = view.accounts.values().filter_map(|held| visible_account(&reader, held)).collect();
+        let accounts = view.accounts.values().filter_map(|account| visible_account(&reader, account)).collect();
         Ok(Response::new(v1::ListAccountsResponse { accounts, revision: view.revision.0 }))
     }
 
@@ -64,8 +64,8 @@ impl AccountService for Service {
         let (caller, id, request) = caller::parse_write_request("CreateAccount", request)?;
         let v1::CreateAccountRequest { write: _, name, labels, grants } = request;
         let target = caller::target(None, "", &name);
-        let asked = CreateAccount { name, labels, grants: grants_from_wire(grants) };
-        let done = self.0.cluster_handle.create_account(&caller, &asked).await.map_err(error::status)?;
+        let requested = CreateAccount { name, labels, grants: grants_from_wire(grants) };
+        let done = self.0.cluster_handle.create_account(&caller, &requested).await.map_err(error::status)?;
         Ok(account_answer(caller, &done, &target, id))
     }
 
@@ -75,9 +75,9 @@ impl AccountService for Service {
     ) -> Result<Response<v1::AccountAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("UpdateAccount", request)?;
         let target = caller::target(request.write.as_ref(), "", &request.name);
-        let asked =
+        let requested =
             UpdateAccount { add_grants: grants_from_wire(request.give), remove_grants: grants_from_wire(request.take) };
-        let done = self.0.cluster_handle.update_account(&caller, &target, &asked).await.map_err(error::status)?;
+        let done = self.0.cluster_handle.update_account(&caller, &target, &requested).await.map_err(error::status)?;
         Ok(account_answer(caller, &done, &target, id))
     }
 
@@ -101,7 +101,7 @@ impl AccountService for Service {
             let rights = view.role_rights(&name.parse().ok()?)?;
             Some(built_in_role_to_wire(name, &rights))
         });
-        let roles = built_in.chain(view.roles.values().map(|held| role_to_wire(held))).collect();
+        let roles = built_in.chain(view.roles.values().map(|account| role_to_wire(account))).collect();
         Ok(Response::new(v1::ListRolesResponse { roles, revision: view.revision.0 }))
     }
 

@@ -27,22 +27,22 @@ impl AgentService for Service {
         &self,
         request: Request<Streaming<v1::ToController>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let proved = request
+        let certified_name = request
             .extensions()
             .get::<AuthenticatedCaller>()
             .ok_or_else(error::no_certificate)?
             .identity
             .name()
             .to_owned();
-        let mut words = request.into_inner();
+        let mut messages = request.into_inner();
         let (to_session, mut inbound) = mpsc::channel::<ToController>(MAX_INBOUND_MESSAGES);
         let (outbound, from_session) = mpsc::channel::<ToHost>(MAX_OUTBOUND_MESSAGES);
-        let host = proved.clone();
+        let host = certified_name.clone();
         tokio::spawn(async move {
-            while let Some(word) = words.next().await {
-                match word.map(ToController::try_from) {
-                    Ok(Ok(word)) => {
-                        if to_session.send(word).await.is_err() {
+            while let Some(received) = messages.next().await {
+                match received.map(ToController::try_from) {
+                    Ok(Ok(received)) => {
+                        if to_session.send(received).await.is_err() {
                             return;
                         }
                     }
@@ -62,7 +62,7 @@ impl AgentService for Service {
         });
         let shared = self.0.clone();
         tokio::spawn(async move {
-            let served = shared.cluster_handle.serve_host(&proved, &mut inbound, &outbound);
+            let served = shared.cluster_handle.serve_host(&certified_name, &mut inbound, &outbound);
             let ended = tokio::select! {
                 ended = served => ended,
                 () = shared.shutdown.cancelled() => {
@@ -72,7 +72,7 @@ impl AgentService for Service {
                 () = outbound.closed() => Ok(()),
             };
             if let Err(failure) = ended {
-                tracing::warn!(host.name = proved, code = failure.code, "host session failed: {failure}");
+                tracing::warn!(host.name = certified_name, code = failure.code, "host session failed: {failure}");
             }
         });
         let stream = ReceiverStream::new(from_session).map(|message| Ok(v1::ToHost::from(&message)));

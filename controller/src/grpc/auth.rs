@@ -64,7 +64,11 @@ impl AsyncWrite for Connection {
 
 /// Address and port from which a call comes.
 pub(super) fn client_address<T>(request: &Request<T>) -> String {
-    request.extensions().get::<ConnectionInfo>().map(|entrance| entrance.client_address.to_string()).unwrap_or_default()
+    request
+        .extensions()
+        .get::<ConnectionInfo>()
+        .map(|connection| connection.client_address.to_string())
+        .unwrap_or_default()
 }
 
 /// The caller, for the services behind a [`RoleInterceptor`].
@@ -95,26 +99,28 @@ type TokenUse = (usize, [u8; 32]);
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl TokenConnections {
-    pub(super) fn record_token_use(&self, standing: &AnonymousHandle, token: &Token) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.entry((standing.id(), token.secret_hash())).or_insert_with(|| (standing.clone(), token.name.clone()));
+    pub(super) fn record_token_use(&self, anonymous: &AnonymousHandle, token: &Token) {
+        let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        connections
+            .entry((anonymous.id(), token.secret_hash()))
+            .or_insert_with(|| (anonymous.clone(), token.name.clone()));
     }
 
     /// Closes connections whose token is no longer valid, until the program stops.
     pub(super) async fn close_revoked_connections(self, control: Control, shutdown: CancellationToken) {
-        let mut look = tokio::time::interval(TOKEN_CHECK_INTERVAL);
+        let mut interval = tokio::time::interval(TOKEN_CHECK_INTERVAL);
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                _ = look.tick() => {}
+                _ = interval.tick() => {}
             }
-            let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            known.retain(|(_, hash), (standing, name)| {
+            let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            connections.retain(|(_, hash), (anonymous, name)| {
                 let is_good = control.account_of_token(name, hash).is_ok();
                 if !is_good {
-                    standing.close();
+                    anonymous.close();
                 }
-                is_good && !standing.is_last_handle()
+                is_good && !anonymous.is_last_handle()
             });
         }
     }
@@ -130,15 +136,15 @@ pub(super) struct RoleInterceptor {
 
 impl Interceptor for RoleInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let entrance = request.extensions().get::<ConnectionInfo>().ok_or_else(error::no_certificate)?;
-        let peer = match &entrance.peer {
+        let connection = request.extensions().get::<ConnectionInfo>().ok_or_else(error::no_certificate)?;
+        let peer = match &connection.peer {
             Ok(identity) => AuthenticatedCaller { identity: identity.clone(), authenticated_by_token: false },
-            Err(standing) => {
+            Err(anonymous) => {
                 let (identity, token) = authenticate_token(&self.cluster_handle, request.metadata())?;
-                standing.authorise();
-                self.token_connections.record_token_use(standing, &token);
-                if let Some(TokenIdentity(whom)) = request.extensions().get() {
-                    let _ = whom.set(identity.clone());
+                anonymous.authorise();
+                self.token_connections.record_token_use(anonymous, &token);
+                if let Some(TokenIdentity(token_identity)) = request.extensions().get() {
+                    let _ = token_identity.set(identity.clone());
                 }
                 AuthenticatedCaller { identity, authenticated_by_token: true }
             }
@@ -153,9 +159,10 @@ impl Interceptor for RoleInterceptor {
 
 /// The account to which the call's token belongs at present.
 fn authenticate_token(control: &Control, metadata: &MetadataMap) -> Result<(Identity, Token), Status> {
-    let shown = metadata.get("authorization").ok_or_else(error::no_certificate)?;
-    let text = shown.to_str().ok().and_then(|text| text.strip_prefix("Bearer "));
-    let token: Token = text.ok_or_else(error::no_certificate)?.parse().map_err(|why| error::invalid_token(&why))?;
+    let presented = metadata.get("authorization").ok_or_else(error::no_certificate)?;
+    let text = presented.to_str().ok().and_then(|text| text.strip_prefix("Bearer "));
+    let token: Token =
+        text.ok_or_else(error::no_certificate)?.parse().map_err(|reason| error::invalid_token(&reason))?;
     let account = control.account_of_token(&token.name, &token.secret_hash()).map_err(error::status)?;
     let cluster = control.applied_state().info.map(|info| info.id.to_string()).unwrap_or_default();
     let identity = Identity::new(cluster, Role::Operator, account.to_string()).map_err(|_| error::no_certificate())?;

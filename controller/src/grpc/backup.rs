@@ -76,7 +76,7 @@ impl Write for PieceWriter {
             return Ok(());
         }
         let piece = std::mem::replace(&mut self.buffer, Vec::with_capacity(PIECE_BYTES));
-        let gone = || io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected");
-        self.pieces.blocking_send(Ok(Bytes::from(piece))).map_err(|_| gone())
+        let disconnected = || io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected");
+        self.pieces.blocking_send(Ok(Bytes::from(piece))).map_err(|_| disconnected())
     }
 }

@@ -76,11 +76,11 @@ pub fn parse_write_request_as<R: WriteRequest>(
         let random = berth_control::Environment::random(&crate::environment::SystemEnvironment);
         RequestId::from_parts(crate::environment::now(), random)
     } else {
-        id.parse().map_err(|why| {
+        id.parse().map_err(|reason| {
             to_status(
                 Code::InvalidArgument,
                 "BE-1010",
-                format!("request_id: {why}"),
+                format!("request_id: {reason}"),
                 Some("leave it empty to let the controller generate one"),
             )
         })?
@@ -167,8 +167,8 @@ pub fn target(write: Option<&v1::Write>, project: &str, name: &str) -> Target {
 }
 
 /// Consistency that the client requests; an unknown value counts as linearizable.
-pub(super) fn consistency(word: i32) -> berth_control::Consistency {
-    match v1::Consistency::try_from(word) {
+pub(super) fn consistency(wire: i32) -> berth_control::Consistency {
+    match v1::Consistency::try_from(wire) {
         Ok(v1::Consistency::Stale) => berth_control::Consistency::Stale,
         Ok(v1::Consistency::Lease) => berth_control::Consistency::Lease,
         Ok(v1::Consistency::Linearizable) | Err(_) => berth_control::Consistency::Linearizable,

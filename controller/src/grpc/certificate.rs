@@ -25,11 +25,11 @@ const AUTHORITY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Service(pub(super) ServiceContext);
 
-pub(super) fn issue_error_status(why: IssueError) -> Status {
-    match why {
-        IssueError::Control(why) => error::status(why),
-        IssueError::Request(why) => {
-            to_status(Code::InvalidArgument, "BE-1007", format!("cannot issue a certificate: {why}"), None)
+pub(super) fn issue_error_status(issue_error: IssueError) -> Status {
+    match issue_error {
+        IssueError::Control(issue_error) => error::status(issue_error),
+        IssueError::Request(issue_error) => {
+            to_status(Code::InvalidArgument, "BE-1007", format!("cannot issue a certificate: {issue_error}"), None)
         }
     }
 }
@@ -37,15 +37,15 @@ pub(super) fn issue_error_status(why: IssueError) -> Status {
 impl Service {
     /// The address at which others reach this controller or host; `None` for people. A host that joins is not known yet,
     /// so it gets the address from which it called.
-    fn server_address(&self, view: &Cluster, who: &Identity, client_address: &str) -> Option<String> {
-        match who.role() {
+    fn server_address(&self, view: &Cluster, subject: &Identity, client_address: &str) -> Option<String> {
+        match subject.role() {
             Role::Controller => {
-                let members = self.0.raft_handle.status().members.into_iter().map(|known| known.member);
-                members.into_iter().find(|member| member.name == who.name()).map(|member| member.api_addr)
+                let members = self.0.raft_handle.status().members.into_iter().map(|status| status.member);
+                members.into_iter().find(|member| member.name == subject.name()).map(|member| member.api_addr)
             }
             Role::Host => {
-                let known = view.hosts.values().find(|host| host.meta.name.as_str() == who.name());
-                Some(known.map_or_else(|| client_address.to_owned(), |host| host.address.clone()))
+                let status = view.hosts.values().find(|host| host.meta.name.as_str() == subject.name());
+                Some(status.map_or_else(|| client_address.to_owned(), |host| host.address.clone()))
             }
             Role::Operator | Role::Scraper => None,
         }
@@ -55,38 +55,38 @@ impl Service {
     fn issue(
         &self,
         view: &Cluster,
-        who: &Identity,
+        subject: &Identity,
         address: Option<&str>,
         request: &[u8],
         validity: Validity,
         epoch: Revision,
     ) -> Result<v1::Certificate, Status> {
-        let wanted = CertificateParams {
-            identity: who,
+        let params = CertificateParams {
+            identity: subject,
             address,
             shared_addresses: &[],
             request,
             validity,
             issued_at_revision: epoch,
         };
-        let (ca, certificate) = authority::issue(&self.0.cluster_handle, view, &wanted).map_err(issue_error_status)?;
+        let (ca, certificate) = authority::issue(&self.0.cluster_handle, view, &params).map_err(issue_error_status)?;
         Ok(v1::Certificate { ca, certificate })
     }
 
     /// API addresses of all controllers.
     fn controller_addresses(&self) -> Vec<String> {
-        self.0.raft_handle.status().members.into_iter().map(|known| known.member.api_addr).collect()
+        self.0.raft_handle.status().members.into_iter().map(|members| members.member.api_addr).collect()
     }
 
     /// The member entry of a controller that joins, which must already exist; `None` for other roles.
-    fn joining_member(&self, who: &Actor) -> Result<Option<Member>, Status> {
-        if who.role != ActorRole::Controller {
+    fn joining_member(&self, subject: &Actor) -> Result<Option<Member>, Status> {
+        if subject.role != ActorRole::Controller {
             return Ok(None);
         }
-        let known = self.0.raft_handle.status().members.into_iter().map(|known| known.member);
-        let seat = known.into_iter().find(|member| member.name == who.name);
-        seat.map(Some).ok_or_else(|| {
-            let message = format!("the cluster has no member {:?}", who.name);
+        let members = self.0.raft_handle.status().members.into_iter().map(|members| members.member);
+        let own_member = members.into_iter().find(|member| member.name == subject.name);
+        own_member.map(Some).ok_or_else(|| {
+            let message = format!("the cluster has no member {:?}", subject.name);
             to_status(Code::NotFound, "BE-5011", message, Some("add it first with 'berth cluster member add'"))
         })
     }
@@ -96,45 +96,51 @@ impl Service {
 impl CertificateService for Service {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let client_address = auth::client_address(&request);
-        let v1::JoinRequest { token, who, request } = request.into_inner();
-        let token: Token = token.parse().map_err(|why| error::invalid_token(&why))?;
-        let who = identity_from_wire(who.ok_or_else(|| error::missing("who"))?, "who")
-            .map_err(|why| error::malformed(&why))?;
-        let key = berth_pki::public_key_hash(&request).map_err(|why| issue_error_status(why.into()))?;
-        let shown = PresentedToken { name: &token.name, secret_hash: token.secret_hash(), public_key_hash: key };
+        let v1::JoinRequest { token, who: subject, request } = request.into_inner();
+        let token: Token = token.parse().map_err(|issue_error| error::invalid_token(&issue_error))?;
+        let subject = identity_from_wire(subject.ok_or_else(|| error::missing("who"))?, "who")
+            .map_err(|issue_error| error::malformed(&issue_error))?;
+        let key = berth_pki::public_key_hash(&request).map_err(|issue_error| issue_error_status(issue_error.into()))?;
+        let presented = PresentedToken { name: &token.name, secret_hash: token.secret_hash(), public_key_hash: key };
         // A request that cannot succeed must not use up the token.
-        let (mut view, named) = self.0.cluster_handle.check_join_token(shown).map_err(error::status)?;
+        let (mut view, named) = self.0.cluster_handle.check_join_token(presented).map_err(error::status)?;
         if view.authority.is_none() {
             let _ = tokio::time::timeout(AUTHORITY_TIMEOUT, self.0.cluster_handle.wait_authority_change(None)).await;
             view = self.0.cluster_handle.applied_state();
         }
-        let who = if who.name.is_empty() { Actor { name: named.unwrap_or_default(), ..who } } else { who };
+        let subject =
+            if subject.name.is_empty() { Actor { name: named.unwrap_or_default(), ..subject } } else { subject };
         let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
-        let certified = Identity::new(cluster, authority::certificate_role(who.role), &*who.name)
-            .map_err(|why| to_status(Code::InvalidArgument, "BE-1001", format!("who.name: {why}"), None))?;
-        let (seat, validity) = (self.joining_member(&who)?, authority::default_validity(certified.role()));
+        let certified = Identity::new(cluster, authority::certificate_role(subject.role), &*subject.name).map_err(
+            |issue_error| to_status(Code::InvalidArgument, "BE-1001", format!("who.name: {issue_error}"), None),
+        )?;
+        let (own_member, validity) = (self.joining_member(&subject)?, authority::default_validity(certified.role()));
         let address = self.server_address(&view, &certified, &client_address);
         self.issue(&view, &certified, address.as_deref(), &request, validity, Revision(0))?;
-        let joined = match self.0.cluster_handle.redeem_join_token(who.clone(), shown).await {
+        let joined = match self.0.cluster_handle.redeem_join_token(subject.clone(), presented).await {
             Ok(joined) => joined,
-            Err(why) => {
-                tracing::warn!(token = token.name, %who, "rejected a request to join: {why}");
-                return Err(error::status(why));
+            Err(issue_error) => {
+                tracing::warn!(token = token.name, %subject, "rejected a request to join: {issue_error}");
+                return Err(error::status(issue_error));
             }
         };
-        tracing::info!(token = token.name, %who, "joined the cluster");
-        let sealing_key =
-            self.0.sealing_key.key_text().map_err(|why| error::internal("cannot read the sealing key", &why))?;
-        let member = seat.map(|Member { id, raft_addr, api_addr, failure_domain: domain, .. }| v1::JoinedMember {
-            id,
-            api_address: api_addr,
-            raft_address: raft_addr,
-            domain,
-            sealing_key: sealing_key.to_string(),
-        });
+        tracing::info!(token = token.name, %subject, "joined the cluster");
+        let sealing_key = self
+            .0
+            .sealing_key
+            .key_text()
+            .map_err(|issue_error| error::internal("cannot read the sealing key", &issue_error))?;
+        let member =
+            own_member.map(|Member { id, raft_addr, api_addr, failure_domain: domain, .. }| v1::JoinedMember {
+                id,
+                api_address: api_addr,
+                raft_address: raft_addr,
+                domain,
+                sealing_key: sealing_key.to_string(),
+            });
         // The revision of the token, not of this response: an identity that was revoked since gains nothing by repeating the
         // request.
-        let epoch = joined.view.tokens.get(token.name.as_str()).map(|held| held.meta.revision).unwrap_or_default();
+        let epoch = joined.view.tokens.get(token.name.as_str()).map(|stored| stored.meta.revision).unwrap_or_default();
         Ok(Response::new(v1::JoinResponse {
             certificate: Some(self.issue(&joined.view, &certified, address.as_deref(), &request, validity, epoch)?),
             controllers: self.controller_addresses(),
@@ -146,11 +152,11 @@ impl CertificateService for Service {
         &self,
         request: Request<v1::CheckJoinRequest>,
     ) -> Result<Response<v1::CheckJoinResponse>, Status> {
-        let v1::CheckJoinRequest { token, who } = request.into_inner();
-        let token: Token = token.parse().map_err(|why| error::invalid_token(&why))?;
-        let who = identity_from_wire(who.ok_or_else(|| error::missing("who"))?, "who")
-            .map_err(|why| error::malformed(&why))?;
-        let checked = self.0.cluster_handle.check_join(&who, &token.name, &token.secret_hash());
+        let v1::CheckJoinRequest { token, who: subject } = request.into_inner();
+        let token: Token = token.parse().map_err(|issue_error| error::invalid_token(&issue_error))?;
+        let subject = identity_from_wire(subject.ok_or_else(|| error::missing("who"))?, "who")
+            .map_err(|issue_error| error::malformed(&issue_error))?;
+        let checked = self.0.cluster_handle.check_join(&subject, &token.name, &token.secret_hash());
         let view = checked.map_err(error::status)?;
         let mut kernels = BTreeMap::new();
         let versions = view.hosts.values().flat_map(|host| &host.inventory.versions);
@@ -175,7 +181,7 @@ impl CertificateService for Service {
         let from = auth::client_address(&request);
         let v1::LoginRequest { id_token, request } = request.into_inner();
         let logins = self.0.oidc_login.as_ref().ok_or_else(error::no_provider)?;
-        let name = logins.authenticate(&id_token).await.map_err(|why| error::login_failed(&why))?;
+        let name = logins.authenticate(&id_token).await.map_err(|issue_error| error::login_failed(&issue_error))?;
         // The latest state, because the account may have been deleted a moment ago.
         let view = self.0.cluster_handle.view(Consistency::Linearizable).await.map_err(error::status)?;
         if !view.accounts.contains_key(name.as_str()) {
@@ -183,10 +189,10 @@ impl CertificateService for Service {
             return Err(error::no_account(&name));
         }
         let cluster = view.info.map(|info| info.id.to_string()).unwrap_or_default();
-        let who = Identity::new(cluster, Role::Operator, &*name).map_err(|_| error::no_account(&name))?;
+        let subject = Identity::new(cluster, Role::Operator, &*name).map_err(|_| error::no_account(&name))?;
         let validity = Validity::for_duration(SystemTime::now(), authority::LOGIN_LIFETIME);
-        let certificate = self.issue(&view, &who, None, &request, validity, view.revision)?;
-        tracing::info!(%who, "logged in with single sign-on");
+        let certificate = self.issue(&view, &subject, None, &request, validity, view.revision)?;
+        tracing::info!(%subject, "logged in with single sign-on");
         // A login changes no state, so the history does not contain it.
         let (actor, method) = (format!("{}/{name}", Role::Operator), "CertificateService/Login".to_owned());
         self.0.access_log.record(AccessLogEntry {
@@ -203,19 +209,19 @@ impl CertificateService for Service {
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::Certificate>, Status> {
-        let entrance = request.extensions().get::<ConnectionInfo>().ok_or_else(error::no_certificate)?;
-        let who = entrance.peer.clone().map_err(|_| error::no_certificate())?;
-        if entrance.certificate_validity < authority::LOGIN_LIFETIME_THRESHOLD {
+        let connection = request.extensions().get::<ConnectionInfo>().ok_or_else(error::no_certificate)?;
+        let subject = connection.peer.clone().map_err(|_| error::no_certificate())?;
+        if connection.certificate_validity < authority::LOGIN_LIFETIME_THRESHOLD {
             return Err(error::login_not_renewed());
         }
         let view = self.0.cluster_handle.view(Consistency::Linearizable).await.map_err(error::status)?;
         // Closes this connection if the client was revoked a moment ago.
         authority::apply_revocations(&view, &self.0.credentials);
-        let validity = authority::default_validity(who.role());
-        let address = self.server_address(&view, &who, &auth::client_address(&request));
+        let validity = authority::default_validity(subject.role());
+        let address = self.server_address(&view, &subject, &auth::client_address(&request));
         let request = request.into_inner().request;
-        let certificate = self.issue(&view, &who, address.as_deref(), &request, validity, view.revision)?;
-        tracing::info!(%who, "renewed the certificate of this client");
+        let certificate = self.issue(&view, &subject, address.as_deref(), &request, validity, view.revision)?;
+        tracing::info!(%subject, "renewed the certificate of this client");
         Ok(Response::new(certificate))
     }
 }

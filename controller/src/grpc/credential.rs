@@ -21,8 +21,8 @@ pub(super) struct Service(pub(super) ServiceContext);
 
 fn token_answer(caller: Caller, answer: &Answer, name: &str, request_id: String) -> Response<v1::TokenAnswer> {
     let reader = Reader::of(caller.actor, answer.view.clone());
-    let token = answer.view.tokens.get(name).filter(|held| credentials::may_read_token(&reader, &held.purpose));
-    let token = token.map(|held| token_to_wire(held));
+    let token = answer.view.tokens.get(name).filter(|stored| credentials::may_read_token(&reader, &stored.purpose));
+    let token = token.map(|stored| token_to_wire(stored));
     Response::new(v1::TokenAnswer { token, revision: answer.revision.0, request_id })
 }
 
@@ -30,8 +30,8 @@ fn token_answer(caller: Caller, answer: &Answer, name: &str, request_id: String)
 fn first_names(names: &[String]) -> String {
     const MAX_NAMES: usize = 10;
     let rest = names.len().saturating_sub(MAX_NAMES);
-    let shown = names.iter().take(MAX_NAMES).map(String::as_str).collect::<Vec<_>>().join(", ");
-    if rest == 0 { shown } else { format!("{shown}, and {rest} more") }
+    let listed = names.iter().take(MAX_NAMES).map(String::as_str).collect::<Vec<_>>().join(", ");
+    if rest == 0 { listed } else { format!("{listed}, and {rest} more") }
 }
 
 async fn authority_answer(
@@ -39,15 +39,15 @@ async fn authority_answer(
     view: &Cluster,
     request_id: String,
 ) -> Result<Response<v1::AuthorityAnswer>, Status> {
-    let held = view.authority.as_ref().map(|held| authority_to_wire(held));
-    let laggard =
-        |OutdatedPeer { peer: who, reason: why }| v1::Laggard { who: Some(identity_to_wire(who.role, &who.name)), why };
+    let token = view.authority.as_ref().map(|token| authority_to_wire(token));
+    let outdated_to_wire =
+        |OutdatedPeer { peer, reason }| v1::Laggard { who: Some(identity_to_wire(peer.role, &peer.name)), why: reason };
     let behind = authority::outdated_peers(&shared.raft_handle, &shared.credentials, view)
         .await
         .into_iter()
-        .map(laggard)
+        .map(outdated_to_wire)
         .collect();
-    Ok(Response::new(v1::AuthorityAnswer { authority: held, behind, revision: view.revision.0, request_id }))
+    Ok(Response::new(v1::AuthorityAnswer { authority: token, behind, revision: view.revision.0, request_id }))
 }
 
 #[tonic::async_trait]
@@ -58,8 +58,8 @@ impl CredentialService for Service {
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let (reader, _) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let seen = view.tokens.values().filter(|held| credentials::may_read_token(&reader, &held.purpose));
-        let tokens = seen.map(|held| token_to_wire(held)).collect();
+        let visible = view.tokens.values().filter(|token| credentials::may_read_token(&reader, &token.purpose));
+        let tokens = visible.map(|token| token_to_wire(token)).collect();
         Ok(Response::new(v1::ListTokensResponse { tokens, revision: view.revision.0 }))
     }
 
@@ -75,17 +75,17 @@ impl CredentialService for Service {
         let v1::CreateTokenRequest { write: _, name, hash, lasting_seconds, purpose, hosts } = request;
         let purpose = match purpose.ok_or_else(|| error::missing("purpose"))? {
             Purpose::Account(account) => PurposeRequest::Account(account),
-            Purpose::Join(who) => {
-                let who = identity_from_wire(who, "join").map_err(|why| error::malformed(&why))?;
-                match (hosts, who.role, &*who.name) {
-                    (0 | 1, _, _) => PurposeRequest::Join(who),
+            Purpose::Join(identity) => {
+                let identity = identity_from_wire(identity, "join").map_err(|reason| error::malformed(&reason))?;
+                match (hosts, identity.role, &*identity.name) {
+                    (0 | 1, _, _) => PurposeRequest::Join(identity),
                     (count, ActorRole::Host, "") => PurposeRequest::JoinHosts(count),
                     _ => return Err(error::one_member_per_token()),
                 }
             }
         };
-        let asked = CreateToken { name: name.clone(), secret_hash: hash, lifetime_secs: lasting_seconds, purpose };
-        let done = self.0.cluster_handle.create_token(&caller, &asked).await.map_err(error::status)?;
+        let requested = CreateToken { name: name.clone(), secret_hash: hash, lifetime_secs: lasting_seconds, purpose };
+        let done = self.0.cluster_handle.create_token(&caller, &requested).await.map_err(error::status)?;
         Ok(token_answer(caller, &done, &name, id))
     }
 
@@ -104,9 +104,9 @@ impl CredentialService for Service {
         request: Request<v1::EndCertificatesRequest>,
     ) -> Result<Response<v1::EndCertificatesResponse>, Status> {
         let (caller, request_id, request) = caller::parse_write_request("EndCertificates", request)?;
-        let who = request.who.ok_or_else(|| error::missing("who"))?;
-        let who = identity_from_wire(who, "who").map_err(|why| error::malformed(&why))?;
-        let done = self.0.cluster_handle.revoke_certificates(&caller, &who).await.map_err(error::status)?;
+        let peer = request.who.ok_or_else(|| error::missing("who"))?;
+        let peer = identity_from_wire(peer, "who").map_err(|reason| error::malformed(&reason))?;
+        let done = self.0.cluster_handle.revoke_certificates(&caller, &peer).await.map_err(error::status)?;
         Ok(Response::new(v1::EndCertificatesResponse { revision: done.revision.0, request_id }))
     }
 
@@ -139,7 +139,7 @@ impl CredentialService for Service {
     ) -> Result<Response<v1::AuthorityAnswer>, Status> {
         caller::authorise_cluster_wide(&self.0, &request, Right::ClusterUpdate).await?;
         let (caller, id, _) = caller::parse_write_request("ReplaceSealingKey", request)?;
-        let key = SealingKey::generate().map_err(|why| error::internal("cannot generate a sealing key", &why))?;
+        let key = SealingKey::generate().map_err(|reason| error::internal("cannot generate a sealing key", &reason))?;
         let text = key.to_text();
         let replaced = self.0.cluster_handle.replace_sealing_key(&caller, key.key_id(), text.as_bytes());
         let done = replaced.await.map_err(error::status)?;
@@ -155,11 +155,12 @@ impl CredentialService for Service {
         let (caller, id, request) = caller::parse_write_request("RetireAuthority", request)?;
         let view = self.0.cluster_handle.view(Consistency::Linearizable).await.map_err(error::status)?;
         let behind = authority::outdated_peers(&self.0.raft_handle, &self.0.credentials, &view).await;
-        let stays = |one: &&OutdatedPeer| !request.leave_behind || one.peer.role == ActorRole::Controller;
-        let names: Vec<_> = behind.iter().filter(stays).map(|one| format!("{} ({})", one.peer, one.reason)).collect();
+        let stays = |peer: &&OutdatedPeer| !request.leave_behind || peer.peer.role == ActorRole::Controller;
+        let names: Vec<_> =
+            behind.iter().filter(stays).map(|peer| format!("{} ({})", peer.peer, peer.reason)).collect();
         if !names.is_empty() {
-            let why = format!("these would lose access: {}", first_names(&names));
-            return Err(error::status(Rejection::AuthorityUnchanged { reason: why }.into()));
+            let reason = format!("these would lose access: {}", first_names(&names));
+            return Err(error::status(Rejection::AuthorityUnchanged { reason }.into()));
         }
         let done = self.0.cluster_handle.retire_authority(&caller).await.map_err(error::status)?;
         tracing::info!(actor = %caller.actor, "retired the former certificate authority");

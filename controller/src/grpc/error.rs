@@ -75,13 +75,13 @@ pub(super) fn no_provider() -> Status {
 }
 
 /// Status for an ID token that is rejected or cannot be checked.
-pub(super) fn login_failed(why: &LoginError) -> Status {
-    match why {
+pub(super) fn login_failed(login_error: &LoginError) -> Status {
+    match login_error {
         // Another attempt, or another controller, may have the keys.
         LoginError::TokenRejected(IdTokenError::NoKeys(_)) => to_status(
             Code::Unavailable,
             "BE-5061",
-            why.to_string(),
+            login_error.to_string(),
             Some("check that the controllers can reach the identity provider"),
         ),
         // Another attempt would fail in the same way.
@@ -91,11 +91,14 @@ pub(super) fn login_failed(why: &LoginError) -> Status {
         ) => {
             let hint =
                 "ask an administrator to compare [login] in controller.toml with the settings of the identity provider";
-            to_status(Code::Unauthenticated, "BE-4010", why.to_string(), Some(hint))
+            to_status(Code::Unauthenticated, "BE-4010", login_error.to_string(), Some(hint))
         }
-        LoginError::TokenRejected(_) => {
-            to_status(Code::Unauthenticated, "BE-4010", why.to_string(), Some("log in again: 'berth login --sso'"))
-        }
+        LoginError::TokenRejected(_) => to_status(
+            Code::Unauthenticated,
+            "BE-4010",
+            login_error.to_string(),
+            Some("log in again: 'berth login --sso'"),
+        ),
     }
 }
 
@@ -117,11 +120,11 @@ pub(super) fn login_not_renewed() -> Status {
 }
 
 /// Status for a token that cannot be parsed.
-pub(super) fn invalid_token(why: &TokenError) -> Status {
+pub(super) fn invalid_token(login_error: &TokenError) -> Status {
     to_status(
         Code::Unauthenticated,
         "BE-4006",
-        why.to_string(),
+        login_error.to_string(),
         Some("use the complete token, exactly as it was printed"),
     )
 }
@@ -139,12 +142,12 @@ pub(super) fn one_member_per_token() -> Status {
 }
 
 pub(super) fn role_not_allowed(peer: &Identity, roles: &[Role]) -> Status {
-    let wanted: Vec<_> = roles.iter().map(|role| role.as_str()).collect();
+    let required: Vec<_> = roles.iter().map(|role| role.as_str()).collect();
     let message = format!(
         "the certificate of {} {:?} does not permit this request, which requires the role {}",
         peer.role().as_str(),
         peer.name(),
-        wanted.join(" or ")
+        required.join(" or ")
     );
     to_status(Code::PermissionDenied, "BE-4003", message, Some("use a certificate with this role"))
 }

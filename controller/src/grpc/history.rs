@@ -89,7 +89,7 @@ impl ObjectSelection {
 fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
     let ChangeRecord {
         revision,
-        changed_at: at,
+        changed_at: time,
         actor,
         request,
         command,
@@ -127,7 +127,7 @@ fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
     };
     v1::HistoryRecord {
         revision: revision.0,
-        at_ms: at.as_millis(),
+        at_ms: time.as_millis(),
         actor: actor.to_string(),
         request_id: request.map(|id| id.to_string()).unwrap_or_default(),
         command,
@@ -141,19 +141,19 @@ fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
 }
 
 fn event_to_wire(event: VmEvent) -> v1::VmEvent {
-    let VmEvent { time: at, revision, reason, message, actor: by } = event;
-    v1::VmEvent { at_ms: at.as_millis(), revision: revision.0, reason, message, actor: by.to_string() }
+    let VmEvent { time, revision, reason, message, actor } = event;
+    v1::VmEvent { at_ms: time.as_millis(), revision: revision.0, reason, message, actor: actor.to_string() }
 }
 
 /// Runs a query on another thread: searching the whole history takes tens of milliseconds, and would delay other requests.
 pub(super) async fn run_query<T: Send + 'static>(
     view: &Arc<Cluster>,
-    question: impl FnOnce(&Cluster) -> Result<T, HistoryError> + Send + 'static,
+    query: impl FnOnce(&Cluster) -> Result<T, HistoryError> + Send + 'static,
 ) -> Result<T, Status> {
     let view = Arc::clone(view);
-    let looked = tokio::task::spawn_blocking(move || question(&view)).await;
-    match looked {
-        Ok(found) => found.map_err(|why| error::status(why.into())),
+    let result = tokio::task::spawn_blocking(move || query(&view)).await;
+    match result {
+        Ok(found) => found.map_err(|reason| error::status(reason.into())),
         Err(failed) => Err(error::internal("cannot search the history", &failed)),
     }
 }
@@ -175,11 +175,15 @@ impl HistoryService for Service {
             limit => limit.min(MAX_PAGE_SIZE),
         };
         let (after, until) = (request.since_revision.map(Revision), request.until_revision.map(Revision));
-        let asker = reader.actor().clone();
+        let requester = reader.actor().clone();
         let (found, more) = run_query(view, move |view| {
             let (object, kind) = (names.object(), names.kind);
             let actor = (!request.actor.is_empty()).then_some(&*request.actor);
-            history::list_changes(view, &Query { visible_to: Some(&asker), object, kind, actor, after, until }, limit)
+            history::list_changes(
+                view,
+                &Query { visible_to: Some(&requester), object, kind, actor, after, until },
+                limit,
+            )
         })
         .await?;
         Ok(Response::new(v1::ListHistoryResponse {
@@ -197,15 +201,15 @@ impl HistoryService for Service {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         reader.authorise_cluster_wide(Right::HistoryRead).map_err(error::status)?;
         let limit = if request.limit == 0 { DEFAULT_ACCESS_LOG_LIMIT } else { request.limit.min(MAX_ACCESS_LOG_LIMIT) };
-        let members = self.0.raft_handle.status().members.into_iter().map(|known| known.member);
-        let asked = members.map(async |member| {
+        let members = self.0.raft_handle.status().members.into_iter().map(|member_status| member_status.member);
+        let queries = members.map(async |member| {
             if member.id == self.0.own_member.id {
                 return peer::read_own_access_log(&self.0, limit).await;
             }
             let mut client = PeerServiceClient::new(self.0.peers.controller_channel(&member.api_addr));
-            let asked = client.get_accesses(v1::GetAccessesRequest { limit });
-            match tokio::time::timeout(MEMBER_REQUEST_TIMEOUT, asked).await {
-                Ok(Ok(told)) => told.into_inner(),
+            let queries = client.get_accesses(v1::GetAccessesRequest { limit });
+            match tokio::time::timeout(MEMBER_REQUEST_TIMEOUT, queries).await {
+                Ok(Ok(answer)) => answer.into_inner(),
                 Ok(Err(status)) => {
                     let problem = format!("this controller did not send its access log: {}", status.message());
                     v1::MemberAccesses { member: member.name, problem, ..v1::MemberAccesses::default() }
@@ -216,7 +220,7 @@ impl HistoryService for Service {
                 }
             }
         });
-        Ok(Response::new(v1::ListAccessesResponse { members: join_all(asked).await }))
+        Ok(Response::new(v1::ListAccessesResponse { members: join_all(queries).await }))
     }
 
     async fn verify_history(
@@ -225,12 +229,12 @@ impl HistoryService for Service {
     ) -> Result<Response<v1::VerifyHistoryResponse>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_cluster_wide(Right::HistoryRead).map_err(error::status)?;
-        let at = request.at_revision.map(Revision);
-        let seen = run_query(view, move |view| history::verify_chain(view, at)).await?;
+        let time = request.at_revision.map(Revision);
+        let verified = run_query(view, move |view| history::verify_chain(view, time)).await?;
         Ok(Response::new(v1::VerifyHistoryResponse {
-            records: seen.checked_record_count,
-            at_revision: seen.revision.0,
-            link: seen.link.to_string(),
+            records: verified.checked_record_count,
+            at_revision: verified.revision.0,
+            link: verified.link.to_string(),
             oldest_revision: view.history.oldest_revision().0,
             revision: view.revision.0,
         }))
@@ -248,11 +252,11 @@ impl HistoryService for Service {
             0 => DEFAULT_EVENT_CHANGES,
             limit => limit.min(MAX_PAGE_SIZE),
         };
-        let asked = name.clone();
-        let past = reader.clone();
+        let queries = name.clone();
+        let history_reader = reader.clone();
         let (events, more) = run_query(view, move |view| {
-            let (mut changes, more) = history::vm_changes(view, &project, &asked, limit)?;
-            changes.retain(|change| past.may_read_history(Right::VmRead, &project, change.record.changed_at));
+            let (mut changes, more) = history::vm_changes(view, &project, &queries, limit)?;
+            changes.retain(|change| history_reader.may_read_history(Right::VmRead, &project, change.record.changed_at));
             // Events of one change are in the order in which they occurred; the list starts with the newest.
             let events = changes.iter().flat_map(|change| events::events_of_change(view, change).into_iter().rev());
             Ok((events.map(event_to_wire).collect::<Vec<_>>(), more))
@@ -292,8 +296,8 @@ impl HistoryService for Service {
         let view = view.map_err(error::status)?;
         let (revision, project) = (Revision(request.at_revision), names.project.clone());
         let (then, around) = run_query(view, move |view| {
-            let Some(asked) = names.object() else { return Ok((None, Cluster::default())) };
-            let then = history::object_at(view, &asked, revision)?;
+            let Some(queries) = names.object() else { return Ok((None, Cluster::default())) };
+            let then = history::object_at(view, &queries, revision)?;
             let around = match then.as_ref().map(|then| &then.object) {
                 Some(StoredObject::Vm(vm)) => state_at_revision(view, vm, revision)?,
                 _ => Cluster::default(),
@@ -301,10 +305,10 @@ impl HistoryService for Service {
             Ok((then, around))
         })
         .await?;
-        let is_seen = |then: &PastObject| {
+        let is_visible = |then: &PastObject| {
             !kind.is_in_project() || reader.may_read_history(Right::HistoryRead, &project, then.created_at())
         };
-        let Some(then) = then.filter(is_seen) else {
+        let Some(then) = then.filter(is_visible) else {
             let kind = if kind == ObjectKind::Vm { "VM" } else { kind.name() };
             let message = format!("there was no {kind} {name:?} at revision {revision}");
             let missing = Error::new(ErrorKind::NotFound, "BE-2002", message);
@@ -318,15 +322,15 @@ impl HistoryService for Service {
                 Object::Host(host_to_wire(&host, &host.conditions, used))
             }
             StoredObject::Image(image) => Object::Image(image_to_wire(&image, std::iter::empty::<&Host>())),
-            StoredObject::InstanceType(held) => Object::InstanceType((&*held).into()),
-            StoredObject::Preference(held) => Object::Preference((&*held).into()),
-            StoredObject::Network(held) => Object::Network(network_to_wire(&held, 0)),
-            StoredObject::Project(held) => Object::Project(project_to_wire(&held, None)),
-            StoredObject::Account(held) => Object::Account(account_to_wire(&held)),
-            StoredObject::Role(held) => Object::Role(role_to_wire(&held)),
-            StoredObject::Token(held) => Object::Token(token_to_wire(&held)),
-            StoredObject::Authority(held) => Object::Authority(authority_to_wire(&held)),
-            StoredObject::Secret(held) => Object::Secret(secret_to_wire(&held)),
+            StoredObject::InstanceType(stored) => Object::InstanceType((&*stored).into()),
+            StoredObject::Preference(stored) => Object::Preference((&*stored).into()),
+            StoredObject::Network(stored) => Object::Network(network_to_wire(&stored, 0)),
+            StoredObject::Project(stored) => Object::Project(project_to_wire(&stored, None)),
+            StoredObject::Account(stored) => Object::Account(account_to_wire(&stored)),
+            StoredObject::Role(stored) => Object::Role(role_to_wire(&stored)),
+            StoredObject::Token(stored) => Object::Token(token_to_wire(&stored)),
+            StoredObject::Authority(stored) => Object::Authority(authority_to_wire(&stored)),
+            StoredObject::Secret(stored) => Object::Secret(secret_to_wire(&stored)),
             StoredObject::Pool(pool) => Object::Pool(super::pool::to_wire(&around, &pool)),
             StoredObject::Snapshot(snapshot) => Object::Snapshot(super::snapshot::to_wire(&around, &snapshot)),
             StoredObject::NetworkObject(object) => {
@@ -336,7 +340,7 @@ impl HistoryService for Service {
             StoredObject::StorageClass(class) => {
                 Object::StorageClass(super::pool::class_to_wire(&class.meta, &class.spec))
             }
-            StoredObject::Volume(held) => Object::Volume(volume::to_wire(&Cluster::default(), &held)),
+            StoredObject::Volume(stored) => Object::Volume(volume::to_wire(&Cluster::default(), &stored)),
         };
         Ok(Response::new(v1::GetAtRevisionResponse {
             object: Some(object),
@@ -350,10 +354,10 @@ impl HistoryService for Service {
 /// The state with the VM's host as it was at that revision, because the status of a VM depends on both.
 fn state_at_revision(view: &Cluster, vm: &Vm, revision: Revision) -> Result<Cluster, HistoryError> {
     let mut around = view.clone();
-    let Some(host) = vm.assignment.as_ref().and_then(|held| view.hosts.get(&held.host)) else { return Ok(around) };
+    let Some(host) = vm.assignment.as_ref().and_then(|stored| view.hosts.get(&stored.host)) else { return Ok(around) };
     let (project, name) = (Name::default_project(), host.meta.name.clone());
-    let asked = ObjectKey { kind: ObjectKind::Host, project: &project, name: &name };
-    if let Some(then) = history::object_at(view, &asked, revision)?
+    let queries = ObjectKey { kind: ObjectKind::Host, project: &project, name: &name };
+    if let Some(then) = history::object_at(view, &queries, revision)?
         && let StoredObject::Host(host) = then.object
     {
         around.hosts.insert(host.uid(), Arc::new(*host));

@@ -21,7 +21,7 @@ fn to_wire(view: &Cluster, host: &Host) -> v1::Host {
     let (vms, orphans) = (view.vms_on(host.uid()), view.orphan_placements_on(host.uid()));
     let used = host_use(host, vms.map(AsRef::as_ref), orphans.map(AsRef::as_ref));
     let used = v1::HostUse { volume_bytes_booked: view.booked_volume_bytes(host.uid()).0, ..used };
-    let holdings = view.orphan_placements_on(host.uid()).map(|held| v1::Holding::from(&**held)).collect();
+    let holdings = view.orphan_placements_on(host.uid()).map(|placement| v1::Holding::from(&**placement)).collect();
     let mut wire = v1::Host { holdings, ..host_to_wire(host, &status::host_conditions(view, host), used) };
     for eviction in &mut wire.evictions {
         let vm = eviction.vm.parse().ok().and_then(|uid| view.vms.get(&VmUid(uid)));
@@ -62,7 +62,7 @@ pub fn update_request(request: v1::UpdateHostRequest) -> Result<(HostTarget, Upd
     let remove = remove_taints.into_iter().enumerate().map(|(at, v1::TaintKey { key, effect })| {
         Ok((key, taint_effect_from_wire(effect, &format!("remove_taints[{at}].effect"))?))
     });
-    let asked = UpdateHost {
+    let requested = UpdateHost {
         set_labels,
         remove_labels,
         cordoned,
@@ -75,7 +75,7 @@ pub fn update_request(request: v1::UpdateHostRequest) -> Result<(HostTarget, Upd
         cpu_overcommit: cpu_overcommit_percent,
         memory_overcommit: memory_overcommit_percent,
     };
-    Ok((target(write.as_ref(), name), asked))
+    Ok((target(write.as_ref(), name), requested))
 }
 
 /// The orphan of a request, with the UID and revision that the client expects of its host.
@@ -157,8 +157,8 @@ impl HostService for Service {
 
     async fn update_host(&self, request: Request<v1::UpdateHostRequest>) -> Result<Response<v1::HostAnswer>, Status> {
         let (caller, request_id, request) = caller::parse_write_request("UpdateHost", request)?;
-        let (target, asked) = update_request(request).map_err(|why| error::malformed(&why))?;
-        let done = self.0.cluster_handle.update_host(&caller, &target, &asked).await.map_err(error::status)?;
+        let (target, requested) = update_request(request).map_err(|reason| error::malformed(&reason))?;
+        let done = self.0.cluster_handle.update_host(&caller, &target, &requested).await.map_err(error::status)?;
         let host = done.host().map(|host| to_wire(&done.view, host));
         Ok(Response::new(v1::HostAnswer { host, revision: done.revision.0, request_id }))
     }
@@ -172,7 +172,8 @@ impl HostService for Service {
         let target = target(write.as_ref(), name);
         let done = self.0.cluster_handle.confirm_dead(&caller, &target, &name_again).await.map_err(error::status)?;
         let host = done.host().map(|host| to_wire(&done.view, host));
-        let evicted = done.host().map_or(0, |host| host.evictions.iter().filter(|held| !held.is_for_volume()).count());
+        let evicted =
+            done.host().map_or(0, |host| host.evictions.iter().filter(|placement| !placement.is_for_volume()).count());
         let evicted = u32::try_from(evicted).unwrap_or(u32::MAX);
         Ok(Response::new(v1::ConfirmDeadAnswer { host, revision: done.revision.0, request_id, evicted }))
     }

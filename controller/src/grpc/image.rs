@@ -51,8 +51,8 @@ impl ImageService for Service {
             return Err(error::malformed(&berth_proto::ConvertError::new("annotations", "not supported for images")));
         }
         let v1::ImageSpec { sha256, virtual_size_bytes } = spec.ok_or_else(|| error::missing("spec"))?;
-        let asked = CreateImage { name, labels, sha256, virtual_size: virtual_size_bytes };
-        let done = self.0.cluster_handle.create_image(&caller, &asked).await.map_err(error::status)?;
+        let requested = CreateImage { name, labels, sha256, virtual_size: virtual_size_bytes };
+        let done = self.0.cluster_handle.create_image(&caller, &requested).await.map_err(error::status)?;
         Ok(image_answer(&done, id))
     }
 
@@ -102,9 +102,9 @@ impl ImageService for Service {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
         let mut image = to_wire(view, &request.name).ok_or_else(|| {
-            let shown: String = request.name.chars().take(80).collect();
+            let excerpt: String = request.name.chars().take(80).collect();
             let missing =
-                berth_control::Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no image {shown:?}"));
+                berth_control::Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no image {excerpt:?}"));
             error::status(missing.hint("'berth image list' shows all images"))
         })?;
         if let Some(job) = view.import_of_image(&request.name) {

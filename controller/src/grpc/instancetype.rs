@@ -10,7 +10,7 @@ use super::{ServiceContext, caller, error};
 pub(super) struct Service(pub(super) ServiceContext);
 
 fn instance_type_answer(answer: &Answer, name: &str, request_id: String) -> Response<v1::InstanceTypeAnswer> {
-    let instance_type = answer.view.instance_types.get(name).map(|held| held.as_ref().into());
+    let instance_type = answer.view.instance_types.get(name).map(|stored| stored.as_ref().into());
     Response::new(v1::InstanceTypeAnswer { instance_type, revision: answer.revision.0, request_id })
 }
 
@@ -22,7 +22,7 @@ impl InstanceTypeService for Service {
     ) -> Result<Response<v1::ListInstanceTypesResponse>, Status> {
         let (reader, _) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let instance_types = view.instance_types.values().map(|held| held.as_ref().into()).collect();
+        let instance_types = view.instance_types.values().map(|stored| stored.as_ref().into()).collect();
         Ok(Response::new(v1::ListInstanceTypesResponse { instance_types, revision: view.revision.0 }))
     }
 
@@ -32,16 +32,16 @@ impl InstanceTypeService for Service {
     ) -> Result<Response<v1::InstanceTypeAnswer>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let held = view.instance_types.get(request.name.as_str()).ok_or_else(|| {
-            let shown: String = request.name.chars().take(80).collect();
+        let stored = view.instance_types.get(request.name.as_str()).ok_or_else(|| {
+            let excerpt: String = request.name.chars().take(80).collect();
             let missing = berth_control::Error::new(
                 ErrorKind::NotFound,
                 "BE-2002",
-                format!("there is no instance type {shown:?}"),
+                format!("there is no instance type {excerpt:?}"),
             );
             error::status(missing.hint("'berth instancetype list' shows all instance types"))
         })?;
-        let instance_type = Some(held.as_ref().into());
+        let instance_type = Some(stored.as_ref().into());
         Ok(Response::new(v1::InstanceTypeAnswer {
             instance_type,
             revision: view.revision.0,

@@ -78,9 +78,9 @@ impl CallerQuota {
         let (left, then) = self.allowance;
         let left =
             (left + now.saturating_duration_since(then).as_secs_f64() * MAX_CALLS_PER_SECOND).min(MAX_CALLS_PER_SECOND);
-        let may = left >= 1.0;
-        self.allowance = (if may { left - 1.0 } else { left }, now);
-        may
+        let is_allowed = left >= 1.0;
+        self.allowance = (if is_allowed { left - 1.0 } else { left }, now);
+        is_allowed
     }
 
     fn is_idle(&self) -> bool {
@@ -96,16 +96,16 @@ pub(super) struct RateLimitLayer {
     access_log: Option<AccessLog>,
 }
 
-fn identity_name(who: &Identity) -> String {
-    format!("{}/{}", who.role(), who.name())
+fn identity_name(subject: &Identity) -> String {
+    format!("{}/{}", subject.role(), subject.name())
 }
 
 /// The access log entry of a call, in case that it is rejected.
 fn build_log_entry<B>(request: &Request<B>) -> AccessLogEntry {
-    let entrance = request.extensions().get::<ConnectionInfo>();
-    let actor = entrance.and_then(|entrance| entrance.peer.as_ref().ok()).map(identity_name).unwrap_or_default();
+    let connection = request.extensions().get::<ConnectionInfo>();
+    let actor = connection.and_then(|connection| connection.peer.as_ref().ok()).map(identity_name).unwrap_or_default();
     let method = request.uri().path().trim_start_matches("/berth.v1.").chars().take(100).collect();
-    let from = entrance.map(|entrance| entrance.client_address.to_string()).unwrap_or_default();
+    let from = connection.map(|connection| connection.client_address.to_string()).unwrap_or_default();
     AccessLogEntry { actor, from, method, ..AccessLogEntry::default() }
 }
 
@@ -130,13 +130,13 @@ impl RateLimitLayer {
             callers.retain(|_, account| !account.is_idle());
         }
         let account = callers.entry(caller.clone()).or_insert_with(|| CallerQuota::new(now));
-        let refused = |what: String| {
+        let refused = |message: String| {
             let hint = "wait a moment, send fewer requests, and close streams that you do not need";
-            to_status(Code::ResourceExhausted, "BE-4007", what, Some(hint))
+            to_status(Code::ResourceExhausted, "BE-4007", message, Some(hint))
         };
         if !account.take_call(now) {
-            let what = format!("too many requests of one caller: more than {MAX_CALLS_PER_SECOND} calls per second");
-            return Err(refused(what));
+            let message = format!("too many requests of one caller: more than {MAX_CALLS_PER_SECOND} calls per second");
+            return Err(refused(message));
         }
         let permit = Arc::clone(&account.in_flight).try_acquire_owned();
         permit.map_err(|_| {
@@ -175,12 +175,12 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let (described, accesses, spoken) =
+        let (described, accesses, protocol) =
             (build_log_entry(&request), self.rate_limits.access_log.clone(), TokenIdentity::default());
-        request.extensions_mut().insert(spoken.clone());
+        request.extensions_mut().insert(protocol.clone());
         let note = move |answer: Response<Body>| {
             if let Some((outcome, accesses)) = refusal_code(&answer).zip(accesses) {
-                let actor = spoken.0.get().map_or(described.actor, identity_name);
+                let actor = protocol.0.get().map_or(described.actor, identity_name);
                 accesses.record(AccessLogEntry { actor, outcome, ..described });
             }
             answer
@@ -198,12 +198,12 @@ where
         async move {
             let Ok(answer) = answer.await else {
                 let seconds = deadline.as_secs();
-                let what = format!("no response within {seconds} seconds; a requested change may have been made");
-                return Ok(to_status(Code::DeadlineExceeded, "BE-5002", what, None).into_http());
+                let message = format!("no response within {seconds} seconds; a requested change may have been made");
+                return Ok(to_status(Code::DeadlineExceeded, "BE-5002", message, None).into_http());
             };
             // A stream counts until its last frame.
-            let held = |body: Body| Body::new(body.map_frame(move |frame| (frame, &permit).0));
-            answer.map(|answer| note(answer).map(held))
+            let with_permit = |body: Body| Body::new(body.map_frame(move |frame| (frame, &permit).0));
+            answer.map(|answer| note(answer).map(with_permit))
         }
         .boxed()
     }
@@ -232,15 +232,15 @@ mod tests {
         let answer = || Body::new(http_body_util::Full::<tonic::codegen::Bytes>::from("an answer"));
         let answering =
             service_fn(move |_: Request<Body>| std::future::ready(Ok::<_, Infallible>(Response::new(answer()))));
-        let ask = || limiting.layer(answering).oneshot(Request::new(Body::empty()));
+        let send_request = || limiting.layer(answering).oneshot(Request::new(Body::empty()));
         let mut streams = Vec::new();
         for _ in 0..MAX_CONCURRENT_CALLS {
-            streams.push(ask().await.unwrap());
+            streams.push(send_request().await.unwrap());
         }
-        let refused = ask().await.unwrap();
+        let refused = send_request().await.unwrap();
         assert_eq!(refused.headers()["grpc-status"], "8", "RESOURCE_EXHAUSTED");
         streams.pop();
-        assert!(!ask().await.unwrap().headers().contains_key("grpc-status"));
+        assert!(!send_request().await.unwrap().headers().contains_key("grpc-status"));
     }
 
     #[test]

@@ -233,11 +233,11 @@ pub(crate) async fn serve(
 /// Reports the health of the log: a member whose store has failed does not serve.
 async fn report_health(
     health: tonic_health::server::HealthReporter,
-    mut trouble: HealthReceiver,
+    mut log_health: HealthReceiver,
     shutdown: CancellationToken,
 ) {
     loop {
-        let status = match &*trouble.borrow_and_update() {
+        let status = match &*log_health.borrow_and_update() {
             None => tonic_health::ServingStatus::Serving,
             Some(_) => tonic_health::ServingStatus::NotServing,
         };
@@ -246,7 +246,7 @@ async fn report_health(
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
-            changed = trouble.changed() => if changed.is_err() { return },
+            changed = log_health.changed() => if changed.is_err() { return },
         }
     }
 }

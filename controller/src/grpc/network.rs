@@ -59,7 +59,7 @@ fn hosts_of(view: &Cluster, network: &Network) -> Vec<v1::NetworkHost> {
 }
 
 fn answer(answer: &Answer, target: &Target, request_id: String) -> Response<v1::NetworkAnswer> {
-    let network = admit::find_network(&answer.view, target).ok().map(|held| to_wire(&answer.view, held));
+    let network = admit::find_network(&answer.view, target).ok().map(|stored| to_wire(&answer.view, stored));
     Response::new(v1::NetworkAnswer { network, revision: answer.revision.0, request_id })
 }
 
@@ -69,7 +69,7 @@ pub fn create_request(request: v1::CreateNetworkRequest) -> Result<CreateNetwork
     let v1::NetworkSpec { v4, v6, dns, mtu, encrypted, provider } = spec.unwrap_or_default();
     let transport = transport_from_wire(encrypted, provider).map_err(super::network_object::invalid)?;
     let dns = dns.map(DnsConfig::try_from).transpose();
-    let dns = dns.map_err(|why| error::malformed(&why.within_field("spec.dns")))?.unwrap_or_default();
+    let dns = dns.map_err(|reason| error::malformed(&reason.within_field("spec.dns")))?.unwrap_or_default();
     let DnsConfig { upstreams, search } = dns;
     Ok(CreateNetwork {
         project,
@@ -101,8 +101,8 @@ impl NetworkService for Service {
             0 => MAX_PAGE_SIZE,
             size => size.min(MAX_PAGE_SIZE),
         };
-        let seen = |network: &&Arc<Network>| projects.contains(&network.meta.project);
-        let mut found = view.networks_by_name(project.as_ref(), after.as_ref()).filter(seen);
+        let is_visible = |network: &&Arc<Network>| projects.contains(&network.meta.project);
+        let mut found = view.networks_by_name(project.as_ref(), after.as_ref()).filter(is_visible);
         let page: Vec<&Arc<Network>> = found.by_ref().take(size).collect();
         let next_page_token = match (page.last(), found.next()) {
             (Some(last), Some(_)) => format!("{}/{}", last.meta.project, last.meta.name),
@@ -132,9 +132,9 @@ impl NetworkService for Service {
         request: Request<v1::CreateNetworkRequest>,
     ) -> Result<Response<v1::NetworkAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("CreateNetwork", request)?;
-        let asked = create_request(request)?;
-        let target = caller::target(None, &asked.project, &asked.name);
-        let done = self.0.cluster_handle.create_network(&caller, &asked).await.map_err(error::status)?;
+        let requested = create_request(request)?;
+        let target = caller::target(None, &requested.project, &requested.name);
+        let done = self.0.cluster_handle.create_network(&caller, &requested).await.map_err(error::status)?;
         Ok(answer(&done, &target, id))
     }
 

@@ -98,8 +98,8 @@ fn with_serving(view: &Cluster, object: &NetworkObject) -> v1::NetworkObject {
         None => {}
         Some(_) if !status.ready => status.serving = Some(false),
         Some(Serving::Yes) => status.serving = Some(true),
-        Some(Serving::Partly(why)) => (status.serving, status.message) = (Some(true), why),
-        Some(Serving::No(why)) => (status.serving, status.message) = (Some(false), why),
+        Some(Serving::Partly(reason)) => (status.serving, status.message) = (Some(true), reason),
+        Some(Serving::No(reason)) => (status.serving, status.message) = (Some(false), reason),
     }
     wire
 }
@@ -223,14 +223,14 @@ impl NetworkObjectService for Service {
     ) -> Result<Response<v1::NetworkObjectAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("AllowAddress", request)?;
         let (mac, address) = (parse_optional(&request.mac, "mac"), parse_field(&request.address, "address"));
-        let asked = AllowAddress {
+        let requested = AllowAddress {
             mac: mac.map_err(invalid)?,
             address: address.map_err(invalid)?,
             is_allowed: request.allowed,
         };
         let vm = caller::target(request.write.as_ref(), &request.project, &request.vm);
-        let done = self.0.cluster_handle.allow_address(&caller, &vm, asked).await.map_err(error::status)?;
-        let shared = Target::named(&request.project, SharedAddressSpec::name_of(asked.address).as_str());
+        let done = self.0.cluster_handle.allow_address(&caller, &vm, requested).await.map_err(error::status)?;
+        let shared = Target::named(&request.project, SharedAddressSpec::name_of(requested.address).as_str());
         Ok(answer(&done, NetworkObjectKind::SharedAddress, &shared, id))
     }
 

@@ -59,9 +59,9 @@ impl PeerService for Service {
 /// The newest entries of this controller's access log, which has logins, opened consoles, operations in guests and refused
 /// requests, and the result of its integrity check.
 pub(super) async fn read_own_access_log(shared: &ServiceContext, limit: u32) -> v1::MemberAccesses {
-    let (folder, most) = (shared.access_log.dir.clone(), limit as usize);
+    let (dir, max) = (shared.access_log.dir.clone(), limit as usize);
     let committed = shared.cluster_handle.applied_state().access_log_heads.get(&shared.own_member.name).copied();
-    let read = tokio::task::spawn_blocking(move || access_log::read_and_verify(&folder, most, committed)).await;
+    let read = tokio::task::spawn_blocking(move || access_log::read_and_verify(&dir, max, committed)).await;
     let found = match read.map_err(std::io::Error::other).flatten() {
         Ok(found) => found,
         Err(error) => access_log::ReadLog {
@@ -69,13 +69,13 @@ pub(super) async fn read_own_access_log(shared: &ServiceContext, limit: u32) -> 
             ..access_log::ReadLog::default()
         },
     };
-    let one = |entry: access_log::AccessLogEntry| {
+    let entry_to_wire = |entry: access_log::AccessLogEntry| {
         let access_log::AccessLogEntry { number: _, at_ms, actor, from, method, about, outcome, suppressed } = entry;
         v1::Access { at_ms, actor, from, method, about, outcome, suppressed }
     };
     v1::MemberAccesses {
         member: shared.own_member.name.clone(),
-        entries: found.entries.into_iter().map(one).collect(),
+        entries: found.entries.into_iter().map(entry_to_wire).collect(),
         count: found.head.entries,
         problem: found.problem.unwrap_or_default(),
     }
@@ -86,15 +86,15 @@ pub(super) async fn obtain_ticket(
     shared: &ServiceContext,
     request: v1::IssueTicketRequest,
 ) -> Result<v1::IssueTicketResponse, Status> {
-    let lead = shared.cluster_handle.leadership();
-    if lead.is_leader {
+    let leadership = shared.cluster_handle.leadership();
+    if leadership.is_leader {
         return sign_ticket(shared, &request, &shared.own_member.name).await;
     }
     let no_leader = || to_status(Code::Unavailable, "BE-5001", "the cluster has no leader at present", None);
-    let leader = lead.leader_api.ok_or_else(no_leader)?;
-    let asked = PeerServiceClient::new(shared.peers.controller_channel(&leader)).issue_ticket(request).await;
+    let leader = leadership.leader_api.ok_or_else(no_leader)?;
+    let answer = PeerServiceClient::new(shared.peers.controller_channel(&leader)).issue_ticket(request).await;
     // An error without our code is not from the leader.
-    asked.map(Response::into_inner).map_err(|status| {
+    answer.map(Response::into_inner).map_err(|status| {
         if status.metadata().contains_key(berth_proto::status::CODE_KEY) {
             return status;
         }
@@ -127,8 +127,8 @@ async fn sign_ticket(
         expected_revision: None,
     };
     let vm = admit::find_vm(&view, &target).map_err(error::status)?;
-    let unavailable = |why: String| {
-        let message = format!("cannot connect to VM {:?}: {why}", vm.meta.name.as_str());
+    let unavailable = |reason: String| {
+        let message = format!("cannot connect to VM {:?}: {reason}", vm.meta.name.as_str());
         error::status(Error::new(ErrorKind::Precondition, "BE-6005", message))
     };
     let assignment = vm.assignment.as_ref().ok_or_else(|| unavailable("it has no host yet".into()))?;
@@ -136,7 +136,7 @@ async fn sign_ticket(
     if host.liveness != Liveness::Alive {
         return Err(unavailable(format!("its host {} is {}: it sends no heartbeats", host.meta.name, host.liveness)));
     }
-    match vm.observed.as_ref().map(|seen| seen.state) {
+    match vm.observed.as_ref().map(|observed| observed.state) {
         // A paused guest accepts no connections.
         Some(DomainState::Paused) if right == Right::Port => return Err(unavailable("it is paused".into())),
         Some(DomainState::Running | DomainState::Paused | DomainState::Stopping) => {}

@@ -36,21 +36,19 @@ impl Service {
     async fn run_query<T: Send + 'static>(
         &self,
         view: Arc<Cluster>,
-        question: impl FnOnce(&Arc<Cluster>) -> Result<T, Error> + Send + 'static,
+        query: impl FnOnce(&Arc<Cluster>) -> Result<T, Error> + Send + 'static,
     ) -> Result<(T, u64), Status> {
         let revision = view.revision.0;
         let turn = self.query_permit.acquire().await;
-        let answer = run_blocking(move || question(&view)).await?;
+        let answer = run_blocking(move || query(&view)).await?;
         drop(turn);
         Ok((answer.map_err(error::status)?, revision))
     }
 }
 
-pub(super) async fn run_blocking<T: Send + 'static>(
-    question: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
-    let asked = tokio::task::spawn_blocking(question).await;
-    asked.map_err(|failed| error::internal("cannot calculate capacity or placement", &failed))
+pub(super) async fn run_blocking<T: Send + 'static>(query: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    let joined = tokio::task::spawn_blocking(query).await;
+    joined.map_err(|failed| error::internal("cannot calculate capacity or placement", &failed))
 }
 
 /// For each host, why the VM fits there or not.
@@ -63,13 +61,13 @@ pub(super) async fn explain_placement(view: Arc<Cluster>, vm: Vm) -> Result<v1::
 pub(super) async fn dry_run_create(
     shared: &ServiceContext,
     actor: Actor,
-    asked: CreateVm,
+    joined: CreateVm,
 ) -> Result<v1::VmAnswer, Status> {
     let view = shared.cluster_handle.view(Consistency::Linearizable).await.map_err(error::status)?;
     let (control, revision) = (shared.cluster_handle.clone(), view.revision.0);
     let planned = run_blocking(move || {
-        let planned = control.plan_vms(&view, &actor, std::slice::from_ref(&asked))?.remove(0)?;
-        let warnings = control.seed_warnings(&asked, &planned.vm);
+        let planned = control.plan_vms(&view, &actor, std::slice::from_ref(&joined))?.remove(0)?;
+        let warnings = control.seed_warnings(&joined, &planned.vm);
         Ok((planned, warnings))
     });
     let (PlannedVm { vm, status, explanation }, warnings) = planned.await?.map_err(error::status)?;
@@ -89,8 +87,8 @@ const MOST_PLANNED: usize = 1000;
 /// Maximum length of lists that only show examples.
 const MAX_EXAMPLES: usize = 16;
 
-fn explanation_to_wire(found: Explanation, most_hosts: usize) -> v1::Explanation {
-    let looked_at = to_u32(found.hosts.len());
+fn explanation_to_wire(found: Explanation, max_hosts: usize) -> v1::Explanation {
+    let considered = to_u32(found.hosts.len());
     let chosen = found.best_candidate().map(|best| best.name.to_string()).unwrap_or_default();
     let smallest_change = found.smallest_change.iter().flatten().map(|change| v1::FieldChange {
         field: capacity::changed_field(change).to_owned(),
@@ -98,8 +96,8 @@ fn explanation_to_wire(found: Explanation, most_hosts: usize) -> v1::Explanation
     });
     let smallest_change = smallest_change.collect();
     let (mut fit, mut not) = (Vec::new(), Vec::new());
-    for (name, word) in found.hosts {
-        match word {
+    for (name, result) in found.hosts {
+        match result {
             Ok(candidate) => fit.push(candidate),
             Err(refusal) => not.push(v1::HostVerdict {
                 host: name.to_string(),
@@ -117,7 +115,7 @@ fn explanation_to_wire(found: Explanation, most_hosts: usize) -> v1::Explanation
         score: score_to_wire(&candidate, any_fetches),
         ..v1::HostVerdict::default()
     });
-    v1::Explanation { looked_at, hosts: fit.chain(not).take(most_hosts).collect(), chosen, smallest_change }
+    v1::Explanation { looked_at: considered, hosts: fit.chain(not).take(max_hosts).collect(), chosen, smallest_change }
 }
 
 /// The fields of a score, in the order in which they decide. `any_fetches`: some host would have to fetch an image.
@@ -159,15 +157,15 @@ impl PlacementService for Service {
     ) -> Result<Response<v1::GetCapacityResponse>, Status> {
         let (reader, request) = caller::parse_read_request(&self.context, request).await?;
         let v1::GetCapacityRequest { consistency: _, spec, project, labels } = request;
-        let within = admit::parse_project(&project).map_err(error::status)?;
-        let view = Arc::clone(reader.authorise_in_project(Right::VmCreate, &within).map_err(error::status)?);
-        let asked = vm_wire::spec_request(spec.ok_or_else(|| error::missing("spec"))?)?;
-        let asked = admit::CreateVm { project, labels, ..asked };
-        let ((found, why), revision) = self.run_query(view, move |view| capacity::count_capacity(view, &asked)).await?;
-        let refusals = why
-            .into_iter()
-            .flat_map(|why| why.hosts)
-            .filter_map(|(host, word)| Some(v1::HostRefusal { host: host.to_string(), why: word.err()?.to_string() }));
+        let scope = admit::parse_project(&project).map_err(error::status)?;
+        let view = Arc::clone(reader.authorise_in_project(Right::VmCreate, &scope).map_err(error::status)?);
+        let joined = vm_wire::spec_request(spec.ok_or_else(|| error::missing("spec"))?)?;
+        let joined = admit::CreateVm { project, labels, ..joined };
+        let ((found, reason), revision) =
+            self.run_query(view, move |view| capacity::count_capacity(view, &joined)).await?;
+        let refusals = reason.into_iter().flat_map(|reason| reason.hosts).filter_map(|(host, result)| {
+            Some(v1::HostRefusal { host: host.to_string(), why: result.err()?.to_string() })
+        });
         let hosts = found.count_by_host.into_iter().filter(|(_, count)| *count > 0);
         Ok(Response::new(v1::GetCapacityResponse {
             count: found.total,
@@ -186,7 +184,7 @@ impl PlacementService for Service {
         let view = Arc::clone(reader.authorise_cluster_wide(Right::HostRead).map_err(error::status)?);
         let name = request.name;
         let detail = !name.is_empty();
-        let question = move |view: &Arc<Cluster>| {
+        let query = move |view: &Arc<Cluster>| {
             let mut hosts: Vec<&Arc<Host>> = if name.is_empty() {
                 view.hosts.values().collect()
             } else {
@@ -195,8 +193,8 @@ impl PlacementService for Service {
             hosts.sort_by(|a, b| a.meta.name.cmp(&b.meta.name));
             Ok(capacity::host_details(view, hosts))
         };
-        let (rooms, revision) = self.run_query(view, question).await?;
-        let hosts = rooms.into_iter().map(|room| capacity_to_wire(room, detail)).collect();
+        let (details, revision) = self.run_query(view, query).await?;
+        let hosts = details.into_iter().map(|capacity| capacity_to_wire(capacity, detail)).collect();
         Ok(Response::new(v1::GetHostCapacityResponse { hosts, revision }))
     }
 
@@ -207,7 +205,7 @@ impl PlacementService for Service {
         let (reader, request) = caller::parse_read_request(&self.context, request).await?;
         let view = Arc::clone(reader.authorise_cluster_wide(Right::HostRead).map_err(error::status)?);
         let host = request.host;
-        let question = move |view: &Arc<Cluster>| {
+        let query = move |view: &Arc<Cluster>| {
             if !host.is_empty() {
                 admit::find_host(view, &host::target(None, host.clone()))?;
             }
@@ -230,7 +228,7 @@ impl PlacementService for Service {
             hosts.sort_by_key(|loss| (loss.stranded == 0, loss.host.clone()));
             Ok(hosts)
         };
-        let (hosts, revision) = self.run_query(view, question).await?;
+        let (hosts, revision) = self.run_query(view, query).await?;
         let survives = hosts.iter().all(|loss| loss.stranded == 0);
         Ok(Response::new(v1::GetSurvivalResponse { survives, hosts, revision }))
     }
@@ -242,16 +240,16 @@ impl PlacementService for Service {
         let (reader, _) = caller::parse_read_request(&self.context, request).await?;
         let view = reader.authorise_cluster_wide(Right::HostRead).map_err(error::status)?;
         let named = |host| view.hosts.get(&host).map(|host| host.meta.name.to_string()).unwrap_or_default();
-        let proposals = view.move_proposals.iter().filter_map(|held| {
-            let vm = view.vms.get(&held.vm)?;
+        let proposals = view.move_proposals.iter().filter_map(|booking| {
+            let vm = view.vms.get(&booking.vm)?;
             Some(v1::Proposal {
-                vm: held.vm.to_string(),
+                vm: booking.vm.to_string(),
                 project: vm.meta.project.to_string(),
                 name: vm.meta.name.to_string(),
-                from: named(held.from),
-                to: named(held.to),
-                why: held.reason.clone(),
-                since_ms: held.since.as_millis(),
+                from: named(booking.from),
+                to: named(booking.to),
+                why: booking.reason.clone(),
+                since_ms: booking.since.as_millis(),
             })
         });
         let proposals = proposals.collect();
@@ -268,7 +266,7 @@ impl PlacementService for Service {
         let requests = request.vms.into_iter().map(vm_wire::create_request).collect::<Result<Vec<_>, _>>()?;
         let control = self.context.cluster_handle.clone();
         let view = control.view(Consistency::Linearizable).await.map_err(error::status)?;
-        let question = move |view: &Arc<Cluster>| {
+        let query = move |view: &Arc<Cluster>| {
             let planned = control.plan_vms(view, &actor, &requests)?;
             Ok(requests
                 .iter()
@@ -276,7 +274,7 @@ impl PlacementService for Service {
                 .map(|(request, planned)| plan_to_wire(&control, request, planned))
                 .collect())
         };
-        let (vms, revision) = self.run_query(view, question).await?;
+        let (vms, revision) = self.run_query(view, query).await?;
         Ok(Response::new(v1::PlanVmsResponse { vms, revision }))
     }
 }
@@ -295,8 +293,8 @@ pub(super) fn plan_to_wire(control: &Control, request: &CreateVm, planned: Resul
     }
 }
 
-fn capacity_to_wire(room: HostDetail, detail: bool) -> v1::HostRoomInDetail {
-    let HostDetail { capacity: room, closed_reason: closed, threads: parts } = room;
+fn capacity_to_wire(capacity: HostDetail, detail: bool) -> v1::HostRoomInDetail {
+    let HostDetail { capacity, closed_reason, threads: parts } = capacity;
     let HostCapacity {
         host,
         vm_count: vms,
@@ -307,12 +305,14 @@ fn capacity_to_wire(room: HostDetail, detail: bool) -> v1::HostRoomInDetail {
         devices: (devices, devices_free),
         fragmented_percent: scattered_percent,
         overbooked_reason: _,
-    } = room;
+    } = capacity;
     let thread = |thread: &berth_model::host::Thread, used: ThreadUse| {
-        let (role, called) = match (used, parts.get(&thread.id)) {
+        let (role, label) = match (used, parts.get(&thread.id)) {
             (ThreadUse::Reserved, _) => (v1::ThreadRole::Reserved, String::new()),
             (ThreadUse::Free, _) => (v1::ThreadRole::Unspecified, String::new()),
-            (ThreadUse::Exclusive(_), Some((part, called))) => (thread_role_to_wire(*part), called.clone()),
+            (ThreadUse::Exclusive(_), Some((role_of_thread, label))) => {
+                (thread_role_to_wire(*role_of_thread), label.clone())
+            }
             (ThreadUse::Exclusive(vm), None) => (v1::ThreadRole::Held, vm.to_string()),
         };
         v1::ThreadRoom {
@@ -322,19 +322,23 @@ fn capacity_to_wire(room: HostDetail, detail: bool) -> v1::HostRoomInDetail {
             node: thread.node.0,
             socket: thread.socket,
             role: role.into(),
-            called,
+            called: label,
         }
     };
     let mut threads: Vec<_> = if detail {
-        nodes.iter().flat_map(|node| &node.threads).map(|(one, used)| thread(one, *used)).collect()
+        nodes
+            .iter()
+            .flat_map(|node| &node.threads)
+            .map(|(hardware_thread, used)| thread(hardware_thread, *used))
+            .collect()
     } else {
         Vec::new()
     };
     threads.sort_by_key(|thread| thread.thread);
     v1::HostRoomInDetail {
         host: Name::to_string(&host),
-        takes: closed.is_none(),
-        why_not: closed.unwrap_or_default(),
+        takes: closed_reason.is_none(),
+        why_not: closed_reason.unwrap_or_default(),
         vms: to_u32(vms),
         nodes: nodes.iter().map(node_to_wire).collect(),
         threads,
@@ -348,8 +352,8 @@ fn capacity_to_wire(room: HostDetail, detail: bool) -> v1::HostRoomInDetail {
     }
 }
 
-const fn thread_role_to_wire(part: ThreadRole) -> v1::ThreadRole {
-    match part {
+const fn thread_role_to_wire(role_of_thread: ThreadRole) -> v1::ThreadRole {
+    match role_of_thread {
         ThreadRole::Vcpu => v1::ThreadRole::Vcpu,
         ThreadRole::Dedicated => v1::ThreadRole::Dedicated,
         ThreadRole::Idle => v1::ThreadRole::Idle,
@@ -359,7 +363,7 @@ const fn thread_role_to_wire(part: ThreadRole) -> v1::ThreadRole {
 
 fn node_to_wire(node: &NumaNodeCapacity) -> v1::NodeRoom {
     let NumaNodeCapacity { node, threads, free_threads: _, free_on_whole_cores, pages } = node;
-    let count = |wanted: fn(&ThreadUse) -> bool| to_u32(threads.iter().filter(|(_, used)| wanted(used)).count());
+    let count = |matches: fn(&ThreadUse) -> bool| to_u32(threads.iter().filter(|(_, used)| matches(used)).count());
     v1::NodeRoom {
         node: node.0,
         threads_total: to_u32(threads.len()),

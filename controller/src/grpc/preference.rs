@@ -11,23 +11,23 @@ use super::{ServiceContext, caller, error};
 pub(super) struct Service(pub(super) ServiceContext);
 
 fn answer(answer: &Answer, name: &str, request_id: String) -> Response<v1::PreferenceAnswer> {
-    let preference = answer.view.preferences.get(name).map(|held| held.as_ref().into());
+    let preference = answer.view.preferences.get(name).map(|stored| stored.as_ref().into());
     Response::new(v1::PreferenceAnswer { preference, revision: answer.revision.0, request_id })
 }
 
 /// Converts a request to create a preference: its name and its settings.
 pub fn create_request(request: v1::CreatePreferenceRequest) -> Result<(String, PreferenceSpec), Status> {
     let v1::CreatePreferenceRequest { write: _, name, tuning, guest } = request;
-    let wishes = tuning.map(PreferenceSpec::try_from).transpose();
-    let wishes = wishes.map_err(|why| error::malformed(&why.within_field("tuning")))?.unwrap_or_default();
+    let preference = tuning.map(PreferenceSpec::try_from).transpose();
+    let preference = preference.map_err(|reason| error::malformed(&reason.within_field("tuning")))?.unwrap_or_default();
     let guest = guest.map(berth_proto::convert::guest_overrides_from_wire).transpose();
-    let (guest, media) = guest.map_err(|why| error::malformed(&why.within_field("guest")))?.unwrap_or_default();
+    let (guest, media) = guest.map_err(|reason| error::malformed(&reason.within_field("guest")))?.unwrap_or_default();
     if !media.is_empty() {
-        let why =
+        let reason =
             berth_proto::ConvertError::new("guest.media", "only supported for VMs; a preference cannot name images");
-        return Err(error::malformed(&why));
+        return Err(error::malformed(&reason));
     }
-    Ok((name, PreferenceSpec { guest, ..wishes }))
+    Ok((name, PreferenceSpec { guest, ..preference }))
 }
 
 #[tonic::async_trait]
@@ -38,7 +38,7 @@ impl PreferenceService for Service {
     ) -> Result<Response<v1::ListPreferencesResponse>, Status> {
         let (reader, _) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let preferences = view.preferences.values().map(|held| held.as_ref().into()).collect();
+        let preferences = view.preferences.values().map(|stored| stored.as_ref().into()).collect();
         Ok(Response::new(v1::ListPreferencesResponse { preferences, revision: view.revision.0 }))
     }
 
@@ -48,13 +48,16 @@ impl PreferenceService for Service {
     ) -> Result<Response<v1::PreferenceAnswer>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let held = view.preferences.get(request.name.as_str()).ok_or_else(|| {
-            let shown: String = request.name.chars().take(80).collect();
-            let missing =
-                berth_control::Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no preference {shown:?}"));
+        let stored = view.preferences.get(request.name.as_str()).ok_or_else(|| {
+            let excerpt: String = request.name.chars().take(80).collect();
+            let missing = berth_control::Error::new(
+                ErrorKind::NotFound,
+                "BE-2002",
+                format!("there is no preference {excerpt:?}"),
+            );
             error::status(missing.hint("'berth preference list' shows all preferences"))
         })?;
-        let preference = Some(held.as_ref().into());
+        let preference = Some(stored.as_ref().into());
         Ok(Response::new(v1::PreferenceAnswer { preference, revision: view.revision.0, request_id: String::new() }))
     }
 
@@ -63,8 +66,8 @@ impl PreferenceService for Service {
         request: Request<v1::CreatePreferenceRequest>,
     ) -> Result<Response<v1::PreferenceAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("CreatePreference", request)?;
-        let (name, wishes) = create_request(request)?;
-        let done = self.0.cluster_handle.create_preference(&caller, &name, wishes).await.map_err(error::status)?;
+        let (name, preference) = create_request(request)?;
+        let done = self.0.cluster_handle.create_preference(&caller, &name, preference).await.map_err(error::status)?;
         Ok(answer(&done, &name, id))
     }
 

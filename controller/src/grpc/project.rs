@@ -19,7 +19,7 @@ fn to_wire(view: &Cluster, project: &Project) -> v1::Project {
 }
 
 fn answer(answer: &Answer, target: &Target, request_id: String) -> Response<v1::ProjectAnswer> {
-    let project = admit::find_project(&answer.view, target).ok().map(|held| to_wire(&answer.view, held));
+    let project = admit::find_project(&answer.view, target).ok().map(|stored| to_wire(&answer.view, stored));
     Response::new(v1::ProjectAnswer { project, revision: answer.revision.0, request_id })
 }
 
@@ -31,8 +31,8 @@ impl ProjectService for Service {
     ) -> Result<Response<v1::ListProjectsResponse>, Status> {
         let (reader, _) = caller::parse_read_request(&self.0, request).await?;
         let (view, projects) = reader.authorise_list(Right::ProjectRead, None).map_err(error::status)?;
-        let projects = view.projects.values().filter(|held| projects.contains(&held.meta.name));
-        let projects = projects.map(|held| to_wire(view, held)).collect();
+        let projects = view.projects.values().filter(|stored| projects.contains(&stored.meta.name));
+        let projects = projects.map(|stored| to_wire(view, stored)).collect();
         Ok(Response::new(v1::ListProjectsResponse { projects, revision: view.revision.0 }))
     }
 
@@ -55,8 +55,8 @@ impl ProjectService for Service {
         let (caller, id, request) = caller::parse_write_request("CreateProject", request)?;
         let v1::CreateProjectRequest { write: _, name, labels, quota } = request;
         let target = caller::target(None, "", &name);
-        let asked = CreateProject { name, labels, quota };
-        let done = self.0.cluster_handle.create_project(&caller, &asked).await.map_err(error::status)?;
+        let requested = CreateProject { name, labels, quota };
+        let done = self.0.cluster_handle.create_project(&caller, &requested).await.map_err(error::status)?;
         Ok(answer(&done, &target, id))
     }
 
@@ -66,8 +66,8 @@ impl ProjectService for Service {
     ) -> Result<Response<v1::ProjectAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("UpdateProject", request)?;
         let target = caller::target(request.write.as_ref(), "", &request.name);
-        let asked = UpdateProject { set_quota: request.set_quota, remove_quota: request.remove_quota };
-        let done = self.0.cluster_handle.update_project(&caller, &target, &asked).await.map_err(error::status)?;
+        let requested = UpdateProject { set_quota: request.set_quota, remove_quota: request.remove_quota };
+        let done = self.0.cluster_handle.update_project(&caller, &target, &requested).await.map_err(error::status)?;
         Ok(answer(&done, &target, id))
     }
 

@@ -20,7 +20,7 @@ pub(super) struct Service(pub(super) ServiceContext);
 const MAX_PAGE_SIZE: usize = 500;
 
 fn answer(answer: &Answer, target: &Target, request_id: String) -> Response<v1::SecretAnswer> {
-    let secret = admit::find_secret(&answer.view, target).ok().map(|held| secret_to_wire(held));
+    let secret = admit::find_secret(&answer.view, target).ok().map(|stored| secret_to_wire(stored));
     Response::new(v1::SecretAnswer { secret, revision: answer.revision.0, request_id })
 }
 
@@ -41,8 +41,8 @@ impl SecretService for Service {
             0 => MAX_PAGE_SIZE,
             size => size.min(MAX_PAGE_SIZE),
         };
-        let seen = |secret: &&Arc<Secret>| projects.contains(&secret.meta.project);
-        let mut found = view.secrets_by_name(project.as_ref(), after.as_ref()).filter(seen);
+        let is_visible = |secret: &&Arc<Secret>| projects.contains(&secret.meta.project);
+        let mut found = view.secrets_by_name(project.as_ref(), after.as_ref()).filter(is_visible);
         let page: Vec<&Arc<Secret>> = found.by_ref().take(size).collect();
         let next_page_token = match (page.last(), found.next()) {
             (Some(last), Some(_)) => format!("{}/{}", last.meta.project, last.meta.name),
@@ -59,8 +59,8 @@ impl SecretService for Service {
         let (caller, id, request) = caller::parse_write_request("CreateSecret", request)?;
         let v1::CreateSecretRequest { write: _, project, name, labels, data } = request;
         let target = caller::target(None, &project, &name);
-        let asked = CreateSecret { project, name, labels, data };
-        let done = self.0.cluster_handle.create_secret(&caller, &asked).await.map_err(error::status)?;
+        let requested = CreateSecret { project, name, labels, data };
+        let done = self.0.cluster_handle.create_secret(&caller, &requested).await.map_err(error::status)?;
         Ok(answer(&done, &target, id))
     }
 

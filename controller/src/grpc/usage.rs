@@ -91,11 +91,11 @@ impl UsageService for Service {
             name => Some(admit::find_host(view, &host::target(None, name.to_owned())).map_err(error::status)?.uid()),
         };
         let may_read_hosts = reader.allows(Right::HostRead, None);
-        let is_asked = |host: &&Arc<Host>| {
+        let is_selected = |host: &&Arc<Host>| {
             only.is_none_or(|only| host.uid() == only)
                 && (may_read_hosts && project.is_none() || view.vms_on(host.uid()).any(|vm| is_visible(vm)))
         };
-        let hosts: Vec<_> = view.hosts.values().filter(is_asked).cloned().collect();
+        let hosts: Vec<_> = view.hosts.values().filter(is_selected).cloned().collect();
         let answers = stream::iter(hosts).map(async |host| {
             let answer = self.read_current(&host).await;
             (host, answer)
@@ -154,16 +154,16 @@ impl Service {
         mut range: Range,
     ) -> v1::UsageHistory {
         loop {
-            let asked = hosts.iter().map(|host| (host.to_string(), view.hosts.get(host).cloned()));
-            let answers = stream::iter(asked.collect::<Vec<_>>()).map(async |(uid, host)| {
-                let question = v1::ReadUsageRequest {
+            let targets = hosts.iter().map(|host| (host.to_string(), view.hosts.get(host).cloned()));
+            let answers = stream::iter(targets.collect::<Vec<_>>()).map(async |(uid, host)| {
+                let read_request = v1::ReadUsageRequest {
                     vm: vm.clone(),
                     from_ms: range.from.as_millis(),
                     until_ms: range.until.as_millis(),
                     step_ms: range.step_ms,
                 };
                 match host {
-                    Some(host) => (host.meta.name.to_string(), self.read_usage(&host, question).await),
+                    Some(host) => (host.meta.name.to_string(), self.read_usage(&host, read_request).await),
                     None => (uid, Err("it was removed from the cluster".to_owned())),
                 }
             });
@@ -186,9 +186,13 @@ impl Service {
         }
     }
 
-    async fn read_usage(&self, host: &Host, question: v1::ReadUsageRequest) -> Result<v1::ReadUsageResponse, String> {
+    async fn read_usage(
+        &self,
+        host: &Host,
+        read_request: v1::ReadUsageRequest,
+    ) -> Result<v1::ReadUsageResponse, String> {
         let reading = async {
-            let answer = self.connect(host).await?.read_usage(question).await;
+            let answer = self.connect(host).await?.read_usage(read_request).await;
             answer.map(Response::into_inner).map_err(|status| describe(&status))
         };
         timeout(HISTORY_TIMEOUT, reading).await.unwrap_or_else(|_| Err("it did not respond in time".to_owned()))
@@ -223,8 +227,8 @@ fn describe(status: &Status) -> String {
 
 /// Hosts on which a VM was placed at any time since `from`, the present one first.
 async fn hosts_of_vm(view: &Arc<Cluster>, vm: &Arc<Vm>, from: Timestamp) -> Result<Vec<HostUid>, Status> {
-    let mut hosts: Vec<HostUid> = vm.assignment.iter().map(|held| held.host).collect();
-    if vm.assignment.as_ref().is_some_and(|held| held.at <= from) {
+    let mut hosts: Vec<HostUid> = vm.assignment.iter().map(|assignment| assignment.host).collect();
+    if vm.assignment.as_ref().is_some_and(|assignment| assignment.at <= from) {
         return Ok(hosts);
     }
     let (project, name) = (vm.meta.project.clone(), vm.meta.name.clone());
@@ -234,9 +238,9 @@ async fn hosts_of_vm(view: &Arc<Cluster>, vm: &Arc<Vm>, from: Timestamp) -> Resu
         if change.record.changed_at <= from {
             break;
         }
-        let held = change.before.as_ref().and_then(|vm| vm.assignment.as_ref());
-        if let Some(held) = held.filter(|held| !hosts.contains(&held.host)) {
-            hosts.push(held.host);
+        let assignment = change.before.as_ref().and_then(|vm| vm.assignment.as_ref());
+        if let Some(assignment) = assignment.filter(|assignment| !hosts.contains(&assignment.host)) {
+            hosts.push(assignment.host);
         }
     }
     Ok(hosts)

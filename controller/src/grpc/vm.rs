@@ -36,16 +36,16 @@ const VMS_PER_ENCODING_TASK: usize = 125;
 
 /// Encodes the VMs of a page on other threads, so that this does not delay other requests.
 async fn encode_page(encoded: &EncodeCache, view: &Arc<Cluster>, page: &[Arc<Vm>]) -> Result<Vec<Bytes>, Status> {
-    let begin = |share: &[Arc<Vm>]| {
+    let start_encoding = |share: &[Arc<Vm>]| {
         let (encoded, view, share) = (encoded.clone(), Arc::clone(view), share.to_vec());
         tokio::task::spawn_blocking(move || encoded.encode_all(&view, &share))
     };
-    let shares: Vec<_> = page.chunks(VMS_PER_ENCODING_TASK).map(begin).collect();
-    let mut whole = Vec::with_capacity(page.len());
+    let shares: Vec<_> = page.chunks(VMS_PER_ENCODING_TASK).map(start_encoding).collect();
+    let mut encoded_vms = Vec::with_capacity(page.len());
     for share in shares {
-        whole.extend(share.await.map_err(|failed| error::internal("cannot list the VMs", &failed))?);
+        encoded_vms.extend(share.await.map_err(|failed| error::internal("cannot list the VMs", &failed))?);
     }
-    Ok(whole)
+    Ok(encoded_vms)
 }
 
 fn answer(answer: &Answer, request_id: String) -> Response<v1::VmAnswer> {
@@ -60,12 +60,13 @@ impl VmService for Service {
     async fn create_vm(&self, request: Request<v1::CreateVmRequest>) -> Result<Response<v1::VmAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("CreateVm", request)?;
         let dry_run = request.dry_run;
-        let asked = create_request(request)?;
+        let requested = create_request(request)?;
         if dry_run {
-            return placement::dry_run_create(&self.0, caller.actor, asked).await.map(Response::new);
+            return placement::dry_run_create(&self.0, caller.actor, requested).await.map(Response::new);
         }
-        let done = self.0.cluster_handle.create_vm(&caller, &asked).await.map_err(error::status)?;
-        let warnings = done.vm().map(|(vm, _)| self.0.cluster_handle.seed_warnings(&asked, &vm)).unwrap_or_default();
+        let done = self.0.cluster_handle.create_vm(&caller, &requested).await.map_err(error::status)?;
+        let warnings =
+            done.vm().map(|(vm, _)| self.0.cluster_handle.seed_warnings(&requested, &vm)).unwrap_or_default();
         let mut answer = answer(&done, id);
         answer.get_mut().warnings = warnings;
         Ok(answer)
@@ -95,9 +96,9 @@ impl VmService for Service {
             0 => MAX_PAGE_SIZE,
             size => size.min(MAX_PAGE_SIZE),
         };
-        let seen = |vm: &&Arc<Vm>| projects.contains(&vm.meta.project) && selector.matches(&vm.meta.labels);
+        let is_visible = |vm: &&Arc<Vm>| projects.contains(&vm.meta.project) && selector.matches(&vm.meta.labels);
         // One more VM shows whether there is a next page.
-        let found = view.vms_by_name(project.as_ref(), after.as_ref()).filter(seen).take(size + 1);
+        let found = view.vms_by_name(project.as_ref(), after.as_ref()).filter(is_visible).take(size + 1);
         let mut page: Vec<Arc<Vm>> = found.cloned().collect();
         let has_next = page.len() > size;
         page.truncate(size);
@@ -164,8 +165,8 @@ impl VmService for Service {
         let (caller, id, request) = caller::parse_write_request("UpdateLabels", request)?;
         let v1::UpdateLabelsRequest { write, project, name, set, remove } = request;
         let target = caller::target(write.as_ref(), &project, &name);
-        let asked = UpdateLabels { set, remove };
-        let done = self.0.cluster_handle.update_labels(&caller, &target, &asked).await.map_err(error::status)?;
+        let requested = UpdateLabels { set, remove };
+        let done = self.0.cluster_handle.update_labels(&caller, &target, &requested).await.map_err(error::status)?;
         Ok(answer(&done, id))
     }
 
@@ -174,8 +175,8 @@ impl VmService for Service {
         let v1::UpdateVmRequest { write, project, name, spec, fields } = request;
         let target = caller::target(write.as_ref(), &project, &name);
         let to = spec_request(spec.ok_or_else(|| error::missing("spec"))?)?;
-        let asked = UpdateVm { fields, new_values: to };
-        let done = self.0.cluster_handle.update_vm(&caller, &target, &asked).await.map_err(error::status)?;
+        let requested = UpdateVm { fields, new_values: to };
+        let done = self.0.cluster_handle.update_vm(&caller, &target, &requested).await.map_err(error::status)?;
         Ok(answer(&done, id))
     }
 
@@ -191,7 +192,7 @@ impl VmService for Service {
         let v1::CloneVmRequest { write: _, project, name, labels, from_vm, from_snapshot, storage_class, run_strategy } =
             request;
         let run_strategy = berth_proto::convert::run_strategy_from_wire(run_strategy, "run_strategy")
-            .map_err(|why| error::malformed(&why))?;
+            .map_err(|reason| error::malformed(&reason))?;
         let request = admit::CloneVm { project, name, labels, from_vm, from_snapshot, storage_class, run_strategy };
         let done = self.0.cluster_handle.clone_vm(&caller, &request).await.map_err(error::status)?;
         Ok(answer(&done, id))
@@ -208,8 +209,8 @@ impl VmService for Service {
         let (caller, id, request) = caller::parse_write_request("AttachDisk", request)?;
         let v1::AttachDiskRequest { write, project, name, disk } = request;
         let target = caller::target(write.as_ref(), &project, &name);
-        let asked = disk_request(disk.ok_or_else(|| error::missing("disk"))?, "disk")?;
-        let done = self.0.cluster_handle.attach_disk(&caller, &target, &asked).await.map_err(error::status)?;
+        let requested = disk_request(disk.ok_or_else(|| error::missing("disk"))?, "disk")?;
+        let done = self.0.cluster_handle.attach_disk(&caller, &target, &requested).await.map_err(error::status)?;
         Ok(answer(&done, id))
     }
 
@@ -224,9 +225,9 @@ impl VmService for Service {
         let (caller, id, request) = caller::parse_write_request("AttachNic", request)?;
         let v1::AttachNicRequest { write, project, name, nic } = request;
         let target = caller::target(write.as_ref(), &project, &name);
-        let asked =
-            NicSpec::try_from(nic.unwrap_or_default()).map_err(|why| error::malformed(&why.within_field("nic")))?;
-        let done = self.0.cluster_handle.attach_nic(&caller, &target, &asked).await.map_err(error::status)?;
+        let requested = NicSpec::try_from(nic.unwrap_or_default())
+            .map_err(|reason| error::malformed(&reason.within_field("nic")))?;
+        let done = self.0.cluster_handle.attach_nic(&caller, &target, &requested).await.map_err(error::status)?;
         Ok(answer(&done, id))
     }
 
@@ -246,8 +247,8 @@ impl VmService for Service {
         let view = reader.authorise_in_project(Right::VmRead, &project).map_err(error::status)?;
         let target = caller::target(None, &request.project, &request.name);
         let vm = Vm::clone(admit::find_vm(view, &target).map_err(error::status)?);
-        let (shown, revision) = (Some(to_wire(view, &vm)), view.revision.0);
+        let (wire, revision) = (Some(to_wire(view, &vm)), view.revision.0);
         let explanation = Some(placement::explain_placement(Arc::clone(view), vm).await?);
-        Ok(Response::new(v1::ExplainVmResponse { vm: shown, explanation, revision }))
+        Ok(Response::new(v1::ExplainVmResponse { vm: wire, explanation, revision }))
     }
 }

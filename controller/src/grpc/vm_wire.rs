@@ -39,8 +39,8 @@ pub fn create_request(request: v1::CreateVmRequest) -> Result<CreateVm, Status> 
     let v1::CreateVmRequest { write: _, project, name, labels, annotations, spec, dry_run: _, boot_disk } = request;
     let v1::BootDiskOptions { storage_class, keep, volume } = boot_disk.unwrap_or_default();
     let boot_disk = BootDiskRequest { storage_class, keep, volume };
-    let asked = spec_request(spec.ok_or_else(|| error::missing("spec"))?)?;
-    Ok(CreateVm { project, name, labels, annotations, boot_disk, ..asked })
+    let requested = spec_request(spec.ok_or_else(|| error::missing("spec"))?)?;
+    Ok(CreateVm { project, name, labels, annotations, boot_disk, ..requested })
 }
 
 /// Converts a VM's request for a volume. Read-only fields are rejected.
@@ -51,7 +51,7 @@ pub fn disk_request(disk: v1::Disk, field: &str) -> Result<DiskRequest, Status> 
         let hint = "specify the volume in 'name', and change it with 'berth volume'";
         return Err(to_status(Code::InvalidArgument, "BE-1007", message, Some(hint)));
     }
-    let bus = disk_bus_from_wire(bus, &format!("{field}.bus")).map_err(|why| error::malformed(&why))?;
+    let bus = disk_bus_from_wire(bus, &format!("{field}.bus")).map_err(|reason| error::malformed(&reason))?;
     Ok(DiskRequest { volume_name: name, bus, read_only })
 }
 
@@ -87,11 +87,11 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
         return Err(to_status(Code::InvalidArgument, "BE-1007", message, Some("omit them")));
     }
     let performance =
-        convert::performance_from_wire(performance, "spec.performance").map_err(|why| error::malformed(&why))?;
-    let run =
-        convert::run_strategy_from_wire(run_strategy, "spec.run_strategy").map_err(|why| error::malformed(&why))?;
-    let malformed = |field: String| move |why: ConvertError| error::malformed(&why.within_field(field));
-    let wishes = tuning.map(PreferenceSpec::try_from).transpose().map_err(malformed("spec.tuning".into()))?;
+        convert::performance_from_wire(performance, "spec.performance").map_err(|reason| error::malformed(&reason))?;
+    let run = convert::run_strategy_from_wire(run_strategy, "spec.run_strategy")
+        .map_err(|reason| error::malformed(&reason))?;
+    let malformed = |field: String| move |reason: ConvertError| error::malformed(&reason.within_field(field));
+    let tuning_spec = tuning.map(PreferenceSpec::try_from).transpose().map_err(malformed("spec.tuning".into()))?;
     let guest = guest.map(convert::guest_overrides_from_wire).transpose().map_err(malformed("spec.guest".into()))?;
     let (guest, media) = guest.unwrap_or_default();
     let demands = devices
@@ -103,10 +103,10 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
     let disks = disks.collect::<Result<_, _>>()?;
     let rules = rules.map(Rules::try_from).transpose().map_err(malformed("spec.rules".into()))?;
     let nics = nics.map(|v1::Nics { nics }| {
-        let one = |(at, nic): (usize, v1::NicSpec)| {
+        let nic_from_wire = |(at, nic): (usize, v1::NicSpec)| {
             NicSpec::try_from(nic).map_err(malformed(format!("spec.nics.nics[{at}]")))
         };
-        nics.into_iter().enumerate().map(one).collect::<Result<_, _>>()
+        nics.into_iter().enumerate().map(nic_from_wire).collect::<Result<_, _>>()
     });
     let dns = dns.map(GuestDns::try_from).transpose().map_err(malformed("spec.dns".into()))?;
     Ok(CreateVm {
@@ -115,7 +115,7 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
         memory: memory_bytes,
         performance,
         preference: (!preference.is_empty()).then_some(preference),
-        tuning: PreferenceSpec { guest, ..wishes.unwrap_or_default() },
+        tuning: PreferenceSpec { guest, ..tuning_spec.unwrap_or_default() },
         media,
         devices: demands,
         nics: nics.transpose()?,

@@ -64,8 +64,8 @@ pub fn create_request(request: v1::CreateVolumeRequest) -> Result<CreateVolume, 
     let v1::VolumeSpec { size_bytes, image, image_sha256, image_virtual_size_bytes, iops_limit, bandwidth_limit_bytes } =
         spec.ok_or_else(|| error::missing("spec"))?;
     if !image_sha256.is_empty() || image_virtual_size_bytes != 0 {
-        let only_read = "spec.image_sha256 and spec.image_virtual_size_bytes are read-only";
-        return Err(error::status(Error::new(ErrorKind::Invalid, "BE-1007", only_read).hint("omit them")));
+        let read_only_text = "spec.image_sha256 and spec.image_virtual_size_bytes are read-only";
+        return Err(error::status(Error::new(ErrorKind::Invalid, "BE-1007", read_only_text).hint("omit them")));
     }
     let limits = io_limits(iops_limit, bandwidth_limit_bytes);
     Ok(CreateVolume {
@@ -89,8 +89,8 @@ impl VolumeService for Service {
         request: Request<v1::CreateVolumeRequest>,
     ) -> Result<Response<v1::VolumeAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("CreateVolume", request)?;
-        let asked = create_request(request)?;
-        let done = self.0.cluster_handle.create_volume(&caller, &asked).await.map_err(error::status)?;
+        let requested = create_request(request)?;
+        let done = self.0.cluster_handle.create_volume(&caller, &requested).await.map_err(error::status)?;
         Ok(answer(&done, id))
     }
 
@@ -137,8 +137,8 @@ impl VolumeService for Service {
         let (caller, id, request) = caller::parse_write_request("UpdateVolume", request)?;
         let v1::UpdateVolumeRequest { write, project, name, size_bytes, iops_limit, bandwidth_limit_bytes } = request;
         let target = caller::target(write.as_ref(), &project, &name);
-        let asked = UpdateVolume { size: size_bytes, iops: iops_limit, bandwidth: bandwidth_limit_bytes };
-        let done = self.0.cluster_handle.update_volume(&caller, &target, &asked).await.map_err(error::status)?;
+        let requested = UpdateVolume { size: size_bytes, iops: iops_limit, bandwidth: bandwidth_limit_bytes };
+        let done = self.0.cluster_handle.update_volume(&caller, &target, &requested).await.map_err(error::status)?;
         Ok(answer(&done, id))
     }
 

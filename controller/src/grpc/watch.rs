@@ -72,8 +72,8 @@ pub(super) async fn watch_vms(
             from
         }
         None => {
-            for held in view.vms_by_name(filter.project.as_ref(), None).filter(|vm| filter.matches(view, vm)) {
-                let event = v1::watch_vms_event::Event::Added(vm_wire::to_wire(view, held));
+            for stored in view.vms_by_name(filter.project.as_ref(), None).filter(|vm| filter.matches(view, vm)) {
+                let event = v1::watch_vms_event::Event::Added(vm_wire::to_wire(view, stored));
                 // The list is complete only at the bookmark, so its events have no revision.
                 first.push(v1::WatchVmsEvent { revision: 0, event: Some(event) });
             }
@@ -90,7 +90,7 @@ async fn stream_events(
     shared: ServiceContext,
     filter: Filter,
     first: Vec<v1::WatchVmsEvent>,
-    mut seen: Revision,
+    mut last_seen: Revision,
     sender: mpsc::Sender<Result<v1::WatchVmsEvent, Status>>,
 ) {
     for event in first {
@@ -98,18 +98,18 @@ async fn stream_events(
             return;
         }
     }
-    let window = shared.cluster_handle.watch_cache().clone();
-    let mut newest = window.newest_revision();
-    let mut trouble = shared.health.clone();
+    let cache = shared.cluster_handle.watch_cache().clone();
+    let mut newest = cache.newest_revision();
+    let mut health = shared.health.clone();
     loop {
-        let why = trouble.borrow_and_update().clone();
-        if let Some(why) = why {
-            let message = format!("this controller does not take part in the cluster at present: {why}");
+        let reason = health.borrow_and_update().clone();
+        if let Some(reason) = reason {
+            let message = format!("this controller does not take part in the cluster at present: {reason}");
             let hint = Some("continue the watch on another controller, from the last revision that you received");
             let _ = sender.send(Err(to_status(Code::Unavailable, "BE-5003", message, hint))).await;
             return;
         }
-        match window.events_after(seen) {
+        match cache.events_after(last_seen) {
             Ok((events, now)) => {
                 // Uses the current rights: a watch ends when its right is revoked.
                 let view = shared.cluster_handle.applied_state();
@@ -124,10 +124,10 @@ async fn stream_events(
                         return;
                     }
                 }
-                seen = now;
+                last_seen = now;
             }
-            Err(gone) => {
-                let _ = sender.send(Err(compacted_status(gone))).await;
+            Err(compacted) => {
+                let _ = sender.send(Err(compacted_status(compacted))).await;
                 return;
             }
         }
@@ -141,9 +141,9 @@ async fn stream_events(
             () = sender.closed() => return,
             changed = newest.changed() => if changed.is_err() { return },
             // The next iteration of the loop reads the reason.
-            Ok(()) = trouble.changed() => {}
+            Ok(()) = health.changed() => {}
             () = tokio::time::sleep(BOOKMARK_EVERY) => {
-                if sender.send(Ok(bookmark_event(seen, false))).await.is_err() {
+                if sender.send(Ok(bookmark_event(last_seen, false))).await.is_err() {
                     return;
                 }
             }
@@ -168,11 +168,11 @@ fn events_to_wire(events: Vec<WatchEvent>, filter: &Filter, view: &Cluster) -> V
         Some(next) if *next == revisions[at] => revisions[at].0.saturating_sub(1),
         Some(_) | None => revisions[at].0,
     };
-    let wired = |(at, event): (usize, WatchEvent)| v1::WatchVmsEvent {
+    let numbered_to_wire = |(at, event): (usize, WatchEvent)| v1::WatchVmsEvent {
         revision: complete(at),
         event: Some(event_to_wire(event)),
     };
-    admitted.into_iter().enumerate().map(wired).collect()
+    admitted.into_iter().enumerate().map(numbered_to_wire).collect()
 }
 
 fn event_to_wire(event: WatchEvent) -> v1::watch_vms_event::Event {
@@ -192,8 +192,8 @@ fn bookmark_event(revision: Revision, initial_list_done: bool) -> v1::WatchVmsEv
     v1::WatchVmsEvent { revision: revision.0, event: Some(event) }
 }
 
-fn compacted_status(gone: CompactedError) -> Status {
-    to_status(Code::OutOfRange, "BE-5005", gone.to_string(), Some(RELIST_HINT))
+fn compacted_status(compacted: CompactedError) -> Status {
+    to_status(Code::OutOfRange, "BE-5005", compacted.to_string(), Some(RELIST_HINT))
 }
 
 #[cfg(test)]

@@ -106,13 +106,13 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let method = short_method_name(request.uri().path()).to_owned();
-        let (began, metrics) = (Instant::now(), self.metrics.clone());
+        let (started, metrics) = (Instant::now(), self.metrics.clone());
         let answer = self.inner.call(request);
         async move {
             let answer = answer.await?;
             // A rejected call has its code in the headers; a successful one sends its code after the response.
             let code = answer.headers().get("grpc-status").map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
-            metrics.record_request(&method, code, began.elapsed());
+            metrics.record_request(&method, code, started.elapsed());
             Ok(answer)
         }
         .boxed()
@@ -142,9 +142,9 @@ mod tests {
     async fn requests_are_counted_by_method_and_code() {
         let metrics = Metrics::new("berth-test");
         let counting = RequestMetricsLayer(metrics.register(ApiMetrics::new));
-        let fine = counting.layer(service_fn(async |_: Request<()>| Ok::<_, Infallible>(Response::new(()))));
-        send_request(fine.clone(), "/berth.v1.VmService/GetVm").await;
-        send_request(fine, "/berth.v1.VmService/GetVm").await;
+        let succeeding = counting.layer(service_fn(async |_: Request<()>| Ok::<_, Infallible>(Response::new(()))));
+        send_request(succeeding.clone(), "/berth.v1.VmService/GetVm").await;
+        send_request(succeeding, "/berth.v1.VmService/GetVm").await;
         let refusing = |code: &'static str| {
             counting.layer(service_fn(move |_: Request<()>| async move {
                 Ok::<_, Infallible>(Response::builder().header("grpc-status", code).body(()).unwrap())

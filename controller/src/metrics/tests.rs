@@ -18,7 +18,7 @@ use crate::state_machine::ClusterStateMachine;
 /// Dashboards, alerts and people depend on these names, so a changed name is incompatible and belongs in the changelog.
 #[tokio::test(flavor = "multi_thread")]
 async fn metric_names_match_list() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let now = SystemTime::now();
     let authority = Authority::generate("lab", Validity::for_days(now, 2)).unwrap();
     let identity = Identity::new("lab", Role::Controller, "c1").unwrap();
@@ -28,7 +28,7 @@ async fn metric_names_match_list() {
     let halt = Halt::new();
     let member = Member { id: 1, name: "c1".into(), raft_addr: "127.0.0.1:1".into(), ..Member::default() };
     let links = Arc::new(TlsConnector(credentials.clone()));
-    let options = berth_raft::Options::new(1, folder.path(), vec![member], links);
+    let options = berth_raft::Options::new(1, dir.path(), vec![member], links);
     let metrics = Metrics::new("berth-controller");
     let commands = metrics.register(register_applied_commands);
     let machine_halt = halt.clone();
@@ -36,7 +36,7 @@ async fn metric_names_match_list() {
         ClusterStateMachine::new(publisher.clone(), machine_halt.clone()).with_command_counter(commands.clone())
     };
     let (log, _service) = berth_raft::open_supervised(options, machine).await.unwrap();
-    let path = folder.path().join("sealing.key");
+    let path = dir.path().join("sealing.key");
     SealingKey::generate().unwrap().save(&path).unwrap();
     let sealing = SealingKeyFile::load(path, views.cluster.clone()).unwrap();
     let control = Control::new(

@@ -38,9 +38,9 @@ fn entries_are_answered_in_order_and_published() {
         answers.iter().map(|answer| record::decode_command_answers(answer).unwrap().remove(0).result).collect();
     assert!(answers[0].is_ok() && answers[1].is_ok());
     assert_eq!(answers[2], Err(Rejection::NameTaken { kind: "image".into(), name: "a".into() }));
-    let shown = views.cluster.borrow().clone();
-    assert!(shown.images.contains_key("a"));
-    assert_eq!(*views.watch_cache.newest_revision().borrow(), shown.revision);
+    let view = views.cluster.borrow().clone();
+    assert!(view.images.contains_key("a"));
+    assert_eq!(*views.watch_cache.newest_revision().borrow(), view.revision);
 }
 
 #[test]

@@ -26,10 +26,10 @@ fn cordon(world: &mut World, number: u128) {
 #[test]
 fn capacity_counts_vms_per_host_for_any_image() {
     let view = Arc::new(world().cluster);
-    let (found, why) = count_capacity(&view, &create_vm_request("x")).unwrap();
+    let (found, explanation) = count_capacity(&view, &create_vm_request("x")).unwrap();
     let hosts: Vec<_> = found.count_by_host.iter().map(|(name, count)| (name.as_str(), *count)).collect();
     assert_eq!((found.total, hosts), (3, vec![("h1", 1), ("h2", 2)]));
-    assert!(why.is_none());
+    assert!(explanation.is_none());
     let any = CreateVm { image: String::new(), disk_size: None, ..create_vm_request("") };
     assert_eq!(count_capacity(&view, &any).unwrap().0.total, 3);
     let unknown = CreateVm { image: "nobody".into(), ..create_vm_request("") };
@@ -41,8 +41,9 @@ fn zero_capacity_includes_reason_of_each_host() {
     let mut world = world();
     cordon(&mut world, 2);
     let view = Arc::new(world.cluster);
-    let (found, why) = count_capacity(&view, &CreateVm { cpus: Some(3), ..create_vm_request("x") }).unwrap();
-    let rules: Vec<_> = why.unwrap().hosts.iter().map(|(_, word)| word.as_ref().unwrap_err().api_name()).collect();
+    let (found, explanation) = count_capacity(&view, &CreateVm { cpus: Some(3), ..create_vm_request("x") }).unwrap();
+    let rules: Vec<_> =
+        explanation.unwrap().hosts.iter().map(|(_, result)| result.as_ref().unwrap_err().api_name()).collect();
     assert_eq!((found.total, rules), (0, vec!["Threads", "Cordoned"]));
 }
 
@@ -53,13 +54,13 @@ fn host_detail_shows_thread_owners_and_closed_reason() {
     let view = world.cluster;
     let mut all: Vec<&Arc<Host>> = view.hosts.values().collect();
     all.sort_by(|a, b| a.meta.name.cmp(&b.meta.name));
-    let rooms = host_details(&view, all);
-    assert_eq!(rooms[0].closed_reason.as_deref(), Some("it is cordoned"));
-    assert_eq!(rooms[1].closed_reason, None);
-    let called = "default/vm-1".to_owned();
-    let expected = [(ThreadId(0), (ThreadRole::Vcpu, called.clone())), (ThreadId(1), (ThreadRole::Vcpu, called))];
-    assert_eq!(rooms[0].threads, BTreeMap::from(expected));
-    assert!(rooms[1].threads.is_empty());
+    let details = host_details(&view, all);
+    assert_eq!(details[0].closed_reason.as_deref(), Some("it is cordoned"));
+    assert_eq!(details[1].closed_reason, None);
+    let label = "default/vm-1".to_owned();
+    let expected = [(ThreadId(0), (ThreadRole::Vcpu, label.clone())), (ThreadId(1), (ThreadRole::Vcpu, label))];
+    assert_eq!(details[0].threads, BTreeMap::from(expected));
+    assert!(details[1].threads.is_empty());
 }
 
 #[test]
@@ -68,10 +69,10 @@ fn threads_of_evicted_vms_stay_reserved() {
     world.set_liveness(host_uid(1), Liveness::Lost);
     world.apply_ok(Body::ConfirmDead { host: host_uid(1), expect: Precondition::default() });
     let view = world.cluster;
-    let rooms = host_details(&view, [&view.hosts[&host_uid(1)]]);
-    let parts: Vec<_> = rooms[0].threads.values().map(|(part, called)| (*part, called.as_str())).collect();
+    let details = host_details(&view, [&view.hosts[&host_uid(1)]]);
+    let parts: Vec<_> = details[0].threads.values().map(|(part, label)| (*part, label.as_str())).collect();
     assert_eq!(parts, [(ThreadRole::Held, "default/vm-1"), (ThreadRole::Held, "default/vm-1")]);
-    assert_eq!(rooms[0].closed_reason.as_deref(), Some("it is Lost: it sends no heartbeats"));
+    assert_eq!(details[0].closed_reason.as_deref(), Some("it is Lost: it sends no heartbeats"));
 }
 
 #[test]

@@ -23,25 +23,25 @@ fn desired_set_contains_only_vms_of_the_host() {
     let mut world = World::new();
     let host = world.add_host(1, MachineShape::with_cores(8).inventory());
     let other = world.add_host(2, MachineShape::with_cores(8).inventory());
-    let stays = world.add_vm(1, with_user_data(berth_model::testing::vm_uid(1), "k1"));
-    let goes = world.add_vm(2, vm_spec(1, Bytes::mib(64)));
+    let remaining = world.add_vm(1, with_user_data(berth_model::testing::vm_uid(1), "k1"));
+    let deleted = world.add_vm(2, vm_spec(1, Bytes::mib(64)));
     let elsewhere = world.add_vm(3, vm_spec(1, Bytes::mib(64)));
     world.add_vm(4, vm_spec(1, Bytes::mib(64)));
-    let (kept, ending) = (world.assign(stays, host, [0], 0), world.assign(goes, host, [1], 0));
+    let (remaining_epoch, deleted_epoch) = (world.assign(remaining, host, [0], 0), world.assign(deleted, host, [1], 0));
     world.assign(elsewhere, other, [0], 0);
-    world.apply_ok(delete_vm_command(goes));
+    world.apply_ok(delete_vm_command(deleted));
 
     let DesiredSetDelta { entries, removed: forgotten, unreadable: unopened } =
         SentSet::default().update(&world.cluster, host, &ChangedVms::All, &ReversingSeal);
     assert!(unopened.is_empty() && forgotten.is_empty());
     let entries: BTreeMap<_, _> = entries.into_iter().map(|entry| (entry.vm(), entry)).collect();
-    assert_eq!(entries.keys().copied().collect::<Vec<_>>(), [stays, goes]);
+    assert_eq!(entries.keys().copied().collect::<Vec<_>>(), [remaining, deleted]);
     let stamp = |epoch| Stamp { incarnation: Incarnation(0), epoch };
-    let DesiredEntry::Present(present) = &entries[&stays] else { panic!("{:?}", entries[&stays]) };
-    assert_eq!((present.host, present.desired.stamp), (host, stamp(kept)));
+    let DesiredEntry::Present(present) = &entries[&remaining] else { panic!("{:?}", entries[&remaining]) };
+    assert_eq!((present.host, present.desired.stamp), (host, stamp(remaining_epoch)));
     assert_eq!(present.seed_data.user_data.as_ref().unwrap().0, b"#cloud-config");
-    let absent = Absent { vm: goes, stamp: stamp(ending), with_disk: true };
-    assert_eq!(entries[&goes], DesiredEntry::Absent(absent));
+    let absent = Absent { vm: deleted, stamp: stamp(deleted_epoch), with_disk: true };
+    assert_eq!(entries[&deleted], DesiredEntry::Absent(absent));
 }
 
 #[test]
@@ -50,22 +50,22 @@ fn report_of_a_host_does_not_affect_its_desired_set() {
     let host = world.add_host(1, MachineShape::with_cores(8).inventory());
     let vm = world.add_vm(1, vm_spec(1, Bytes::mib(64)));
     let mut since = world.changes.len();
-    let mut concerned_now = |world: &World| {
+    let mut affected_now = |world: &World| {
         let hosts: Vec<_> = world.changes[since..].iter().flat_map(affected_hosts).collect();
         since = world.changes.len();
         hosts
     };
     let epoch = world.assign(vm, host, [0], 0);
-    assert_eq!(concerned_now(&world), [(host, ChangedVms::Some([vm].into()))]);
-    let seen = VmReport::Seen(observed(epoch, DomainState::Running));
-    world.apply_ok(report_host_command(1, Report { number: 2, vms: vec![(vm, seen)], ..Report::default() }));
-    assert!(concerned_now(&world).is_empty(), "the host itself reported the change");
+    assert_eq!(affected_now(&world), [(host, ChangedVms::Some([vm].into()))]);
+    let report = VmReport::Seen(observed(epoch, DomainState::Running));
+    world.apply_ok(report_host_command(1, Report { number: 2, vms: vec![(vm, report)], ..Report::default() }));
+    assert!(affected_now(&world).is_empty(), "the host itself reported the change");
     world.apply_ok(delete_vm_command(vm));
-    assert_eq!(concerned_now(&world), [(host, ChangedVms::Some([vm].into()))]);
+    assert_eq!(affected_now(&world), [(host, ChangedVms::Some([vm].into()))]);
     let stamp = Stamp { incarnation: Incarnation(0), epoch };
     world.apply_ok(report_host_command(
         1,
         Report { number: 3, vms: vec![(vm, VmReport::Gone(stamp))], ..Report::default() },
     ));
-    assert_eq!(concerned_now(&world), [(host, ChangedVms::Some([vm].into()))], "the VM leaves the set");
+    assert_eq!(affected_now(&world), [(host, ChangedVms::Some([vm].into()))], "the VM leaves the set");
 }

@@ -35,11 +35,11 @@ impl Control {
         &self,
         caller: &Caller,
         name: &str,
-        wishes: PreferenceSpec,
+        preference: PreferenceSpec,
     ) -> Result<Answer, Error> {
         let random = self.environment.random();
         self.propose_change(caller, RequiredRight::ClusterWide(Right::CatalogUpdate), |view| {
-            admit::create_preference(view, name, wishes, random)
+            admit::create_preference(view, name, preference, random)
         })
         .await
     }

@@ -141,7 +141,7 @@ impl DryRun {
             unchecked.push(format!("whether hosts can use pool {}, and its space", pool.meta.name));
             for host in view.hosts.values().filter(|host| view.runs_tasks(host)) {
                 let mut pools =
-                    view.storage.pools_on_hosts.get(&host.uid()).map(|known| known.to_vec()).unwrap_or_default();
+                    view.storage.pools_on_hosts.get(&host.uid()).map(|stored| stored.to_vec()).unwrap_or_default();
                 pools.push((pool.meta.uid, assumed_pool(pool)));
                 commands.push(StorageCommand::NotePools { host: host.uid(), pools }.into());
             }

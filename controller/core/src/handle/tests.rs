@@ -34,12 +34,12 @@ async fn repeated_request_returns_first_answer() {
     let member = Member::new();
     let first =
         member.cluster_handle.create_vm(&caller_with_request_id(1, 1), &create_vm_request("web")).await.unwrap();
-    let (agreed, proposed) = (member.committed_state(), member.proposed_command_names().len());
+    let (committed, proposed) = (member.committed_state(), member.proposed_command_names().len());
     let again =
         member.cluster_handle.create_vm(&caller_with_request_id(1, 1), &create_vm_request("web")).await.unwrap();
     assert_eq!((again.revision, again.outcome), (first.revision, first.outcome));
     assert_eq!(again.vm().unwrap().0.uid(), first.vm().unwrap().0.uid());
-    assert!(member.committed_state() == agreed);
+    assert!(member.committed_state() == committed);
     assert_eq!(member.proposed_command_names().len(), proposed, "nothing was proposed");
 }
 
@@ -222,9 +222,9 @@ async fn vm_and_image_changes_reach_the_state() {
         virtual_size: 1 << 20,
         ..CreateImage::default()
     };
-    let made = control.create_image(&caller_without_request_id(), &image).await.unwrap();
-    assert!(made.view.images.contains_key("tiny") && made.vm().is_none());
-    assert!(made.revision > Revision(0));
+    let created = control.create_image(&caller_without_request_id(), &image).await.unwrap();
+    assert!(created.view.images.contains_key("tiny") && created.vm().is_none());
+    assert!(created.revision > Revision(0));
 }
 
 /// A member with the VM `web`, which another member has labelled without this member knowing it yet.

@@ -114,10 +114,10 @@ impl Control {
         &self,
         caller: &Caller,
         target: &Target,
-        asked: &admit::DiskRequest,
+        disk: &admit::DiskRequest,
     ) -> Result<Answer, Error> {
         self.propose_change(caller, RequiredRight::InProject(Right::VmUpdate, &target.project), |view| {
-            admit::attach_disk(view, target, asked)
+            admit::attach_disk(view, target, disk)
         })
         .await
     }
@@ -129,9 +129,9 @@ impl Control {
         .await
     }
 
-    pub async fn attach_nic(&self, caller: &Caller, target: &Target, asked: &NicSpec) -> Result<Answer, Error> {
+    pub async fn attach_nic(&self, caller: &Caller, target: &Target, disk: &NicSpec) -> Result<Answer, Error> {
         self.propose_change(caller, RequiredRight::InProject(Right::VmUpdate, &target.project), |view| {
-            admit::attach_nic(view, target, asked)
+            admit::attach_nic(view, target, disk)
         })
         .await
     }

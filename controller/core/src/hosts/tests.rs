@@ -61,24 +61,25 @@ async fn controller_addresses_are_sent_when_they_change() {
     let member = Member::new();
     member.set_controller_addresses(&["c2:1", "c1:1"]);
     let mut host = connect_host(&member).await;
-    let told =
-        |addresses: &[&str]| ToHost::Controllers { addresses: addresses.iter().map(|one| (*one).into()).collect() };
-    assert_eq!(host.next_message().await, told(&["c1:1", "c2:1"]));
-    for (number, seats, wanted) in [
+    let expected = |addresses: &[&str]| ToHost::Controllers {
+        addresses: addresses.iter().map(|address| (*address).into()).collect(),
+    };
+    assert_eq!(host.next_message().await, expected(&["c1:1", "c2:1"]));
+    for (number, controllers, expected_addresses) in [
         (1, &["c1:1", "c2:1"][..], None),
-        (2, &["c2:1", "c3:1"], Some(told(&["c2:1", "c3:1"]))),
+        (2, &["c2:1", "c3:1"], Some(expected(&["c2:1", "c3:1"]))),
         // A member that knows no controllers, not even itself, has not caught up yet and sends nothing.
         (3, &[], None),
     ] {
-        member.set_controller_addresses(seats);
+        member.set_controller_addresses(controllers);
         host.sender.send(ToController::Heartbeat { number }).await.unwrap();
         assert_eq!(
             host.next_message().await,
             ToHost::HeartbeatAck { number, may_start_for: Millis(0) },
             "the host has not reported yet"
         );
-        if let Some(wanted) = wanted {
-            assert_eq!(host.next_message().await, wanted);
+        if let Some(expected_addresses) = expected_addresses {
+            assert_eq!(host.next_message().await, expected_addresses);
         }
     }
     host.report(first_report()).await;
@@ -143,8 +144,8 @@ async fn host_waits_for_leader_with_timeout() {
         tokio::time::sleep(LEADER_WAIT_TIMEOUT / 2).await;
         member.set_leadership(leadership_as_follower(4));
     };
-    let (word, ()) = tokio::join!(host.next_message(), elected);
-    assert_eq!(word, ToHost::Redirect { leader: leadership_as_follower(4).leader_api });
+    let (message, ()) = tokio::join!(host.next_message(), elected);
+    assert_eq!(message, ToHost::Redirect { leader: leadership_as_follower(4).leader_api });
 
     member.set_leadership(leadership_without_leader(5));
     assert_eq!(member.connect(1).await.next_message().await, ToHost::Redirect { leader: None });
@@ -189,15 +190,15 @@ async fn host_with_wrong_identity_gets_only_a_refusal() {
     let mut world = World::new();
     world.add_host(1, MachineShape::with_cores(8).inventory());
     let member = Member::of(world);
-    let mut twin = hello(2);
-    twin.name = "h1".parse().unwrap();
-    let mut host = member.connect_as(twin).await;
+    let mut duplicate = hello(2);
+    duplicate.name = "h1".parse().unwrap();
+    let mut host = member.connect_as(duplicate).await;
     let ToHost::Refuse { code, message } = host.next_message().await else { panic!("expected a refusal") };
     assert_eq!(code, "BE-2001");
     assert!(message.starts_with(&format!("the name \"h1\" belongs to host {};", host_uid(1))), "{message}");
-    let mut thief = hello(1);
-    thief.name = "h2".parse().unwrap();
-    let mut host = member.connect_as(thief).await;
+    let mut impostor = hello(1);
+    impostor.name = "h2".parse().unwrap();
+    let mut host = member.connect_as(impostor).await;
     let ToHost::Refuse { code, .. } = host.next_message().await else {
         panic!("expected a refusal, not the VMs of another host")
     };

@@ -88,7 +88,7 @@ async fn spawn_live_host(member: &Member) -> tokio::task::JoinHandle<()> {
             loop {
                 tokio::select! {
                     () = &mut quiet => break,
-                    word = from.recv() => if matches!(word, None | Some(ToHost::Redirect { .. })) { return },
+                    message = from.recv() => if matches!(message, None | Some(ToHost::Redirect { .. })) { return },
                 }
             }
         }
@@ -172,9 +172,9 @@ async fn queue_longer_than_one_plan_is_fully_processed() {
     let member = Member::of(world);
     run_leader(&member);
     tokio::time::sleep(Duration::from_millis(10)).await;
-    let agreed = member.committed_state();
-    assert!(agreed.vms[&vm_uid(999)].assignment.is_some(), "blocked by VMs that never fit");
-    assert!(agreed.waiting_vms().all(|vm| vm.unplaced.is_some()));
+    let committed = member.committed_state();
+    assert!(committed.vms[&vm_uid(999)].assignment.is_some(), "blocked by VMs that never fit");
+    assert!(committed.waiting_vms().all(|vm| vm.unplaced.is_some()));
     let proposed = member.proposed_command_names().len();
     advance_time(5).await;
     assert_eq!(member.proposed_command_names().len(), proposed);

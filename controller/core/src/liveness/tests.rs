@@ -17,11 +17,11 @@ fn view(hosts: &[(u32, Liveness)]) -> Cluster {
 }
 
 fn changed_liveness(bodies: Vec<Body>) -> Vec<(HostUid, Liveness)> {
-    let told = |body| match body {
+    let to_change = |body| match body {
         Body::SetLiveness { host, liveness } => (host, liveness),
         other => panic!("{other:?}"),
     };
-    bodies.into_iter().map(told).collect()
+    bodies.into_iter().map(to_change).collect()
 }
 
 /// Checks every second up to `until` and returns the transitions of the last second.

@@ -20,7 +20,7 @@ pub(super) fn decide(view: &Cluster, needed: &NeededAddresses<'_>) -> Vec<Networ
     }
     let mut commands = Vec::new();
     for (key, object) in &view.network_objects {
-        let (wanted, assignment) = match (&object.spec, &object.assignment) {
+        let (desired, assignment) = match (&object.spec, &object.assignment) {
             (NetworkObjectSpec::LoadBalancer(spec), Some(assignment)) => {
                 (choose_host(view, object, spec, assignment, &counts), assignment)
             }
@@ -47,10 +47,10 @@ pub(super) fn decide(view: &Cluster, needed: &NeededAddresses<'_>) -> Vec<Networ
             }
             _ => continue,
         };
-        let wanted = wanted.filter(|_| needed.find_in(assignment.address.into()).is_none());
-        if wanted != assignment.host {
-            commands.push(NetworkCommand::Announce { key: key.clone(), host: wanted });
-            if let Some(host) = wanted {
+        let desired = desired.filter(|_| needed.find_in(assignment.address.into()).is_none());
+        if desired != assignment.host {
+            commands.push(NetworkCommand::Announce { key: key.clone(), host: desired });
+            if let Some(host) = desired {
                 *counts.entry(host).or_default() += 1;
             }
         }

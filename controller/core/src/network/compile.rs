@@ -111,9 +111,9 @@ fn clients_on_announcers(view: &Cluster, network: &Network, announcements: &[Ann
             return None;
         };
         announcers.get(&view.hosts.get(&assignment.host?)?.meta.name)?;
-        let theirs = view.network_by_name(&object.meta.project, &spec.network)?;
-        let nic = nic_in(view.vms.get(&spec.vm)?, theirs.uid()).filter(|nic| nic.network != network.uid())?;
-        Some([assignment.address, theirs.spec.address_like(nic.address.v4, assignment.address)])
+        let client_network = view.network_by_name(&object.meta.project, &spec.network)?;
+        let nic = nic_in(view.vms.get(&spec.vm)?, client_network.uid()).filter(|nic| nic.network != network.uid())?;
+        Some([assignment.address, client_network.spec.address_like(nic.address.v4, assignment.address)])
     });
     clients.collect()
 }
@@ -141,7 +141,8 @@ impl Compiler<'_> {
         for peer in &rule.peers {
             match peer {
                 Peer::Subnet { subnet, except } => {
-                    ranges.extend(AddressRange::from(*subnet).without(except.iter().map(|hole| (*hole).into())));
+                    ranges
+                        .extend(AddressRange::from(*subnet).without(except.iter().map(|excluded| (*excluded).into())));
                 }
                 Peer::Vms { projects, vms } => {
                     if self.selects_project(projects.as_ref(), &self.network.meta.project) {

@@ -65,7 +65,8 @@ pub(super) fn decide(
             observed.message = obstacle.unwrap_or_default();
         }
         observe_announcer(view, object, reports, &mut observed);
-        if let Some(found) = object.assignment.as_ref().and_then(|held| needed.find_in(held.address.into())) {
+        if let Some(found) = object.assignment.as_ref().and_then(|assignment| needed.find_in(assignment.address.into()))
+        {
             let message = format!("no host announces {found}; create it again with another address");
             observed = ObservedRules { message, ..ObservedRules::default() };
         }
@@ -106,11 +107,11 @@ fn network_obstacle(
 fn observe_announcer(view: &Cluster, object: &NetworkObject, reports: &HostReports, observed: &mut ObservedRules) {
     let Some(assignment) = &object.assignment else { return };
     let Some(host) = assignment.host.and_then(|host| view.hosts.get(&host)) else {
-        let why = match object.spec {
+        let message = match object.spec {
             NetworkObjectSpec::ExternalAddress(_) => "its VM is on no host, or has no NIC in its network",
             _ => "no host that its pool selects is alive",
         };
-        *observed = ObservedRules { message: why.into(), ..ObservedRules::default() };
+        *observed = ObservedRules { message: message.into(), ..ObservedRules::default() };
         return;
     };
     let name = &host.meta.name;

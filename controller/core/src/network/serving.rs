@@ -53,7 +53,7 @@ pub fn serving(view: &Cluster, object: &NetworkObject) -> Option<Serving> {
 fn balancer_serving(view: &Cluster, object: &NetworkObject, spec: &LoadBalancerSpec) -> Serving {
     let endpoints = match used_endpoints(view, object, spec) {
         Ok(endpoints) => endpoints,
-        Err(why) => return Serving::No(why),
+        Err(reason) => return Serving::No(reason),
     };
     let vms: Vec<_> = endpoints.iter().filter_map(|(_, vm)| *vm).filter(|vm| is_running(view, vm)).collect();
     if vms.is_empty() {
@@ -125,8 +125,8 @@ fn check_ingress(view: &Cluster, object: &NetworkObject, vms: &[&Vm], ports: &[O
     for vm in vms {
         let selecting: Vec<_> = policies.iter().filter(|(_, selector, _)| selector.matches(&vm.meta.labels)).collect();
         for rule in selecting.iter().flat_map(|(_, _, rules)| rules.iter()) {
-            for (most, port) in admitted.iter_mut().zip(ports) {
-                *most = admitted_by(rule, *port, is_ipv6).max(*most);
+            for (max, port) in admitted.iter_mut().zip(ports) {
+                *max = admitted_by(rule, *port, is_ipv6).max(*max);
             }
         }
         if selecting.is_empty() || admitted.iter().all(|clients| *clients == Admitted::OutsideClients) {

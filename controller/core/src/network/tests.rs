@@ -74,8 +74,8 @@ impl Leader {
         self.settle();
     }
 
-    fn announcer(&self, called: &str) -> Option<HostUid> {
-        self.world.network_object(LoadBalancer, called).assignment.as_ref().unwrap().host
+    fn announcer(&self, object_name: &str) -> Option<HostUid> {
+        self.world.network_object(LoadBalancer, object_name).assignment.as_ref().unwrap().host
     }
 }
 
@@ -209,12 +209,13 @@ fn client_on_the_announcing_host_counts_as_its_address() {
     world.assign(vm, host_uid(2), [9], 0);
     let spec = ExternalAddressSpec { network: name("lan"), address: AddressRequest::default(), vm };
     world.apply_ok(create_object("client", NetworkObjectSpec::ExternalAddress(spec)));
-    for (called, subnet, except) in [("a", external.into(), None), ("b", "0.0.0.0/0".parse().unwrap(), Some(external))]
+    for (object_name, subnet, except) in
+        [("a", external.into(), None), ("b", "0.0.0.0/0".parse().unwrap(), Some(external))]
     {
         let peers = vec![Peer::Subnet { subnet, except: except.map(Into::into).into_iter().collect() }];
         let ingress = Some(vec![PolicyRule { peers, ports: Vec::new() }]);
         let spec = PolicySpec { network: None, vms: app("web"), ingress, egress: None };
-        world.apply_ok(create_object(called, NetworkObjectSpec::Policy(spec)));
+        world.apply_ok(create_object(object_name, NetworkObjectSpec::Policy(spec)));
     }
     leader.settle();
     let allows_own =
@@ -313,8 +314,8 @@ impl Leader {
         steps.last().map(|step| format!("{} {}: {}", step.stage, step.passes, step.message)).unwrap()
     }
 
-    fn create(&mut self, called: &str, spec: NetworkObjectSpec) {
-        self.world.apply_ok(create_object(called, spec));
+    fn create(&mut self, object_name: &str, spec: NetworkObjectSpec) {
+        self.world.apply_ok(create_object(object_name, spec));
         self.settle();
     }
 }
@@ -378,7 +379,7 @@ fn balancer_says_why_it_serves_nothing() {
     leader.create("a", ingress_policy("web", "db", 22));
     assert_eq!(state(&leader), Serving::No("these policies drop all its connections: a".into()));
     leader.create("b", ingress_policy("web", "db", 80));
-    assert!(matches!(state(&leader), Serving::Partly(why) if why.contains("only VMs")));
+    assert!(matches!(state(&leader), Serving::Partly(reason) if reason.contains("only VMs")));
     leader.create("c", policy_with_ingress("web", vec![PolicyRule::default()]));
     assert_eq!(state(&leader), Serving::Yes);
     for report in leader.reports.values_mut().flat_map(|report| report.announcements.values_mut()) {

@@ -23,12 +23,12 @@ struct PublishFixture {
 impl PublishFixture {
     fn new() -> Self {
         let (publisher, views) = Publisher::new();
-        let mut begun = Self { world: World::new(), publisher, readers: views, published_changes: 0 };
+        let mut fixture = Self { world: World::new(), publisher, readers: views, published_changes: 0 };
         for number in [1, 2] {
-            begun.world.add_host(number, MachineShape::with_cores(4).inventory());
+            fixture.world.add_host(number, MachineShape::with_cores(4).inventory());
         }
-        begun.publish();
-        begun
+        fixture.publish();
+        fixture
     }
 
     fn publish(&mut self) {
@@ -41,8 +41,8 @@ impl PublishFixture {
     }
 }
 
-async fn is_notified(bell: &Subscription) -> bool {
-    tokio::time::timeout(Duration::from_millis(1), bell.changed()).await.is_ok()
+async fn is_notified(subscription: &Subscription) -> bool {
+    tokio::time::timeout(Duration::from_millis(1), subscription.changed()).await.is_ok()
 }
 
 #[tokio::test(start_paused = true)]
@@ -68,15 +68,15 @@ async fn only_affected_hosts_are_notified() {
 #[tokio::test(start_paused = true)]
 async fn notifications_are_merged_and_not_lost() {
     let mut published = PublishFixture::new();
-    let bell = published.readers.subscriptions.subscribe(host_uid(1));
+    let subscription = published.readers.subscriptions.subscribe(host_uid(1));
     let vms = [1, 2].map(|number| {
         let vm = published.vm(number);
         published.world.assign(vm, host_uid(1), [number], 0);
         published.publish();
         vm
     });
-    assert_eq!(bell.changed().await, ChangedVms::Some(vms.into()));
-    assert!(!is_notified(&bell).await);
+    assert_eq!(subscription.changed().await, ChangedVms::Some(vms.into()));
+    assert!(!is_notified(&subscription).await);
 }
 
 #[test]
@@ -101,23 +101,23 @@ fn list_then_watch_yields_current_state() {
     published.publish();
     let end = published.readers.cluster.borrow().clone();
     for list in lists {
-        let mut known = list.vms.clone();
+        let mut mirrored = list.vms.clone();
         let (events, now) = published.readers.watch_cache.events_after(list.revision).unwrap();
         for event in events {
             assert!(event.revision > list.revision);
             match event.kind {
                 WatchEventKind::Added(vm, _) => {
-                    assert!(known.insert(vm.uid(), vm).is_none(), "must be added only once");
+                    assert!(mirrored.insert(vm.uid(), vm).is_none(), "must be added only once");
                 }
                 WatchEventKind::Modified(vm, _) => {
-                    assert!(known.insert(vm.uid(), vm).is_some(), "must have been added before");
+                    assert!(mirrored.insert(vm.uid(), vm).is_some(), "must have been added before");
                 }
                 WatchEventKind::Deleted(vm) => {
-                    assert!(known.remove(&vm.uid()).is_some(), "must have been added before");
+                    assert!(mirrored.remove(&vm.uid()).is_some(), "must have been added before");
                 }
             }
         }
-        assert!(known == end.vms && now == end.revision);
+        assert!(mirrored == end.vms && now == end.revision);
     }
 }
 
@@ -129,16 +129,16 @@ fn reopened_state_machine_republishes_nothing() {
     let (before, changes) = (published.world.cluster.clone(), published.world.changes.clone());
     published.world.apply_ok(delete_vm_command(first));
     published.publish();
-    let shown = published.readers.cluster.borrow().clone();
+    let view = published.readers.cluster.borrow().clone();
 
     // The state machine starts again and repeats its changes, divided into other batches.
     let again = published.publisher.clone();
     again.publish_snapshot(&Cluster::default());
     again.publish(&before, &changes);
-    assert!(*published.readers.cluster.borrow() == shown, "readers never see an older state");
+    assert!(*published.readers.cluster.borrow() == view, "readers never see an older state");
     published.vm(2);
     again.publish(&published.world.cluster, &published.world.changes);
-    assert!(*published.readers.cluster.borrow() != shown);
+    assert!(*published.readers.cluster.borrow() != view);
     let (events, now) = published.readers.watch_cache.events_after(before.revision).unwrap();
     let revisions: Vec<_> = events.iter().map(|event| event.revision).collect();
     assert!(revisions.is_sorted_by(|one, next| one < next), "not once and in order: {revisions:?}");

@@ -74,12 +74,12 @@ fn host_cannot_claim_identity_of_another() {
         let claim = Hello { host, name: name.parse().unwrap(), ..hello_of_known_host() };
         HostSession::accept(leader_identity(), &claim, name).unwrap().0.check_identity(&world.cluster).unwrap_err()
     };
-    let thief = as_other("h2", first);
-    assert_eq!(thief.code(), "BE-4003");
-    assert!(thief.to_string().contains("which belongs to host h1"), "{thief}");
-    let twin = as_other("h1", hello(2).host);
-    assert_eq!(twin.code(), "BE-2001");
-    assert!(twin.to_string().starts_with(&format!("the name \"h1\" belongs to host {first};")), "{twin}");
+    let impostor = as_other("h2", first);
+    assert_eq!(impostor.code(), "BE-4003");
+    assert!(impostor.to_string().contains("which belongs to host h1"), "{impostor}");
+    let duplicate = as_other("h1", hello(2).host);
+    assert_eq!(duplicate.code(), "BE-2001");
+    assert!(duplicate.to_string().starts_with(&format!("the name \"h1\" belongs to host {first};")), "{duplicate}");
 }
 
 #[test]
@@ -110,30 +110,32 @@ fn first_update_is_full_and_later_ones_are_deltas() {
     let second = world.add_vm(2, vm_spec(1, Bytes::mib(64)));
     world.assign(first, host, [0], 0);
     let (mut session, mut since) = (session(), 0);
-    let mut tell = |world: &World| {
+    let mut send_update = |world: &World| {
         let mut all = ChangedVms::default();
-        world.changes[since..].iter().flat_map(affected_hosts).for_each(|(_, concern)| all.merge(concern));
+        world.changes[since..].iter().flat_map(affected_hosts).for_each(|(_, changed_vms)| all.merge(changed_vms));
         since = world.changes.len();
         session.desired_update(&world.cluster, &all, &ReversingSeal).0
     };
     let ids = |entries: &[DesiredEntry]| entries.iter().map(DesiredEntry::vm).collect::<Vec<VmUid>>();
 
-    let Some(ToHost::DesiredSet { revision, entries }) = tell(&world) else { panic!("expected the full set") };
+    let Some(ToHost::DesiredSet { revision, entries }) = send_update(&world) else { panic!("expected the full set") };
     assert_eq!((revision, ids(&entries)), (world.cluster.revision, vec![first]));
-    assert_eq!(tell(&world), None, "nothing has changed");
+    assert_eq!(send_update(&world), None, "nothing has changed");
 
     world.assign(second, host, [1], 0);
-    let Some(ToHost::DesiredDelta { entries, forgotten, .. }) = tell(&world) else { panic!("expected a delta") };
+    let Some(ToHost::DesiredDelta { entries, forgotten, .. }) = send_update(&world) else { panic!("expected a delta") };
     assert_eq!((ids(&entries), forgotten), (vec![second], vec![]));
 
     world.apply_ok(delete_vm_command(first));
-    let Some(ToHost::DesiredDelta { entries, .. }) = tell(&world) else { panic!("expected a delta") };
+    let Some(ToHost::DesiredDelta { entries, .. }) = send_update(&world) else { panic!("expected a delta") };
     assert!(matches!(entries[..], [DesiredEntry::Absent(absent)] if absent.vm == first));
 
     let stamp = entries[0].stamp();
     let vms = vec![(first, VmReport::Gone(stamp))];
     world.apply_ok(report_host_command(1, Report { number: 2, vms, ..Report::default() }));
-    let Some(ToHost::DesiredDelta { revision, entries, forgotten }) = tell(&world) else { panic!("expected a delta") };
+    let Some(ToHost::DesiredDelta { revision, entries, forgotten }) = send_update(&world) else {
+        panic!("expected a delta")
+    };
     assert_eq!((revision, ids(&entries), forgotten), (world.cluster.revision, vec![], vec![first]));
 }
 
@@ -181,15 +183,15 @@ fn vm_with_unreadable_user_data_is_omitted_until_readable() {
         let (_, left_out) = session.desired_update(&world.cluster, &ChangedVms::All, &ReversingSeal);
         assert_eq!(left_out, [(vm, "no key lost-key for it".to_owned())]);
     }
-    let (told, left_out) = session.desired_update(&world.cluster, &ChangedVms::default(), &AnyKey);
+    let (sent, left_out) = session.desired_update(&world.cluster, &ChangedVms::default(), &AnyKey);
     assert!(left_out.is_empty());
-    let Some(ToHost::DesiredDelta { entries, .. }) = told else { panic!("{told:?}") };
+    let Some(ToHost::DesiredDelta { entries, .. }) = sent else { panic!("{sent:?}") };
     assert_eq!(entries.iter().map(DesiredEntry::vm).collect::<Vec<_>>(), [vm]);
     assert_eq!(session.desired_update(&world.cluster, &ChangedVms::default(), &AnyKey).0, None);
     world.apply_ok(delete_vm_command(vm));
-    let (told, left_out) = session.desired_update(&world.cluster, &ChangedVms::All, &ReversingSeal);
+    let (sent, left_out) = session.desired_update(&world.cluster, &ChangedVms::All, &ReversingSeal);
     assert!(left_out.is_empty(), "removing a VM needs no user data");
-    let Some(ToHost::DesiredDelta { entries, .. }) = told else { panic!("{told:?}") };
+    let Some(ToHost::DesiredDelta { entries, .. }) = sent else { panic!("{sent:?}") };
     assert!(matches!(entries[..], [DesiredEntry::Absent(absent)] if absent.vm == vm));
 }
 

@@ -18,10 +18,10 @@ fn world_with_placed_vm() -> (World, VmUid, HostUid, Epoch) {
     (world, vm, host, epoch)
 }
 
-fn report_observed(world: &mut World, vm: VmUid, seen: Observed) {
+fn report_observed(world: &mut World, vm: VmUid, observation: Observed) {
     world.apply_ok(report_host_command(
         1,
-        Report { number: 2, vms: vec![(vm, VmReport::Seen(seen))], ..Report::default() },
+        Report { number: 2, vms: vec![(vm, VmReport::Seen(observation))], ..Report::default() },
     ));
 }
 
@@ -108,7 +108,7 @@ fn pending_vm_shows_reasons_then_becomes_assigned() {
     let note = |hosts, refusals: &[(&str, &str)]| Body::NoteUnplaced {
         vm,
         checked_host_count: hosts,
-        refusals: refusals.iter().map(|(host, why)| (name(host), (*why).to_owned())).collect(),
+        refusals: refusals.iter().map(|(host, reason)| (name(host), (*reason).to_owned())).collect(),
     };
     world.apply_ok(note(0, &[]));
     assert_eq!(phase_and_message(&world, vm).1, "the cluster has no hosts yet");
@@ -237,15 +237,18 @@ fn last_run_end_and_stop_reason_are_shown() {
     let (mut world, vm, _, epoch) = world_with_placed_vm();
     let last_end = Some(RunEnd { reason: StopReason::Crashed, at: Timestamp::from_millis(7) });
     report_observed(&mut world, vm, Observed { last_end, failures: 1, ..observed(epoch, DomainState::Running) });
-    let told = condition(&status(&world, vm), "LastRunEndedWell").unwrap();
-    assert_eq!((told.status, &told.reason[..], told.since.as_millis()), (ConditionStatus::False, "Crashed", 7));
-    assert_eq!(told.message, "its QEMU process ended or was killed; failed starts or crashes in a row: 1");
+    let reported = condition(&status(&world, vm), "LastRunEndedWell").unwrap();
+    assert_eq!(
+        (reported.status, &reported.reason[..], reported.since.as_millis()),
+        (ConditionStatus::False, "Crashed", 7)
+    );
+    assert_eq!(reported.message, "its QEMU process ended or was killed; failed starts or crashes in a row: 1");
 
     let set = |run| Body::SetRun { vm, run, expect: Precondition::default() };
     world.apply_ok(set(RunStrategy::RerunOnFailure));
     report_observed(&mut world, vm, observed(epoch, DomainState::Stopped(StopReason::GuestShutdown)));
-    let rests = "its guest shut itself down; its run strategy RerunOnFailure does not restart it";
-    assert_eq!(phase_and_message(&world, vm), (VmPhase::Stopped, rests.into()));
+    let expected = "its guest shut itself down; its run strategy RerunOnFailure does not restart it";
+    assert_eq!(phase_and_message(&world, vm), (VmPhase::Stopped, expected.into()));
     world.apply_ok(Body::StartVm { vm, expect: Precondition::default() });
     assert_eq!(phase_and_message(&world, vm), (VmPhase::Starting, String::new()));
     world.apply_ok(set(RunStrategy::Manual));

@@ -61,10 +61,10 @@ pub(crate) fn disk_adoptions(view: &Cluster, listings: &BTreeMap<HostUid, DiskLi
 /// Commands that adopt the domains of VMs which have followed their disks to another host.
 pub(crate) fn moved_orphans(view: &Cluster) -> Vec<Body> {
     let is_awaited = |host: HostUid, vm: VmUid| {
-        let is_still_there =
+        let may_still_run =
             |old: &Host| old.liveness == Liveness::Alive && view.has_unconfirmed_eviction(old.uid(), vm);
         view.volumes.get(&VolumeUid(vm.0)).is_some_and(|boot_disk| boot_disk.storage.next_host == Some(host))
-            && !view.hosts.values().any(|old| is_still_there(old))
+            && !view.hosts.values().any(|old| may_still_run(old))
     };
     let orphans = view.orphan_placements.keys().filter(|(host, vm)| is_awaited(*host, *vm));
     orphans.map(|&(host, vm)| Body::AdoptOrphan { host, vm, expect: Precondition::default() }).collect()
@@ -108,11 +108,11 @@ impl<'a> Findings<'a> {
             *last = revision_of(disk).max(*last);
         }
         // Any host may have overwritten a LUN. One that is lost has been listed before, or was confirmed dead.
-        let is_heard = |host: &Host| match listings.get(&host.uid()) {
+        let is_accounted_for = |host: &Host| match listings.get(&host.uid()) {
             Some(_) => true,
             None => host.liveness == Liveness::Lost && host.awaiting_report_since.is_none(),
         };
-        let are_all_heard = view.hosts.values().all(|host| is_heard(host));
+        let are_all_accounted_for = view.hosts.values().all(|host| is_accounted_for(host));
         // With the targets of jobs that have failed, which may be complete.
         let of_jobs = view.storage.jobs.values().flat_map(|job| job.files()).map(|file| file.id);
         let known: BTreeSet<Uid> = view.all_files().map(|file| file.id).chain(of_jobs).collect();
@@ -122,7 +122,7 @@ impl<'a> Findings<'a> {
             let is_unknown = disk.provenance.is_none() || !known.contains(&disk.id);
             let is_from_before_restore = disk.owner.is_none_or(|owner| owner.incarnation < incarnation);
             let is_intact = disk.device.as_ref().is_none_or(|device| {
-                are_all_heard && disk.provenance.is_some() && last_writes[device] == revision_of(disk)
+                are_all_accounted_for && disk.provenance.is_some() && last_writes[device] == revision_of(disk)
             });
             if is_unknown && is_from_before_restore && is_intact {
                 let host = (!view.is_shared_pool(&disk.pool)).then_some(host);

@@ -97,9 +97,9 @@ fn import_may_not_reach_other_hosts() {
 fn backup_waits_for_removal_in_its_series() {
     let mut world = World::with_pools();
     world.apply_ok(create_volume_in(1, "nfs", VolumeContent::Spec));
-    let back_up = |called| create_snapshot(called, SnapshotSource::Volume(volume_uid(1)), Some("vault"));
-    for called in ["first", "second"] {
-        world.apply_ok(back_up(called));
+    let back_up = |snapshot| create_snapshot(snapshot, SnapshotSource::Volume(volume_uid(1)), Some("vault"));
+    for snapshot in ["first", "second"] {
+        world.apply_ok(back_up(snapshot));
         world.finish_jobs(true);
     }
     let (project, expect) = (Name::default_project(), Precondition::default());

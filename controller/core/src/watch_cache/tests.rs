@@ -25,15 +25,15 @@ fn events_since(world: &World, from: usize) -> Vec<WatchEvent> {
 }
 
 fn describe_events(events: &[WatchEvent]) -> Vec<(u64, String)> {
-    let told = |event: &WatchEvent| {
-        let what = match &event.kind {
+    let describe = |event: &WatchEvent| {
+        let kind = match &event.kind {
             WatchEventKind::Added(vm, status) => format!("added {} {}", vm.meta.name, status.phase),
             WatchEventKind::Modified(vm, status) => format!("modified {} {}", vm.meta.name, status.phase),
             WatchEventKind::Deleted(vm) => format!("deleted {}", vm.meta.name),
         };
-        (event.revision.0, what)
+        (event.revision.0, kind)
     };
-    events.iter().map(told).collect()
+    events.iter().map(describe).collect()
 }
 
 fn event(revision: u64) -> WatchEvent {
@@ -56,8 +56,8 @@ fn watch_events_omit_user_data() {
     let [WatchEvent { kind: WatchEventKind::Added(vm, _), .. }] = &events_since(&world, from)[..] else {
         panic!("expected one event")
     };
-    let kept = vm.spec.user_data.as_ref().unwrap();
-    assert_eq!((kept.nonce.len(), kept.ciphertext.len()), (0, 0));
+    let user_data = vm.spec.user_data.as_ref().unwrap();
+    assert_eq!((user_data.nonce.len(), user_data.ciphertext.len()), (0, 0));
     assert_eq!(world.current_vm(uid).spec.user_data, Some(sealed), "the state still has the data");
 }
 
@@ -80,7 +80,7 @@ fn vm_changes_produce_events_with_status() {
     ];
     assert_eq!(
         describe_events(&events_since(&world, from)),
-        expected.map(|(revision, what)| (revision, what.to_owned()))
+        expected.map(|(revision, kind)| (revision, kind.to_owned()))
     );
 }
 
@@ -96,8 +96,8 @@ fn silent_host_produces_event_for_each_of_its_vms() {
     let from = world.changes.len();
     world.set_liveness(host, Liveness::Lost);
     let at = world.cluster.revision.0;
-    let told = describe_events(&events_since(&world, from));
-    assert_eq!(told, [(at, "modified vm-1 Unknown".into()), (at, "modified vm-2 Unknown".into())]);
+    let describe = describe_events(&events_since(&world, from));
+    assert_eq!(describe, [(at, "modified vm-1 Unknown".into()), (at, "modified vm-2 Unknown".into())]);
 }
 
 #[test]
@@ -136,45 +136,45 @@ fn added_event_precedes_modified_within_one_entry() {
 
 #[test]
 fn watch_resumes_after_given_revision() {
-    let window = WatchCache::new(Revision(5));
-    assert_eq!(window.events_after(Revision(5)), Ok((vec![], Revision(5))));
-    window.push(Revision(8), vec![event(6), event(8)]);
-    let (events, now) = window.events_after(Revision(5)).unwrap();
+    let cache = WatchCache::new(Revision(5));
+    assert_eq!(cache.events_after(Revision(5)), Ok((vec![], Revision(5))));
+    cache.push(Revision(8), vec![event(6), event(8)]);
+    let (events, now) = cache.events_after(Revision(5)).unwrap();
     assert_eq!((revisions(&events), now), (vec![6, 8], Revision(8)));
-    assert_eq!(revisions(&window.events_after(Revision(6)).unwrap().0), [8]);
-    window.push(Revision(9), vec![]);
-    assert_eq!(window.events_after(Revision(8)), Ok((vec![], Revision(9))), "includes a revision without events");
-    assert_eq!(window.events_after(Revision(20)), Ok((vec![], Revision(20))), "this member is behind the watcher");
-    let gone = CompactedError { requested: Revision(4), oldest: Revision(5) };
-    assert_eq!(window.events_after(Revision(4)), Err(gone));
+    assert_eq!(revisions(&cache.events_after(Revision(6)).unwrap().0), [8]);
+    cache.push(Revision(9), vec![]);
+    assert_eq!(cache.events_after(Revision(8)), Ok((vec![], Revision(9))), "includes a revision without events");
+    assert_eq!(cache.events_after(Revision(20)), Ok((vec![], Revision(20))), "this member is behind the watcher");
+    let compacted = CompactedError { requested: Revision(4), oldest: Revision(5) };
+    assert_eq!(cache.events_after(Revision(4)), Err(compacted));
 }
 
 #[test]
 fn snapshot_resets_the_cache() {
-    let window = WatchCache::new(Revision(0));
-    window.push(Revision(8), vec![event(6), event(8)]);
-    window.reset(Revision(30));
-    assert_eq!(window.events_after(Revision(8)), Err(CompactedError { requested: Revision(8), oldest: Revision(30) }));
-    assert_eq!(window.events_after(Revision(30)), Ok((vec![], Revision(30))));
-    assert_eq!(*window.newest_revision().borrow(), Revision(30));
+    let cache = WatchCache::new(Revision(0));
+    cache.push(Revision(8), vec![event(6), event(8)]);
+    cache.reset(Revision(30));
+    assert_eq!(cache.events_after(Revision(8)), Err(CompactedError { requested: Revision(8), oldest: Revision(30) }));
+    assert_eq!(cache.events_after(Revision(30)), Ok((vec![], Revision(30))));
+    assert_eq!(*cache.newest_revision().borrow(), Revision(30));
 }
 
 #[test]
 fn events_of_one_revision_are_evicted_together() {
-    let window = WatchCache::new(Revision(0));
+    let cache = WatchCache::new(Revision(0));
     let many = |revision, count| vec![event(revision); count];
-    window.push(Revision(1), many(1, 10));
-    window.push(Revision(2), many(2, WatchCache::CAPACITY - 5));
+    cache.push(Revision(1), many(1, 10));
+    cache.push(Revision(2), many(2, WatchCache::CAPACITY - 5));
     assert_eq!(
-        window.events_after(Revision(0)),
+        cache.events_after(Revision(0)),
         Err(CompactedError { requested: Revision(0), oldest: Revision(1) }),
         "five of the ten are gone, so all are rejected"
     );
-    let (events, _) = window.events_after(Revision(1)).unwrap();
+    let (events, _) = cache.events_after(Revision(1)).unwrap();
     assert_eq!(events.len(), WatchCache::CAPACITY - 5);
-    window.push(Revision(3), many(3, WatchCache::CAPACITY + 1));
-    assert!(window.events_after(Revision(2)).is_err(), "a revision with too many events is dropped completely");
-    assert_eq!(window.events_after(Revision(3)), Ok((vec![], Revision(3))));
+    cache.push(Revision(3), many(3, WatchCache::CAPACITY + 1));
+    assert!(cache.events_after(Revision(2)).is_err(), "a revision with too many events is dropped completely");
+    assert_eq!(cache.events_after(Revision(3)), Ok((vec![], Revision(3))));
 }
 
 proptest! {
@@ -183,25 +183,25 @@ proptest! {
     #[test]
     fn watcher_gets_each_event_once_or_an_error(
         pushes in prop::collection::vec((1..4_u64, 0..9000_usize), 1..12),
-        begin in 0..12_u64,
+        start in 0..12_u64,
     ) {
-        let window = WatchCache::new(Revision(0));
+        let cache = WatchCache::new(Revision(0));
         let (mut revision, mut counts) = (0, Vec::new());
         for (step, count) in pushes {
             revision += step;
             counts.push((revision, count));
-            window.push(Revision(revision), vec![event(revision); count]);
+            cache.push(Revision(revision), vec![event(revision); count]);
         }
-        if let Ok((events, now)) = window.events_after(Revision(begin)) {
-            prop_assert_eq!(now.0, revision.max(begin));
-            let wanted: usize = counts.iter().filter(|(at, _)| *at > begin).map(|(_, count)| count).sum();
-            prop_assert_eq!(events.len(), wanted, "all events or an error");
+        if let Ok((events, now)) = cache.events_after(Revision(start)) {
+            prop_assert_eq!(now.0, revision.max(start));
+            let expected: usize = counts.iter().filter(|(at, _)| *at > start).map(|(_, count)| count).sum();
+            prop_assert_eq!(events.len(), expected, "all events or an error");
             prop_assert!(revisions(&events).is_sorted());
             let named: BTreeSet<_> = revisions(&events).into_iter().collect();
-            prop_assert!(named.iter().all(|at| *at > begin));
+            prop_assert!(named.iter().all(|at| *at > start));
         } else {
-            let kept: usize = counts.iter().filter(|(at, _)| *at > begin).map(|(_, count)| count).sum();
-            prop_assert!(kept > WatchCache::CAPACITY, "rejected although all {} events are stored", kept);
+            let sealed: usize = counts.iter().filter(|(at, _)| *at > start).map(|(_, count)| count).sum();
+            prop_assert!(sealed > WatchCache::CAPACITY, "rejected although all {} events are stored", sealed);
         }
     }
 }

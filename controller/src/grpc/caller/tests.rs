@@ -45,8 +45,8 @@ fn request_id_is_kept_generated_or_rejected() {
     let (caller, id, _) =
         parse_write_request("StartVm", request(Role::Operator, start("web", Some(write(ID))))).unwrap();
     assert_eq!((&id[..], caller.request.unwrap().0.to_string()), (ID, ID.to_owned()));
-    let minted = || parse_write_request("StartVm", request(Role::Operator, start("web", None))).unwrap().1;
-    let (one, other) = (minted(), minted());
+    let generated = || parse_write_request("StartVm", request(Role::Operator, start("web", None))).unwrap().1;
+    let (one, other) = (generated(), generated());
     assert!(one.parse::<berth_model::RequestId>().is_ok() && one != other);
     let refused = parse_write_request("StartVm", request(Role::Operator, start("web", Some(write("42"))))).unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
@@ -55,15 +55,15 @@ fn request_id_is_kept_generated_or_rejected() {
 
 #[test]
 fn actor_comes_from_certificate() {
-    let known = actor(&request(Role::Operator, ())).unwrap();
-    assert_eq!((known.role, &known.name[..]), (ActorRole::Operator, "ada"));
+    let identified = actor(&request(Role::Operator, ())).unwrap();
+    assert_eq!((identified.role, &identified.name[..]), (ActorRole::Operator, "ada"));
     assert_eq!(actor(&Request::new(())).unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(actor(&request(Role::Scraper, ())).unwrap_err().code(), Code::PermissionDenied);
 }
 
 #[test]
 fn target_has_expected_uid_and_revision() {
-    let seen = v1::Write { expected_uid: Some("u1".into()), expected_revision: Some(7), ..v1::Write::default() };
-    let target = target(Some(&seen), "p", "web");
+    let write = v1::Write { expected_uid: Some("u1".into()), expected_revision: Some(7), ..v1::Write::default() };
+    let target = target(Some(&write), "p", "web");
     assert_eq!((&target.expected_uid[..], target.expected_revision, &target.project[..]), ("u1", Some(7), "p"));
 }

@@ -42,15 +42,15 @@ pub(super) async fn update(shared: &ServiceContext, request: Request<v1::UpdateM
     let actor = caller::authorise_cluster_wide(shared, &request, Right::ClusterUpdate).await?;
     let v1::UpdateMemberRequest { id, api_address, raft_address, domain } = request.into_inner();
     let status = shared.raft_handle.status();
-    let known = status.members.into_iter().map(|member| member.member).find(|member| member.id == id);
-    let known = known.ok_or_else(|| member_not_found(id))?;
+    let current = status.members.into_iter().map(|member| member.member).find(|member| member.id == id);
+    let current = current.ok_or_else(|| member_not_found(id))?;
     check_addresses(shared, &api_address, &raft_address)?;
-    let or = |given: String, known: String| if given.is_empty() { known } else { given };
+    let or = |requested: String, current: String| if requested.is_empty() { current } else { requested };
     let member = Member {
-        api_addr: or(api_address, known.api_addr),
-        raft_addr: or(raft_address, known.raft_addr),
-        failure_domain: domain.unwrap_or(known.failure_domain),
-        ..known
+        api_addr: or(api_address, current.api_addr),
+        raft_addr: or(raft_address, current.raft_addr),
+        failure_domain: domain.unwrap_or(current.failure_domain),
+        ..current
     };
     let member = shared.raft_handle.update_member(member, CHANGE_TIMEOUT).await.map_err(membership_error_status)?;
     tracing::info!(%actor, member.name, member.id, api = member.api_addr, "updated a member");
@@ -116,10 +116,10 @@ pub(super) async fn transfer(
 /// The member after the change, as far as this controller knows.
 fn member_after_change(shared: &ServiceContext, member: &Member) -> v1::MemberAnswer {
     let status = shared.raft_handle.status();
-    let known = status.members.iter().find(|known| known.member.id == member.id);
+    let current = status.members.iter().find(|current| current.member.id == member.id);
     let Member { id, name, raft_addr, api_addr, failure_domain: domain } = member.clone();
-    let answer = match known {
-        Some(known) => super::status::member_to_wire(&status, known),
+    let answer = match current {
+        Some(current) => super::status::member_to_wire(&status, current),
         None => v1::Member { role: v1::MemberRole::Learner.into(), ..v1::Member::default() },
     };
     // The change may not have reached this controller yet.
@@ -129,15 +129,16 @@ fn member_after_change(shared: &ServiceContext, member: &Member) -> v1::MemberAn
 
 fn new_member(request: v1::AddMemberRequest) -> Result<NewMember, Status> {
     let v1::AddMemberRequest { name, api_address, raft_address, domain } = request;
-    let odd = |field: &str, why: String| to_status(Code::InvalidArgument, "BE-5016", format!("{field}: {why}"), None);
-    name.parse::<berth_model::Name>().map_err(|why| odd("name", why.to_string()))?;
+    let invalid =
+        |field: &str, reason: String| to_status(Code::InvalidArgument, "BE-5016", format!("{field}: {reason}"), None);
+    name.parse::<berth_model::Name>().map_err(|reason| invalid("name", reason.to_string()))?;
     if !domain.is_empty() {
-        domain.parse::<berth_model::Name>().map_err(|why| odd("domain", why.to_string()))?;
+        domain.parse::<berth_model::Name>().map_err(|reason| invalid("domain", reason.to_string()))?;
     }
     for (field, address) in [("api_address", &api_address), ("raft_address", &raft_address)] {
         let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
         if !matches!(port, Some(Ok(1..))) {
-            return Err(odd(field, format!("{address:?} is not of the form address:port")));
+            return Err(invalid(field, format!("{address:?} is not of the form address:port")));
         }
     }
     Ok(NewMember { name, raft_addr: raft_address, api_addr: api_address, failure_domain: domain })
@@ -272,14 +273,14 @@ mod tests {
             domain: "rack-2".into(),
         };
         assert_eq!(new_member(good.clone()).unwrap().raft_addr, "[fd00::2]:7441");
-        for odd in [
+        for invalid in [
             v1::AddMemberRequest { name: "C 2".into(), ..good.clone() },
             v1::AddMemberRequest { domain: "Rack".into(), ..good.clone() },
             v1::AddMemberRequest { api_address: "10.0.0.2".into(), ..good.clone() },
             v1::AddMemberRequest { api_address: ":7440".into(), ..good.clone() },
             v1::AddMemberRequest { raft_address: "c2:0".into(), ..good.clone() },
         ] {
-            assert_eq!(code(&new_member(odd.clone()).unwrap_err()), "BE-5016", "{odd:?}");
+            assert_eq!(code(&new_member(invalid.clone()).unwrap_err()), "BE-5016", "{invalid:?}");
         }
     }
 }

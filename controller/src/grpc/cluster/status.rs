@@ -34,12 +34,12 @@ pub(super) async fn get_cluster_status(
 ) -> Result<v1::ClusterStatus, Status> {
     // The right is checked in this member's own state: the status matters most when the controllers do not agree.
     let actor = caller::actor(request)?;
-    let known = shared.cluster_handle.applied_state();
-    known.authorise(&actor, Right::ClusterRead, None).map_err(|denied| error::status(denied.into()))?;
-    let passed_on = request.metadata().contains_key(FORWARDED_HEADER);
+    let applied = shared.cluster_handle.applied_state();
+    applied.authorise(&actor, Right::ClusterRead, None).map_err(|denied| error::status(denied.into()))?;
+    let is_forwarded = request.metadata().contains_key(FORWARDED_HEADER);
     let freshness = caller::consistency(request.get_ref().consistency);
-    let lead = shared.cluster_handle.leadership();
-    if let Some(leader) = lead.leader_api.filter(|_| !lead.is_leader && !passed_on)
+    let leadership = shared.cluster_handle.leadership();
+    if let Some(leader) = leadership.leader_api.filter(|_| !leadership.is_leader && !is_forwarded)
         && let Ok(mut answer) = query_leader(shared, &leader, freshness).await
     {
         answer.answered_by.clone_from(&shared.own_member.name);
@@ -47,13 +47,13 @@ pub(super) async fn get_cluster_status(
     }
     let view = shared.cluster_handle.view(freshness).await.map_err(error::status)?;
     let log = shared.raft_handle.status();
-    let (members, said) = query_members(shared, &log).await;
+    let (members, member_warnings) = query_members(shared, &log).await;
     let info = view.info;
     let mut all = warnings::member_warnings(&members, log.leader.is_some());
     all.extend(info.and_then(|info| warnings::version_warning(&members, info.version)));
-    let about_all = log.warnings.iter().filter(|warning| !warnings::is_local(warning));
-    all.extend(about_all.map(|warning| warnings::log_warning_to_wire(warning, "")));
-    all.extend(said);
+    let cluster_warnings = log.warnings.iter().filter(|warning| !warnings::is_local(warning));
+    all.extend(cluster_warnings.map(|warning| warnings::log_warning_to_wire(warning, "")));
+    all.extend(member_warnings);
     Ok(v1::ClusterStatus {
         cluster: info.map(|info| info.id.to_string()).unwrap_or_default(),
         incarnation: info.map(|info| info.incarnation.0).unwrap_or_default(),
@@ -75,7 +75,7 @@ pub(super) async fn query_members(
     log: &berth_raft::Status,
 ) -> (Vec<v1::Member>, Vec<v1::Warning>) {
     let mut members: Vec<v1::Member> = log.members.iter().map(|member| member_to_wire(log, member)).collect();
-    let v1::GetOwnStatusResponse { member: own, warnings: mut said, .. } = own_status(shared);
+    let v1::GetOwnStatusResponse { member: own, warnings: mut member_warnings, .. } = own_status(shared);
     let own = own.unwrap_or_default();
     match members.iter_mut().find(|member| member.id == shared.own_member.id) {
         Some(member) => *member = own,
@@ -84,17 +84,17 @@ pub(super) async fn query_members(
     let addresses: Vec<&str> = members.iter().map(|member| member.api_address.as_str()).collect();
     shared.peers.retain_controllers(&addresses);
     let others = members.iter_mut().filter(|member| member.id != shared.own_member.id);
-    let asked = join_all(others.map(|member| async {
-        let told = query_member(shared, &member.api_address).await;
-        (member, told)
+    let queries = join_all(others.map(|member| async {
+        let answer = query_member(shared, &member.api_address).await;
+        (member, answer)
     }));
-    for (member, told) in asked.await {
-        if let Some(v1::GetOwnStatusResponse { member: Some(told), warnings, .. }) = told {
-            merge_reported_status(member, told);
-            said.extend(warnings);
+    for (member, answer) in queries.await {
+        if let Some(v1::GetOwnStatusResponse { member: Some(answer), warnings, .. }) = answer {
+            merge_reported_status(member, answer);
+            member_warnings.extend(warnings);
         }
     }
-    (members, said)
+    (members, member_warnings)
 }
 
 fn to_u32(number: usize) -> u32 {
@@ -114,36 +114,36 @@ async fn query_leader(
     let mut request = Request::new(v1::GetStatusRequest { consistency: consistency.into() });
     request.metadata_mut().insert(FORWARDED_HEADER, MetadataValue::from_static("1"));
     let mut client = ClusterServiceClient::new(shared.peers.controller_channel(leader));
-    let ask = async move { client.get_status(request).await.map(Response::into_inner) };
-    tokio::time::timeout(LEADER_REQUEST_TIMEOUT, ask)
+    let query = async move { client.get_status(request).await.map(Response::into_inner) };
+    tokio::time::timeout(LEADER_REQUEST_TIMEOUT, query)
         .await
         .unwrap_or_else(|_| Err(Status::deadline_exceeded("the leader did not respond in time")))
 }
 
 async fn query_member(shared: &ServiceContext, address: &str) -> Option<v1::GetOwnStatusResponse> {
     let mut client = PeerServiceClient::new(shared.peers.controller_channel(address));
-    let asked = tokio::time::timeout(MEMBER_REQUEST_TIMEOUT, client.get_own_status(v1::GetOwnStatusRequest {})).await;
-    asked.ok()?.ok().map(Response::into_inner)
+    let queries = tokio::time::timeout(MEMBER_REQUEST_TIMEOUT, client.get_own_status(v1::GetOwnStatusRequest {})).await;
+    queries.ok()?.ok().map(Response::into_inner)
 }
 
 /// Adds what a member reports about itself to what this one knows of it.
-fn merge_reported_status(known: &mut v1::Member, told: v1::Member) {
-    if told.id != known.id {
+fn merge_reported_status(view: &mut v1::Member, answer: v1::Member) {
+    if answer.id != view.id {
         // Another member answers at this address, for example a replacement.
         return;
     }
-    known.reachable = true;
-    known.term = told.term;
-    known.committed = told.committed;
-    known.applied = told.applied;
-    known.version = told.version;
+    view.reachable = true;
+    view.term = answer.term;
+    view.committed = answer.committed;
+    view.applied = answer.applied;
+    view.version = answer.version;
     // Release 0.1 does not report it, and supports version 1.
-    known.newest_cluster_version = told.newest_cluster_version.max(1);
-    known.store_bytes = told.store_bytes;
-    known.store_limit_bytes = told.store_limit_bytes;
-    if !told.trouble.is_empty() {
-        known.trouble = told.trouble;
-        known.role = v1::MemberRole::Failed.into();
+    view.newest_cluster_version = answer.newest_cluster_version.max(1);
+    view.store_bytes = answer.store_bytes;
+    view.store_limit_bytes = answer.store_limit_bytes;
+    if !answer.trouble.is_empty() {
+        view.trouble = answer.trouble;
+        view.role = v1::MemberRole::Failed.into();
     }
 }
 
@@ -168,18 +168,18 @@ pub(in crate::grpc) fn own_status(shared: &ServiceContext) -> v1::GetOwnStatusRe
             ..v1::Member::default()
         },
     };
-    let trouble = crate::health::unavailable_reason(&log.state).unwrap_or_default();
-    let role = if trouble.is_empty() { member.role } else { v1::MemberRole::Failed.into() };
-    let about_this = log.warnings.iter().filter(|warning| warnings::is_local(warning));
+    let unavailable_reason = crate::health::unavailable_reason(&log.state).unwrap_or_default();
+    let role = if unavailable_reason.is_empty() { member.role } else { v1::MemberRole::Failed.into() };
+    let own_warnings = log.warnings.iter().filter(|warning| warnings::is_local(warning));
     v1::GetOwnStatusResponse {
         member: Some(v1::Member {
-            trouble,
+            trouble: unavailable_reason,
             role,
             store_bytes: Some(log.log_bytes.saturating_add(log.snapshot_bytes)),
             store_limit_bytes: Some(shared.store_limit),
             ..member
         }),
-        warnings: about_this.map(|warning| warnings::log_warning_to_wire(warning, &shared.own_member.name)).collect(),
+        warnings: own_warnings.map(|warning| warnings::log_warning_to_wire(warning, &shared.own_member.name)).collect(),
         sealing_key: shared.sealing_key.stored_key_id(),
     }
 }
@@ -197,14 +197,14 @@ pub(super) fn member_to_wire(log: &berth_raft::Status, status: &MemberStatus) ->
         snapshot_progress: receiving,
     } = status;
     let own = member.id == log.id;
-    let i_lead = log.leader.as_ref().is_some_and(|leader| leader.id == log.id);
+    let is_leader_here = log.leader.as_ref().is_some_and(|leader| leader.id == log.id);
     let is = match (is_leader, role) {
         (true, _) => v1::MemberRole::Leader,
         (false, VotingRole::Learner) => v1::MemberRole::Learner,
         (false, VotingRole::Voter) => v1::MemberRole::Follower,
     };
-    let heard = i_lead && silent_ms.is_some_and(|silent| silent < SILENT_AFTER_MS);
-    let lag = replicated.filter(|_| i_lead).map(|at| log.last_log_index.unwrap_or_default().saturating_sub(at));
+    let is_responding = is_leader_here && silent_ms.is_some_and(|silent| silent < SILENT_AFTER_MS);
+    let lag = replicated.filter(|_| is_leader_here).map(|at| log.last_log_index.unwrap_or_default().saturating_sub(at));
     let at = |index: Option<u64>| if own { index } else { *replicated }.unwrap_or_default();
     v1::Member {
         id: member.id,
@@ -212,16 +212,16 @@ pub(super) fn member_to_wire(log: &berth_raft::Status, status: &MemberStatus) ->
         api_address: member.api_addr.clone(),
         raft_address: member.raft_addr.clone(),
         role: is.into(),
-        term: if own || heard { log.term } else { 0 },
+        term: if own || is_responding { log.term } else { 0 },
         committed: at(log.committed_index),
         applied: at(log.applied_index),
-        reachable: own || heard,
+        reachable: own || is_responding,
         version: if own { env!("CARGO_PKG_VERSION").into() } else { String::new() },
         trouble: if *has_forgotten { "lost data that it had acknowledged".into() } else { String::new() },
         domain: member.failure_domain.clone(),
         voter: *role == VotingRole::Voter,
         lag,
-        silent_ms: silent_ms.filter(|_| i_lead && !own),
+        silent_ms: silent_ms.filter(|_| is_leader_here && !own),
         store_bytes: None,
         store_limit_bytes: None,
         newest_cluster_version: if own { Cluster::NEWEST_VERSION } else { 0 },

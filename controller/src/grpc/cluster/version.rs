@@ -28,17 +28,17 @@ pub(super) async fn raise(
 }
 
 /// The version to raise to, or why it cannot be raised now.
-fn target_version(members: &[v1::Member], present: u32, asked: u32) -> Result<u32, Status> {
-    if asked != 0 && asked < present {
+fn target_version(members: &[v1::Member], present: u32, requested: u32) -> Result<u32, Status> {
+    if requested != 0 && requested < present {
         let message = format!("the cluster version is {present} and cannot be lowered");
         return Err(to_status(Code::InvalidArgument, "BE-5062", message, None));
     }
-    if asked == present {
+    if requested == present {
         return Ok(present);
     }
     let refused = |message: String, hint| Err(to_status(Code::FailedPrecondition, "BE-5062", message, Some(hint)));
-    let known = match newest_common_version(members) {
-        Ok(known) => known,
+    let supported = match newest_common_version(members) {
+        Ok(supported) => supported,
         Err(silent) => {
             return refused(
                 format!("these controllers did not report which cluster versions they support: {}", silent.join(", ")),
@@ -46,16 +46,16 @@ fn target_version(members: &[v1::Member], present: u32, asked: u32) -> Result<u3
             );
         }
     };
-    if asked > known {
-        let older = members.iter().filter(|member| member.newest_cluster_version < asked);
+    if requested > supported {
+        let older = members.iter().filter(|member| member.newest_cluster_version < requested);
         let older: Vec<_> =
             older.map(|member| format!("{} (up to {})", member.name, member.newest_cluster_version)).collect();
         return refused(
-            format!("these controllers are too old for cluster version {asked}: {}", older.join(", ")),
+            format!("these controllers are too old for cluster version {requested}: {}", older.join(", ")),
             "upgrade them first, one after the other",
         );
     }
-    Ok(if asked == 0 { known.max(present) } else { asked })
+    Ok(if requested == 0 { supported.max(present) } else { requested })
 }
 
 #[cfg(test)]
@@ -64,14 +64,14 @@ mod tests {
 
     use super::*;
 
-    fn members(known: &[u32]) -> Vec<v1::Member> {
+    fn members(supported: &[u32]) -> Vec<v1::Member> {
         let member = |(newest_cluster_version, id)| v1::Member {
             id,
             name: format!("c{id}"),
             newest_cluster_version,
             ..v1::Member::default()
         };
-        known.iter().copied().zip(1..).map(member).collect()
+        supported.iter().copied().zip(1..).map(member).collect()
     }
 
     #[test]
@@ -88,8 +88,10 @@ mod tests {
 
     #[test]
     fn old_and_silent_members_are_named() {
-        for (known, asked, name) in [(&[2, 1, 2], 2, "c2 (up to 1)"), (&[2, 2, 0], 0, "c3"), (&[2, 2, 0], 2, "c3")] {
-            let status = target_version(&members(known), 1, asked).unwrap_err();
+        for (supported, requested, name) in
+            [(&[2, 1, 2], 2, "c2 (up to 1)"), (&[2, 2, 0], 0, "c3"), (&[2, 2, 0], 2, "c3")]
+        {
+            let status = target_version(&members(supported), 1, requested).unwrap_err();
             assert_eq!(from_status(&status).code.as_deref(), Some("BE-5062"));
             assert!(status.message().contains(name), "{}", status.message());
         }

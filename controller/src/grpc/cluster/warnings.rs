@@ -16,7 +16,7 @@ pub(super) fn member_warnings(members: &[v1::Member], knows_leader: bool) -> Vec
     };
     let voters: Vec<&v1::Member> = members.iter().filter(|member| member.voter).collect();
     let majority = voters.len() / 2 + 1;
-    let sound = voters.iter().filter(|member| member.reachable && member.trouble.is_empty()).count();
+    let healthy = voters.iter().filter(|member| member.reachable && member.trouble.is_empty()).count();
 
     if !knows_leader {
         let message = "the controller that answered knows no leader: it accepts no changes and only stale reads; if \
@@ -33,7 +33,7 @@ pub(super) fn member_warnings(members: &[v1::Member], knows_leader: bool) -> Vec
                 format!(
                     "no response{since}: {}",
                     if member.voter {
-                        failure_tolerance_text(sound, majority)
+                        failure_tolerance_text(healthy, majority)
                     } else {
                         "this learner receives no changes; start it, or check its address".into()
                     }
@@ -41,7 +41,7 @@ pub(super) fn member_warnings(members: &[v1::Member], knows_leader: bool) -> Vec
             );
         } else if !member.trouble.is_empty() {
             let then = if member.voter {
-                failure_tolerance_text(sound, majority)
+                failure_tolerance_text(healthy, majority)
             } else {
                 "this learner receives no changes".into()
             };
@@ -69,12 +69,12 @@ pub(super) fn member_warnings(members: &[v1::Member], knows_leader: bool) -> Vec
 
 /// Warns if all members support a newer cluster version than the current one.
 pub(super) fn version_warning(members: &[v1::Member], cluster_version: u32) -> Option<v1::Warning> {
-    let known = newest_common_version(members).ok().filter(|known| *known > cluster_version)?;
+    let supported = newest_common_version(members).ok().filter(|supported| *supported > cluster_version)?;
     Some(v1::Warning {
         kind: "ClusterVersionBehind".into(),
         member: String::new(),
         message: format!(
-            "the cluster version is {cluster_version}, but all controllers support version {known}: run 'berth cluster \
+            "the cluster version is {cluster_version}, but all controllers support version {supported}: run 'berth cluster \
              raise-version' when no controller will return to an older release"
         ),
     })
@@ -107,10 +107,10 @@ pub(super) fn log_warning_to_wire(warning: &berth_raft::Warning, own: &str) -> v
 }
 
 /// How many more failures the cluster tolerates.
-fn failure_tolerance_text(sound: usize, majority: usize) -> String {
-    match sound.checked_sub(majority) {
+fn failure_tolerance_text(healthy: usize, majority: usize) -> String {
+    match healthy.checked_sub(majority) {
         None => {
-            format!("only {sound} of the {majority} voters needed for a majority work, so changes are not possible")
+            format!("only {healthy} of the {majority} voters needed for a majority work, so changes are not possible")
         }
         Some(0) => "the cluster tolerates no more failures; repair or replace this member".into(),
         Some(1) => "the cluster tolerates one more failure; repair or replace this member".into(),

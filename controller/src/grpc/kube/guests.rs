@@ -38,7 +38,7 @@ impl Guests for Service {
         endpoint: GuestEndpoint,
         input: BoxStream<'static, Bytes>,
     ) -> Result<BoxStream<'static, Bytes>, Status> {
-        let door = match endpoint {
+        let wire_endpoint = match endpoint {
             // As in KubeVirt, a new client takes the console from the previous one.
             GuestEndpoint::Console => v1::door::Door::Console(v1::ConsoleDoor {
                 start: v1::ConsoleStart::Now.into(),
@@ -53,7 +53,7 @@ impl Guests for Service {
             project: vm.project.to_string(),
             name: vm.name.to_string(),
             expected_uid: Some(vm.uid.to_string()),
-            door: Some(v1::Door { door: Some(door) }),
+            door: Some(v1::Door { door: Some(wire_endpoint) }),
         };
         let input =
             input.map(|bytes| Input::Data(bytes.into())).chain(stream::iter([Input::Finished(v1::AttachFinished {})]));

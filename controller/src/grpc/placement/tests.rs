@@ -29,7 +29,7 @@ fn explanation_lists_best_hosts_first() {
         smallest_change: None,
     };
     let wire = explanation_to_wire(found, MAX_EXPLAINED_HOSTS);
-    let hosts: Vec<_> = wire.hosts.iter().map(|verdict| (verdict.host.as_str(), verdict.fits)).collect();
+    let hosts: Vec<_> = wire.hosts.iter().map(|result| (result.host.as_str(), result.fits)).collect();
     assert_eq!(hosts, [("h3", true), ("h1", true), ("h2", false)]);
     assert_eq!((wire.looked_at, wire.chosen.as_str()), (3, "h3"));
     assert_eq!((wire.hosts[2].rule.as_str(), wire.hosts[2].why.as_str()), ("Cordoned", "is cordoned"));

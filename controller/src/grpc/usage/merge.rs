@@ -29,9 +29,9 @@ impl HistoryBuilder {
             if !range.contains(&point.start_ms) {
                 continue;
             }
-            let known = self.points.remove(&point.start_ms);
-            let point = match known {
-                Some(known) => merge_points([&known, &point], point.start_ms),
+            let existing = self.points.remove(&point.start_ms);
+            let point = match existing {
+                Some(existing) => merge_points([&existing, &point], point.start_ms),
                 None => point,
             };
             self.points.insert(point.start_ms, point);
@@ -51,15 +51,15 @@ impl HistoryBuilder {
 /// The averages of some points, weighted by the time that each covers, and their peaks.
 fn merge_points<'a>(points: impl IntoIterator<Item = &'a v1::UsagePoint>, start_ms: u64) -> v1::UsagePoint {
     let points: Vec<_> = points.into_iter().collect();
-    let average = |figure: fn(&v1::UsageFigures) -> Option<f64>| {
-        let known =
-            points.iter().filter_map(|point| Some((to_float(point.covered_ms), figure(point.average.as_ref()?)?)));
+    let average = |metric: fn(&v1::UsageFigures) -> Option<f64>| {
+        let existing =
+            points.iter().filter_map(|point| Some((to_float(point.covered_ms), metric(point.average.as_ref()?)?)));
         let (time, sum) =
-            known.fold((0.0, 0.0), |(time, sum), (covered, value)| (time + covered, sum + covered * value));
+            existing.fold((0.0, 0.0), |(time, sum), (covered, value)| (time + covered, sum + covered * value));
         (time > 0.0).then_some(sum / time)
     };
-    let peak = |figure: fn(&v1::UsageFigures) -> Option<f64>| {
-        points.iter().filter_map(|point| figure(point.peak.as_ref()?)).reduce(f64::max)
+    let peak = |metric: fn(&v1::UsageFigures) -> Option<f64>| {
+        points.iter().filter_map(|point| metric(point.peak.as_ref()?)).reduce(f64::max)
     };
     v1::UsagePoint {
         start_ms,
@@ -77,18 +77,18 @@ const fn to_float(value: u64) -> f64 {
 /// Computes each figure with the same function.
 fn figures(compute: impl Fn(fn(&v1::UsageFigures) -> Option<f64>) -> Option<f64>) -> v1::UsageFigures {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "bytes are positive and below 2^53")]
-    let whole = |value: Option<f64>| value.map(|value| value.round() as u64);
+    let rounded = |value: Option<f64>| value.map(|value| value.round() as u64);
     v1::UsageFigures {
         cpus: compute(|usage| usage.cpus),
         cpu_wait: compute(|usage| usage.cpu_wait),
-        memory_used_bytes: whole(compute(|usage| usage.memory_used_bytes.map(to_float))),
-        memory_resident_bytes: whole(compute(|usage| usage.memory_resident_bytes.map(to_float))),
-        disk_read_bytes: whole(compute(|usage| usage.disk_read_bytes.map(to_float))),
-        disk_written_bytes: whole(compute(|usage| usage.disk_written_bytes.map(to_float))),
+        memory_used_bytes: rounded(compute(|usage| usage.memory_used_bytes.map(to_float))),
+        memory_resident_bytes: rounded(compute(|usage| usage.memory_resident_bytes.map(to_float))),
+        disk_read_bytes: rounded(compute(|usage| usage.disk_read_bytes.map(to_float))),
+        disk_written_bytes: rounded(compute(|usage| usage.disk_written_bytes.map(to_float))),
         disk_reads: compute(|usage| usage.disk_reads),
         disk_writes: compute(|usage| usage.disk_writes),
-        network_received_bytes: whole(compute(|usage| usage.network_received_bytes.map(to_float))),
-        network_sent_bytes: whole(compute(|usage| usage.network_sent_bytes.map(to_float))),
+        network_received_bytes: rounded(compute(|usage| usage.network_received_bytes.map(to_float))),
+        network_sent_bytes: rounded(compute(|usage| usage.network_sent_bytes.map(to_float))),
     }
 }
 

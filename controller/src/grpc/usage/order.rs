@@ -6,9 +6,9 @@ use berth_proto::v1;
 use berth_proto::v1::UsageOrder;
 
 /// The order that a client asked for. By default, this is the resource of which the hosts use the larger part.
-pub(super) fn resolve(asked: UsageOrder, hosts: &[v1::HostUsage]) -> UsageOrder {
-    if asked != UsageOrder::Unspecified {
-        return asked;
+pub(super) fn resolve(requested: UsageOrder, hosts: &[v1::HostUsage]) -> UsageOrder {
+    if requested != UsageOrder::Unspecified {
+        return requested;
     }
     let (mut cpus, mut memory) = ((0.0, 0.0), (0.0, 0.0));
     for host in hosts {
@@ -16,8 +16,8 @@ pub(super) fn resolve(asked: UsageOrder, hosts: &[v1::HostUsage]) -> UsageOrder 
         cpus = (cpus.0 + usage.cpus.unwrap_or_default(), cpus.1 + f64::from(host.cpus));
         memory = (memory.0 + to_float(usage.memory_used_bytes), memory.1 + to_float(Some(host.memory_bytes)));
     }
-    let part = |(used, all): (f64, f64)| if all > 0.0 { used / all } else { 0.0 };
-    if part(memory) > part(cpus) { UsageOrder::Memory } else { UsageOrder::Cpu }
+    let fraction = |(used, all): (f64, f64)| if all > 0.0 { used / all } else { 0.0 };
+    if fraction(memory) > fraction(cpus) { UsageOrder::Memory } else { UsageOrder::Cpu }
 }
 
 /// Sorts VMs, the busiest first, and equal ones by name.

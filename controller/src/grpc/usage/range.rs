@@ -26,8 +26,8 @@ pub(super) struct Range {
 }
 
 impl Range {
-    pub(super) fn parse(asked: v1::UsageRange, now: Timestamp) -> Result<Self, Status> {
-        let v1::UsageRange { from_ms, until_ms, step_ms } = asked;
+    pub(super) fn parse(requested: v1::UsageRange, now: Timestamp) -> Result<Self, Status> {
+        let v1::UsageRange { from_ms, until_ms, step_ms } = requested;
         // Without an end, the range ends with the latest complete measurement.
         let until = until_ms.unwrap_or_else(|| now.as_millis().saturating_sub(2 * SHORTEST_STEP_MS));
         let from = from_ms.unwrap_or_else(|| until.saturating_sub(DEFAULT_RANGE_MS));
@@ -82,8 +82,8 @@ mod tests {
     const NOW: Timestamp = Timestamp::from_millis(1_800_000_123_456);
 
     fn parse(from_ms: u64, until_ms: u64, step_ms: u64) -> Result<Range, String> {
-        let asked = v1::UsageRange { from_ms: Some(from_ms), until_ms: Some(until_ms), step_ms };
-        Range::parse(asked, NOW).map_err(|status| status.message().to_owned())
+        let requested = v1::UsageRange { from_ms: Some(from_ms), until_ms: Some(until_ms), step_ms };
+        Range::parse(requested, NOW).map_err(|status| status.message().to_owned())
     }
 
     #[test]

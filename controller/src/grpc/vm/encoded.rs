@@ -26,32 +26,32 @@ type CachedVms = HashMap<VmUid, (Weak<Vm>, Bytes)>;
 impl EncodeCache {
     /// Encodes these VMs, each as a [`v1::Vm`].
     pub(super) fn encode_all(&self, view: &Cluster, vms: &[Arc<Vm>]) -> Vec<Bytes> {
-        let known: Vec<Option<Bytes>> = {
-            let held = self.lock();
+        let cached: Vec<Option<Bytes>> = {
+            let cache = self.lock();
             let is = |vm: &Arc<Vm>, of: &Weak<Vm>| Weak::as_ptr(of) == Arc::as_ptr(vm);
-            let find = |vm: &Arc<Vm>| held.get(&vm.uid()).filter(|(of, _)| is(vm, of)).map(|(_, bytes)| bytes.clone());
+            let find = |vm: &Arc<Vm>| cache.get(&vm.uid()).filter(|(of, _)| is(vm, of)).map(|(_, bytes)| bytes.clone());
             vms.iter().map(find).collect()
         };
         let (mut all, mut new) = (Vec::with_capacity(vms.len()), Vec::new());
-        for (vm, known) in vms.iter().zip(known) {
-            let itself = known.unwrap_or_else(|| {
+        for (vm, cached) in vms.iter().zip(cached) {
+            let itself = cached.unwrap_or_else(|| {
                 let bytes = Bytes::from(partial_vm_to_wire(vm).encode_to_vec());
                 new.push((vm, bytes.clone()));
                 bytes
             });
             let status = Some(vm_status_to_wire(vm, status::derive_vm_status(view, vm)));
             let status = v1::Vm { status, ..v1::Vm::default() };
-            let mut whole = Vec::with_capacity(itself.len() + status.encoded_len());
-            whole.extend_from_slice(&itself);
-            status.encode(&mut whole).expect("encoding into a vector cannot fail");
-            all.push(Bytes::from(whole));
+            let mut encoded = Vec::with_capacity(itself.len() + status.encoded_len());
+            encoded.extend_from_slice(&itself);
+            status.encode(&mut encoded).expect("encoding into a vector cannot fail");
+            all.push(Bytes::from(encoded));
         }
         if !new.is_empty() {
-            let mut held = self.lock();
-            held.extend(new.into_iter().map(|(vm, bytes)| (vm.uid(), (Arc::downgrade(vm), bytes))));
+            let mut cache = self.lock();
+            cache.extend(new.into_iter().map(|(vm, bytes)| (vm.uid(), (Arc::downgrade(vm), bytes))));
             // Deleted VMs are removed once they may outnumber the existing ones.
-            if held.len() > 2 * view.vms.len() {
-                held.retain(|vm, _| view.vms.contains_key(vm));
+            if cache.len() > 2 * view.vms.len() {
+                cache.retain(|vm, _| view.vms.contains_key(vm));
             }
         }
         all

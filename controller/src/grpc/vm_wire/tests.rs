@@ -15,9 +15,9 @@ fn request(spec: Option<v1::VmSpec>) -> v1::CreateVmRequest {
 
 #[test]
 fn unset_fields_are_none_and_zero_is_kept() {
-    let asked = create_request(request(Some(spec()))).unwrap();
-    assert_eq!((asked.cpus, asked.memory, asked.instance_type), (Some(0), None, None));
-    assert_eq!((asked.performance, asked.run_strategy, asked.user_data), (None, None, None));
+    let requested = create_request(request(Some(spec()))).unwrap();
+    assert_eq!((requested.cpus, requested.memory, requested.instance_type), (Some(0), None, None));
+    assert_eq!((requested.performance, requested.run_strategy, requested.user_data), (None, None, None));
 }
 
 #[test]

@@ -9,8 +9,8 @@ use berth_state::Cluster;
 use super::{Filter, events_to_wire};
 
 fn deleted_event(revision: u64, number: u64) -> WatchEvent {
-    let gone = vm(number, vm_spec(1, Bytes::mib(64)));
-    WatchEvent { revision: Revision(revision), kind: WatchEventKind::Deleted(gone.into()) }
+    let deleted = vm(number, vm_spec(1, Bytes::mib(64)));
+    WatchEvent { revision: Revision(revision), kind: WatchEventKind::Deleted(deleted.into()) }
 }
 
 fn sent_revisions(events: &[(u64, u64)], filter: &Filter) -> Vec<u64> {

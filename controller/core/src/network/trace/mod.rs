@@ -45,7 +45,7 @@ pub fn trace(
     let findings = follow(view, from, to, port, may_read);
     for (stage, finding) in [("source", state_of(view, from))].into_iter().chain(findings) {
         let passes = finding.is_ok();
-        steps.push(TraceStep { stage, passes, message: finding.unwrap_or_else(|why| why) });
+        steps.push(TraceStep { stage, passes, message: finding.unwrap_or_else(|reason| reason) });
         if !passes {
             break;
         }
@@ -61,11 +61,11 @@ fn follow(
     may_read: &dyn Fn(&Name) -> bool,
 ) -> Vec<(&'static str, Finding)> {
     let Some((nic, network, address, to)) = route(view, from, to) else {
-        let why = match to {
+        let reason = match to {
             TraceTarget::Vm { vm, .. } => format!("{} and {} are in no common network", from.meta.name, vm.meta.name),
             TraceTarget::Address(_) => format!("{} has no NIC", from.meta.name),
         };
-        return vec![("path", Err(why))];
+        return vec![("path", Err(reason))];
     };
     let destination = to.map(|vm| ("destination", state_of(view, vm)));
     if let Some(provider) = network.spec.provider() {
@@ -95,8 +95,8 @@ fn follow(
             findings.extend(outside::follow(view, client, object, port));
         }
         (None, Some(_)) => {
-            let why = "it belongs to a project that you may not read, whose ports and policies are not checked";
-            findings.push(("path", Ok(format!("to {address} through the gateway on the VM's host; {why}"))));
+            let reason = "it belongs to a project that you may not read, whose ports and policies are not checked";
+            findings.push(("path", Ok(format!("to {address} through the gateway on the VM's host; {reason}"))));
         }
         (None, None) => findings.push(("path", path_outwards(view, from, network, address))),
     }
@@ -112,8 +112,8 @@ fn route<'a>(
     let mut nics = from.nics.iter().filter_map(|nic| Some((nic, &**view.networks.get(&nic.network)?)));
     match to {
         TraceTarget::Vm { vm, is_ipv6 } => nics.find_map(|(nic, network)| {
-            let theirs = nic_in(vm, nic.network)?.address;
-            Some((nic, network, if is_ipv6 { theirs.v6.into() } else { theirs.v4.into() }, Some(vm)))
+            let other_address = nic_in(vm, nic.network)?.address;
+            Some((nic, network, if is_ipv6 { other_address.v6.into() } else { other_address.v4.into() }, Some(vm)))
         }),
         TraceTarget::Address(address) => {
             let on_link = nics.clone().find(|(_, network)| network.spec.is_for_guests(address));
@@ -150,13 +150,15 @@ fn judge(
     (own, peer): (Party<'_>, Party<'_>),
     port: Option<(Protocol, u16)>,
 ) -> Finding {
-    let word = if direction == Direction::Ingress { "ingress" } else { "egress" };
+    let direction_text = if direction == Direction::Ingress { "ingress" } else { "egress" };
     match rules.verdict(direction, own, peer, port) {
-        Verdict::Unrestricted => Ok(format!("no policy restricts the {word} of {vm}")),
-        Verdict::Allowed { policy, rule } => Ok(format!("allowed by {word} rule {} of policy {policy}", rule + 1)),
+        Verdict::Unrestricted => Ok(format!("no policy restricts the {direction_text} of {vm}")),
+        Verdict::Allowed { policy, rule } => {
+            Ok(format!("allowed by {direction_text} rule {} of policy {policy}", rule + 1))
+        }
         Verdict::Dropped { policies } => {
             let policies: Vec<_> = policies.into_iter().map(Name::as_str).collect();
-            Err(format!("no {word} rule allows it in the policies that select {vm}: {}", policies.join(", ")))
+            Err(format!("no {direction_text} rule allows it in the policies that select {vm}: {}", policies.join(", ")))
         }
     }
 }
@@ -174,8 +176,8 @@ fn path_between(view: &Cluster, network: &Network, vms: [&Vm; 2]) -> Finding {
         return Err(format!("host {} needs a newer release to reach other hosts", old.meta.name));
     }
     let silent = [first, second].into_iter().find(|host| host.liveness != Liveness::Alive);
-    let doubt = silent.map(|host| format!("; {} is {}", host.meta.name, host.liveness)).unwrap_or_default();
-    Ok(format!("in network {name}, through the tunnel from {} to {}{doubt}", hosts.0, hosts.1))
+    let caveat = silent.map(|host| format!("; {} is {}", host.meta.name, host.liveness)).unwrap_or_default();
+    Ok(format!("in network {name}, through the tunnel from {} to {}{caveat}", hosts.0, hosts.1))
 }
 
 /// Policies do not apply to the gateway.
@@ -201,8 +203,8 @@ fn path_outwards(view: &Cluster, from: &Vm, network: &Network, address: IpAddr) 
         Err(format!("{address} is in another network, and networks are isolated from each other"))
     } else if view.reserved_subnets.iter().any(|subnet| subnet.contains(&address)) {
         Err(format!("{address} is in a subnet in which controllers and hosts reach each other"))
-    } else if let Some(why) = reserved_range_reason(address.into()) {
-        Err(format!("{address} is not routed: {why}"))
+    } else if let Some(reason) = reserved_range_reason(address.into()) {
+        Err(format!("{address} is not routed: {reason}"))
     } else {
         Ok(format!("to {address} through the gateway on the VM's host; the way from there is not checked"))
     }

@@ -62,8 +62,8 @@ pub(super) fn follow(
                 findings.push(("balancer", Ok(describe(object, &forwarding))));
                 forwarding
             }
-            Err(why) => {
-                findings.push(("balancer", Err(why)));
+            Err(reason) => {
+                findings.push(("balancer", Err(reason)));
                 return findings;
             }
         },
@@ -136,15 +136,17 @@ fn check_ingress(
     // In place of an unknown address, one that only rules for all addresses allow.
     let unspecified = if client.address.is_ipv6() { IpAddr::from([0_u8; 16]) } else { IpAddr::from([0_u8; 4]) };
     let peer = Party { address: source.unwrap_or(unspecified), groups: &client_groups };
-    let verdicts = forwarding.endpoints.iter().map(|(address, vm)| {
+    let results = forwarding.endpoints.iter().map(|(address, vm)| {
         let Some(vm) = vm else { return Ok(format!("no policy selects {address}")) };
         let own_groups = groups.of(view, vm);
         let own = Party { address: *address, groups: &own_groups };
         judge(&rules, Direction::Ingress, &vm.meta.name, (own, peer), forwarding.port)
     });
-    combine(verdicts).map_err(|why| match source {
-        Some(_) => why,
-        None => format!("{why}; rules for the address of the client's host are not checked, because it is not known"),
+    combine(results).map_err(|reason| match source {
+        Some(_) => reason,
+        None => {
+            format!("{reason}; rules for the address of the client's host are not checked, because it is not known")
+        }
     })
 }
 
@@ -155,7 +157,7 @@ fn combine(findings: impl Iterator<Item = Finding>) -> Finding {
     match findings.iter().find(|finding| finding.is_err()).or_else(|| findings.first()) {
         None => Err("it leads to no VM".into()),
         Some(only) if count == 1 => only.clone(),
-        Some(Ok(why)) => Ok(format!("for all {count} endpoints; for the first: {why}")),
-        Some(Err(why)) => Err(format!("for {dropping} of {count} endpoints; for the first: {why}")),
+        Some(Ok(reason)) => Ok(format!("for all {count} endpoints; for the first: {reason}")),
+        Some(Err(reason)) => Err(format!("for {dropping} of {count} endpoints; for the first: {reason}")),
     }
 }
