@@ -15,8 +15,8 @@ pub enum ConditionStatus {
 }
 
 impl ConditionStatus {
-    pub const fn from_bool(holds: bool) -> Self {
-        if holds { Self::True } else { Self::False }
+    pub const fn from_bool(is_true: bool) -> Self {
+        if is_true { Self::True } else { Self::False }
     }
 }
 
@@ -48,13 +48,13 @@ pub struct Condition {
 ///
 /// Returns whether anything changed.
 pub fn set(conditions: &mut Vec<Condition>, mut new: Condition) -> bool {
-    match conditions.iter_mut().find(|held| held.kind == new.kind) {
-        Some(held) => {
-            if held.status == new.status {
-                new.since = held.since;
+    match conditions.iter_mut().find(|existing| existing.kind == new.kind) {
+        Some(existing) => {
+            if existing.status == new.status {
+                new.since = existing.since;
             }
-            let changed = *held != new;
-            *held = new;
+            let changed = *existing != new;
+            *existing = new;
             changed
         }
         None => {

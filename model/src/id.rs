@@ -83,8 +83,8 @@ impl FromStr for Uid {
         if text.is_empty() || text.len() > Self::MAX_LENGTH {
             return Err(IdError::Length { length: text.chars().count(), limit: Self::MAX_LENGTH });
         }
-        if let Some(odd) = text.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-')) {
-            return Err(IdError::Character(odd));
+        if let Some(invalid) = text.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-')) {
+            return Err(IdError::Character(invalid));
         }
         let mut bytes = [0; Self::MAX_LENGTH];
         bytes[..text.len()].copy_from_slice(text.as_bytes());

@@ -46,8 +46,8 @@ impl FromStr for Name {
         if text.is_empty() {
             return Err(NameError::Empty);
         }
-        if let Some(odd) = text.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-')) {
-            return Err(NameError::Character(odd));
+        if let Some(invalid) = text.chars().find(|c| !matches!(c, 'a'..='z' | '0'..='9' | '-')) {
+            return Err(NameError::Character(invalid));
         }
         if text.len() > 63 {
             return Err(NameError::TooLong(text.len()));

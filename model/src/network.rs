@@ -210,7 +210,7 @@ impl NetworkSpec {
                     None => vec![IpAddr::V4(self.gateway_v4()), IpAddr::V6(self.gateway_v6())],
                     Some(_) => self.dns.upstreams.clone(),
                 };
-                let domains = search.iter().chain(self.dns.search.iter().filter(|theirs| !search.contains(theirs)));
+                let domains = search.iter().chain(self.dns.search.iter().filter(|domain| !search.contains(domain)));
                 (gateways.into_iter().chain(servers.iter().copied()).collect(), domains.cloned().collect())
             }
         }
@@ -316,20 +316,20 @@ const RESERVED_V6: [(&str, &str); 4] = [
 
 /// Why these addresses can never be used for guests or their services.
 pub fn reserved_range_reason(range: AddressRange) -> Option<String> {
-    RESERVED_V4.iter().chain(&RESERVED_V6).find_map(|(reserved, why)| {
+    RESERVED_V4.iter().chain(&RESERVED_V6).find_map(|(reserved, reason)| {
         let addresses = reserved.parse().expect("the reserved subnets are valid");
-        range.overlaps(addresses).then(|| format!("it overlaps {reserved}, which {why}"))
+        range.overlaps(addresses).then(|| format!("it overlaps {reserved}, which {reason}"))
     })
 }
 
 /// Why this IPv4 subnet can never be used for a network.
 pub fn invalid_v4_reason(subnet: &Ipv4Net) -> Option<String> {
-    let (shortest, longest) = (NetworkSpec::MIN_PREFIX_LENGTH, NetworkSpec::MAX_PREFIX_LENGTH);
+    let (shortest, max_length) = (NetworkSpec::MIN_PREFIX_LENGTH, NetworkSpec::MAX_PREFIX_LENGTH);
     if subnet.addr() != subnet.network() {
         return Some(format!("{subnet} is an address in a subnet; the subnet is {}", subnet.trunc()));
     }
-    if !(shortest..=longest).contains(&subnet.prefix_len()) {
-        return Some(format!("its prefix is not between /{shortest} and /{longest}"));
+    if !(shortest..=max_length).contains(&subnet.prefix_len()) {
+        return Some(format!("its prefix is not between /{shortest} and /{max_length}"));
     }
     reserved_range_reason(IpNet::V4(*subnet).into())
 }
@@ -342,9 +342,9 @@ pub fn invalid_v6_reason(subnet: &Ipv6Net) -> Option<String> {
     if subnet.prefix_len() != 64 {
         return Some("its prefix is not /64, which guests need to generate their own addresses".into());
     }
-    RESERVED_V6.iter().find_map(|(reserved, why)| {
-        let held: Ipv6Net = reserved.parse().expect("the reserved subnets are valid");
-        held.contains(subnet).then(|| format!("it is in {reserved}, which {why}"))
+    RESERVED_V6.iter().find_map(|(reserved, reason)| {
+        let reserved_subnet: Ipv6Net = reserved.parse().expect("the reserved subnets are valid");
+        reserved_subnet.contains(subnet).then(|| format!("it is in {reserved}, which {reason}"))
     })
 }
 

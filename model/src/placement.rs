@@ -53,9 +53,9 @@ impl Requirement {
     pub fn is_met_by(&self, labels: &BTreeMap<String, String>) -> bool {
         let value = labels.get(&self.key);
         let number = |text: &str| text.parse::<i64>().ok();
-        let compared = |wanted: std::cmp::Ordering| {
+        let compared = |expected: std::cmp::Ordering| {
             let bound = self.values.first().and_then(|text| number(text));
-            value.and_then(|text| number(text)).zip(bound).is_some_and(|(have, bound)| have.cmp(&bound) == wanted)
+            value.and_then(|text| number(text)).zip(bound).is_some_and(|(have, bound)| have.cmp(&bound) == expected)
         };
         match self.operator {
             Operator::In if self.values.is_empty() => value.is_some(),

@@ -97,7 +97,7 @@ impl FromStr for QuotaResource {
     fn from_str(text: &str) -> Result<Self, UnknownQuotaResource> {
         Self::ALL
             .into_iter()
-            .find(|quantity| quantity.name() == text)
+            .find(|resource| resource.name() == text)
             .ok_or_else(|| UnknownQuotaResource { name: text.to_owned() })
     }
 }
@@ -108,14 +108,14 @@ pub struct Usage([u128; QuotaResource::ALL.len()]);
 
 impl Usage {
     /// Amount of one resource, at most the largest `u64`.
-    pub fn amount_of(&self, quantity: QuotaResource) -> u64 {
-        saturate_to_u64(self.0[quantity as usize])
+    pub fn amount_of(&self, resource: QuotaResource) -> u64 {
+        saturate_to_u64(self.0[resource as usize])
     }
 
     fn from_amounts(amounts: impl IntoIterator<Item = (QuotaResource, u64)>) -> Self {
         let mut usage = Self::default();
-        for (quantity, amount) in amounts {
-            usage.0[quantity as usize] = amount.into();
+        for (resource, amount) in amounts {
+            usage.0[resource as usize] = amount.into();
         }
         usage
     }
@@ -215,14 +215,14 @@ impl Project {
     /// Returns the first resource of which a change would use more than its quota. A project may keep what exceeds a
     /// quota that was lowered.
     pub fn find_quota_excess(&self, before: &Usage, after: &Usage) -> Option<QuotaExcess> {
-        self.quota.iter().find_map(|(&quantity, &quota)| {
-            let (used, wanted) = (before.0[quantity as usize], after.0[quantity as usize]);
-            let exceeds = wanted > quota.into() && wanted > used;
+        self.quota.iter().find_map(|(&resource, &quota)| {
+            let (used, requested) = (before.0[resource as usize], after.0[resource as usize]);
+            let exceeds = requested > quota.into() && requested > used;
             exceeds.then(|| QuotaExcess {
-                resource: quantity,
+                resource,
                 quota,
                 used: saturate_to_u64(used),
-                requested: saturate_to_u64(wanted - used),
+                requested: saturate_to_u64(requested - used),
             })
         })
     }
@@ -234,9 +234,9 @@ mod tests {
 
     #[test]
     fn quota_resource_names_parse_back() {
-        for (at, quantity) in QuotaResource::ALL.into_iter().enumerate() {
-            assert_eq!(quantity as usize, at);
-            assert_eq!(quantity.name().parse(), Ok(quantity));
+        for (at, resource) in QuotaResource::ALL.into_iter().enumerate() {
+            assert_eq!(resource as usize, at);
+            assert_eq!(resource.name().parse(), Ok(resource));
         }
         let unknown = "pods".parse::<QuotaResource>().unwrap_err().to_string();
         assert!(unknown.starts_with("\"pods\" has no quota; these have one: vms, cpus,"), "{unknown}");

@@ -91,19 +91,19 @@ fn parse_term(term: &str) -> Option<Requirement> {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
         text.bytes().all(fits).then(|| text.to_owned())
     };
-    let made = |key: &str, operator: Operator, values: BTreeSet<String>| {
+    let requirement = |key: &str, operator: Operator, values: BTreeSet<String>| {
         let key = word(key).filter(|key| !key.is_empty())?;
         Some(Requirement { key, operator, values })
     };
     if let Some(rest) = term.strip_prefix('!') {
-        return made(rest, Operator::DoesNotExist, BTreeSet::new());
+        return requirement(rest, Operator::DoesNotExist, BTreeSet::new());
     }
     if let Some((left, list)) = term.split_once('(') {
         let values: BTreeSet<_> = list.strip_suffix(')')?.split(',').map(word).collect::<Option<_>>()?;
-        let (name, how) = left.trim().split_once(char::is_whitespace)?;
-        return match how.trim() {
-            "in" => made(name, Operator::In, values),
-            "notin" => made(name, Operator::NotIn, values),
+        let (name, operation) = left.trim().split_once(char::is_whitespace)?;
+        return match operation.trim() {
+            "in" => requirement(name, Operator::In, values),
+            "notin" => requirement(name, Operator::NotIn, values),
             _ => None,
         };
     }
@@ -111,10 +111,10 @@ fn parse_term(term: &str) -> Option<Requirement> {
         [("!=", Operator::NotIn), ("==", Operator::In), ("=", Operator::In), (">", Operator::Gt), ("<", Operator::Lt)];
     for (sign, operator) in pairs {
         if let Some((name, value)) = term.split_once(sign) {
-            return made(name, operator, BTreeSet::from([word(value)?]));
+            return requirement(name, operator, BTreeSet::from([word(value)?]));
         }
     }
-    made(term, Operator::Exists, BTreeSet::new())
+    requirement(term, Operator::Exists, BTreeSet::new())
 }
 
 impl FromStr for TopologyKey {
@@ -193,8 +193,8 @@ mod tests {
             let operators = [
                 Operator::In, Operator::NotIn, Operator::Exists, Operator::DoesNotExist, Operator::Gt, Operator::Lt,
             ];
-            let terms = terms.into_iter().map(|(key, which, values)| {
-                let operator = operators[which];
+            let terms = terms.into_iter().map(|(key, choice, values)| {
+                let operator = operators[choice];
                 let values = match operator {
                     Operator::Exists | Operator::DoesNotExist => BTreeSet::new(),
                     Operator::Gt | Operator::Lt => values.into_iter().take(1).collect(),

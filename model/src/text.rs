@@ -82,8 +82,8 @@ mod tests {
         let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
             "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(unit).collect()
         };
-        let with_mark = format!("\u{feff}{text}").into_bytes();
-        for bytes in [text.as_bytes().to_vec(), with_mark, utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+        let with_bom = format!("\u{feff}{text}").into_bytes();
+        for bytes in [text.as_bytes().to_vec(), with_bom, utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text));
         }
     }

@@ -32,9 +32,9 @@ impl Timestamp {
 impl fmt::Display for Timestamp {
     /// RFC 3339 in UTC, with milliseconds.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (days, within) = (self.0 / 86_400_000, self.0 % 86_400_000);
+        let (days, day_millis) = (self.0 / 86_400_000, self.0 % 86_400_000);
         let (year, month, day) = civil_from_days(days);
-        let (seconds, millis) = (within / 1000, within % 1000);
+        let (seconds, millis) = (day_millis / 1000, day_millis % 1000);
         write!(
             f,
             "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{millis:03}Z",

@@ -58,7 +58,7 @@ fn main() {
         let spec = Box::new(spec.clone());
         run(&mut cluster, Body::CreateVm { uid: vm(number), project, name, labels, annotations, spec });
     }
-    let began = Instant::now();
+    let started = Instant::now();
     for number in 0..CHANGE_COUNT {
         let run_strategy =
             if (number / VM_COUNT).is_multiple_of(2) { RunStrategy::Halted } else { RunStrategy::Always };
@@ -69,8 +69,8 @@ fn main() {
         // A publisher does the same after each entry. The clone makes every later change copy its path.
         std::hint::black_box(cluster.clone());
     }
-    let took = began.elapsed();
-    println!("{:.2} µs a change", took.as_secs_f64() * 1e6 / 300_000.0);
+    let elapsed = started.elapsed();
+    println!("{:.2} µs a change", elapsed.as_secs_f64() * 1e6 / 300_000.0);
     let history = &cluster.history;
     println!(
         "history of {} changes: {} bytes uncompressed, {} bytes in memory",
@@ -78,14 +78,14 @@ fn main() {
         history.uncompressed_bytes(),
         history.memory_bytes()
     );
-    let began = Instant::now();
+    let started = Instant::now();
     let verified = berth_state::history::verify_links(history, None).expect("the history is intact");
-    println!("{} history records verified in {:.0?}", verified.checked_record_count, began.elapsed());
-    let began = Instant::now();
+    println!("{} history records verified in {:.0?}", verified.checked_record_count, started.elapsed());
+    let started = Instant::now();
     let snapshot = record::encode_snapshot(&cluster).expect("the state can be encoded");
-    println!("a snapshot of {} bytes in {:.0?}", snapshot.len(), began.elapsed());
-    let began = Instant::now();
+    println!("a snapshot of {} bytes in {:.0?}", snapshot.len(), started.elapsed());
+    let started = Instant::now();
     let restored = record::decode_snapshot(&snapshot).expect("the snapshot can be decoded");
-    println!("the snapshot was read in {:.0?}", began.elapsed());
+    println!("the snapshot was read in {:.0?}", started.elapsed());
     assert!(restored.digest() == cluster.digest());
 }

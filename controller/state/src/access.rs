@@ -48,9 +48,9 @@ impl Cluster {
     /// Whether an actor may see the history of this project at this time. An earlier project may have had the same
     /// name: its history is hidden from members of the current one.
     pub fn may_read_history(&self, actor: &Actor, right: Right, project: &Name, then: Timestamp) -> bool {
-        let is_of_its_time = |project: &Arc<Project>| project.meta.created_at <= then;
+        let existed_then = |project: &Arc<Project>| project.meta.created_at <= then;
         self.is_allowed(actor, right, None)
-            || self.is_allowed(actor, right, Some(project)) && self.projects.get(project).is_some_and(is_of_its_time)
+            || self.is_allowed(actor, right, Some(project)) && self.projects.get(project).is_some_and(existed_then)
     }
 
     /// Whether an actor has any role, and so may see what all share: images, instance types and preferences.
@@ -70,11 +70,11 @@ impl Cluster {
     fn has_granted_right(&self, actor: &Actor, right: Right, project: Option<&Name>) -> bool {
         let Some(account) = self.accounts.get(actor.name.as_str()) else { return false };
         account.grants.iter().any(|grant| {
-            let reaches = match &grant.project {
+            let is_in_scope = match &grant.project {
                 None => true,
                 Some(_) => right.scope() == Scope::Project && grant.project.as_ref() == project,
             };
-            reaches && self.role_has_right(&grant.role, right)
+            is_in_scope && self.role_has_right(&grant.role, right)
         })
     }
 
@@ -107,12 +107,12 @@ impl Cluster {
 /// a missing object no right is needed, because the command is rejected anyway.
 fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<(Right, Option<Name>)>> {
     let everywhere = |right| vec![(right, None)];
-    let within = |right, project: Option<&Name>| -> Vec<_> {
+    let in_project = |right, project: Option<&Name>| -> Vec<_> {
         project.map(|project| (right, Some(project.clone()))).into_iter().collect()
     };
-    let of_vm = |right, vm: &VmUid| within(right, cluster.vms.get(vm).map(|vm| &vm.meta.project));
+    let of_vm = |right, vm: &VmUid| in_project(right, cluster.vms.get(vm).map(|vm| &vm.meta.project));
     let of_volume =
-        |right, volume: &VolumeUid| within(right, cluster.volumes.get(volume).map(|volume| &volume.meta.project));
+        |right, volume: &VolumeUid| in_project(right, cluster.volumes.get(volume).map(|volume| &volume.meta.project));
     Some(match body {
         Body::Bootstrap { .. }
         | Body::SetLiveness { .. }
@@ -130,10 +130,10 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         Body::Storage(command) => command.required_rights(cluster)?,
         Body::Kube(command) => command.required_rights(cluster)?,
         Body::Network(command) => command.required_rights(cluster)?,
-        Body::CreateVm { project, .. } => within(Right::VmCreate, Some(project)),
+        Body::CreateVm { project, .. } => in_project(Right::VmCreate, Some(project)),
         // The run strategy needs another right than the rest of the spec.
         Body::SetSpec { vm, spec, .. } | Body::ResizeVm { vm, spec, .. }
-            if cluster.vms.get(vm).is_some_and(|held| held.spec.run != spec.run) =>
+            if cluster.vms.get(vm).is_some_and(|current| current.spec.run != spec.run) =>
         {
             [of_vm(Right::VmUpdate, vm), of_vm(Right::VmPower, vm)].concat()
         }
@@ -153,31 +153,31 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::PauseVm { vm, .. }
         | Body::ResumeVm { vm, .. } => of_vm(Right::VmPower, vm),
         Body::DeleteVm { vm, .. } => of_vm(Right::VmDelete, vm),
-        Body::CreateVolume { project, .. } => within(Right::VolumeCreate, Some(project)),
+        Body::CreateVolume { project, .. } => in_project(Right::VolumeCreate, Some(project)),
         Body::UpdateVolume { volume, .. } => of_volume(Right::VolumeUpdate, volume),
         Body::DeleteVolume { volume, .. } => of_volume(Right::VolumeDelete, volume),
         // Its guests are in a network of the hosts.
         Body::CreateNetwork { network } if matches!(network.transport, Transport::Provider(_)) => {
-            [within(Right::NetworkCreate, Some(&network.project)), everywhere(Right::HostUpdate)].concat()
+            [in_project(Right::NetworkCreate, Some(&network.project)), everywhere(Right::HostUpdate)].concat()
         }
-        Body::CreateNetwork { network } => within(Right::NetworkCreate, Some(&network.project)),
+        Body::CreateNetwork { network } => in_project(Right::NetworkCreate, Some(&network.project)),
         Body::DeleteNetwork { network, .. } => {
-            within(Right::NetworkDelete, cluster.networks.get(network).map(|network| &network.meta.project))
+            in_project(Right::NetworkDelete, cluster.networks.get(network).map(|network| &network.meta.project))
         }
         Body::CreateSecret { project, .. }
         | Body::UpdateSecret { project, .. }
-        | Body::DeleteSecret { project, .. } => within(Right::SecretUpdate, Some(project)),
+        | Body::DeleteSecret { project, .. } => in_project(Right::SecretUpdate, Some(project)),
         Body::CreateImage { .. } | Body::DeleteImage { .. } => everywhere(Right::ImageUpdate),
         Body::CreateInstanceType { .. }
         | Body::DeleteInstanceType { .. }
         | Body::CreatePreference { .. }
         | Body::DeletePreference { .. } => everywhere(Right::CatalogUpdate),
         Body::AdoptOrphan { host, vm, .. } => {
-            let known = cluster.vms.get(vm).map(|known| known.meta.project.clone());
-            let project =
-                known.or_else(|| cluster.orphan_placements.get(&(*host, *vm)).map(|held| held.project.clone()));
-            let making = project.map(|project| (Right::VmCreate, Some(project)));
-            [(Right::HostOrphans, None)].into_iter().chain(making).collect()
+            let existing = cluster.vms.get(vm).map(|existing| existing.meta.project.clone());
+            let project = existing
+                .or_else(|| cluster.orphan_placements.get(&(*host, *vm)).map(|current| current.project.clone()));
+            let create_right = project.map(|project| (Right::VmCreate, Some(project)));
+            [(Right::HostOrphans, None)].into_iter().chain(create_right).collect()
         }
         Body::RemoveOrphan { .. } => everywhere(Right::HostOrphans),
         Body::UpdateHost { .. } => everywhere(Right::HostUpdate),
@@ -189,25 +189,26 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         Body::CreateAccount { grants, .. } => {
             [(Right::AccountUpdate, None)].into_iter().chain(granted_rights(cluster, grants)).collect()
         }
-        Body::UpdateAccount { add_grants: give, remove_grants: take, .. } => {
-            let changed = give.union(take).map(|grant| match &grant.project {
+        Body::UpdateAccount { add_grants, remove_grants, .. } => {
+            let changed = add_grants.union(remove_grants).map(|grant| match &grant.project {
                 Some(project) => (Right::MemberUpdate, Some(project.clone())),
                 None => (Right::AccountUpdate, None),
             });
-            changed.chain(granted_rights(cluster, give)).collect()
+            changed.chain(granted_rights(cluster, add_grants)).collect()
         }
         Body::DeleteAccount { .. } | Body::DeleteRole { .. } => everywhere(Right::AccountUpdate),
         Body::ReplaceAuthority { .. }
         | Body::RetireAuthority
         | Body::ReplaceSealingKey { .. }
         | Body::RaiseClusterVersion { .. } => everywhere(Right::ClusterUpdate),
-        Body::EndCertificates { subject: who } if who == actor => Vec::new(),
-        Body::EndCertificates { subject: who } => match who.role {
+        Body::EndCertificates { subject } if subject == actor => Vec::new(),
+        Body::EndCertificates { subject } => match subject.role {
             ActorRole::Controller => everywhere(Right::ClusterUpdate),
             ActorRole::Host => everywhere(Right::HostRemove),
             // Callers can revoke only identities that have no more rights than they have.
             ActorRole::Operator => {
-                let grants = cluster.accounts.get(who.name.as_str()).into_iter().flat_map(|account| &account.grants);
+                let grants =
+                    cluster.accounts.get(subject.name.as_str()).into_iter().flat_map(|account| &account.grants);
                 [(Right::AccountUpdate, None)].into_iter().chain(granted_rights(cluster, grants)).collect()
             }
         },
@@ -237,19 +238,19 @@ fn rights_to_admit(actor: &Actor, purpose: &TokenPurpose) -> Vec<(Right, Option<
 
 /// Rights needed to create a token. Its creator can act as the identity that it is for.
 fn rights_to_impersonate(cluster: &Cluster, actor: &Actor, purpose: &TokenPurpose) -> Vec<(Right, Option<Name>)> {
-    let letting = rights_to_admit(actor, purpose);
+    let admit_rights = rights_to_admit(actor, purpose);
     match purpose {
-        _ if letting.is_empty() => letting,
+        _ if admit_rights.is_empty() => admit_rights,
         // A controller has the keys to everything.
         TokenPurpose::Join { role: ActorRole::Controller, .. } => {
             Right::ALL.iter().filter(|right| cluster.knows_right(**right)).map(|right| (*right, None)).collect()
         }
         // The new host replaces the one with this name, and gets the secrets of its VMs.
         TokenPurpose::Join { role: ActorRole::Host, name: Some(name), .. } if cluster.host_by_name(name).is_some() => {
-            [letting, vec![(Right::HostRemove, None)]].concat()
+            [admit_rights, vec![(Right::HostRemove, None)]].concat()
         }
         TokenPurpose::Join { .. } | TokenPurpose::JoinHosts { .. } | TokenPurpose::Account { .. } => {
-            letting.into_iter().chain(granted_rights(cluster, cluster.grants_for(purpose))).collect()
+            admit_rights.into_iter().chain(granted_rights(cluster, cluster.grants_for(purpose))).collect()
         }
     }
 }
@@ -268,11 +269,11 @@ fn granted_rights<'a>(
 
 /// Whether a host with this name reports about itself (invariant: Hosts report only about themselves). The UID of a
 /// known host must come with its name.
-fn is_self_report(cluster: &Cluster, called: &str, body: &Body) -> bool {
-    let known = |host: &HostUid| cluster.hosts.get(host).map(|host| host.meta.name.as_str() == called);
+fn is_self_report(cluster: &Cluster, host_name: &str, body: &Body) -> bool {
+    let has_this_name = |host: &HostUid| cluster.hosts.get(host).map(|host| host.meta.name.as_str() == host_name);
     match body {
-        Body::ReportHost { facts, .. } => facts.name.as_str() == called && known(&facts.uid).unwrap_or(true),
-        Body::NoteHoldings { host, .. } => known(host).unwrap_or(false),
+        Body::ReportHost { facts, .. } => facts.name.as_str() == host_name && has_this_name(&facts.uid).unwrap_or(true),
+        Body::NoteHoldings { host, .. } => has_this_name(host).unwrap_or(false),
         Body::Join { .. } => true,
         _ => false,
     }
@@ -332,10 +333,10 @@ impl AccessGuard {
         }
         let rights = required_rights(cluster, &command.actor, &command.body)?;
         let mut projects = rights.iter().filter_map(|(_, project)| project.as_ref());
-        let lacks = |project| {
+        let lacks_use_right = |project| {
             UsedResource::USE_RIGHTS.iter().any(|right| !cluster.is_allowed(&command.actor, *right, Some(project)))
         };
-        projects.any(lacks).then(|| Self { state_before: cluster.clone() })
+        projects.any(lacks_use_right).then(|| Self { state_before: cluster.clone() })
     }
 
     /// Undoes the command if a VM got a resource that the caller may not use.
@@ -348,9 +349,9 @@ impl AccessGuard {
         let refusal = changes.iter().find_map(|change| {
             let ObjectVersions::Vm { before, after: Some(after) } = &change.object else { return None };
             let had = before.as_deref().map(UsedResource::used_by).unwrap_or_default();
-            let mut got = UsedResource::used_by(after).into_iter().filter(|thing| !had.contains(thing));
-            got.find_map(|thing| {
-                self.state_before.authorise(actor, thing.required_right(), Some(&after.meta.project)).err()
+            let mut got = UsedResource::used_by(after).into_iter().filter(|resource| !had.contains(resource));
+            got.find_map(|resource| {
+                self.state_before.authorise(actor, resource.required_right(), Some(&after.meta.project)).err()
             })
         });
         match refusal {

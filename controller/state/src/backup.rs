@@ -20,7 +20,7 @@ pub enum BackupError {
 /// Header for a backup of this state.
 pub fn header(view: &Cluster, member: &str, now: Timestamp) -> Header {
     let info = view.info;
-    let keys: BTreeSet<_> = view.sealed_values().map(|(_, held)| &held.key_id).collect();
+    let keys: BTreeSet<_> = view.sealed_values().map(|(_, sealed)| &sealed.key_id).collect();
     Header {
         cluster: info.map(|info| info.id.to_string()).unwrap_or_default(),
         incarnation: info.map(|info| info.incarnation.0).unwrap_or_default(),

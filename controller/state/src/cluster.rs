@@ -191,7 +191,7 @@ impl Cluster {
     /// What a host remembers of its orphans, in ascending order of UID.
     pub fn orphan_placements_on(&self, host: HostUid) -> impl Iterator<Item = &Arc<PlacedVm>> {
         // A host has few orphans, and few hosts have any.
-        self.orphan_placements.iter().filter(move |((held, _), _)| *held == host).map(|(_, holding)| holding)
+        self.orphan_placements.iter().filter(move |((on_host, _), _)| *on_host == host).map(|(_, placement)| placement)
     }
 
     /// Everything on a host that new VMs cannot use: its bookings, and the resources of its orphans and evicted VMs.
@@ -199,29 +199,29 @@ impl Cluster {
         self.occupied_except(host, None)
     }
 
-    /// Like [`Cluster::occupied_resources`], but without the orphan and the eviction of the VM `but`.
-    pub(crate) fn occupied_except(&self, host: HostUid, but: Option<VmUid>) -> Arc<HostBookings> {
+    /// Like [`Cluster::occupied_resources`], but without the orphan and the eviction of the VM `except`.
+    pub(crate) fn occupied_except(&self, host: HostUid, except: Option<VmUid>) -> Arc<HostBookings> {
         let mut occupied = self.bookings.get(&host).cloned().unwrap_or_default();
-        for holding in self.orphan_placements_on(host).filter(|holding| Some(holding.vm) != but) {
-            Arc::make_mut(&mut occupied).book(holding.vm, &holding.resources);
+        for placement in self.orphan_placements_on(host).filter(|placement| Some(placement.vm) != except) {
+            Arc::make_mut(&mut occupied).book(placement.vm, &placement.resources);
         }
-        let evictions = self.hosts.get(&host).into_iter().flat_map(|held| &held.evictions);
-        for eviction in evictions.filter(|eviction| Some(eviction.vm) != but) {
+        let evictions = self.hosts.get(&host).into_iter().flat_map(|stored| &stored.evictions);
+        for eviction in evictions.filter(|eviction| Some(eviction.vm) != except) {
             Arc::make_mut(&mut occupied).book(eviction.vm, &eviction.resources);
         }
         occupied
     }
 
     /// Stores what a host remembers of one of its orphans.
-    pub(crate) fn put_orphan_placement(&mut self, host: HostUid, holding: PlacedVm) {
-        self.remove_orphan_placement(host, holding.vm);
-        self.digest_sum.add(DigestTag::OrphanPlacement, &[&record::encode_orphan_placement(host, &holding)]);
-        self.orphan_placements.insert((host, holding.vm), Arc::new(holding));
+    pub(crate) fn put_orphan_placement(&mut self, host: HostUid, placement: PlacedVm) {
+        self.remove_orphan_placement(host, placement.vm);
+        self.digest_sum.add(DigestTag::OrphanPlacement, &[&record::encode_orphan_placement(host, &placement)]);
+        self.orphan_placements.insert((host, placement.vm), Arc::new(placement));
     }
 
     pub(crate) fn remove_orphan_placement(&mut self, host: HostUid, vm: VmUid) {
-        if let Some(held) = self.orphan_placements.remove(&(host, vm)) {
-            self.digest_sum.remove(DigestTag::OrphanPlacement, &[&record::encode_orphan_placement(host, &held)]);
+        if let Some(placement) = self.orphan_placements.remove(&(host, vm)) {
+            self.digest_sum.remove(DigestTag::OrphanPlacement, &[&record::encode_orphan_placement(host, &placement)]);
         }
     }
 
@@ -241,10 +241,10 @@ impl Cluster {
         });
         listed.or_else(|| {
             let created = self.vms.get(&vm)?.meta.created_at;
-            let is_of_that_time = |host: &Arc<Host>| host.awaiting_report_since.is_some_and(|until| created <= until);
+            let is_from_backup = |host: &Arc<Host>| host.awaiting_report_since.is_some_and(|until| created <= until);
             hosts(Some(&self.hosts_awaiting_report))
                 .into_iter()
-                .find(is_of_that_time)
+                .find(is_from_backup)
                 .map(UnfencedReason::AwaitingReport)
         })
     }
@@ -252,7 +252,7 @@ impl Cluster {
     /// Whether the VM was evicted from the host, which has not confirmed its end. It can be placed on every other host.
     pub fn has_unconfirmed_eviction(&self, host: HostUid, vm: VmUid) -> bool {
         self.unfenced_hosts.get(&vm).is_some_and(|listing| listing.contains(&host))
-            && self.hosts.get(&host).is_some_and(|host| host.evictions.iter().any(|held| held.vm == vm))
+            && self.hosts.get(&host).is_some_and(|host| host.evictions.iter().any(|eviction| eviction.vm == vm))
     }
 
     /// Updates the indices after a host changed.
@@ -274,8 +274,8 @@ impl Cluster {
                     self.unfenced_hosts.insert(*gone, listing);
                 }
             }
-            for come in new.difference(&old) {
-                self.unfenced_hosts.entry(*come).or_default().insert(host);
+            for added in new.difference(&old) {
+                self.unfenced_hosts.entry(*added).or_default().insert(host);
             }
         }
         let name = |host: &'a Host| &host.meta.name;
@@ -291,7 +291,7 @@ impl Cluster {
 
     /// VMs that are assigned to a host, in ascending order of UID.
     pub fn vms_on(&self, host: HostUid) -> impl Iterator<Item = &Arc<Vm>> {
-        self.bookings.get(&host).into_iter().flat_map(|held| held.vms()).filter_map(|uid| self.vms.get(&uid))
+        self.bookings.get(&host).into_iter().flat_map(|bookings| bookings.vms()).filter_map(|uid| self.vms.get(&uid))
     }
 
     /// VMs that wait for a placement, in ascending order of UID.
@@ -301,22 +301,22 @@ impl Cluster {
 
     /// The parts of this state that placement depends on, to detect later changes.
     pub fn planning_basis(&self) -> PlanningBasis {
-        let Self { hosts, bookings, waiting_vms: waiting, volumes, .. } = self;
+        let Self { hosts, bookings, waiting_vms, volumes, .. } = self;
         PlanningBasis {
             hosts: hosts.clone(),
             bookings: bookings.clone(),
-            waiting_vms: waiting.clone(),
+            waiting_vms: waiting_vms.clone(),
             volumes: volumes.clone(),
             storage: self.storage.clone(),
         }
     }
 
     pub(crate) fn put_move_proposals(&mut self, proposals: Vector<Arc<Proposal>>) {
-        for held in &self.move_proposals {
-            self.digest_sum.remove(DigestTag::Proposal, &[&record::encode_proposal(held)]);
+        for proposal in &self.move_proposals {
+            self.digest_sum.remove(DigestTag::Proposal, &[&record::encode_proposal(proposal)]);
         }
-        for held in &proposals {
-            self.digest_sum.add(DigestTag::Proposal, &[&record::encode_proposal(held)]);
+        for proposal in &proposals {
+            self.digest_sum.add(DigestTag::Proposal, &[&record::encode_proposal(proposal)]);
         }
         self.move_proposals = proposals;
     }
@@ -351,8 +351,8 @@ impl Cluster {
             });
             crate::apply::release_boot_disk(self, changes, &before);
             for volume in volumes {
-                if let Some(held) = self.volumes.get(&volume) {
-                    let free = Volume { holder: None, ..Volume::clone(held) };
+                if let Some(stored) = self.volumes.get(&volume) {
+                    let free = Volume { holder: None, ..Volume::clone(stored) };
                     self.put_volume(changes, free);
                 }
             }
@@ -492,18 +492,18 @@ impl Cluster {
                 self.storage.index.book_boot_disk(vm, u64::wrapping_add);
             }
         }
-        let assignment = |vm: &'a Vm| vm.assignment.as_ref().map(|held| (vm.uid(), held));
+        let assignment = |vm: &'a Vm| vm.assignment.as_ref().map(|placement| (vm.uid(), placement));
         let (old, new) = (before.and_then(assignment), after.and_then(assignment));
         if old != new {
-            if let Some((uid, held)) = old {
-                let bookings = self.bookings.entry(held.host).or_default();
-                Arc::make_mut(bookings).release(uid, &held.resources);
+            if let Some((uid, placement)) = old {
+                let bookings = self.bookings.entry(placement.host).or_default();
+                Arc::make_mut(bookings).release(uid, &placement.resources);
                 if bookings.is_empty() {
-                    self.bookings.remove(&held.host);
+                    self.bookings.remove(&placement.host);
                 }
             }
-            if let Some((uid, held)) = new {
-                Arc::make_mut(self.bookings.entry(held.host).or_default()).book(uid, &held.resources);
+            if let Some((uid, placement)) = new {
+                Arc::make_mut(self.bookings.entry(placement.host).or_default()).book(uid, &placement.resources);
             }
         }
         // Changed only when a name is added or removed: views share this index, and each change copies a part of it.
@@ -542,19 +542,19 @@ pub(crate) fn iter_by_name<'a, T>(
     let first = match (after, project) {
         (Some(key), _) => Bound::Excluded(key.clone()),
         (None, Some(project)) => {
-            let least = "0".parse::<Name>().expect("a digit is a valid name");
-            Bound::Included((project.clone(), least))
+            let lowest = "0".parse::<Name>().expect("a digit is a valid name");
+            Bound::Included((project.clone(), lowest))
         }
         (None, None) => Bound::Unbounded,
     };
     names
         .range((first, Bound::Unbounded))
-        .take_while(move |((held, _), _)| project.is_none_or(|wanted| held == wanted))
-        .map(|(_, held)| held)
+        .take_while(move |((owner, _), _)| project.is_none_or(|selected| owner == selected))
+        .map(|(_, owner)| owner)
 }
 
 /// VMs that a host lists as orphans, or that were evicted from it.
 pub(crate) fn unfenced_vms(host: &Host) -> BTreeSet<VmUid> {
     let orphans = host.orphans.iter().map(|orphan| orphan.vm);
-    orphans.chain(host.evictions.iter().map(|held| held.vm)).collect()
+    orphans.chain(host.evictions.iter().map(|eviction| eviction.vm)).collect()
 }

@@ -27,7 +27,7 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
                 vm.meta.revision, cluster.revision
             ));
         }
-        if cluster.vm_by_name(&vm.meta.project, &vm.meta.name).map(|held| held.uid()) != Some(*uid) {
+        if cluster.vm_by_name(&vm.meta.project, &vm.meta.name).map(|indexed| indexed.uid()) != Some(*uid) {
             broken.push(format!("VM {uid} is missing in the index of names: {}", vm.meta.name));
         }
         let waits = vm.assignment.is_none() && !vm.meta.is_deleting();
@@ -47,18 +47,18 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
         if assignment.epoch.0 > vm.meta.revision.0 {
             broken.push(format!("VM {uid} has an epoch later than its revision"));
         }
-        let held = bookings.entry(assignment.host).or_default();
+        let indexed = bookings.entry(assignment.host).or_default();
         for thread in assignment.resources.exclusive_threads() {
-            if let Some(other) = held.thread_owner(thread) {
+            if let Some(other) = indexed.thread_owner(thread) {
                 broken.push(format!("thread {thread} of host {} is booked by {other} and {uid}", assignment.host));
             }
         }
         for device in &assignment.resources.devices {
-            if let Some(other) = held.device_owner(*device) {
+            if let Some(other) = indexed.device_owner(*device) {
                 broken.push(format!("device {device} of host {} is booked by {other} and {uid}", assignment.host));
             }
         }
-        held.book(*uid, &assignment.resources);
+        indexed.book(*uid, &assignment.resources);
     }
     if cluster.vm_uids_by_name.len() != cluster.vms.len() {
         broken.push(format!(
@@ -79,7 +79,8 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     if !cluster.accounts.is_empty() && !grants.any(Cluster::is_admin_grant) {
         broken.push("there are accounts, but none of them is an administrator".into());
     }
-    let recomputed: imbl::OrdMap<_, _> = bookings.into_iter().map(|(host, held)| (host, Arc::new(held))).collect();
+    let recomputed: imbl::OrdMap<_, _> =
+        bookings.into_iter().map(|(host, indexed)| (host, Arc::new(indexed))).collect();
     if cluster.recompute_digest() != cluster.digest_sum
         || cluster.idempotency_cache.recompute_digest() != cluster.idempotency_cache.digest_sum
     {
@@ -108,25 +109,25 @@ fn check_hosts(cluster: &Cluster, broken: &mut Vec<String>) {
                 host.meta.revision, cluster.revision
             ));
         }
-        if host.evictions.iter().any(|held| cluster.vms.get(&held.vm).is_some_and(|vm| is_on_host(vm, *uid))) {
+        if host.evictions.iter().any(|eviction| cluster.vms.get(&eviction.vm).is_some_and(|vm| is_on_host(vm, *uid))) {
             broken.push(format!("host {uid} has a placement and an eviction of the same VM"));
         }
-        if cluster.host_by_name(&host.meta.name).map(|held| held.uid()) != Some(*uid) {
+        if cluster.host_by_name(&host.meta.name).map(|eviction| eviction.uid()) != Some(*uid) {
             broken.push(format!("host {uid} is missing in the index of names: {}", host.meta.name));
         }
     }
-    let mut strays: imbl::OrdMap<VmUid, imbl::OrdSet<HostUid>> = imbl::OrdMap::new();
+    let mut unfenced: imbl::OrdMap<VmUid, imbl::OrdSet<HostUid>> = imbl::OrdMap::new();
     for (uid, host) in &cluster.hosts {
         for vm in cluster::unfenced_vms(host) {
-            strays.entry(vm).or_default().insert(*uid);
+            unfenced.entry(vm).or_default().insert(*uid);
         }
     }
-    if strays != cluster.unfenced_hosts {
+    if unfenced != cluster.unfenced_hosts {
         broken.push("the index of unfenced VMs differs from what the hosts list".into());
     }
-    let awaited: imbl::OrdSet<_> =
+    let awaiting_report: imbl::OrdSet<_> =
         cluster.hosts.values().filter(|host| host.awaiting_report_since.is_some()).map(|host| host.uid()).collect();
-    if awaited != cluster.hosts_awaiting_report {
+    if awaiting_report != cluster.hosts_awaiting_report {
         broken.push("the index of hosts that have yet to report differs from the hosts".into());
     }
     if cluster.host_uids_by_name.len() != cluster.hosts.len() {
@@ -154,7 +155,8 @@ fn check_networks(cluster: &Cluster, broken: &mut Vec<String>) {
         if !numbers.insert(network.number) || network.number >= cluster.next_network_number {
             broken.push(format!("number {} of network {uid} is used twice, or will be assigned again", network.number));
         }
-        if cluster.network_by_name(&network.meta.project, &network.meta.name).map(|held| held.uid()) != Some(*uid) {
+        if cluster.network_by_name(&network.meta.project, &network.meta.name).map(|indexed| indexed.uid()) != Some(*uid)
+        {
             broken.push(format!("network {uid} is missing in the index of names: {}", network.meta.name));
         }
         addresses.add_network(network);
@@ -173,16 +175,16 @@ fn check_networks(cluster: &Cluster, broken: &mut Vec<String>) {
         if vm.nics.len() != vm.spec.nics.len() {
             broken.push(format!("VM {uid} requests {} NICs and has {}", vm.spec.nics.len(), vm.nics.len()));
         }
-        for (asked, nic) in vm.spec.nics.iter().zip(&vm.nics) {
+        for (spec, nic) in vm.spec.nics.iter().zip(&vm.nics) {
             let NicAddress { mac, v4, v6 } = nic.address;
             let Some(network) = cluster.networks.get(&nic.network) else {
                 broken.push(format!("VM {uid} has a NIC in network {}, which does not exist", nic.network));
                 continue;
             };
-            if network.meta.project != vm.meta.project || network.meta.name != asked.network {
+            if network.meta.project != vm.meta.project || network.meta.name != spec.network {
                 broken.push(format!("VM {uid} has a NIC in another network than requested"));
             }
-            if asked.mac.is_some_and(|asked| asked != mac) || network.spec.v6_address_for(v4) != v6 {
+            if spec.mac.is_some_and(|spec| spec != mac) || network.spec.v6_address_for(v4) != v6 {
                 broken.push(format!("VM {uid} has a NIC with wrong addresses: {mac}, {v4}, {v6}"));
             }
         }
@@ -227,9 +229,9 @@ fn check_storage(cluster: &Cluster, broken: &mut Vec<String>) {
     let volumes = cluster.volumes.values().filter_map(|volume| cluster.volume_file(volume));
     let snapshots = cluster.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks).map(|disk| &disk.file);
     let removed = cluster.running_jobs().filter(|job| job.copies.is_empty()).flat_map(|job| job.files());
-    let mut seen = std::collections::BTreeSet::new();
+    let mut unique = std::collections::BTreeSet::new();
     for file in volumes.chain(snapshots.chain(removed).cloned()) {
-        if cluster.pool(&file.pool).is_none() || !seen.insert(file.device.unwrap_or_else(|| file.id.to_string())) {
+        if cluster.pool(&file.pool).is_none() || !unique.insert(file.device.unwrap_or_else(|| file.id.to_string())) {
             broken.push(format!("disk {} has no pool, has two owners, or is removed while it is in use", file.id));
         }
     }

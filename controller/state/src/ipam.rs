@@ -41,8 +41,8 @@ impl Ipam {
 
     /// Any VM with a NIC in the network.
     pub fn any_vm_in(&self, network: NetworkUid) -> Option<VmUid> {
-        let ((held, _), vm) = self.mac_owners.range((network, MacAddress([0; 6]))..).next()?;
-        (*held == network).then_some(*vm)
+        let ((owner_network, _), vm) = self.mac_owners.range((network, MacAddress([0; 6]))..).next()?;
+        (*owner_network == network).then_some(*vm)
     }
 
     /// Number of NICs in the network.
@@ -62,9 +62,9 @@ impl Ipam {
         let (first, last) = spec.nic_address_range();
         let (first, last, from) = (u32::from(first), u32::from(last), u32::from(from));
         let from = if (first..=last).contains(&from) { from } else { first };
-        let within = self.free_ranges.range(..=from).next_back().filter(|(_, end)| **end >= from).map(|_| from);
+        let containing = self.free_ranges.range(..=from).next_back().filter(|(_, end)| **end >= from).map(|_| from);
         let next = |range| self.free_ranges.range::<_, u32>(range).next().map(|(start, _)| *start);
-        within.or_else(|| next(from..=last)).or_else(|| next(first..=last)).map(Ipv4Addr::from)
+        containing.or_else(|| next(from..=last)).or_else(|| next(first..=last)).map(Ipv4Addr::from)
     }
 
     /// Whether a NIC could get this address.
@@ -187,8 +187,8 @@ mod tests {
                 }
                 prop_assert_eq!(addresses.nic_count(network.uid()) as usize, taken.len());
             }
-            for held in taken {
-                addresses.update_nics(vm_uid(1), &[nic(held)], &[]);
+            for used in taken {
+                addresses.update_nics(vm_uid(1), &[nic(used)], &[]);
             }
             addresses.remove_network(&network);
             prop_assert!(addresses == Ipam::default());

@@ -185,29 +185,29 @@ impl HostBookings {
         }
     }
 
-    /// First reason why `wanted` does not fit on the host; none if it fits.
-    pub fn shortage(&self, inventory: &Inventory, wanted: &Resources) -> Option<Shortage> {
-        let mut seen = BTreeSet::new();
-        for thread in wanted.exclusive_threads() {
+    /// First reason why `requested` does not fit on the host; none if it fits.
+    pub fn shortage(&self, inventory: &Inventory, requested: &Resources) -> Option<Shortage> {
+        let mut unique = BTreeSet::new();
+        for thread in requested.exclusive_threads() {
             let usable = inventory.topology.thread(thread).is_some() && !inventory.reserve.contains(thread);
-            if !usable || !seen.insert(thread) {
+            if !usable || !unique.insert(thread) {
                 return Some(Shortage::NoSuchThread(thread));
             }
             if let Some(by) = self.thread_owner(thread) {
                 return Some(Shortage::ThreadTaken { thread, by });
             }
         }
-        let capacity = shared_cpu_capacity(inventory, self.thread_owners.len() + seen.len());
-        let promised = self.shared_cpu.saturating_add(wanted.shared_cpu);
-        if promised > capacity && !(seen.is_empty() && wanted.shared_cpu == 0) {
-            return Some(Shortage::Shared { wanted: promised, capacity });
+        let capacity = shared_cpu_capacity(inventory, self.thread_owners.len() + unique.len());
+        let booked = self.shared_cpu.saturating_add(requested.shared_cpu);
+        if booked > capacity && !(unique.is_empty() && requested.shared_cpu == 0) {
+            return Some(Shortage::Shared { wanted: booked, capacity });
         }
-        self.memory_shortage(inventory, wanted).or_else(|| self.device_shortage(inventory, wanted))
+        self.memory_shortage(inventory, requested).or_else(|| self.device_shortage(inventory, requested))
     }
 
-    fn memory_shortage(&self, inventory: &Inventory, wanted: &Resources) -> Option<Shortage> {
+    fn memory_shortage(&self, inventory: &Inventory, requested: &Resources) -> Option<Shortage> {
         let mut sums: BTreeMap<(NodeId, PageSize), u64> = BTreeMap::new();
-        for part in &wanted.memory {
+        for part in &requested.memory {
             let sum = sums.entry((part.node, part.page)).or_default();
             *sum = sum.saturating_add(part.count);
         }
@@ -217,15 +217,15 @@ impl HostBookings {
                 return Some(Shortage::Pages { node, page, wanted: count, free });
             }
         }
-        let (free, ordinary) = (self.free_ordinary_memory(inventory), ordinary_memory_of(wanted));
+        let (free, ordinary) = (self.free_ordinary_memory(inventory), ordinary_memory_of(requested));
         (ordinary > free).then_some(Shortage::Ordinary { wanted: ordinary, free })
     }
 
-    fn device_shortage(&self, inventory: &Inventory, wanted: &Resources) -> Option<Shortage> {
-        let mut seen = BTreeSet::new();
-        wanted.devices.iter().find_map(|address| {
+    fn device_shortage(&self, inventory: &Inventory, requested: &Resources) -> Option<Shortage> {
+        let mut unique = BTreeSet::new();
+        requested.devices.iter().find_map(|address| {
             let device = inventory.device(*address).filter(|device| device.iommu_group.is_some());
-            let Some(device) = device.filter(|_| seen.insert(*address)) else {
+            let Some(device) = device.filter(|_| unique.insert(*address)) else {
                 return Some(Shortage::NoSuchDevice(*address));
             };
             self.device_group_owner(inventory, device).map(|by| Shortage::DeviceTaken { device: *address, by })
@@ -239,8 +239,8 @@ impl HostBookings {
             return None;
         }
         self.device_owner(device.address).or_else(|| {
-            let mut tied = inventory.devices.iter().filter(|other| device.shares_isolation_with(other));
-            tied.find_map(|other| self.device_owner(other.address))
+            let mut same_group = inventory.devices.iter().filter(|other| device.shares_isolation_with(other));
+            same_group.find_map(|other| self.device_owner(other.address))
         })
     }
 

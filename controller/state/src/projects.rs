@@ -14,8 +14,8 @@ use crate::network_objects::NetworkCommand;
 use crate::outcome::{Change, ObjectVersions, Rejection};
 
 /// Amounts that an object adds to the usage of its project.
-fn usage_of(held: &ObjectRef<'_>) -> Option<Usage> {
-    match held {
+fn usage_of(object: &ObjectRef<'_>) -> Option<Usage> {
+    match object {
         ObjectRef::Vm(vm) => Some(Usage::of_vm(&vm.spec)),
         // A boot disk counts as a part of its VM.
         ObjectRef::Volume(volume) => (!volume.is_boot_disk()).then(|| Usage::of_volume(&volume.spec)),
@@ -57,12 +57,12 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         Body::Storage(command) => command.growing_project().cloned(),
         Body::CreateNetwork { network } => Some(network.project.clone()),
         Body::SetSpec { vm, .. } | Body::ResizeVm { vm, .. } | Body::AttachNic { vm, .. } => {
-            cluster.vms.get(vm).map(|held| held.meta.project.clone())
+            cluster.vms.get(vm).map(|current| current.meta.project.clone())
         }
         Body::UpdateVolume { volume, .. } => cluster.volume(*volume).map(|volume| volume.meta.project.clone()),
         Body::AdoptOrphan { host, vm, .. } => match cluster.vms.get(vm) {
-            Some(known) => Some(known.meta.project.clone()),
-            None => cluster.orphan_placements.get(&(*host, *vm)).map(|held| held.project.clone()),
+            Some(existing) => Some(existing.meta.project.clone()),
+            None => cluster.orphan_placements.get(&(*host, *vm)).map(|current| current.project.clone()),
         },
         Body::Bootstrap { .. }
         | Body::SetRun { .. }
@@ -145,12 +145,14 @@ impl QuotaGuard {
 
     /// Undoes the command if the project exceeds its quota.
     pub(crate) fn undo_if_exceeded(self, cluster: &mut Cluster) -> Result<(), Rejection> {
-        let Self { project, state_before: before } = self;
+        let Self { project, state_before } = self;
         let name = &project.meta.name;
-        let Some(excess) = project.find_quota_excess(&before.usage(name), &cluster.usage(name)) else { return Ok(()) };
-        let QuotaExcess { resource: quantity, quota, used, requested: more } = excess;
-        *cluster = before;
-        Err(Rejection::QuotaExceeded { project: name.clone(), quantity, quota, used, additional: more })
+        let Some(excess) = project.find_quota_excess(&state_before.usage(name), &cluster.usage(name)) else {
+            return Ok(());
+        };
+        let QuotaExcess { resource, quota, used, requested } = excess;
+        *cluster = state_before;
+        Err(Rejection::QuotaExceeded { project: name.clone(), quantity: resource, quota, used, additional: requested })
     }
 }
 
@@ -163,8 +165,8 @@ impl Cluster {
     pub(crate) fn update_usage(&mut self, before: Option<&ObjectRef<'_>>, after: Option<&ObjectRef<'_>>) {
         let (old, new) = (before.and_then(usage_of), after.and_then(usage_of));
         // Objects never move to another project.
-        let Some(held) = after.or(before).filter(|_| old != new) else { return };
-        let project = &held.meta().project;
+        let Some(object) = after.or(before).filter(|_| old != new) else { return };
+        let project = &object.meta().project;
         let usage = self.usage(project).minus(&old.unwrap_or_default()).plus(&new.unwrap_or_default());
         if usage == Usage::default() {
             self.usage.remove(project);
@@ -180,12 +182,12 @@ impl Cluster {
         let networks = self.networks.values().map(|network| ObjectRef::Network(network));
         let volumes = self.volumes.values().map(|volume| ObjectRef::Volume(volume));
         let secrets = self.secrets.values().map(|secret| ObjectRef::Secret(secret));
-        for held in vms.chain(networks).chain(volumes).chain(secrets).chain(self.storage.objects()) {
-            let sum = sums.entry(&held.meta().project).or_default();
-            *sum = sum.plus(&usage_of(&held).unwrap_or_default());
+        for object in vms.chain(networks).chain(volumes).chain(secrets).chain(self.storage.objects()) {
+            let sum = sums.entry(&object.meta().project).or_default();
+            *sum = sum.plus(&usage_of(&object).unwrap_or_default());
         }
-        let is_something = |(_, usage): &(&Name, Usage)| *usage != Usage::default();
-        sums.into_iter().filter(is_something).map(|(project, usage)| (project.clone(), usage)).collect()
+        let is_used = |(_, usage): &(&Name, Usage)| *usage != Usage::default();
+        sums.into_iter().filter(is_used).map(|(project, usage)| (project.clone(), usage)).collect()
     }
 
     /// Stores a project at the next revision.

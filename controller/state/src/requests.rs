@@ -57,8 +57,8 @@ impl IdempotencyCache {
     /// Computes the digest from scratch.
     pub(crate) fn recompute_digest(&self) -> Digest {
         let mut sum = Digest::default();
-        for (id, held) in &self.by_id {
-            sum.add(DigestTag::Request, &[&record::encode_answered_request(*id, held)]);
+        for (id, answered) in &self.by_id {
+            sum.add(DigestTag::Request, &[&record::encode_answered_request(*id, answered)]);
         }
         sum
     }
@@ -73,7 +73,7 @@ impl IdempotencyCache {
 
     /// All answers in the order of arrival.
     pub fn iter(&self) -> impl Iterator<Item = (RequestId, &AnsweredRequest)> {
-        self.by_sequence.values().filter_map(|id| self.by_id.get(id).map(|held| (*id, held)))
+        self.by_sequence.values().filter_map(|id| self.by_id.get(id).map(|answered| (*id, answered)))
     }
 
     /// Decides what to do with a request. `proposed` is the clock of its proposer. `at` is the entry time, which is
@@ -83,9 +83,9 @@ impl IdempotencyCache {
     /// jumped into the future, all later requests would be rejected until real time has caught up. Nothing is executed
     /// twice because of this, since the horizon covers everything that was dropped.
     pub fn look_up(&self, id: RequestId, body: &[u8; 32], actor: &Actor, proposed: Timestamp, at: Timestamp) -> Lookup {
-        if let Some(held) = self.by_id.get(&id) {
-            return if held.body_hash == *body && held.actor == *actor {
-                Lookup::AlreadyExecuted(held.answer.clone())
+        if let Some(answered) = self.by_id.get(&id) {
+            return if answered.body_hash == *body && answered.actor == *actor {
+                Lookup::AlreadyExecuted(answered.answer.clone())
             } else {
                 Lookup::Rejected(Rejection::RequestReused { id: id.to_string() })
             };
@@ -116,23 +116,23 @@ impl IdempotencyCache {
     }
 
     /// Inserts an answer with its original number.
-    pub(crate) fn restore_entry(&mut self, id: RequestId, held: AnsweredRequest) {
-        self.digest_sum.add(DigestTag::Request, &[&record::encode_answered_request(id, &held)]);
-        self.by_sequence.insert(held.sequence, id);
-        self.by_id.insert(id, held);
+    pub(crate) fn restore_entry(&mut self, id: RequestId, answered: AnsweredRequest) {
+        self.digest_sum.add(DigestTag::Request, &[&record::encode_answered_request(id, &answered)]);
+        self.by_sequence.insert(answered.sequence, id);
+        self.by_id.insert(id, answered);
     }
 
     /// Drops answers in the order of arrival.
     pub(crate) fn evict(&mut self, now: Timestamp, keep: usize) {
         while let Some((sequence, id)) = self.by_sequence.get_min().copied() {
             let too_many = self.by_id.len() > keep;
-            let too_old = self.by_id.get(&id).is_none_or(|held| now.since(held.applied_at) > Self::MAX_AGE);
+            let too_old = self.by_id.get(&id).is_none_or(|answered| now.since(answered.applied_at) > Self::MAX_AGE);
             if !too_many && !too_old {
                 break;
             }
             self.by_sequence.remove(&sequence);
-            if let Some(held) = self.by_id.remove(&id) {
-                self.digest_sum.remove(DigestTag::Request, &[&record::encode_answered_request(id, &held)]);
+            if let Some(answered) = self.by_id.remove(&id) {
+                self.digest_sum.remove(DigestTag::Request, &[&record::encode_answered_request(id, &answered)]);
             }
             self.horizon = self.horizon.max(id.created_at());
         }
@@ -162,9 +162,9 @@ mod tests {
         assert_eq!(requests.look_up(id, &[1; 32], &actor("a"), NOW, NOW), Lookup::New);
         requests.insert(id, actor("a"), [1; 32], answer(7), NOW);
         assert_eq!(requests.look_up(id, &[1; 32], &actor("a"), NOW, NOW), Lookup::AlreadyExecuted(answer(7)));
-        for (body, who) in [([2; 32], "a"), ([1; 32], "b")] {
-            let verdict = requests.look_up(id, &body, &actor(who), NOW, NOW);
-            assert!(matches!(verdict, Lookup::Rejected(Rejection::RequestReused { .. })), "{verdict:?}");
+        for (body, actor_name) in [([2; 32], "a"), ([1; 32], "b")] {
+            let lookup = requests.look_up(id, &body, &actor(actor_name), NOW, NOW);
+            assert!(matches!(lookup, Lookup::Rejected(Rejection::RequestReused { .. })), "{lookup:?}");
         }
     }
 
@@ -177,8 +177,8 @@ mod tests {
         }
         requests.evict(NOW, 2);
         for id in &ids[..3] {
-            let verdict = requests.look_up(*id, &[0; 32], &actor("a"), NOW, NOW);
-            assert!(matches!(verdict, Lookup::Rejected(Rejection::RequestExpired { .. })), "{verdict:?}");
+            let lookup = requests.look_up(*id, &[0; 32], &actor("a"), NOW, NOW);
+            assert!(matches!(lookup, Lookup::Rejected(Rejection::RequestExpired { .. })), "{lookup:?}");
         }
         assert!(matches!(requests.look_up(ids[4], &[0; 32], &actor("a"), NOW, NOW), Lookup::AlreadyExecuted(_)));
     }
@@ -191,8 +191,8 @@ mod tests {
         let later = NOW.plus(IdempotencyCache::MAX_AGE).plus(Millis(1));
         requests.insert(RequestId::from_parts(later, 2), actor("a"), [0; 32], answer(2), later);
         assert_eq!(requests.len(), 1);
-        let verdict = requests.look_up(old, &[0; 32], &actor("a"), later, later);
-        assert!(matches!(verdict, Lookup::Rejected(Rejection::RequestExpired { .. })));
+        let lookup = requests.look_up(old, &[0; 32], &actor("a"), later, later);
+        assert!(matches!(lookup, Lookup::Rejected(Rejection::RequestExpired { .. })));
     }
 
     #[test]
@@ -203,15 +203,15 @@ mod tests {
         let stepped = NOW.plus(Millis::seconds(3 * 24 * 3600));
         requests.evict(stepped, IdempotencyCache::MAX_ANSWERS);
         assert_eq!(requests.look_up(after, &[0; 32], &actor("a"), NOW, stepped), Lookup::New);
-        let verdict = requests.look_up(before, &[0; 32], &actor("a"), NOW, stepped);
-        assert!(matches!(verdict, Lookup::Rejected(Rejection::RequestExpired { .. })), "{verdict:?}");
+        let lookup = requests.look_up(before, &[0; 32], &actor("a"), NOW, stepped);
+        assert!(matches!(lookup, Lookup::Rejected(Rejection::RequestExpired { .. })), "{lookup:?}");
     }
 
     #[test]
     fn request_id_from_the_future_is_rejected() {
         let requests = IdempotencyCache::default();
         let id = RequestId::from_parts(NOW.plus(Millis::seconds(3600)), 1);
-        let verdict = requests.look_up(id, &[0; 32], &actor("a"), NOW, NOW);
-        assert!(matches!(verdict, Lookup::Rejected(Rejection::RequestFromFuture { ahead_seconds: 3600, .. })));
+        let lookup = requests.look_up(id, &[0; 32], &actor("a"), NOW, NOW);
+        assert!(matches!(lookup, Lookup::Rejected(Rejection::RequestFromFuture { ahead_seconds: 3600, .. })));
     }
 }

@@ -41,8 +41,8 @@ pub fn start_next_incarnation(cluster: &Cluster, now: Timestamp, random: u64, at
     let mut renewed = cluster.clone();
     let Some(info) = &mut renewed.info else { return renewed };
     info.incarnation = Incarnation(info.incarnation.0.saturating_add(1)).max(at_least);
-    let lived = now.since(info.created_at).0;
-    let base = cluster.revision.0.max(lived.saturating_mul(REVISIONS_PER_MILLISECOND));
+    let age_millis = now.since(info.created_at).0;
+    let base = cluster.revision.0.max(age_millis.saturating_mul(REVISIONS_PER_MILLISECOND));
     renewed.revision = Revision(base.saturating_add(REVISION_JUMP).saturating_add(random & RANDOM_BITS_MASK));
     renewed.history = History::starting_after(renewed.revision, cluster.history.head_link);
     renewed.checkpoints = Vector::new();
@@ -56,9 +56,9 @@ pub fn start_next_incarnation(cluster: &Cluster, now: Timestamp, random: u64, at
     }
     renewed.orphan_placements = OrdMap::new();
     // Join tokens may have been used since the backup, and controllers start new access logs.
-    let speaks = |token: &Arc<Token>| matches!(token.purpose, TokenPurpose::Account { .. });
-    let speaking = cluster.tokens.iter().filter(|(_, token)| speaks(token));
-    renewed.tokens = speaking.map(|(name, token)| (name.clone(), Arc::clone(token))).collect();
+    let is_account_token = |token: &Arc<Token>| matches!(token.purpose, TokenPurpose::Account { .. });
+    let account_tokens = cluster.tokens.iter().filter(|(_, token)| is_account_token(token));
+    renewed.tokens = account_tokens.map(|(name, token)| (name.clone(), Arc::clone(token))).collect();
     renewed.access_log_heads = OrdMap::new();
     // Hosts may still have bridges, and guests addresses, that were assigned after the backup. So network numbers are
     // skipped, and each network continues half of its range later, as far as possible from the addresses that it
@@ -92,7 +92,7 @@ fn reset_host(host: &Host, at: Timestamp) -> Host {
         orphans: Vec::new(),
         // These VMs may have later placements on the host, which an entry with an earlier stamp would not end. The host
         // lists what it still has as orphans. Deleted volumes cannot have a later placement.
-        evictions: host.evictions.iter().filter(|held| held.is_for_volume()).cloned().collect(),
+        evictions: host.evictions.iter().filter(|eviction| eviction.is_for_volume()).cloned().collect(),
         awaiting_report_since: Some(at),
         ..host.clone()
     }
@@ -102,8 +102,8 @@ fn reset_host(host: &Host, at: Timestamp) -> Host {
 /// keys it has. Removes what it could never open, which would otherwise prevent new keys.
 pub fn drop_unreadable_keys(cluster: &Cluster, present: &str, opens: impl Fn(&str) -> bool) -> Cluster {
     let mut kept = cluster.clone();
-    if let Some(held) = &cluster.authority {
-        let mut authority = Authority::clone(held);
+    if let Some(stored) = &cluster.authority {
+        let mut authority = Authority::clone(stored);
         if authority.issuer.as_ref().is_some_and(|issuer| !opens(&issuer.key.key_id)) {
             (authority.issuer, authority.former) = (None, None);
         }

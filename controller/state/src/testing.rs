@@ -83,8 +83,8 @@ impl World {
     /// Applies a command that must succeed, and returns the revision after it.
     pub fn apply_ok(&mut self, body: Body) -> Revision {
         let shown = format!("{body:?}");
-        if let Err(why) = self.apply(body) {
-            panic!("{shown} was rejected: {why}");
+        if let Err(rejection) = self.apply(body) {
+            panic!("{shown} was rejected: {rejection}");
         }
         self.cluster.revision
     }
@@ -143,8 +143,8 @@ impl World {
     /// Host number `host` reports this state of a VM, and has received all requests for it.
     pub fn report_vm_state(&mut self, host: u32, vm: VmUid, state: DomainState) {
         let Vm { restart_count, plug_count, .. } = *self.current_vm(vm);
-        let seen = testing::observed(self.current_assignment(vm).epoch, state);
-        let report = VmReport::Seen(Observed { restart_count, plug_count, ..seen });
+        let observed = testing::observed(self.current_assignment(vm).epoch, state);
+        let report = VmReport::Seen(Observed { restart_count, plug_count, ..observed });
         self.apply_ok(report_host_command(host, Report { number: 2, vms: vec![(vm, report)], ..Report::default() }));
     }
 
@@ -169,11 +169,11 @@ pub fn report_host_command(number: u32, report: Report) -> Body {
 }
 
 /// Command that creates a project with a quota.
-pub fn create_project_command(called: &str, quota: impl IntoIterator<Item = (QuotaResource, u64)>) -> Body {
+pub fn create_project_command(object_name: &str, quota: impl IntoIterator<Item = (QuotaResource, u64)>) -> Body {
     let quota = quota.into_iter().collect();
     Body::CreateProject {
-        uid: called.parse().expect("a short name is also a valid UID"),
-        name: name(called),
+        uid: object_name.parse().expect("a short name is also a valid UID"),
+        name: name(object_name),
         labels: BTreeMap::new(),
         quota,
     }
@@ -204,10 +204,10 @@ pub fn create_volume_command(number: u32, size: Bytes) -> Body {
 }
 
 /// Command that creates an image with the digest of this number.
-pub fn create_image_command(called: &str, number: u8) -> Body {
+pub fn create_image_command(object_name: &str, number: u8) -> Body {
     Body::CreateImage {
         uid: image_uid(u128::from(number)),
-        name: name(called),
+        name: name(object_name),
         labels: BTreeMap::new(),
         spec: ImageSpec { sha256: digest(number), virtual_size: testing::IMAGE_SIZE },
     }

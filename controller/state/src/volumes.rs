@@ -101,8 +101,8 @@ impl fmt::Display for VolumeObstacle {
             }
             Self::Job { description } => write!(f, "must wait for the job to {description}"),
             Self::MovedTo { host } => write!(f, "is not host {host}, to which the VM was moved"),
-            Self::NoSpace { requested: wanted, free, capacity } => {
-                write!(f, "needs {wanted} for volumes, has {free} of {capacity}")
+            Self::NoSpace { requested, free, capacity } => {
+                write!(f, "needs {requested} for volumes, has {free} of {capacity}")
             }
         }
     }
@@ -151,12 +151,15 @@ impl Cluster {
     /// orphan, or, until the first report after a restore, any domain. Domains of the VM `but` are ignored.
     pub fn may_have_stale_writer(&self, host: &Host, volume: VolumeUid, but: Option<VmUid>) -> bool {
         let is_other = |vm: VmUid| Some(vm) != but;
-        let ended = |held: &Eviction| is_other(held.vm) && (held.vm.0 == volume.0 || held.volumes.contains(&volume));
-        let orphaned = |held: &Arc<PlacedVm>| {
-            is_other(held.vm) && (held.vm.0 == volume.0 || held.disks.iter().any(|disk| disk.volume == volume))
+        let is_evicted = |eviction: &Eviction| {
+            is_other(eviction.vm) && (eviction.vm.0 == volume.0 || eviction.volumes.contains(&volume))
+        };
+        let orphaned = |eviction: &Arc<PlacedVm>| {
+            is_other(eviction.vm)
+                && (eviction.vm.0 == volume.0 || eviction.disks.iter().any(|disk| disk.volume == volume))
         };
         host.awaiting_report_since.is_some()
-            || host.evictions.iter().any(ended)
+            || host.evictions.iter().any(is_evicted)
             || self.orphan_placements_on(host.uid()).any(orphaned)
     }
 
@@ -202,9 +205,9 @@ impl Cluster {
             let (free, capacity) = (self.free_for_volumes(host), host.inventory.pool.capacity);
             return (requested > free).then_some(VolumeObstacle::NoSpace { requested, free, capacity });
         }
-        let is_there = vm.assignment.as_ref().is_some_and(|assignment| assignment.host == host.uid())
+        let is_on_host = vm.assignment.as_ref().is_some_and(|assignment| assignment.host == host.uid())
             || self.orphan_placements.contains_key(&(host.uid(), vm.uid()));
-        if !is_there && !self.volumes.contains_key(&boot_disk) {
+        if !is_on_host && !self.volumes.contains_key(&boot_disk) {
             requested = requested.saturating_add(vm.spec.disk_size);
         }
         needs
@@ -215,9 +218,9 @@ impl Cluster {
 
     fn obstacle_of_volume(&self, volume: &Volume, vm: VmUid, host: &Host) -> Option<VolumeObstacle> {
         let label = || self.volume_label(volume);
-        if let Some(there) = volume.host.filter(|there| *there != host.uid()) {
-            let there = self.hosts.get(&there).map(|host| host.meta.name.clone());
-            return Some(VolumeObstacle::OnOtherHost { volume: label(), host: there });
+        if let Some(other_host) = volume.host.filter(|other_host| *other_host != host.uid()) {
+            let other_host = self.hosts.get(&other_host).map(|host| host.meta.name.clone());
+            return Some(VolumeObstacle::OnOtherHost { volume: label(), host: other_host });
         }
         if let Some(next) =
             volume.storage.next_host.filter(|next| *next != host.uid()).and_then(|next| self.hosts.get(&next))

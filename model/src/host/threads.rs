@@ -55,14 +55,14 @@ impl ThreadSet {
 
     fn from_ranges(mut ranges: Vec<ThreadRange>) -> Self {
         ranges.sort_unstable();
-        let mut folded: Vec<ThreadRange> = Vec::new();
+        let mut merged: Vec<ThreadRange> = Vec::new();
         for (first, last) in ranges {
-            match folded.last_mut() {
+            match merged.last_mut() {
                 Some(before) if first <= before.1.saturating_add(1) => before.1 = before.1.max(last),
-                _ => folded.push((first, last)),
+                _ => merged.push((first, last)),
             }
         }
-        Self(folded)
+        Self(merged)
     }
 }
 

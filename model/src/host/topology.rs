@@ -57,8 +57,8 @@ impl Topology {
 
     pub fn thread(&self, id: ThreadId) -> Option<&Thread> {
         // Most machines number their threads from 0 without gaps.
-        let guess = self.threads.get(id.0 as usize).filter(|thread| thread.id == id);
-        guess.or_else(|| self.threads.binary_search_by_key(&id, |thread| thread.id).ok().map(|at| &self.threads[at]))
+        let at_index = self.threads.get(id.0 as usize).filter(|thread| thread.id == id);
+        at_index.or_else(|| self.threads.binary_search_by_key(&id, |thread| thread.id).ok().map(|at| &self.threads[at]))
     }
 
     /// Number of its threads that are in the set.
@@ -109,8 +109,8 @@ mod tests {
     fn threads_are_found_despite_missing_numbers() {
         let mut machine = build_topology(4, 2);
         machine.threads.retain(|thread| ![0, 3].contains(&thread.id.0));
-        let there = |id| machine.thread(ThreadId(id)).map(|thread| thread.id.0);
-        assert_eq!((0..9).filter_map(there).collect::<Vec<_>>(), [1, 2, 4, 5, 6, 7]);
+        let node_of = |id| machine.thread(ThreadId(id)).map(|thread| thread.id.0);
+        assert_eq!((0..9).filter_map(node_of).collect::<Vec<_>>(), [1, 2, 4, 5, 6, 7]);
         assert_eq!(machine.count_threads_in(&"0-2,5,7-8191".parse().unwrap()), 4);
     }
 

@@ -136,9 +136,9 @@ impl FromStr for Protocol {
 
     /// The empty text means TCP, as in Kubernetes.
     fn from_str(text: &str) -> Result<Self, RangeError> {
-        let known =
-            [Self::Tcp, Self::Udp, Self::Sctp].into_iter().find(|known| text.eq_ignore_ascii_case(known.name()));
-        known
+        let listed =
+            [Self::Tcp, Self::Udp, Self::Sctp].into_iter().find(|listed| text.eq_ignore_ascii_case(listed.name()));
+        listed
             .or_else(|| text.is_empty().then_some(Self::Tcp))
             .ok_or_else(|| range_error(text, "is not tcp, udp or sctp"))
     }

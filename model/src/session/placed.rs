@@ -56,12 +56,12 @@ impl PlacedVm {
     /// The NICs as the host creates them, each with its network.
     pub fn host_nics(&self) -> impl Iterator<Item = (&HostNetwork, HostNic)> + '_ {
         let first = self.virtio_queue_count();
-        let routed = self.nics.iter().position(|card| card.network.spec.offers_router());
-        self.nics.iter().enumerate().map(move |(at, card)| {
+        let routed = self.nics.iter().position(|desired| desired.network.spec.offers_router());
+        self.nics.iter().enumerate().map(move |(at, desired)| {
             // Further NICs have one queue pair: a VM may get many, and each queue takes an interrupt vector.
             let queues = if at == 0 { first } else { 1 };
-            let nic = card.to_host_nic(self.vm, &self.name, &self.dns, queues);
-            (&card.network, HostNic { has_default_route: routed == Some(at), ..nic })
+            let nic = desired.to_host_nic(self.vm, &self.name, &self.dns, queues);
+            (&desired.network, HostNic { has_default_route: routed == Some(at), ..nic })
         })
     }
 }

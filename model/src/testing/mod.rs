@@ -133,8 +133,8 @@ impl MachineShape {
     }
 }
 
-pub fn meta(uid: Uid, called: &str) -> Meta {
-    Meta { revision: Revision(1), ..Meta::new(Name::default_project(), name(called), uid, NOW) }
+pub fn meta(uid: Uid, object_name: &str) -> Meta {
+    Meta { revision: Revision(1), ..Meta::new(Name::default_project(), name(object_name), uid, NOW) }
 }
 
 /// Image of [`vm_spec`], with digest 1.

@@ -197,20 +197,22 @@ pub fn inventories() -> BoxedStrategy<Inventory> {
         (vec(texts(), 0..2), guest_supports()),
         any::<bool>(),
     )
-        .prop_map(|(threads, reserve, memory, hugepages, (devices, room), accelerator, (versions, guests), overlap)| {
-            Inventory {
-                topology: Topology { threads },
-                reserve,
-                memory,
-                hugepages,
-                devices,
-                pool: StoragePool::with_rounded_free(room, room),
-                accelerator,
-                guests,
-                versions,
-                overlap,
-            }
-        })
+        .prop_map(
+            |(threads, reserve, memory, hugepages, (devices, pool_space), accelerator, (versions, guests), overlap)| {
+                Inventory {
+                    topology: Topology { threads },
+                    reserve,
+                    memory,
+                    hugepages,
+                    devices,
+                    pool: StoragePool::with_rounded_free(pool_space, pool_space),
+                    accelerator,
+                    guests,
+                    versions,
+                    overlap,
+                }
+            },
+        )
         .boxed()
 }
 
@@ -367,19 +369,22 @@ pub fn reports() -> BoxedStrategy<Report> {
         memory_amounts().prop_map(|virtual_size| ImageOnHost::Verified { virtual_size }),
         texts().prop_map(|reason| ImageOnHost::Refused { reason }),
     ];
-    let seen = observations().prop_map(VmReport::Seen);
+    let observed = observations().prop_map(VmReport::Seen);
     let gone = (0..3_u64, 0..40_u64).prop_map(|(incarnation, epoch)| {
         VmReport::Gone(Stamp { incarnation: Incarnation(incarnation), epoch: Epoch(epoch) })
     });
-    let orphan =
-        (vm_uids(), texts(), any::<bool>()).prop_map(|(vm, called, running)| Orphan { vm, name: called, running });
+    let orphan = (vm_uids(), texts(), any::<bool>()).prop_map(|(vm, object_name, running)| Orphan {
+        vm,
+        name: object_name,
+        running,
+    });
     (
         0..5_u64,
         any::<bool>(),
         option::of(inventories()),
         option::of(vec(conditions(), 0..3)),
         vec(((0..3_u8).prop_map(digest), option::of(found)), 0..3),
-        vec((vm_uids(), prop_oneof![seen, gone]), 0..4),
+        vec((vm_uids(), prop_oneof![observed, gone]), 0..4),
         option::of(vec(orphan, 0..2)),
     )
         .prop_map(|(number, full, inventory, conditions, images, vms, orphans)| Report {

@@ -144,16 +144,16 @@ pub enum MachineLimitExceeded {
 impl fmt::Display for MachineLimitExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Volumes { requested: wanted } => {
-                write!(f, "it would have {wanted} volumes, at most {MAX_VOLUMES} are possible")
+            Self::Volumes { requested } => {
+                write!(f, "it would have {requested} volumes, at most {MAX_VOLUMES} are possible")
             }
-            Self::PciePorts { required: wanted, available: most } => write!(
+            Self::PciePorts { required: requested, available: max } => write!(
                 f,
-                "its volumes on the bus virtio and its other NICs would take {wanted} PCI Express ports, a VM with its memory \
-                 has {most} for them"
+                "its volumes on the bus virtio and its other NICs would take {requested} PCI Express ports, a VM with its memory \
+                 has {max} for them"
             ),
-            Self::MsiVectors { required: wanted, available: most } => {
-                write!(f, "its devices would need {wanted} interrupt vectors, its guest has {most}")
+            Self::MsiVectors { required: requested, available: max } => {
+                write!(f, "its devices would need {requested} interrupt vectors, its guest has {max}")
             }
         }
     }
@@ -183,22 +183,22 @@ impl VmSpec {
             return Some(MachineLimitExceeded::Volumes { requested: volumes });
         }
         let further_cards = self.nic_count().saturating_sub(1);
-        let wanted = self.virtio_volume_count().saturating_add(further_cards);
-        let most = free_pcie_ports(self.memory);
-        if wanted > most {
-            return Some(MachineLimitExceeded::PciePorts { required: wanted, available: most });
+        let requested = self.virtio_volume_count().saturating_add(further_cards);
+        let max = free_pcie_ports(self.memory);
+        if requested > max {
+            return Some(MachineLimitExceeded::PciePorts { required: requested, available: max });
         }
-        let most = guest_msi_vectors(self.cpus);
-        let wanted = vectors_at_start(self.cpus, self.virtio_queue_count().unwrap_or(1), self.capped_device_count())
+        let max = guest_msi_vectors(self.cpus);
+        let requested = vectors_at_start(self.cpus, self.virtio_queue_count().unwrap_or(1), self.capped_device_count())
             + self.virtio_volume_count() * disk_vectors(queues_per_volume(self.cpus))
             + further_cards * nic_vectors(1);
         if self.virtio_queue_count().is_none() {
             // Vectors for volumes that may be attached later are needed too.
-            let wanted = vectors_at_start(self.cpus, 1, self.capped_device_count())
+            let requested = vectors_at_start(self.cpus, 1, self.capped_device_count())
                 + GUARANTEED_VOLUMES * disk_vectors(queues_per_volume(self.cpus));
-            return Some(MachineLimitExceeded::MsiVectors { required: wanted, available: most });
+            return Some(MachineLimitExceeded::MsiVectors { required: requested, available: max });
         }
-        (wanted > most).then_some(MachineLimitExceeded::MsiVectors { required: wanted, available: most })
+        (requested > max).then_some(MachineLimitExceeded::MsiVectors { required: requested, available: max })
     }
 }
 

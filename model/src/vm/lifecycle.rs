@@ -53,19 +53,19 @@ pub struct RunHistory {
 impl RunHistory {
     /// What a host's report says about the runs of a VM.
     #[expect(clippy::match_same_arms, reason = "never started and still starting are different states")]
-    pub const fn from_observed(seen: &Observed) -> Self {
-        let (begun, ended) = match seen.state {
+    pub const fn from_observed(observed: &Observed) -> Self {
+        let (started, ended) = match observed.state {
             super::DomainState::Stopped(StopReason::NeverStarted) => (false, None),
             // An earlier run, under another run strategy, may have ended before.
             super::DomainState::Stopped(StopReason::StartFailed) => {
-                (seen.last_end.is_some(), Some(StopReason::StartFailed))
+                (observed.last_end.is_some(), Some(StopReason::StartFailed))
             }
             super::DomainState::Stopped(reason) => (true, Some(reason)),
             super::DomainState::Panicked => (true, Some(StopReason::Panicked)),
             super::DomainState::Starting => (false, None),
             super::DomainState::Running | super::DomainState::Paused | super::DomainState::Stopping => (true, None),
         };
-        Self { last_started_run: seen.restart_count, has_started: begun, stop_reason: ended }
+        Self { last_started_run: observed.restart_count, has_started: started, stop_reason: ended }
     }
 }
 
@@ -80,22 +80,22 @@ pub enum NotStartedReason {
     Finished(StopReason),
 }
 
-/// Whether a VM that is down must be started. `asked` is the number of requested runs.
+/// Whether a VM that is down must be started. `requested` is the number of requested runs.
 ///
 /// # Errors
 ///
 /// Why it stays down.
 #[expect(clippy::match_same_arms, reason = "the arms are grouped by run strategy")]
-pub const fn should_start(run: RunStrategy, asked: u64, past: RunHistory) -> Result<(), NotStartedReason> {
-    let is_asked = asked > past.last_started_run;
+pub const fn should_start(run: RunStrategy, requested: u64, past: RunHistory) -> Result<(), NotStartedReason> {
+    let is_requested = requested > past.last_started_run;
     match (run, past.stop_reason) {
         (RunStrategy::Halted, _) => Err(NotStartedReason::Halted),
         (RunStrategy::Always, _) => Ok(()),
-        (RunStrategy::RerunOnFailure, Some(StopReason::GuestShutdown)) if !is_asked => {
+        (RunStrategy::RerunOnFailure, Some(StopReason::GuestShutdown)) if !is_requested => {
             Err(NotStartedReason::Finished(StopReason::GuestShutdown))
         }
         (RunStrategy::RerunOnFailure, _) => Ok(()),
-        (RunStrategy::Manual, _) if is_asked => Ok(()),
+        (RunStrategy::Manual, _) if is_requested => Ok(()),
         (RunStrategy::Manual, Some(reason)) => Err(NotStartedReason::Finished(reason)),
         (RunStrategy::Manual, None) => Err(NotStartedReason::NotRequested),
         (RunStrategy::Once, _) if !past.has_started => Ok(()),
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn failed_start_keeps_earlier_run_end() {
-        let mut seen = Observed {
+        let mut observed = Observed {
             epoch: crate::Epoch(1),
             state: DomainState::Stopped(StartFailed),
             accelerator: None,
@@ -198,10 +198,10 @@ mod tests {
             addresses: Vec::new(),
             since: Timestamp::default(),
         };
-        assert_eq!(should_start(RunStrategy::Once, 0, RunHistory::from_observed(&seen)), Ok(()));
-        seen.last_end = Some(RunEnd { reason: Asked, at: Timestamp::default() });
+        assert_eq!(should_start(RunStrategy::Once, 0, RunHistory::from_observed(&observed)), Ok(()));
+        observed.last_end = Some(RunEnd { reason: Asked, at: Timestamp::default() });
         assert_eq!(
-            should_start(RunStrategy::Once, 0, RunHistory::from_observed(&seen)),
+            should_start(RunStrategy::Once, 0, RunHistory::from_observed(&observed)),
             Err(NotStartedReason::Finished(StartFailed))
         );
     }

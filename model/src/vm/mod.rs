@@ -93,12 +93,14 @@ impl Vm {
     /// Ends the placement without a report of its host. The run strategy decides whether the VM runs again on another
     /// host. That host does not know earlier runs, so a VM that must stay down is marked as stopped.
     pub fn evict(&mut self) {
-        let seen = self.observed.as_ref();
-        let is_done = seen.is_some_and(|seen| seen.restart_count >= self.restart_count);
+        let observed = self.observed.as_ref();
+        let is_done = observed.is_some_and(|observed| observed.restart_count >= self.restart_count);
         let rests = match self.spec.run {
             RunStrategy::Always | RunStrategy::Halted => false,
             RunStrategy::RerunOnFailure => {
-                is_done && seen.is_some_and(|seen| seen.state == DomainState::Stopped(StopReason::GuestShutdown))
+                is_done
+                    && observed
+                        .is_some_and(|observed| observed.state == DomainState::Stopped(StopReason::GuestShutdown))
             }
             RunStrategy::Manual => is_done,
             RunStrategy::Once => self.assignment.is_some(),
@@ -110,13 +112,13 @@ impl Vm {
 
     /// Volumes that belong to this VM: attached ones, and detached ones that it may still have.
     pub fn all_volumes(&self) -> impl Iterator<Item = VolumeUid> + '_ {
-        let leaving = self.detaching.iter().filter_map(|held| held.key().volume());
-        self.spec.disks.iter().map(|disk| disk.volume).chain(leaving)
+        let detaching = self.detaching.iter().filter_map(|device| device.key().volume());
+        self.spec.disks.iter().map(|disk| disk.volume).chain(detaching)
     }
 
     /// Detached NICs that the VM may still have.
     pub fn detaching_nics(&self) -> impl Iterator<Item = Nic> + '_ {
-        self.detaching.iter().filter_map(|held| match held {
+        self.detaching.iter().filter_map(|device| match device {
             DetachingDevice::Disk(_) => None,
             DetachingDevice::Nic(nic) => Some(*nic),
         })

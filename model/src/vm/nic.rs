@@ -27,10 +27,10 @@ impl NicSpec {
         Self { network: Name::default_network(), mac: None, v4: None }
     }
 
-    /// Whether a NIC that was made for the spec `of` also satisfies this one.
-    pub fn is_met_by(&self, of: &Self, nic: &Nic) -> bool {
+    /// Whether a NIC that was made for the spec `existing` also satisfies this one.
+    pub fn is_met_by(&self, existing: &Self, nic: &Nic) -> bool {
         let Self { network, mac, v4 } = self;
-        of.network == *network && of.mac == *mac && v4.is_none_or(|v4| v4 == nic.address.v4)
+        existing.network == *network && existing.mac == *mac && v4.is_none_or(|v4| v4 == nic.address.v4)
     }
 }
 

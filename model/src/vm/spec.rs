@@ -137,17 +137,17 @@ impl VmSpec {
 
     /// Thousandths of a CPU thread that a shared-CPU VM books with these ratios; 0 for a pinned VM.
     pub const fn booked_shared_cpu(&self, ratios: Overcommit) -> u64 {
-        let asked = self.cpus as u64 * 1000;
+        let requested = self.cpus as u64 * 1000;
         match self.performance {
             Performance::High => 0,
-            Performance::Standard => asked,
-            Performance::Density => (asked * 100).div_ceil(ratios.cpu_percent.get()),
+            Performance::Standard => requested,
+            Performance::Density => (requested * 100).div_ceil(ratios.cpu_percent.get()),
         }
     }
 
     /// Guest memory to book with these ratios, in whole pages.
     pub const fn booked_memory(&self, ratios: Overcommit) -> Bytes {
-        let asked = match self.performance {
+        let requested = match self.performance {
             Performance::High | Performance::Standard => self.memory.0,
             Performance::Density => {
                 // Quotient and remainder are calculated separately, because the product could overflow.
@@ -155,7 +155,7 @@ impl VmSpec {
                 (self.memory.0 / percent) * 100 + ((self.memory.0 % percent) * 100).div_ceil(percent)
             }
         };
-        Bytes(self.page_size().pages_for(Bytes(asked)).saturating_mul(self.page_size().bytes().0))
+        Bytes(self.page_size().pages_for(Bytes(requested)).saturating_mul(self.page_size().bytes().0))
     }
 
     /// Ordinary host memory that the VM needs in addition to guest memory, and that is booked with it.
@@ -169,12 +169,12 @@ impl VmSpec {
         let locked = if self.devices.is_empty() { 0 } else { Bytes::gib(1).0 };
         let iothreads = u64::from(self.tuning.dedicated_iothreads) * Bytes::mib(4).0;
         let needed = GuestSupport::required_by(&self.guest);
-        let helpers = (u64::from(needed.uefi) + u64::from(needed.tpm)) * Bytes::mib(16).0;
+        let helper_count = (u64::from(needed.uefi) + u64::from(needed.tpm)) * Bytes::mib(16).0;
         let bytes = Bytes::mib(96).0
             + u64::from(self.cpus) * Bytes::mib(8).0
             + self.memory.0 / 512
             + iothreads
-            + helpers
+            + helper_count
             + locked;
         Bytes::mib(bytes.div_ceil(Bytes::mib(1).0))
     }

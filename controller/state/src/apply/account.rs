@@ -53,25 +53,25 @@ fn check_roles_exist(cluster: &Cluster, grants: &BTreeSet<Grant>) -> Result<(), 
 }
 
 fn find_account(cluster: &Cluster, name: &Name, expect: Precondition) -> Result<Account, Rejection> {
-    let held = cluster.accounts.get(name);
-    let held = held.ok_or_else(|| Rejection::NotFound { kind: "account".into(), name: name.to_string() })?;
-    check_revision("account", name, held.meta.revision, expect)?;
-    Ok(Account::clone(held))
+    let existing = cluster.accounts.get(name);
+    let existing = existing.ok_or_else(|| Rejection::NotFound { kind: "account".into(), name: name.to_string() })?;
+    check_revision("account", name, existing.meta.revision, expect)?;
+    Ok(Account::clone(existing))
 }
 
 pub(super) fn update(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     name: &Name,
-    give: &BTreeSet<Grant>,
-    take: &BTreeSet<Grant>,
+    add_grants: &BTreeSet<Grant>,
+    remove_grants: &BTreeSet<Grant>,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let mut account = find_account(cluster, name, expect)?;
-    check_roles_exist(cluster, give)?;
+    check_roles_exist(cluster, add_grants)?;
     let before = account.grants.clone();
-    account.grants.retain(|grant| !take.contains(grant));
-    account.grants.extend(give.iter().cloned());
+    account.grants.retain(|grant| !remove_grants.contains(grant));
+    account.grants.extend(add_grants.iter().cloned());
     if account.grants != before {
         if !account.grants.iter().any(Cluster::is_admin_grant) {
             check_admin_remains(cluster, name)?;
@@ -126,9 +126,9 @@ fn find_custom_role(cluster: &Cluster, name: &Name, expect: Precondition) -> Res
     if built_in_role_rights(name).is_some() {
         return Err(Rejection::BuiltIn { kind: kind(), name: named });
     }
-    let held = cluster.roles.get(name).ok_or_else(|| Rejection::NotFound { kind: kind(), name: named })?;
-    check_revision("role", name, held.meta.revision, expect)?;
-    Ok(Role::clone(held))
+    let existing = cluster.roles.get(name).ok_or_else(|| Rejection::NotFound { kind: kind(), name: named })?;
+    check_revision("role", name, existing.meta.revision, expect)?;
+    Ok(Role::clone(existing))
 }
 
 pub(super) fn update_role(
@@ -154,8 +154,8 @@ pub(super) fn delete_role(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     find_custom_role(cluster, name, expect)?;
-    let has_it = |account: &&Arc<Account>| account.grants.iter().any(|grant| grant.role == *name);
-    if let Some(account) = cluster.accounts.values().find(has_it) {
+    let has_role = |account: &&Arc<Account>| account.grants.iter().any(|grant| grant.role == *name);
+    if let Some(account) = cluster.accounts.values().find(has_role) {
         return Err(Rejection::RoleInUse { name: name.clone(), account: account.meta.name.clone() });
     }
     cluster.remove_role(changes, name);
@@ -196,15 +196,15 @@ impl Cluster {
 
 /// Removes all grants in a project that is deleted. A later project with its name is a different one.
 pub(super) fn remove_project_grants(cluster: &mut Cluster, changes: &mut Vec<Change>, project: &Name) {
-    let is_there = |grant: &Grant| grant.project.as_ref() == Some(project);
+    let is_in_project = |grant: &Grant| grant.project.as_ref() == Some(project);
     let members: Vec<Account> = cluster
         .accounts
         .values()
-        .filter(|account| account.grants.iter().any(is_there))
+        .filter(|account| account.grants.iter().any(is_in_project))
         .map(|account| Account::clone(account))
         .collect();
     for mut account in members {
-        account.grants.retain(|grant| !is_there(grant));
+        account.grants.retain(|grant| !is_in_project(grant));
         account.meta.generation = account.meta.generation.next();
         cluster.put_account(changes, account);
     }

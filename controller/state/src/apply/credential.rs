@@ -32,7 +32,7 @@ pub(super) fn store_authority(
     at: Timestamp,
     issuer: &Issuer,
 ) -> Outcome {
-    if cluster.authority.as_ref().is_none_or(|held| held.issuer.is_none()) {
+    if cluster.authority.as_ref().is_none_or(|stored| stored.issuer.is_none()) {
         change_authority(cluster, changes, at, |authority| authority.issuer = Some(issuer.clone()));
     }
     Outcome::Done
@@ -47,12 +47,12 @@ pub(super) fn replace_authority(
     issuer: &Issuer,
     former: &FormerIssuer,
 ) -> Result<Outcome, Rejection> {
-    let stays = |why: &str| Err(Rejection::AuthorityUnchanged { reason: why.into() });
+    let stays = |reason: &str| Err(Rejection::AuthorityUnchanged { reason: reason.into() });
     match cluster.authority.as_deref() {
         Some(Authority { former: Some(former), .. }) if former.is_trusted => {
             return stays("its predecessor is still trusted; retire that one first");
         }
-        Some(Authority { issuer: Some(held), .. }) if held.certificate == former.certificate => {}
+        Some(Authority { issuer: Some(current), .. }) if current.certificate == former.certificate => {}
         Some(_) | None => return stays("it has been replaced in the meantime"),
     }
     change_authority(cluster, changes, at, |authority| {
@@ -83,25 +83,25 @@ pub(super) fn revoke_identity(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     at: Timestamp,
-    who: &Actor,
+    subject: &Actor,
 ) -> Result<Outcome, Rejection> {
-    if who.role == ActorRole::Operator {
-        check_admin_remains(cluster, &who.name)?;
+    if subject.role == ActorRole::Operator {
+        check_admin_remains(cluster, &subject.name)?;
     }
-    let is_his = |token: &Token| match &token.purpose {
-        TokenPurpose::Account { account } => who.role == ActorRole::Operator && account.as_str() == who.name,
+    let is_of_subject = |token: &Token| match &token.purpose {
+        TokenPurpose::Account { account } => subject.role == ActorRole::Operator && account.as_str() == subject.name,
         TokenPurpose::Join { role, name, .. } => {
             // A token for any name may have been meant for this identity.
-            *role == who.role && name.as_ref().is_none_or(|name| name.as_str() == who.name)
+            *role == subject.role && name.as_ref().is_none_or(|name| name.as_str() == subject.name)
         }
-        TokenPurpose::JoinHosts { .. } => who.role == ActorRole::Host,
+        TokenPurpose::JoinHosts { .. } => subject.role == ActorRole::Host,
     };
-    let his: Vec<Name> =
-        cluster.tokens.values().filter(|token| is_his(token)).map(|token| token.meta.name.clone()).collect();
-    for token in his {
+    let token_names: Vec<Name> =
+        cluster.tokens.values().filter(|token| is_of_subject(token)).map(|token| token.meta.name.clone()).collect();
+    for token in token_names {
         cluster.remove_token(changes, &token);
     }
-    revoke_certificates(cluster, changes, at, who);
+    revoke_certificates(cluster, changes, at, subject);
     Ok(Outcome::Done)
 }
 
@@ -117,15 +117,15 @@ fn check_admin_remains(cluster: &Cluster, without: &str) -> Result<(), Rejection
 }
 
 /// Revokes all certificates of an identity.
-pub(super) fn revoke_certificates(cluster: &mut Cluster, changes: &mut Vec<Change>, at: Timestamp, who: &Actor) {
-    if who.role == ActorRole::Controller {
+pub(super) fn revoke_certificates(cluster: &mut Cluster, changes: &mut Vec<Change>, at: Timestamp, subject: &Actor) {
+    if subject.role == ActorRole::Controller {
         // A new controller with this name starts a new access log.
-        cluster.put_access_log_head(&who.name, None);
+        cluster.put_access_log_head(&subject.name, None);
     }
     let from = cluster.revision.next();
     change_authority(cluster, changes, at, |authority| {
-        authority.revoked.retain(|ended| ended.who != *who && at.since(ended.at) < MAX_CERTIFICATE_LIFETIME);
-        authority.revoked.push(RevokedIdentity { who: who.clone(), from, at });
+        authority.revoked.retain(|revoked| revoked.who != *subject && at.since(revoked.at) < MAX_CERTIFICATE_LIFETIME);
+        authority.revoked.push(RevokedIdentity { who: subject.clone(), from, at });
     });
 }
 
@@ -135,8 +135,8 @@ pub(super) fn change_authority(
     at: Timestamp,
     change: impl FnOnce(&mut Authority),
 ) {
-    let held = cluster.authority.as_ref().map(|held| Authority::clone(held));
-    let mut authority = held.unwrap_or_else(|| {
+    let stored = cluster.authority.as_ref().map(|stored| Authority::clone(stored));
+    let mut authority = stored.unwrap_or_else(|| {
         let name = Authority::NAME.parse().expect("the name of the authority is a DNS label");
         let uid = cluster.info.map_or_else(|| Uid::from_bits(0), |info| info.id.0);
         Authority {
@@ -153,7 +153,7 @@ pub(super) fn change_authority(
 
 /// Stores the head of a controller's access log. It never goes back: a shorter log has lost entries.
 pub(super) fn store_access_log_head(cluster: &mut Cluster, member: &str, head: AccessLogHead) {
-    if cluster.access_log_heads.get(member).is_none_or(|held| held.entries < head.entries) {
+    if cluster.access_log_heads.get(member).is_none_or(|stored| stored.entries < head.entries) {
         cluster.put_access_log_head(member, Some(head));
     }
 }
@@ -180,8 +180,8 @@ pub(super) fn create_token(
         cluster.tokens.values().filter(|token| is_over(token)).map(|token| token.meta.name.clone()).collect();
     let count = cluster.tokens.len() - over.len() + 1;
     if count > MAX_TOKENS {
-        let (name, count, most) = ("the cluster".to_owned(), count as u64, MAX_TOKENS as u64);
-        return Err(Rejection::LimitExceeded { name, items: "tokens".into(), count, max: most });
+        let (name, count, max) = ("the cluster".to_owned(), count as u64, MAX_TOKENS as u64);
+        return Err(Rejection::LimitExceeded { name, items: "tokens".into(), count, max });
     }
     let purpose = match new.purpose {
         TokenPurpose::Account { account } => {
@@ -201,19 +201,18 @@ pub(super) fn create_token(
         }
         TokenPurpose::JoinHosts { count, used_by: _ } => {
             if !(1..=MAX_HOSTS_PER_TOKEN).contains(count) {
-                let (name, count, most) = ("a token".to_owned(), u64::from(*count), u64::from(MAX_HOSTS_PER_TOKEN));
-                return Err(Rejection::LimitExceeded { name, items: "hosts".into(), count, max: most });
+                let (name, count, max) = ("a token".to_owned(), u64::from(*count), u64::from(MAX_HOSTS_PER_TOKEN));
+                return Err(Rejection::LimitExceeded { name, items: "hosts".into(), count, max });
             }
             TokenPurpose::JoinHosts { count: *count, used_by: Vec::new() }
         }
     };
     if let TokenPurpose::Account { account } = &purpose {
-        let speaks =
-            |token: &&Arc<Token>| matches!(&token.purpose, TokenPurpose::Account { account: held } if held == account);
-        let count = cluster.tokens.values().filter(speaks).count() as u64 + 1;
+        let is_account_token = |token: &&Arc<Token>| matches!(&token.purpose, TokenPurpose::Account { account: owner } if owner == account);
+        let count = cluster.tokens.values().filter(is_account_token).count() as u64 + 1;
         if count > MAX_TOKENS_PER_ACCOUNT {
-            let (name, most) = (account.to_string(), MAX_TOKENS_PER_ACCOUNT);
-            return Err(Rejection::LimitExceeded { name, items: "tokens".into(), count, max: most });
+            let (name, max) = (account.to_string(), MAX_TOKENS_PER_ACCOUNT);
+            return Err(Rejection::LimitExceeded { name, items: "tokens".into(), count, max });
         }
     }
     for name in over {
@@ -255,7 +254,7 @@ pub(super) fn redeem_join_token(
     key: &Sha256Hash,
 ) -> Result<Outcome, Rejection> {
     let mut token = Token::clone(cluster.valid_token(shown.0, shown.1, at)?);
-    let refused = |why: String| Err(Rejection::TokenRefused { reason: why });
+    let refused = |reason: String| Err(Rejection::TokenRefused { reason });
     let (role, name) = match &token.purpose {
         TokenPurpose::Account { .. } => {
             return refused("it belongs to an account and cannot be used to join".into());
@@ -264,8 +263,8 @@ pub(super) fn redeem_join_token(
         TokenPurpose::JoinHosts { .. } => (ActorRole::Host, None),
     };
     if role != actor.role || name.as_ref().is_some_and(|name| name.as_str() != actor.name) {
-        let made_for = name.as_ref().map_or_else(|| "any".to_owned(), |name| format!("{name:?} as"));
-        return refused(format!("it was created for {made_for} {role}, but {actor} uses it"));
+        let token_subject = name.as_ref().map_or_else(|| "any".to_owned(), |name| format!("{name:?} as"));
+        return refused(format!("it was created for {token_subject} {role}, but {actor} uses it"));
     }
     let is_repeated = match &token.purpose {
         TokenPurpose::Account { .. } => false,
@@ -305,15 +304,15 @@ pub(super) fn redeem_join_token(
 
 impl Cluster {
     /// Checks whether this identity could join with this token now. Changes nothing.
-    pub fn check_join(&self, at: Timestamp, who: &Actor, token: &Name, hash: &Sha256Hash) -> Result<(), Rejection> {
+    pub fn check_join(&self, at: Timestamp, subject: &Actor, token: &Name, hash: &Sha256Hash) -> Result<(), Rejection> {
         // The hash of no key.
         let no_key = [0; 32];
-        redeem_join_token(&mut self.clone(), &mut Vec::new(), at, who, (token, hash), &no_key).map(drop)
+        redeem_join_token(&mut self.clone(), &mut Vec::new(), at, subject, (token, hash), &no_key).map(drop)
     }
 
     /// Returns the token with this name if the hash of its secret matches and it is valid at `now`.
     pub fn valid_token(&self, name: &Name, hash: &Sha256Hash, now: Timestamp) -> Result<&Arc<Token>, Rejection> {
-        let refused = |why: &str| Rejection::TokenRefused { reason: why.into() };
+        let refused = |reason: &str| Rejection::TokenRefused { reason: reason.into() };
         // Callers without the secret do not learn whether the token exists.
         let token = self.tokens.get(name).filter(|token| token.hash == *hash);
         let token = token.ok_or_else(|| refused("there is no token with this name and secret"))?;

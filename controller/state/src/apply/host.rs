@@ -23,7 +23,7 @@ pub(super) fn apply_report(
     {
         return Err(Rejection::HostNameTaken { name: facts.name.clone(), owner: holder.uid() });
     }
-    if cluster.hosts.get(&facts.uid).is_none_or(|held| could_change_host(held, facts, report)) {
+    if cluster.hosts.get(&facts.uid).is_none_or(|current| could_change_host(current, facts, report)) {
         apply_host_report(cluster, changes, at, facts, report)?;
     }
     apply_vm_reports(cluster, changes, facts.uid, report);
@@ -34,16 +34,17 @@ pub(super) fn apply_report(
 }
 
 /// Whether a report may change the host object. Most reports do not, which saves copying it with all its threads.
-fn could_change_host(held: &Host, facts: &HostFacts, report: &Report) -> bool {
-    let HostFacts { uid: _, name, address, boot_id: boot } = facts;
+fn could_change_host(current: &Host, facts: &HostFacts, report: &Report) -> bool {
+    let HostFacts { uid: _, name, address, boot_id } = facts;
     let Report { number: _, full, inventory, conditions, images, vms: _, orphans, orphan_placements: _ } = report;
-    let is_as_before = held.meta.name == *name
-        && held.address == *address
-        && held.boot == *boot
-        && held.liveness == Liveness::Alive
-        && held.evictions.is_empty();
-    let says_nothing = !full && inventory.is_none() && conditions.is_none() && images.is_empty() && orphans.is_none();
-    !(is_as_before && says_nothing)
+    let is_unchanged = current.meta.name == *name
+        && current.address == *address
+        && current.boot == *boot_id
+        && current.liveness == Liveness::Alive
+        && current.evictions.is_empty();
+    let is_empty_report =
+        !full && inventory.is_none() && conditions.is_none() && images.is_empty() && orphans.is_none();
+    !(is_unchanged && is_empty_report)
 }
 
 fn apply_host_report(
@@ -55,7 +56,7 @@ fn apply_host_report(
 ) -> Result<(), Rejection> {
     let before = cluster.hosts.get(&facts.uid).cloned();
     let mut host = match (&before, &report.inventory) {
-        (Some(held), _) => Host::clone(held),
+        (Some(current), _) => Host::clone(current),
         (None, Some(inventory)) => Host {
             meta: Meta::new(Name::default_project(), facts.name.clone(), facts.uid.0, at),
             spec: HostSpec::default(),
@@ -116,9 +117,9 @@ fn merge_report(host: &mut Host, report: &Report) {
             berth_model::condition::set(&mut next, condition.clone());
         }
         for condition in &mut next {
-            let held = host.conditions.iter().find(|held| held.kind == condition.kind);
-            if let Some(held) = held.filter(|held| held.status == condition.status) {
-                condition.since = held.since;
+            let previous = host.conditions.iter().find(|previous| previous.kind == condition.kind);
+            if let Some(previous) = previous.filter(|previous| previous.status == condition.status) {
+                condition.since = previous.since;
             }
         }
         host.conditions = next;
@@ -147,9 +148,10 @@ fn merge_report(host: &mut Host, report: &Report) {
 
 /// Removes evictions whose domains the host reports gone.
 fn remove_finished_evictions(host: &mut Host, report: &Report) {
-    host.evictions.retain(|held| {
-        let ended = |(vm, said): &(VmUid, VmReport)| *vm == held.vm && *said == VmReport::Gone(held.stamp);
-        !report.vms.iter().any(ended)
+    host.evictions.retain(|eviction| {
+        let is_reported_gone =
+            |(vm, vm_report): &(VmUid, VmReport)| *vm == eviction.vm && *vm_report == VmReport::Gone(eviction.stamp);
+        !report.vms.iter().any(is_reported_gone)
     });
 }
 
@@ -157,11 +159,11 @@ fn remove_finished_evictions(host: &mut Host, report: &Report) {
 /// report only about themselves).
 fn apply_vm_reports(cluster: &mut Cluster, changes: &mut Vec<Change>, host: HostUid, report: &Report) {
     let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
-    for (uid, said) in &report.vms {
+    for (uid, vm_report) in &report.vms {
         let Some(vm) = cluster.vms.get(uid) else { continue };
-        let Some(assignment) = vm.assignment.as_ref().filter(|held| held.host == host) else { continue };
+        let Some(assignment) = vm.assignment.as_ref().filter(|placement| placement.host == host) else { continue };
         let stamp = Stamp { incarnation, epoch: assignment.epoch };
-        match said {
+        match vm_report {
             VmReport::Seen(observed) => {
                 if observed.epoch == assignment.epoch && vm.observed.as_ref() != Some(observed) {
                     let mut vm = Vm { observed: Some(observed.clone()), ..Vm::clone(vm) };
@@ -169,8 +171,8 @@ fn apply_vm_reports(cluster: &mut Cluster, changes: &mut Vec<Change>, host: Host
                     cluster.put_vm(changes, |_| vm);
                 }
             }
-            VmReport::Gone(ended) => {
-                if *ended == stamp && vm.meta.is_deleting() {
+            VmReport::Gone(gone_stamp) => {
+                if *gone_stamp == stamp && vm.meta.is_deleting() {
                     cluster.remove_vm(changes, *uid);
                 }
             }

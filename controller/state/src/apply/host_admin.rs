@@ -44,10 +44,10 @@ pub(super) fn update(
         ("taints", host.spec.taints.len(), before.spec.taints.len(), HostSpec::MAX),
         ("groups", host.spec.groups.len(), before.spec.groups.len(), HostSpec::MAX),
     ];
-    for (what, count, held, most) in counts {
-        if count > most && count > held {
-            let (name, count, most) = (host.meta.name.to_string(), count as u64, most as u64);
-            return Err(Rejection::LimitExceeded { name, items: what.into(), count, max: most });
+    for (items, count, count_before, max) in counts {
+        if count > max && count > count_before {
+            let (name, count, max) = (host.meta.name.to_string(), count as u64, max as u64);
+            return Err(Rejection::LimitExceeded { name, items: items.into(), count, max });
         }
     }
     if host != before {
@@ -57,7 +57,7 @@ pub(super) fn update(
     Ok(Outcome::Host(uid))
 }
 
-fn apply_patch(held: &HostSpec, patch: &HostPatch) -> HostSpec {
+fn apply_patch(current: &HostSpec, patch: &HostPatch) -> HostSpec {
     let HostPatch {
         set_labels: _,
         remove_labels: _,
@@ -70,18 +70,20 @@ fn apply_patch(held: &HostSpec, patch: &HostPatch) -> HostSpec {
         overcommit,
     } = patch;
     let mut taints: BTreeMap<_, _> =
-        held.taints.iter().map(|taint| ((taint.key.clone(), taint.effect), taint.clone())).collect();
+        current.taints.iter().map(|taint| ((taint.key.clone(), taint.effect), taint.clone())).collect();
     taints.retain(|(key, effect), _| {
-        !remove_taints.iter().any(|(gone, of)| gone == key && of.is_none_or(|of| of == *effect))
+        !remove_taints
+            .iter()
+            .any(|(gone, gone_effect)| gone == key && gone_effect.is_none_or(|gone_effect| gone_effect == *effect))
     });
     taints.extend(set_taints.iter().map(|taint| ((taint.key.clone(), taint.effect), taint.clone())));
     HostSpec {
-        cordoned: cordoned.unwrap_or(held.cordoned),
-        zone: zone.clone().unwrap_or_else(|| held.zone.clone()),
-        rack: rack.clone().unwrap_or_else(|| held.rack.clone()),
-        groups: groups.clone().unwrap_or_else(|| held.groups.clone()),
+        cordoned: cordoned.unwrap_or(current.cordoned),
+        zone: zone.clone().unwrap_or_else(|| current.zone.clone()),
+        rack: rack.clone().unwrap_or_else(|| current.rack.clone()),
+        groups: groups.clone().unwrap_or_else(|| current.groups.clone()),
         taints: taints.into_values().collect(),
-        overcommit: overcommit.unwrap_or(held.overcommit),
+        overcommit: overcommit.unwrap_or(current.overcommit),
     }
 }
 
@@ -110,12 +112,12 @@ pub(super) fn confirm_dead(
     }
     for vm in &vms {
         let Some(Assignment { epoch, resources, .. }) = vm.assignment.clone() else { continue };
-        host.evictions.retain(|held| held.vm != vm.uid());
+        host.evictions.retain(|eviction| eviction.vm != vm.uid());
         let stamp = Stamp { incarnation, epoch };
         let (volumes, with_disk) = (vm.all_volumes().collect(), vm.meta.is_deleting());
         host.evictions.push(Eviction { vm: vm.uid(), stamp, resources, volumes, with_disk });
     }
-    host.evictions.sort_by_key(|held| held.vm);
+    host.evictions.sort_by_key(|eviction| eviction.vm);
     cluster.put_host(changes, host);
     for mut vm in vms {
         if vm.meta.is_deleting() {
@@ -135,10 +137,10 @@ pub(super) fn delete_disks_after_eviction(cluster: &mut Cluster, changes: &mut V
     let listing: Vec<HostUid> = cluster.unfenced_hosts.get(&vm).into_iter().flatten().copied().collect();
     for uid in listing {
         let Some(mut host) = cluster.hosts.get(&uid).map(|host| Host::clone(host)) else { continue };
-        let left = host.evictions.iter_mut().filter(|held| held.vm == vm && !held.with_disk);
+        let left = host.evictions.iter_mut().filter(|eviction| eviction.vm == vm && !eviction.with_disk);
         let mut is_changed = false;
-        for held in left {
-            held.with_disk = true;
+        for eviction in left {
+            eviction.with_disk = true;
             is_changed = true;
         }
         if is_changed {
@@ -160,7 +162,7 @@ pub(super) fn remove(
     if host.liveness == Liveness::Alive {
         return Err(Rejection::HostAlive { name, liveness: host.liveness.to_string() });
     }
-    let bound = cluster.vms_on(uid).count();
+    let placed_count = cluster.vms_on(uid).count();
     let volumes = cluster.volumes.values().filter(|volume| volume.host == Some(uid)).count();
     let snapshots = cluster
         .storage
@@ -168,9 +170,9 @@ pub(super) fn remove(
         .values()
         .filter(|snapshot| snapshot.disks.iter().any(|disk| disk.file.host == Some(uid)))
         .count();
-    let files = host.evictions.iter().filter(|held| held.is_for_volume()).count();
-    let why = if bound > 0 {
-        format!("{bound} VMs are placed on it")
+    let files = host.evictions.iter().filter(|eviction| eviction.is_for_volume()).count();
+    let reason = if placed_count > 0 {
+        format!("{placed_count} VMs are placed on it")
     } else if never_returns {
         String::new()
     } else if host.awaiting_report_since.is_some() {
@@ -189,10 +191,10 @@ pub(super) fn remove(
     } else {
         String::new()
     };
-    if !why.is_empty() {
-        return Err(Rejection::HostInUse { name, reason: why });
+    if !reason.is_empty() {
+        return Err(Rejection::HostInUse { name, reason });
     }
-    let remembered: Vec<_> = cluster.orphan_placements_on(uid).map(|held| held.vm).collect();
+    let remembered: Vec<_> = cluster.orphan_placements_on(uid).map(|eviction| eviction.vm).collect();
     for vm in remembered {
         cluster.remove_orphan_placement(uid, vm);
     }
@@ -205,19 +207,23 @@ pub(super) fn remove(
 /// Stores the proposals of the planner, except those for VMs and hosts that have changed since.
 pub(super) fn store_proposals(cluster: &mut Cluster, at: Timestamp, moves: &[MoveProposal]) {
     let still = |one: &&MoveProposal| {
-        let berth = cluster.vms.get(&one.vm).and_then(|vm| vm.assignment.as_ref()).map(|held| held.host);
-        berth == Some(one.from) && cluster.hosts.contains_key(&one.to)
+        let current_host =
+            cluster.vms.get(&one.vm).and_then(|vm| vm.assignment.as_ref()).map(|assignment| assignment.host);
+        current_host == Some(one.from) && cluster.hosts.contains_key(&one.to)
     };
-    let known = |one: &MoveProposal| {
-        cluster.move_proposals.iter().find(|held| (held.vm, held.from, held.to) == (one.vm, one.from, one.to))
+    let is_valid = |one: &MoveProposal| {
+        cluster
+            .move_proposals
+            .iter()
+            .find(|assignment| (assignment.vm, assignment.from, assignment.to) == (one.vm, one.from, one.to))
     };
     let proposals: Vector<Arc<Proposal>> = moves
         .iter()
         .filter(still)
         .take(Proposal::MAX)
         .map(|one| {
-            let MoveProposal { vm, from, to, reason: why } = one.clone();
-            Arc::new(Proposal { vm, from, to, reason: why, since: known(one).map_or(at, |held| held.since) })
+            let MoveProposal { vm, from, to, reason } = one.clone();
+            Arc::new(Proposal { vm, from, to, reason, since: is_valid(one).map_or(at, |assignment| assignment.since) })
         })
         .collect();
     if proposals != cluster.move_proposals {

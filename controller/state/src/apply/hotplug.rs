@@ -12,8 +12,8 @@ use crate::outcome::Change;
 /// Counts a change that the host must confirm. After a restore from an older backup, the host may know later changes than
 /// the state. The new count must be higher than both, or an earlier report would confirm this change.
 pub(super) fn bump_plug_count(vm: &mut Vm) {
-    let heard = vm.observed.as_ref().map_or(0, |seen| seen.plug_count);
-    vm.plug_count = latest_request_count(vm.plug_count, heard).saturating_add(1);
+    let reported = vm.observed.as_ref().map_or(0, |observed| observed.plug_count);
+    vm.plug_count = latest_request_count(vm.plug_count, reported).saturating_add(1);
 }
 
 /// Counts a change of the attached devices.
@@ -30,15 +30,16 @@ pub(super) fn mark_detaching(vm: &mut Vm, device: DetachingDevice) {
 
 /// Frees detaching devices that the domain no longer has, if the host has received the last change.
 pub(super) fn release_detached_devices(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &mut Vm) {
-    let Some(seen) = vm.observed.as_ref().filter(|seen| seen.plug_count == vm.plug_count) else { return };
-    let (kept, gone): (Vec<_>, Vec<_>) = vm.detaching.iter().partition(|held| seen.plugged.contains(&held.key()));
+    let Some(observed) = vm.observed.as_ref().filter(|observed| observed.plug_count == vm.plug_count) else { return };
+    let (kept, gone): (Vec<_>, Vec<_>) =
+        vm.detaching.iter().partition(|device| observed.plugged.contains(&device.key()));
     vm.detaching = kept;
     free_detached_volumes(cluster, changes, &gone);
 }
 
 /// Frees these volumes. The addresses of NICs are free as soon as no VM has them.
 pub(super) fn free_detached_volumes(cluster: &mut Cluster, changes: &mut Vec<Change>, gone: &[DetachingDevice]) {
-    for volume in gone.iter().filter_map(|held| held.key().volume()) {
+    for volume in gone.iter().filter_map(|device| device.key().volume()) {
         volume::set_owner(cluster, changes, volume, None, None);
     }
 }

@@ -87,16 +87,19 @@ fn execute(
     check_required_version(cluster, &command.body)?;
     access::authorise_command(cluster, &command.actor, &command.body)?;
     sealing::check_sealing_key(cluster, &command.body)?;
-    let restrained = AccessGuard::before_command(cluster, command);
-    let bounded = QuotaGuard::before_command(cluster, &command.body)?;
+    let access_guard = AccessGuard::before_command(cluster, command);
+    let quota_guard = QuotaGuard::before_command(cluster, &command.body)?;
     let first = changes.len();
     let outcome = dispatch(cluster, command, at, changes);
     // The steps of a transaction have recorded their own changes.
     if !matches!(command.body, Body::Transaction { .. }) {
         history::update_derived_state(cluster, command, at, &changes[first..]);
     }
-    let permitted = restrained.map_or(Ok(()), |held| held.undo_if_denied(cluster, &command.actor, &changes[first..]));
-    if let Err(refusal) = permitted.and_then(|()| bounded.map_or(Ok(()), |bounded| bounded.undo_if_exceeded(cluster))) {
+    let permitted =
+        access_guard.map_or(Ok(()), |guard| guard.undo_if_denied(cluster, &command.actor, &changes[first..]));
+    if let Err(refusal) =
+        permitted.and_then(|()| quota_guard.map_or(Ok(()), |quota_guard| quota_guard.undo_if_exceeded(cluster)))
+    {
         changes.truncate(first);
         return Err(refusal);
     }
@@ -126,14 +129,14 @@ fn execute_steps(
 /// Rejects a command that needs a higher cluster version. Also called before a command is proposed, because members of
 /// an older release halt at an entry that they cannot read.
 pub fn check_required_version(cluster: &Cluster, body: &Body) -> Result<(), Rejection> {
-    let (needs, has) = (body.required_cluster_version(), cluster.info.map_or(0, |info| info.version));
+    let (required, current) = (body.required_cluster_version(), cluster.info.map_or(0, |info| info.version));
     match cluster.info {
-        _ if needs <= has => Ok(()),
+        _ if required <= current => Ok(()),
         None => Err(Rejection::NotBootstrapped),
         Some(_) => Err(Rejection::NeedsClusterVersion {
             command: body.name().into(),
-            required_version: needs,
-            current_version: has,
+            required_version: required,
+            current_version: current,
         }),
     }
 }
@@ -181,8 +184,8 @@ fn dispatch(
         }
         Body::DeleteVolume { volume, expect } => volume::delete(cluster, changes, *volume, *expect),
         Body::AttachDisk { vm, volume, bus, read_only, expect } => {
-            let wish = volume::DiskRequest { volume: *volume, bus: *bus, read_only: *read_only };
-            volume::attach(cluster, changes, *vm, wish, *expect)
+            let request = volume::DiskRequest { volume: *volume, bus: *bus, read_only: *read_only };
+            volume::attach(cluster, changes, *vm, request, *expect)
         }
         Body::DetachDisk { vm, volume, expect } => volume::detach(cluster, changes, *vm, *volume, *expect),
         Body::AttachNic { vm, nic, expect } => network::attach_nic(cluster, changes, at, *vm, nic, *expect),
@@ -197,11 +200,11 @@ fn dispatch(
         Body::Assign { vm, generation, host, resources } => {
             vm::assign(cluster, changes, at, *vm, *generation, *host, resources)
         }
-        Body::NoteUnplaced { vm, checked_host_count: hosts, refusals } => {
-            vm::store_unplaced_reasons(cluster, changes, at, *vm, *hosts, refusals)
+        Body::NoteUnplaced { vm, checked_host_count, refusals } => {
+            vm::store_unplaced_reasons(cluster, changes, at, *vm, *checked_host_count, refusals)
         }
-        Body::NoteHoldings { host, orphan_placements: holdings } => {
-            orphan::store_orphan_placements(cluster, *host, holdings)
+        Body::NoteHoldings { host, orphan_placements } => {
+            orphan::store_orphan_placements(cluster, *host, orphan_placements)
         }
         Body::AdoptOrphan { host, vm, expect } => orphan::adopt(cluster, changes, at, *host, *vm, *expect),
         Body::RemoveOrphan { host, vm, expect } => orphan::remove(cluster, changes, at, *host, *vm, *expect),
@@ -238,8 +241,8 @@ fn dispatch(
             let new = account::NewAccount { uid: *uid, name, labels, grants };
             account::create(cluster, changes, at, &command.actor, &new)
         }
-        Body::UpdateAccount { name, add_grants: give, remove_grants: take, expect } => {
-            account::update(cluster, changes, name, give, take, *expect)
+        Body::UpdateAccount { name, add_grants, remove_grants, expect } => {
+            account::update(cluster, changes, name, add_grants, remove_grants, *expect)
         }
         Body::DeleteAccount { name, expect } => account::delete(cluster, changes, at, name, *expect),
         Body::CreateRole { uid, name, rights } => account::create_role(cluster, changes, at, *uid, name, rights),
@@ -258,30 +261,30 @@ fn dispatch(
             credential::replace_authority(cluster, changes, at, issuer, former)
         }
         Body::RetireAuthority => credential::retire_authority(cluster, changes, at),
-        Body::ReplaceSealingKey { id, wrapped_key: handed } => {
-            sealing::replace_sealing_key(cluster, changes, at, id, handed)
+        Body::ReplaceSealingKey { id, wrapped_key } => {
+            sealing::replace_sealing_key(cluster, changes, at, id, wrapped_key)
         }
         Body::Reseal { values } => Ok(sealing::store_resealed_values(cluster, changes, at, values)),
         Body::ForgetSealingKey => sealing::clear_wrapped_key(cluster, changes, at),
-        Body::EndCertificates { subject: who } if cluster.accounts.is_empty() && *who == command.actor => {
-            Err(Rejection::LastAdmin { name: who.name.clone() })
+        Body::EndCertificates { subject } if cluster.accounts.is_empty() && *subject == command.actor => {
+            Err(Rejection::LastAdmin { name: subject.name.clone() })
         }
-        Body::EndCertificates { subject: who } => credential::revoke_identity(cluster, changes, at, who),
-        Body::CreateToken { uid, name, secret_hash: hash, expires_at, purpose } => {
-            let new = credential::NewToken { uid: *uid, name, hash: *hash, expires_at: *expires_at, purpose };
+        Body::EndCertificates { subject } => credential::revoke_identity(cluster, changes, at, subject),
+        Body::CreateToken { uid, name, secret_hash, expires_at, purpose } => {
+            let new = credential::NewToken { uid: *uid, name, hash: *secret_hash, expires_at: *expires_at, purpose };
             credential::create_token(cluster, changes, at, &new)
         }
         Body::DeleteToken { name, expect } => credential::delete_token(cluster, changes, name, *expect),
-        Body::Join { token, secret_hash: hash, public_key_hash: key } => {
-            credential::redeem_join_token(cluster, changes, at, &command.actor, (token, hash), key)
+        Body::Join { token, secret_hash, public_key_hash } => {
+            credential::redeem_join_token(cluster, changes, at, &command.actor, (token, secret_hash), public_key_hash)
         }
         Body::NoteAccesses { member, head } => {
             credential::store_access_log_head(cluster, member.as_str(), *head);
             Ok(Outcome::Done)
         }
         Body::ReserveSubnets { subnets } => Ok(network::set_reserved_subnets(cluster, subnets)),
-        Body::RaiseClusterVersion { version: to } => {
-            raise_version(cluster, *to);
+        Body::RaiseClusterVersion { version } => {
+            raise_version(cluster, *version);
             Ok(Outcome::Done)
         }
         Body::SetLabels { vm, set, remove, expect } => vm::set_labels(cluster, changes, *vm, set, remove, *expect),
@@ -300,8 +303,8 @@ fn raise_version(cluster: &mut Cluster, to: u32) {
 ///
 /// A faulty host could report the highest number that exists, and the VM would accept no more requests on any host. So
 /// its count is limited to what is possible: nobody loses four billion requests between a backup and its restore.
-fn latest_request_count(known: u64, heard: u64) -> u64 {
-    known.max(heard.min(known.saturating_add(1 << 32)))
+fn latest_request_count(stored: u64, reported: u64) -> u64 {
+    stored.max(reported.min(stored.saturating_add(1 << 32)))
 }
 
 /// Rejects the command if the object does not have the expected revision.

@@ -83,8 +83,8 @@ pub fn preview_network(cluster: &Cluster, new: &NewNetwork) -> Result<Network, R
 /// # Errors
 ///
 /// The rejection that a command with these specs would get.
-pub fn preview_nics(cluster: &Cluster, vm: &Vm, wanted: &[NicSpec]) -> Result<Vec<Nic>, Rejection> {
-    plan_nics(cluster, cluster.last_entry_time, vm, wanted, current_nics(cluster, vm)).map(|cards| cards.nics)
+pub fn preview_nics(cluster: &Cluster, vm: &Vm, requested: &[NicSpec]) -> Result<Vec<Nic>, Rejection> {
+    plan_nics(cluster, cluster.last_entry_time, vm, requested, current_nics(cluster, vm)).map(|nic_plan| nic_plan.nics)
 }
 
 /// Attaches a NIC. One that the guest has not released yet can be attached again by its MAC address.
@@ -98,19 +98,19 @@ pub(super) fn attach_nic(
 ) -> Result<Outcome, Rejection> {
     let mut vm = Vm::clone(&*vm::find_undeleted_vm(cluster, uid, expect)?);
     vm.spec.nics.push(nic.clone());
-    let most = VmSpec::MAX_NICS;
-    let too_many = (vm.spec.nic_count() > most).then(|| format!("it has {most}, the maximum"));
-    if let Some(why) = too_many.or_else(|| vm.spec.exceeded_machine_limit().map(|excess| excess.to_string())) {
+    let max = VmSpec::MAX_NICS;
+    let too_many = (vm.spec.nic_count() > max).then(|| format!("it has {max}, the maximum"));
+    if let Some(reason) = too_many.or_else(|| vm.spec.exceeded_machine_limit().map(|excess| excess.to_string())) {
         return Err(Rejection::InvalidVmState {
             name: vm.meta.name.to_string(),
             action: "given another NIC".into(),
-            reason: why,
+            reason,
         });
     }
-    let cards = plan_nics(cluster, at, &vm, &vm.spec.nics, current_nics(cluster, &vm))?;
+    let nic_plan = plan_nics(cluster, at, &vm, &vm.spec.nics, current_nics(cluster, &vm))?;
     vm.spec.nics = without_addresses(&vm.spec.nics);
-    vm.nics = cards.commit(cluster, changes);
-    vm.detaching.retain(|held| vm.nics.iter().all(|nic| *held != DetachingDevice::Nic(*nic)));
+    vm.nics = nic_plan.commit(cluster, changes);
+    vm.detaching.retain(|device| vm.nics.iter().all(|nic| *device != DetachingDevice::Nic(*nic)));
     hotplug::count_device_change(&mut vm);
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))
@@ -143,21 +143,21 @@ pub(super) fn detach_nic(
 
 fn build_network(cluster: &Cluster, at: Timestamp, new: &NewNetwork) -> Result<Network, Rejection> {
     let NewNetwork { uid, project, name, labels, v4, v6, dns, mtu, transport } = new;
-    let reached = management_subnets(cluster);
+    let management = management_subnets(cluster);
     let provider = if let Transport::Provider(provider) = transport { Some(provider) } else { None };
     provider.map_or(Ok(()), |provider| check_interface_free(cluster, provider))?;
     let v4 = match v4 {
         _ if provider.is_some_and(|provider| !matches!(provider.addressing, Addressing::Range { .. })) => {
             NetworkSpec::NO_V4
         }
-        Some(v4) => v4_refusal_reason(cluster, project, &reached, *v4)
-            .map_or(Ok(*v4), |why| Err(Rejection::SubnetRefused { subnet: v4.to_string(), reason: why }))?,
-        None => next_free_v4_subnet(cluster, &reached)?,
+        Some(v4) => v4_refusal_reason(cluster, project, &management, *v4)
+            .map_or(Ok(*v4), |reason| Err(Rejection::SubnetRefused { subnet: v4.to_string(), reason }))?,
+        None => next_free_v4_subnet(cluster, &management)?,
     };
     let v6 = match v6 {
         _ if provider.is_some() => NetworkSpec::NO_V6,
-        Some(v6) => v6_refusal_reason(cluster, project, &reached, v6)
-            .map_or(Ok(*v6), |why| Err(Rejection::SubnetRefused { subnet: v6.to_string(), reason: why }))?,
+        Some(v6) => v6_refusal_reason(cluster, project, &management, v6)
+            .map_or(Ok(*v6), |reason| Err(Rejection::SubnetRefused { subnet: v6.to_string(), reason }))?,
         None => next_free_v6_subnet(cluster, v4)?,
     };
     let meta = Meta { labels: labels.clone(), ..Meta::new(project.clone(), name.clone(), uid.0, at) };
@@ -171,16 +171,16 @@ fn build_network(cluster: &Cluster, at: Timestamp, new: &NewNetwork) -> Result<N
 }
 
 /// A network without a VLAN takes the whole interface.
-fn check_interface_free(cluster: &Cluster, wanted: &Provider) -> Result<(), Rejection> {
+fn check_interface_free(cluster: &Cluster, requested: &Provider) -> Result<(), Rejection> {
     let conflicts = |other: &Provider| {
-        other.interface == wanted.interface
-            && (other.vlan == wanted.vlan || other.vlan.is_none() || wanted.vlan.is_none())
+        other.interface == requested.interface
+            && (other.vlan == requested.vlan || other.vlan.is_none() || requested.vlan.is_none())
     };
     let Some(other) = cluster.networks.values().find(|other| other.spec.provider().is_some_and(conflicts)) else {
         return Ok(());
     };
-    let (interface, Meta { project, name, .. }) = (&wanted.interface, &other.meta);
-    Err(match wanted.vlan {
+    let (interface, Meta { project, name, .. }) = (&requested.interface, &other.meta);
+    Err(match requested.vlan {
         Some(vlan) => refused("vlan", format!("VLAN {vlan} of {interface} is taken by the network {project}/{name}")),
         None => refused("interface", format!("{interface} is taken by the network {project}/{name}")),
     })
@@ -196,9 +196,9 @@ pub(super) fn management_subnets(cluster: &Cluster) -> Vec<IpNet> {
     cluster.reserved_subnets.iter().copied().chain(host_addresses(cluster).map(IpNet::from)).collect()
 }
 
-pub(super) fn management_conflict(reached: &[IpNet], range: AddressRange) -> Option<String> {
-    let held = reached.iter().find(|held| range.overlaps((**held).into()))?;
-    Some(format!("it overlaps {held}, where controllers and hosts reach each other"))
+pub(super) fn management_conflict(management: &[IpNet], range: AddressRange) -> Option<String> {
+    let subnet = management.iter().find(|subnet| range.overlaps((**subnet).into()))?;
+    Some(format!("it overlaps {subnet}, where controllers and hosts reach each other"))
 }
 
 pub(super) fn pool_conflict(cluster: &Cluster, except: Option<&Name>, range: AddressRange) -> Option<String> {
@@ -208,8 +208,8 @@ pub(super) fn pool_conflict(cluster: &Cluster, except: Option<&Name>, range: Add
 }
 
 /// Why a subnet cannot be used, apart from other networks.
-fn infrastructure_conflict(cluster: &Cluster, reached: &[IpNet], subnet: IpNet) -> Option<String> {
-    management_conflict(reached, subnet.into()).or_else(|| pool_conflict(cluster, None, subnet.into()))
+fn infrastructure_conflict(cluster: &Cluster, management: &[IpNet], subnet: IpNet) -> Option<String> {
+    management_conflict(management, subnet.into()).or_else(|| pool_conflict(cluster, None, subnet.into()))
 }
 
 /// Networks of other projects are not named, because they are not visible to this project.
@@ -220,24 +220,24 @@ fn network_conflict(cluster: &Cluster, project: &Name, other: NetworkUid) -> Str
     }
 }
 
-fn v4_refusal_reason(cluster: &Cluster, project: &Name, reached: &[IpNet], subnet: Ipv4Net) -> Option<String> {
+fn v4_refusal_reason(cluster: &Cluster, project: &Name, management: &[IpNet], subnet: Ipv4Net) -> Option<String> {
     network::invalid_v4_reason(&subnet)
         .or_else(|| cluster.ipam.overlapping_network(&subnet).map(|other| network_conflict(cluster, project, other)))
-        .or_else(|| infrastructure_conflict(cluster, reached, IpNet::V4(subnet)))
+        .or_else(|| infrastructure_conflict(cluster, management, IpNet::V4(subnet)))
 }
 
-fn v6_refusal_reason(cluster: &Cluster, project: &Name, reached: &[IpNet], subnet: &Ipv6Net) -> Option<String> {
+fn v6_refusal_reason(cluster: &Cluster, project: &Name, management: &[IpNet], subnet: &Ipv6Net) -> Option<String> {
     network::invalid_v6_reason(subnet)
         .or_else(|| cluster.ipam.overlapping_network_v6(subnet).map(|other| network_conflict(cluster, project, other)))
-        .or_else(|| infrastructure_conflict(cluster, reached, IpNet::V6(*subnet)))
+        .or_else(|| infrastructure_conflict(cluster, management, IpNet::V6(*subnet)))
 }
 
-fn next_free_v4_subnet(cluster: &Cluster, reached: &[IpNet]) -> Result<Ipv4Net, Rejection> {
+fn next_free_v4_subnet(cluster: &Cluster, management: &[IpNet]) -> Result<Ipv4Net, Rejection> {
     let mut subnets = AUTO_SUBNET_POOL.subnets(AUTO_SUBNET_PREFIX_LENGTH).expect("a /9 has subnets of /20");
     subnets
         .find(|subnet| {
             cluster.ipam.overlapping_network(subnet).is_none()
-                && infrastructure_conflict(cluster, reached, IpNet::V4(*subnet)).is_none()
+                && infrastructure_conflict(cluster, management, IpNet::V4(*subnet)).is_none()
         })
         .ok_or_else(|| Rejection::NoSubnetLeft { pool: AUTO_SUBNET_POOL.to_string() })
 }
@@ -260,9 +260,9 @@ fn next_free_v6_subnet(cluster: &Cluster, v4: Ipv4Net) -> Result<Ipv6Net, Reject
 /// The cluster's /48 of unique local addresses (RFC 4193), derived from its ID.
 fn cluster_ula_prefix(cluster: &Cluster) -> u128 {
     let id = cluster.info.map(|info| info.id.to_string()).unwrap_or_default();
-    let drawn = sha256(|hasher| hasher.update(id.as_bytes()));
+    let hash = sha256(|hasher| hasher.update(id.as_bytes()));
     // fd, and 40 bits that depend on the cluster.
-    let prefix = drawn.iter().take(5).fold(0xfd, |prefix, byte| prefix << 8 | u128::from(*byte));
+    let prefix = hash.iter().take(5).fold(0xfd, |prefix, byte| prefix << 8 | u128::from(*byte));
     prefix << 80
 }
 
@@ -290,59 +290,62 @@ impl NicPlan {
     }
 }
 
-/// Chooses NICs for `vm`. Those in `held` whose spec is still wanted stay unchanged.
+/// Chooses NICs for `vm`. Those in `existing_nics` whose spec is still requested stay unchanged.
 pub(super) fn plan_nics(
     cluster: &Cluster,
     at: Timestamp,
     vm: &Vm,
-    wanted: &[NicSpec],
-    held: Vec<(NicSpec, Nic)>,
+    requested: &[NicSpec],
+    existing_nics: Vec<(NicSpec, Nic)>,
 ) -> Result<NicPlan, Rejection> {
     let project = &vm.meta.project;
-    let mut left = held;
-    let kept: Vec<Option<Nic>> = wanted
+    let mut left = existing_nics;
+    let kept: Vec<Option<Nic>> = requested
         .iter()
-        .map(|spec| left.iter().position(|(of, nic)| spec.is_met_by(of, nic)).map(|at| left.remove(at).1))
+        .map(|spec| {
+            left.iter().position(|(existing_spec, nic)| spec.is_met_by(existing_spec, nic)).map(|at| left.remove(at).1)
+        })
         .collect();
     let mut taken: Vec<Nic> = kept.iter().flatten().copied().collect();
     taken.extend(vm.detaching_nics().filter(|nic| !kept.contains(&Some(*nic))));
     // The copy shares its data with the state. It contains the addresses chosen so far, so that each NIC gets others.
     let mut addresses = cluster.ipam.clone();
     addresses.update_nics(vm.uid(), &vm.all_nics().collect::<Vec<_>>(), &taken);
-    let mut cards =
-        NicPlan { default_network: None, nics: Vec::with_capacity(wanted.len()), next_addresses: BTreeMap::new() };
-    for (spec, kept) in wanted.iter().zip(kept) {
+    let mut nic_plan =
+        NicPlan { default_network: None, nics: Vec::with_capacity(requested.len()), next_addresses: BTreeMap::new() };
+    for (spec, kept) in requested.iter().zip(kept) {
         if let Some(nic) = kept {
-            cards.nics.push(nic);
+            nic_plan.nics.push(nic);
             continue;
         }
-        if cards.default_network.is_none()
+        if nic_plan.default_network.is_none()
             && spec.network == Name::default_network()
             && cluster.network_by_name(project, &spec.network).is_none()
         {
-            let made = build_network(cluster, at, &new_default_network(cluster, project))?;
-            addresses.add_network(&made);
-            cards.default_network = Some(made);
+            let built = build_network(cluster, at, &new_default_network(cluster, project))?;
+            addresses.add_network(&built);
+            nic_plan.default_network = Some(built);
         }
-        let network = match cluster.network_by_name(project, &spec.network) {
-            Some(network) => &**network,
-            None => cards.default_network.as_ref().filter(|made| made.meta.name == spec.network).ok_or_else(|| {
-                Rejection::NotFound { kind: "network".into(), name: format!("{project}/{}", spec.network) }
-            })?,
-        };
+        let network =
+            match cluster.network_by_name(project, &spec.network) {
+                Some(network) => &**network,
+                None => nic_plan.default_network.as_ref().filter(|built| built.meta.name == spec.network).ok_or_else(
+                    || Rejection::NotFound { kind: "network".into(), name: format!("{project}/{}", spec.network) },
+                )?,
+            };
         let uid = network.uid();
         let v4 = match spec.v4 {
             None if !network.spec.assigns_addresses() => Ipv4Addr::UNSPECIFIED,
             Some(v4) if addresses.is_free(&network.spec, v4) => v4,
             Some(v4) => return Err(address_refused_error(cluster, vm, network, v4)),
             None => {
-                let from = cards.next_addresses.get(&uid).or_else(|| cluster.next_addresses.get(&uid)).copied();
+                let from = nic_plan.next_addresses.get(&uid).or_else(|| cluster.next_addresses.get(&uid)).copied();
                 let free = addresses.next_free_address(&network.spec, from.unwrap_or(Ipv4Addr::UNSPECIFIED));
                 let v4 = free.ok_or_else(|| Rejection::NetworkFull {
                     name: network.meta.name.clone(),
                     subnet: network.spec.v4.to_string(),
                 })?;
-                cards.next_addresses.insert(uid, Ipv4Addr::from(u32::from(v4).wrapping_add(1)));
+                nic_plan.next_addresses.insert(uid, Ipv4Addr::from(u32::from(v4).wrapping_add(1)));
                 v4
             }
         };
@@ -351,9 +354,9 @@ pub(super) fn plan_nics(
             let own = taken.iter().find(|nic| nic.address.mac == mac).map(|nic| (nic.network, vm.uid()));
             own.or_else(|| Some((uid, addresses.mac_owner(uid, mac)?)))
         };
-        if let Some((mac, (there, other))) = spec.mac.and_then(|mac| Some((mac, holder(mac)?))) {
-            let there = cluster.networks.get(&there).map_or(network, |there| &**there);
-            return Err(mac_taken_error(cluster, there, mac, other));
+        if let Some((mac, (owner_network, other))) = spec.mac.and_then(|mac| Some((mac, holder(mac)?))) {
+            let owner_network = cluster.networks.get(&owner_network).map_or(network, |owner_network| &**owner_network);
+            return Err(mac_taken_error(cluster, owner_network, mac, other));
         }
         // Other clusters may be in the same provider network.
         let model = if v4.is_unspecified() { pseudo_random_address(vm.uid()) } else { v4 };
@@ -362,15 +365,16 @@ pub(super) fn plan_nics(
         let nic = Nic { index, network: uid, address: NicAddress { mac, v4, v6: network.spec.v6_address_for(v4) } };
         addresses.update_nics(vm.uid(), &[], &[nic]);
         taken.push(nic);
-        cards.nics.push(nic);
+        nic_plan.nics.push(nic);
     }
-    Ok(cards)
+    Ok(nic_plan)
 }
 
 /// Whether the VM has exactly these NICs already.
-pub(super) fn has_exactly_nics(vm: &Vm, wanted: &[NicSpec]) -> bool {
-    let held = vm.spec.nics.iter().zip(&vm.nics);
-    vm.nics.len() == wanted.len() && wanted.iter().zip(held).all(|(spec, (of, nic))| spec.is_met_by(of, nic))
+pub(super) fn has_exactly_nics(vm: &Vm, requested: &[NicSpec]) -> bool {
+    let existing = vm.spec.nics.iter().zip(&vm.nics);
+    vm.nics.len() == requested.len()
+        && requested.iter().zip(existing).all(|(spec, (existing_spec, nic))| spec.is_met_by(existing_spec, nic))
 }
 
 /// The specs as they are stored, without the addresses that a request asked for.
@@ -381,7 +385,7 @@ pub(super) fn without_addresses(specs: &[NicSpec]) -> Vec<NicSpec> {
 fn address_refused_error(cluster: &Cluster, vm: &Vm, network: &Network, v4: Ipv4Addr) -> Rejection {
     let (first, last) = network.spec.nic_address_range();
     let name = &network.meta.name;
-    let why = if (first..=last).contains(&v4) {
+    let reason = if (first..=last).contains(&v4) {
         let has = |vm: &&std::sync::Arc<Vm>| vm.all_nics().any(|nic| nic.address.v4 == v4);
         let mut objects = cluster.network_objects_in(&network.meta.project);
         let owner = match objects.find(|object| cluster.reserved_address(object) == Some(v4)) {
@@ -396,7 +400,7 @@ fn address_refused_error(cluster: &Cluster, vm: &Vm, network: &Network, v4: Ipv4
     } else {
         format!("network {name:?} has the addresses {first} to {last} for VMs")
     };
-    Rejection::InvalidVmState { name: vm.meta.name.to_string(), action: format!("given the address {v4}"), reason: why }
+    Rejection::InvalidVmState { name: vm.meta.name.to_string(), action: format!("given the address {v4}"), reason }
 }
 
 fn mac_taken_error(cluster: &Cluster, network: &Network, mac: MacAddress, holder: VmUid) -> Rejection {
@@ -426,9 +430,9 @@ fn next_free_mac(is_free: impl Fn(MacAddress) -> bool, v4: Ipv4Addr) -> MacAddre
 /// unique.
 pub(super) fn new_default_network(cluster: &Cluster, project: &Name) -> NewNetwork {
     let id = cluster.info.map(|info| info.id.to_string()).unwrap_or_default();
-    let drawn = sha256(|hasher| hasher.update(format!("{id}/{project}/{}", cluster.revision.next()).as_bytes()));
+    let hash = sha256(|hasher| hasher.update(format!("{id}/{project}/{}", cluster.revision.next()).as_bytes()));
     // A UID has 96 bits.
-    let bits = drawn.iter().take(12).fold(0, |bits, byte| bits << 8 | u128::from(*byte));
+    let bits = hash.iter().take(12).fold(0, |bits, byte| bits << 8 | u128::from(*byte));
     NewNetwork {
         uid: NetworkUid(Uid::from_bits(bits)),
         project: project.clone(),
@@ -447,41 +451,41 @@ pub(super) fn new_default_network(cluster: &Cluster, project: &Name) -> NewNetwo
 pub(super) fn nics_of_orphan(
     cluster: &Cluster,
     project: &Name,
-    cards: &[DesiredNic],
+    desired_nics: &[DesiredNic],
 ) -> (Vec<NicSpec>, Vec<(NicSpec, Nic)>) {
-    let mut held: Vec<(NicSpec, Nic)> = Vec::new();
+    let mut kept: Vec<(NicSpec, Nic)> = Vec::new();
     let mut macs = BTreeSet::new();
-    let wanted = cards.iter().map(|card| {
-        let DesiredNic { index, address, network } = card;
-        let around = || cluster.ipam.overlapping_network(&Ipv4Net::from(address.v4));
-        let known = cluster.networks.get(&network.uid).or_else(|| cluster.networks.get(&around()?));
-        let known = known.filter(|known| known.meta.project == *project);
-        let is_free = |known: &Network| cluster.ipam.mac_owner(known.uid(), address.mac).is_none();
-        let free = known.is_none_or(|known| is_free(known)) && macs.insert(address.mac);
-        let name = known.map_or_else(Name::default_network, |known| known.meta.name.clone());
+    let specs = desired_nics.iter().map(|desired_nic| {
+        let DesiredNic { index, address, network } = desired_nic;
+        let by_address = || cluster.ipam.overlapping_network(&Ipv4Net::from(address.v4));
+        let existing = cluster.networks.get(&network.uid).or_else(|| cluster.networks.get(&by_address()?));
+        let existing = existing.filter(|existing| existing.meta.project == *project);
+        let is_free = |existing: &Network| cluster.ipam.mac_owner(existing.uid(), address.mac).is_none();
+        let free = existing.is_none_or(|existing| is_free(existing)) && macs.insert(address.mac);
+        let name = existing.map_or_else(Name::default_network, |existing| existing.meta.name.clone());
         let spec = NicSpec { network: name, mac: free.then_some(address.mac), v4: None };
-        let is_alone = held
+        let is_unique = kept
             .iter()
             .all(|(_, nic)| nic.index != *index && (nic.address.v4 != address.v4 || address.v4.is_unspecified()));
-        if let Some(known) = known.filter(|known| {
-            let has_none = !known.spec.assigns_addresses() && address.v4.is_unspecified();
-            let stays = has_none || cluster.ipam.is_free(&known.spec, address.v4);
-            free && is_alone && stays && known.spec.v6_address_for(address.v4) == address.v6
+        if let Some(existing) = existing.filter(|existing| {
+            let has_none = !existing.spec.assigns_addresses() && address.v4.is_unspecified();
+            let stays = has_none || cluster.ipam.is_free(&existing.spec, address.v4);
+            free && is_unique && stays && existing.spec.v6_address_for(address.v4) == address.v6
         }) {
-            held.push((spec.clone(), Nic { index: *index, network: known.uid(), address: *address }));
+            kept.push((spec.clone(), Nic { index: *index, network: existing.uid(), address: *address }));
         }
         spec
     });
-    (wanted.collect(), held)
+    (specs.collect(), kept)
 }
 
 /// Current NICs of a VM with their specs. Includes those that are being detached, so that they can be attached again.
 pub(super) fn current_nics(cluster: &Cluster, vm: &Vm) -> Vec<(NicSpec, Nic)> {
-    let leaving = vm.detaching_nics().filter_map(|nic| {
+    let detaching = vm.detaching_nics().filter_map(|nic| {
         let network = cluster.networks.get(&nic.network)?.meta.name.clone();
         Some((NicSpec { network, mac: Some(nic.address.mac), v4: None }, nic))
     });
-    vm.spec.nics.iter().cloned().zip(vm.nics.iter().copied()).chain(leaving).collect()
+    vm.spec.nics.iter().cloned().zip(vm.nics.iter().copied()).chain(detaching).collect()
 }
 
 /// Sets the subnets in which controllers and hosts reach each other.

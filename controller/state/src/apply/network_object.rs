@@ -177,13 +177,13 @@ fn check_spec(cluster: &Cluster, meta: &Meta, spec: &NetworkObjectSpec) -> Resul
             if vm.nics.iter().all(|nic| nic.network != network.uid()) {
                 return Err(refused("network", format!("the VM has no NIC in {:?}", network.meta.name)));
             }
-            let is_rival = |other: &NetworkObject| {
-                matches!(&other.spec, NetworkObjectSpec::ExternalAddress(theirs) if other.meta.uid != meta.uid
-                    && (theirs.vm, &theirs.network, theirs.address.is_ipv6)
+            let has_same_vm = |other: &NetworkObject| {
+                matches!(&other.spec, NetworkObjectSpec::ExternalAddress(other_spec) if other.meta.uid != meta.uid
+                    && (other_spec.vm, &other_spec.network, other_spec.address.is_ipv6)
                         == (external.vm, &external.network, external.address.is_ipv6))
             };
             let mut others = cluster.network_objects_of(NetworkObjectKind::ExternalAddress, Some(&meta.project));
-            others.find(|other| is_rival(other)).map_or(Ok(()), |other| {
+            others.find(|other| has_same_vm(other)).map_or(Ok(()), |other| {
                 Err(refused("vm", format!("it has the external address {:?} already", other.meta.name)))
             })
         }
@@ -262,7 +262,8 @@ fn range_conflict(cluster: &Cluster, pool: &Name, range: AddressRange) -> Option
 /// `spec`: none if the pool is deleted.
 fn check_pool_keeps_addresses(cluster: &Cluster, pool: &Name, spec: Option<&AddressPoolSpec>) -> Result<(), Rejection> {
     for object in cluster.network_objects.values() {
-        let Some(AddressAssignment { address, .. }) = object.assignment.as_ref().filter(|held| held.pool == *pool)
+        let Some(AddressAssignment { address, .. }) =
+            object.assignment.as_ref().filter(|assigned| assigned.pool == *pool)
         else {
             continue;
         };
@@ -291,11 +292,11 @@ fn assign_address(cluster: &Cluster, project: &Name, request: &AddressRequest) -
     let assignments = cluster.network_objects.values().filter_map(|object| object.assignment.as_ref());
     let used: BTreeSet<IpAddr> = assignments.map(|assignment| assignment.address).collect();
     let pools: Vec<_> = (cluster.address_pools())
-        .filter(|(name, _)| request.pool.as_ref().is_none_or(|wanted| wanted == *name))
+        .filter(|(name, _)| request.pool.as_ref().is_none_or(|pool_name| pool_name == *name))
         .filter(|(_, pool)| pool.projects.is_empty() || pool.projects.contains(project))
         .collect();
     let free_in = |pool: &AddressPoolSpec| match request.address {
-        Some(wanted) => (pool.contains(wanted) && !used.contains(&wanted)).then_some(wanted),
+        Some(pool_name) => (pool.contains(pool_name) && !used.contains(&pool_name)).then_some(pool_name),
         None => (pool.ranges.iter().filter(|range| range.first.is_ipv6() == request.is_ipv6))
             .flat_map(|range| range.addresses())
             .find(|address| !used.contains(address)),
@@ -335,9 +336,11 @@ fn allow_address(
         return create(cluster, Meta::new(key.project, key.name, uid, at), NetworkObjectSpec::SharedAddress(shared));
     };
     match &current.spec {
-        NetworkObjectSpec::SharedAddress(known) if (&known.network, known.address) == (&shared.network, address) => {
-            shared.nics.clone_from(&known.nics);
-            shared.nics.extend((!known.nics.contains(&nic)).then_some(nic));
+        NetworkObjectSpec::SharedAddress(existing)
+            if (&existing.network, existing.address) == (&shared.network, address) =>
+        {
+            shared.nics.clone_from(&existing.nics);
+            shared.nics.extend((!existing.nics.contains(&nic)).then_some(nic));
         }
         _ => return Err(outside_error("address", address, network)),
     }

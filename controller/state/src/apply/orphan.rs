@@ -25,7 +25,7 @@ use crate::outcome::{Change, Outcome, Rejection};
 pub(super) fn prune_orphan_placements(cluster: &mut Cluster, host: HostUid, orphans: &[Orphan]) {
     let named: BTreeSet<VmUid> = orphans.iter().map(|orphan| orphan.vm).collect();
     let gone: Vec<VmUid> =
-        cluster.orphan_placements_on(host).map(|held| held.vm).filter(|vm| !named.contains(vm)).collect();
+        cluster.orphan_placements_on(host).map(|placement| placement.vm).filter(|vm| !named.contains(vm)).collect();
     for vm in gone {
         cluster.remove_orphan_placement(host, vm);
     }
@@ -36,18 +36,19 @@ pub(super) fn prune_orphan_placements(cluster: &mut Cluster, host: HostUid, orph
 pub(super) fn store_orphan_placements(
     cluster: &mut Cluster,
     host: HostUid,
-    holdings: &[PlacedVm],
+    orphan_placements: &[PlacedVm],
 ) -> Result<Outcome, Rejection> {
-    let Some(held) = cluster.hosts.get(&host).cloned() else {
+    let Some(current_host) = cluster.hosts.get(&host).cloned() else {
         return Err(Rejection::NotFound { kind: "host".into(), name: host.to_string() });
     };
-    let listed: BTreeSet<VmUid> = held.orphans.iter().map(|orphan| orphan.vm).collect();
-    for holding in holdings {
-        let assignment = cluster.vms.get(&holding.vm).and_then(|vm| vm.assignment.as_ref());
+    let listed: BTreeSet<VmUid> = current_host.orphans.iter().map(|orphan| orphan.vm).collect();
+    for placement in orphan_placements {
+        let assignment = cluster.vms.get(&placement.vm).and_then(|vm| vm.assignment.as_ref());
         let placed = assignment.is_some_and(|assignment| assignment.host == host || !cluster.has_storage_recovery());
-        let known = cluster.orphan_placements.get(&(host, holding.vm)).is_some_and(|known| **known == *holding);
-        if listed.contains(&holding.vm) && !placed && !known {
-            cluster.put_orphan_placement(host, holding.clone());
+        let existing =
+            cluster.orphan_placements.get(&(host, placement.vm)).is_some_and(|existing| **existing == *placement);
+        if listed.contains(&placement.vm) && !placed && !existing {
+            cluster.put_orphan_placement(host, placement.clone());
         }
     }
     Ok(Outcome::Host(host))
@@ -60,13 +61,13 @@ fn find_orphan(
     vm: VmUid,
     expect: Precondition,
 ) -> Result<(Arc<Host>, Orphan), Rejection> {
-    let Some(held) = cluster.hosts.get(&host).cloned() else {
+    let Some(current_host) = cluster.hosts.get(&host).cloned() else {
         return Err(Rejection::NotFound { kind: "host".into(), name: host.to_string() });
     };
-    check_revision("host", &held.meta.name, held.meta.revision, expect)?;
-    match held.orphans.iter().find(|orphan| orphan.vm == vm).cloned() {
-        Some(orphan) => Ok((held, orphan)),
-        None => Err(Rejection::OrphanNotFound { host: held.meta.name.to_string(), vm }),
+    check_revision("host", &current_host.meta.name, current_host.meta.revision, expect)?;
+    match current_host.orphans.iter().find(|orphan| orphan.vm == vm).cloned() {
+        Some(orphan) => Ok((current_host, orphan)),
+        None => Err(Rejection::OrphanNotFound { host: current_host.meta.name.to_string(), vm }),
     }
 }
 
@@ -79,28 +80,28 @@ pub(super) fn adopt(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let (target, orphan) = find_orphan(cluster, host, uid, expect)?;
-    let known = cluster.vms.get(&uid).cloned();
-    if let Some(known) = &known
-        && let Some(assignment) = &known.assignment
+    let existing = cluster.vms.get(&uid).cloned();
+    if let Some(existing) = &existing
+        && let Some(assignment) = &existing.assignment
     {
         // The host has not reported yet that the VM is no longer an orphan.
-        let done = assignment.host == host && !known.meta.is_deleting();
-        let name = known.meta.name.to_string();
+        let done = assignment.host == host && !existing.meta.is_deleting();
+        let name = existing.meta.name.to_string();
         return if done { Ok(Outcome::Vm(uid)) } else { Err(Rejection::OrphanVmExists { vm: uid, name }) };
     }
-    let nothing_held = || Rejection::OrphanResourcesUnknown { host: target.meta.name.to_string(), vm: uid };
-    let holding = cluster.orphan_placements.get(&(host, uid)).cloned().ok_or_else(nothing_held)?;
-    let is_known = known.is_some();
-    let adopted = match known {
-        Some(known) => {
-            let restart_count = super::latest_request_count(known.restart_count, holding.restart_count);
-            Vm { restart_count, unplaced: None, observed: None, ..Vm::clone(&known) }
+    let unknown_resources = || Rejection::OrphanResourcesUnknown { host: target.meta.name.to_string(), vm: uid };
+    let placement = cluster.orphan_placements.get(&(host, uid)).cloned().ok_or_else(unknown_resources)?;
+    let is_known = existing.is_some();
+    let adopted = match existing {
+        Some(existing) => {
+            let restart_count = super::latest_request_count(existing.restart_count, placement.restart_count);
+            Vm { restart_count, unplaced: None, observed: None, ..Vm::clone(&existing) }
         }
         None => {
-            if cluster.vm_by_name(&holding.project, &holding.name).is_some() {
-                return Err(Rejection::NameTaken { kind: "VM".into(), name: holding.name.to_string() });
+            if cluster.vm_by_name(&placement.project, &placement.name).is_some() {
+                return Err(Rejection::NameTaken { kind: "VM".into(), name: placement.name.to_string() });
             }
-            vm_from_orphan(cluster, &holding, at)
+            vm_from_orphan(cluster, &placement, at)
         }
     };
     let mut adopted = adopted;
@@ -111,32 +112,33 @@ pub(super) fn adopt(
         adopted.power.off = !orphan.running;
     }
     // The over-subscription ratios at its placement are no longer known, so its resources are accepted as they are.
-    vm::check_resources_match_spec(&adopted.spec, &target, None, &holding.resources).map_err(|_| nothing_held())?;
+    vm::check_resources_match_spec(&adopted.spec, &target, None, &placement.resources)
+        .map_err(|_| unknown_resources())?;
     let others = cluster.occupied_except(host, Some(uid));
-    if let Some(shortage) = others.shortage(&target.inventory, &holding.resources) {
+    if let Some(shortage) = others.shortage(&target.inventory, &placement.resources) {
         return Err(Rejection::DoesNotFit(shortage));
     }
-    volume::check_readopt(cluster, uid, host, &adopted.meta.project, &holding.disks)?;
+    volume::check_readopt(cluster, uid, host, &adopted.meta.project, &placement.disks)?;
     if let Some(obstacle) = cluster.volume_obstacle(&adopted, &target) {
-        let (name, why) = (target.meta.name.to_string(), format!("it {obstacle}"));
-        return Err(Rejection::PlacementBlockedByHost { name, reason: why });
+        let (name, reason) = (target.meta.name.to_string(), format!("it {obstacle}"));
+        return Err(Rejection::PlacementBlockedByHost { name, reason });
     }
     // NICs come after everything else that can be rejected, because storing them changes networks.
-    let (wanted, held) = network::nics_of_orphan(cluster, &adopted.meta.project, &holding.nics);
+    let (nic_specs, kept_nics) = network::nics_of_orphan(cluster, &adopted.meta.project, &placement.nics);
     if is_known {
         // The VM stays as the cluster knows it. Other NICs of its domain are detached.
-        for (_, nic) in held {
+        for (_, nic) in kept_nics {
             if adopted.all_nics().all(|own| own.index != nic.index && own.address.mac != nic.address.mac) {
                 hotplug::mark_detaching(&mut adopted, DetachingDevice::Nic(nic));
             }
         }
     } else {
-        let cards = network::plan_nics(cluster, at, &adopted, &wanted, held)?;
-        (adopted.spec.nics, adopted.nics) = (wanted, cards.commit(cluster, changes));
+        let nic_plan = network::plan_nics(cluster, at, &adopted, &nic_specs, kept_nics)?;
+        (adopted.spec.nics, adopted.nics) = (nic_specs, nic_plan.commit(cluster, changes));
     }
     cluster.remove_orphan_placement(host, uid);
-    volume::readopt_volumes(cluster, changes, at, host, &mut adopted, &holding.disks);
-    place_vm(cluster, changes, at, host, adopted, holding.resources.clone());
+    volume::readopt_volumes(cluster, changes, at, host, &mut adopted, &placement.disks);
+    place_vm(cluster, changes, at, host, adopted, placement.resources.clone());
     Ok(Outcome::Vm(uid))
 }
 
@@ -149,19 +151,24 @@ pub(super) fn remove(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let (target, orphan) = find_orphan(cluster, host, uid, expect)?;
-    if cluster.vms.get(&uid).and_then(|known| known.assignment.as_ref()).is_some_and(|held| held.host != host) {
+    if cluster
+        .vms
+        .get(&uid)
+        .and_then(|existing| existing.assignment.as_ref())
+        .is_some_and(|assignment| assignment.host != host)
+    {
         evict_duplicate(cluster, changes, &target, uid);
         return Ok(Outcome::Vm(uid));
     }
-    if let Some(known) = cluster.vms.get(&uid) {
-        let here = known.assignment.as_ref().is_some_and(|held| held.host == host);
-        let name = known.meta.name.to_string();
-        let done = here && known.meta.is_deleting();
+    if let Some(existing) = cluster.vms.get(&uid) {
+        let here = existing.assignment.as_ref().is_some_and(|assignment| assignment.host == host);
+        let name = existing.meta.name.to_string();
+        let done = here && existing.meta.is_deleting();
         return if done { Ok(Outcome::Vm(uid)) } else { Err(Rejection::OrphanVmExists { vm: uid, name }) };
     }
-    let holding = cluster.orphan_placements.get(&(host, uid)).cloned();
-    let mut vm = match &holding {
-        Some(holding) => vm_from_orphan(cluster, holding, at),
+    let placement = cluster.orphan_placements.get(&(host, uid)).cloned();
+    let mut vm = match &placement {
+        Some(placement) => vm_from_orphan(cluster, placement, at),
         None => placeholder_vm(uid, &orphan.name, at),
     };
     if cluster.vm_by_name(&vm.meta.project, &vm.meta.name).is_some() {
@@ -174,8 +181,8 @@ pub(super) fn remove(
     vm.meta.deleted_at = Some(at);
     // Its resources stay booked until it is gone, unless other VMs have booked them already.
     let others = cluster.occupied_except(host, Some(uid));
-    let held = holding.map(|holding| holding.resources.clone());
-    let resources = held.filter(|held| others.shortage(&target.inventory, held).is_none());
+    let assignment = placement.map(|placement| placement.resources.clone());
+    let resources = assignment.filter(|assignment| others.shortage(&target.inventory, assignment).is_none());
     cluster.remove_orphan_placement(host, uid);
     // Its volumes are kept, and are free once it is gone. Volumes that other VMs have by now, or that are stored
     // elsewhere, are not its own.
@@ -191,22 +198,24 @@ pub(super) fn remove(
 /// Removes an orphan of a VM that is placed on another host. It is evicted with a stamp that is later than all that its
 /// host has accepted.
 fn evict_duplicate(cluster: &mut Cluster, changes: &mut Vec<Change>, target: &Host, uid: VmUid) {
-    let held = target.evictions.iter().find(|held| held.vm == uid);
-    if held.is_some_and(|held| held.with_disk) {
+    let existing_eviction = target.evictions.iter().find(|existing_eviction| existing_eviction.vm == uid);
+    if existing_eviction.is_some_and(|existing_eviction| existing_eviction.with_disk) {
         return;
     }
     let others = cluster.occupied_except(target.uid(), Some(uid));
-    let holding = cluster.orphan_placements.get(&(target.uid(), uid)).cloned();
-    let volumes = holding.iter().flat_map(|holding| &holding.disks).map(|disk| disk.volume).collect();
-    let held = holding.map(|holding| holding.resources.clone());
-    let resources = held.filter(|held| others.shortage(&target.inventory, held).is_none()).unwrap_or_default();
+    let placement = cluster.orphan_placements.get(&(target.uid(), uid)).cloned();
+    let volumes = placement.iter().flat_map(|placement| &placement.disks).map(|disk| disk.volume).collect();
+    let existing_eviction = placement.map(|placement| placement.resources.clone());
+    let resources = existing_eviction
+        .filter(|existing_eviction| others.shortage(&target.inventory, existing_eviction).is_none())
+        .unwrap_or_default();
     let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
     cluster.remove_orphan_placement(target.uid(), uid);
     let mut host = target.clone();
-    host.evictions.retain(|held| held.vm != uid);
+    host.evictions.retain(|existing_eviction| existing_eviction.vm != uid);
     let stamp = Stamp { incarnation, epoch: Epoch(cluster.revision.next().0) };
     host.evictions.push(Eviction { vm: uid, stamp, resources, volumes, with_disk: true });
-    host.evictions.sort_by_key(|held| held.vm);
+    host.evictions.sort_by_key(|existing_eviction| existing_eviction.vm);
     cluster.put_host(changes, host);
 }
 
@@ -225,10 +234,10 @@ fn place_vm(
     volume::set_owner(cluster, changes, berth_model::VolumeUid(vm.meta.uid), Some(vm.uid()), Some(host));
     // The domain may be what an eviction left there. From now on the new placement controls it.
     let listing =
-        cluster.hosts.get(&host).filter(|host| host.evictions.iter().any(|held| held.vm == vm.uid())).cloned();
+        cluster.hosts.get(&host).filter(|host| host.evictions.iter().any(|eviction| eviction.vm == vm.uid())).cloned();
     if let Some(listing) = listing {
         let mut listing = Host::clone(&listing);
-        listing.evictions.retain(|held| held.vm != vm.uid());
+        listing.evictions.retain(|eviction| eviction.vm != vm.uid());
         cluster.put_host(changes, listing);
     }
     cluster.put_vm(changes, |revision| {
@@ -239,7 +248,7 @@ fn place_vm(
 
 /// The VM that a host remembers, without its NICs. Labels, annotations and user data are lost; its disk and seed are on
 /// the host.
-fn vm_from_orphan(cluster: &Cluster, holding: &PlacedVm, at: Timestamp) -> Vm {
+fn vm_from_orphan(cluster: &Cluster, placement: &PlacedVm, at: Timestamp) -> Vm {
     let PlacedVm {
         vm,
         project,
@@ -259,9 +268,9 @@ fn vm_from_orphan(cluster: &Cluster, holding: &PlacedVm, at: Timestamp) -> Vm {
         restart_count,
         nics: _,
         dns,
-    } = holding;
-    let same = cluster.images.values().find(|known| known.spec.sha256 == *image);
-    let virtual_size = same.map_or(*disk_size, |known| known.spec.virtual_size);
+    } = placement;
+    let same = cluster.images.values().find(|existing| existing.spec.sha256 == *image);
+    let virtual_size = same.map_or(*disk_size, |existing| existing.spec.virtual_size);
     let spec = VmSpec {
         instance_type: None,
         preference: None,
@@ -285,8 +294,9 @@ fn vm_from_orphan(cluster: &Cluster, holding: &PlacedVm, at: Timestamp) -> Vm {
 }
 
 /// A VM of which only UID and name are known. It exists only to be deleted.
-fn placeholder_vm(uid: VmUid, called: &str, at: Timestamp) -> Vm {
-    let parsed = called.split_once('/').and_then(|(project, name)| Some((project.parse().ok()?, name.parse().ok()?)));
+fn placeholder_vm(uid: VmUid, domain_name: &str, at: Timestamp) -> Vm {
+    let parsed =
+        domain_name.split_once('/').and_then(|(project, name)| Some((project.parse().ok()?, name.parse().ok()?)));
     let word = |text: &str| text.parse::<Name>().expect("a lower-case word is a DNS label");
     let (project, name) = parsed.unwrap_or_else(|| (Name::default_project(), word("orphan")));
     let spec = VmSpec {

@@ -14,10 +14,10 @@ use crate::command::Precondition;
 use crate::outcome::{Change, Outcome, Rejection};
 
 /// Power requests after a change of the run strategy: `Always` and `Halted` replace an earlier stop.
-pub(super) fn power_under_strategy(run: RunStrategy, held: Power) -> Power {
+pub(super) fn power_under_strategy(run: RunStrategy, current: Power) -> Power {
     match run {
-        RunStrategy::Always | RunStrategy::Halted => Power { off: false, forced: false, ..held },
-        RunStrategy::RerunOnFailure | RunStrategy::Manual | RunStrategy::Once => held,
+        RunStrategy::Always | RunStrategy::Halted => Power { off: false, forced: false, ..current },
+        RunStrategy::RerunOnFailure | RunStrategy::Manual | RunStrategy::Once => current,
     }
 }
 
@@ -28,13 +28,13 @@ pub(super) fn set_run_strategy(
     run: RunStrategy,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let held = find_undeleted_vm(cluster, uid, expect)?;
-    if held.spec.run != run {
-        let mut vm = Vm::clone(&held);
+    let current = find_undeleted_vm(cluster, uid, expect)?;
+    if current.spec.run != run {
+        let mut vm = Vm::clone(&current);
         vm.power = power_under_strategy(run, vm.power);
         vm.spec.run = run;
         vm.meta.generation = vm.meta.generation.next();
-        request_confirmation(cluster, &held, &mut vm);
+        request_confirmation(cluster, &current, &mut vm);
         cluster.put_vm(changes, |_| vm);
     }
     Ok(Outcome::Vm(uid))
@@ -46,8 +46,8 @@ pub(super) fn start(
     uid: VmUid,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let held = find_undeleted_vm(cluster, uid, expect)?;
-    let mut vm = Vm::clone(&held);
+    let current = find_undeleted_vm(cluster, uid, expect)?;
+    let mut vm = Vm::clone(&current);
     if vm.power.paused {
         return Err(invalid_vm_state_error(&vm, "started", "it is paused; 'berth vm resume' resumes it"));
     }
@@ -60,8 +60,9 @@ pub(super) fn start(
         }
         RunStrategy::Once => {
             let is_over = match current_observation(&vm) {
-                Some(seen) => {
-                    !is_active(seen) && should_start(RunStrategy::Once, 0, RunHistory::from_observed(seen)).is_err()
+                Some(observed) => {
+                    !is_active(observed)
+                        && should_start(RunStrategy::Once, 0, RunHistory::from_observed(observed)).is_err()
                 }
                 None => false,
             };
@@ -79,7 +80,7 @@ pub(super) fn start(
             }
         }
     }
-    if vm != *held {
+    if vm != *current {
         cluster.put_vm(changes, |_| vm);
     }
     Ok(Outcome::Vm(uid))
@@ -92,8 +93,8 @@ pub(super) fn stop(
     force: bool,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let held = find_undeleted_vm(cluster, uid, expect)?;
-    let mut vm = Vm::clone(&held);
+    let current = find_undeleted_vm(cluster, uid, expect)?;
+    let mut vm = Vm::clone(&current);
     match vm.spec.run {
         RunStrategy::Halted => {}
         RunStrategy::Always => {
@@ -104,8 +105,8 @@ pub(super) fn stop(
     }
     vm.power.forced = force;
     unpause(&mut vm);
-    request_confirmation(cluster, &held, &mut vm);
-    if vm != *held {
+    request_confirmation(cluster, &current, &mut vm);
+    if vm != *current {
         cluster.put_vm(changes, |_| vm);
     }
     Ok(Outcome::Vm(uid))
@@ -175,8 +176,8 @@ pub(super) fn resume(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let mut vm = Vm::clone(&*find_undeleted_vm(cluster, uid, expect)?);
-    let is_held = current_observation(&vm).is_some_and(|seen| seen.state == DomainState::Paused);
-    if !vm.power.paused && !is_held {
+    let is_paused = current_observation(&vm).is_some_and(|observed| observed.state == DomainState::Paused);
+    if !vm.power.paused && !is_paused {
         return Err(invalid_vm_state_error(&vm, "resumed", "it is not paused"));
     }
     vm.power.paused = false;
@@ -196,25 +197,25 @@ fn unpause(vm: &mut Vm) {
 /// Requests one more run than were requested, and than the host has ever started.
 fn request_run(vm: &mut Vm) {
     vm.power.off = false;
-    let begun = vm.observed.as_ref().map_or(0, |seen| seen.restart_count);
-    vm.restart_count = super::latest_request_count(vm.restart_count, begun).saturating_add(1);
+    let started_restarts = vm.observed.as_ref().map_or(0, |observed| observed.restart_count);
+    vm.restart_count = super::latest_request_count(vm.restart_count, started_restarts).saturating_add(1);
 }
 
 /// Last report from the host of the current placement.
 fn current_observation(vm: &Vm) -> Option<&Observed> {
     let epoch = vm.assignment.as_ref()?.epoch;
-    vm.observed.as_ref().filter(|seen| seen.epoch == epoch)
+    vm.observed.as_ref().filter(|observed| observed.epoch == epoch)
 }
 
-fn is_active(seen: &Observed) -> bool {
-    !matches!(seen.state, DomainState::Stopped(_) | DomainState::Panicked)
+fn is_active(observed: &Observed) -> bool {
+    !matches!(observed.state, DomainState::Stopped(_) | DomainState::Panicked)
 }
 
 /// Whether the VM is down and its run strategy keeps it down, as far as is known.
 pub fn stays_down(vm: &Vm) -> bool {
     let past = match current_observation(vm) {
-        Some(seen) if is_active(seen) => return false,
-        Some(seen) => RunHistory::from_observed(seen),
+        Some(observed) if is_active(observed) => return false,
+        Some(observed) => RunHistory::from_observed(observed),
         None => RunHistory { last_started_run: 0, has_started: false, stop_reason: None },
     };
     match should_start(vm.effective_run_strategy(), vm.restart_count, past) {
@@ -228,27 +229,27 @@ pub fn stays_down(vm: &Vm) -> bool {
 /// The last report can be older than a start that was requested and withdrawn since then, and that the host may be
 /// carrying out. Until its next report, the VM needs the resources that it has.
 pub fn is_confirmed_down(vm: &Vm) -> bool {
-    let Some(held) = &vm.assignment else { return true };
+    let Some(placement) = &vm.assignment else { return true };
     let is_confirmed = match current_observation(vm) {
-        Some(seen) => seen.plug_count >= vm.plug_count,
+        Some(observed) => observed.plug_count >= vm.plug_count,
         // Nothing was requested since the VM was placed.
-        None => vm.meta.revision.0 == held.epoch.0,
+        None => vm.meta.revision.0 == placement.epoch.0,
     };
     is_confirmed && stays_down(vm)
 }
 
 /// Rejects a change for which the VM must be down.
-pub(super) fn check_confirmed_down(vm: &Vm, what: &str) -> Result<(), Rejection> {
+pub(super) fn check_confirmed_down(vm: &Vm, action: &str) -> Result<(), Rejection> {
     if is_confirmed_down(vm) {
         Ok(())
     } else if stays_down(vm) {
         Err(invalid_vm_state_error(
             vm,
-            what,
+            action,
             "its host has not yet confirmed that it is stopped; try again in a moment",
         ))
     } else {
-        Err(invalid_vm_state_error(vm, what, "it is running; stop it first"))
+        Err(invalid_vm_state_error(vm, action, "it is running; stop it first"))
     }
 }
 
@@ -261,20 +262,20 @@ pub(super) fn request_confirmation(cluster: &Cluster, before: &Vm, vm: &mut Vm) 
     }
 }
 
-fn check_running(cluster: &Cluster, vm: &Vm, what: &str) -> Result<(), Rejection> {
-    let host = vm.assignment.as_ref().and_then(|held| cluster.hosts.get(&held.host));
+fn check_running(cluster: &Cluster, vm: &Vm, action: &str) -> Result<(), Rejection> {
+    let host = vm.assignment.as_ref().and_then(|assignment| cluster.hosts.get(&assignment.host));
     if let Some(host) = host.filter(|host| host.liveness != Liveness::Alive) {
-        let why = format!("its host {} is {}, so this is not possible now", host.meta.name, host.liveness);
-        return Err(invalid_vm_state_error(vm, what, &why));
+        let reason = format!("its host {} is {}, so this is not possible now", host.meta.name, host.liveness);
+        return Err(invalid_vm_state_error(vm, action, &reason));
     }
     let runs = current_observation(vm)
-        .is_some_and(|seen| seen.state == DomainState::Running && seen.restart_count >= vm.restart_count);
+        .is_some_and(|observed| observed.state == DomainState::Running && observed.restart_count >= vm.restart_count);
     if runs && vm.effective_run_strategy() != RunStrategy::Halted {
         return Ok(());
     }
-    Err(invalid_vm_state_error(vm, what, "it is not running, or is shutting down"))
+    Err(invalid_vm_state_error(vm, action, "it is not running, or is shutting down"))
 }
 
-fn invalid_vm_state_error(vm: &Vm, what: &str, why: &str) -> Rejection {
-    Rejection::InvalidVmState { name: vm.meta.name.to_string(), action: what.into(), reason: why.into() }
+fn invalid_vm_state_error(vm: &Vm, action: &str, reason: &str) -> Rejection {
+    Rejection::InvalidVmState { name: vm.meta.name.to_string(), action: action.into(), reason: reason.into() }
 }

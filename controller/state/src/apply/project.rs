@@ -29,9 +29,9 @@ pub(super) fn create(
 }
 
 fn find_project(cluster: &Cluster, name: &Name, expect: Precondition) -> Result<Project, Rejection> {
-    let held = cluster.projects.get(name).ok_or_else(|| Rejection::ProjectNotFound { name: name.clone() })?;
-    check_revision("project", name, held.meta.revision, expect)?;
-    Ok(Project::clone(held))
+    let project = cluster.projects.get(name).ok_or_else(|| Rejection::ProjectNotFound { name: name.clone() })?;
+    check_revision("project", name, project.meta.revision, expect)?;
+    Ok(Project::clone(project))
 }
 
 /// A quota may be lower than the current usage. Then nothing is removed, and nothing can be added until the usage has
@@ -45,10 +45,10 @@ pub(super) fn update(
 ) -> Result<Outcome, Rejection> {
     let mut project = find_project(cluster, name, expect)?;
     let before = project.quota.clone();
-    for (quantity, bound) in quota {
-        match bound {
-            Some(bound) => project.quota.insert(*quantity, *bound),
-            None => project.quota.remove(quantity),
+    for (resource, limit) in quota {
+        match limit {
+            Some(limit) => project.quota.insert(*resource, *limit),
+            None => project.quota.remove(resource),
         };
     }
     if project.quota != before {
@@ -67,17 +67,17 @@ pub(super) fn delete(
 ) -> Result<Outcome, Rejection> {
     find_project(cluster, name, expect)?;
     let usage = cluster.usage(name);
-    let held = [QuotaResource::Vms, QuotaResource::Volumes, QuotaResource::Secrets]
-        .map(|quantity| (quantity, usage.amount_of(quantity)));
-    let holds: Vec<_> = held
+    let amounts = [QuotaResource::Vms, QuotaResource::Volumes, QuotaResource::Secrets]
+        .map(|resource| (resource, usage.amount_of(resource)));
+    let contents: Vec<_> = amounts
         .iter()
         .filter(|(_, amount)| *amount > 0)
-        .map(|(what, amount)| format!("{what}: {}", what.format_amount(*amount)))
+        .map(|(resource, amount)| format!("{resource}: {}", resource.format_amount(*amount)))
         .chain(cluster.snapshots_by_name(Some(name), None).next().map(|first| format!("snapshot {}", first.meta.name)))
         .chain((cluster.kube.size_in(name) > 0).then(|| "objects of the Kubernetes API".to_owned()))
         .collect();
-    if !holds.is_empty() {
-        return Err(Rejection::ProjectInUse { name: name.clone(), contents: holds.join(", ") });
+    if !contents.is_empty() {
+        return Err(Rejection::ProjectInUse { name: name.clone(), contents: contents.join(", ") });
     }
     if *name == Name::default_project() {
         return Err(Rejection::BuiltIn { kind: "project".into(), name: name.to_string() });

@@ -25,12 +25,16 @@ pub(super) fn resize(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let mut vm = Vm::clone(&*find_undeleted_vm(cluster, uid, expect)?);
-    let wanted = &spec.nics;
-    let spec = VmSpec { disks: vm.spec.disks.clone(), nics: network::without_addresses(wanted), ..spec.clone() };
+    let requested = &spec.nics;
+    let spec = VmSpec { disks: vm.spec.disks.clone(), nics: network::without_addresses(requested), ..spec.clone() };
     // It lost its host since the leader looked: there is nothing to keep, and the client tries again.
-    let Some(held) = vm.assignment.clone() else { return Err(Rejection::PlanOutdated) };
-    let refused = |why: &str| {
-        Err(Rejection::InvalidVmState { name: vm.meta.name.to_string(), action: "resized".into(), reason: why.into() })
+    let Some(assignment) = vm.assignment.clone() else { return Err(Rejection::PlanOutdated) };
+    let refused = |reason: &str| {
+        Err(Rejection::InvalidVmState {
+            name: vm.meta.name.to_string(),
+            action: "resized".into(),
+            reason: reason.into(),
+        })
     };
     check_confirmed_down(&vm, "resized")?;
     if spec.image != vm.spec.image || spec.guest != vm.spec.guest {
@@ -42,21 +46,21 @@ pub(super) fn resize(
     storage::check_spec_change(cluster, &vm, &spec)?;
     let host = cluster
         .hosts
-        .get(&held.host)
+        .get(&assignment.host)
         .map(Arc::clone)
-        .ok_or_else(|| Rejection::NotFound { kind: "host".into(), name: held.host.to_string() })?;
+        .ok_or_else(|| Rejection::NotFound { kind: "host".into(), name: assignment.host.to_string() })?;
     check_resources_match_spec(&spec, &host, Some(host.spec.overcommit), resources)?;
-    let mut others = HostBookings::clone(&cluster.occupied_resources(held.host));
-    others.release(uid, &held.resources);
+    let mut others = HostBookings::clone(&cluster.occupied_resources(assignment.host));
+    others.release(uid, &assignment.resources);
     if let Some(shortage) = others.shortage(&host.inventory, resources) {
         return Err(Rejection::DoesNotFit(shortage));
     }
-    if !network::has_exactly_nics(&vm, wanted) {
-        let nics = network::plan_nics(cluster, at, &vm, wanted, network::current_nics(cluster, &vm))?;
+    if !network::has_exactly_nics(&vm, requested) {
+        let nics = network::plan_nics(cluster, at, &vm, requested, network::current_nics(cluster, &vm))?;
         vm.nics = nics.commit(cluster, changes);
     }
     vm.power = power_under_strategy(spec.run, vm.power);
-    vm.assignment = Some(Assignment { resources: resources.clone(), ..held });
+    vm.assignment = Some(Assignment { resources: resources.clone(), ..assignment });
     vm.spec = spec;
     vm.meta.generation = vm.meta.generation.next();
     storage::follow_size(cluster, changes, &vm);

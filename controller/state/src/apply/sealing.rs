@@ -18,15 +18,15 @@ use crate::command::Body;
 use crate::kube::KubeCommand;
 use crate::outcome::{Change, Outcome, Rejection};
 
-fn unchanged_error(why: &str) -> Rejection {
-    Rejection::AuthorityUnchanged { reason: why.into() }
+fn unchanged_error(reason: &str) -> Rejection {
+    Rejection::AuthorityUnchanged { reason: reason.into() }
 }
 
 /// Rejects a value that was sealed with a key that is no longer in use: nobody could open it. Its sender used a
 /// slightly older state.
 pub(super) fn check_sealing_key(cluster: &Cluster, body: &Body) -> Result<(), Rejection> {
-    let sealing = cluster.authority.as_deref().and_then(|held| held.sealing.as_ref());
-    let is_former = |held: &Sealed| sealing.is_some_and(|key| key.wrapped.is_none() && key.id != held.key_id);
+    let sealing = cluster.authority.as_deref().and_then(|authority| authority.sealing.as_ref());
+    let is_former = |authority: &Sealed| sealing.is_some_and(|key| key.wrapped.is_none() && key.id != authority.key_id);
     let sealed = match body {
         Body::CreateVm { spec, .. } | Body::SetSpec { spec, .. } | Body::ResizeVm { spec, .. } => {
             spec.user_data.as_ref()
@@ -41,7 +41,7 @@ pub(super) fn check_sealing_key(cluster: &Cluster, body: &Body) -> Result<(), Re
         },
         Body::CreateSecret { data, .. } | Body::UpdateSecret { data, .. } => Some(data),
         Body::KeepAuthority { issuer } | Body::ReplaceAuthority { issuer, .. } => Some(&issuer.key),
-        Body::ReplaceSealingKey { wrapped_key: handed, .. } => Some(handed),
+        Body::ReplaceSealingKey { wrapped_key, .. } => Some(wrapped_key),
         _ => None,
     };
     if sealed.is_some_and(is_former) { Err(Rejection::SealedWithOldKey) } else { Ok(()) }
@@ -53,7 +53,7 @@ pub(super) fn replace_sealing_key(
     changes: &mut Vec<Change>,
     at: Timestamp,
     id: &str,
-    handed: &Sealed,
+    wrapped_key: &Sealed,
 ) -> Result<Outcome, Rejection> {
     if cluster.wrapped_sealing_key().is_some() {
         return Err(unchanged_error(
@@ -61,7 +61,7 @@ pub(super) fn replace_sealing_key(
              one",
         ));
     }
-    let sealing = SealingKey { id: id.to_owned(), wrapped: Some(handed.clone()) };
+    let sealing = SealingKey { id: id.to_owned(), wrapped: Some(wrapped_key.clone()) };
     change_authority(cluster, changes, at, |authority| authority.sealing = Some(sealing));
     Ok(Outcome::Done)
 }
@@ -74,18 +74,20 @@ pub(super) fn store_resealed_values(
     values: &[ResealedValue],
 ) -> Outcome {
     for ResealedValue { of, before, data } in values {
-        let is_same = |held: &Sealed| held.nonce == *before;
+        let is_same = |sealed: &Sealed| sealed.nonce == *before;
         match of {
             SealedOwner::Vm { vm } => {
-                let held = cluster.vms.get(vm).filter(|vm| vm.spec.user_data.as_ref().is_some_and(is_same));
-                if let Some(mut vm) = held.map(|held| Vm::clone(held)) {
+                let sealed = cluster.vms.get(vm).filter(|vm| vm.spec.user_data.as_ref().is_some_and(is_same));
+                if let Some(mut vm) = sealed.map(|sealed| Vm::clone(sealed)) {
                     vm.spec.user_data = Some(data.clone());
                     cluster.put_vm(changes, |_| vm);
                 }
             }
             SealedOwner::Secret { project, name } => {
-                if let Some(held) = cluster.secret(project, name).filter(|held| is_same(&held.data)).map(Arc::clone) {
-                    cluster.put_secret(changes, Secret { data: data.clone(), ..Secret::clone(&held) });
+                if let Some(sealed) =
+                    cluster.secret(project, name).filter(|sealed| is_same(&sealed.data)).map(Arc::clone)
+                {
+                    cluster.put_secret(changes, Secret { data: data.clone(), ..Secret::clone(&sealed) });
                 }
             }
             SealedOwner::Kube(key) => {
@@ -95,7 +97,7 @@ pub(super) fn store_resealed_values(
                 }
             }
             SealedOwner::Authority => {
-                let issuer = cluster.authority.as_ref().and_then(|held| held.issuer.as_ref());
+                let issuer = cluster.authority.as_ref().and_then(|sealed| sealed.issuer.as_ref());
                 if issuer.is_some_and(|issuer| is_same(&issuer.key)) {
                     change_authority(cluster, changes, at, |authority| {
                         if let Some(issuer) = &mut authority.issuer {
@@ -115,10 +117,10 @@ pub(super) fn clear_wrapped_key(
     changes: &mut Vec<Change>,
     at: Timestamp,
 ) -> Result<Outcome, Rejection> {
-    let (id, handed) =
+    let (id, wrapped_key) =
         cluster.wrapped_sealing_key().ok_or_else(|| unchanged_error("no sealing key is being replaced"))?;
     let id = id.to_owned();
-    if cluster.sealed_values().any(|(_, held)| held.key_id == handed.key_id) {
+    if cluster.sealed_values().any(|(_, sealed)| sealed.key_id == wrapped_key.key_id) {
         return Err(unchanged_error("some values are still sealed with the previous sealing key"));
     }
     change_authority(cluster, changes, at, |authority| {
@@ -131,7 +133,7 @@ impl Cluster {
     /// ID of the sealing key that is being introduced, and the key itself, sealed with the previous one.
     pub fn wrapped_sealing_key(&self) -> Option<(&str, &Sealed)> {
         let sealing = self.authority.as_deref().and_then(|Authority { sealing, .. }| sealing.as_ref())?;
-        sealing.wrapped.as_ref().map(|handed| (sealing.id.as_str(), handed))
+        sealing.wrapped.as_ref().map(|wrapped_key| (sealing.id.as_str(), wrapped_key))
     }
 
     /// All sealed values with their owners.
@@ -140,8 +142,8 @@ impl Cluster {
         let vms = self.vms.values().filter_map(move |vm| Some((of_vm(vm), vm.spec.user_data.as_ref()?)));
         let of_secret =
             |meta: &berth_model::Meta| SealedOwner::Secret { project: meta.project.clone(), name: meta.name.clone() };
-        let secrets = self.secrets.values().map(move |held| (of_secret(&held.meta), &held.data));
-        let issuer = self.authority.iter().filter_map(|held| held.issuer.as_ref());
+        let secrets = self.secrets.values().map(move |secret| (of_secret(&secret.meta), &secret.data));
+        let issuer = self.authority.iter().filter_map(|secret| secret.issuer.as_ref());
         let objects = self.kube.all().map(|object| (SealedOwner::Kube(object.key()), &object.body));
         vms.chain(secrets).chain(objects).chain(issuer.map(|issuer| (SealedOwner::Authority, &issuer.key)))
     }

@@ -37,24 +37,24 @@ pub(super) fn create(
     Ok(Outcome::Done)
 }
 
-/// Rejects a secret if those of its project would take too much memory on every controller. `instead` is the size of
+/// Rejects a secret if those of its project would take too much memory on every controller. `replaced` is the size of
 /// the secret that it replaces.
-fn check_total_size(cluster: &Cluster, project: &Name, size: Bytes, instead: Option<Bytes>) -> Result<(), Rejection> {
-    let held = cluster.usage(project);
-    let without = instead.map_or(held, |instead| held.minus(&Usage::of_secret(instead)));
+fn check_total_size(cluster: &Cluster, project: &Name, size: Bytes, replaced: Option<Bytes>) -> Result<(), Rejection> {
+    let usage = cluster.usage(project);
+    let without = replaced.map_or(usage, |replaced| usage.minus(&Usage::of_secret(replaced)));
     let count = without.plus(&Usage::of_secret(size)).amount_of(QuotaResource::Secrets);
-    let most = Secret::MAX_IN_PROJECT.0;
-    if count <= most || count <= held.amount_of(QuotaResource::Secrets) {
+    let max = Secret::MAX_IN_PROJECT.0;
+    if count <= max || count <= usage.amount_of(QuotaResource::Secrets) {
         return Ok(());
     }
-    Err(Rejection::LimitExceeded { name: project.to_string(), items: "bytes of secrets".into(), count, max: most })
+    Err(Rejection::LimitExceeded { name: project.to_string(), items: "bytes of secrets".into(), count, max })
 }
 
 fn find_secret(cluster: &Cluster, project: &Name, name: &Name, expect: Precondition) -> Result<Arc<Secret>, Rejection> {
     let missing = || Rejection::NotFound { kind: "secret".into(), name: name.to_string() };
-    let held = cluster.secret(project, name).ok_or_else(missing)?;
-    check_revision("secret", name, held.meta.revision, expect)?;
-    Ok(Arc::clone(held))
+    let existing = cluster.secret(project, name).ok_or_else(missing)?;
+    check_revision("secret", name, existing.meta.revision, expect)?;
+    Ok(Arc::clone(existing))
 }
 
 /// Replaces the data of a secret. VMs that got the previous data keep it.
@@ -66,13 +66,13 @@ pub(super) fn update(
     (size, data): (Bytes, &Sealed),
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let held = find_secret(cluster, project, name, expect)?;
-    if held.meta.uid != uid {
+    let existing = find_secret(cluster, project, name, expect)?;
+    if existing.meta.uid != uid {
         // The data was sealed for an earlier secret with this name, and could not be opened for this one.
         return Err(Rejection::NotFound { kind: "secret".into(), name: uid.to_string() });
     }
-    check_total_size(cluster, project, size, Some(held.size))?;
-    let mut meta = held.meta.clone();
+    check_total_size(cluster, project, size, Some(existing.size))?;
+    let mut meta = existing.meta.clone();
     meta.generation = meta.generation.next();
     cluster.put_secret(changes, Secret { meta, size, data: data.clone() });
     Ok(Outcome::Done)

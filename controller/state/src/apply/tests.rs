@@ -140,8 +140,11 @@ fn liveness_changes_only_when_different() {
     assert_eq!(world.cluster.revision, before);
     world.now = world.now.plus(berth_model::Millis(500));
     world.set_liveness(host, Liveness::Suspect);
-    let held = &world.cluster.hosts[&host];
-    assert_eq!((held.liveness, held.liveness_since, held.meta.revision), (Liveness::Suspect, world.now, before.next()));
+    let current = &world.cluster.hosts[&host];
+    assert_eq!(
+        (current.liveness, current.liveness_since, current.meta.revision),
+        (Liveness::Suspect, world.now, before.next())
+    );
     let unknown = host_uid(9);
     let refused = world.apply_rejected(Body::SetLiveness { host: unknown, liveness: Liveness::Lost });
     assert_eq!(refused, Rejection::NotFound { kind: "host".into(), name: unknown.to_string() });

@@ -45,12 +45,12 @@ pub(super) fn create(
     };
     let disks = volume::disks_of_new_vm(cluster, new.uid, new.project, &new.spec.disks)?;
     let mut vm = Vm::new(meta, VmSpec { disks, ..new.spec.clone() });
-    let cards = network::plan_nics(cluster, at, &vm, &vm.spec.nics, Vec::new())?;
+    let nic_plan = network::plan_nics(cluster, at, &vm, &vm.spec.nics, Vec::new())?;
     vm.spec.nics = network::without_addresses(&vm.spec.nics);
     for disk in &vm.spec.disks {
         volume::set_owner(cluster, changes, disk.volume, Some(new.uid), None);
     }
-    vm.nics = cards.commit(cluster, changes);
+    vm.nics = nic_plan.commit(cluster, changes);
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(new.uid))
 }
@@ -115,14 +115,14 @@ pub(super) fn set_spec(
     let before = find_undeleted_vm(cluster, uid, expect)?;
     let mut vm = Vm::clone(&before);
     let has_nics = network::has_exactly_nics(&vm, &spec.nics);
-    let wanted = &spec.nics;
-    let nics = network::without_addresses(wanted);
+    let requested = &spec.nics;
+    let nics = network::without_addresses(requested);
     let spec = &VmSpec { disks: vm.spec.disks.clone(), nics, ..spec.clone() };
     if vm.spec == *spec && has_nics {
         return Ok(Outcome::Vm(uid));
     }
     let VmSpec { rules, run, grace, instance_type, cpus, memory, .. } = vm.spec.clone();
-    if let Some(held) = &vm.assignment {
+    if let Some(assignment) = &vm.assignment {
         let is_same_otherwise = VmSpec { rules, run, grace, instance_type, cpus, memory, ..spec.clone() } == vm.spec;
         let is_resized = (spec.cpus, spec.memory) != (cpus, memory);
         // The threads and pages of a pinned VM were chosen together.
@@ -130,14 +130,14 @@ pub(super) fn set_spec(
             return Err(Rejection::NotChangeableWhilePlaced { name: vm.meta.name.to_string() });
         }
         if is_resized {
-            let resources = resized_resources(cluster, &vm, held, spec)?;
-            vm.assignment = Some(Assignment { resources, ..held.clone() });
+            let resources = resized_resources(cluster, &vm, assignment, spec)?;
+            vm.assignment = Some(Assignment { resources, ..assignment.clone() });
         }
     }
     storage::check_spec_change(cluster, &before, spec)?;
     if !has_nics {
-        let cards = network::plan_nics(cluster, at, &vm, wanted, network::current_nics(cluster, &vm))?;
-        vm.nics = cards.commit(cluster, changes);
+        let nic_plan = network::plan_nics(cluster, at, &vm, requested, network::current_nics(cluster, &vm))?;
+        vm.nics = nic_plan.commit(cluster, changes);
     }
     vm.power = super::power::power_under_strategy(spec.run, vm.power);
     vm.spec = spec.clone();
@@ -150,10 +150,10 @@ pub(super) fn set_spec(
 
 /// Resources of a placed VM after it has grown to this size. They are booked before the host receives the new size, so
 /// that they are available there.
-fn resized_resources(cluster: &Cluster, vm: &Vm, held: &Assignment, to: &VmSpec) -> Result<Resources, Rejection> {
+fn resized_resources(cluster: &Cluster, vm: &Vm, current: &Assignment, to: &VmSpec) -> Result<Resources, Rejection> {
     let (name, from) = (vm.meta.name.to_string(), &vm.spec);
     let refused =
-        |why: String| Err(Rejection::InvalidVmState { name: name.clone(), action: "resized".into(), reason: why });
+        |reason: String| Err(Rejection::InvalidVmState { name: name.clone(), action: "resized".into(), reason });
     if to.cpus < from.cpus || to.memory < from.memory {
         return refused("while it runs, its CPUs and memory can only be increased".into());
     }
@@ -164,15 +164,15 @@ fn resized_resources(cluster: &Cluster, vm: &Vm, held: &Assignment, to: &VmSpec)
     if !to.memory.saturating_sub(from.memory).0.is_multiple_of(VmSpec::MEMORY_STEP.0) {
         return refused(format!("its memory grows in steps of {}", VmSpec::MEMORY_STEP));
     }
-    let Some(host) = cluster.hosts.get(&held.host) else { return Ok(held.resources.clone()) };
-    let mut others = HostBookings::clone(&cluster.occupied_resources(held.host));
-    others.release(vm.uid(), &held.resources);
+    let Some(host) = cluster.hosts.get(&current.host) else { return Ok(current.resources.clone()) };
+    let mut others = HostBookings::clone(&cluster.occupied_resources(current.host));
+    others.release(vm.uid(), &current.resources);
     let (inventory, ratios, page) = (&host.inventory, host.spec.overcommit, to.page_size());
     // Over-subscription ratios that changed since the placement do not reduce what is booked.
     let mut resources = Resources {
-        shared_cpu: held.resources.shared_cpu.max(to.booked_shared_cpu(ratios)),
-        overhead: held.resources.overhead.max(to.memory_overhead()),
-        ..held.resources.clone()
+        shared_cpu: current.resources.shared_cpu.max(to.booked_shared_cpu(ratios)),
+        overhead: current.resources.overhead.max(to.memory_overhead()),
+        ..current.resources.clone()
     };
     let has = resources.memory.iter().fold(0_u64, |sum, part| sum.saturating_add(part.count));
     let mut missing = page.pages_for(to.booked_memory(ratios)).saturating_sub(has);
@@ -207,21 +207,21 @@ pub(super) fn set_labels(
     remove: &[String],
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let held = find_undeleted_vm(cluster, uid, expect)?;
-    let mut labels = held.meta.labels.clone();
+    let current = find_undeleted_vm(cluster, uid, expect)?;
+    let mut labels = current.meta.labels.clone();
     for key in remove {
         labels.remove(key);
     }
     labels.extend(set.clone());
-    if labels == held.meta.labels {
+    if labels == current.meta.labels {
         return Ok(Outcome::Vm(uid));
     }
     // An object with too many labels may still lose some.
-    if labels.len() > Meta::MAX_LABELS && labels.len() >= held.meta.labels.len() {
-        let (count, most) = (labels.len() as u64, Meta::MAX_LABELS as u64);
-        return Err(Rejection::TooManyLabels { kind: "VM".into(), name: held.meta.name.to_string(), count, max: most });
+    if labels.len() > Meta::MAX_LABELS && labels.len() >= current.meta.labels.len() {
+        let (count, max) = (labels.len() as u64, Meta::MAX_LABELS as u64);
+        return Err(Rejection::TooManyLabels { kind: "VM".into(), name: current.meta.name.to_string(), count, max });
     }
-    let mut vm = Vm::clone(&held);
+    let mut vm = Vm::clone(&current);
     vm.meta.labels = labels;
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))
@@ -268,35 +268,35 @@ pub(super) fn assign(
     }
     let target =
         cluster.hosts.get(&host).ok_or_else(|| Rejection::NotFound { kind: "host".into(), name: host.to_string() })?;
-    if let Some(stray) = cluster.unfenced_reason(uid) {
-        let (elsewhere, why) = match stray {
+    if let Some(unfenced) = cluster.unfenced_reason(uid) {
+        let (elsewhere, reason) = match unfenced {
             UnfencedReason::Orphan(host) => (host, "it already has a domain of this VM, as an orphan"),
             UnfencedReason::Evicted(host) => (host, UNCONFIRMED_EVICTION_REASON),
             UnfencedReason::AwaitingReport(host) => (host, "it has not reported its VMs since a backup was restored"),
         };
-        return Err(Rejection::PlacementBlockedByHost { name: elsewhere.meta.name.to_string(), reason: why.into() });
+        return Err(Rejection::PlacementBlockedByHost { name: elsewhere.meta.name.to_string(), reason: reason.into() });
     }
     check_resources_match_spec(&vm.spec, target, Some(target.spec.overcommit), resources)?;
-    let held = cluster.bookings.get(&host).cloned().unwrap_or_default();
-    let not_taking =
-        |why: &str| Rejection::PlacementBlockedByHost { name: target.meta.name.to_string(), reason: why.into() };
+    let booked = cluster.bookings.get(&host).cloned().unwrap_or_default();
+    let blocked =
+        |reason: &str| Rejection::PlacementBlockedByHost { name: target.meta.name.to_string(), reason: reason.into() };
     if target.spec.cordoned {
-        return Err(not_taking("it is cordoned"));
+        return Err(blocked("it is cordoned"));
     }
     if target.liveness != Liveness::Alive {
-        return Err(not_taking("it sends no heartbeats"));
+        return Err(blocked("it sends no heartbeats"));
     }
     if cluster.has_unconfirmed_eviction(host, uid) {
-        return Err(not_taking(UNCONFIRMED_EVICTION_REASON));
+        return Err(blocked(UNCONFIRMED_EVICTION_REASON));
     }
-    if let Some(why) = held.overbooked_reason(&target.inventory) {
-        return Err(not_taking(&format!("it is overbooked: {why}")));
+    if let Some(reason) = booked.overbooked_reason(&target.inventory) {
+        return Err(blocked(&format!("it is overbooked: {reason}")));
     }
     if let Some(shortage) = cluster.occupied_resources(host).shortage(&target.inventory, resources) {
         return Err(Rejection::DoesNotFit(shortage));
     }
     if let Some(obstacle) = cluster.volume_obstacle(&vm, target) {
-        return Err(not_taking(&format!("it {obstacle}")));
+        return Err(blocked(&format!("it {obstacle}")));
     }
     let mut vm = Vm::clone(&*vm);
     vm.unplaced = None;
@@ -324,14 +324,14 @@ pub(super) fn check_resources_match_spec(
 ) -> Result<(), Rejection> {
     let page = spec.page_size();
     let pages = resources.memory.iter().fold(0_u64, |sum, part| sum.saturating_add(part.count));
-    let (least, most) = match ratios {
+    let (min, max) = match ratios {
         Some(ratios) => (ratios, ratios),
         None => (Overcommit::MAX, Overcommit::NONE),
     };
     let booked = |ratios| page.pages_for(spec.booked_memory(ratios));
     let fits = resources.memory.iter().all(|part| part.page == page)
-        && (booked(least)..=booked(most)).contains(&pages)
-        && (spec.booked_shared_cpu(least)..=spec.booked_shared_cpu(most)).contains(&resources.shared_cpu)
+        && (booked(min)..=booked(max)).contains(&pages)
+        && (spec.booked_shared_cpu(min)..=spec.booked_shared_cpu(max)).contains(&resources.shared_cpu)
         && resources.overhead >= spec.memory_overhead()
         && has_required_threads(spec, host, resources)
         && has_required_devices(spec, &host.inventory, &resources.devices);
@@ -340,20 +340,20 @@ pub(super) fn check_resources_match_spec(
 
 fn has_required_threads(spec: &VmSpec, host: &Host, resources: &Resources) -> bool {
     let (topology, housekeeping) = (&host.inventory.topology, host.inventory.housekeeping_threads());
-    let within = |threads: &ThreadSet, room: &ThreadSet| {
-        !threads.is_empty() && threads.iter().all(|thread| room.contains(thread))
+    let is_subset = |threads: &ThreadSet, allowed: &ThreadSet| {
+        !threads.is_empty() && threads.iter().all(|thread| allowed.contains(thread))
     };
     if !spec.performance.is_pinned() {
-        let nothing_for_itself = resources.exclusive_threads().next().is_none();
-        return nothing_for_itself
-            && within(&resources.emulator, &housekeeping)
-            && within(&resources.iothread, &housekeeping);
+        let has_no_exclusive_cpu = resources.exclusive_threads().next().is_none();
+        return has_no_exclusive_cpu
+            && is_subset(&resources.emulator, &housekeeping)
+            && is_subset(&resources.iothread, &housekeeping);
     }
-    let room = |dedicated: bool| if dedicated { &resources.dedicated } else { &housekeeping };
+    let allowed = |dedicated: bool| if dedicated { &resources.dedicated } else { &housekeeping };
     let counted = resources.vcpus.len() == spec.cpus as usize
         && resources.dedicated.len() == spec.tuning.dedicated_thread_count() as usize
-        && within(&resources.emulator, room(spec.tuning.dedicated_emulator))
-        && within(&resources.iothread, room(spec.tuning.dedicated_iothreads > 0));
+        && is_subset(&resources.emulator, allowed(spec.tuning.dedicated_emulator))
+        && is_subset(&resources.iothread, allowed(spec.tuning.dedicated_iothreads > 0));
     let used: Vec<ThreadId> = resources.vcpus.iter().copied().chain(resources.dedicated.iter()).collect();
     let alone = match spec.tuning.smt {
         SmtPolicy::Siblings => resources.idle.is_empty(),
@@ -361,12 +361,12 @@ fn has_required_threads(spec: &VmSpec, host: &Host, resources: &Resources) -> bo
             let own: BTreeSet<ThreadId> = resources.exclusive_threads().collect();
             let cores: BTreeSet<_> =
                 used.iter().filter_map(|id| topology.thread(*id)).map(|thread| thread.core).collect();
-            let whole = topology
+            let whole_cores = topology
                 .threads
                 .iter()
                 .filter(|thread| cores.contains(&thread.core))
                 .all(|thread| own.contains(&thread.id));
-            whole && (spec.tuning.smt == SmtPolicy::WholeCores || cores.len() == used.len())
+            whole_cores && (spec.tuning.smt == SmtPolicy::WholeCores || cores.len() == used.len())
         }
     };
     let one_node = || {
@@ -378,16 +378,16 @@ fn has_required_threads(spec: &VmSpec, host: &Host, resources: &Resources) -> bo
 }
 
 fn has_required_devices(spec: &VmSpec, inventory: &Inventory, devices: &[PciAddress]) -> bool {
-    let mut wanted: BTreeMap<PciId, u64> = BTreeMap::new();
+    let mut requested: BTreeMap<PciId, u64> = BTreeMap::new();
     for demand in &spec.devices {
-        *wanted.entry(demand.kind).or_default() += u64::from(demand.count);
+        *requested.entry(demand.kind).or_default() += u64::from(demand.count);
     }
     let mut given: BTreeMap<PciId, u64> = BTreeMap::new();
     for device in devices.iter().filter_map(|address| inventory.device(*address)) {
         *given.entry(device.kind).or_default() += 1;
     }
-    wanted.retain(|_, count| *count > 0);
-    given == wanted && devices.len() as u64 == wanted.values().sum::<u64>()
+    requested.retain(|_, count| *count > 0);
+    given == requested && devices.len() as u64 == requested.values().sum::<u64>()
 }
 
 pub(super) fn store_unplaced_reasons(
@@ -403,9 +403,9 @@ pub(super) fn store_unplaced_reasons(
         return Err(Rejection::PlanOutdated);
     }
     let refusals: Vec<_> = refusals.iter().take(Unplaced::MAX_LISTED_REFUSALS).cloned().collect();
-    let same = vm.unplaced.as_ref().is_some_and(|held| held.hosts == hosts && held.refusals == refusals);
+    let same = vm.unplaced.as_ref().is_some_and(|stored| stored.hosts == hosts && stored.refusals == refusals);
     if !same {
-        let since = vm.unplaced.as_ref().map_or(at, |held| held.since);
+        let since = vm.unplaced.as_ref().map_or(at, |stored| stored.since);
         let mut vm = Vm::clone(&*vm);
         vm.unplaced = Some(Unplaced { since, hosts, refusals });
         cluster.put_vm(changes, |_| vm);

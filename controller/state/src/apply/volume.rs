@@ -48,16 +48,16 @@ pub(super) fn create(
 }
 
 fn find_volume(cluster: &Cluster, uid: VolumeUid, expect: Precondition) -> Result<Volume, Rejection> {
-    let held = cluster
+    let existing = cluster
         .volumes
         .get(&uid)
         .ok_or_else(|| Rejection::NotFound { kind: "volume".into(), name: uid.to_string() })?;
-    check_revision("volume", &held.meta.name, held.meta.revision, expect)?;
-    Ok(Volume::clone(held))
+    check_revision("volume", &existing.meta.name, existing.meta.revision, expect)?;
+    Ok(Volume::clone(existing))
 }
 
-fn volume_rejection(volume: &Volume, what: &str, why: String) -> Rejection {
-    Rejection::VolumeOperationRejected { name: volume.meta.name.to_string(), action: what.into(), reason: why }
+fn volume_rejection(volume: &Volume, action: &str, reason: String) -> Rejection {
+    Rejection::VolumeOperationRejected { name: volume.meta.name.to_string(), action: action.into(), reason }
 }
 
 fn volume_in_use_error(cluster: &Cluster, volume: &Volume, holder: VmUid) -> Rejection {
@@ -74,33 +74,37 @@ pub(super) fn update(
     limits: Option<IoLimits>,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let held = find_volume(cluster, uid, expect)?;
+    let current = find_volume(cluster, uid, expect)?;
     let spec = VolumeSpec {
-        size: size.unwrap_or(held.spec.size),
-        limits: limits.unwrap_or(held.spec.limits),
-        source: held.spec.source.clone(),
+        size: size.unwrap_or(current.spec.size),
+        limits: limits.unwrap_or(current.spec.limits),
+        source: current.spec.source.clone(),
     };
-    if spec == held.spec {
+    if spec == current.spec {
         return Ok(Outcome::Volume(uid));
     }
-    if spec.size < held.spec.size {
-        let why = format!("it has {}, and a smaller disk would lose data", held.spec.size);
-        return Err(volume_rejection(&held, &format!("made {} large", spec.size), why));
+    if spec.size < current.spec.size {
+        let reason = format!("it has {}, and a smaller disk would lose data", current.spec.size);
+        return Err(volume_rejection(&current, &format!("made {} large", spec.size), reason));
     }
-    if held.is_boot_disk() {
-        return Err(volume_rejection(&held, "changed", "it is a boot disk, whose size is a setting of its VM".into()));
+    if current.is_boot_disk() {
+        return Err(volume_rejection(
+            &current,
+            "changed",
+            "it is a boot disk, whose size is a setting of its VM".into(),
+        ));
     }
-    let more = spec.size.saturating_sub(held.spec.size);
+    let more = spec.size.saturating_sub(current.spec.size);
     if cluster.has_storage_jobs() {
-        storage::check_growth(cluster, &held, spec.size)?;
-    } else if let Some(host) = held.host.and_then(|host| cluster.hosts.get(&host)) {
+        storage::check_growth(cluster, &current, spec.size)?;
+    } else if let Some(host) = current.host.and_then(|host| cluster.hosts.get(&host)) {
         let free = cluster.free_for_volumes(host);
         if more > free {
-            let why = format!("host {} has {free} left for volumes", host.meta.name);
-            return Err(volume_rejection(&held, &format!("made {} large", spec.size), why));
+            let reason = format!("host {} has {free} left for volumes", host.meta.name);
+            return Err(volume_rejection(&current, &format!("made {} large", spec.size), reason));
         }
     }
-    let mut volume = Volume { spec, ..held };
+    let mut volume = Volume { spec, ..current };
     volume.meta.generation = volume.meta.generation.next();
     let (holder, spec) = (volume.holder, volume.spec.clone());
     cluster.put_volume(changes, volume);
@@ -122,30 +126,30 @@ pub(super) fn delete(
     uid: VolumeUid,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let held = find_volume(cluster, uid, expect)?;
-    if let Some(holder) = held.holder {
-        return Err(volume_in_use_error(cluster, &held, holder));
+    let current = find_volume(cluster, uid, expect)?;
+    if let Some(holder) = current.holder {
+        return Err(volume_in_use_error(cluster, &current, holder));
     }
     storage::check_no_job(cluster, uid)?;
-    if held.is_delete_protected() && cluster.has_storage_jobs() {
-        let why = "it is protected; 'berth volume unprotect' removes the protection";
-        return Err(volume_rejection(&held, "deleted", why.into()));
+    if current.is_delete_protected() && cluster.has_storage_jobs() {
+        let reason = "it is protected; 'berth volume unprotect' removes the protection";
+        return Err(volume_rejection(&current, "deleted", reason.into()));
     }
-    if let Some(host) = cluster.stale_writer_of(&held, None) {
-        let why = format!(
+    if let Some(host) = cluster.stale_writer_of(&current, None) {
+        let reason = format!(
             "a VM that ran on host {} may still write to it; wait until the host reports again",
             host.meta.name
         );
-        return Err(volume_rejection(&held, "deleted", why));
+        return Err(volume_rejection(&current, "deleted", reason));
     }
-    if let Some(file) = cluster.volume_file(&held).filter(|_| !held.storage.is_at_default_location()) {
-        storage::delete_file(cluster, changes, &held.meta.project, file);
-    } else if let Some(host) = held.host.and_then(|host| cluster.hosts.get(&host).cloned()) {
+    if let Some(file) = cluster.volume_file(&current).filter(|_| !current.storage.is_at_default_location()) {
+        storage::delete_file(cluster, changes, &current.meta.project, file);
+    } else if let Some(host) = current.host.and_then(|host| cluster.hosts.get(&host).cloned()) {
         let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
         let stamp = Stamp { incarnation, epoch: Epoch(cluster.revision.next().0) };
         let mut host = Host::clone(&host);
         host.evictions.push(Eviction::for_volume(uid, stamp));
-        host.evictions.sort_by_key(|held| held.vm);
+        host.evictions.sort_by_key(|current| current.vm);
         cluster.put_host(changes, host);
     }
     cluster.remove_volume(changes, uid);
@@ -164,16 +168,16 @@ pub(super) fn attach(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     uid: VmUid,
-    wish: DiskRequest,
+    request: DiskRequest,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let DiskRequest { volume: wanted, bus, read_only } = wish;
+    let DiskRequest { volume: volume_uid, bus, read_only } = request;
     let mut vm = Vm::clone(&*vm::find_undeleted_vm(cluster, uid, expect)?);
-    if let Some(disk) = vm.spec.disks.iter().find(|disk| disk.volume == wanted) {
+    if let Some(disk) = vm.spec.disks.iter().find(|disk| disk.volume == volume_uid) {
         if (disk.bus, disk.read_only) == (bus, read_only) {
             return Ok(Outcome::Vm(uid));
         }
-        let volume = find_volume(cluster, wanted, Precondition::default())?;
+        let volume = find_volume(cluster, volume_uid, Precondition::default())?;
         return Err(volume_rejection(
             &volume,
             "attached in another way",
@@ -181,24 +185,24 @@ pub(super) fn attach(
         ));
     }
     storage::check_no_job(cluster, VolumeUid(uid.0))?;
-    let disk = disk_from_volume(cluster, uid, &vm.meta.project, wish)?;
+    let disk = disk_from_volume(cluster, uid, &vm.meta.project, request)?;
     vm.spec.disks.push(disk);
     if let Some(excess) = vm.spec.exceeded_machine_limit() {
-        let (name, why) = (vm.meta.name.to_string(), excess.to_string());
-        return Err(Rejection::InvalidVmState { name, action: "given another volume".into(), reason: why });
+        let (name, reason) = (vm.meta.name.to_string(), excess.to_string());
+        return Err(Rejection::InvalidVmState { name, action: "given another volume".into(), reason });
     }
-    let host = vm.assignment.as_ref().map(|held| held.host);
+    let host = vm.assignment.as_ref().map(|assignment| assignment.host);
     if let Some(target) = host.and_then(|host| cluster.hosts.get(&host)) {
         // Only the new volume can be an obstacle, because the others are already stored there.
         if let Some(obstacle) = cluster.volume_obstacle(&vm, target) {
-            let volume = find_volume(cluster, wanted, Precondition::default())?;
-            let why = format!("the VM's host {} {obstacle}", target.meta.name);
-            return Err(volume_rejection(&volume, &format!("attached to VM {}", vm.meta.name), why));
+            let volume = find_volume(cluster, volume_uid, Precondition::default())?;
+            let reason = format!("the VM's host {} {obstacle}", target.meta.name);
+            return Err(volume_rejection(&volume, &format!("attached to VM {}", vm.meta.name), reason));
         }
     }
-    vm.detaching.retain(|held| *held != DetachingDevice::Disk(wanted));
+    vm.detaching.retain(|assignment| *assignment != DetachingDevice::Disk(volume_uid));
     hotplug::count_device_change(&mut vm);
-    set_owner(cluster, changes, wanted, Some(uid), host);
+    set_owner(cluster, changes, volume_uid, Some(uid), host);
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))
 }
@@ -215,7 +219,8 @@ pub(super) fn detach(
         return Ok(Outcome::Vm(uid));
     }
     let Some(at) = vm.spec.disks.iter().position(|disk| disk.volume == volume) else {
-        let name = cluster.volumes.get(&volume).map_or_else(|| volume.to_string(), |held| held.meta.name.to_string());
+        let name =
+            cluster.volumes.get(&volume).map_or_else(|| volume.to_string(), |stored| stored.meta.name.to_string());
         return Err(Rejection::NotFound { kind: format!("disk of VM {}", vm.meta.name), name });
     };
     storage::check_no_job(cluster, VolumeUid(uid.0))?;
@@ -231,19 +236,19 @@ pub(super) fn detach(
 }
 
 /// Returns the volume as a disk of this VM, if no other VM has it.
-fn disk_from_volume(cluster: &Cluster, vm: VmUid, project: &Name, wish: DiskRequest) -> Result<Disk, Rejection> {
-    let volume = find_volume(cluster, wish.volume, Precondition::default())?;
+fn disk_from_volume(cluster: &Cluster, vm: VmUid, project: &Name, request: DiskRequest) -> Result<Disk, Rejection> {
+    let volume = find_volume(cluster, request.volume, Precondition::default())?;
     if volume.meta.project != *project {
         return Err(Rejection::NotFound { kind: "volume".into(), name: volume.meta.name.to_string() });
     }
-    storage::check_no_job(cluster, wish.volume)?;
+    storage::check_no_job(cluster, request.volume)?;
     match volume.holder {
         Some(holder) if holder != vm || volume.is_boot_disk() => Err(volume_in_use_error(cluster, &volume, holder)),
         Some(_) | None => Ok(Disk {
-            volume: wish.volume,
+            volume: request.volume,
             name: volume.meta.name,
-            bus: wish.bus,
-            read_only: wish.read_only,
+            bus: request.bus,
+            read_only: request.read_only,
             spec: volume.spec,
         }),
     }
@@ -254,18 +259,18 @@ pub(super) fn disks_of_new_vm(
     cluster: &Cluster,
     vm: VmUid,
     project: &Name,
-    asked: &[Disk],
+    requested: &[Disk],
 ) -> Result<Vec<Disk>, Rejection> {
-    let mut seen = BTreeSet::new();
+    let mut listed = BTreeSet::new();
     let disk = |disk: &Disk| {
-        let wish = DiskRequest { volume: disk.volume, bus: disk.bus, read_only: disk.read_only };
-        let disk = disk_from_volume(cluster, vm, project, wish)?;
-        if seen.insert(disk.volume) {
+        let request = DiskRequest { volume: disk.volume, bus: disk.bus, read_only: disk.read_only };
+        let disk = disk_from_volume(cluster, vm, project, request)?;
+        if listed.insert(disk.volume) {
             return Ok(disk);
         }
         Err(Rejection::VolumeInUse { name: disk.name.to_string(), used_by: "the same VM, which lists it twice".into() })
     };
-    asked.iter().map(disk).collect()
+    requested.iter().map(disk).collect()
 }
 
 /// Sets the VM that has a volume. `host` is where the volume is stored from now on, unless it already has a host
@@ -277,11 +282,11 @@ pub(super) fn set_owner(
     holder: Option<VmUid>,
     host: Option<HostUid>,
 ) {
-    if let Some(held) = cluster.volumes.get(&uid) {
-        let is_local = !cluster.is_shared_pool(held.storage.pool_name());
-        let mut volume = Volume { holder, host: held.host.or(host).filter(|_| is_local), ..Volume::clone(held) };
+    if let Some(stored) = cluster.volumes.get(&uid) {
+        let is_local = !cluster.is_shared_pool(stored.storage.pool_name());
+        let mut volume = Volume { holder, host: stored.host.or(host).filter(|_| is_local), ..Volume::clone(stored) };
         volume.storage.next_host = None;
-        if volume != **held {
+        if volume != **stored {
             cluster.put_volume(changes, volume);
         }
     }
@@ -305,11 +310,13 @@ pub(super) fn check_readopt(
                 if let Some(holder) = volume.holder.filter(|holder| *holder != vm) {
                     return Err(volume_in_use_error(cluster, volume, holder));
                 }
-                if let Some(there) = volume.host.filter(|there| *there != host) {
-                    let there =
-                        cluster.hosts.get(&there).map_or_else(|| there.to_string(), |at| at.meta.name.to_string());
-                    let why = format!("it is stored on host {there}, and the VM runs on another");
-                    return Err(volume_rejection(volume, &format!("attached again to VM {vm}"), why));
+                if let Some(other_host) = volume.host.filter(|other_host| *other_host != host) {
+                    let other_host = cluster
+                        .hosts
+                        .get(&other_host)
+                        .map_or_else(|| other_host.to_string(), |at| at.meta.name.to_string());
+                    let reason = format!("it is stored on host {other_host}, and the VM runs on another");
+                    return Err(volume_rejection(volume, &format!("attached again to VM {vm}"), reason));
                 }
             }
             None if cluster.volume_by_name(project, &disk.name).is_some() => {
@@ -336,7 +343,7 @@ pub(super) fn readopt_volumes(
             cluster.put_volume(changes, Volume::new(meta, disk.spec.clone()));
         }
         set_owner(cluster, changes, disk.volume, Some(vm.uid()), Some(host));
-        if !vm.all_volumes().any(|held| held == disk.volume) {
+        if !vm.all_volumes().any(|attached| attached == disk.volume) {
             hotplug::mark_detaching(vm, DetachingDevice::Disk(disk.volume));
         }
     }

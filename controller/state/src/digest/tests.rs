@@ -52,7 +52,7 @@ fn digest_covers_secrets_requests_and_entry_time() {
 fn checkpoints_differ_only_on_diverged_member() {
     let mut world = World::new();
     let vm = world.add_vm(1, vm_spec(1, Bytes::mib(64)));
-    let mut straying = world.cluster.clone();
+    let mut diverged = world.cluster.clone();
     let (mut one, mut two) = (world.cluster.clone(), world.cluster.clone());
     let run = |halted| if halted { berth_model::vm::RunStrategy::Halted } else { berth_model::vm::RunStrategy::Always };
     for round in 0..2500_u64 {
@@ -64,13 +64,13 @@ fn checkpoints_differ_only_on_diverged_member() {
         // Injected fault: one member applies another entry time once.
         let actor_less =
             Batch { proposed_at: world.now.plus(berth_model::Millis(1)), commands: batch.commands.clone() };
-        apply(&mut straying, if round == 1200 { &actor_less } else { &batch });
+        apply(&mut diverged, if round == 1200 { &actor_less } else { &batch });
     }
     assert_eq!(one.checkpoints, two.checkpoints);
-    let numbers: Vec<_> = one.checkpoints.iter().map(|held| (held.number, held.revision.0)).collect();
+    let numbers: Vec<_> = one.checkpoints.iter().map(|checkpoint| (checkpoint.number, checkpoint.revision.0)).collect();
     assert_eq!(numbers, [(1, 1000), (2, 2000)]);
-    assert_eq!(one.checkpoints[0], straying.checkpoints[0], "before the fault they agree");
-    assert_ne!(one.checkpoints[1].digest, straying.checkpoints[1].digest, "after it they do not");
+    assert_eq!(one.checkpoints[0], diverged.checkpoints[0], "before the fault they agree");
+    assert_ne!(one.checkpoints[1].digest, diverged.checkpoints[1].digest, "after it they do not");
 }
 
 #[test]

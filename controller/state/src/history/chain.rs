@@ -91,24 +91,26 @@ pub enum ChainError {
 
 /// Checks the chain from its first to its last record, and returns the link at `at`, or at the end.
 pub fn verify_links(history: &History, at: Option<Revision>) -> Result<VerifiedChain, ChainError> {
-    let mut seen = VerifiedChain { checked_record_count: 0, revision: history.complete_after, link: history.base_link };
+    let mut verified =
+        VerifiedChain { checked_record_count: 0, revision: history.complete_after, link: history.base_link };
     let (mut link, mut last) = (history.base_link, history.complete_after);
     let mut follow = |encoded: &[u8], revision: Revision| {
         link = link.next_link(encoded);
         last = revision;
-        seen.checked_record_count += 1;
+        verified.checked_record_count += 1;
         if at.is_none_or(|at| revision <= at) {
-            (seen.revision, seen.link) = (revision, link);
+            (verified.revision, verified.link) = (revision, link);
         }
         link
     };
     for block in &history.blocks {
-        let Block { record_count: count, first_revision: first, last_revision: until, last_link: told, .. } = &**block;
+        let Block { record_count: count, first_revision: first, last_revision: until, last_link: stored_link, .. } =
+            &**block;
         let records = block.unpack()?;
         let ends = [records.first(), records.last()].map(|record| record.map(|record| record.revision));
         let is_labelled = ends == [Some(*first), Some(*until)] && records.len() as u64 == *count;
         let found = records.iter().map(|record| follow(&record::encode_history(record), record.revision)).last();
-        if !is_labelled || found != Some(*told) {
+        if !is_labelled || found != Some(*stored_link) {
             return Err(ChainError::BrokenLink { valid_until: Revision(first.0.saturating_sub(1)), broken_at: *until });
         }
     }
@@ -121,7 +123,7 @@ pub fn verify_links(history: &History, at: Option<Revision>) -> Result<VerifiedC
         let after = history.blocks.back().map_or(history.complete_after, |block| block.last_revision);
         return Err(ChainError::BrokenLink { valid_until: after, broken_at: last });
     }
-    Ok(seen)
+    Ok(verified)
 }
 
 #[cfg(test)]

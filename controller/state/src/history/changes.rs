@@ -35,15 +35,15 @@ pub fn vm_changes(
     name: &Name,
     limit: usize,
 ) -> Result<(Vec<VmChange>, bool), HistoryError> {
-    let asked = ObjectKey { kind: ObjectKind::Vm, project, name };
-    let question = Query { object: Some(asked), ..Query::default() };
-    let held = find_current(cluster, &asked);
-    let mut uid = held.map(|held| held.meta().uid);
-    let mut body = held.map(|held| held.encode_body());
+    let key = ObjectKey { kind: ObjectKind::Vm, project, name };
+    let query = Query { object: Some(key), ..Query::default() };
+    let current = find_current(cluster, &key);
+    let mut uid = current.map(|current| current.meta().uid);
+    let mut body = current.map(|current| current.encode_body());
     let mut after = body.as_deref().map(decode_vm).transpose()?;
     let (mut changes, mut more, mut broken) = (Vec::new(), false, None);
     cluster.history.walk_newest_first(Revision::default(), |record| {
-        if !question.matches(&record) {
+        if !query.matches(&record) {
             return true;
         }
         if *uid.get_or_insert(record.uid) != record.uid {
@@ -58,11 +58,11 @@ pub fn vm_changes(
             Some(undo) => match undo.apply_to(body.as_deref().unwrap_or_default()) {
                 Some(before) => Some(before),
                 None => {
-                    let why = format!(
+                    let reason = format!(
                         "the history is damaged at revision {}: older versions cannot be read",
                         record.revision
                     );
-                    broken = Some(RecordError::Incomplete(why));
+                    broken = Some(RecordError::Incomplete(reason));
                     return false;
                 }
             },

@@ -77,19 +77,19 @@ impl PastObject {
     /// Creation time of the object.
     pub fn created_at(&self) -> Timestamp {
         let meta = match &self.object {
-            StoredObject::Vm(held) => &held.meta,
-            StoredObject::Host(held) => &held.meta,
-            StoredObject::Image(held) => &held.meta,
-            StoredObject::InstanceType(held) => &held.meta,
-            StoredObject::Preference(held) => &held.meta,
-            StoredObject::Network(held) => &held.meta,
-            StoredObject::Volume(held) => &held.meta,
-            StoredObject::Project(held) => &held.meta,
-            StoredObject::Account(held) => &held.meta,
-            StoredObject::Role(held) => &held.meta,
-            StoredObject::Token(held) => &held.meta,
-            StoredObject::Authority(held) => &held.meta,
-            StoredObject::Secret(held) => &held.meta,
+            StoredObject::Vm(object) => &object.meta,
+            StoredObject::Host(object) => &object.meta,
+            StoredObject::Image(object) => &object.meta,
+            StoredObject::InstanceType(object) => &object.meta,
+            StoredObject::Preference(object) => &object.meta,
+            StoredObject::Network(object) => &object.meta,
+            StoredObject::Volume(object) => &object.meta,
+            StoredObject::Project(object) => &object.meta,
+            StoredObject::Account(object) => &object.meta,
+            StoredObject::Role(object) => &object.meta,
+            StoredObject::Token(object) => &object.meta,
+            StoredObject::Authority(object) => &object.meta,
+            StoredObject::Secret(object) => &object.meta,
             StoredObject::Pool(pool) => &pool.meta,
             StoredObject::StorageClass(class) => &class.meta,
             StoredObject::Snapshot(snapshot) => &snapshot.meta,
@@ -114,30 +114,30 @@ pub enum HistoryError {
 }
 
 /// Checks that the history covers this revision.
-fn check_revision_available(cluster: &Cluster, asked: Revision) -> Result<(), HistoryError> {
+fn check_revision_available(cluster: &Cluster, requested: Revision) -> Result<(), HistoryError> {
     let (oldest, newest) = (cluster.history.oldest_revision(), cluster.revision);
-    if asked < oldest {
-        return Err(HistoryError::Compacted { requested: asked, oldest });
+    if requested < oldest {
+        return Err(HistoryError::Compacted { requested, oldest });
     }
-    if asked > newest {
-        return Err(HistoryError::FutureRevision { requested: asked, newest });
+    if requested > newest {
+        return Err(HistoryError::FutureRevision { requested, newest });
     }
     Ok(())
 }
 
 impl History {
-    /// Passes each record after `after` to `see`, newest first, until it returns false.
+    /// Passes each record after `after` to `visit`, newest first, until it returns false.
     pub(crate) fn walk_newest_first(
         &self,
         after: Revision,
-        mut see: impl FnMut(ChangeRecord) -> bool,
+        mut visit: impl FnMut(ChangeRecord) -> bool,
     ) -> Result<(), RecordError> {
         for (revision, encoded) in self.unsealed_records.iter().rev() {
             if *revision <= after {
                 return Ok(());
             }
             for record in record::decode_history(encoded)? {
-                if !see(record) {
+                if !visit(record) {
                     return Ok(());
                 }
             }
@@ -147,7 +147,7 @@ impl History {
                 return Ok(());
             }
             for record in block.unpack()?.into_iter().rev() {
-                if record.revision <= after || !see(record) {
+                if record.revision <= after || !visit(record) {
                     return Ok(());
                 }
             }
@@ -158,22 +158,23 @@ impl History {
 
 impl Query<'_> {
     fn is_visible(&self, cluster: &Cluster, record: &ChangeRecord) -> bool {
-        let may_see = |asker: &Actor| {
+        let is_allowed = |actor: &Actor| {
             if record.kind.is_in_project() {
-                cluster.may_read_history(asker, Right::HistoryRead, &record.project, record.changed_at)
+                cluster.may_read_history(actor, Right::HistoryRead, &record.project, record.changed_at)
             } else {
-                cluster.is_allowed(asker, Right::HistoryRead, None)
+                cluster.is_allowed(actor, Right::HistoryRead, None)
             }
         };
-        self.visible_to.is_none_or(may_see)
+        self.visible_to.is_none_or(is_allowed)
     }
 
     pub(super) fn matches(&self, record: &ChangeRecord) -> bool {
-        let object = self.object.is_none_or(|asked| {
-            asked.kind == record.kind && *asked.project == record.project && *asked.name == record.name
+        let object = self.object.is_none_or(|selected| {
+            selected.kind == record.kind && *selected.project == record.project && *selected.name == record.name
         });
-        let actor = self.actor.is_none_or(|asked| asked == record.actor.name || asked == record.actor.to_string());
-        let kind = self.kind.is_none_or(|asked| asked == record.kind);
+        let actor =
+            self.actor.is_none_or(|selected| selected == record.actor.name || selected == record.actor.to_string());
+        let kind = self.kind.is_none_or(|selected| selected == record.kind);
         object && kind && actor && self.until.is_none_or(|until| record.revision <= until)
     }
 }
@@ -181,16 +182,16 @@ impl Query<'_> {
 /// Newest changes that match, at most `limit`, newest first, and whether there are older ones.
 pub fn list_changes(
     cluster: &Cluster,
-    question: &Query<'_>,
+    query: &Query<'_>,
     limit: usize,
 ) -> Result<(Vec<ChangeRecord>, bool), HistoryError> {
-    if let Some(after) = question.after {
+    if let Some(after) = query.after {
         check_revision_available(cluster, after)?;
     }
     let mut found = Vec::new();
     let mut more = false;
-    cluster.history.walk_newest_first(question.after.unwrap_or_default(), |record| {
-        if question.matches(&record) && question.is_visible(cluster, &record) {
+    cluster.history.walk_newest_first(query.after.unwrap_or_default(), |record| {
+        if query.matches(&record) && query.is_visible(cluster, &record) {
             more = found.len() == limit;
             if !more {
                 found.push(record);
@@ -212,17 +213,17 @@ pub fn verify_chain(cluster: &Cluster, at: Option<Revision>) -> Result<VerifiedC
 /// Returns an object at an earlier revision; none if there was none with this name.
 pub fn object_at(
     cluster: &Cluster,
-    asked: &ObjectKey<'_>,
+    key: &ObjectKey<'_>,
     revision: Revision,
 ) -> Result<Option<PastObject>, HistoryError> {
     check_revision_available(cluster, revision)?;
-    let now = find_current(cluster, asked);
-    let mut body = now.map(|held| held.encode_body());
-    let mut its_revision = now.map(|held| held.meta().revision).unwrap_or_default();
-    let (mut by, mut ended, mut broken) = (None, None, None);
-    let question = Query { object: Some(*asked), ..Query::default() };
+    let now = find_current(cluster, key);
+    let mut body = now.map(|current| current.encode_body());
+    let mut object_revision = now.map(|current| current.meta().revision).unwrap_or_default();
+    let (mut by, mut ended_by, mut broken) = (None, None, None);
+    let query = Query { object: Some(*key), ..Query::default() };
     cluster.history.walk_newest_first(Revision::default(), |record| {
-        if !question.matches(&record) {
+        if !query.matches(&record) {
             return true;
         }
         if record.revision <= revision {
@@ -232,7 +233,7 @@ pub fn object_at(
         match &record.reverse_diff {
             None => body = None,
             Some(undo) => {
-                its_revision = undo.previous_revision;
+                object_revision = undo.previous_revision;
                 body = undo.apply_to(body.as_deref().unwrap_or_default());
                 if body.is_none() {
                     broken = Some(record.revision);
@@ -240,7 +241,7 @@ pub fn object_at(
                 }
             }
         }
-        ended = Some(record);
+        ended_by = Some(record);
         true
     })?;
     if let Some(at) = broken {
@@ -250,65 +251,62 @@ pub fn object_at(
         .into());
     }
     let Some(body) = body else { return Ok(None) };
-    let mut object = record::decode_body(asked.kind, &body)?;
+    let mut object = record::decode_body(key.kind, &body)?;
     match &mut object {
-        StoredObject::Vm(vm) => vm.meta.revision = its_revision,
-        StoredObject::Host(host) => host.meta.revision = its_revision,
-        StoredObject::Image(image) => image.meta.revision = its_revision,
-        StoredObject::InstanceType(instance_type) => instance_type.meta.revision = its_revision,
-        StoredObject::Preference(preference) => preference.meta.revision = its_revision,
-        StoredObject::Network(network) => network.meta.revision = its_revision,
-        StoredObject::Volume(volume) => volume.meta.revision = its_revision,
-        StoredObject::Project(project) => project.meta.revision = its_revision,
-        StoredObject::Account(account) => account.meta.revision = its_revision,
-        StoredObject::Role(role) => role.meta.revision = its_revision,
-        StoredObject::Token(token) => token.meta.revision = its_revision,
-        StoredObject::Authority(authority) => authority.meta.revision = its_revision,
-        StoredObject::Secret(secret) => secret.meta.revision = its_revision,
-        StoredObject::Pool(pool) => pool.meta.revision = its_revision,
-        StoredObject::StorageClass(class) => class.meta.revision = its_revision,
-        StoredObject::Snapshot(snapshot) => snapshot.meta.revision = its_revision,
-        StoredObject::Job(job) => job.meta.revision = its_revision,
-        StoredObject::NetworkObject(object) => object.meta.revision = its_revision,
+        StoredObject::Vm(vm) => vm.meta.revision = object_revision,
+        StoredObject::Host(host) => host.meta.revision = object_revision,
+        StoredObject::Image(image) => image.meta.revision = object_revision,
+        StoredObject::InstanceType(instance_type) => instance_type.meta.revision = object_revision,
+        StoredObject::Preference(preference) => preference.meta.revision = object_revision,
+        StoredObject::Network(network) => network.meta.revision = object_revision,
+        StoredObject::Volume(volume) => volume.meta.revision = object_revision,
+        StoredObject::Project(project) => project.meta.revision = object_revision,
+        StoredObject::Account(account) => account.meta.revision = object_revision,
+        StoredObject::Role(role) => role.meta.revision = object_revision,
+        StoredObject::Token(token) => token.meta.revision = object_revision,
+        StoredObject::Authority(authority) => authority.meta.revision = object_revision,
+        StoredObject::Secret(secret) => secret.meta.revision = object_revision,
+        StoredObject::Pool(pool) => pool.meta.revision = object_revision,
+        StoredObject::StorageClass(class) => class.meta.revision = object_revision,
+        StoredObject::Snapshot(snapshot) => snapshot.meta.revision = object_revision,
+        StoredObject::Job(job) => job.meta.revision = object_revision,
+        StoredObject::NetworkObject(object) => object.meta.revision = object_revision,
     }
-    Ok(Some(PastObject { object, created_by_change: by, ended_by_change: ended }))
+    Ok(Some(PastObject { object, created_by_change: by, ended_by_change: ended_by }))
 }
 
-pub(super) fn find_current<'a>(cluster: &'a Cluster, asked: &ObjectKey<'_>) -> Option<ObjectRef<'a>> {
-    match asked.kind {
-        ObjectKind::Vm => cluster.vm_by_name(asked.project, asked.name).map(|vm| ObjectRef::Vm(vm)),
-        ObjectKind::Host => cluster.host_by_name(asked.name).map(|host| ObjectRef::Host(host)),
-        ObjectKind::Image => cluster.images.get(asked.name).map(|image| ObjectRef::Image(image)),
-        ObjectKind::Network => cluster.network_by_name(asked.project, asked.name).map(|held| ObjectRef::Network(held)),
-        ObjectKind::Volume => cluster.volume_by_name(asked.project, asked.name).map(|held| ObjectRef::Volume(held)),
-        ObjectKind::Project => cluster.projects.get(asked.name).map(|held| ObjectRef::Project(held)),
-        ObjectKind::Account => cluster.accounts.get(asked.name).map(|held| ObjectRef::Account(held)),
-        ObjectKind::Role => cluster.roles.get(asked.name).map(|held| ObjectRef::Role(held)),
-        ObjectKind::Secret => cluster.secret(asked.project, asked.name).map(|held| ObjectRef::Secret(held)),
-        ObjectKind::Pool => cluster.storage.pools.get(asked.name).map(|pool| ObjectRef::Pool(pool)),
-        ObjectKind::StorageClass => cluster.storage.classes.get(asked.name).map(|class| ObjectRef::StorageClass(class)),
-        ObjectKind::Snapshot => {
-            cluster.snapshot(asked.project, asked.name).map(|snapshot| ObjectRef::Snapshot(snapshot))
-        }
+pub(super) fn find_current<'a>(cluster: &'a Cluster, key: &ObjectKey<'_>) -> Option<ObjectRef<'a>> {
+    match key.kind {
+        ObjectKind::Vm => cluster.vm_by_name(key.project, key.name).map(|vm| ObjectRef::Vm(vm)),
+        ObjectKind::Host => cluster.host_by_name(key.name).map(|host| ObjectRef::Host(host)),
+        ObjectKind::Image => cluster.images.get(key.name).map(|image| ObjectRef::Image(image)),
+        ObjectKind::Network => cluster.network_by_name(key.project, key.name).map(|object| ObjectRef::Network(object)),
+        ObjectKind::Volume => cluster.volume_by_name(key.project, key.name).map(|object| ObjectRef::Volume(object)),
+        ObjectKind::Project => cluster.projects.get(key.name).map(|object| ObjectRef::Project(object)),
+        ObjectKind::Account => cluster.accounts.get(key.name).map(|object| ObjectRef::Account(object)),
+        ObjectKind::Role => cluster.roles.get(key.name).map(|object| ObjectRef::Role(object)),
+        ObjectKind::Secret => cluster.secret(key.project, key.name).map(|object| ObjectRef::Secret(object)),
+        ObjectKind::Pool => cluster.storage.pools.get(key.name).map(|pool| ObjectRef::Pool(pool)),
+        ObjectKind::StorageClass => cluster.storage.classes.get(key.name).map(|class| ObjectRef::StorageClass(class)),
+        ObjectKind::Snapshot => cluster.snapshot(key.project, key.name).map(|snapshot| ObjectRef::Snapshot(snapshot)),
         ObjectKind::Job => {
-            let job =
-                asked.name.as_str().parse::<berth_model::Uid>().ok().and_then(|uid| cluster.storage.jobs.get(&uid));
-            job.filter(|job| job.meta.project == *asked.project).map(|job| ObjectRef::Job(job))
+            let job = key.name.as_str().parse::<berth_model::Uid>().ok().and_then(|uid| cluster.storage.jobs.get(&uid));
+            job.filter(|job| job.meta.project == *key.project).map(|job| ObjectRef::Job(job))
         }
         ObjectKind::NetworkObject(kind) => {
-            cluster.network_object(kind, asked.project, asked.name).map(|object| ObjectRef::NetworkObject(object))
+            cluster.network_object(kind, key.project, key.name).map(|object| ObjectRef::NetworkObject(object))
         }
         // The history has neither their bodies nor their whole names.
         ObjectKind::Kube => None,
-        ObjectKind::Token => cluster.tokens.get(asked.name).map(|held| ObjectRef::Token(held)),
+        ObjectKind::Token => cluster.tokens.get(key.name).map(|object| ObjectRef::Token(object)),
         ObjectKind::Authority => cluster
             .authority
             .as_ref()
-            .filter(|held| held.meta.name == *asked.name)
-            .map(|held| ObjectRef::Authority(held)),
-        ObjectKind::Preference => cluster.preferences.get(asked.name).map(|held| ObjectRef::Preference(held)),
+            .filter(|object| object.meta.name == *key.name)
+            .map(|object| ObjectRef::Authority(object)),
+        ObjectKind::Preference => cluster.preferences.get(key.name).map(|object| ObjectRef::Preference(object)),
         ObjectKind::InstanceType => {
-            cluster.instance_types.get(asked.name).map(|instance_type| ObjectRef::InstanceType(instance_type))
+            cluster.instance_types.get(key.name).map(|instance_type| ObjectRef::InstanceType(instance_type))
         }
     }
 }

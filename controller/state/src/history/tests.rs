@@ -9,13 +9,13 @@ use crate::command::{Body, Precondition};
 use crate::record::{decode_snapshot, encode_snapshot};
 use crate::testing::{World, create_vm_command, delete_vm_command};
 
-fn vm_key<'a>(project: &'a Name, called: &'a Name) -> ObjectKey<'a> {
-    ObjectKey { kind: ObjectKind::Vm, project, name: called }
+fn vm_key<'a>(project: &'a Name, object_name: &'a Name) -> ObjectKey<'a> {
+    ObjectKey { kind: ObjectKind::Vm, project, name: object_name }
 }
 
-fn vm_at(world: &World, called: &str, revision: Revision) -> Option<Vm> {
-    let (project, called) = (Name::default_project(), name(called));
-    let then = object_at(&world.cluster, &vm_key(&project, &called), revision).unwrap()?;
+fn vm_at(world: &World, object_name: &str, revision: Revision) -> Option<Vm> {
+    let (project, object_name) = (Name::default_project(), name(object_name));
+    let then = object_at(&world.cluster, &vm_key(&project, &object_name), revision).unwrap()?;
     match then.object {
         StoredObject::Vm(vm) => Some(*vm),
         other => panic!("{other:?} is no VM"),
@@ -51,22 +51,24 @@ fn object_at_shows_each_past_revision() {
     assert_eq!(vm_at(&world, "vm-1", deleted), None);
     assert_eq!(vm_at(&world, "vm-1", again).map(|vm| vm.uid()), Some(berth_model::testing::vm_uid(2)));
 
-    let (project, called) = (Name::default_project(), name("vm-1"));
-    let then = object_at(&world.cluster, &vm_key(&project, &called), created).unwrap().unwrap();
+    let (project, object_name) = (Name::default_project(), name("vm-1"));
+    let then = object_at(&world.cluster, &vm_key(&project, &object_name), created).unwrap().unwrap();
     let by = then.created_by_change.unwrap();
     assert_eq!((by.revision, by.actor, by.request, &*by.command), (created, operator_actor(), Some(id), "CreateVm"));
     assert_eq!(then.ended_by_change.map(|record| record.revision), Some(halted));
 
     let (changes, more) =
-        list_changes(&world.cluster, &Query { object: Some(vm_key(&project, &called)), ..Query::default() }, 3)
+        list_changes(&world.cluster, &Query { object: Some(vm_key(&project, &object_name)), ..Query::default() }, 3)
             .unwrap();
-    let told: Vec<_> = changes.iter().map(|record| (record.revision, &*record.command, record.exists_after)).collect();
-    assert_eq!(told, [(again, "CreateVm", true), (deleted, "DeleteVm", false), (halted, "SetRun", true)]);
+    let listed: Vec<_> =
+        changes.iter().map(|record| (record.revision, &*record.command, record.exists_after)).collect();
+    assert_eq!(listed, [(again, "CreateVm", true), (deleted, "DeleteVm", false), (halted, "SetRun", true)]);
     assert!(more, "the creation is older");
     let (all, more) = list_changes(&world.cluster, &Query { after: Some(halted), ..Query::default() }, 10).unwrap();
     assert_eq!((all.len(), more), (3, false));
-    let (nobody, _) = list_changes(&world.cluster, &Query { actor: Some("nobody"), ..Query::default() }, 10).unwrap();
-    assert!(nobody.is_empty());
+    let (of_unknown_actor, _) =
+        list_changes(&world.cluster, &Query { actor: Some("nobody"), ..Query::default() }, 10).unwrap();
+    assert!(of_unknown_actor.is_empty());
 }
 
 fn create_unrelated_image() -> Body {
@@ -93,13 +95,15 @@ fn compacted_and_future_revisions_are_errors() {
     world.cluster.history = History::starting_after(world.cluster.revision, Link::default());
     let oldest = world.cluster.revision;
     world.add_vm(1, vm_spec(1, Bytes::mib(64)));
-    let (project, called) = (Name::default_project(), name("vm-1"));
-    let ask = |revision| object_at(&world.cluster, &vm_key(&project, &called), Revision(revision));
-    assert!(matches!(ask(oldest.0 - 1), Err(HistoryError::Compacted { oldest: told, .. }) if told == oldest));
-    assert!(matches!(ask(oldest.0), Ok(None)));
-    assert!(matches!(ask(oldest.0 + 5), Err(HistoryError::FutureRevision { .. })));
-    let question = Query { after: Some(Revision(0)), ..Query::default() };
-    assert!(matches!(list_changes(&world.cluster, &question, 10), Err(HistoryError::Compacted { .. })));
+    let (project, object_name) = (Name::default_project(), name("vm-1"));
+    let vm_at_revision = |revision| object_at(&world.cluster, &vm_key(&project, &object_name), Revision(revision));
+    assert!(
+        matches!(vm_at_revision(oldest.0 - 1), Err(HistoryError::Compacted { oldest: reported, .. }) if reported == oldest)
+    );
+    assert!(matches!(vm_at_revision(oldest.0), Ok(None)));
+    assert!(matches!(vm_at_revision(oldest.0 + 5), Err(HistoryError::FutureRevision { .. })));
+    let query = Query { after: Some(Revision(0)), ..Query::default() };
+    assert!(matches!(list_changes(&world.cluster, &query, 10), Err(HistoryError::Compacted { .. })));
 }
 
 /// A history with `count` changes of one object, each of about `bytes` bytes.
@@ -154,14 +158,14 @@ fn history_size_is_limited_before_compression() {
         history.uncompressed_bytes()
     );
     assert_eq!(history.oldest_revision(), Revision(2000 - history.len()));
-    let mut seen = 0;
+    let mut count = 0;
     history
         .walk_newest_first(Revision(0), |record| {
-            seen += 1;
+            count += 1;
             record.revision > history.oldest_revision()
         })
         .unwrap();
-    assert_eq!(seen, history.len(), "the history has as many records as it says");
+    assert_eq!(count, history.len(), "the history has as many records as it says");
 }
 
 #[test]
@@ -179,12 +183,12 @@ fn mismatched_history_record_is_an_error() {
     let vm = world.add_vm(1, vm_spec(1, Bytes::mib(64)));
     let created = world.cluster.revision;
     world.apply_ok(Body::RestartVm { vm, force: false, expect: Precondition::default() });
-    let mut spoiled = sample_record(world.cluster.revision.0 + 1, 3);
-    spoiled.reverse_diff = Some(ReverseDiff { unchanged_prefix_bytes: 40_000, ..spoiled.reverse_diff.unwrap() });
-    world.cluster.history.push(&spoiled);
-    world.cluster.revision = spoiled.revision;
-    let (project, called) = (Name::default_project(), name("vm-1"));
-    let found = object_at(&world.cluster, &vm_key(&project, &called), created);
+    let mut damaged = sample_record(world.cluster.revision.0 + 1, 3);
+    damaged.reverse_diff = Some(ReverseDiff { unchanged_prefix_bytes: 40_000, ..damaged.reverse_diff.unwrap() });
+    world.cluster.history.push(&damaged);
+    world.cluster.revision = damaged.revision;
+    let (project, object_name) = (Name::default_project(), name("vm-1"));
+    let found = object_at(&world.cluster, &vm_key(&project, &object_name), created);
     assert!(matches!(found, Err(HistoryError::Record(_))), "{found:?}");
 }
 
@@ -227,8 +231,8 @@ proptest! {
             for (number, vm) in (1..4).zip(vms) {
                 prop_assert_eq!(vm_at(&world, &format!("vm-{number}"), revision), vm.map(|vm| Vm::clone(&vm)));
             }
-            let asked = ObjectKey { kind: ObjectKind::Host, project: &Name::default_project(), name: &name("h1") };
-            let then = object_at(&world.cluster, &asked, revision).unwrap().unwrap();
+            let key = ObjectKey { kind: ObjectKind::Host, project: &Name::default_project(), name: &name("h1") };
+            let then = object_at(&world.cluster, &key, revision).unwrap().unwrap();
             prop_assert_eq!(then.object, StoredObject::Host(Box::new(Host::clone(&host))));
         }
     }

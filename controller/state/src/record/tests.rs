@@ -23,8 +23,8 @@ use crate::outcome::{CommandAnswer, Rejection};
 use samples::{cluster_with_all_objects, cluster_with_v2_fields, every_actor, every_answer, every_body, request_id};
 
 /// The records of a snapshot, one by one.
-fn split_records(whole: &[u8]) -> Vec<(String, Vec<u8>)> {
-    let mut rest = whole;
+fn split_records(snapshot: &[u8]) -> Vec<(String, Vec<u8>)> {
+    let mut rest = snapshot;
     let mut written = Vec::new();
     while !rest.is_empty() {
         let record = berth_frame::decode(rest).unwrap();
@@ -52,11 +52,11 @@ fn from_hex(hex: &str) -> Vec<u8> {
 /// record. The bytes in a golden file are on users' disks: if they differ, change the code, or write a new version of
 /// the record.
 fn assert_golden(file: &str, golden: &str, written: &[(String, Vec<u8>)]) {
-    let lines: Vec<_> = written.iter().map(|(called, bytes)| format!("{called} {}", to_hex(bytes))).collect();
+    let lines: Vec<_> = written.iter().map(|(label, bytes)| format!("{label} {}", to_hex(bytes))).collect();
     let written = lines.join("\n") + "\n";
     if golden.is_empty() && std::env::var_os("UPDATE_GOLDEN").is_some() {
-        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/golden");
-        std::fs::write(folder.join(file), written).unwrap();
+        let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/golden");
+        std::fs::write(dir.join(file), written).unwrap();
         return;
     }
     let bytes = |line: &str| line.split_once(' ').map(|(_, hex)| hex.to_owned());
@@ -66,7 +66,7 @@ fn assert_golden(file: &str, golden: &str, written: &[(String, Vec<u8>)]) {
 }
 
 fn parse_golden(text: &str) -> impl Iterator<Item = (&str, Vec<u8>)> {
-    text.lines().map(|line| line.split_once(' ').map(|(called, hex)| (called, from_hex(hex))).unwrap())
+    text.lines().map(|line| line.split_once(' ').map(|(label, hex)| (label, from_hex(hex))).unwrap())
 }
 
 const GOLDEN_BATCHES: &str = include_str!("golden/v1-batches.hex");
@@ -95,8 +95,8 @@ fn batch_v1_golden_bytes() {
     let written: Vec<_> =
         batches.iter().map(|batch| (batch.commands[0].body.name().to_owned(), encode_batch(batch).unwrap())).collect();
     assert_golden("v1-batches.hex", GOLDEN_BATCHES, &written);
-    for (batch, (called, bytes)) in batches.iter().zip(parse_golden(GOLDEN_BATCHES)) {
-        assert_eq!(&decode_batch(&bytes).unwrap(), batch, "{called}");
+    for (batch, (label, bytes)) in batches.iter().zip(parse_golden(GOLDEN_BATCHES)) {
+        assert_eq!(&decode_batch(&bytes).unwrap(), batch, "{label}");
     }
 }
 
@@ -163,7 +163,7 @@ fn newer_cluster_version_is_an_error() {
 #[test]
 fn answers_v1_golden_bytes() {
     let answers = every_answer();
-    let called = |answer: &CommandAnswer| {
+    let label = |answer: &CommandAnswer| {
         let shown = match &answer.result {
             Ok(outcome) => format!("{outcome:?}"),
             Err(Rejection::DoesNotFit(shortage)) => format!("{shortage:?}"),
@@ -173,11 +173,11 @@ fn answers_v1_golden_bytes() {
     };
     let written: Vec<_> = answers
         .iter()
-        .map(|answer| (called(answer), encode_command_answers(std::slice::from_ref(answer)).unwrap()))
+        .map(|answer| (label(answer), encode_command_answers(std::slice::from_ref(answer)).unwrap()))
         .collect();
     assert_golden("v1-answers.hex", GOLDEN_ANSWERS, &written);
-    for (answer, (called, bytes)) in answers.iter().zip(parse_golden(GOLDEN_ANSWERS)) {
-        assert_eq!(decode_command_answers(&bytes).unwrap(), std::slice::from_ref(answer), "{called}");
+    for (answer, (label, bytes)) in answers.iter().zip(parse_golden(GOLDEN_ANSWERS)) {
+        assert_eq!(decode_command_answers(&bytes).unwrap(), std::slice::from_ref(answer), "{label}");
     }
 }
 
@@ -218,7 +218,7 @@ fn snapshot_v2_golden_bytes() {
     let cluster = cluster_with_v2_fields();
     let written = split_records(&encode_snapshot(&cluster).unwrap());
     assert_golden("v2-snapshot.hex", GOLDEN_SNAPSHOT, &written);
-    let kinds: std::collections::BTreeSet<_> = written.into_iter().map(|(called, _)| called).collect();
+    let kinds: std::collections::BTreeSet<_> = written.into_iter().map(|(label, _)| label).collect();
     assert_eq!(kinds.len(), 20, "every kind of record is in it but the sealed block: {kinds:?}");
     let stored: Vec<u8> = parse_golden(GOLDEN_SNAPSHOT).flat_map(|(_, bytes)| bytes).collect();
     assert!(decode_snapshot(&stored).unwrap() == cluster);
@@ -228,13 +228,13 @@ fn snapshot_v2_golden_bytes() {
 fn history_block_golden_bytes() {
     let stored: Vec<u8> = parse_golden(GOLDEN_HISTORY_BLOCK).flat_map(|(_, bytes)| bytes).collect();
     let read = decode_snapshot(&stored).unwrap();
-    let mut known = cluster_with_v2_fields();
-    let (told, _) = history::list_changes(&read, &history::Query::default(), 10).unwrap();
-    let (expected, _) = history::list_changes(&known, &history::Query::default(), 10).unwrap();
-    assert_eq!((told.len(), &told), (10, &expected));
+    let mut expected_state = cluster_with_v2_fields();
+    let (listed, _) = history::list_changes(&read, &history::Query::default(), 10).unwrap();
+    let (expected, _) = history::list_changes(&expected_state, &history::Query::default(), 10).unwrap();
+    assert_eq!((listed.len(), &listed), (10, &expected));
     // The compressor may change, but the compressed data must stay readable.
-    known.history.seal_block();
-    let again = decode_snapshot(&encode_snapshot(&known).unwrap()).unwrap();
+    expected_state.history.seal_block();
+    let again = decode_snapshot(&encode_snapshot(&expected_state).unwrap()).unwrap();
     assert_eq!(history::list_changes(&again, &history::Query::default(), 10).unwrap().0, expected);
     assert_eq!(again.history.uncompressed_bytes(), read.history.uncompressed_bytes());
 }
@@ -295,14 +295,14 @@ fn unknown_variant_is_an_error() {
 
 proptest! {
     #[test]
-    fn flipped_bit_is_an_error(which in any::<prop::sample::Index>(), at in any::<prop::sample::Index>()) {
+    fn flipped_bit_is_an_error(record_index in any::<prop::sample::Index>(), at in any::<prop::sample::Index>()) {
         let records: Vec<_> = parse_golden(GOLDEN_BATCHES).chain(parse_golden(GOLDEN_ANSWERS)).map(|(_, bytes)| bytes).collect();
         let flipped = |mut bytes: Vec<u8>| {
             let bit = at.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             bytes
         };
-        let record = flipped(records[which.index(records.len())].clone());
+        let record = flipped(records[record_index.index(records.len())].clone());
         prop_assert!(decode_batch(&record).is_err() && decode_command_answers(&record).is_err());
         for stored in [GOLDEN_SNAPSHOT, GOLDEN_HISTORY_BLOCK] {
             let snapshot = flipped(parse_golden(stored).flat_map(|(_, bytes)| bytes).collect());
@@ -335,6 +335,6 @@ proptest! {
 fn decoded_snapshot_shares_no_objects() {
     let cluster = cluster_with_all_objects();
     let restored = decode_snapshot(&encode_snapshot(&cluster).unwrap()).unwrap();
-    let (held, again) = (&cluster.vms[&vm_uid(1)], &restored.vms[&vm_uid(1)]);
-    assert!(held == again && !Arc::ptr_eq(held, again));
+    let (original, again) = (&cluster.vms[&vm_uid(1)], &restored.vms[&vm_uid(1)]);
+    assert!(original == again && !Arc::ptr_eq(original, again));
 }

@@ -23,8 +23,8 @@ const VALUE: &str = "{}";
 pub(in crate::record) struct Text(String);
 
 impl StoredForm<String> for Text {
-    fn to_stored(living: String) -> Self {
-        Self(translate(living))
+    fn to_stored(text: String) -> Self {
+        Self(translate(text))
     }
     fn into_model(self) -> String {
         translate(self.0)

@@ -64,7 +64,8 @@ fn host_gets_no_vm_before_first_report_after_restore() {
     let second = world.add_vm(2, vm_spec(2, Bytes::mib(64)));
     let command = world.assign_command(second, host, world.resources_on_host(second, host, [4, 5], 0));
     world.cluster = start_next_incarnation(&world.cluster, world.now, 0, Incarnation(0));
-    let not_yet = |why: Rejection| matches!(why, Rejection::PlacementBlockedByHost { .. } | Rejection::PlanOutdated);
+    let not_yet =
+        |rejection: Rejection| matches!(rejection, Rejection::PlacementBlockedByHost { .. } | Rejection::PlanOutdated);
     assert!(not_yet(world.apply_rejected(command.clone())));
     // After a heartbeat the host is alive, but it has not reported yet what it runs.
     world.set_liveness(host, Liveness::Alive);
@@ -82,10 +83,10 @@ fn restored_vm_waits_for_reports_of_all_hosts() {
     );
     let vm = world.add_vm(1, vm_spec(2, Bytes::mib(64)));
     world.cluster = start_next_incarnation(&world.cluster, world.now, 0, Incarnation(0));
-    let speaks = |world: &mut World, host| {
+    let report = |world: &mut World, host| {
         world.apply_ok(report_host_command(host, full_report(MachineShape::with_cores(8).inventory())));
     };
-    speaks(&mut world, 1);
+    report(&mut world, 1);
     // The VM may have been placed on the second host after the backup.
     let command = world.assign_command(vm, one, world.resources_on_host(vm, one, [2, 3], 0));
     assert!(
@@ -108,7 +109,7 @@ fn restored_vm_waits_for_reports_of_all_hosts() {
     dead.apply_ok(crate::Body::ConfirmDead { host: two, expect: crate::Precondition::default() });
     assert_eq!(check_invariants(&dead.cluster), Vec::<String>::new());
     dead.apply_ok(command.clone());
-    speaks(&mut world, 2);
+    report(&mut world, 2);
     assert_eq!(check_invariants(&world.cluster), Vec::<String>::new());
     world.apply_ok(command);
 }
@@ -130,17 +131,17 @@ fn restore_clears_evictions() {
 proptest! {
     #[test]
     fn restores_of_one_backup_never_share_revisions(
-        first in 0..1_000_000_u64, apart in 1..1_000_000_u64, dice in any::<(u64, u64)>(), drawn in 0..1000_u64,
+        first in 0..1_000_000_u64, apart in 1..1_000_000_u64, random in any::<(u64, u64)>(), rate in 0..1000_u64,
     ) {
         let (world_with_placed_vm, _) = world_with_placed_vm();
         let at = |millis| world_with_placed_vm.now.plus(Millis(millis));
-        let one = start_next_incarnation(&world_with_placed_vm.cluster, at(first), dice.0, Incarnation(0)).revision.0;
+        let one = start_next_incarnation(&world_with_placed_vm.cluster, at(first), random.0, Incarnation(0)).revision.0;
         // Revisions that the first one uses until the second restore: at most a thousand per millisecond.
-        let reached = one + drawn * apart;
+        let last_revision = one + rate * apart;
         // The random numbers alone can make the second revision lower by less than 2^30. After a second, the clocks
         // decide.
-        let two = start_next_incarnation(&world_with_placed_vm.cluster, at(first + apart), dice.1, Incarnation(0)).revision.0;
-        prop_assert!(two > reached || apart < 1100, "{one} reached {reached}, then {two}");
+        let two = start_next_incarnation(&world_with_placed_vm.cluster, at(first + apart), random.1, Incarnation(0)).revision.0;
+        prop_assert!(two > last_revision || apart < 1100, "{one} reached {last_revision}, then {two}");
         prop_assert_ne!(one, two);
     }
 }

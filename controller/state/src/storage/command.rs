@@ -252,12 +252,12 @@ impl StorageCommand {
     /// A copy gives access to the data, so it needs the right to use volumes. Whatever reads or replaces the disk of a
     /// VM needs the right to change that VM.
     pub(crate) fn required_rights(&self, cluster: &Cluster) -> Option<Vec<(Right, Option<Name>)>> {
-        let within = |project: &Name, rights: &[Right]| -> Vec<_> {
+        let in_project = |project: &Name, rights: &[Right]| -> Vec<_> {
             rights.iter().map(|right| (*right, Some(project.clone()))).collect()
         };
         let of_volume = |uid: VolumeUid, right| match cluster.volume(uid) {
-            Some(volume) if volume.holder.is_some() => within(&volume.meta.project, &[right, Right::VmUpdate]),
-            Some(volume) => within(&volume.meta.project, &[right]),
+            Some(volume) if volume.holder.is_some() => in_project(&volume.meta.project, &[right, Right::VmUpdate]),
+            Some(volume) => in_project(&volume.meta.project, &[right]),
             None => Vec::new(),
         };
         let with_secret = |right, secret: Option<&SecretRef>| -> Vec<_> {
@@ -282,9 +282,9 @@ impl StorageCommand {
                 let reading = match content {
                     VolumeContent::Spec => Vec::new(),
                     VolumeContent::Volume(source) => of_volume(*source, Right::VolumeUse),
-                    VolumeContent::Snapshot { .. } => within(&volume.project, &[Right::VolumeUse]),
+                    VolumeContent::Snapshot { .. } => in_project(&volume.project, &[Right::VolumeUse]),
                 };
-                [within(&volume.project, &[Right::VolumeCreate]), reading].concat()
+                [in_project(&volume.project, &[Right::VolumeCreate]), reading].concat()
             }
             Self::CreateVm { vm, boot, .. } => {
                 let more: &[Right] = match boot.content {
@@ -294,7 +294,7 @@ impl StorageCommand {
                     BootContent::Vm(_) => &[Right::VolumeCreate, Right::VolumeUse, Right::VmUpdate],
                     BootContent::Snapshot(_) => &[Right::VolumeCreate, Right::VolumeUse],
                 };
-                within(&vm.project, &[&[Right::VmCreate], more].concat())
+                in_project(&vm.project, &[&[Right::VmCreate], more].concat())
             }
             Self::ProtectVolume { volume, .. } | Self::MoveVolume { volume, .. } => {
                 of_volume(*volume, Right::VolumeUpdate)
@@ -302,21 +302,21 @@ impl StorageCommand {
             Self::MoveVm { vm, .. } => of_volume(VolumeUid(vm.0), Right::VolumeUpdate),
             Self::CreateSnapshot { snapshot, source, .. } => {
                 let (SnapshotSource::Volume(VolumeUid(uid)) | SnapshotSource::Vm(VmUid(uid))) = *source;
-                [within(&snapshot.project, &[Right::VolumeCreate]), of_volume(VolumeUid(uid), Right::VolumeUse)]
+                [in_project(&snapshot.project, &[Right::VolumeCreate]), of_volume(VolumeUid(uid), Right::VolumeUse)]
                     .concat()
             }
             // It discards the present data.
             Self::RestoreSnapshot { project, name, .. } => {
                 let disks = cluster.snapshot(project, name).into_iter().flat_map(|snapshot| &snapshot.disks);
                 let replacing = disks.flat_map(|disk| of_volume(disk.volume, Right::VolumeDelete));
-                within(project, &[Right::VolumeUpdate]).into_iter().chain(replacing).collect()
+                in_project(project, &[Right::VolumeUpdate]).into_iter().chain(replacing).collect()
             }
-            Self::DeleteSnapshot { project, .. } => within(project, &[Right::VolumeDelete]),
+            Self::DeleteSnapshot { project, .. } => in_project(project, &[Right::VolumeDelete]),
             Self::CancelJob { job } => {
                 match cluster.storage.jobs.get(job).map(|job| (&job.action, &job.meta.project)) {
                     Some((JobAction::Import { .. }, _)) => vec![(Right::ImageUpdate, None)],
                     Some((JobAction::Delete { .. }, _)) => vec![(Right::ClusterUpdate, None)],
-                    Some((_, project)) => within(project, &[Right::VolumeUpdate]),
+                    Some((_, project)) => in_project(project, &[Right::VolumeUpdate]),
                     None => Vec::new(),
                 }
             }

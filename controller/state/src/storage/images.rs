@@ -50,16 +50,16 @@ impl Cluster {
 
     /// Images that anything on this host uses; without a host: anything in the cluster. Visits all objects.
     pub fn used_images(&self, host: Option<HostUid>) -> BTreeSet<Sha256Digest> {
-        let is_there = |place: Option<HostUid>| host.is_none() || place == host;
-        let vms = self.vms.values().filter(|vm| is_there(vm.assignment.as_ref().map(|assignment| assignment.host)));
-        let volumes = self.volumes.values().filter(|volume| is_there(volume.host));
+        let is_on_host = |place: Option<HostUid>| host.is_none() || place == host;
+        let vms = self.vms.values().filter(|vm| is_on_host(vm.assignment.as_ref().map(|assignment| assignment.host)));
+        let volumes = self.volumes.values().filter(|volume| is_on_host(volume.host));
         let images =
             vms.flat_map(|vm| self.required_images(vm)).chain(volumes.filter_map(|volume| volume.required_image()));
         let mut used: BTreeSet<_> = images.map(|image| image.sha256).collect();
-        used.extend(self.all_files().filter(|file| is_there(file.host)).filter_map(|file| file.image));
-        let jobs = self.running_jobs().filter(|job| is_there(job.host));
+        used.extend(self.all_files().filter(|file| is_on_host(file.host)).filter_map(|file| file.image));
+        let jobs = self.running_jobs().filter(|job| is_on_host(job.host));
         used.extend(jobs.flat_map(|job| job.files()).filter_map(|file| file.image));
-        for (_, orphan) in self.orphan_placements.iter().filter(|((place, _), _)| is_there(Some(*place))) {
+        for (_, orphan) in self.orphan_placements.iter().filter(|((place, _), _)| is_on_host(Some(*place))) {
             used.extend(orphan.guest.media.iter().map(|image| image.sha256).chain([orphan.image]));
         }
         used

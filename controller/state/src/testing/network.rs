@@ -26,11 +26,11 @@ pub fn set_app(vm: VmUid, value: &str) -> Body {
     Body::SetLabels { vm, set, remove: Vec::new(), expect: Precondition::default() }
 }
 
-pub fn new_network(number: u128, called: &str, v4: Option<&str>, transport: Transport) -> NewNetwork {
+pub fn new_network(number: u128, object_name: &str, v4: Option<&str>, transport: Transport) -> NewNetwork {
     NewNetwork {
         uid: network_uid(number),
         project: Name::default_project(),
-        name: name(called),
+        name: name(object_name),
         labels: BTreeMap::new(),
         v4: v4.map(|v4| v4.parse().expect("a valid subnet")),
         v6: None,
@@ -47,14 +47,14 @@ impl From<NewNetwork> for Body {
 }
 
 /// Its UID is its name.
-pub fn create_object(called: &str, spec: NetworkObjectSpec) -> Body {
-    let (uid, project) = (called.parse().expect("a short name is a valid UID"), Name::default_project());
-    NetworkCommand::Create { uid, project, name: name(called), labels: BTreeMap::new(), spec }.into()
+pub fn create_object(object_name: &str, spec: NetworkObjectSpec) -> Body {
+    let (uid, project) = (object_name.parse().expect("a short name is a valid UID"), Name::default_project());
+    NetworkCommand::Create { uid, project, name: name(object_name), labels: BTreeMap::new(), spec }.into()
 }
 
-pub fn update_object(called: &str, spec: NetworkObjectSpec) -> Body {
-    let (uid, project) = (called.parse().expect("a short name is a valid UID"), Name::default_project());
-    NetworkCommand::Update { uid, project, name: name(called), spec, expect: Precondition::default() }.into()
+pub fn update_object(object_name: &str, spec: NetworkObjectSpec) -> Body {
+    let (uid, project) = (object_name.parse().expect("a short name is a valid UID"), Name::default_project());
+    NetworkCommand::Update { uid, project, name: name(object_name), spec, expect: Precondition::default() }.into()
 }
 
 pub fn delete_object(object: &NetworkObject) -> Body {
@@ -67,12 +67,12 @@ pub fn pool(range: &str) -> AddressPoolSpec {
 }
 
 /// TCP port 80 of the VMs of an app.
-pub fn balancer(of: &str) -> LoadBalancerSpec {
+pub fn balancer(app_name: &str) -> LoadBalancerSpec {
     LoadBalancerSpec {
         network: Name::default_network(),
         address: AddressRequest::default(),
         ports: vec![BalancedPort { protocol: Protocol::Tcp, port: 80, target_port: 80 }],
-        vms: Some(app(of)),
+        vms: Some(app(app_name)),
         endpoints: Vec::new(),
         health_check: None,
         preserves_clients: false,
@@ -85,12 +85,12 @@ pub fn external_address(vm: VmUid) -> NetworkObjectSpec {
 }
 
 /// The VMs of one app accept only those of another, at one TCP port.
-pub fn ingress_policy(of: &str, from: &str, port: u16) -> NetworkObjectSpec {
+pub fn ingress_policy(app_name: &str, from: &str, port: u16) -> NetworkObjectSpec {
     let rule = PolicyRule {
         peers: vec![Peer::Vms { projects: None, vms: app(from) }],
         ports: vec![PortRange { protocol: Protocol::Tcp, first: port, last: port }],
     };
-    NetworkObjectSpec::Policy(PolicySpec { network: None, vms: app(of), ingress: Some(vec![rule]), egress: None })
+    NetworkObjectSpec::Policy(PolicySpec { network: None, vms: app(app_name), ingress: Some(vec![rule]), egress: None })
 }
 
 impl World {
@@ -116,7 +116,7 @@ impl World {
         vm
     }
 
-    pub fn network_object(&self, kind: NetworkObjectKind, called: &str) -> &NetworkObject {
-        self.cluster.network_object(kind, &Name::default_project(), &name(called)).expect("the object exists")
+    pub fn network_object(&self, kind: NetworkObjectKind, object_name: &str) -> &NetworkObject {
+        self.cluster.network_object(kind, &Name::default_project(), &name(object_name)).expect("the object exists")
     }
 }

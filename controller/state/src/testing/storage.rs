@@ -16,8 +16,12 @@ use crate::{Body, Precondition};
 pub const POOL_CAPACITY: Bytes = Bytes::gib(10);
 
 /// An object of the default project, whose UID is its name.
-pub fn new_object(called: &str) -> NewObject {
-    NewObject::new(called.parse().expect("a short name is also a valid UID"), Name::default_project(), name(called))
+pub fn new_object(object_name: &str) -> NewObject {
+    NewObject::new(
+        object_name.parse().expect("a short name is also a valid UID"),
+        Name::default_project(),
+        name(object_name),
+    )
 }
 
 /// Command that creates volume number `number` of 1 GiB, named `data-` and its number.
@@ -28,9 +32,14 @@ pub fn create_volume_in(number: u32, class: &str, content: VolumeContent) -> Bod
 }
 
 /// Command that creates a snapshot, whose job has its name as UID.
-pub fn create_snapshot(called: &str, source: SnapshotSource, pool: Option<&str>) -> Body {
-    StorageCommand::CreateSnapshot { snapshot: new_object(called), source, pool: pool.map(name), freeze: Millis(0) }
-        .into()
+pub fn create_snapshot(object_name: &str, source: SnapshotSource, pool: Option<&str>) -> Body {
+    StorageCommand::CreateSnapshot {
+        snapshot: new_object(object_name),
+        source,
+        pool: pool.map(name),
+        freeze: Millis(0),
+    }
+    .into()
 }
 
 /// Command that starts the job with this UID.
@@ -57,14 +66,14 @@ impl World {
     /// Hosts 1 and 2, both with the pools `fast` (local), `nfs`, `san` (two LUNs) and `vault` (backups).
     pub fn with_pools() -> Self {
         let mut world = Self::new();
-        for (called, kind) in [
+        for (object_name, kind) in [
             ("fast", PoolKind::Directory { path: "/srv/fast".into() }),
             ("nfs", PoolKind::SharedDirectory { path: "/mnt/nfs".into() }),
             ("san", PoolKind::Block { devices: vec!["lun-1".into(), "lun-2".into()] }),
             ("vault", PoolKind::BackupDirectory { path: "/mnt/vault".into() }),
         ] {
             let spec = PoolSpec { kind, overcommit_percent: 100 };
-            world.apply_ok(StorageCommand::CreatePool { pool: new_object(called), spec }.into());
+            world.apply_ok(StorageCommand::CreatePool { pool: new_object(object_name), spec }.into());
         }
         for number in [1, 2] {
             world.add_host(number, MachineShape::with_cores(8).inventory());

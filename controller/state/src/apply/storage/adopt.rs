@@ -50,7 +50,7 @@ fn switch_volume(
     }
     // Only a disk with the UID of its volume is created at its first use, and so may exist in several places.
     let file = (id != volume.meta.uid).then_some(id);
-    if cluster.all_files().any(|known| Some(known.id) == file || device.is_some() && known.device == device) {
+    if cluster.all_files().any(|other| Some(other.id) == file || device.is_some() && other.device == device) {
         return Err(refused(format!("disk {id} or its LUN belongs to something else")));
     }
     if pool != *volume.storage.pool_name() {
@@ -75,7 +75,11 @@ fn new_host(cluster: &Cluster, vm: &Vm, disks: &[PresentDisk]) -> Option<HostUid
         return boot_host;
     }
     // A VM whose disk is missing tries to start again and again.
-    if vm.observed.as_ref().is_some_and(|seen| seen.state.is_active() && seen.state != DomainState::Starting) {
+    if vm
+        .observed
+        .as_ref()
+        .is_some_and(|observed| observed.state.is_active() && observed.state != DomainState::Starting)
+    {
         return None;
     }
     let has_its_disks = |host: &HostUid| boot_host.is_none() || disks.iter().any(|disk| disk.host == Some(*host));
@@ -86,8 +90,8 @@ fn new_host(cluster: &Cluster, vm: &Vm, disks: &[PresentDisk]) -> Option<HostUid
 /// A volume on another host than its VM was detached before it was moved there.
 fn detach_distant_volumes(cluster: &mut Cluster, changes: &mut Vec<Change>, mut vm: Vm) {
     let Some(host) = vm.assignment.as_ref().map(|assignment| assignment.host) else { return };
-    let is_distant = |uid: &VolumeUid| cluster.volumes[uid].host.is_some_and(|there| there != host);
-    for volume in vm.all_volumes().filter(is_distant).collect::<Vec<_>>() {
+    let is_elsewhere = |uid: &VolumeUid| cluster.volumes[uid].host.is_some_and(|other_host| other_host != host);
+    for volume in vm.all_volumes().filter(is_elsewhere).collect::<Vec<_>>() {
         vm.spec.disks.retain(|disk| disk.volume != volume);
         vm.detaching.retain(|device| device.key().volume() != Some(volume));
         vm.meta.generation = vm.meta.generation.next();

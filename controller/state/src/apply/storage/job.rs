@@ -222,12 +222,12 @@ pub(super) fn end(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, re
 /// Ends or cancels the jobs that need a host which an operator has declared dead.
 pub(in crate::apply) fn abandon_host(cluster: &mut Cluster, changes: &mut Vec<Change>, host: &Host) {
     let dead = Some(host.uid());
-    let has_file_there = |job: &Job| job.files().any(|file| file.host == dead);
-    let is_affected = |job: &Job| !is_delete(job) && (job.host == dead || job.vm_host == dead || has_file_there(job));
+    let has_file_on_host = |job: &Job| job.files().any(|file| file.host == dead);
+    let is_affected = |job: &Job| !is_delete(job) && (job.host == dead || job.vm_host == dead || has_file_on_host(job));
     let jobs: Vec<Job> = cluster.running_jobs().filter(|job| is_affected(job)).map(|job| Job::clone(job)).collect();
     for job in jobs {
         let shared_target = job.copies.first().map(|copy| &copy.target).filter(|file| file.host.is_none());
-        let host_to_ask = match shared_target {
+        let executing_host = match shared_target {
             _ if job.host != dead => job.host,
             // The guest may have switched to the target. Another host can see whether it is complete; without one, the
             // job waits for this host.
@@ -238,9 +238,9 @@ pub(in crate::apply) fn abandon_host(cluster: &mut Cluster, changes: &mut Vec<Ch
             None if matches!(job.action, JobAction::Move { .. }) && job.vm_host == dead => dead,
             Some(_) | None => None,
         };
-        if host_to_ask.is_some() {
+        if executing_host.is_some() {
             let vm_host = job.vm_host.filter(|vm_host| Some(*vm_host) != dead);
-            let job = Job { host: host_to_ask, vm_host, is_cancelled: true, ..job };
+            let job = Job { host: executing_host, vm_host, is_cancelled: true, ..job };
             cluster.set_job(changes, job.meta.uid, Some(job));
         } else {
             fail(cluster, changes, job, format!("host {} was declared dead", host.meta.name));

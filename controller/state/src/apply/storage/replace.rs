@@ -37,10 +37,10 @@ pub(super) fn move_volume(
     if host.is_some() && job.vm_host.is_some() && host != job.vm_host {
         return Err(refused(format!("volume {label} must stay on the host of its VM; move the VM instead")));
     }
-    let is_there = target == *volume.storage.pool_name() && (host.is_none() || host == volume.host);
-    if is_there || source.is_none() && !matches!(kind, PoolKind::Block { .. }) {
+    let is_at_target = target == *volume.storage.pool_name() && (host.is_none() || host == volume.host);
+    if is_at_target || source.is_none() && !matches!(kind, PoolKind::Block { .. }) {
         // There is nothing to copy.
-        if !is_there && (host.is_some() || kind.is_shared()) {
+        if !is_at_target && (host.is_some() || kind.is_shared()) {
             copy::choose_host(cluster, host, &BTreeMap::from([(&target, volume.spec.size)]))?;
         }
         volume.storage.set_pool(&target);
@@ -88,7 +88,7 @@ pub(super) fn move_vm(
     let mut requests = Vec::new();
     for volume in [VolumeUid(uid.0)].into_iter().chain(vm.all_volumes()) {
         match copy::claim(cluster, &mut job, &find_volume(cluster, volume, Precondition::default())?)? {
-            Some(file) if file.host.is_some_and(|there| there != host) => {
+            Some(file) if file.host.is_some_and(|other_host| other_host != host) => {
                 requests.push(CopyRequest { target_volume: Some(volume), ..CopyRequest::of(file, Some(volume)) });
             }
             Some(file) => drop(copy::choose_host(cluster, Some(host), &BTreeMap::from([(&file.pool, Bytes(0))]))?),

@@ -23,35 +23,39 @@ pub(super) fn grant(role: &str, project: Option<&str>) -> Grant {
     Grant { role: name(role), project: project.map(name) }
 }
 
-pub(super) fn create_account(called: &str, grants: impl IntoIterator<Item = Grant>) -> Body {
+pub(super) fn create_account(object_name: &str, grants: impl IntoIterator<Item = Grant>) -> Body {
     Body::CreateAccount {
-        uid: called.parse().unwrap(),
-        name: name(called),
+        uid: object_name.parse().unwrap(),
+        name: name(object_name),
         labels: BTreeMap::new(),
         grants: grants.into_iter().collect(),
     }
 }
 
-pub(super) fn grant_role(called: &str, grant: Grant) -> Body {
+pub(super) fn grant_role(object_name: &str, grant: Grant) -> Body {
     Body::UpdateAccount {
-        name: name(called),
+        name: name(object_name),
         add_grants: [grant].into(),
         remove_grants: BTreeSet::new(),
         expect: ANY_REVISION,
     }
 }
 
-fn revoke_role(called: &str, grant: Grant) -> Body {
+fn revoke_role(object_name: &str, grant: Grant) -> Body {
     Body::UpdateAccount {
-        name: name(called),
+        name: name(object_name),
         add_grants: BTreeSet::new(),
         remove_grants: [grant].into(),
         expect: ANY_REVISION,
     }
 }
 
-pub(super) fn create_role(called: &str, rights: &[Right]) -> Body {
-    Body::CreateRole { uid: called.parse().unwrap(), name: name(called), rights: rights.iter().copied().collect() }
+pub(super) fn create_role(object_name: &str, rights: &[Right]) -> Body {
+    Body::CreateRole {
+        uid: object_name.parse().unwrap(),
+        name: name(object_name),
+        rights: rights.iter().copied().collect(),
+    }
 }
 
 pub(super) fn operator_bo() -> Actor {
@@ -77,7 +81,7 @@ pub(super) fn rejection_for_bo(world: &mut World, body: Body) -> Rejection {
 }
 
 pub(super) fn is_missing_right(refused: &Rejection, right: Right) -> bool {
-    matches!(refused, Rejection::PermissionDenied { actor: who, right: said, .. } if who == "operator/bo" && said == right.name())
+    matches!(refused, Rejection::PermissionDenied { actor: denied_actor, right: denied_right, .. } if denied_actor == "operator/bo" && denied_right == right.name())
 }
 
 #[test]
@@ -97,7 +101,7 @@ fn first_account_must_be_own_admin() {
         world.apply_rejected(revoke_role(&ada, grant("cluster-admin", None))),
         Rejection::LastAdmin { name: ada.clone() }
     );
-    let delete = |called: &str| Body::DeleteAccount { name: name(called), expect: ANY_REVISION };
+    let delete = |object_name: &str| Body::DeleteAccount { name: name(object_name), expect: ANY_REVISION };
     assert_eq!(world.apply_rejected(delete(&ada)), Rejection::LastAdmin { name: ada.clone() });
     world.apply_ok(create_account("bo", [grant("cluster-admin", None)]));
     world.apply_ok(delete(&ada));
@@ -179,26 +183,26 @@ fn attached_resources_need_their_use_right() {
     let plain = VmSpec { nics: Vec::new(), ..vm_spec(1, Bytes::mib(64)) };
     let vm = world.add_vm(1, plain.clone());
     world.apply_ok(create_volume_command(1, Bytes::gib(1)));
-    let with_card = VmSpec { nics: vec![NicSpec::in_default_network()], ..plain.clone() };
+    let with_nic = VmSpec { nics: vec![NicSpec::in_default_network()], ..plain.clone() };
     let device = DeviceDemand { kind: "8086:1572".parse().unwrap(), count: 1 };
     let with_device = VmSpec { devices: vec![device], ..plain.clone() };
     let spec = |spec: &VmSpec| Body::SetSpec { vm, spec: Box::new(spec.clone()), expect: ANY_REVISION };
     let disk =
         Body::AttachDisk { vm, volume: volume_uid(1), bus: DiskBus::Virtio, read_only: true, expect: ANY_REVISION };
-    for (way, right) in [
-        (create_vm_command(2, with_card.clone()), Right::NetworkUse),
-        (spec(&with_card), Right::NetworkUse),
+    for (command, right) in [
+        (create_vm_command(2, with_nic.clone()), Right::NetworkUse),
+        (spec(&with_nic), Right::NetworkUse),
         (Body::AttachNic { vm, nic: NicSpec::in_default_network(), expect: ANY_REVISION }, Right::NetworkUse),
         (create_vm_command(2, with_device.clone()), Right::DeviceUse),
         (spec(&with_device), Right::DeviceUse),
         (disk, Right::VolumeUse),
     ] {
-        let refused = rejection_for_bo(&mut world, way);
+        let refused = rejection_for_bo(&mut world, command);
         assert!(is_missing_right(&refused, right), "{refused}");
     }
     // Resources that the VM already had need no right.
-    world.apply_ok(spec(&with_card));
-    let cpus = VmSpec { cpus: 2, ..with_card };
+    world.apply_ok(spec(&with_nic));
+    let cpus = VmSpec { cpus: 2, ..with_nic };
     world.apply_command(None, operator_bo(), spec(&cpus)).result.unwrap();
 }
 
@@ -208,17 +212,17 @@ fn host_may_only_report_about_itself() {
     for number in [1, 2] {
         world.add_host(number, berth_model::testing::MachineShape::with_cores(2).inventory());
     }
-    let host = |called: &str| Actor { role: ActorRole::Host, name: called.into() };
+    let host = |object_name: &str| Actor { role: ActorRole::Host, name: object_name.into() };
     let may = |cluster: &Cluster, actor: &Actor, body: &Body| access::authorise_command(cluster, actor, body).is_ok();
     let (mut own, mut others) = (0, 0);
     // A joining actor sends a token, which determines its identity.
     for body in every_body().into_iter().filter(|body| !matches!(body, Body::Join { .. })) {
-        let is_word = matches!(body, Body::ReportHost { .. } | Body::NoteHoldings { .. });
-        assert_eq!(may(&world.cluster, &host("h1"), &body), is_word, "{body:?}");
+        let is_host_command = matches!(body, Body::ReportHost { .. } | Body::NoteHoldings { .. });
+        assert_eq!(may(&world.cluster, &host("h1"), &body), is_host_command, "{body:?}");
         assert!(!may(&world.cluster, &host("h2"), &body), "{body:?}");
-        assert!(!is_word || !may(&world.cluster, &operator_actor(), &body), "{body:?}");
-        own += usize::from(is_word);
-        others += usize::from(!is_word);
+        assert!(!is_host_command || !may(&world.cluster, &operator_actor(), &body), "{body:?}");
+        own += usize::from(is_host_command);
+        others += usize::from(!is_host_command);
     }
     assert!(own > 1 && others > 40, "{own} and {others}: the samples say little");
 }
@@ -241,7 +245,7 @@ fn deleted_project_revokes_its_grants() {
 #[test]
 fn used_and_built_in_roles_cannot_be_deleted() {
     let mut world = world_with_accounts([]);
-    let delete = |called: &str| Body::DeleteRole { name: name(called), expect: ANY_REVISION };
+    let delete = |object_name: &str| Body::DeleteRole { name: name(object_name), expect: ANY_REVISION };
     world.apply_ok(create_role("starter", &[Right::VmPower]));
     world.apply_ok(grant_role("bo", grant("starter", None)));
     let in_use = Rejection::RoleInUse { name: name("starter"), account: name("bo") };
@@ -275,17 +279,17 @@ fn changing_run_strategy_needs_power_right() {
 #[test]
 fn history_of_earlier_project_is_hidden() {
     let mut world = world_with_accounts([grant("viewer", Some("shop"))]);
-    let seen = |world: &World, by: &Actor| {
-        let question = Query { visible_to: Some(by), kind: Some(ObjectKind::Network), ..Query::default() };
-        history::list_changes(&world.cluster, &question, 100).unwrap().0.len()
+    let visible = |world: &World, by: &Actor| {
+        let query = Query { visible_to: Some(by), kind: Some(ObjectKind::Network), ..Query::default() };
+        history::list_changes(&world.cluster, &query, 100).unwrap().0.len()
     };
     world.apply_ok(create_network("shop"));
-    assert_eq!((seen(&world, &operator_bo()), seen(&world, &operator_actor())), (1, 1));
+    assert_eq!((visible(&world, &operator_bo()), visible(&world, &operator_actor())), (1, 1));
     world.apply_ok(Body::DeleteProject { name: name("shop"), expect: ANY_REVISION });
     world.now = world.now.plus(Millis(1));
     world.apply_ok(create_project_command("shop", []));
     world.apply_ok(grant_role("bo", grant("viewer", Some("shop"))));
-    assert_eq!((seen(&world, &operator_bo()), seen(&world, &operator_actor())), (0, 2));
+    assert_eq!((visible(&world, &operator_bo()), visible(&world, &operator_actor())), (0, 2));
 }
 
 fn create_network(project: &str) -> Body {

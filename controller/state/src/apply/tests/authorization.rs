@@ -49,15 +49,15 @@ fn world_with_unused_resources() -> World {
 /// Every command, and more often those that give a VM something.
 fn weighted_commands() -> BoxedStrategy<Body> {
     let device = DeviceDemand { kind: "8086:1572".parse().unwrap(), count: 1 };
-    let things = (any::<bool>(), any::<bool>()).prop_map(move |(has_device, has_card)| VmSpec {
+    let extras = (any::<bool>(), any::<bool>()).prop_map(move |(has_device, has_nic)| VmSpec {
         devices: has_device.then_some(device).into_iter().collect(),
-        nics: has_card.then(NicSpec::in_default_network).into_iter().collect(),
+        nics: has_nic.then(NicSpec::in_default_network).into_iter().collect(),
         ..vm_spec(1, Bytes::mib(64))
     });
     prop_oneof![
         4 => command_bodies(),
-        2 => (2..5_u32, things.clone()).prop_map(|(number, spec)| create_vm_command(number, spec)),
-        2 => (vm_uids(), prop_oneof![things, vm_specs()])
+        2 => (2..5_u32, extras.clone()).prop_map(|(number, spec)| create_vm_command(number, spec)),
+        2 => (vm_uids(), prop_oneof![extras, vm_specs()])
             .prop_map(|(vm, spec)| Body::SetSpec { vm, spec: Box::new(spec), expect: ANY_REVISION }),
         2 => (vm_uids(), volume_uids(), any::<bool>()).prop_map(|(vm, volume, read_only)| {
             Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only, expect: ANY_REVISION }
@@ -75,7 +75,7 @@ fn count_gained_resources(rights: &[Right], everywhere: bool, attempts: Vec<Body
     world.apply_ok(grant_role("bo", grant("tried", (!everywhere).then_some("default"))));
     world.apply_ok(create_role("orphan-keeper", &[Right::HostOrphans]));
     world.apply_ok(grant_role("bo", grant("orphan-keeper", None)));
-    let mut reached = 0;
+    let mut checked = 0;
     for body in attempts {
         let (before, shown) = (world.cluster.clone(), format!("{body:?}"));
         let _ = world.apply_command(None, operator_bo(), body);
@@ -83,31 +83,33 @@ fn count_gained_resources(rights: &[Right], everywhere: bool, attempts: Vec<Body
             let had = before.vms.get(uid).map(|vm| used_resources(vm)).unwrap_or_default();
             let may = |right| before.is_allowed(&operator_bo(), right, Some(&vm.meta.project));
             prop_assert!(before.vms.contains_key(uid) || may(Right::VmCreate), "{shown} made {uid}");
-            for (right, thing) in used_resources(vm).difference(&had) {
-                prop_assert!(may(*right), "by {shown} {uid} got {thing} without {right}");
-                reached += 1;
+            for (right, resource) in used_resources(vm).difference(&had) {
+                prop_assert!(may(*right), "by {shown} {uid} got {resource} without {right}");
+                checked += 1;
             }
         }
     }
-    Ok(reached)
+    Ok(checked)
 }
 
 /// Checks that only state changed that this host may report.
-fn check_only_self_changed(before: &Cluster, after: &Cluster, called: &str) -> Result<(), TestCaseError> {
+fn check_only_self_changed(before: &Cluster, after: &Cluster, object_name: &str) -> Result<(), TestCaseError> {
     // Compared with the state before: a host that takes the identity of another one is not that host.
-    let is_own = |host: &HostUid| before.hosts.get(host).is_some_and(|host| host.meta.name.as_str() == called);
+    let is_own = |host: &HostUid| before.hosts.get(host).is_some_and(|host| host.meta.name.as_str() == object_name);
     for (uid, host) in before.hosts.iter().filter(|(uid, _)| !is_own(uid)) {
         prop_assert_eq!(after.hosts.get(uid), Some(host));
     }
     for (uid, vm) in &before.vms {
-        let is_here = vm.assignment.as_ref().is_some_and(|assignment| is_own(&assignment.host));
+        let is_on_host = vm.assignment.as_ref().is_some_and(|assignment| is_own(&assignment.host));
         match after.vms.get(uid) {
-            Some(now) if is_here => {
-                let wished = |vm: &Vm| (vm.spec.clone(), vm.power, vm.meta.labels.clone(), vm.meta.deleted_at);
-                prop_assert_eq!(wished(now), wished(vm));
+            Some(now) if is_on_host => {
+                let desired = |vm: &Vm| (vm.spec.clone(), vm.power, vm.meta.labels.clone(), vm.meta.deleted_at);
+                prop_assert_eq!(desired(now), desired(vm));
             }
             Some(now) => prop_assert_eq!(now, vm),
-            None => prop_assert!(is_here && vm.meta.is_deleting(), "{} was removed by a report of {}", uid, called),
+            None => {
+                prop_assert!(is_on_host && vm.meta.is_deleting(), "{} was removed by a report of {}", uid, object_name)
+            }
         }
     }
     prop_assert!(after.vms.keys().all(|uid| before.vms.contains_key(uid)));
@@ -165,15 +167,15 @@ fn every_attempt_succeeds_with_all_rights() {
     let spec = VmSpec { nics: vec![NicSpec::in_default_network()], ..vm_spec(1, Bytes::mib(64)) };
     let vm = vm_uid(0);
     let volume = volume_uid(0);
-    let ways = [
+    let variants = [
         create_vm_command(2, spec.clone()),
         Body::SetSpec { vm: vm_uid(1), spec: Box::new(spec), expect: ANY_REVISION },
         Body::AttachNic { vm, nic: NicSpec::in_default_network(), expect: ANY_REVISION },
         Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: true, expect: ANY_REVISION },
         Body::AdoptOrphan { host: host_uid(1), vm: orphan().vm, expect: ANY_REVISION },
     ];
-    for way in ways {
-        let shown = format!("{way:?}");
-        assert_eq!(count_gained_resources(Right::ALL, false, vec![way]).unwrap(), 1, "{shown}");
+    for variant in variants {
+        let shown = format!("{variant:?}");
+        assert_eq!(count_gained_resources(Right::ALL, false, vec![variant]).unwrap(), 1, "{shown}");
     }
 }

@@ -15,47 +15,47 @@ use crate::testing::World;
 const ANY_REVISION: Precondition = Precondition { revision: None };
 const SECRET_HASH: Sha256Hash = [1; 32];
 
-fn host_actor(called: &str) -> Actor {
-    Actor { role: ActorRole::Host, name: called.into() }
+fn host_actor(object_name: &str) -> Actor {
+    Actor { role: ActorRole::Host, name: object_name.into() }
 }
 
-fn create_token(world: &World, called: &str, purpose: TokenPurpose) -> Body {
-    let (uid, expires_at) = (called.parse().unwrap(), world.now.plus(Millis::seconds(900)));
-    Body::CreateToken { uid, name: name(called), secret_hash: SECRET_HASH, expires_at, purpose }
+fn create_token(world: &World, object_name: &str, purpose: TokenPurpose) -> Body {
+    let (uid, expires_at) = (object_name.parse().unwrap(), world.now.plus(Millis::seconds(900)));
+    Body::CreateToken { uid, name: name(object_name), secret_hash: SECRET_HASH, expires_at, purpose }
 }
 
-fn join_purpose(role: ActorRole, called: Option<&str>) -> TokenPurpose {
-    TokenPurpose::Join { role, name: called.map(name), used_by: None }
+fn join_purpose(role: ActorRole, object_name: Option<&str>) -> TokenPurpose {
+    TokenPurpose::Join { role, name: object_name.map(name), used_by: None }
 }
 
 /// Requests a certificate for this key.
-fn request_certificate(world: &mut World, who: &Actor, hash: Sha256Hash, key: u8) -> Result<Revision, String> {
+fn request_certificate(world: &mut World, subject: &Actor, hash: Sha256Hash, key: u8) -> Result<Revision, String> {
     let body = Body::Join { token: name("t"), secret_hash: hash, public_key_hash: [key; 32] };
-    let answer = world.apply_command(None, who.clone(), body);
+    let answer = world.apply_command(None, subject.clone(), body);
     match answer.result {
         Ok(_) => Ok(answer.revision),
-        Err(Rejection::TokenRefused { reason: why }) => Err(why),
+        Err(Rejection::TokenRefused { reason }) => Err(reason),
         Err(other) => panic!("{other}"),
     }
 }
 
 /// Epoch from which on certificates of an identity are valid.
-fn valid_from_epoch(cluster: &Cluster, who: &Actor) -> Option<Revision> {
+fn valid_from_epoch(cluster: &Cluster, subject: &Actor) -> Option<Revision> {
     let ended = &cluster.authority.as_ref()?.revoked;
-    ended.iter().find(|ended| ended.who == *who).map(|ended| ended.from)
+    ended.iter().find(|ended| ended.who == *subject).map(|ended| ended.from)
 }
 
 #[test]
 fn join_token_works_once_for_its_identity() {
     let mut world = World::new();
-    let made = create_token(&world, "t", join_purpose(ActorRole::Host, Some("h1")));
-    world.apply_ok(made.clone());
-    assert!(matches!(world.apply_rejected(made), Rejection::NameTaken { .. }));
-    let refused = |world: &mut World, who: &Actor, hash, said: &str| {
+    let created = create_token(&world, "t", join_purpose(ActorRole::Host, Some("h1")));
+    world.apply_ok(created.clone());
+    assert!(matches!(world.apply_rejected(created), Rejection::NameTaken { .. }));
+    let refused = |world: &mut World, subject: &Actor, hash, expected: &str| {
         let before = world.cluster.revision;
-        let why = request_certificate(world, who, hash, 1).unwrap_err();
-        assert!(why.contains(said), "{why}");
-        assert_eq!(world.cluster.revision, before, "{why}");
+        let reason = request_certificate(world, subject, hash, 1).unwrap_err();
+        assert!(reason.contains(expected), "{reason}");
+        assert_eq!(world.cluster.revision, before, "{reason}");
     };
     refused(&mut world, &host_actor("h1"), [2; 32], "no token with this name and secret");
     refused(&mut world, &host_actor("h2"), SECRET_HASH, "created for \"h1\"");
@@ -67,8 +67,8 @@ fn join_token_works_once_for_its_identity() {
     world.apply_ok(create_token(&world, "other", join_purpose(ActorRole::Host, Some("h8"))));
     request_certificate(&mut world, &host_actor("h1"), SECRET_HASH, 1).unwrap();
     assert_eq!(epoch(&world), first, "a repeated request keeps the epoch");
-    let why = request_certificate(&mut world, &host_actor("h1"), SECRET_HASH, 2).unwrap_err();
-    assert!(why.contains("already used"), "{why}");
+    let reason = request_certificate(&mut world, &host_actor("h1"), SECRET_HASH, 2).unwrap_err();
+    assert!(reason.contains("already used"), "{reason}");
 
     world.apply_ok(Body::DeleteToken { name: name("t"), expect: ANY_REVISION });
     refused(&mut world, &host_actor("h1"), SECRET_HASH, "no token with this name");
@@ -94,10 +94,10 @@ fn token_for_several_hosts_works_once_for_each() {
         assert!(matches!(world.apply_rejected(refused), Rejection::LimitExceeded { .. }));
     }
     world.apply_ok(create_token(&world, "t", several(2)));
-    let check = |world: &World, who: &Actor| world.cluster.check_join(world.now, who, &name("t"), &SECRET_HASH);
+    let check = |world: &World, subject: &Actor| world.cluster.check_join(world.now, subject, &name("t"), &SECRET_HASH);
     check(&world, &host_actor("h2")).unwrap();
-    let known = request_certificate(&mut world, &host_actor("h1"), SECRET_HASH, 1).unwrap_err();
-    assert!(known.contains("there is already a host named \"h1\""), "{known}");
+    let duplicate = request_certificate(&mut world, &host_actor("h1"), SECRET_HASH, 1).unwrap_err();
+    assert!(duplicate.contains("there is already a host named \"h1\""), "{duplicate}");
     assert!(request_certificate(&mut world, &operator_bo(), SECRET_HASH, 1).is_err());
     for _ in 0..2 {
         request_certificate(&mut world, &host_actor("h2"), SECRET_HASH, 2).unwrap();
@@ -116,8 +116,8 @@ fn named_join_token_revokes_older_certificates() {
     let mut world = World::new();
     world.add_host(1, MachineShape::with_cores(2).inventory());
     world.apply_ok(create_token(&world, "t", join_purpose(ActorRole::Host, None)));
-    let why = request_certificate(&mut world, &host_actor("h1"), SECRET_HASH, 1).unwrap_err();
-    assert!(why.contains("there is already a host named \"h1\""), "{why}");
+    let reason = request_certificate(&mut world, &host_actor("h1"), SECRET_HASH, 1).unwrap_err();
+    assert!(reason.contains("there is already a host named \"h1\""), "{reason}");
     request_certificate(&mut world, &host_actor("h2"), SECRET_HASH, 1).unwrap();
     assert_eq!(
         (valid_from_epoch(&world.cluster, &host_actor("h1")), valid_from_epoch(&world.cluster, &host_actor("h2"))),
@@ -143,13 +143,13 @@ fn removed_identity_loses_its_certificates() {
     world.apply_ok(Body::RemoveHost { host: uid, never_returns: false, expect: ANY_REVISION });
     assert!(valid_from_epoch(&world.cluster, &host_actor("h1")).is_some());
 
-    let speaks = create_token(&world, "ci", TokenPurpose::Account { account: name("bo") });
-    world.apply_ok(speaks);
+    let account_token = create_token(&world, "ci", TokenPurpose::Account { account: name("bo") });
+    world.apply_ok(account_token);
     world.apply_ok(create_token(&world, "t", join_purpose(ActorRole::Operator, Some("bo"))));
     world.apply_ok(Body::DeleteAccount { name: name("bo"), expect: ANY_REVISION });
     assert!(valid_from_epoch(&world.cluster, &operator_bo()).is_some() && world.cluster.tokens.is_empty());
-    let nobody = create_token(&world, "ci", TokenPurpose::Account { account: name("bo") });
-    assert!(matches!(world.apply_rejected(nobody), Rejection::NotFound { .. }));
+    let no_account = create_token(&world, "ci", TokenPurpose::Account { account: name("bo") });
+    assert!(matches!(world.apply_rejected(no_account), Rejection::NotFound { .. }));
 
     let last = Rejection::LastAdmin { name: operator_actor().name };
     assert_eq!(
@@ -158,7 +158,7 @@ fn removed_identity_loses_its_certificates() {
         "nobody could restore the access"
     );
     // The last revocation counts. Revocations that are older than any valid certificate are dropped.
-    let end = |called: &str| Body::EndCertificates { subject: host_actor(called) };
+    let end = |object_name: &str| Body::EndCertificates { subject: host_actor(object_name) };
     let first = valid_from_epoch(&world.cluster, &host_actor("h1"));
     world.apply_ok(end("h1"));
     assert!(valid_from_epoch(&world.cluster, &host_actor("h1")) > first);
@@ -172,9 +172,9 @@ fn removed_identity_loses_its_certificates() {
 fn token_for_stronger_account_is_denied() {
     let mut world = world_with_accounts([grant("viewer", Some("shop"))]);
     world.apply_ok(create_account("cy", [grant("admin", Some("shop"))]));
-    let speak = |called: &str| TokenPurpose::Account { account: name(called) };
+    let for_account = |object_name: &str| TokenPurpose::Account { account: name(object_name) };
     for (purpose, right) in [
-        (speak("cy"), Right::AccountUpdate),
+        (for_account("cy"), Right::AccountUpdate),
         (join_purpose(ActorRole::Operator, Some("cy")), Right::AccountUpdate),
         (join_purpose(ActorRole::Operator, None), Right::AccountUpdate),
         (join_purpose(ActorRole::Host, None), Right::HostAdd),
@@ -186,12 +186,12 @@ fn token_for_stronger_account_is_denied() {
     }
     let of_any_name = create_token(&world, "x", join_purpose(ActorRole::Operator, None));
     assert!(matches!(world.apply_rejected(of_any_name), Rejection::TokenRefused { .. }));
-    let own = create_token(&world, "own", speak("bo"));
+    let own = create_token(&world, "own", for_account("bo"));
     world.apply_command(None, operator_bo(), own).result.unwrap();
     world.apply_command(None, operator_bo(), Body::EndCertificates { subject: operator_bo() }).result.unwrap();
-    for who in [host_actor("h1"), operator_actor(), Actor { role: ActorRole::Controller, ..host_actor("c1") }] {
+    for subject in [host_actor("h1"), operator_actor(), Actor { role: ActorRole::Controller, ..host_actor("c1") }] {
         assert!(matches!(
-            rejection_for_bo(&mut world, Body::EndCertificates { subject: who }),
+            rejection_for_bo(&mut world, Body::EndCertificates { subject }),
             Rejection::PermissionDenied { .. }
         ));
     }
@@ -209,7 +209,7 @@ fn token_for_stronger_account_is_denied() {
     });
     world.add_host(1, MachineShape::with_cores(2).inventory());
     for purpose in
-        [speak("cy"), join_purpose(ActorRole::Host, Some("h1")), join_purpose(ActorRole::Controller, Some("c4"))]
+        [for_account("cy"), join_purpose(ActorRole::Host, Some("h1")), join_purpose(ActorRole::Controller, Some("c4"))]
     {
         let body = create_token(&world, "x", purpose);
         assert!(matches!(rejection_for_bo(&mut world, body), Rejection::PermissionDenied { .. }));
@@ -223,7 +223,7 @@ fn token_for_stronger_account_is_denied() {
         matches!(rejection_for_bo(&mut world, later), Rejection::NotFound { .. }),
         "the token would be valid for a later account"
     );
-    world.apply_ok(create_token(&world, "kept", speak("cy")));
+    world.apply_ok(create_token(&world, "kept", for_account("cy")));
     world
         .apply_command(None, operator_bo(), Body::DeleteToken { name: name("kept"), expect: ANY_REVISION })
         .result
@@ -244,10 +244,13 @@ fn first_authority_is_kept() {
     assert_eq!(world.cluster.revision, revision);
     assert_eq!(world.cluster.authority.as_ref().unwrap().issuer.as_ref().unwrap().certificate, "first");
     world.apply_ok(Body::EndCertificates { subject: host_actor("h1") });
-    let (project, called) = (name("default"), name("authority"));
-    let asked =
-        crate::history::ObjectKey { kind: crate::history::ObjectKind::Authority, project: &project, name: &called };
-    let then = crate::history::object_at(&world.cluster, &asked, revision).unwrap().unwrap();
+    let (project, object_name) = (name("default"), name("authority"));
+    let for_account = crate::history::ObjectKey {
+        kind: crate::history::ObjectKind::Authority,
+        project: &project,
+        name: &object_name,
+    };
+    let then = crate::history::object_at(&world.cluster, &for_account, revision).unwrap().unwrap();
     let crate::history::StoredObject::Authority(then) = then.object else { panic!("an authority") };
     assert!(then.revoked.is_empty() && then.issuer.unwrap().key.ciphertext.is_empty());
 }
@@ -268,13 +271,13 @@ fn authority_is_replaced_and_then_retired() {
     let leader = Actor { role: ActorRole::Controller, name: "leader".into() };
     world.apply_command(None, leader, Body::KeepAuthority { issuer: issuer("first ") }).result.unwrap();
     stays(world.apply_rejected(Body::RetireAuthority));
-    let believed = |world: &World| world.cluster.authority.as_ref().unwrap().trusted_certificates().unwrap();
+    let trusted = |world: &World| world.cluster.authority.as_ref().unwrap().trusted_certificates().unwrap();
     stays(world.apply_rejected(after("other ", "second ")));
     world.apply_ok(after("first ", "second "));
-    assert_eq!(believed(&world), "second first ");
+    assert_eq!(trusted(&world), "second first ");
     stays(world.apply_rejected(after("second ", "third ")));
     world.apply_ok(Body::RetireAuthority);
-    assert_eq!(believed(&world), "second ");
+    assert_eq!(trusted(&world), "second ");
     assert_eq!(
         world.cluster.authority.as_ref().unwrap().cross_signed_chain(),
         "between first ",
@@ -282,5 +285,5 @@ fn authority_is_replaced_and_then_retired() {
     );
     stays(world.apply_rejected(Body::RetireAuthority));
     world.apply_ok(after("second ", "third "));
-    assert_eq!(believed(&world), "third second ");
+    assert_eq!(trusted(&world), "third second ");
 }

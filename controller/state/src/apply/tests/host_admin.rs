@@ -62,11 +62,14 @@ fn host_patch_changes_only_given_fields() {
     ));
     world.apply_ok(update_host(host, HostPatch { cordoned: Some(true), rack: Some(None), ..HostPatch::default() }));
     world.apply_ok(update_host(host, HostPatch { set_taints: vec![taint("h100")], ..HostPatch::default() }));
-    let held = &world.cluster.hosts[&host];
-    assert_eq!(held.meta.labels["disk"], "ssd");
-    assert_eq!((held.spec.zone.clone(), held.spec.rack.clone(), held.spec.cordoned), (Some(name("a")), None, true));
-    assert_eq!(held.spec.taints, BTreeSet::from([taint("h100")]), "a taint of the same key and effect is replaced");
-    assert_eq!(held.spec.overcommit, overcommit);
+    let updated = &world.cluster.hosts[&host];
+    assert_eq!(updated.meta.labels["disk"], "ssd");
+    assert_eq!(
+        (updated.spec.zone.clone(), updated.spec.rack.clone(), updated.spec.cordoned),
+        (Some(name("a")), None, true)
+    );
+    assert_eq!(updated.spec.taints, BTreeSet::from([taint("h100")]), "a taint of the same key and effect is replaced");
+    assert_eq!(updated.spec.overcommit, overcommit);
     let gone = HostPatch { remove_taints: vec![("gpu".into(), None)], ..HostPatch::default() };
     world.apply_ok(update_host(host, gone.clone()));
     assert!(world.cluster.hosts[&host].spec.taints.is_empty());
@@ -102,8 +105,11 @@ fn returning_dead_host_holds_resources_until_reported_gone() {
     let refused = world.apply_rejected(world.assign_command(vm, second, elsewhere));
     assert!(matches!(refused, Rejection::PlacementBlockedByHost { .. }), "{refused}");
     let other = world.add_vm(2, vm_spec(1, Bytes::mib(64)));
-    let its_threads = world.resources_on_host(other, first, [0], 0);
-    assert!(matches!(world.apply_rejected(world.assign_command(other, first, its_threads)), Rejection::DoesNotFit(_)));
+    let first_threads = world.resources_on_host(other, first, [0], 0);
+    assert!(matches!(
+        world.apply_rejected(world.assign_command(other, first, first_threads)),
+        Rejection::DoesNotFit(_)
+    ));
     // The end of another placement does not count.
     world.apply_ok(report_host_command(1, vm_gone_report(vm, Epoch(epoch.0 + 1))));
     assert!(world.cluster.unfenced_reason(vm).is_some());
@@ -117,9 +123,9 @@ fn evicted_vm_is_not_placed_on_the_same_host() {
     let (mut world, vm, first, _, _) = world_with_lost_host();
     world.apply_ok(confirm_dead(first));
     assert!(world.cluster.has_unconfirmed_eviction(first, vm));
-    let there = world.resources_on_host(vm, first, [2, 3], 0);
+    let on_first = world.resources_on_host(vm, first, [2, 3], 0);
     assert!(matches!(
-        world.apply_rejected(world.assign_command(vm, first, there)),
+        world.apply_rejected(world.assign_command(vm, first, on_first)),
         Rejection::PlacementBlockedByHost { .. }
     ));
 }
@@ -130,16 +136,17 @@ fn deleting_vm_on_dead_host_is_removed_with_its_disk() {
     world.apply_ok(delete_vm_command(vm));
     world.apply_ok(confirm_dead(first));
     assert!(!world.cluster.vms.contains_key(&vm));
-    let held = &world.cluster.hosts[&first].evictions;
-    assert_eq!(held.iter().map(|held| (held.vm, held.with_disk)).collect::<Vec<_>>(), [(vm, true)]);
+    let evictions = &world.cluster.hosts[&first].evictions;
+    assert_eq!(evictions.iter().map(|evictions| (evictions.vm, evictions.with_disk)).collect::<Vec<_>>(), [(vm, true)]);
 }
 
 #[test]
 fn later_deletion_removes_disk_on_dead_host() {
     let (mut world, vm, first, second, _) = world_with_lost_host();
     world.apply_ok(confirm_dead(first));
-    let kept =
-        |world: &World| world.cluster.hosts[&first].evictions.iter().map(|held| held.with_disk).collect::<Vec<_>>();
+    let kept = |world: &World| {
+        world.cluster.hosts[&first].evictions.iter().map(|eviction| eviction.with_disk).collect::<Vec<_>>()
+    };
     assert_eq!(kept(&world), [false], "its data may still be needed");
     world.assign(vm, second, [0, 1], 0);
     world.apply_ok(delete_vm_command(vm));
@@ -173,9 +180,9 @@ fn placed_vm_accepts_only_rule_changes() {
     let set = |vm, spec| Body::SetSpec { vm, spec: Box::new(spec), expect: Precondition::default() };
     let larger = VmSpec { cpus: 3, ..spec(&world, vm) };
     assert!(matches!(world.apply_rejected(set(vm, larger)), Rejection::NotChangeableWhilePlaced { .. }));
-    let mut ruled = spec(&world, vm);
-    ruled.rules.priority = 7;
-    world.apply_ok(set(vm, ruled));
+    let mut with_rules = spec(&world, vm);
+    with_rules.rules.priority = 7;
+    world.apply_ok(set(vm, with_rules));
     let waiting = world.add_vm(2, vm_spec(1, Bytes::mib(64)));
     let generation = world.current_vm(waiting).meta.generation;
     world.apply_ok(set(waiting, VmSpec { cpus: 3, ..spec(&world, waiting) }));
@@ -208,9 +215,9 @@ fn shared_cpus_respect_overcommit_ratio() {
     let more = world.add_vm(5, tuned(Performance::Density));
     let resources = shared(&world, more);
     assert!(matches!(world.apply_rejected(world.assign_command(more, host, resources)), Rejection::DoesNotFit(_)));
-    let greedy = world.add_vm(6, vm_spec(1, Bytes::mib(64)));
-    let resources = world.resources_on_host(greedy, host, [2], 0);
-    assert!(matches!(world.apply_rejected(world.assign_command(greedy, host, resources)), Rejection::DoesNotFit(_)));
+    let large_vm = world.add_vm(6, vm_spec(1, Bytes::mib(64)));
+    let resources = world.resources_on_host(large_vm, host, [2], 0);
+    assert!(matches!(world.apply_rejected(world.assign_command(large_vm, host, resources)), Rejection::DoesNotFit(_)));
     // The share must match the ratio of the host.
     let wrong = Resources { shared_cpu: 1, ..shared(&world, more) };
     assert_eq!(world.apply_rejected(world.assign_command(more, host, wrong)), Rejection::PlanOutdated);

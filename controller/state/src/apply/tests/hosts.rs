@@ -55,10 +55,10 @@ fn unchanged_report_draws_no_revision() {
 fn duplicate_host_name_is_rejected() {
     let mut world = World::new();
     world.add_host(1, MachineShape::with_cores(4).inventory());
-    let mut stranger = host_facts(2);
-    stranger.name = name("h1");
+    let mut other_host = host_facts(2);
+    other_host.name = name("h1");
     let report = Box::new(full_report(MachineShape::with_cores(4).inventory()));
-    let refused = world.apply_rejected(Body::ReportHost { facts: stranger, report });
+    let refused = world.apply_rejected(Body::ReportHost { facts: other_host, report });
     assert_eq!(refused, Rejection::HostNameTaken { name: name("h1"), owner: host_uid(1) });
 }
 
@@ -69,8 +69,8 @@ fn renamed_host_keeps_its_vms() {
     (renamed.name, renamed.address, renamed.boot_id) = (name("big"), "10.0.0.9:7443".into(), BootId("boot-2".into()));
     world.apply_ok(Body::ReportHost { facts: renamed, report: Box::new(delta_report()) });
     assert!(world.cluster.host_by_name(&name("h1")).is_none());
-    let held = world.cluster.host_by_name(&name("big")).unwrap();
-    assert_eq!((held.uid(), held.address.as_str(), &held.boot.0[..]), (host, "10.0.0.9:7443", "boot-2"));
+    let stored = world.cluster.host_by_name(&name("big")).unwrap();
+    assert_eq!((stored.uid(), stored.address.as_str(), &stored.boot.0[..]), (host, "10.0.0.9:7443", "boot-2"));
     assert_eq!(world.current_assignment(vm).host, host);
     let mut second = host_facts(2);
     second.name = name("h1");
@@ -90,8 +90,8 @@ fn reporting_host_becomes_alive() {
     world.set_liveness(host, Liveness::Lost);
     world.now = world.now.plus(berth_model::Millis(100));
     world.apply_ok(report_host_command(1, delta_report()));
-    let held = &world.cluster.hosts[&host];
-    assert_eq!((held.liveness, held.liveness_since), (Liveness::Alive, world.now));
+    let stored = &world.cluster.hosts[&host];
+    assert_eq!((stored.liveness, stored.liveness_since), (Liveness::Alive, world.now));
 }
 
 #[test]
@@ -172,14 +172,14 @@ fn condition_keeps_time_of_last_status_change() {
         message: message.into(),
         since: Timestamp::from_millis(since),
     };
-    let mut say = |said: Condition| {
-        world.apply_ok(report_host_command(1, Report { conditions: Some(vec![said]), ..delta_report() }));
+    let mut report_condition = |condition: Condition| {
+        world.apply_ok(report_host_command(1, Report { conditions: Some(vec![condition]), ..delta_report() }));
         world.cluster.hosts[&host_uid(1)].conditions.clone()
     };
-    say(condition(ConditionStatus::False, "a", 10));
-    let again = say(condition(ConditionStatus::False, "b", 20));
+    report_condition(condition(ConditionStatus::False, "a", 10));
+    let again = report_condition(condition(ConditionStatus::False, "b", 20));
     assert_eq!(again, [condition(ConditionStatus::False, "b", 10)]);
-    let other = say(condition(ConditionStatus::True, "b", 30));
+    let other = report_condition(condition(ConditionStatus::True, "b", 30));
     assert_eq!(other, [condition(ConditionStatus::True, "b", 30)]);
 }
 
@@ -194,8 +194,8 @@ fn smaller_inventory_keeps_bookings() {
     };
     world.apply_ok(report_host_command(1, full_report(one_thread_less)));
     assert_eq!(world.cluster.bookings(host), Some(&booked));
-    let why = booked.overbooked_reason(&world.cluster.hosts[&host].inventory).unwrap();
-    assert_eq!(why, format!("CPU thread 0 of VM {vm} is no longer usable"));
+    let reason = booked.overbooked_reason(&world.cluster.hosts[&host].inventory).unwrap();
+    assert_eq!(reason, format!("CPU thread 0 of VM {vm} is no longer usable"));
     world.apply_ok(report_host_command(
         1,
         full_report(MachineShape { reserved_cores: 1, ..MachineShape::with_cores(4) }.inventory()),
@@ -207,8 +207,8 @@ fn smaller_inventory_keeps_bookings() {
             MachineShape { ordinary_memory_per_node: Bytes::mib(64), ..MachineShape::with_cores(4) }.inventory(),
         ),
     ));
-    let why = booked.overbooked_reason(&world.cluster.hosts[&host].inventory).unwrap();
-    assert!(why.ends_with("of memory without hugepages are booked, but the host has only 64MiB"), "{why}");
+    let reason = booked.overbooked_reason(&world.cluster.hosts[&host].inventory).unwrap();
+    assert!(reason.ends_with("of memory without hugepages are booked, but the host has only 64MiB"), "{reason}");
 }
 
 #[test]

@@ -86,10 +86,10 @@ impl Step {
         let number_of = |host| (0..HOST_COUNT).find(|number| host_uid(u128::from(*number)) == host);
         let gone = |number: u32, from: u32, off: u64| {
             let epoch = Epoch(vm(number)?.assignment.as_ref()?.epoch.0.saturating_sub(off));
-            let said = VmReport::Gone(Stamp { incarnation: Incarnation(0), epoch });
-            report(from, Report { number: 2, vms: vec![(uid(number), said)], ..Report::default() })
+            let vm_report = VmReport::Gone(Stamp { incarnation: Incarnation(0), epoch });
+            report(from, Report { number: 2, vms: vec![(uid(number), vm_report)], ..Report::default() })
         };
-        let give = |number: u32, host: u32, first: u32| {
+        let assign = |number: u32, host: u32, first: u32| {
             let (vm, host) = (vm(number)?, cluster.hosts.get(&host_uid(u128::from(host)))?);
             let vcpus = first..first.saturating_add(vm.spec.cpus.min(8));
             let resources = berth_model::testing::resources(&host.inventory, &vm.spec, vcpus, 0);
@@ -105,22 +105,22 @@ impl Step {
             Self::PlaceVm(number, host) => {
                 let on = host_uid(u128::from(host));
                 let booked = cluster.bookings(on).cloned().unwrap_or_default();
-                let wanted = vm(number)?.spec.cpus;
+                let requested = vm(number)?.spec.cpus;
                 let free = |first: &u32| {
-                    (*first..first + wanted.min(8))
+                    (*first..first + requested.min(8))
                         .all(|id| booked.thread_owner(berth_model::host::ThreadId(id)).is_none())
                 };
-                give(number, host, (0..4).find(free)?)
+                assign(number, host, (0..4).find(free)?)
             }
-            Self::PlaceOnThreads(number, host, first) => give(number, host, first),
+            Self::PlaceOnThreads(number, host, first) => assign(number, host, first),
             Self::ReportRunning(number) => {
                 let assignment = vm(number)?.assignment.as_ref()?;
                 let vm = vm(number)?;
                 let disks = vm.spec.disks.iter().map(|disk| DeviceKey::Disk(disk.volume));
                 let plugged = disks.chain(vm.nics.iter().map(|nic| DeviceKey::Nic(nic.address.mac))).collect();
-                let seen = observed(assignment.epoch, DomainState::Running);
-                let said = VmReport::Seen(Observed { plug_count: vm.plug_count, plugged, ..seen });
-                let vms = vec![(uid(number), said)];
+                let observed = observed(assignment.epoch, DomainState::Running);
+                let vm_report = VmReport::Seen(Observed { plug_count: vm.plug_count, plugged, ..observed });
+                let vms = vec![(uid(number), vm_report)];
                 report(number_of(assignment.host)?, Report { number: 2, vms, ..Report::default() })
             }
             Self::DeleteVm(number) => Some(Body::DeleteVm { vm: uid(number), expect: Precondition::default() }),
@@ -136,25 +136,25 @@ impl Step {
             Self::ChangePower(number, 4) => {
                 Some(Body::StopVm { vm: uid(number), force: true, expect: Precondition::default() })
             }
-            Self::ChangePower(number, which) => Some(power_command(uid(number), which, Precondition::default())),
+            Self::ChangePower(number, choice) => Some(power_command(uid(number), choice, Precondition::default())),
             Self::ConfirmDead(number) => {
                 Some(Body::ConfirmDead { host: host_uid(u128::from(number)), expect: Precondition::default() })
             }
-            Self::ChangeVolume(number, holder, which) => {
+            Self::ChangeVolume(number, holder, choice) => {
                 let (volume, expect) = (volume_uid(u128::from(number)), Precondition::default());
-                Some(match which {
+                Some(match choice {
                     0 => create_volume_command(number, Bytes::mib(8)),
                     1 => Body::DetachDisk { vm: uid(holder), volume, expect },
                     _ => Body::AttachDisk { vm: uid(holder), volume, bus: DiskBus::Virtio, read_only: false, expect },
                 })
             }
-            Self::ChangeNic(number, which) => {
+            Self::ChangeNic(number, choice) => {
                 let (vm, expect) = (vm(number)?, Precondition::default());
-                let held = if which == 0 { vm.nics.first() } else { vm.nics.last() };
-                Some(match held {
-                    Some(nic) if which < 2 => Body::DetachNic { vm: vm.uid(), mac: nic.address.mac, expect },
+                let attached = if choice == 0 { vm.nics.first() } else { vm.nics.last() };
+                Some(match attached {
+                    Some(nic) if choice < 2 => Body::DetachNic { vm: vm.uid(), mac: nic.address.mac, expect },
                     // The NIC that was just detached.
-                    Some(_) if which == 2 => {
+                    Some(_) if choice == 2 => {
                         let mac = vm.detaching_nics().next().map(|nic| nic.address.mac);
                         Body::AttachNic { vm: vm.uid(), nic: NicSpec { mac, ..NicSpec::in_default_network() }, expect }
                     }
@@ -180,10 +180,10 @@ fn steps() -> BoxedStrategy<Step> {
         1 => (vms(), hosts()).prop_map(|(vm, host)| Step::ReportGoneElsewhere(vm, host)),
         1 => (hosts(), livenesses()).prop_map(|(host, liveness)| Step::SetLiveness(host, liveness)),
         1 => (vms(), any::<bool>()).prop_map(|(vm, run)| Step::SetRun(vm, run)),
-        3 => (vms(), 0..5_u8).prop_map(|(vm, which)| Step::ChangePower(vm, which)),
+        3 => (vms(), 0..5_u8).prop_map(|(vm, choice)| Step::ChangePower(vm, choice)),
         1 => hosts().prop_map(Step::ConfirmDead),
-        6 => (0..3_u32, vms(), 0..4_u8).prop_map(|(volume, vm, which)| Step::ChangeVolume(volume, vm, which)),
-        4 => (vms(), 0..5_u8).prop_map(|(vm, which)| Step::ChangeNic(vm, which)),
+        6 => (0..3_u32, vms(), 0..4_u8).prop_map(|(volume, vm, choice)| Step::ChangeVolume(volume, vm, choice)),
+        4 => (vms(), 0..5_u8).prop_map(|(vm, choice)| Step::ChangeNic(vm, choice)),
     ]
     .boxed()
 }
@@ -192,8 +192,8 @@ fn preconditions() -> BoxedStrategy<Precondition> {
     option::of(0..40_u64).prop_map(|revision| Precondition { revision: revision.map(Revision) }).boxed()
 }
 
-fn power_command(vm: VmUid, which: u8, expect: Precondition) -> Body {
-    match which {
+fn power_command(vm: VmUid, choice: u8, expect: Precondition) -> Body {
+    match choice {
         0 => Body::StartVm { vm, expect },
         1 => Body::ResetVm { vm, expect },
         2 => Body::PauseVm { vm, expect },
@@ -226,7 +226,7 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
     let assigned = (vm_uids(), 0..3_u64, host_uids(), resources()).prop_map(|(vm, generation, host, resources)| {
         Body::Assign { vm, generation: Generation(generation), host, resources }
     });
-    let noted = (vm_uids(), any::<u32>(), vec((names(), "[a-z ]{0,9}".prop_map(String::from)), 0..20))
+    let unplaced = (vm_uids(), any::<u32>(), vec((names(), "[a-z ]{0,9}".prop_map(String::from)), 0..20))
         .prop_map(|(vm, hosts, refusals)| Body::NoteUnplaced { vm, checked_host_count: hosts, refusals });
     let labelled = (vm_uids(), labels(), vec("[a-b]", 0..2), preconditions())
         .prop_map(|(vm, set, remove, expect)| Body::SetLabels { vm, set, remove, expect });
@@ -256,7 +256,7 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
         };
         Body::CreateNetwork { network: Box::new(network) }
     });
-    let made = (volume_uids(), names(), volume_specs()).prop_map(|(uid, name, spec)| Body::CreateVolume {
+    let new_volumes = (volume_uids(), names(), volume_specs()).prop_map(|(uid, name, spec)| Body::CreateVolume {
         uid,
         project: Name::default_project(),
         name,
@@ -274,7 +274,7 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
         expect: Precondition::default(),
     });
     let volumes = prop_oneof![
-        3 => made,
+        3 => new_volumes,
         1 => resized,
         4 => attached,
         2 => (vm_uids(), volume_uids())
@@ -283,17 +283,17 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
     ];
     // MAC addresses that the first NICs of the first networks get automatically, and a multicast one.
     let mac = || (0..6_u8, 0..2_u8).prop_map(|(last, first)| MacAddress([0x52 + first, 0x54, 0, 0, 0, last]));
-    let card = (vm_uids(), names(), option::of(mac()), preconditions())
+    let nic = (vm_uids(), names(), option::of(mac()), preconditions())
         .prop_map(|(vm, network, mac, expect)| Body::AttachNic { vm, nic: NicSpec { network, mac, v4: None }, expect });
-    let quantity = || prop::sample::select(QuotaResource::ALL.to_vec());
+    let resource = || prop::sample::select(QuotaResource::ALL.to_vec());
     let projects = prop_oneof![
-        2 => (names(), btree_map(quantity(), 0..4_u64, 0..2)).prop_map(|(name, quota)| Body::CreateProject {
+        2 => (names(), btree_map(resource(), 0..4_u64, 0..2)).prop_map(|(name, quota)| Body::CreateProject {
             uid: name.as_str().parse().unwrap(),
             name,
             labels: BTreeMap::new(),
             quota,
         }),
-        2 => (project(), btree_map(quantity(), option::of(0..4_u64), 0..3), preconditions())
+        2 => (project(), btree_map(resource(), option::of(0..4_u64), 0..3), preconditions())
             .prop_map(|(name, quota, expect)| Body::UpdateProject { name, quota, expect }),
         1 => (project(), preconditions()).prop_map(|(name, expect)| Body::DeleteProject { name, expect }),
     ];
@@ -319,7 +319,7 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
         1 => secrets,
         1 => account_commands(),
         5 => volumes,
-        2 => card,
+        2 => nic,
         1 => (vm_uids(), mac(), preconditions()).prop_map(|(vm, mac, expect)| Body::DetachNic { vm, mac, expect }),
         1 => (0..3_u32).prop_map(|version| Body::Bootstrap { cluster: cluster_id(), version }),
         1 => (0..3_u32).prop_map(|to| Body::RaiseClusterVersion { version: to }),
@@ -327,7 +327,7 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
         1 => (vm_uids(), run_strategies(), preconditions()).prop_map(|(vm, run, expect)| Body::SetRun { vm, run, expect }),
         1 => (vm_uids(), any::<bool>(), preconditions())
             .prop_map(|(vm, force, expect)| Body::RestartVm { vm, force, expect }),
-        1 => (vm_uids(), 0..4_u8, preconditions()).prop_map(|(vm, which, expect)| power_command(vm, which, expect)),
+        1 => (vm_uids(), 0..4_u8, preconditions()).prop_map(|(vm, choice, expect)| power_command(vm, choice, expect)),
         1 => (vm_uids(), any::<bool>(), preconditions())
             .prop_map(|(vm, force, expect)| Body::StopVm { vm, force, expect }),
         1 => (vm_uids(), preconditions()).prop_map(|(vm, expect)| Body::DeleteVm { vm, expect }),
@@ -336,7 +336,7 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
         5 => reported,
         1 => (host_uids(), livenesses()).prop_map(|(host, liveness)| Body::SetLiveness { host, liveness }),
         4 => assigned,
-        1 => noted,
+        1 => unplaced,
         1 => labelled,
         1 => (vm_uids(), vm_specs(), preconditions())
             .prop_map(|(vm, spec, expect)| Body::SetSpec { vm, spec: Box::new(spec), expect }),
@@ -354,20 +354,20 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
 /// Commands about accounts and roles: of the operator who sends all commands here, and of another one.
 fn account_commands() -> BoxedStrategy<Body> {
     let name = |text: &str| text.parse::<Name>().unwrap();
-    let called = || prop::sample::select(vec![name(&operator_actor().name), name("n1")]).boxed();
+    let account_names = || prop::sample::select(vec![name(&operator_actor().name), name("n1")]).boxed();
     let role = prop::sample::select(["cluster-admin", "viewer", "n1"].map(name).to_vec());
     let grant = (role, option::of(Just(Name::default_project()))).prop_map(|(role, project)| Grant { role, project });
     let grants = btree_set(grant.boxed(), 0..3).boxed();
-    let create = (called(), grants.clone()).prop_map(|(name, grants)| Body::CreateAccount {
+    let create = (account_names(), grants.clone()).prop_map(|(name, grants)| Body::CreateAccount {
         uid: name.as_str().parse().unwrap(),
         name,
         labels: BTreeMap::new(),
         grants,
     });
-    let update = (called(), grants.clone(), grants, preconditions()).prop_map(|(name, give, take, expect)| {
-        Body::UpdateAccount { name, add_grants: give, remove_grants: take, expect }
-    });
-    let delete = (called(), preconditions()).prop_map(|(name, expect)| Body::DeleteAccount { name, expect });
+    let update = (account_names(), grants.clone(), grants, preconditions()).prop_map(
+        |(name, add_grants, remove_grants, expect)| Body::UpdateAccount { name, add_grants, remove_grants, expect },
+    );
+    let delete = (account_names(), preconditions()).prop_map(|(name, expect)| Body::DeleteAccount { name, expect });
     let role = names().prop_map(|name| Body::CreateRole {
         uid: name.as_str().parse().unwrap(),
         name,
@@ -430,9 +430,9 @@ proptest! {
             prop_assert_eq!(check_invariants(&cluster), Vec::<String>::new());
             prop_assert_eq!(answers.len(), batch.commands.len());
             prop_assert!(cluster.last_entry_time >= before.last_entry_time && cluster.last_entry_time >= at);
-            let drawn: Vec<_> = changes.iter().map(|change| change.revision.0).collect();
+            let revisions: Vec<_> = changes.iter().map(|change| change.revision.0).collect();
             let expected: Vec<_> = (before.revision.0 + 1..=cluster.revision.0).collect();
-            prop_assert_eq!(drawn, expected, "each change uses the next revision, and nothing else does");
+            prop_assert_eq!(revisions, expected, "each change uses the next revision, and nothing else does");
             prop_assert_eq!(changes.is_empty(), reader_visible_state(&before) == reader_visible_state(&cluster) && before.revision == cluster.revision);
             for change in &changes {
                 check_change_revisions(change)?;
@@ -480,7 +480,7 @@ proptest! {
                 Step::ReportGoneElsewhere(vm, host) => Some((vm_uid(u128::from(*vm)), Some(host_uid(u128::from(*host))))),
                 _ => None,
             };
-            let buried = match &step {
+            let dead_host = match &step {
                 Step::ConfirmDead(host) => Some(host_uid(u128::from(*host))),
                 _ => None,
             };
@@ -490,18 +490,18 @@ proptest! {
             apply(&mut cluster, &Batch { proposed_at: NOW, commands: vec![command] });
             prop_assert_eq!(check_invariants(&cluster), Vec::<String>::new());
             for host in cluster.hosts.values() {
-                let held = cluster.bookings(host.uid()).cloned().unwrap_or_default();
-                prop_assert_eq!(held.overbooked_reason(&host.inventory), None);
-                prop_assert!(held.booked_pages(NodeId(0), PageSize::Huge2M) <= 200);
+                let booked = cluster.bookings(host.uid()).cloned().unwrap_or_default();
+                prop_assert_eq!(booked.overbooked_reason(&host.inventory), None);
+                prop_assert!(booked.booked_pages(NodeId(0), PageSize::Huge2M) <= 200);
             }
             for vm in before.vms.values().filter(|vm| vm.assignment.is_some()) {
                 let after = cluster.vms.get(&vm.uid());
-                let on = vm.assignment.as_ref().map(|held| held.host);
+                let on = vm.assignment.as_ref().map(|booked| booked.host);
                 let reported = ends.is_some_and(|(gone, by)| gone == vm.uid() && (by.is_none() || by == on));
                 // After an operator has confirmed that a host is dead, the resources of its VMs there stay reserved.
                 let silent = |host| before.hosts[&host].liveness != Liveness::Alive;
                 let fenced = on.is_some_and(|host| {
-                    buried == Some(host) && silent(host) && cluster.has_unconfirmed_eviction(host, vm.uid())
+                    dead_host == Some(host) && silent(host) && cluster.has_unconfirmed_eviction(host, vm.uid())
                 });
                 let may_end = (vm.meta.is_deleting() && reported) || fenced;
                 prop_assert!(
@@ -519,16 +519,16 @@ proptest! {
     ) {
         let mut cluster = bootstrapped_cluster();
         let name = Name::default_project();
-        let quota = quota.into_iter().map(|(quantity, bound)| (quantity, Some(bound))).collect();
-        let bounds = Body::UpdateProject { name: name.clone(), quota, expect: Precondition::default() };
-        for body in std::iter::once(bounds).chain(history) {
+        let quota = quota.into_iter().map(|(resource, limit)| (resource, Some(limit))).collect();
+        let set_quota = Body::UpdateProject { name: name.clone(), quota, expect: Precondition::default() };
+        for body in std::iter::once(set_quota).chain(history) {
             let before = cluster.usage(&name);
             let actor = actor_for(&cluster, &body);
             apply(&mut cluster, &Batch { proposed_at: NOW, commands: vec![Command { request: None, actor, body }] });
             let (after, project) = (cluster.usage(&name), &cluster.projects[&name]);
-            for (quantity, bound) in &project.quota {
-                let most = before.amount_of(*quantity).max(*bound);
-                prop_assert!(after.amount_of(*quantity) <= most, "{quantity}: {} of {bound}", after.amount_of(*quantity));
+            for (resource, limit) in &project.quota {
+                let max = before.amount_of(*resource).max(*limit);
+                prop_assert!(after.amount_of(*resource) <= max, "{resource}: {} of {limit}", after.amount_of(*resource));
             }
         }
     }
@@ -570,7 +570,7 @@ fn check_change_revisions(change: &Change) -> Result<(), TestCaseError> {
 #[test]
 fn steps_cover_whole_vm_lifecycle() {
     let mut cluster = bootstrapped_cluster();
-    let mut lived = BTreeMap::new();
+    let mut versions = BTreeMap::new();
     let history = [
         Step::JoinHost(0),
         Step::CreateVm(1, 2),
@@ -587,10 +587,10 @@ fn steps_cover_whole_vm_lifecycle() {
         let (answers, _) = apply(&mut cluster, &Batch { proposed_at: NOW, commands });
         assert!(answers[0].result.is_ok(), "{answers:?}");
         for vm in cluster.vms.values() {
-            lived.entry(vm.uid()).or_insert_with(Vec::new).push((vm.assignment.is_some(), vm.observed.is_some()));
+            versions.entry(vm.uid()).or_insert_with(Vec::new).push((vm.assignment.is_some(), vm.observed.is_some()));
         }
     }
-    assert!(lived[&vm_uid(1)].contains(&(true, true)));
+    assert!(versions[&vm_uid(1)].contains(&(true, true)));
     assert_eq!(cluster.vms.len(), 1);
     assert_eq!(cluster.bookings(host_uid(0)).unwrap().booked_thread_count(), 2);
 }

@@ -27,12 +27,12 @@ fn world() -> (World, VmUid) {
     (world, vm)
 }
 
-fn create_balancer(called: &str, spec: LoadBalancerSpec) -> Body {
-    create_object(called, NetworkObjectSpec::LoadBalancer(spec))
+fn create_balancer(object_name: &str, spec: LoadBalancerSpec) -> Body {
+    create_object(object_name, NetworkObjectSpec::LoadBalancer(spec))
 }
 
-fn create_pool(called: &str, spec: AddressPoolSpec) -> Body {
-    create_object(called, NetworkObjectSpec::AddressPool(spec))
+fn create_pool(object_name: &str, spec: AddressPoolSpec) -> Body {
+    create_object(object_name, NetworkObjectSpec::AddressPool(spec))
 }
 
 fn provider(vlan: Option<u16>, addressing: Addressing) -> Transport {
@@ -127,8 +127,9 @@ fn each_address_of_a_pool_is_assigned_once() {
     assert_refused(&mut world, create_balancer("b", at("192.0.2.99")), "address: 192.0.2.99 is in no pool");
     world.apply_ok(create_balancer("b", balancer("web")));
     world.apply_ok(create_object("c", external_address(vm)));
-    let addresses = [(LoadBalancer, "a"), (LoadBalancer, "b"), (ExternalAddress, "c")]
-        .map(|(kind, called)| world.network_object(kind, called).assignment.as_ref().unwrap().address.to_string());
+    let addresses = [(LoadBalancer, "a"), (LoadBalancer, "b"), (ExternalAddress, "c")].map(|(kind, object_name)| {
+        world.network_object(kind, object_name).assignment.as_ref().unwrap().address.to_string()
+    });
     assert_eq!(addresses, ["192.0.2.11", "192.0.2.10", "192.0.2.12"]);
     assert_refused(&mut world, create_balancer("d", balancer("web")), "pool: no IPv4 address is free");
     assert_refused(&mut world, create_object("d", external_address(vm)), "vm: it has the external address \"c\"");
@@ -213,13 +214,13 @@ fn shared_address_lasts_as_long_as_a_nic_may_use_it() {
         unreachable!()
     };
     assert_eq!(shared.nics, [first, second]);
-    let taker = create_vm_command(3, spec_in("default", Some("10.128.0.100")));
+    let competitor = create_vm_command(3, spec_in("default", Some("10.128.0.100")));
     for (vm, mac) in [first, second] {
-        assert_refused(&mut world, taker.clone(), "the shared address \"ip-10-128-0-100\" has it");
+        assert_refused(&mut world, competitor.clone(), "the shared address \"ip-10-128-0-100\" has it");
         let (project, address) = (name("default"), IpAddr::from([10, 128, 0, 100]));
         world.apply_ok(NetworkCommand::DisallowAddress { project, vm, mac, address }.into());
     }
-    world.apply_ok(taker);
+    world.apply_ok(competitor);
 }
 
 #[test]

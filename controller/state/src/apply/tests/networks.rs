@@ -19,8 +19,8 @@ fn nic_in(network: &str) -> NicSpec {
     NicSpec { network: name(network), mac: None, v4: None }
 }
 
-fn create_network(number: u128, called: &str, v4: Option<&str>) -> Body {
-    new_network(number, called, v4, Transport::Overlay).into()
+fn create_network(number: u128, object_name: &str, v4: Option<&str>) -> Body {
+    new_network(number, object_name, v4, Transport::Overlay).into()
 }
 
 #[test]
@@ -73,15 +73,15 @@ fn duplicate_mac_address_is_rejected() {
     let mut world = World::new();
     world.apply_ok(create_network(1, "lan", Some("10.0.0.0/24")));
     let mac = "52:54:00:00:00:03".parse().unwrap();
-    let wanted = |network: &str| NicSpec { mac: Some(mac), ..nic_in(network) };
-    world.add_vm(1, vm_spec_with_nics(vec![wanted("lan")]));
-    let taken = world.apply_rejected(create_vm_command(2, vm_spec_with_nics(vec![wanted("lan")])));
+    let with_mac = |network: &str| NicSpec { mac: Some(mac), ..nic_in(network) };
+    world.add_vm(1, vm_spec_with_nics(vec![with_mac("lan")]));
+    let taken = world.apply_rejected(create_vm_command(2, vm_spec_with_nics(vec![with_mac("lan")])));
     assert!(matches!(&taken, Rejection::MacTaken { used_by: by, .. } if by == "VM \"vm-1\""), "{taken}");
     // The MAC address that would belong to its IPv4 address is taken, so it gets the next one.
     let second = world.add_vm(2, vm_spec_with_nics(vec![nic_in("lan")]));
     assert_eq!(world.current_vm(second).nics[0].address.v4.to_string(), "10.0.0.3");
     assert_eq!(world.current_vm(second).nics[0].address.mac.to_string(), "52:54:00:00:00:04");
-    world.add_vm(3, vm_spec_with_nics(vec![wanted("default")]));
+    world.add_vm(3, vm_spec_with_nics(vec![with_mac("default")]));
 }
 
 #[test]
@@ -145,11 +145,11 @@ fn world_with_placed_vm() -> (World, VmUid) {
 }
 
 /// The host reports that it has received this many changes, and which NICs the domain has.
-fn report_nics(world: &mut World, vm: VmUid, plug_count: u64, cards: &[MacAddress]) {
-    let seen = observed(world.current_assignment(vm).epoch, DomainState::Running);
-    let plugged = cards.iter().copied().map(DeviceKey::Nic).collect();
-    let said = VmReport::Seen(Observed { plug_count, plugged, ..seen });
-    world.apply_ok(report_host_command(1, Report { number: 2, vms: vec![(vm, said)], ..Report::default() }));
+fn report_nics(world: &mut World, vm: VmUid, plug_count: u64, macs: &[MacAddress]) {
+    let observed = observed(world.current_assignment(vm).epoch, DomainState::Running);
+    let plugged = macs.iter().copied().map(DeviceKey::Nic).collect();
+    let vm_report = VmReport::Seen(Observed { plug_count, plugged, ..observed });
+    world.apply_ok(report_host_command(1, Report { number: 2, vms: vec![(vm, vm_report)], ..Report::default() }));
 }
 
 #[test]
@@ -176,27 +176,27 @@ fn hotplug_keeps_other_nics() {
 fn nic_addresses_are_held_until_guest_releases_them() {
     let (mut world, vm) = world_with_placed_vm();
     let mac = "52:54:00:00:00:99".parse().unwrap();
-    let wanted = NicSpec { mac: Some(mac), ..nic_in("lan") };
-    world.apply_ok(attach_nic(vm, wanted.clone()));
-    let held = world.current_vm(vm).nics[1];
+    let requested = NicSpec { mac: Some(mac), ..nic_in("lan") };
+    world.apply_ok(attach_nic(vm, requested.clone()));
+    let second = world.current_vm(vm).nics[1];
     world.apply_ok(detach_nic(vm, mac));
     world.apply_ok(detach_nic(vm, mac));
     let other = world.add_vm(2, vm_spec_with_nics(Vec::new()));
     // Neither a report from before the change, nor one that the guest still has the NIC, releases the address.
-    for (heard, has) in [(1, &[][..]), (2, &[mac])] {
-        report_nics(&mut world, vm, heard, has);
-        assert!(matches!(world.apply_rejected(attach_nic(other, wanted.clone())), Rejection::MacTaken { .. }));
+    for (reported, has) in [(1, &[][..]), (2, &[mac])] {
+        report_nics(&mut world, vm, reported, has);
+        assert!(matches!(world.apply_rejected(attach_nic(other, requested.clone())), Rejection::MacTaken { .. }));
         assert!(matches!(
             world.apply_rejected(Body::DeleteNetwork { network: network_uid(1), expect: Precondition::default() }),
             Rejection::NetworkInUse { .. }
         ));
     }
     // Its own VM can attach it again, with the same addresses.
-    world.apply_ok(attach_nic(vm, wanted.clone()));
-    assert_eq!((world.current_vm(vm).nics[1], world.current_vm(vm).detaching.len()), (held, 0));
+    world.apply_ok(attach_nic(vm, requested.clone()));
+    assert_eq!((world.current_vm(vm).nics[1], world.current_vm(vm).detaching.len()), (second, 0));
     world.apply_ok(detach_nic(vm, mac));
     report_nics(&mut world, vm, 4, &[]);
-    world.apply_ok(attach_nic(other, wanted));
+    world.apply_ok(attach_nic(other, requested));
 }
 
 #[test]

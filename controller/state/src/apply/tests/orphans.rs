@@ -170,26 +170,26 @@ fn conflicting_or_unknown_orphan_is_not_adopted() {
         Rejection::NameTaken { kind: "VM".into(), name: "lost".into() }
     );
 
-    let mut bare = world.clone();
-    bare.apply_ok(report_host_command(1, Report { orphans: Some(Vec::new()), ..Report::default() }));
+    let mut without_resources = world.clone();
+    without_resources.apply_ok(report_host_command(1, Report { orphans: Some(Vec::new()), ..Report::default() }));
     assert_eq!(
-        bare.apply_rejected(adopt_orphan(host)),
+        without_resources.apply_rejected(adopt_orphan(host)),
         Rejection::OrphanNotFound { host: "h1".into(), vm: orphan_vm_uid() }
     );
-    bare.apply_ok(report_host_command(1, Report { orphans: Some(vec![orphan()]), ..Report::default() }));
+    without_resources.apply_ok(report_host_command(1, Report { orphans: Some(vec![orphan()]), ..Report::default() }));
     assert_eq!(
-        bare.apply_rejected(adopt_orphan(host)),
+        without_resources.apply_rejected(adopt_orphan(host)),
         Rejection::OrphanResourcesUnknown { host: "h1".into(), vm: orphan_vm_uid() }
     );
 
     // A VM was placed on these threads before the host reported its orphan. The orphan keeps running, but is not
     // adopted.
-    let mut taken = bare.clone();
+    let mut taken = without_resources.clone();
     let vm = taken.add_vm(1, vm_spec(2, Bytes::mib(64)));
     let resources = taken.resources_on_host(vm, host, [3, 4], 0);
     taken.apply_ok(taken.assign_command(vm, host, resources));
-    let held = taken.resources_on_host(vm, host, [2, 3], 0);
-    taken.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![orphan_placement(held)] });
+    let occupied = taken.resources_on_host(vm, host, [2, 3], 0);
+    taken.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![orphan_placement(occupied)] });
     let shortage = Shortage::ThreadTaken { thread: berth_model::host::ThreadId(3), by: vm };
     assert_eq!(taken.apply_rejected(adopt_orphan(host)), Rejection::DoesNotFit(shortage));
 
@@ -210,7 +210,10 @@ fn removed_orphan_is_deleted_after_host_report() {
         let revision = world.apply_ok(remove_orphan(host));
         let vm = world.current_vm(orphan_vm_uid());
         assert!(vm.meta.is_deleting() && vm.meta.name == name("lost"));
-        assert_eq!(vm.assignment.as_ref().map(|held| (held.host, held.epoch)), Some((host, Epoch(revision.0))));
+        assert_eq!(
+            vm.assignment.as_ref().map(|assignment| (assignment.host, assignment.epoch)),
+            Some((host, Epoch(revision.0)))
+        );
         assert_eq!(
             world.apply(remove_orphan(host)),
             Ok(Outcome::Vm(orphan_vm_uid())),
@@ -238,10 +241,10 @@ fn orphan_of_vm_placed_elsewhere_can_only_be_removed() {
     world.apply_ok(report_host_command(1, Report { orphans: Some(vec![orphan()]), ..Report::default() }));
     assert!(matches!(world.apply_rejected(adopt_orphan(host)), Rejection::OrphanVmExists { .. }));
     world.apply_ok(remove_orphan(host));
-    let [ended] = &world.cluster.hosts[&host].evictions[..] else { panic!("there must be one eviction") };
-    assert!(ended.with_disk && ended.stamp.epoch > epoch);
+    let [eviction] = &world.cluster.hosts[&host].evictions[..] else { panic!("there must be one eviction") };
+    assert!(eviction.with_disk && eviction.stamp.epoch > epoch);
     assert_eq!(crate::invariants::check_invariants(&world.cluster), Vec::<String>::new());
-    let (stamp, revision) = (ended.stamp, world.cluster.revision);
+    let (stamp, revision) = (eviction.stamp, world.cluster.revision);
     assert_eq!(world.apply(remove_orphan(host)), Ok(Outcome::Vm(vm)), "a repeated request changes nothing");
     assert_eq!(world.cluster.revision, revision);
     let gone = Report { vms: vec![(vm, VmReport::Gone(stamp))], orphans: Some(Vec::new()), ..Report::default() };
@@ -291,9 +294,9 @@ fn adopted_vm_keeps_free_nic_addresses() {
     let own = VmSpec { nics: vec![NicSpec::in_default_network()], ..vm_spec(1, Bytes::mib(64)) };
     let first = world.add_vm(1, own.clone());
     let v6 = world.cluster.networks.values().next().unwrap().spec.v6_address_for(nic_in_unknown_network().address.v4);
-    let mut holding = world.cluster.orphan_placements[&(host, orphan_vm_uid())].as_ref().clone();
-    holding.nics[0].address.v6 = v6;
-    world.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![holding] });
+    let mut placement = world.cluster.orphan_placements[&(host, orphan_vm_uid())].as_ref().clone();
+    placement.nics[0].address.v6 = v6;
+    world.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![placement] });
     world.apply_ok(adopt(host));
     let adopted = world.current_vm(orphan_vm_uid()).nics[0];
     assert_eq!(

@@ -32,8 +32,8 @@ impl PowerFixture {
 
     /// The host reports this state, and that this many requested runs have started.
     fn report_state(&mut self, state: DomainState, restart_count: u64) {
-        let said = VmReport::Seen(Observed { restart_count, ..observed(self.epoch, state) });
-        let vms = vec![(self.vm, said)];
+        let vm_report = VmReport::Seen(Observed { restart_count, ..observed(self.epoch, state) });
+        let vms = vec![(self.vm, vm_report)];
         self.world.apply_ok(report_host_command(1, Report { number: 2, vms, ..Report::default() }));
     }
 
@@ -61,7 +61,7 @@ impl PowerFixture {
 
     fn rejection_reason(&mut self, body: Body) -> String {
         match self.world.apply_rejected(body) {
-            Rejection::InvalidVmState { reason: why, .. } => why,
+            Rejection::InvalidVmState { reason, .. } => reason,
             other => panic!("{other:?}"),
         }
     }
@@ -73,9 +73,9 @@ fn stop_and_start_switch_always_and_halted() {
     case.assert_no_change(case.start());
     case.world.apply_ok(case.stop(false));
     case.assert_no_change(case.stop(false));
-    let held = case.world.current_vm(case.vm);
+    let current = case.world.current_vm(case.vm);
     assert_eq!(
-        (held.spec.run, held.effective_run_strategy(), held.power.off),
+        (current.spec.run, current.effective_run_strategy(), current.power.off),
         (RunStrategy::Halted, RunStrategy::Halted, false)
     );
     case.world.apply_ok(case.start());
@@ -89,12 +89,12 @@ fn stop_keeps_other_run_strategies() {
         case.report_state(RUNNING, 0);
         case.world.apply_ok(case.stop(false));
         case.assert_no_change(case.stop(false));
-        let held = case.world.current_vm(case.vm);
-        assert_eq!((held.spec.run, held.effective_run_strategy()), (run, RunStrategy::Halted));
+        let current = case.world.current_vm(case.vm);
+        assert_eq!((current.spec.run, current.effective_run_strategy()), (run, RunStrategy::Halted));
         case.world.apply_ok(case.start());
-        let held = case.world.current_vm(case.vm);
+        let current = case.world.current_vm(case.vm);
         assert_eq!(
-            (held.effective_run_strategy(), held.restart_count),
+            (current.effective_run_strategy(), current.restart_count),
             (run, 1),
             "a start during a stop requests one more run"
         );
@@ -201,15 +201,15 @@ fn evicted_vm_restarts_by_its_run_strategy() {
         (RunStrategy::Manual, DomainState::Stopped(StopReason::NeverStarted), 0, false),
         (RunStrategy::Once, DomainState::Stopped(StopReason::NeverStarted), 0, true),
     ];
-    for (run, state, begun, rests) in table {
+    for (run, state, started, rests) in table {
         let mut case = PowerFixture::new(run);
         if run == RunStrategy::Manual {
             case.world.apply_ok(case.start());
         }
-        case.report_state(state, begun);
+        case.report_state(state, started);
         case.world.set_liveness(host_uid(1), Liveness::Lost);
         case.world.apply_ok(Body::ConfirmDead { host: host_uid(1), expect: ANY_REVISION });
-        let held = case.world.current_vm(case.vm);
-        assert_eq!((held.assignment.is_none(), held.power.off), (true, rests), "{run}, {state:?}");
+        let current = case.world.current_vm(case.vm);
+        assert_eq!((current.assignment.is_none(), current.power.off), (true, rests), "{run}, {state:?}");
     }
 }

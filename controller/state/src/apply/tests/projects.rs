@@ -45,7 +45,7 @@ fn requests_beyond_quota_are_rejected() {
     assert_eq!((usage.amount_of(QuotaResource::Vms), usage.amount_of(QuotaResource::Storage)), (1, Bytes::gib(2).0));
 
     // The quotas are exactly what is in use, so each of these commands exceeds one.
-    world.apply_ok(set_quota(QuotaResource::ALL.map(|quantity| (quantity, Some(usage.amount_of(quantity))))));
+    world.apply_ok(set_quota(QuotaResource::ALL.map(|resource| (resource, Some(usage.amount_of(resource))))));
     let spec = |change: fn(&mut VmSpec)| {
         let mut spec = small_vm_spec();
         change(&mut spec);
@@ -53,7 +53,7 @@ fn requests_beyond_quota_are_rejected() {
     };
     let grow =
         Body::UpdateVolume { volume: volume_uid(1), size: Some(Bytes::gib(2)), limits: None, expect: ANY_REVISION };
-    for (too_much, of) in [
+    for (too_much, expected) in [
         (create_vm_command(2, small_vm_spec()), QuotaResource::Vms),
         (spec(|spec| spec.cpus = 2), QuotaResource::Cpus),
         (spec(|spec| spec.memory = Bytes::mib(128)), QuotaResource::Memory),
@@ -64,7 +64,10 @@ fn requests_beyond_quota_are_rejected() {
         (create_network(), QuotaResource::Networks),
     ] {
         let refused = world.apply_rejected(too_much);
-        assert!(matches!(refused, Rejection::QuotaExceeded { quantity, .. } if quantity == of), "{of}: {refused}");
+        assert!(
+            matches!(refused, Rejection::QuotaExceeded { quantity: resource, .. } if resource == expected),
+            "{expected}: {refused}"
+        );
     }
 
     // Everything that needs no more than before succeeds.
@@ -81,14 +84,14 @@ fn requests_beyond_quota_are_rejected() {
 fn empty_project_is_deleted_with_its_networks() {
     let mut world = World::new();
     let missing = Rejection::ProjectNotFound { name: name("shop") };
-    let delete = |called: &str| Body::DeleteProject { name: name(called), expect: ANY_REVISION };
+    let delete = |object_name: &str| Body::DeleteProject { name: name(object_name), expect: ANY_REVISION };
     let create = |number| {
-        let Body::CreateVm { uid, name: called, labels, annotations, spec, .. } =
+        let Body::CreateVm { uid, name: object_name, labels, annotations, spec, .. } =
             create_vm_command(number, VmSpec { nics: vec![NicSpec::in_default_network()], ..small_vm_spec() })
         else {
             unreachable!()
         };
-        Body::CreateVm { uid, project: name("shop"), name: called, labels, annotations, spec }
+        Body::CreateVm { uid, project: name("shop"), name: object_name, labels, annotations, spec }
     };
     assert_eq!(world.apply_rejected(create(1)), missing);
     assert_eq!(world.apply_rejected(delete("shop")), missing);

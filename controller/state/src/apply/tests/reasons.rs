@@ -20,9 +20,9 @@ use crate::testing::{World, create_volume_command, delete_vm_command, report_hos
 
 const ANY_REVISION: Precondition = Precondition { revision: None };
 
-fn assert_rejected(world: &mut World, body: Body, why: &str) {
+fn assert_rejected(world: &mut World, body: Body, reason: &str) {
     let refused = world.apply_rejected(body).to_string();
-    assert!(refused.ends_with(why), "{refused}");
+    assert!(refused.ends_with(reason), "{refused}");
 }
 
 fn attach_volume(vm: VmUid, read_only: bool) -> Body {
@@ -94,7 +94,7 @@ fn overbooked_host_gets_no_vms() {
     let inventory = || Inventory { devices: vec![device], ..shape.inventory() };
     let less_memory = MachineShape { ordinary_memory_per_node: Bytes::mib(64), ..shape }.inventory();
     let less_cpu = Inventory { devices: vec![device], ..MachineShape::with_cores(2).inventory() };
-    for (reported, why) in [
+    for (reported, reason) in [
         (Inventory { devices: vec![device], ..less_memory }, "but the host has only 64MiB"),
         (less_cpu, "is overbooked: 3 shared CPU threads are booked, the host has 2"),
         (shape.inventory(), "is overbooked: PCI device 0000:01:00.0 of VM 00000000000000000001 no longer exists"),
@@ -118,14 +118,14 @@ fn overbooked_host_gets_no_vms() {
         world.apply_ok(assign(&world, first));
         world.apply_ok(report_host_command(1, full_report(reported)));
         let next = assign(&world, second);
-        assert_rejected(&mut world, next, why);
+        assert_rejected(&mut world, next, reason);
     }
 }
 
 #[test]
 fn reserved_subnets_are_rejected() {
     let mut world = World::new();
-    let mut create = |v4: Option<&str>, v6: Option<&str>, why: &str| {
+    let mut create = |v4: Option<&str>, v6: Option<&str>, reason: &str| {
         let (v4, v6) = (v4.map(|v4| v4.parse().unwrap()), v6.map(|v6| v6.parse().unwrap()));
         let (project, labels, dns) = (Name::default_project(), BTreeMap::new(), DnsConfig::default());
         let network = NewNetwork {
@@ -139,9 +139,9 @@ fn reserved_subnets_are_rejected() {
             mtu: None,
             transport: berth_model::network::Transport::Overlay,
         };
-        assert_rejected(&mut world, Body::CreateNetwork { network: Box::new(network) }, why);
+        assert_rejected(&mut world, Body::CreateNetwork { network: Box::new(network) }, reason);
     };
-    for (v4, why) in [
+    for (v4, reason) in [
         ("0.1.0.0/16", "0.0.0.0/8, which is not valid for hosts"),
         ("127.0.0.0/16", "127.0.0.0/8, which is the loopback range"),
         ("169.254.0.0/20", "169.254.0.0/16, which is link-local: cloud metadata and node-local DNS use it"),
@@ -149,16 +149,16 @@ fn reserved_subnets_are_rejected() {
         ("225.0.0.0/16", "224.0.0.0/4, which is for multicast"),
         ("250.0.0.0/16", "240.0.0.0/4, which is reserved for future use"),
     ] {
-        create(Some(v4), None, &format!(": it overlaps {why}"));
+        create(Some(v4), None, &format!(": it overlaps {reason}"));
     }
-    for (v6, why) in [
+    for (v6, reason) in [
         ("fd00::/48", "its prefix is not /64, which guests need to generate their own addresses"),
         ("::/64", "it is in ::/8, which contains the unspecified, loopback and IPv4-mapped addresses"),
         ("100::/64", "it is in 100::/64, which is for packets to discard"),
         ("fe80::/64", "it is in fe80::/10, which is link-local"),
         ("ff02::/64", "it is in ff00::/8, which is for multicast"),
     ] {
-        create(None, Some(v6), &format!(": {why}"));
+        create(None, Some(v6), &format!(": {reason}"));
     }
 }
 
@@ -167,7 +167,7 @@ fn token_admits_only_its_purpose() {
     let mut world = world_with_accounts([grant("viewer", None)]);
     let expires_at = world.now.plus(Millis::seconds(900));
     let host = TokenPurpose::Join { role: ActorRole::Host, name: None, used_by: None };
-    for (token, purpose, why) in [
+    for (token, purpose, reason) in [
         (
             "account",
             TokenPurpose::Account { account: name("bo") },
@@ -180,6 +180,6 @@ fn token_admits_only_its_purpose() {
         let body = Body::Join { token: name(token), secret_hash: [1; 32], public_key_hash: [2; 32] };
         let actor = Actor { name: "ada".into(), ..operator_actor() };
         let refused = world.apply_command(None, actor, body).result.unwrap_err().to_string();
-        assert!(refused.ends_with(why), "{refused}");
+        assert!(refused.ends_with(reason), "{refused}");
     }
 }

@@ -41,14 +41,14 @@ fn resize_is_limited_and_never_shrinks() {
     let (mut world, _, vm) = world_with_resizable_vm();
     let too_many = world.apply_rejected(set_size(&world, vm, 5, Bytes::mib(64)));
     assert!(matches!(too_many, Rejection::DoesNotFit(Shortage::Shared { wanted: 5000, .. })), "{too_many:?}");
-    for (cpus, memory, why) in [
+    for (cpus, memory, reason) in [
         (7, 64, "its maximum is 6 CPUs"),
         (1, 64 + 2048, "1088MiB of memory"),
         (1, 64 + 100, "in steps of 128MiB"),
         (1, 32, "can only be increased"),
     ] {
         let refused = world.apply_rejected(set_size(&world, vm, cpus, Bytes::mib(memory))).to_string();
-        assert!(refused.contains(why), "{refused}");
+        assert!(refused.contains(reason), "{refused}");
     }
 }
 
@@ -100,7 +100,7 @@ fn withdrawn_start_keeps_its_resources_until_the_host_confirms_the_stop() {
     let one_cpu = VmSpec { cpus: 1, ..world.current_vm(vm).spec.clone() };
     let resources = Resources { overhead: one_cpu.memory_overhead(), ..world.resources_on_host(vm, host, [1], 0) };
     let smaller = |world: &World| resize_vm(world, vm, |spec| spec.cpus = 1, resources.clone());
-    let rename = |called: &str| Body::RenameVm { vm, name: name(called), expect: Precondition::default() };
+    let rename = |object_name: &str| Body::RenameVm { vm, name: name(object_name), expect: Precondition::default() };
 
     // It was not to run since it was placed, so no report is needed.
     world.apply_ok(rename("db-1"));

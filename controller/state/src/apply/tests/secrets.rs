@@ -27,9 +27,9 @@ fn create_secret(number: u128, size: Bytes) -> Body {
     Body::CreateSecret { uid: secret_uid(number), project, name, labels: BTreeMap::new(), size, data: sealed_data(1) }
 }
 
-fn update_secret(number: u128, of: u128, size: Bytes) -> Body {
+fn update_secret(number: u128, sealed_for: u128, size: Bytes) -> Body {
     let (project, name) = (Name::default_project(), name(&format!("s{number}")));
-    Body::UpdateSecret { uid: secret_uid(of), project, name, size, data: sealed_data(2), expect: ANY_REVISION }
+    Body::UpdateSecret { uid: secret_uid(sealed_for), project, name, size, data: sealed_data(2), expect: ANY_REVISION }
 }
 
 #[test]
@@ -37,15 +37,15 @@ fn secret_update_must_match_its_uid() {
     let mut world = World::new();
     let project = Name::default_project();
     world.apply_ok(create_secret(1, Bytes(4)));
-    let made = world.cluster.revision;
+    let created = world.cluster.revision;
     assert!(matches!(world.apply_rejected(create_secret(1, Bytes(4))), Rejection::NameTaken { .. }));
     assert!(matches!(world.apply_rejected(update_secret(1, 9, Bytes(5))), Rejection::NotFound { .. }));
     world.apply_ok(update_secret(1, 1, Bytes(5)));
     assert_eq!(world.cluster.secret(&project, &name("s1")).unwrap().data, sealed_data(2));
 
-    let asked = history::ObjectKey { kind: history::ObjectKind::Secret, project: &project, name: &name("s1") };
+    let key = history::ObjectKey { kind: history::ObjectKind::Secret, project: &project, name: &name("s1") };
     let Some(history::PastObject { object: history::StoredObject::Secret(then), .. }) =
-        history::object_at(&world.cluster, &asked, made).unwrap()
+        history::object_at(&world.cluster, &key, created).unwrap()
     else {
         panic!("the secret is not in the history")
     };

@@ -112,9 +112,9 @@ fn boot_disks_are_booked() {
 fn default_class_gives_pool_and_limits() {
     let mut world = World::with_pools();
     let limits = IoLimits { iops: Some(100), bandwidth: None };
-    for (called, max_size) in [("tiny", Bytes::mib(1)), ("small", Bytes::gib(1))] {
+    for (object_name, max_size) in [("tiny", Bytes::mib(1)), ("small", Bytes::gib(1))] {
         let spec = StorageClassSpec { pool: name("nfs"), is_default: true, max_size: Some(max_size), limits };
-        world.apply_ok(StorageCommand::CreateClass { class: new_object(called), spec }.into());
+        world.apply_ok(StorageCommand::CreateClass { class: new_object(object_name), spec }.into());
     }
     assert_rejected(&mut world, create_volume_in(1, "tiny", VolumeContent::Spec), "up to 1MiB");
     assert_rejected(&mut world, create_volume_in(1, "nfs", VolumeContent::Spec), "storage class");

@@ -28,16 +28,16 @@ fn pick<T>(items: impl IntoIterator<Item = T>, number: usize) -> Option<T> {
 
 /// The command of this kind for the objects that `a` and `b` select. `serial` is unique in the history.
 fn command(world: &World, serial: u32, kind: u8, a: usize, b: usize) -> Option<Body> {
-    let (cluster, called) = (&world.cluster, format!("n{serial}"));
+    let (cluster, object_name) = (&world.cluster, format!("n{serial}"));
     let (vm, volume) = (pick(cluster.vms.values(), a), pick(cluster.volumes.keys().copied(), b));
     let any_disk = pick(cluster.volumes.keys().copied().chain(cluster.vms.keys().map(|vm| VolumeUid(vm.0))), a);
     let (snapshot, running) = (pick(cluster.storage.snapshots.values(), a), pick(cluster.running_jobs(), a));
     let (pool, number) = (POOLS[b % POOLS.len()], if b.is_multiple_of(2) { 1 } else { 2 });
-    let (host, job, project) = (host_uid(number.into()), new_object(&called).uid, Name::default_project());
+    let (host, job, project) = (host_uid(number.into()), new_object(&object_name).uid, Name::default_project());
     let create_vm = |content| {
         let spec = Box::new(VmSpec { run: RunStrategy::Halted, ..vm_spec(1, Bytes::mib(64)) });
         let boot = BootDisk { content, class: (b < 128).then(|| name(pool)), is_retained: a.is_multiple_of(3) };
-        let vm = NewObject { uid: vm_uid((1000 + serial).into()).0, ..new_object(&called) };
+        let vm = NewObject { uid: vm_uid((1000 + serial).into()).0, ..new_object(&object_name) };
         StorageCommand::CreateVm { vm, spec, boot }.into()
     };
     Some(match kind {
@@ -57,11 +57,11 @@ fn command(world: &World, serial: u32, kind: u8, a: usize, b: usize) -> Option<B
         13 => Body::DetachDisk { vm: vm?.uid(), volume: vm?.spec.disks.first()?.volume, expect: ANY },
         14 => delete_vm_command(vm?.uid()),
         15 => Body::DeleteVolume { volume: volume?, expect: ANY },
-        16 | 17 => move_volume(&called, any_disk?, pool),
+        16 | 17 => move_volume(&object_name, any_disk?, pool),
         18 => StorageCommand::MoveVolume { job, volume: any_disk?, class: None, host: Some(host), expect: ANY }.into(),
         19 | 20 => StorageCommand::MoveVm { job, vm: vm?.uid(), host, expect: ANY }.into(),
-        21 => create_snapshot(&called, SnapshotSource::Vm(vm?.uid()), (b < 128).then_some("vault")),
-        22 => create_snapshot(&called, SnapshotSource::Volume(any_disk?), (b < 128).then_some(pool)),
+        21 => create_snapshot(&object_name, SnapshotSource::Vm(vm?.uid()), (b < 128).then_some("vault")),
+        22 => create_snapshot(&object_name, SnapshotSource::Volume(any_disk?), (b < 128).then_some(pool)),
         23 => StorageCommand::RestoreSnapshot { job, project, name: snapshot?.meta.name.clone(), expect: ANY }.into(),
         24 => StorageCommand::DeleteSnapshot { project, name: snapshot?.meta.name.clone(), expect: ANY }.into(),
         25 => StorageCommand::ProtectVolume { volume: any_disk?, is_protected: b < 128, expect: ANY }.into(),
@@ -84,10 +84,10 @@ fn host_report(cluster: &Cluster, number: u32) -> Body {
     let host = &cluster.hosts[&host_uid(number.into())];
     let placed = cluster.vms_on(host.uid()).map(|vm| {
         let epoch = vm.assignment.as_ref().unwrap().epoch;
-        let mut seen = berth_model::testing::observed(epoch, DomainState::Stopped(StopReason::NeverStarted));
-        seen.plug_count = vm.plug_count;
+        let mut observed = berth_model::testing::observed(epoch, DomainState::Stopped(StopReason::NeverStarted));
+        observed.plug_count = vm.plug_count;
         let gone = VmReport::Gone(Stamp { epoch, ..Stamp::default() });
-        (vm.uid(), if vm.meta.is_deleting() { gone } else { VmReport::Seen(seen) })
+        (vm.uid(), if vm.meta.is_deleting() { gone } else { VmReport::Seen(observed) })
     });
     let evicted = host.evictions.iter().map(|eviction| (eviction.vm, VmReport::Gone(eviction.stamp)));
     report_host_command(number, Report { number: 2, vms: placed.chain(evicted).collect(), ..Report::default() })

@@ -52,8 +52,11 @@ fn stamp(epoch: Epoch) -> Stamp {
 fn created_vm_waits_for_placement() {
     let mut world = World::new();
     let vm = world.add_vm(1, small_vm_spec());
-    let held = world.cluster.vm_by_name(&name("default"), &name("vm-1")).unwrap();
-    assert_eq!((held.uid(), held.meta.generation, held.meta.revision), (vm, Generation(1), world.cluster.revision));
+    let stored = world.cluster.vm_by_name(&name("default"), &name("vm-1")).unwrap();
+    assert_eq!(
+        (stored.uid(), stored.meta.generation, stored.meta.revision),
+        (vm, Generation(1), world.cluster.revision)
+    );
     assert_eq!(world.cluster.waiting_vms().count(), 1);
 }
 
@@ -61,7 +64,7 @@ fn created_vm_waits_for_placement() {
 fn duplicate_vm_name_or_uid_is_rejected() {
     let mut world = World::new();
     world.add_vm(1, small_vm_spec());
-    let Body::CreateVm { uid, project, name: called, labels, annotations, spec } =
+    let Body::CreateVm { uid, project, name: object_name, labels, annotations, spec } =
         create_vm_command(1, small_vm_spec())
     else {
         unreachable!()
@@ -69,7 +72,7 @@ fn duplicate_vm_name_or_uid_is_rejected() {
     let same_name = Body::CreateVm {
         uid: vm_uid(2),
         project,
-        name: called,
+        name: object_name,
         labels: labels.clone(),
         annotations: annotations.clone(),
         spec: spec.clone(),
@@ -103,8 +106,8 @@ fn generation_counts_only_changes() {
     world.apply_ok(Body::SetRun { vm, run: RunStrategy::Always, expect: ANY_REVISION });
     assert_eq!(world.cluster.revision, before);
     world.apply_ok(Body::SetRun { vm, run: RunStrategy::Halted, expect: ANY_REVISION });
-    let held = world.current_vm(vm);
-    assert_eq!((held.spec.run, held.meta.generation), (RunStrategy::Halted, Generation(2)));
+    let stored = world.current_vm(vm);
+    assert_eq!((stored.spec.run, stored.meta.generation), (RunStrategy::Halted, Generation(2)));
     let refused = world.apply_rejected(Body::RestartVm { vm, force: false, expect: ANY_REVISION });
     assert_eq!(refused, Rejection::VmHalted { name: "vm-1".into() });
 }
@@ -124,9 +127,9 @@ fn label_changes_keep_generation() {
     let vm = world.add_vm(1, small_vm_spec());
     world.apply_ok(set_labels(vm, [("app", "web"), ("tier", "front")], []));
     world.apply_ok(set_labels(vm, [("app", "db"), ("zone", "a")], ["tier", "never-there"]));
-    let held = world.current_vm(vm);
-    assert_eq!(held.meta.labels, label_map([("app", "db"), ("zone", "a")]));
-    assert_eq!((held.meta.generation, held.meta.revision), (Generation(1), world.cluster.revision));
+    let stored = world.current_vm(vm);
+    assert_eq!(stored.meta.labels, label_map([("app", "db"), ("zone", "a")]));
+    assert_eq!((stored.meta.generation, stored.meta.revision), (Generation(1), world.cluster.revision));
 }
 
 #[test]
@@ -145,22 +148,22 @@ fn number_of_labels_is_limited() {
     let mut world = World::new();
     let vm = world.add_vm(1, small_vm_spec());
     let many = |keys: std::ops::Range<usize>| keys.map(|key| (format!("k{key:03}"), String::new())).collect();
-    let most = Meta::MAX_LABELS;
-    world.apply_ok(Body::SetLabels { vm, set: many(0..most), remove: Vec::new(), expect: ANY_REVISION });
+    let max = Meta::MAX_LABELS;
+    world.apply_ok(Body::SetLabels { vm, set: many(0..max), remove: Vec::new(), expect: ANY_REVISION });
     let refusal = |count: usize| {
         let (kind, name) = ("VM".into(), "vm-1".into());
-        Rejection::TooManyLabels { kind, name, count: count as u64, max: most as u64 }
+        Rejection::TooManyLabels { kind, name, count: count as u64, max: max as u64 }
     };
-    assert_eq!(world.apply_rejected(set_labels(vm, [("one", "more")], [])), refusal(most + 1));
+    assert_eq!(world.apply_rejected(set_labels(vm, [("one", "more")], [])), refusal(max + 1));
     world.apply_ok(set_labels(vm, [("one", "more")], ["k000"]));
 
     // A VM from an earlier release may have more labels.
-    let mut laden = berth_model::vm::Vm::clone(world.current_vm(vm));
-    laden.meta.labels = many(0..most + 10);
-    world.cluster.put_vm(&mut Vec::new(), |_| laden);
+    let mut overloaded = berth_model::vm::Vm::clone(world.current_vm(vm));
+    overloaded.meta.labels = many(0..max + 10);
+    world.cluster.put_vm(&mut Vec::new(), |_| overloaded);
     world.cluster.digest_sum = world.cluster.recompute_digest();
     world.apply_ok(set_labels(vm, [], ["k000"]));
-    assert_eq!(world.apply_rejected(set_labels(vm, [("k001", "other")], [])), refusal(most + 9));
+    assert_eq!(world.apply_rejected(set_labels(vm, [("k001", "other")], [])), refusal(max + 9));
 }
 
 #[test]
@@ -218,7 +221,9 @@ fn placed_vm_is_deleted_after_host_report() {
     let (mut world, vm, host, epoch) = world_with_placed_vm();
     world.apply_ok(delete_vm_command(vm));
     assert!(world.current_vm(vm).meta.is_deleting());
-    let booked = |world: &World| world.cluster.bookings(host).map(|held| (held.booked_thread_count(), held.vm_count()));
+    let booked = |world: &World| {
+        world.cluster.bookings(host).map(|bookings| (bookings.booked_thread_count(), bookings.vm_count()))
+    };
     assert_eq!(booked(&world), Some((2, 1)));
     let before = world.cluster.revision;
     world.apply_ok(delete_vm_command(vm));
@@ -282,9 +287,9 @@ fn deleting_vm_rejects_changes() {
 #[test]
 fn epoch_is_revision_of_assignment() {
     let (world, vm, host, epoch) = world_with_placed_vm();
-    let held = world.current_vm(vm);
+    let stored = world.current_vm(vm);
     assert_eq!((world.current_assignment(vm).host, world.current_assignment(vm).epoch), (host, epoch));
-    assert_eq!((held.meta.revision.0, held.meta.generation), (epoch.0, Generation(1)));
+    assert_eq!((stored.meta.revision.0, stored.meta.generation), (epoch.0, Generation(1)));
     assert_eq!(world.cluster.waiting_vms().count(), 0);
     let booked = world.cluster.bookings(host).unwrap();
     assert_eq!(booked.thread_owner(ThreadId(1)), Some(vm));
@@ -302,9 +307,9 @@ fn assignment_for_outdated_vm_is_rejected() {
         Rejection::PlanOutdated
     );
     let other = world.add_vm(2, small_vm_spec());
-    let seen_before = world.assign_command(other, host, world.resources_on_host(other, host, [2, 3], 0));
+    let planned_earlier = world.assign_command(other, host, world.resources_on_host(other, host, [2, 3], 0));
     world.apply_ok(Body::SetRun { vm: other, run: RunStrategy::Halted, expect: ANY_REVISION });
-    assert_eq!(world.apply_rejected(seen_before), Rejection::PlanOutdated);
+    assert_eq!(world.apply_rejected(planned_earlier), Rejection::PlanOutdated);
 }
 
 #[test]
@@ -345,9 +350,9 @@ fn assignment_must_match_the_spec() {
         &|resources| resources.memory[0].count -= 1,
         &|resources| resources.memory[0].page = PageSize::Small,
         &|resources| {
-            let mut odd = resources.memory[0];
-            (odd.page, odd.count) = (PageSize::Huge1G, 0);
-            resources.memory.push(odd);
+            let mut invalid = resources.memory[0];
+            (invalid.page, invalid.count) = (PageSize::Huge1G, 0);
+            resources.memory.push(invalid);
         },
         &|resources| {
             resources.memory.push(resources.memory[0]);
@@ -374,8 +379,8 @@ fn host_reserve_is_not_assigned_to_vms() {
     assert_eq!(world.apply_rejected(reserved), Rejection::DoesNotFit(Shortage::NoSuchThread(ThreadId(1))));
     let mut resources = world.resources_on_host(vm, host, [2, 3], 0);
     resources.emulator = resources.emulator.iter().chain([ThreadId(4)]).collect();
-    let spilling = world.assign_command(vm, host, resources);
-    assert_eq!(world.apply_rejected(spilling), Rejection::PlanOutdated);
+    let overflowing = world.assign_command(vm, host, resources);
+    assert_eq!(world.apply_rejected(overflowing), Rejection::PlanOutdated);
     world.assign(vm, host, [2, 3], 0);
     assert_eq!(world.current_assignment(vm).resources.emulator.to_string(), "0-1");
 }
@@ -385,26 +390,26 @@ fn cordoned_lost_or_overbooked_host_gets_no_vm() {
     let (mut world, _, host, _) = world_with_placed_vm();
     let vm = world.add_vm(2, small_vm_spec());
     let command = world.assign_command(vm, host, world.resources_on_host(vm, host, [2, 3], 0));
-    let not_taking = |why: &str| Rejection::PlacementBlockedByHost { name: "h1".into(), reason: why.into() };
+    let blocked = |reason: &str| Rejection::PlacementBlockedByHost { name: "h1".into(), reason: reason.into() };
 
     for silent in [Liveness::Suspect, Liveness::Lost] {
         world.set_liveness(host, silent);
-        assert_eq!(world.apply_rejected(command.clone()), not_taking("it sends no heartbeats"));
+        assert_eq!(world.apply_rejected(command.clone()), blocked("it sends no heartbeats"));
     }
     world.set_liveness(host, Liveness::Alive);
 
     let mut cordoned = world.clone();
-    let mut held = berth_model::host::Host::clone(&cordoned.cluster.hosts[&host]);
-    held.spec.cordoned = true;
-    cordoned.cluster.put_host(&mut Vec::new(), held);
+    let mut stored = berth_model::host::Host::clone(&cordoned.cluster.hosts[&host]);
+    stored.spec.cordoned = true;
+    cordoned.cluster.put_host(&mut Vec::new(), stored);
     // The host was changed without a command, so the digest must be updated here.
     cordoned.cluster.digest_sum = cordoned.cluster.recompute_digest();
-    assert_eq!(cordoned.apply_rejected(command.clone()), not_taking("it is cordoned"));
+    assert_eq!(cordoned.apply_rejected(command.clone()), blocked("it is cordoned"));
 
     let less = MachineShape { hugepages_per_node: 63, ..MachineShape::with_cores(8) }.inventory();
     world.apply_ok(report_host_command(1, full_report(less)));
-    let why = "it is overbooked: 64 pages of 2MiB are booked on NUMA node 0, it has 63";
-    assert_eq!(world.apply_rejected(command), not_taking(why));
+    let reason = "it is overbooked: 64 pages of 2MiB are booked on NUMA node 0, it has 63";
+    assert_eq!(world.apply_rejected(command), blocked(reason));
 }
 
 #[test]
@@ -414,11 +419,8 @@ fn vm_with_orphan_is_not_placed() {
     let command = world.assign_command(vm, host, world.resources_on_host(vm, host, [2, 3], 0));
     let orphan = berth_model::host::Orphan { vm, name: "default/vm-2".into(), running: true };
     world.apply_ok(report_host_command(1, Report { orphans: Some(vec![orphan]), ..Report::default() }));
-    let why = "it already has a domain of this VM, as an orphan".into();
-    assert_eq!(
-        world.apply_rejected(command.clone()),
-        Rejection::PlacementBlockedByHost { name: "h1".into(), reason: why }
-    );
+    let reason = "it already has a domain of this VM, as an orphan".into();
+    assert_eq!(world.apply_rejected(command.clone()), Rejection::PlacementBlockedByHost { name: "h1".into(), reason });
     world.apply_ok(report_host_command(1, Report { orphans: Some(Vec::new()), ..Report::default() }));
     world.apply_ok(command);
 }
@@ -437,14 +439,15 @@ fn assignment_to_unknown_host_is_rejected() {
 fn unplaced_note_keeps_time_of_first_reason() {
     let mut world = World::new();
     let vm = world.add_vm(1, small_vm_spec());
-    let note = |why: &str| Body::NoteUnplaced { vm, checked_host_count: 1, refusals: vec![(name("h1"), why.into())] };
+    let note =
+        |reason: &str| Body::NoteUnplaced { vm, checked_host_count: 1, refusals: vec![(name("h1"), reason.into())] };
     let first = world.now;
     let revision = world.apply_ok(note("is cordoned"));
     world.now = world.now.plus(berth_model::Millis(1000));
     assert_eq!(world.apply_ok(note("is cordoned")), revision);
     assert!(world.apply_ok(note("is Lost: not heard of")) > revision);
-    let held = world.current_vm(vm).unplaced.clone().unwrap();
-    assert_eq!((held.since, held.refusals[0].1.as_str()), (first, "is Lost: not heard of"));
+    let stored = world.current_vm(vm).unplaced.clone().unwrap();
+    assert_eq!((stored.since, stored.refusals[0].1.as_str()), (first, "is Lost: not heard of"));
 
     let host = world.add_host(1, MachineShape::with_cores(8).inventory());
     world.assign(vm, host, [0, 1], 0);

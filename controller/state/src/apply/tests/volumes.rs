@@ -40,10 +40,10 @@ fn volume(world: &World, uid: VolumeUid) -> &Volume {
 
 /// The first host reports which changes it has received, and which volumes the domain has.
 fn report_volumes(world: &mut World, vm: VmUid, plug_count: u64, plugged: &[VolumeUid]) {
-    let seen = observed(world.current_assignment(vm).epoch, DomainState::Running);
+    let observed = observed(world.current_assignment(vm).epoch, DomainState::Running);
     let plugged = plugged.iter().copied().map(DeviceKey::Disk).collect();
-    let said = VmReport::Seen(Observed { plug_count, plugged, ..seen });
-    world.apply_ok(report_host_command(1, Report { number: 2, vms: vec![(vm, said)], ..Report::default() }));
+    let vm_report = VmReport::Seen(Observed { plug_count, plugged, ..observed });
+    world.apply_ok(report_host_command(1, Report { number: 2, vms: vec![(vm, vm_report)], ..Report::default() }));
 }
 
 #[test]
@@ -67,13 +67,13 @@ fn volume_is_held_until_host_reports_it_detached() {
     assert_eq!(world.cluster.booked_volume_bytes(host), Bytes::gib(1));
     report_volumes(&mut world, vm, 1, &[data]);
     let other = world.add_vm(2, vm_spec(1, Bytes::mib(64)));
-    let held = Rejection::VolumeInUse { name: "data-1".into(), used_by: "vm-1".into() };
-    assert_eq!(world.apply_rejected(attach_volume(other, data)), held);
+    let in_use = Rejection::VolumeInUse { name: "data-1".into(), used_by: "vm-1".into() };
+    assert_eq!(world.apply_rejected(attach_volume(other, data)), in_use);
     world.apply_ok(detach_volume(vm, data));
     // Neither a report from before the change, nor one that the guest still has the volume, releases it.
     report_volumes(&mut world, vm, 1, &[]);
     report_volumes(&mut world, vm, 2, &[data]);
-    assert_eq!(world.apply_rejected(attach_volume(other, data)), held);
+    assert_eq!(world.apply_rejected(attach_volume(other, data)), in_use);
     report_volumes(&mut world, vm, 2, &[]);
     world.apply_ok(attach_volume(other, data));
 }
@@ -98,8 +98,8 @@ fn volume_keeps_its_vms_on_its_host() {
     let other = world.add_vm(2, vm_spec(1, Bytes::mib(64)));
     world.apply_ok(attach_volume(other, data));
     let elsewhere = berth_model::testing::host_uid(2);
-    let berth = world.resources_on_host(other, elsewhere, [0], 0);
-    let refused = world.apply_rejected(world.assign_command(other, elsewhere, berth)).to_string();
+    let resources = world.resources_on_host(other, elsewhere, [0], 0);
+    let refused = world.apply_rejected(world.assign_command(other, elsewhere, resources)).to_string();
     assert!(refused.contains("does not have volume data-1, which is stored on host h1"), "{refused}");
 }
 
@@ -117,9 +117,9 @@ fn deleting_vm_keeps_its_volumes() {
     assert_eq!(volume(&world, data).holder, None);
     world.apply_ok(delete_volume(data));
     assert!(world.cluster.volumes.is_empty());
-    let held = world.cluster.hosts[&host].evictions[0].clone();
-    assert!(held.is_for_volume() && held.with_disk);
-    world.apply_ok(gone(held.vm, held.stamp));
+    let eviction = world.cluster.hosts[&host].evictions[0].clone();
+    assert!(eviction.is_for_volume() && eviction.with_disk);
+    world.apply_ok(gone(eviction.vm, eviction.stamp));
     assert!(world.cluster.hosts[&host].evictions.is_empty());
 }
 
@@ -158,8 +158,8 @@ fn evicted_vm_keeps_its_volume_locked() {
     let other = world.add_vm(2, vm_spec(1, Bytes::mib(64)));
     world.apply_ok(attach_volume(other, data));
     world.apply_ok(Body::SetLiveness { host, liveness: Liveness::Alive });
-    let berth = world.resources_on_host(other, host, [1], 0);
-    let refused = world.apply_rejected(world.assign_command(other, host, berth)).to_string();
+    let resources = world.resources_on_host(other, host, [1], 0);
+    let refused = world.apply_rejected(world.assign_command(other, host, resources)).to_string();
     assert!(refused.contains("may still run a VM of an ended placement that writes to volume data-1"), "{refused}");
 }
 
@@ -189,31 +189,31 @@ fn new_vm_takes_volumes_as_stored() {
     let twice = crate::testing::create_vm_command(2, spec(&[&disk, &disk]));
     assert!(matches!(world.apply_rejected(twice), Rejection::VolumeInUse { .. }));
     world.apply_ok(crate::testing::create_vm_command(2, spec(&[&disk])));
-    let held = &world.current_vm(vm_uid(2)).spec.disks[0];
-    assert_eq!((held.name.as_str(), held.spec.size), ("data-1", Bytes::gib(1)));
+    let disk = &world.current_vm(vm_uid(2)).spec.disks[0];
+    assert_eq!((disk.name.as_str(), disk.spec.size), ("data-1", Bytes::gib(1)));
     assert!(matches!(world.apply_rejected(attach_volume(vm, data)), Rejection::VolumeInUse { .. }));
     assert!(volume(&world, data).meta.created_at >= NOW);
 }
 
 #[test]
 fn orphan_does_not_take_volume_of_another_host() {
-    let (mut world, there, vm, data) = world_with_volume();
+    let (mut world, disk_host, vm, data) = world_with_volume();
     world.apply_ok(attach_volume(vm, data));
     let disk = world.current_vm(vm).spec.disks[0].clone();
     world.apply_ok(detach_volume(vm, data));
     report_volumes(&mut world, vm, 2, &[]);
     let (host, lost) = (berth_model::testing::host_uid(2), vm_uid(7));
     let (inventory, spec) = (MachineShape::with_cores(4).inventory(), vm_spec(2, Bytes::mib(64)));
-    let held = super::orphans::orphan_placement(berth_model::testing::resources(&inventory, &spec, [2, 3], 0));
+    let placement = super::orphans::orphan_placement(berth_model::testing::resources(&inventory, &spec, [2, 3], 0));
     let orphan = Orphan { vm: lost, name: "default/lost".into(), running: true };
     world.apply_ok(report_host_command(2, Report { number: 2, orphans: Some(vec![orphan]), ..Report::default() }));
-    world.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![PlacedVm { disks: vec![disk], ..held }] });
+    world.apply_ok(Body::NoteHoldings { host, orphan_placements: vec![PlacedVm { disks: vec![disk], ..placement }] });
     let expect = Precondition::default();
     assert!(matches!(
         world.apply_rejected(Body::AdoptOrphan { host, vm: lost, expect }),
         Rejection::VolumeOperationRejected { .. }
     ));
     world.apply_ok(Body::RemoveOrphan { host, vm: lost, expect });
-    assert_eq!((volume(&world, data).holder, volume(&world, data).host), (None, Some(there)));
+    assert_eq!((volume(&world, data).holder, volume(&world, data).host), (None, Some(disk_host)));
     assert_eq!(crate::invariants::check_invariants(&world.cluster), Vec::<String>::new());
 }

@@ -16,8 +16,11 @@ fn is_broken(history: &History) -> bool {
 #[test]
 fn chain_covers_sealed_open_and_evicted_records() {
     let history = history_of_size(1000, 20);
-    let whole = verify_links(&history, None).unwrap();
-    assert_eq!((whole.checked_record_count, whole.revision, whole.link), (1000, Revision(1000), history.head_link));
+    let complete = verify_links(&history, None).unwrap();
+    assert_eq!(
+        (complete.checked_record_count, complete.revision, complete.link),
+        (1000, Revision(1000), history.head_link)
+    );
     let then = verify_links(&history, Some(Revision(700))).unwrap();
     assert_eq!((then.revision, then.link), (Revision(700), history_of_size(700, 20).head_link));
     // Old records are dropped, and the chain continues from the last of them.
@@ -33,15 +36,15 @@ fn tampered_history_is_detected() {
     let history = history_of_size(600, 20);
     // Within a sealed block, changed by somebody who knows the format.
     let with_block = |change: fn(&mut Vec<crate::history::ChangeRecord>)| {
-        let mut spoiled = history.clone();
-        let block = spoiled.blocks[1].clone();
+        let mut damaged = history.clone();
+        let block = damaged.blocks[1].clone();
         let mut records = block.unpack().unwrap();
         change(&mut records);
         let raw: Vec<u8> = records.iter().flat_map(record::encode_history).collect();
         let packed = zstd::bulk::compress(&raw, 1).unwrap();
-        spoiled.blocks[1] =
+        damaged.blocks[1] =
             Arc::new(Block { compressed: packed, uncompressed_bytes: raw.len() as u64, ..Block::clone(&block) });
-        spoiled
+        damaged
     };
     assert!(!is_broken(&with_block(|_| {})));
     assert!(is_broken(&with_block(|records| records[7].actor.name = "eve".into())));
@@ -49,18 +52,18 @@ fn tampered_history_is_detected() {
     assert!(is_broken(&with_block(|records| records.swap(7, 8))));
     assert!(is_broken(&with_block(|records| records.insert(7, sample_record(7, 20)))));
     // Whole blocks, and the end of the history.
-    let spoil = |change: fn(&mut History)| {
-        let mut spoiled = history.clone();
-        change(&mut spoiled);
-        is_broken(&spoiled)
+    let damage = |change: fn(&mut History)| {
+        let mut damaged = history.clone();
+        change(&mut damaged);
+        is_broken(&damaged)
     };
-    assert!(spoil(|history| drop(history.blocks.remove(0))));
-    assert!(spoil(|history| history.blocks.swap(0, 1)));
-    assert!(spoil(|history| drop(history.unsealed_records.pop_back())));
-    assert!(spoil(|history| history.unsealed_records.clear()));
+    assert!(damage(|history| drop(history.blocks.remove(0))));
+    assert!(damage(|history| history.blocks.swap(0, 1)));
+    assert!(damage(|history| drop(history.unsealed_records.pop_back())));
+    assert!(damage(|history| history.unsealed_records.clear()));
     // Data that describes the records.
-    assert!(spoil(|history| history.unsealed_records[3].0 = Revision(9)));
-    assert!(spoil(|history| history.blocks[0] =
+    assert!(damage(|history| history.unsealed_records[3].0 = Revision(9)));
+    assert!(damage(|history| history.blocks[0] =
         Arc::new(Block { last_revision: Revision(9), ..Block::clone(&history.blocks[0]) })));
 }
 
@@ -68,11 +71,11 @@ fn tampered_history_is_detected() {
 fn flipped_bit_in_open_record_is_detected() {
     let history = history_of_size(3, 4);
     for at in 0..history.unsealed_records[1].1.len() {
-        let mut spoiled = history.clone();
-        let mut bytes = spoiled.unsealed_records[1].1.to_vec();
+        let mut damaged = history.clone();
+        let mut bytes = damaged.unsealed_records[1].1.to_vec();
         bytes[at] ^= 1;
-        spoiled.unsealed_records[1].1 = bytes.into();
-        assert!(is_broken(&spoiled), "byte {at}");
+        damaged.unsealed_records[1].1 = bytes.into();
+        assert!(is_broken(&damaged), "byte {at}");
     }
 }
 

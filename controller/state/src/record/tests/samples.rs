@@ -315,10 +315,10 @@ fn report() -> Report {
         PciDevice { address: pci_address(1), kind, node: Some(NodeId(1)), iommu_group: Some(300), physical: None },
         PciDevice { address: pci_address(2), kind, node: None, iommu_group: None, physical: Some(pci_address(1)) },
     ];
-    let seen = every_domain_state().into_iter().zip(1..).map(|(state, number)| {
+    let observations = every_domain_state().into_iter().zip(1..).map(|(state, number)| {
         let accelerator = Some(if number % 2 == 0 { Accelerator::Kvm } else { Accelerator::Tcg });
-        let seen = Observed { state, accelerator, ..rich_observed() };
-        (vm_uid(number), VmReport::Seen(seen))
+        let observations = Observed { state, accelerator, ..rich_observed() };
+        (vm_uid(number), VmReport::Seen(observations))
     });
     let gone = VmReport::Gone(Stamp { incarnation: Incarnation(1), epoch: Epoch(9) });
     Report {
@@ -331,7 +331,7 @@ fn report() -> Report {
             (digest(2), Some(ImageOnHost::Refused { reason: "it has a backing file".into() })),
             (digest(3), None),
         ],
-        vms: seen.chain([(vm_uid(99), gone)]).collect(),
+        vms: observations.chain([(vm_uid(99), gone)]).collect(),
         orphans: Some(vec![Orphan { vm: vm_uid(50), name: "default/old".into(), running: true }]),
         orphan_placements: Vec::new(),
     }
@@ -361,8 +361,8 @@ fn orphan_placement() -> PlacedVm {
 }
 
 fn grants() -> BTreeSet<Grant> {
-    let of = |role, project| Grant { role: name(role), project };
-    [of("cluster-admin", None), of("operator", Some(name("shop")))].into()
+    let grant = |role, project| Grant { role: name(role), project };
+    [grant("cluster-admin", None), grant("operator", Some(name("shop")))].into()
 }
 
 fn every_right() -> BTreeSet<Right> {
@@ -385,7 +385,7 @@ pub(crate) fn every_body() -> Vec<Body> {
         remove_taints: vec![("gpu".into(), None), ("gpu".into(), Some(TaintEffect::NoSchedule))],
         overcommit: Some(Overcommit { cpu_percent: OvercommitPercent(300), memory_percent: OvercommitPercent(110) }),
     };
-    let hear = |liveness| Body::SetLiveness { host, liveness };
+    let set_liveness = |liveness| Body::SetLiveness { host, liveness };
     let facts = HostFacts {
         uid: host,
         name: name("h1"),
@@ -438,9 +438,9 @@ pub(crate) fn every_body() -> Vec<Body> {
         Body::DeleteImage { name: name("tiny") },
         Body::ReportHost { facts: facts.clone(), report: Box::new(report()) },
         Body::ReportHost { facts, report: Box::default() },
-        hear(Liveness::Alive),
-        hear(Liveness::Suspect),
-        hear(Liveness::Lost),
+        set_liveness(Liveness::Alive),
+        set_liveness(Liveness::Suspect),
+        set_liveness(Liveness::Lost),
         Body::Assign { vm, generation: Generation(2), host, resources: resources() },
         Body::NoteUnplaced { vm, checked_host_count: 2, refusals: vec![(name("h1"), "is cordoned".into())] },
         Body::SetLabels { vm, set: single_entry_map("app", "web"), remove: vec!["tier".into()], expect },
@@ -649,9 +649,9 @@ pub(super) fn every_answer() -> Vec<CommandAnswer> {
         Outcome::Host(host_uid(1)),
         Outcome::Volume(volume_uid(1)),
     ];
-    let carried_out = outcomes.map(Ok).into_iter();
+    let executed = outcomes.map(Ok).into_iter();
     let answer = |result| CommandAnswer { revision: Revision(300), result };
-    carried_out.chain(every_rejection().into_iter().map(Err)).map(answer).collect()
+    executed.chain(every_rejection().into_iter().map(Err)).map(answer).collect()
 }
 
 /// A state with one complete object of each kind. It is built without commands, because they cannot set every field
@@ -726,21 +726,21 @@ pub(super) fn cluster_with_all_objects() -> Cluster {
     cluster.put_account(changes, Account { meta: testing::meta(vm_uid(10).0, "bo"), grants: grants() });
     cluster.put_role(changes, Role { meta: testing::meta(vm_uid(11).0, "all"), rights: every_right() });
     let (role, joiner) = (ActorRole::Host, Some(name("h1")));
-    for (called, purpose) in [
+    for (object_name, purpose) in [
         ("ci", TokenPurpose::Account { account: name("bo") }),
         ("h1", TokenPurpose::Join { role, name: joiner, used_by: Some([4; 32]) }),
     ] {
-        let meta = testing::meta(vm_uid(12).0, called);
+        let meta = testing::meta(vm_uid(12).0, object_name);
         cluster.put_token(changes, Token { meta, hash: [3; 32], expires_at: NOW, purpose });
     }
     let meta = testing::meta(vm_uid(14).0, "seed");
     cluster.put_secret(changes, Secret { meta, size: Bytes(300), data: issuer().key });
     cluster.put_access_log_head("c1", Some(AccessLogHead { entries: 300, link: [5; 32] }));
-    let ended = vec![RevokedIdentity { who: Actor { role, name: "h1".into() }, from: Revision(300), at: NOW }];
+    let revoked = vec![RevokedIdentity { who: Actor { role, name: "h1".into() }, from: Revision(300), at: NOW }];
     let meta = testing::meta(vm_uid(13).0, Authority::NAME);
     let sealing = Some(SealingKey { id: "k1".into(), wrapped: Some(issuer().key) });
     let (issuer, former) = (Some(issuer()), Some(former_issuer()));
-    cluster.put_authority(changes, Authority { meta, issuer, former, sealing, revoked: ended });
+    cluster.put_authority(changes, Authority { meta, issuer, former, sealing, revoked });
     cluster.digest_sum = cluster.recompute_digest();
     cluster.usage = cluster.recount_usage();
     cluster.history = History::starting_after(cluster.revision, Link([5; 32]));

@@ -30,9 +30,9 @@ fn class_spec() -> StorageClassSpec {
     StorageClassSpec { pool: name("nfs"), is_default: true, max_size: Some(Bytes::gib(5)), limits }
 }
 
-fn import(called: &str, source: ImageSource, checksum: Option<Checksum>) -> StorageCommand {
+fn import(object_name: &str, source: ImageSource, checksum: Option<Checksum>) -> StorageCommand {
     let secret = Some(SecretRef { project: name("shop"), name: name("keys") });
-    StorageCommand::ImportImage { image: new_object(called), request: ImageImport { source, checksum, secret } }
+    StorageCommand::ImportImage { image: new_object(object_name), request: ImageImport { source, checksum, secret } }
 }
 
 fn every_command() -> Vec<Body> {
@@ -181,12 +181,17 @@ fn storage_snapshot_golden_bytes() {
 #[test]
 fn cluster_version_3_golden_bytes() {
     let mut world = world_with_all_jobs();
-    let (project, called, expect) = (Name::default_project(), name("backup"), Precondition::default());
-    let backup = |world: &World| (**world.cluster.snapshot(&project, &called).unwrap()).clone();
+    let (project, object_name, expect) = (Name::default_project(), name("backup"), Precondition::default());
+    let backup = |world: &World| (**world.cluster.snapshot(&project, &object_name).unwrap()).clone();
     let file = backup(&world).disks[0].file.id;
     let damage = Some("rot".into());
-    let note =
-        Body::from(StorageCommand::NoteDamage { project: project.clone(), name: called.clone(), file, damage, expect });
+    let note = Body::from(StorageCommand::NoteDamage {
+        project: project.clone(),
+        name: object_name.clone(),
+        file,
+        damage,
+        expect,
+    });
     world.apply_ok(note.clone());
     let disk = PresentDisk {
         volume: volume_uid(2),
