@@ -1,4 +1,7 @@
 //! Commands about objects of the Kubernetes API.
+//!
+//! Their bodies are sealed, so `apply` cannot look into them. It checks only what competing writers could break: names,
+//! revisions and the size of a project. What an object requests is done by other steps of the same transaction (decision 14).
 
 use berth_model::kube::{KubeKey, KubeObject};
 
@@ -22,6 +25,7 @@ pub(super) fn execute(
                 (true, None) => 0,
                 (false, _) => find(cluster, &key, *expect)?.size().0,
             };
+            // These objects have no quota, but every controller keeps them in memory.
             let count = cluster.kube.size_in(&key.project).saturating_sub(replaced) + object.size().0;
             let max = KubeObject::MAX_IN_PROJECT.0;
             // A full project can still be emptied.

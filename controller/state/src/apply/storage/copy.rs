@@ -35,6 +35,7 @@ impl CopyRequest {
 /// Checks that nothing but its VM may be using a volume, and notes that VM in the job. Returns the volume's file.
 pub(super) fn claim(cluster: &Cluster, job: &mut Job, volume: &Volume) -> Result<Option<DiskFile>, Rejection> {
     let label = cluster.volume_label(volume);
+    // The same answer as for a missing volume, so that other projects stay invisible.
     if volume.meta.project != job.meta.project {
         return Err(super::not_found("volume", label));
     }
@@ -65,6 +66,7 @@ pub(super) fn plan(cluster: &Cluster, job: &mut Job, requests: Vec<CopyRequest>)
     }
     let host = job.host.or(job.vm_host).or_else(|| sources().find_map(|file| file.host));
     let mut needs: BTreeMap<&Name, Bytes> = BTreeMap::new();
+    // A source takes no space, but the host must have its pool to read it.
     needs.extend(sources().filter(|file| file.host.is_none() || file.host == host).map(|file| (&file.pool, Bytes(0))));
     for request in &requests {
         let sum = needs.entry(&request.pool).or_default();
@@ -76,6 +78,7 @@ pub(super) fn plan(cluster: &Cluster, job: &mut Job, requests: Vec<CopyRequest>)
         let CopyRequest { source, source_volume, target_volume, pool: name, size, image } = request;
         let pool = pool::find(cluster, &name)?;
         let kind = &pool.spec.kind;
+        // A copy can stay an overlay on the same image only if both pools have overlays.
         let image = match &source {
             Some(source) if kind.has_overlays() && pool::find(cluster, &source.pool)?.spec.kind.has_overlays() => {
                 source.image
@@ -86,6 +89,7 @@ pub(super) fn plan(cluster: &Cluster, job: &mut Job, requests: Vec<CopyRequest>)
         let target = DiskFile {
             pool: name,
             host: (!kind.is_shared()).then_some(host),
+            // A name that no other file ever had, so that the job overwrites nothing.
             id: derive_uid(job.meta.uid, "file", number),
             device: allocate_device(cluster, job, pool, host, size)?,
             series: source_volume.filter(|_| kind.is_for_backups()),
@@ -161,6 +165,7 @@ fn allocate_device(
     size: Bytes,
 ) -> Result<Option<String>, Rejection> {
     let PoolKind::Block { devices } = &pool.spec.kind else { return Ok(None) };
+    // This job is not stored yet, so the LUNs of its earlier copies are added here.
     let used: BTreeSet<String> =
         cluster.all_files().chain(job.files().cloned()).filter_map(|file| file.device).collect();
     let free = devices.iter().filter(|device| !used.contains(*device));

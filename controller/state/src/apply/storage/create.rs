@@ -78,6 +78,7 @@ pub(super) fn vm(
     let action = JobAction::Fill { new_vm: Some(uid) };
     let job = job::new(cluster, new.uid, project, action, format!("create the disks of VM {name}"));
     fill(cluster, changes, job, boot.class.as_ref(), volumes)?;
+    // The class may have given the copies its limits, and the VM carries the specs of its disks.
     if !disks.is_empty() {
         for disk in &mut vm.spec.disks {
             disk.spec = find_volume(cluster, disk.volume, Precondition::default())?.spec;
@@ -106,6 +107,7 @@ fn take_over(
     check_matches(&boot_disk.spec, &volume.spec)?;
     copy::check_growth(cluster, &volume, boot_disk.spec.size)?;
     cluster.remove_volume(changes, uid);
+    // A file is named after the UID of its volume by default, and that UID is about to change.
     volume.storage.file = volume.storage.file.or(Some(uid.0));
     volume.storage.is_retained = boot_disk.storage.is_retained || volume.is_delete_protected();
     volume.meta.uid = boot_disk.meta.uid;
@@ -174,6 +176,7 @@ fn fill(
             return Err(Rejection::NameTaken { kind: "volume".into(), name: volume.meta.name.to_string() });
         }
         let original = find_original(cluster, &mut job, &volume.spec, &content)?;
+        // A copy stays in the pool of its original, where it can share data with it, unless a class is requested.
         let default = cluster.default_class().filter(|_| original.pool.is_none());
         volume.storage.class = class.or(original.class.as_ref()).or(default).cloned();
         let mut name = original.pool.unwrap_or_else(Pool::local_name);

@@ -24,12 +24,14 @@ pub(super) fn start(
     if running.is_some() || cluster.images.contains_key(&image.name) {
         return Err(Rejection::NameTaken { kind: "image".into(), name: image.name.to_string() });
     }
+    // An earlier import under this name was kept only to show why it failed.
     forget(cluster, changes, &image.name);
     // The size of a download is not known yet, but a full pool takes none.
     let (size, may_share) = match request.source {
         ImageSource::Upload { size } => (size, false),
         ImageSource::Urls(_) | ImageSource::Registry(_) => (Bytes(1), true),
     };
+    // Imports of the same source under other names share one download. Each upload has its own data.
     let (download, host) = match cluster.running_jobs().find(|job| may_share && is_same(&job.action)) {
         Some(job) => (job.task_id(), job.host),
         None => {

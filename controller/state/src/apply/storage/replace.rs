@@ -39,7 +39,7 @@ pub(super) fn move_volume(
     }
     let is_at_target = target == *volume.storage.pool_name() && (host.is_none() || host == volume.host);
     if is_at_target || source.is_none() && !matches!(kind, PoolKind::Block { .. }) {
-        // There is nothing to copy.
+        // There is nothing to copy. The job is still recorded, so that clients can wait for every move in the same way.
         if !is_at_target && (host.is_some() || kind.is_shared()) {
             copy::choose_host(cluster, host, &BTreeMap::from([(&target, volume.spec.size)]))?;
         }
@@ -112,11 +112,13 @@ pub(super) fn restore(
     job.snapshot = Some(name.clone());
     let mut requests = Vec::new();
     for disk in &snapshot.disks {
+        // The snapshot may be an overlay on the image of the volume, and its data must fit.
         let is_same = |volume: &Volume| volume.spec.source == disk.spec.source && volume.spec.size >= disk.spec.size;
         let volume = cluster.volume(disk.volume).filter(|volume| is_same(volume)).ok_or_else(|| {
             refused(format!("volume {} no longer exists as it was; create a new VM or volume from {name}", disk.name))
         })?;
         copy::claim(cluster, &mut job, &volume)?;
+        // One host writes all files of a job.
         if job.host.zip(volume.host).is_some_and(|(one, other)| one != other) {
             return Err(refused(format!("the volumes of {name} are on several hosts by now; move them to one")));
         }

@@ -22,6 +22,7 @@ pub(super) fn find_ready<'a>(
 ) -> Result<&'a Arc<Snapshot>, Rejection> {
     let snapshot = cluster.snapshot(project, name).ok_or_else(|| not_found("snapshot", name))?;
     check_revision("snapshot", name, snapshot.meta.revision, expect)?;
+    // An unfinished snapshot has a running job, which the rejection names.
     if !snapshot.is_written() {
         check_unused(cluster, project, name)?;
     }
@@ -51,6 +52,7 @@ pub(super) fn create(
         SnapshotSource::Vm(uid) => {
             let vm = find_undeleted_vm(cluster, uid, Precondition::default())?;
             let uids = [VolumeUid(uid.0)].into_iter().chain(vm.spec.disks.iter().map(|disk| disk.volume)).collect();
+            // User data is sealed for the UID of its VM, and a copy here would be missed when the sealing key is replaced.
             let spec = VmSpec { user_data: None, ..vm.spec.clone() };
             (Some(SnapshotVm { uid, name: vm.meta.name.clone(), spec }), uids)
         }
@@ -76,6 +78,7 @@ pub(super) fn create(
     let disks = volumes.into_iter().zip(&job.copies).map(|(volume, copy)| SnapshotDisk {
         volume: volume.uid(),
         name: volume.meta.name,
+        // The most that it can take is booked until the host reports the real size.
         stored: volume.spec.size,
         spec: volume.spec,
         file: copy.target.clone(),
@@ -95,6 +98,7 @@ pub(super) fn delete(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let snapshot = Arc::clone(find_ready(cluster, project, name, expect)?);
+    // A restore or a clone may still be reading its files.
     check_unused(cluster, project, name)?;
     cluster.set_snapshot(changes, (project.clone(), name.clone()), None);
     for disk in &snapshot.disks {
