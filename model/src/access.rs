@@ -78,6 +78,7 @@ rights! {
     /// Attach volumes to VMs.
     VolumeUse = "volume.use" in Project,
     NetworkRead = "network.read" in Project,
+    /// Create and change networks and their policies.
     NetworkCreate = "network.create" in Project,
     NetworkDelete = "network.delete" in Project,
     /// Give VMs NICs in networks.
@@ -103,7 +104,7 @@ rights! {
     /// Grant and revoke roles in a project.
     MemberUpdate = "member.update" in Project,
     ProjectCreate = "project.create" in Cluster,
-    /// Change the quotas of projects.
+    /// Change the quotas and labels of projects.
     ProjectUpdate = "project.update" in Cluster,
     ProjectDelete = "project.delete" in Cluster,
     /// Create and delete images.

@@ -97,7 +97,7 @@ async fn update(mut session: Session<'_>, named: ObjectArgs, quota: Vec<QuotaLim
             None => remove_quota.push(quantity.name().to_owned()),
         }
     }
-    let question = v1::UpdateProjectRequest { write: Some(write), name, set_quota, remove_quota };
+    let question = v1::UpdateProjectRequest { write: Some(write), name, set_quota, remove_quota, ..Default::default() };
     let answer =
         session
             .client

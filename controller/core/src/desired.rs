@@ -106,8 +106,8 @@ impl SentSet {
     }
 }
 
-/// The hosts whose desired sets this change may affect, each with the affected VMs.
-pub fn affected_hosts(change: &Change) -> impl Iterator<Item = (HostUid, ChangedVms)> {
+/// The hosts whose desired sets this change may affect, each with the affected VMs. `view` shows the change.
+pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedVms)> {
     let mut vms = BTreeSet::new();
     let hosts = match &change.object {
         ObjectVersions::Vm { before, after } => match (before.as_deref(), after.as_deref()) {
@@ -132,27 +132,17 @@ pub fn affected_hosts(change: &Change) -> impl Iterator<Item = (HostUid, Changed
             vms.extend(job.vm);
             [job.vm_host, None]
         }
-        // Networks never change, and none is deleted while a VM has a NIC in it.
-        ObjectVersions::Host { .. }
-        | ObjectVersions::Image { .. }
-        | ObjectVersions::InstanceType { .. }
-        | ObjectVersions::Preference { .. }
-        | ObjectVersions::Project { .. }
-        | ObjectVersions::Account { .. }
-        | ObjectVersions::Role { .. }
-        | ObjectVersions::Token { .. }
-        | ObjectVersions::Authority { .. }
-        | ObjectVersions::Pool { .. }
-        | ObjectVersions::StorageClass { .. }
-        | ObjectVersions::Snapshot { .. }
-        | ObjectVersions::Job { .. }
-        | ObjectVersions::Kube { .. }
-        | ObjectVersions::NetworkObject { .. }
-        | ObjectVersions::Secret { .. }
-        | ObjectVersions::Network { .. }
-        | ObjectVersions::Volume { .. } => [None, None],
+        // Each NIC carries the settings of its network, and no network is deleted while a VM has a NIC in it.
+        ObjectVersions::Network { before: Some(before), after: Some(after) } if before.spec != after.spec => {
+            let in_project = view.vms_by_name(Some(&after.meta.project), None);
+            let connected = in_project.filter(|vm| vm.nics.iter().any(|nic| nic.network == after.uid()));
+            return connected
+                .filter_map(|vm| Some((assigned_host(vm)?, ChangedVms::Some([vm.uid()].into()))))
+                .collect();
+        }
+        _ => [None, None],
     };
-    hosts.into_iter().flatten().map(move |host| (host, ChangedVms::Some(vms.clone())))
+    hosts.into_iter().flatten().map(|host| (host, ChangedVms::Some(vms.clone()))).collect()
 }
 
 /// The parts of a VM that are sent to its host. What the host reported changes most often and is not one of them.

@@ -108,7 +108,7 @@ impl Publisher {
         self.cluster.send_replace(Arc::new(cluster.clone()));
         self.watch_cache.push(cluster.revision, events);
         let mut concerns: BTreeMap<HostUid, ChangedVms> = BTreeMap::new();
-        for (host, changed_vms) in changes.iter().flat_map(affected_hosts) {
+        for (host, changed_vms) in changes.iter().flat_map(|change| affected_hosts(cluster, change)) {
             concerns.entry(host).or_default().merge(changed_vms);
         }
         self.subscriptions.notify(&concerns);

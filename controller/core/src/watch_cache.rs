@@ -58,24 +58,8 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
                     events.push(WatchEvent { revision, kind: WatchEventKind::Modified(strip_user_data(vm), status) });
                 }
             }
-            ObjectVersions::Host { .. }
-            | ObjectVersions::Image { .. }
-            | ObjectVersions::InstanceType { .. }
-            | ObjectVersions::Preference { .. }
-            | ObjectVersions::Project { .. }
-            | ObjectVersions::Account { .. }
-            | ObjectVersions::Role { .. }
-            | ObjectVersions::Token { .. }
-            | ObjectVersions::Authority { .. }
-            | ObjectVersions::Pool { .. }
-            | ObjectVersions::StorageClass { .. }
-            | ObjectVersions::Snapshot { .. }
-            | ObjectVersions::Job { .. }
-            | ObjectVersions::Kube { .. }
-            | ObjectVersions::NetworkObject { .. }
-            | ObjectVersions::Secret { .. }
-            | ObjectVersions::Network { .. }
-            | ObjectVersions::Volume { .. } => {}
+            // No other object is part of the status of a VM.
+            _ => {}
         }
     }
     events

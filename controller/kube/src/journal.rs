@@ -221,16 +221,8 @@ fn affected_keys(
             let known = sources.keys().filter(|key| key.family == Family::Class).cloned();
             known.chain(Family::Class.keys(view, None)).for_each(|key| report(key, true));
         }
-        ObjectVersions::Image { .. }
-        | ObjectVersions::Network { .. }
-        | ObjectVersions::NetworkObject { .. }
-        | ObjectVersions::Account { .. }
-        | ObjectVersions::Role { .. }
-        | ObjectVersions::Token { .. }
-        | ObjectVersions::Secret { .. }
-        | ObjectVersions::Authority { .. }
-        | ObjectVersions::Snapshot { .. }
-        | ObjectVersions::Job { .. } => {}
+        // This API shows no other objects.
+        _ => {}
     }
     // The built-in pool exists without a change, from the bootstrap on.
     if sources.is_empty() {

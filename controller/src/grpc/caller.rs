@@ -36,7 +36,7 @@ write_requests! {
     v1::UpdateLabelsRequest, v1::CreateImageRequest, v1::DeleteImageRequest, v1::AdoptOrphanRequest,
     v1::RemoveOrphanRequest, v1::UpdateVmRequest, v1::RenameVmRequest, v1::UpdateHostRequest, v1::ConfirmDeadRequest, v1::RemoveHostRequest,
     v1::CreateInstanceTypeRequest, v1::DeleteInstanceTypeRequest, v1::CreatePreferenceRequest,
-    v1::DeletePreferenceRequest, v1::CreateNetworkRequest, v1::DeleteNetworkRequest,
+    v1::DeletePreferenceRequest, v1::CreateNetworkRequest, v1::UpdateNetworkRequest, v1::DeleteNetworkRequest,
     v1::AttachDiskRequest, v1::DetachDiskRequest, v1::AttachNicRequest, v1::DetachNicRequest, v1::CreateVolumeRequest,
     v1::UpdateVolumeRequest, v1::DeleteVolumeRequest, v1::CreateProjectRequest, v1::UpdateProjectRequest,
     v1::DeleteProjectRequest, v1::CreateAccountRequest, v1::UpdateAccountRequest, v1::DeleteAccountRequest,

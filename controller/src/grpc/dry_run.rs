@@ -67,6 +67,7 @@ impl Service {
             Step::CreateImage(request) => call!(image::Service(context), create_image, request),
             Step::ImportImage(request) => call!(image::Service(context), import_image, request),
             Step::CreateNetwork(request) => call!(network::Service(context), create_network, request),
+            Step::UpdateNetwork(request) => call!(network::Service(context), update_network, request),
             Step::CreateNetworkObject(request) => {
                 call!(network_object::Service(context), create_network_object, request)
             }

@@ -50,29 +50,7 @@ impl ObjectSelection {
     fn parse(kind: i32, project: &str, name: &str) -> Result<Self, Status> {
         let kind = match v1::ObjectKind::try_from(kind) {
             Ok(v1::ObjectKind::Unspecified) => None,
-            Ok(v1::ObjectKind::Vm) => Some(ObjectKind::Vm),
-            Ok(v1::ObjectKind::Host) => Some(ObjectKind::Host),
-            Ok(v1::ObjectKind::Image) => Some(ObjectKind::Image),
-            Ok(v1::ObjectKind::InstanceType) => Some(ObjectKind::InstanceType),
-            Ok(v1::ObjectKind::Preference) => Some(ObjectKind::Preference),
-            Ok(v1::ObjectKind::Network) => Some(ObjectKind::Network),
-            Ok(v1::ObjectKind::Volume) => Some(ObjectKind::Volume),
-            Ok(v1::ObjectKind::Project) => Some(ObjectKind::Project),
-            Ok(v1::ObjectKind::Account) => Some(ObjectKind::Account),
-            Ok(v1::ObjectKind::Role) => Some(ObjectKind::Role),
-            Ok(v1::ObjectKind::Token) => Some(ObjectKind::Token),
-            Ok(v1::ObjectKind::Authority) => Some(ObjectKind::Authority),
-            Ok(v1::ObjectKind::Secret) => Some(ObjectKind::Secret),
-            Ok(v1::ObjectKind::Pool) => Some(ObjectKind::Pool),
-            Ok(v1::ObjectKind::StorageClass) => Some(ObjectKind::StorageClass),
-            Ok(v1::ObjectKind::Snapshot) => Some(ObjectKind::Snapshot),
-            Ok(v1::ObjectKind::Job) => Some(ObjectKind::Job),
-            Ok(v1::ObjectKind::Kube) => Some(ObjectKind::Kube),
-            Ok(v1::ObjectKind::NetworkPolicy) => Some(ObjectKind::NetworkObject(NetworkObjectKind::Policy)),
-            Ok(v1::ObjectKind::LoadBalancer) => Some(ObjectKind::NetworkObject(NetworkObjectKind::LoadBalancer)),
-            Ok(v1::ObjectKind::ExternalAddress) => Some(ObjectKind::NetworkObject(NetworkObjectKind::ExternalAddress)),
-            Ok(v1::ObjectKind::SharedAddress) => Some(ObjectKind::NetworkObject(NetworkObjectKind::SharedAddress)),
-            Ok(v1::ObjectKind::AddressPool) => Some(ObjectKind::NetworkObject(NetworkObjectKind::AddressPool)),
+            Ok(wire) => ObjectKind::all().into_iter().find(|kind| kind_to_wire(*kind) == wire),
             Err(_) => return Err(error::missing("kind, with a value that this controller knows,")),
         };
         let project = if kind.is_some_and(ObjectKind::is_in_project) { project } else { "" };
@@ -86,21 +64,8 @@ impl ObjectSelection {
     }
 }
 
-fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
-    let ChangeRecord {
-        revision,
-        changed_at: time,
-        actor,
-        request,
-        command,
-        kind,
-        project,
-        name,
-        uid,
-        exists_after: exists,
-        reverse_diff: undo,
-    } = record;
-    let kind = match kind {
+const fn kind_to_wire(kind: ObjectKind) -> v1::ObjectKind {
+    match kind {
         ObjectKind::Vm => v1::ObjectKind::Vm,
         ObjectKind::Host => v1::ObjectKind::Host,
         ObjectKind::Image => v1::ObjectKind::Image,
@@ -124,20 +89,40 @@ fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
         ObjectKind::NetworkObject(NetworkObjectKind::ExternalAddress) => v1::ObjectKind::ExternalAddress,
         ObjectKind::NetworkObject(NetworkObjectKind::SharedAddress) => v1::ObjectKind::SharedAddress,
         ObjectKind::NetworkObject(NetworkObjectKind::AddressPool) => v1::ObjectKind::AddressPool,
-    };
+    }
+}
+
+fn record_to_wire(record: ChangeRecord) -> v1::HistoryRecord {
+    let ChangeRecord {
+        revision,
+        changed_at: time,
+        actor,
+        request,
+        command,
+        kind,
+        project,
+        name,
+        uid,
+        exists_after: exists,
+        reverse_diff: undo,
+    } = record;
     v1::HistoryRecord {
         revision: revision.0,
         at_ms: time.as_millis(),
         actor: actor.to_string(),
         request_id: request.map(|id| id.to_string()).unwrap_or_default(),
         command,
-        kind: kind.into(),
+        kind: kind_to_wire(kind).into(),
         project: project.to_string(),
         name: name.to_string(),
         uid: uid.to_string(),
         exists,
         previous_revision: undo.map(|undo| undo.previous_revision.0).unwrap_or_default(),
     }
+}
+
+fn kube_history_error() -> Status {
+    error::malformed(&berth_proto::ConvertError::new("kind", "earlier versions of Kubernetes objects are not kept"))
 }
 
 fn event_to_wire(event: VmEvent) -> v1::VmEvent {
@@ -285,8 +270,7 @@ impl HistoryService for Service {
             return Err(error::missing("kind or name"));
         };
         if kind == ObjectKind::Kube {
-            let problem = berth_proto::ConvertError::new("kind", "earlier versions of Kubernetes objects are not kept");
-            return Err(error::malformed(&problem));
+            return Err(kube_history_error());
         }
         let view = if kind.is_in_project() {
             reader.authorise_in_project(Right::HistoryRead, &names.project)
@@ -340,6 +324,7 @@ impl HistoryService for Service {
             StoredObject::StorageClass(class) => {
                 Object::StorageClass(super::pool::class_to_wire(&class.meta, &class.spec))
             }
+            StoredObject::Kube(_) => return Err(kube_history_error()),
             StoredObject::Volume(stored) => Object::Volume(volume::to_wire(&Cluster::default(), &stored)),
         };
         Ok(Response::new(v1::GetAtRevisionResponse {

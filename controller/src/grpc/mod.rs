@@ -96,7 +96,7 @@ use auth::{AuthenticatedCaller, RoleInterceptor, TokenConnections};
 pub mod requests {
     pub use super::caller::{WriteRequest, parse_write_request_as, target};
     pub use super::host::{orphan, target as host, update_request as update_host};
-    pub use super::network::create_request as create_network;
+    pub use super::network::{create_request as create_network, update_request as update_network};
     pub use super::preference::create_request as create_preference;
     pub use super::vm_wire::{
         create_request as create_vm, disk_request as disk, parse_page_token, spec_request as vm_spec,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_control::Answer;
-use berth_control::admit::{self, CreateNetwork, Target};
+use berth_control::admit::{self, CreateNetwork, FixedSettings, Target, UpdateNetwork};
 use berth_control::network::NeededAddresses;
 use berth_model::access::Right;
 use berth_model::host::Liveness;
@@ -13,7 +13,7 @@ use berth_model::{Condition, ConditionStatus, HostUid};
 use berth_proto::convert::{network_to_wire, transport_from_wire};
 use berth_proto::v1;
 use berth_proto::v1::network_service_server::NetworkService;
-use berth_state::Cluster;
+use berth_state::{Cluster, LabelChanges};
 use tonic::{Request, Response, Status};
 
 use super::vm_wire::parse_page_token;
@@ -63,25 +63,38 @@ fn answer(answer: &Answer, target: &Target, request_id: String) -> Response<v1::
     Response::new(v1::NetworkAnswer { network, revision: answer.revision.0, request_id })
 }
 
+fn parse_spec(spec: v1::NetworkSpec) -> Result<(Option<DnsConfig>, FixedSettings), Status> {
+    let v1::NetworkSpec { v4, v6, dns, mtu, encrypted, provider } = spec;
+    let transport = transport_from_wire(encrypted, provider).map_err(super::network_object::invalid)?;
+    let dns = dns.map(DnsConfig::try_from).transpose();
+    let dns = dns.map_err(|problem| error::malformed(&problem.within_field("spec.dns")))?;
+    Ok((dns, FixedSettings { ipv4_subnet: v4, ipv6_subnet: v6, mtu, transport }))
+}
+
 /// Converts a request to create a network.
 pub fn create_request(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, Status> {
     let v1::CreateNetworkRequest { write: _, project, name, spec, labels } = request;
-    let v1::NetworkSpec { v4, v6, dns, mtu, encrypted, provider } = spec.unwrap_or_default();
-    let transport = transport_from_wire(encrypted, provider).map_err(super::network_object::invalid)?;
-    let dns = dns.map(DnsConfig::try_from).transpose();
-    let dns = dns.map_err(|reason| error::malformed(&reason.within_field("spec.dns")))?.unwrap_or_default();
-    let DnsConfig { upstreams, search } = dns;
+    let (dns, FixedSettings { ipv4_subnet, ipv6_subnet, mtu, transport }) = parse_spec(spec.unwrap_or_default())?;
+    let DnsConfig { upstreams, search } = dns.unwrap_or_default();
     Ok(CreateNetwork {
         project,
         name,
         labels,
-        ipv4_subnet: v4,
-        ipv6_subnet: v6,
+        ipv4_subnet,
+        ipv6_subnet,
         dns_upstreams: upstreams,
         search_domains: search,
         mtu,
         transport,
     })
+}
+
+/// Converts a request to change a network.
+pub fn update_request(request: v1::UpdateNetworkRequest) -> Result<(Target, UpdateNetwork), Status> {
+    let v1::UpdateNetworkRequest { write, project, name, set_labels, remove_labels, spec } = request;
+    let (dns, fixed) = spec.map(parse_spec).transpose()?.unzip();
+    let labels = LabelChanges { set: set_labels, remove: remove_labels };
+    Ok((caller::target(write.as_ref(), &project, &name), UpdateNetwork { labels, dns: dns.flatten(), fixed }))
 }
 
 #[tonic::async_trait]
@@ -135,6 +148,16 @@ impl NetworkService for Service {
         let requested = create_request(request)?;
         let target = caller::target(None, &requested.project, &requested.name);
         let done = self.0.cluster_handle.create_network(&caller, &requested).await.map_err(error::status)?;
+        Ok(answer(&done, &target, id))
+    }
+
+    async fn update_network(
+        &self,
+        request: Request<v1::UpdateNetworkRequest>,
+    ) -> Result<Response<v1::NetworkAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("UpdateNetwork", request)?;
+        let (target, update) = update_request(request)?;
+        let done = self.0.cluster_handle.update_network(&caller, &target, &update).await.map_err(error::status)?;
         Ok(answer(&done, &target, id))
     }
 

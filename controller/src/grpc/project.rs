@@ -7,7 +7,7 @@ use berth_model::project::Project;
 use berth_proto::convert::project_to_wire;
 use berth_proto::v1;
 use berth_proto::v1::project_service_server::ProjectService;
-use berth_state::Cluster;
+use berth_state::{Cluster, LabelChanges};
 use tonic::{Request, Response, Status};
 
 use super::{ServiceContext, caller, error};
@@ -66,7 +66,8 @@ impl ProjectService for Service {
     ) -> Result<Response<v1::ProjectAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("UpdateProject", request)?;
         let target = caller::target(request.write.as_ref(), "", &request.name);
-        let requested = UpdateProject { set_quota: request.set_quota, remove_quota: request.remove_quota };
+        let labels = LabelChanges { set: request.set_labels, remove: request.remove_labels };
+        let requested = UpdateProject { set_quota: request.set_quota, remove_quota: request.remove_quota, labels };
         let done = self.0.cluster_handle.update_project(&caller, &target, &requested).await.map_err(error::status)?;
         Ok(answer(&done, &target, id))
     }

@@ -16,7 +16,8 @@ use berth_model::{Actor, ActorRole, HostUid, Name, Timestamp, VmUid, VolumeUid};
 
 use crate::cluster::Cluster;
 use crate::command::{Body, Command};
-use crate::outcome::{Change, ObjectVersions, Rejection};
+use crate::kinds::ObjectVersions;
+use crate::outcome::{Change, Rejection};
 
 impl Cluster {
     /// Rejects an actor without this right, in a project or, without one, in the whole cluster.
@@ -161,6 +162,10 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
             [in_project(Right::NetworkCreate, Some(&network.project)), everywhere(Right::HostUpdate)].concat()
         }
         Body::CreateNetwork { network } => in_project(Right::NetworkCreate, Some(&network.project)),
+        // Like policies, which change the network for all its guests too.
+        Body::UpdateNetwork { network, .. } => {
+            in_project(Right::NetworkCreate, cluster.networks.get(network).map(|network| &network.meta.project))
+        }
         Body::DeleteNetwork { network, .. } => {
             in_project(Right::NetworkDelete, cluster.networks.get(network).map(|network| &network.meta.project))
         }

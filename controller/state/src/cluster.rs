@@ -23,9 +23,10 @@ use ipnet::IpNet;
 use crate::digest::{Checkpoint, Digest, DigestTag};
 use crate::history::History;
 use crate::ipam::Ipam;
+use crate::kinds::ObjectVersions;
 use crate::kube::KubeObjects;
 use crate::ledger::HostBookings;
-use crate::outcome::{Change, ObjectVersions};
+use crate::outcome::Change;
 use crate::record;
 use crate::requests::IdempotencyCache;
 use crate::storage::Storage;
@@ -215,13 +216,13 @@ impl Cluster {
     /// Stores what a host remembers of one of its orphans.
     pub(crate) fn put_orphan_placement(&mut self, host: HostUid, placement: PlacedVm) {
         self.remove_orphan_placement(host, placement.vm);
-        self.digest_sum.add(DigestTag::OrphanPlacement, &[&record::encode_orphan_placement(host, &placement)]);
+        self.digest_sum.add(DigestTag::ORPHAN_PLACEMENT, &[&record::encode_orphan_placement(host, &placement)]);
         self.orphan_placements.insert((host, placement.vm), Arc::new(placement));
     }
 
     pub(crate) fn remove_orphan_placement(&mut self, host: HostUid, vm: VmUid) {
         if let Some(placement) = self.orphan_placements.remove(&(host, vm)) {
-            self.digest_sum.remove(DigestTag::OrphanPlacement, &[&record::encode_orphan_placement(host, &placement)]);
+            self.digest_sum.remove(DigestTag::ORPHAN_PLACEMENT, &[&record::encode_orphan_placement(host, &placement)]);
         }
     }
 
@@ -313,10 +314,10 @@ impl Cluster {
 
     pub(crate) fn put_move_proposals(&mut self, proposals: Vector<Arc<Proposal>>) {
         for proposal in &self.move_proposals {
-            self.digest_sum.remove(DigestTag::Proposal, &[&record::encode_proposal(proposal)]);
+            self.digest_sum.remove(DigestTag::PROPOSAL, &[&record::encode_proposal(proposal)]);
         }
         for proposal in &proposals {
-            self.digest_sum.add(DigestTag::Proposal, &[&record::encode_proposal(proposal)]);
+            self.digest_sum.add(DigestTag::PROPOSAL, &[&record::encode_proposal(proposal)]);
         }
         self.move_proposals = proposals;
     }
@@ -339,24 +340,14 @@ impl Cluster {
         revision
     }
 
-    /// Removes a VM at the next revision, and releases its bookings and volumes.
-    pub(crate) fn remove_vm(&mut self, changes: &mut Vec<Change>, uid: VmUid) {
-        if let Some(before) = self.vms.remove(&uid) {
-            let volumes: Vec<VolumeUid> = before.all_volumes().collect();
-            let revision = self.next_revision();
-            self.index_vm(Some(&before), None);
-            changes.push(Change {
-                revision,
-                object: ObjectVersions::Vm { before: Some(Arc::clone(&before)), after: None },
-            });
-            crate::apply::release_boot_disk(self, changes, &before);
-            for volume in volumes {
-                if let Some(stored) = self.volumes.get(&volume) {
-                    let free = Volume { holder: None, ..Volume::clone(stored) };
-                    self.put_volume(changes, free);
-                }
-            }
-        }
+    /// Removes a VM at the next revision, releases its bookings, and returns it. Its volumes still name it as their holder.
+    pub(crate) fn remove_vm(&mut self, changes: &mut Vec<Change>, uid: VmUid) -> Option<Arc<Vm>> {
+        let before = self.vms.remove(&uid)?;
+        let revision = self.next_revision();
+        self.index_vm(Some(&before), None);
+        changes
+            .push(Change { revision, object: ObjectVersions::Vm { before: Some(Arc::clone(&before)), after: None } });
+        Some(before)
     }
 
     /// Stores a host at the next revision.
@@ -439,8 +430,10 @@ impl Cluster {
         network.meta.revision = revision;
         self.next_network_number = self.next_network_number.max(network.number.saturating_add(1));
         let after = Arc::new(network);
-        self.index_network(&after);
         let before = self.networks.insert(after.uid(), Arc::clone(&after));
+        if before.is_none() {
+            self.index_network(&after);
+        }
         changes.push(Change { revision, object: ObjectVersions::Network { before, after: Some(after) } });
     }
 
@@ -451,7 +444,7 @@ impl Cluster {
             self.network_uids_by_name.remove(&(before.meta.project.clone(), before.meta.name.clone()));
             self.ipam.remove_network(&before);
             if let Some(next) = self.next_addresses.remove(&uid) {
-                self.digest_sum.remove(DigestTag::NextAddress, &[uid.0.as_str().as_bytes(), &next.octets()]);
+                self.digest_sum.remove(DigestTag::NEXT_ADDRESS, &[uid.0.as_str().as_bytes(), &next.octets()]);
             }
             changes.push(Change { revision, object: ObjectVersions::Network { before: Some(before), after: None } });
         }
@@ -467,9 +460,9 @@ impl Cluster {
     pub(crate) fn put_next_address(&mut self, network: NetworkUid, next: Ipv4Addr) {
         let key = network.0;
         if let Some(before) = self.next_addresses.insert(network, next) {
-            self.digest_sum.remove(DigestTag::NextAddress, &[key.as_str().as_bytes(), &before.octets()]);
+            self.digest_sum.remove(DigestTag::NEXT_ADDRESS, &[key.as_str().as_bytes(), &before.octets()]);
         }
-        self.digest_sum.add(DigestTag::NextAddress, &[key.as_str().as_bytes(), &next.octets()]);
+        self.digest_sum.add(DigestTag::NEXT_ADDRESS, &[key.as_str().as_bytes(), &next.octets()]);
     }
 
     /// Updates the indices after a VM changed.

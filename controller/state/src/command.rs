@@ -47,6 +47,21 @@ pub struct Precondition {
     pub revision: Option<Revision>,
 }
 
+/// Changes to the labels of an object. Labels that are not named stay.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct LabelChanges {
+    /// Labels to add or replace.
+    pub set: BTreeMap<String, String>,
+    /// Keys of labels to remove.
+    pub remove: Vec<String>,
+}
+
+impl LabelChanges {
+    pub fn is_empty(&self) -> bool {
+        self.set.is_empty() && self.remove.is_empty()
+    }
+}
+
 /// Changes of an operator to a host. Absent fields stay unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HostPatch {
@@ -95,13 +110,6 @@ pub struct NewNetwork {
     /// None: the largest that fits into the transport.
     pub mtu: Option<u16>,
     pub transport: Transport,
-}
-
-impl NewNetwork {
-    /// Whether it has settings that release 0.1 does not know.
-    pub(crate) fn has_link_settings(&self) -> bool {
-        self.mtu.is_some() || self.transport != Transport::Overlay
-    }
 }
 
 /// What a command does. UIDs of new objects are generated at admission. `expect` is the client's precondition for the
@@ -289,6 +297,14 @@ pub enum Body {
     CreateNetwork {
         network: Box<NewNetwork>,
     },
+    /// An operator changes what a network can change while it has NICs. Needs cluster version 3.
+    UpdateNetwork {
+        network: NetworkUid,
+        labels: LabelChanges,
+        /// None: unchanged.
+        dns: Option<DnsConfig>,
+        expect: Precondition,
+    },
     /// An operator deletes a network without NICs.
     DeleteNetwork {
         network: NetworkUid,
@@ -356,6 +372,8 @@ pub enum Body {
         name: Name,
         /// New limits by resource; none removes the limit. Resources that are not named stay unchanged.
         quota: BTreeMap<QuotaResource, Option<u64>>,
+        /// Any change needs cluster version 3.
+        labels: LabelChanges,
         expect: Precondition,
     },
     /// An operator deletes a project that contains nothing but networks.
@@ -549,6 +567,7 @@ impl Body {
             Self::PauseVm { .. } => "PauseVm",
             Self::ResumeVm { .. } => "ResumeVm",
             Self::CreateNetwork { .. } => "CreateNetwork",
+            Self::UpdateNetwork { .. } => "UpdateNetwork",
             Self::DeleteNetwork { .. } => "DeleteNetwork",
             Self::ReserveSubnets { .. } => "ReserveSubnets",
             Self::CreateVolume { .. } => "CreateVolume",
@@ -627,92 +646,6 @@ impl Body {
                 _ => &mut [],
             },
             _ => &mut [],
-        }
-    }
-
-    /// Lowest cluster version at which this command may be proposed. From then on every member can read it.
-    pub fn required_cluster_version(&self) -> u32 {
-        if self.nic_specs().iter().any(|nic| nic.v4.is_some()) {
-            return 2;
-        }
-        match self {
-            Self::Bootstrap { .. } => 0,
-            Self::CreateRole { rights, .. } | Self::UpdateRole { rights, .. }
-                if rights.iter().any(|right| right.is_since_version_2()) =>
-            {
-                2
-            }
-            Self::CreateNetwork { network } if network.has_link_settings() => 2,
-            Self::Storage(command) => command.required_cluster_version(),
-            Self::ResizeVm { .. }
-            | Self::RenameVm { .. }
-            | Self::Kube(_)
-            | Self::Network(_)
-            | Self::Transaction { .. }
-            | Self::CreateToken { purpose: TokenPurpose::JoinHosts { .. }, .. } => 2,
-            Self::CreateVm { .. }
-            | Self::SetRun { .. }
-            | Self::RestartVm { .. }
-            | Self::DeleteVm { .. }
-            | Self::CreateImage { .. }
-            | Self::DeleteImage { .. }
-            | Self::ReportHost { .. }
-            | Self::SetLiveness { .. }
-            | Self::Assign { .. }
-            | Self::NoteUnplaced { .. }
-            | Self::SetLabels { .. }
-            | Self::NoteHoldings { .. }
-            | Self::AdoptOrphan { .. }
-            | Self::RemoveOrphan { .. }
-            | Self::SetSpec { .. }
-            | Self::UpdateHost { .. }
-            | Self::ConfirmDead { .. }
-            | Self::RemoveHost { .. }
-            | Self::NoteProposals { .. }
-            | Self::CreateInstanceType { .. }
-            | Self::DeleteInstanceType { .. }
-            | Self::CreatePreference { .. }
-            | Self::DeletePreference { .. }
-            | Self::StartVm { .. }
-            | Self::StopVm { .. }
-            | Self::ResetVm { .. }
-            | Self::PauseVm { .. }
-            | Self::ResumeVm { .. }
-            | Self::CreateNetwork { .. }
-            | Self::DeleteNetwork { .. }
-            | Self::ReserveSubnets { .. }
-            | Self::CreateVolume { .. }
-            | Self::UpdateVolume { .. }
-            | Self::DeleteVolume { .. }
-            | Self::AttachDisk { .. }
-            | Self::DetachDisk { .. }
-            | Self::AttachNic { .. }
-            | Self::DetachNic { .. }
-            | Self::CreateProject { .. }
-            | Self::UpdateProject { .. }
-            | Self::DeleteProject { .. }
-            | Self::CreateAccount { .. }
-            | Self::UpdateAccount { .. }
-            | Self::DeleteAccount { .. }
-            | Self::CreateRole { .. }
-            | Self::UpdateRole { .. }
-            | Self::DeleteRole { .. }
-            | Self::CreateSecret { .. }
-            | Self::UpdateSecret { .. }
-            | Self::DeleteSecret { .. }
-            | Self::KeepAuthority { .. }
-            | Self::ReplaceAuthority { .. }
-            | Self::RetireAuthority
-            | Self::ReplaceSealingKey { .. }
-            | Self::Reseal { .. }
-            | Self::ForgetSealingKey
-            | Self::EndCertificates { .. }
-            | Self::CreateToken { .. }
-            | Self::DeleteToken { .. }
-            | Self::Join { .. }
-            | Self::NoteAccesses { .. }
-            // It introduces the next version, and is proposed only once every member supports that one.
-            | Self::RaiseClusterVersion { .. } => 1,
         }
     }
 }

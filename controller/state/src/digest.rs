@@ -5,8 +5,8 @@
 //! digest is the sum of these hashes, in four lanes of 64 bits. So storing and removing cost one hash each, and the
 //! order does not matter. Single values (revision, entry time, identity) are hashed when the digest is read. Indices
 //! are left out, because they follow from the objects; [`crate::invariants`] checks them. The history contributes only
-//! its last link. The frozen encodings make the digest the same in all releases. A new layout of a record may enter the
-//! digest only together with a higher cluster version.
+//! its last link. The frozen encodings make the digest the same in all releases: an extension enters it only when it
+//! is set, which needs its cluster version. From cluster version 3 on, a rejection counts without its texts.
 //!
 //! ```text
 //!   digest = Σ H(object) + Σ H(sealed secret) + Σ H(request) + Σ H(orphan placement) + Σ H(proposal)
@@ -20,39 +20,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 use crate::hash::sha256;
-use crate::history::ObjectRef;
+use crate::kinds::ObjectRef;
 use crate::record;
 
 /// Type of a hashed value, so that values of different types never have the same hash.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum DigestTag {
-    Vm = 1,
-    Host = 2,
-    Image = 3,
-    InstanceType = 4,
-    Sealed = 5,
-    Request = 6,
-    OtherState = 7,
-    OrphanPlacement = 8,
-    Preference = 9,
-    Proposal = 10,
-    Network = 11,
-    NextAddress = 12,
-    Volume = 13,
-    Project = 14,
-    Account = 15,
-    Role = 16,
-    Token = 17,
-    Authority = 18,
-    AccessLog = 19,
-    Secret = 20,
-    Pool = 21,
-    StorageClass = 22,
-    Snapshot = 23,
-    Job = 24,
-    PoolsOnHost = 25,
-    KubeObject = 26,
-    NetworkObject = 27,
+/// Those of objects are in [`crate::kinds`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct DigestTag(pub(crate) u8);
+
+impl DigestTag {
+    pub(crate) const SEALED: Self = Self(5);
+    pub(crate) const REQUEST: Self = Self(6);
+    pub(crate) const OTHER_STATE: Self = Self(7);
+    pub(crate) const ORPHAN_PLACEMENT: Self = Self(8);
+    pub(crate) const PROPOSAL: Self = Self(10);
+    pub(crate) const NEXT_ADDRESS: Self = Self(12);
+    pub(crate) const ACCESS_LOG: Self = Self(19);
+    pub(crate) const POOLS_ON_HOST: Self = Self(25);
+    pub(crate) const REJECTED_REQUEST: Self = Self(28);
+    #[cfg(test)]
+    pub(crate) const OF_OTHER_VALUES: [Self; 9] = [
+        Self::SEALED,
+        Self::REQUEST,
+        Self::OTHER_STATE,
+        Self::ORPHAN_PLACEMENT,
+        Self::PROPOSAL,
+        Self::NEXT_ADDRESS,
+        Self::ACCESS_LOG,
+        Self::POOLS_ON_HOST,
+        Self::REJECTED_REQUEST,
+    ];
 }
 
 /// Digest of a state, or of a part of it.
@@ -60,22 +57,36 @@ pub(crate) enum DigestTag {
 pub struct Digest(pub(crate) [u64; 4]);
 
 impl Digest {
+    /// Hash of one value. Each piece is hashed with its length, so that two lists of pieces never look the same.
+    pub(crate) fn of(tag: DigestTag, pieces: &[&[u8]]) -> Self {
+        Self::from_bytes(sha256(|hasher| {
+            hasher.update(&[tag.0]);
+            for piece in pieces {
+                hasher.update(&(piece.len() as u64).to_le_bytes());
+                hasher.update(piece);
+            }
+        }))
+    }
+
     /// Adds a value that consists of these pieces.
-    pub(crate) fn add(&mut self, part: DigestTag, pieces: &[&[u8]]) {
-        let term = hash_value(part, pieces);
-        self.merge(term);
+    pub(crate) fn add(&mut self, tag: DigestTag, pieces: &[&[u8]]) {
+        self.merge(Self::of(tag, pieces));
     }
 
     /// Removes a value that was added as these pieces.
-    pub(crate) fn remove(&mut self, part: DigestTag, pieces: &[&[u8]]) {
-        for (lane, gone) in self.0.iter_mut().zip(hash_value(part, pieces).0) {
-            *lane = lane.wrapping_sub(gone);
+    pub(crate) fn remove(&mut self, tag: DigestTag, pieces: &[&[u8]]) {
+        self.subtract(Self::of(tag, pieces));
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        for (lane, term) in self.0.iter_mut().zip(other.0) {
+            *lane = lane.wrapping_add(term);
         }
     }
 
-    fn merge(&mut self, other: Self) {
-        for (lane, more) in self.0.iter_mut().zip(other.0) {
-            *lane = lane.wrapping_add(more);
+    pub(crate) fn subtract(&mut self, other: Self) {
+        for (lane, term) in self.0.iter_mut().zip(other.0) {
+            *lane = lane.wrapping_sub(term);
         }
     }
 
@@ -108,51 +119,40 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// Hash of one value. Each piece is hashed with its length, so that two lists of pieces never look the same.
-fn hash_value(part: DigestTag, pieces: &[&[u8]]) -> Digest {
-    Digest::from_bytes(sha256(|hasher| {
-        hasher.update(&[part as u8]);
-        for piece in pieces {
-            hasher.update(&(piece.len() as u64).to_le_bytes());
-            hasher.update(piece);
-        }
-    }))
-}
-
 /// Adds an object. Its secret is a separate term, because it is large and rarely changes.
-pub(crate) fn add_object(sum: &mut Digest, held: &ObjectRef<'_>, body: &[u8]) {
-    sum.add(held.digest_tag(), &[&held.meta().revision.0.to_le_bytes(), body]);
+pub(crate) fn add_object(sum: &mut Digest, object: ObjectRef<'_>, body: &[u8]) {
+    sum.add(object.kind().digest_tag(), &[&object.meta().revision.0.to_le_bytes(), body]);
 }
 
-pub(crate) fn remove_object(sum: &mut Digest, held: &ObjectRef<'_>, body: &[u8]) {
-    sum.remove(held.digest_tag(), &[&held.meta().revision.0.to_le_bytes(), body]);
+pub(crate) fn remove_object(sum: &mut Digest, object: ObjectRef<'_>, body: &[u8]) {
+    sum.remove(object.kind().digest_tag(), &[&object.meta().revision.0.to_le_bytes(), body]);
 }
 
 pub(crate) fn add_access_log_head(sum: &mut Digest, member: &str, head: AccessLogHead) {
-    sum.add(DigestTag::AccessLog, &[member.as_bytes(), &head.entries.to_le_bytes(), &head.link]);
+    sum.add(DigestTag::ACCESS_LOG, &[member.as_bytes(), &head.entries.to_le_bytes(), &head.link]);
 }
 
 pub(crate) fn remove_access_log_head(sum: &mut Digest, member: &str, head: AccessLogHead) {
-    sum.remove(DigestTag::AccessLog, &[member.as_bytes(), &head.entries.to_le_bytes(), &head.link]);
+    sum.remove(DigestTag::ACCESS_LOG, &[member.as_bytes(), &head.entries.to_le_bytes(), &head.link]);
 }
 
 /// Updates the digest after the secret of an object changed.
-pub(crate) fn replace_sealed_value(sum: &mut Digest, before: Option<&ObjectRef<'_>>, after: Option<&ObjectRef<'_>>) {
+pub(crate) fn replace_sealed_value(sum: &mut Digest, before: Option<ObjectRef<'_>>, after: Option<ObjectRef<'_>>) {
     let (old, new) = (before.and_then(ObjectRef::sealed_value), after.and_then(ObjectRef::sealed_value));
     if old == new {
         return;
     }
-    if let Some((held, sealed)) = before.zip(old) {
-        let uid = held.meta().uid;
+    if let Some((object, sealed)) = before.zip(old) {
+        let uid = object.meta().uid;
         sum.remove(
-            DigestTag::Sealed,
+            DigestTag::SEALED,
             &[uid.as_str().as_bytes(), sealed.key_id.as_bytes(), &sealed.nonce, &sealed.ciphertext],
         );
     }
-    if let Some((held, sealed)) = after.zip(new) {
-        let uid = held.meta().uid;
+    if let Some((object, sealed)) = after.zip(new) {
+        let uid = object.meta().uid;
         sum.add(
-            DigestTag::Sealed,
+            DigestTag::SEALED,
             &[uid.as_str().as_bytes(), sealed.key_id.as_bytes(), &sealed.nonce, &sealed.ciphertext],
         );
     }
@@ -162,49 +162,32 @@ impl Cluster {
     /// Digest of the whole state, in constant time.
     pub fn digest(&self) -> Digest {
         let mut digest = self.digest_sum;
-        digest.merge(self.idempotency_cache.digest_sum);
-        digest.add(DigestTag::OtherState, &[&record::encode_other_state(self)]);
+        digest.merge(self.idempotency_cache.digests.at_version(self.info.map_or(0, |info| info.version)));
+        digest.add(DigestTag::OTHER_STATE, &[&record::encode_other_state(self)]);
         digest
     }
 
     /// Computes the sum over all objects from scratch.
     pub(crate) fn recompute_digest(&self) -> Digest {
         let mut sum = Digest::default();
-        let vms = self.vms.values().map(|vm| ObjectRef::Vm(vm));
-        let hosts = self.hosts.values().map(|host| ObjectRef::Host(host));
-        let images = self.images.values().map(|image| ObjectRef::Image(image));
-        let types = self.instance_types.values().map(|instance_type| ObjectRef::InstanceType(instance_type));
-        let preferences = self.preferences.values().map(|preference| ObjectRef::Preference(preference));
-        let networks = self.networks.values().map(|network| ObjectRef::Network(network));
-        let networks = networks.chain(self.network_objects.values().map(|object| ObjectRef::NetworkObject(object)));
-        let volumes = self.volumes.values().map(|volume| ObjectRef::Volume(volume));
-        let projects = self.projects.values().map(|project| ObjectRef::Project(project));
-        let accounts = self.accounts.values().map(|account| ObjectRef::Account(account));
-        let roles = self.roles.values().map(|role| ObjectRef::Role(role));
-        let tokens = self.tokens.values().map(|token| ObjectRef::Token(token));
-        let secrets = self.secrets.values().map(|secret| ObjectRef::Secret(secret));
-        let authority = self.authority.iter().map(|authority| ObjectRef::Authority(authority));
-        let names = images.chain(types).chain(preferences).chain(projects).chain(accounts).chain(roles).chain(tokens);
-        let volumes =
-            volumes.chain(self.storage.objects()).chain(self.kube.all().map(|object| ObjectRef::Kube(object)));
-        for held in vms.chain(hosts).chain(names).chain(networks).chain(volumes).chain(secrets).chain(authority) {
-            add_object(&mut sum, &held, &held.encode_body());
-            replace_sealed_value(&mut sum, None, Some(&held));
+        for object in self.objects() {
+            add_object(&mut sum, object, &object.encode_body());
+            replace_sealed_value(&mut sum, None, Some(object));
         }
         for (host, pools) in &self.storage.pools_on_hosts {
-            sum.add(DigestTag::PoolsOnHost, &[&record::encode_pools_on_host(*host, pools)]);
+            sum.add(DigestTag::POOLS_ON_HOST, &[&record::encode_pools_on_host(*host, pools)]);
         }
         for proposal in &self.move_proposals {
-            sum.add(DigestTag::Proposal, &[&record::encode_proposal(proposal)]);
+            sum.add(DigestTag::PROPOSAL, &[&record::encode_proposal(proposal)]);
         }
         for (network, next) in &self.next_addresses {
-            sum.add(DigestTag::NextAddress, &[network.0.as_str().as_bytes(), &next.octets()]);
+            sum.add(DigestTag::NEXT_ADDRESS, &[network.0.as_str().as_bytes(), &next.octets()]);
         }
         for (member, head) in &self.access_log_heads {
             add_access_log_head(&mut sum, member, *head);
         }
-        for ((host, _), holding) in &self.orphan_placements {
-            sum.add(DigestTag::OrphanPlacement, &[&record::encode_orphan_placement(*host, holding)]);
+        for ((host, _), placement) in &self.orphan_placements {
+            sum.add(DigestTag::ORPHAN_PLACEMENT, &[&record::encode_orphan_placement(*host, placement)]);
         }
         sum
     }

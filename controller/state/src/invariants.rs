@@ -75,6 +75,7 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     check_volumes(cluster, &mut broken);
     check_storage(cluster, &mut broken);
     check_requests(cluster, &mut broken);
+    check_versions(cluster, &mut broken);
     let mut grants = cluster.accounts.values().flat_map(|account| &account.grants);
     if !cluster.accounts.is_empty() && !grants.any(Cluster::is_admin_grant) {
         broken.push("there are accounts, but none of them is an administrator".into());
@@ -82,7 +83,7 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     let recomputed: imbl::OrdMap<_, _> =
         bookings.into_iter().map(|(host, indexed)| (host, Arc::new(indexed))).collect();
     if cluster.recompute_digest() != cluster.digest_sum
-        || cluster.idempotency_cache.recompute_digest() != cluster.idempotency_cache.digest_sum
+        || cluster.idempotency_cache.recompute_digests() != cluster.idempotency_cache.digests
     {
         broken.push("the stored digest differs from the digest of the state".into());
     }
@@ -96,6 +97,17 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
         broken.push("the ledger differs from the sum of the assignments".into());
     }
     broken
+}
+
+/// Members of an earlier release would halt at a snapshot with such an object (invariant: Cluster version decides formats).
+fn check_versions(cluster: &Cluster, broken: &mut Vec<String>) {
+    let Some(info) = cluster.info else { return };
+    for object in cluster.objects() {
+        let (kind, name, required) = (object.kind().name(), &object.meta().name, object.required_cluster_version());
+        if required > info.version.max(berth_stored::FIRST_CLUSTER_VERSION) {
+            broken.push(format!("{kind} {name} has a field of cluster version {required} at version {}", info.version));
+        }
+    }
 }
 
 fn check_hosts(cluster: &Cluster, broken: &mut Vec<String>) {

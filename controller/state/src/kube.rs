@@ -81,6 +81,7 @@ impl KubeObjects {
     }
 
     pub fn find(&self, kind: KubeKind, project: &Name, name: &str) -> Option<&Arc<KubeObject>> {
+        // Building a key allocates, which clusters that do not use this API can save.
         if self.objects.is_empty() { None } else { self.get(&KubeKey::new(kind, project, name)) }
     }
 
@@ -144,6 +145,7 @@ impl KubeObjects {
             self.by_owner.entry(owner.clone()).or_default().insert(key.clone());
         }
         let size = |object: Option<&Arc<KubeObject>>| {
+            // A project with a size counts as not empty, and its Namespace must not keep it from being deleted.
             object.filter(|object| object.kind != KubeKind::Namespace).map_or(0, |object| object.size().0)
         };
         match self.size_in(&key.project) - size(before.as_ref()) + size(after) {

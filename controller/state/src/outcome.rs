@@ -1,21 +1,9 @@
 //! Results of `apply`: answers for callers, and changed objects for watches.
 
-use std::sync::Arc;
-
-use berth_model::access::{Account, Role};
-use berth_model::credential::{Authority, Token};
-use berth_model::host::Host;
-use berth_model::image::Image;
-use berth_model::instancetype::{InstanceType, Preference};
-use berth_model::kube::KubeObject;
-use berth_model::network::{Network, NetworkObject};
-use berth_model::project::{Project, QuotaResource};
-use berth_model::secret::Secret;
-use berth_model::storage::{Job, Pool, Snapshot, StorageClass};
-use berth_model::vm::Vm;
-use berth_model::volume::Volume;
+use berth_model::project::QuotaResource;
 use berth_model::{HostUid, ImageUid, Name, Revision, Timestamp, Uid, VmUid, VolumeUid};
 
+use crate::kinds::ObjectVersions;
 use crate::ledger::Shortage;
 
 /// Answer to one command.
@@ -40,10 +28,10 @@ pub enum Outcome {
 
 /// Why a command was rejected; the same on every member.
 ///
-/// Rejections of client requests are remembered in the replicated state and are part of its digest. So all releases that
-/// may run in one cluster must store the same texts in the fields, such as `reason`, or members diverge during an upgrade.
-/// To reword a text that a release contains, put the new wording into `record/wording_v1.txt`. The messages here are not
-/// stored and may change.
+/// Rejections of client requests are remembered in the replicated state. Below cluster version 3, the texts in their fields,
+/// such as `reason`, are part of its digest, and members diverge during an upgrade unless they store the same. So to
+/// reword a text that release 0.1 or 0.2 contains, put the new wording into `record/wording_v1.txt`. Later texts may
+/// change freely, and so may the messages here, which are not stored.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Rejection {
     #[error("the cluster is already bootstrapped")]
@@ -252,30 +240,6 @@ pub enum Rejection {
 
 fn scope_text(project: Option<&Name>) -> String {
     project.map_or_else(|| "for the whole cluster".to_owned(), |project| format!("in project {project:?}"))
-}
-
-/// One object before and after a change. `before` is absent when it was created, `after` when it was removed.
-#[derive(Clone, PartialEq, Debug)]
-pub enum ObjectVersions {
-    Vm { before: Option<Arc<Vm>>, after: Option<Arc<Vm>> },
-    Host { before: Option<Arc<Host>>, after: Option<Arc<Host>> },
-    Image { before: Option<Arc<Image>>, after: Option<Arc<Image>> },
-    InstanceType { before: Option<Arc<InstanceType>>, after: Option<Arc<InstanceType>> },
-    Preference { before: Option<Arc<Preference>>, after: Option<Arc<Preference>> },
-    Network { before: Option<Arc<Network>>, after: Option<Arc<Network>> },
-    Volume { before: Option<Arc<Volume>>, after: Option<Arc<Volume>> },
-    Project { before: Option<Arc<Project>>, after: Option<Arc<Project>> },
-    Account { before: Option<Arc<Account>>, after: Option<Arc<Account>> },
-    Role { before: Option<Arc<Role>>, after: Option<Arc<Role>> },
-    Token { before: Option<Arc<Token>>, after: Option<Arc<Token>> },
-    Secret { before: Option<Arc<Secret>>, after: Option<Arc<Secret>> },
-    Authority { before: Option<Arc<Authority>>, after: Option<Arc<Authority>> },
-    Pool { before: Option<Arc<Pool>>, after: Option<Arc<Pool>> },
-    StorageClass { before: Option<Arc<StorageClass>>, after: Option<Arc<StorageClass>> },
-    Snapshot { before: Option<Arc<Snapshot>>, after: Option<Arc<Snapshot>> },
-    Job { before: Option<Arc<Job>>, after: Option<Arc<Job>> },
-    Kube { before: Option<Arc<KubeObject>>, after: Option<Arc<KubeObject>> },
-    NetworkObject { before: Option<Arc<NetworkObject>>, after: Option<Arc<NetworkObject>> },
 }
 
 /// A changed object and its revision.

@@ -9,36 +9,10 @@ use imbl::OrdMap;
 
 use crate::cluster::Cluster;
 use crate::command::Body;
-use crate::history::ObjectRef;
+use crate::kinds::ObjectRef;
+use crate::kinds::ObjectVersions;
 use crate::network_objects::NetworkCommand;
-use crate::outcome::{Change, ObjectVersions, Rejection};
-
-/// Amounts that an object adds to the usage of its project.
-fn usage_of(object: &ObjectRef<'_>) -> Option<Usage> {
-    match object {
-        ObjectRef::Vm(vm) => Some(Usage::of_vm(&vm.spec)),
-        // A boot disk counts as a part of its VM.
-        ObjectRef::Volume(volume) => (!volume.is_boot_disk()).then(|| Usage::of_volume(&volume.spec)),
-        ObjectRef::Snapshot(snapshot) => Some(Usage::of_snapshot(snapshot.stored())),
-        ObjectRef::Network(_) => Some(Usage::of_network()),
-        ObjectRef::Secret(secret) => Some(Usage::of_secret(secret.size)),
-        // These belong to the cluster, or have a limit of their own.
-        ObjectRef::Host(_)
-        | ObjectRef::Kube(_)
-        | ObjectRef::NetworkObject(_)
-        | ObjectRef::Image(_)
-        | ObjectRef::InstanceType(_)
-        | ObjectRef::Preference(_)
-        | ObjectRef::Project(_)
-        | ObjectRef::Account(_)
-        | ObjectRef::Role(_)
-        | ObjectRef::Token(_)
-        | ObjectRef::Pool(_)
-        | ObjectRef::StorageClass(_)
-        | ObjectRef::Job(_)
-        | ObjectRef::Authority(_) => None,
-    }
-}
+use crate::outcome::{Change, Rejection};
 
 /// Project in which a command creates or enlarges something; none for other commands.
 ///
@@ -91,6 +65,7 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::ResetVm { .. }
         | Body::PauseVm { .. }
         | Body::ResumeVm { .. }
+        | Body::UpdateNetwork { .. }
         | Body::DeleteNetwork { .. }
         | Body::ReserveSubnets { .. }
         | Body::DeleteVolume { .. }
@@ -162,8 +137,8 @@ impl Cluster {
     }
 
     /// Updates the usage after an object changed.
-    pub(crate) fn update_usage(&mut self, before: Option<&ObjectRef<'_>>, after: Option<&ObjectRef<'_>>) {
-        let (old, new) = (before.and_then(usage_of), after.and_then(usage_of));
+    pub(crate) fn update_usage(&mut self, before: Option<ObjectRef<'_>>, after: Option<ObjectRef<'_>>) {
+        let (old, new) = (before.and_then(ObjectRef::usage), after.and_then(ObjectRef::usage));
         // Objects never move to another project.
         let Some(object) = after.or(before).filter(|_| old != new) else { return };
         let project = &object.meta().project;
@@ -178,13 +153,9 @@ impl Cluster {
     /// Computes the usage from scratch.
     pub(crate) fn recount_usage(&self) -> OrdMap<Name, Usage> {
         let mut sums: BTreeMap<&Name, Usage> = BTreeMap::new();
-        let vms = self.vms.values().map(|vm| ObjectRef::Vm(vm));
-        let networks = self.networks.values().map(|network| ObjectRef::Network(network));
-        let volumes = self.volumes.values().map(|volume| ObjectRef::Volume(volume));
-        let secrets = self.secrets.values().map(|secret| ObjectRef::Secret(secret));
-        for object in vms.chain(networks).chain(volumes).chain(secrets).chain(self.storage.objects()) {
+        for object in self.objects() {
             let sum = sums.entry(&object.meta().project).or_default();
-            *sum = sum.plus(&usage_of(&object).unwrap_or_default());
+            *sum = sum.plus(&object.usage().unwrap_or_default());
         }
         let is_used = |(_, usage): &(&Name, Usage)| *usage != Usage::default();
         sums.into_iter().filter(is_used).map(|(project, usage)| (project.clone(), usage)).collect()

@@ -9,7 +9,7 @@ use berth_model::{Actor, Millis, RequestId, Timestamp};
 use imbl::OrdMap;
 
 use crate::digest::{Digest, DigestTag};
-use crate::outcome::{CommandAnswer, Rejection};
+use crate::outcome::{CommandAnswer, Outcome, Rejection};
 use crate::record;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,8 +41,43 @@ pub struct IdempotencyCache {
     pub(crate) by_sequence: OrdMap<u64, RequestId>,
     pub(crate) next_sequence: u64,
     pub(crate) horizon: Timestamp,
-    /// Sum of the digests of all answers.
-    pub(crate) digest_sum: Digest,
+    pub(crate) digests: AnswerDigests,
+}
+
+/// Sums of the digests of all answers. Both are kept, so that raising the cluster version hashes nothing again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct AnswerDigests {
+    with_texts: Digest,
+    /// A rejection counts only with its variant, so that releases may word it differently.
+    without_texts: Digest,
+}
+
+impl AnswerDigests {
+    /// The sum that is part of the state's digest at this cluster version.
+    pub(crate) const fn at_version(&self, cluster_version: u32) -> Digest {
+        if cluster_version >= 3 { self.without_texts } else { self.with_texts }
+    }
+
+    fn of(id: RequestId, request: &AnsweredRequest) -> Self {
+        let with_texts = Digest::of(DigestTag::REQUEST, &[&record::encode_answered_request(id, request)]);
+        let Err(rejection) = &request.answer.result else { return Self { with_texts, without_texts: with_texts } };
+        let answer = CommandAnswer { revision: request.answer.revision, result: Ok(Outcome::Done) };
+        let other_fields = record::encode_answered_request(id, &AnsweredRequest { answer, ..request.clone() });
+        let variant = record::rejection_number(rejection).to_le_bytes();
+        Self { with_texts, without_texts: Digest::of(DigestTag::REJECTED_REQUEST, &[&other_fields, &variant]) }
+    }
+
+    fn add(&mut self, id: RequestId, request: &AnsweredRequest) {
+        let term = Self::of(id, request);
+        self.with_texts.merge(term.with_texts);
+        self.without_texts.merge(term.without_texts);
+    }
+
+    fn remove(&mut self, id: RequestId, request: &AnsweredRequest) {
+        let term = Self::of(id, request);
+        self.with_texts.subtract(term.with_texts);
+        self.without_texts.subtract(term.without_texts);
+    }
 }
 
 impl IdempotencyCache {
@@ -54,13 +89,13 @@ impl IdempotencyCache {
     /// there, and all other requests would be rejected.
     pub const MAX_CLOCK_AHEAD: Millis = Millis::seconds(600);
 
-    /// Computes the digest from scratch.
-    pub(crate) fn recompute_digest(&self) -> Digest {
-        let mut sum = Digest::default();
+    /// Computes the digests from scratch.
+    pub(crate) fn recompute_digests(&self) -> AnswerDigests {
+        let mut digests = AnswerDigests::default();
         for (id, answered) in &self.by_id {
-            sum.add(DigestTag::Request, &[&record::encode_answered_request(*id, answered)]);
+            digests.add(*id, answered);
         }
-        sum
+        digests
     }
 
     pub fn len(&self) -> usize {
@@ -117,7 +152,7 @@ impl IdempotencyCache {
 
     /// Inserts an answer with its original number.
     pub(crate) fn restore_entry(&mut self, id: RequestId, answered: AnsweredRequest) {
-        self.digest_sum.add(DigestTag::Request, &[&record::encode_answered_request(id, &answered)]);
+        self.digests.add(id, &answered);
         self.by_sequence.insert(answered.sequence, id);
         self.by_id.insert(id, answered);
     }
@@ -132,7 +167,7 @@ impl IdempotencyCache {
             }
             self.by_sequence.remove(&sequence);
             if let Some(answered) = self.by_id.remove(&id) {
-                self.digest_sum.remove(DigestTag::Request, &[&record::encode_answered_request(id, &answered)]);
+                self.digests.remove(id, &answered);
             }
             self.horizon = self.horizon.max(id.created_at());
         }
@@ -142,7 +177,6 @@ impl IdempotencyCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outcome::Outcome;
     use berth_model::{ActorRole, Revision};
 
     fn actor(name: &str) -> Actor {
@@ -166,6 +200,23 @@ mod tests {
             let lookup = requests.look_up(id, &body, &actor(actor_name), NOW, NOW);
             assert!(matches!(lookup, Lookup::Rejected(Rejection::RequestReused { .. })), "{lookup:?}");
         }
+    }
+
+    #[test]
+    fn rejection_text_leaves_the_digest_at_version_3() {
+        let digest = |version, rejection| {
+            let mut cluster = crate::testing::World::with_version(version).cluster;
+            let answer = CommandAnswer { revision: Revision(7), result: Err(rejection) };
+            cluster.idempotency_cache.insert(RequestId::from_parts(NOW, 1), actor("a"), [1; 32], answer, NOW);
+            cluster.digest()
+        };
+        let storage = |reason: &str| Rejection::StorageRefused { reason: reason.into() };
+        assert_ne!(digest(2, storage("it is full")), digest(2, storage("it has no space")));
+        assert_eq!(digest(3, storage("it is full")), digest(3, storage("it has no space")));
+        assert_ne!(
+            digest(3, storage("it is full")),
+            digest(3, Rejection::TokenRefused { reason: "it is full".into() })
+        );
     }
 
     #[test]

@@ -13,7 +13,8 @@ use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Name, VmUid, VolumeUid};
 
 use crate::cluster::{Cluster, iter_by_name};
-use crate::outcome::{Change, ObjectVersions};
+use crate::kinds::ObjectVersions;
+use crate::outcome::Change;
 
 /// Why a VM cannot use its volumes on a host, as a clause with the host as its subject. `apply` puts this text into
 /// answers; see [`crate::Rejection`] before you reword it.

@@ -18,6 +18,9 @@ pub enum NetworkObjectKind {
 }
 
 impl NetworkObjectKind {
+    pub const ALL: [Self; 5] =
+        [Self::Policy, Self::LoadBalancer, Self::ExternalAddress, Self::SharedAddress, Self::AddressPool];
+
     /// Name in messages.
     pub const fn name(self) -> &'static str {
         match self {

@@ -20,7 +20,7 @@ use crate::test_controller::{new_controller, run};
 
 /// The methods, by the number in an input. Add new ones at the end, otherwise inputs in the corpus change their
 /// meaning.
-const METHODS: [&str; 48] = [
+const METHODS: [&str; 49] = [
     "CreateVm",
     "UpdateVm",
     "UpdateLabels",
@@ -69,6 +69,7 @@ const METHODS: [&str; 48] = [
     "ListVms",
     "GetCapacity",
     "GetHostCapacity",
+    "UpdateNetwork",
 ];
 
 /// Maximum number of requests in an input. More would only take longer.
@@ -240,6 +241,11 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
             let (caller, request) = change(method, request)?;
             control.create_network(&caller, &requests::create_network(request)?).await?
         }
+        "UpdateNetwork" => {
+            let (caller, request) = change(method, request)?;
+            let (target, update) = requests::update_network(request)?;
+            control.update_network(&caller, &target, &update).await?
+        }
         "DeleteNetwork" => on!(DeleteNetworkRequest, delete_network),
         "CreateProject" => {
             let (caller, v1::CreateProjectRequest { write: _, name, labels, quota }) = change(method, request)?;
@@ -247,9 +253,10 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         }
         "UpdateProject" => {
             let (caller, request) = change(method, request)?;
-            let v1::UpdateProjectRequest { write, name, set_quota: set, remove_quota: remove } = request;
+            let v1::UpdateProjectRequest { write, name, set_quota, remove_quota, set_labels, remove_labels } = request;
+            let labels = berth_state::LabelChanges { set: set_labels, remove: remove_labels };
             let target = requests::target(write.as_ref(), "", &name);
-            control.update_project(&caller, &target, &UpdateProject { set_quota: set, remove_quota: remove }).await?
+            control.update_project(&caller, &target, &UpdateProject { set_quota, remove_quota, labels }).await?
         }
         "DeleteProject" => on_shared!(DeleteProjectRequest, delete_project),
         "CreateAccount" => {

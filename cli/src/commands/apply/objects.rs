@@ -84,7 +84,7 @@ pub(super) async fn apply_project(
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    let question = v1::UpdateProjectRequest { write, name, set_quota: quota, remove_quota };
+    let question = v1::UpdateProjectRequest { write, name, set_quota: quota, remove_quota, ..Default::default() };
     change!(session, options, &effect, project::service_client, update_project as UpdateProject, question)?;
     Ok(Change::Updated(changes))
 }

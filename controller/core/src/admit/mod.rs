@@ -39,7 +39,10 @@ pub use catalog::{create_instance_type, create_preference, delete_instance_type,
 pub use host::{HostTarget, UpdateHost, confirm_dead, find_host, remove_host, update_host};
 pub use import::{ImportImage, import_image};
 pub use needed_addresses::{check_controller_address, keep_needed_addresses};
-pub use network::{CreateNetwork, attach_nic, create_network, delete_network, detach_nic, find_network};
+pub use network::{
+    CreateNetwork, FixedSettings, UpdateNetwork, attach_nic, create_network, delete_network, detach_nic, find_network,
+    update_network,
+};
 pub use network_object::{
     AllowAddress, NetworkObjectRequest, allow_address, create_network_object, delete_network_object,
     find_network_object, update_network_object,
@@ -169,6 +172,24 @@ pub fn is_label_key(key: &str) -> bool {
     is_label_word(base, 63) && prefix.is_none_or(|prefix| is_label_word(prefix, 253))
 }
 
+/// Validates labels to set and keys to remove. `command` is the one of the command line that shows the object.
+fn check_label_changes(command: &str, set: &BTreeMap<String, String>, remove: &[String]) -> Result<(), Error> {
+    check_labels("labels", set, 63)?;
+    if remove.len() > Meta::MAX_LABELS {
+        let message = format!("labels: {} keys to remove, at most {} are allowed", remove.len(), Meta::MAX_LABELS);
+        return Err(Error::invalid("BE-1013", message).hint("remove them in several requests"));
+    }
+    if let Some(key) = remove.iter().find(|key| !is_label_key(key)) {
+        return Err(Error::invalid("BE-1013", format!("labels: {:?} is not a valid key", truncated(key)))
+            .hint(format!("'berth {command} show' shows the current labels")));
+    }
+    if let Some(key) = remove.iter().find(|key| set.contains_key(*key)) {
+        return Err(Error::invalid("BE-1013", format!("labels: {key:?} is both set and removed"))
+            .hint("request only one of the two"));
+    }
+    Ok(())
+}
+
 /// Request to change the labels of a VM; not validated.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UpdateLabels {
@@ -183,19 +204,7 @@ pub fn update_labels(view: &Cluster, target: &Target, request: &UpdateLabels) ->
         return Err(Error::invalid("BE-1012", "the request neither sets nor removes a label")
             .hint("give labels as KEY=VALUE to set them and as KEY- to remove them"));
     }
-    check_labels("labels", set, 63)?;
-    if remove.len() > Meta::MAX_LABELS {
-        let message = format!("labels: {} keys to remove, at most {} are allowed", remove.len(), Meta::MAX_LABELS);
-        return Err(Error::invalid("BE-1013", message).hint("remove them in several requests"));
-    }
-    if let Some(key) = remove.iter().find(|key| !is_label_key(key)) {
-        return Err(Error::invalid("BE-1013", format!("labels: {:?} is not a valid key", truncated(key)))
-            .hint("'berth vm show' shows the labels of the VM"));
-    }
-    if let Some(key) = remove.iter().find(|key| set.contains_key(*key)) {
-        return Err(Error::invalid("BE-1013", format!("labels: {key:?} is both set and removed"))
-            .hint("request only one of the two"));
-    }
+    check_label_changes("vm", set, remove)?;
     let vm = find_vm(view, target)?.uid();
     Ok(Body::SetLabels { vm, set: set.clone(), remove: remove.clone(), expect: target.precondition() })
 }

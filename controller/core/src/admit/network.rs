@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use berth_model::network::{Addressing, DnsConfig, Link, MacError, Network, Transport};
+use berth_model::network::{Addressing, DnsConfig, Link, MacError, Network, NetworkSpec, Transport};
 use berth_model::vm::{DnsPolicy, GuestDns, NicSpec, Vm, VmSpec};
 use berth_model::{NetworkUid, Uid};
-use berth_state::{Body, Cluster, NewNetwork, Rejection, apply};
-use ipnet::IpNet;
+use berth_state::{Body, Cluster, LabelChanges, NewNetwork, Rejection, apply};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::network_object::invalid;
-use super::{Target, check_labels, find_vm, parse_name, parse_project, spec, truncated};
+use super::{Target, check_label_changes, check_labels, find_vm, parse_name, parse_project, spec, truncated};
 use crate::error::{Error, ErrorKind};
 
 /// Request to create a network; not validated.
@@ -120,6 +120,68 @@ pub fn find_network<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<Ne
             .hint("it was probably deleted and created again; read it, then repeat the request if it still applies"));
     }
     Ok(network)
+}
+
+/// Request to change a network; not validated.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct UpdateNetwork {
+    pub labels: LabelChanges,
+    /// None: unchanged.
+    pub dns: Option<DnsConfig>,
+    pub fixed: Option<FixedSettings>,
+}
+
+/// Settings that never change. A client that sends a whole spec repeats them, and is told if one differs.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct FixedSettings {
+    /// Empty stands for the current one.
+    pub ipv4_subnet: String,
+    /// Empty stands for the current one.
+    pub ipv6_subnet: String,
+    /// 0 stands for the current one.
+    pub mtu: u32,
+    pub transport: Transport,
+}
+
+pub fn update_network(view: &Cluster, target: &Target, request: &UpdateNetwork) -> Result<Body, Error> {
+    let UpdateNetwork { labels, dns, fixed } = request;
+    if *request == UpdateNetwork::default() {
+        return Err(Error::invalid("BE-1012", "the request changes neither labels nor settings of the network")
+            .hint("give labels to set or remove, or DNS settings"));
+    }
+    check_label_changes("network", &labels.set, &labels.remove)?;
+    if let Some(DnsConfig { upstreams, search }) = dns {
+        check_dns_servers("dns.upstreams", upstreams)?;
+        check_search_domains("dns.search", search)?;
+    }
+    let network = find_network(view, target)?;
+    if let Some(fixed) = fixed {
+        check_unchanged(&network.spec, fixed)?;
+    }
+    let expect = target.precondition();
+    Ok(Body::UpdateNetwork { network: network.uid(), labels: labels.clone(), dns: dns.clone(), expect })
+}
+
+fn check_unchanged(current: &NetworkSpec, requested: &FixedSettings) -> Result<(), Error> {
+    let NetworkSpec { v4, v6, dns: _, link: Link { mtu, transport } } = current;
+    let provider = if let Transport::Provider(provider) = &requested.transport { Some(provider) } else { None };
+    let (field, reason) = if provider != current.provider() {
+        ("provider", "guests would lose their addresses and their router".to_owned())
+    } else if requested.transport != *transport {
+        ("encrypted", "the hosts would not all switch at once, and the MTU of guests depends on it".to_owned())
+    } else if parse_subnet("v4", &requested.ipv4_subnet, "10.20.0.0/16")?.is_some_and(|subnet: Ipv4Net| subnet != *v4) {
+        ("v4", format!("NICs and load balancers keep their addresses in {v4}"))
+    } else if parse_subnet("v6", &requested.ipv6_subnet, "fd12:3456:789a:1::/64")?
+        .is_some_and(|subnet: Ipv6Net| subnet != *v6)
+    {
+        ("v6", format!("NICs keep their addresses in {v6}"))
+    } else if requested.mtu != 0 && requested.mtu != u32::from(*mtu) {
+        ("mtu", format!("running guests would keep {mtu}, and packets between them and others would be lost"))
+    } else {
+        return Ok(());
+    };
+    Err(invalid(field, format!("it cannot be changed after the network was created: {reason}"))
+        .hint("create another network with this setting, and give the VMs NICs in it"))
 }
 
 /// Apply checks whether VMs still have NICs in the network.
@@ -261,6 +323,35 @@ mod tests {
         assert!(refused("lan").contains("not a subnet"));
         let again = create_network(&world.cluster, &create_request("10.21.0.0/16"), 2).unwrap_err();
         assert_eq!(again.code, "BE-2001");
+    }
+
+    #[test]
+    fn only_labels_and_dns_of_a_network_can_change() {
+        let mut world = world();
+        world.apply_ok(create_network(&world.cluster, &create_request("10.20.0.0/16"), 1).unwrap());
+        let update = |search: &str, fixed| {
+            let dns = Some(DnsConfig { upstreams: Vec::new(), search: vec![search.into()] });
+            update_network(&world.cluster, &target("lan"), &UpdateNetwork { dns, fixed, ..UpdateNetwork::default() })
+        };
+        let current = FixedSettings { ipv4_subnet: "10.20.0.0/16".into(), mtu: 1450, ..FixedSettings::default() };
+        for fixed in [None, Some(FixedSettings::default()), Some(current.clone())] {
+            assert!(matches!(update("example.org", fixed), Ok(Body::UpdateNetwork { dns: Some(_), .. })));
+        }
+        assert!(update("no domain", None).unwrap_err().message.starts_with("dns.search"));
+        let interface = "eno2".parse().unwrap();
+        let provider = berth_model::network::Provider { interface, vlan: None, addressing: Addressing::Dhcp };
+        for (field, fixed) in [
+            ("v4", FixedSettings { ipv4_subnet: "10.21.0.0/16".into(), ..current.clone() }),
+            ("v6", FixedSettings { ipv6_subnet: "fd00::/64".into(), ..current.clone() }),
+            ("mtu", FixedSettings { mtu: 1400, ..current.clone() }),
+            ("encrypted", FixedSettings { transport: Transport::EncryptedOverlay, ..current.clone() }),
+            ("provider", FixedSettings { transport: Transport::Provider(provider), ..current.clone() }),
+        ] {
+            let error = update("example.org", Some(fixed)).unwrap_err();
+            assert!(error.message.starts_with(&format!("{field}: it cannot be changed")), "{error}");
+        }
+        let empty = update_network(&world.cluster, &target("lan"), &UpdateNetwork::default());
+        assert_eq!(empty.unwrap_err().code, "BE-1012");
     }
 
     #[test]

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use berth_model::Uid;
 use berth_model::project::{Project, Quota, QuotaResource, UnknownQuotaResource};
-use berth_state::{Body, Cluster, Rejection};
+use berth_state::{Body, Cluster, LabelChanges, Rejection, apply};
 
-use super::{Target, check_labels, parse_name};
+use super::{Target, check_label_changes, check_labels, parse_name};
 use crate::error::{Error, ErrorKind};
 
 /// Request to create a project; not validated.
@@ -19,13 +19,14 @@ pub struct CreateProject {
     pub quota: BTreeMap<String, u64>,
 }
 
-/// Request to change the quota of a project; not validated. Unnamed resources stay as they are.
+/// Request to change the quota and the labels of a project; not validated. Unnamed ones stay as they are.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UpdateProject {
     /// Maximum amounts to set, by the names of quota resources.
     pub set_quota: BTreeMap<String, u64>,
     /// Names of quota resources that become unlimited.
     pub remove_quota: Vec<String>,
+    pub labels: LabelChanges,
 }
 
 fn parse_quota_resource(called: &str) -> Result<QuotaResource, Error> {
@@ -62,11 +63,12 @@ pub fn find_project<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<Pr
 }
 
 pub fn update_project(view: &Cluster, target: &Target, request: &UpdateProject) -> Result<Body, Error> {
-    let UpdateProject { set_quota: set, remove_quota: remove } = request;
-    if set.is_empty() && remove.is_empty() {
-        return Err(Error::invalid("BE-1012", "the request neither sets nor removes a quota")
-            .hint("name a resource in set_quota or remove_quota"));
+    let UpdateProject { set_quota: set, remove_quota: remove, labels } = request;
+    if set.is_empty() && remove.is_empty() && labels.is_empty() {
+        return Err(Error::invalid("BE-1012", "the request neither sets nor removes a quota or a label")
+            .hint("name a resource in set_quota or remove_quota, or a label in set_labels or remove_labels"));
     }
+    check_label_changes("project", &labels.set, &labels.remove)?;
     let mut quota = BTreeMap::new();
     for called in remove {
         quota.insert(parse_quota_resource(called)?, None);
@@ -78,7 +80,15 @@ pub fn update_project(view: &Cluster, target: &Target, request: &UpdateProject) 
         }
     }
     let name = find_project(view, target)?.meta.name.clone();
-    Ok(Body::UpdateProject { name, quota, expect: target.precondition() })
+    let body = Body::UpdateProject { name, quota, labels: labels.clone(), expect: target.precondition() };
+    // Quotas can change at every cluster version, so the name of the command alone would mislead.
+    if let Err(Rejection::NeedsClusterVersion { command, required_version, current_version }) =
+        apply::check_required_version(view, &body)
+    {
+        let command = format!("{command} with labels");
+        return Err(Rejection::NeedsClusterVersion { command, required_version, current_version }.into());
+    }
+    Ok(body)
 }
 
 /// Apply checks whether the project is empty.
@@ -106,10 +116,32 @@ mod tests {
         assert!(refused.message.contains("\"pods\" has no quota"), "{refused}");
 
         let target = Target { name: "default".into(), ..Target::default() };
-        let both = UpdateProject { set_quota: bounds(&[("vms", 3)]), remove_quota: vec!["vms".into()] };
+        let both = UpdateProject {
+            set_quota: bounds(&[("vms", 3)]),
+            remove_quota: vec!["vms".into()],
+            ..UpdateProject::default()
+        };
         assert_eq!(update_project(&view, &target, &both).unwrap_err().code, "BE-1050");
         assert_eq!(update_project(&view, &target, &UpdateProject::default()).unwrap_err().code, "BE-1012");
         let gone = Target { name: "shop".into(), ..Target::default() };
         assert_eq!(delete_project(&view, &gone).unwrap_err().code, "BE-2050");
+    }
+
+    #[test]
+    fn labels_need_valid_keys_and_cluster_version_3() {
+        let update = |version, key: &str| {
+            let labels = LabelChanges { set: [(key.into(), "ops".into())].into(), remove: Vec::new() };
+            let target = Target { name: "default".into(), ..Target::default() };
+            update_project(
+                &World::with_version(version).cluster,
+                &target,
+                &UpdateProject { labels, ..UpdateProject::default() },
+            )
+        };
+        assert!(matches!(update(3, "team"), Ok(Body::UpdateProject { labels, .. }) if labels.set.contains_key("team")));
+        assert_eq!(update(3, "no key").unwrap_err().code, "BE-1013");
+        let error = update(2, "team").unwrap_err();
+        assert_eq!(error.code, "BE-5062");
+        assert!(error.message.contains("with labels requires cluster version 3"), "{error}");
     }
 }

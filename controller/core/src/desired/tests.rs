@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use berth_model::network::DnsConfig;
 use berth_model::session::{Absent, DesiredEntry, Report, VmReport};
-use berth_model::testing::{MachineShape, observed, vm_spec};
+use berth_model::testing::{MachineShape, host_uid, observed, vm_spec};
 use berth_model::vm::{DomainState, VmSpec};
 use berth_model::{Bytes, Incarnation, Stamp};
 use berth_state::testing::{World, delete_vm_command, report_host_command};
+use berth_state::{Body, LabelChanges, Precondition};
 
 use super::{ChangedVms, DesiredSetDelta, SentSet, affected_hosts};
 use crate::ports::Seal;
@@ -51,7 +53,8 @@ fn report_of_a_host_does_not_affect_its_desired_set() {
     let vm = world.add_vm(1, vm_spec(1, Bytes::mib(64)));
     let mut since = world.changes.len();
     let mut affected_now = |world: &World| {
-        let hosts: Vec<_> = world.changes[since..].iter().flat_map(affected_hosts).collect();
+        let hosts: Vec<_> =
+            world.changes[since..].iter().flat_map(|change| affected_hosts(&world.cluster, change)).collect();
         since = world.changes.len();
         hosts
     };
@@ -68,4 +71,22 @@ fn report_of_a_host_does_not_affect_its_desired_set() {
         Report { number: 3, vms: vec![(vm, VmReport::Gone(stamp))], ..Report::default() },
     ));
     assert_eq!(affected_now(&world), [(host, ChangedVms::Some([vm].into()))], "the VM leaves the set");
+}
+
+#[test]
+fn new_dns_settings_reach_the_vms_of_the_network() {
+    let mut world = World::with_address_pool();
+    let (connected, host) = (world.run_app(1, "web", 1), host_uid(1));
+    let without_nic = world.add_vm(2, vm_spec(1, Bytes::mib(64)));
+    world.assign(without_nic, host, [9], 0);
+    let network = world.current_vm(connected).nics[0].network;
+    let dns = DnsConfig { upstreams: vec![[192, 0, 2, 53].into()], search: Vec::new() };
+    let (labels, expect) = (LabelChanges::default(), Precondition::default());
+    world.apply_ok(Body::UpdateNetwork { network, labels, dns: Some(dns.clone()), expect });
+
+    let changed = ChangedVms::Some([connected].into());
+    assert_eq!(affected_hosts(&world.cluster, world.changes.last().unwrap()), [(host, changed.clone())]);
+    let delta = SentSet::default().update(&world.cluster, host, &changed, &ReversingSeal);
+    let [DesiredEntry::Present(present)] = &delta.entries[..] else { panic!("{delta:?}") };
+    assert_eq!(present.desired.placed.nics[0].network.spec.dns, dns);
 }

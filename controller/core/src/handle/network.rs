@@ -8,7 +8,7 @@ use berth_model::network::NetworkObjectKind;
 use berth_state::network_objects::right_to_change;
 
 use super::{Answer, Caller, Control, RequiredRight};
-use crate::admit::{self, AllowAddress, CreateNetwork, NetworkObjectRequest, Target};
+use crate::admit::{self, AllowAddress, CreateNetwork, NetworkObjectRequest, Target, UpdateNetwork};
 use crate::error::Error;
 
 fn required_right(kind: NetworkObjectKind, target: &Target) -> RequiredRight<'_> {
@@ -36,6 +36,19 @@ impl Control {
         self.propose_change(caller, RequiredRight::InProject(Right::NetworkCreate, &request.project), |view| {
             let body = admit::create_network(view, request, random)?;
             admit::keep_needed_addresses(view, &self.controller_ips(), body)
+        })
+        .await
+    }
+
+    /// Changes the labels and the DNS settings of a network.
+    pub async fn update_network(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        request: &UpdateNetwork,
+    ) -> Result<Answer, Error> {
+        self.propose_change(caller, RequiredRight::InProject(Right::NetworkCreate, &target.project), |view| {
+            admit::update_network(view, target, request)
         })
         .await
     }

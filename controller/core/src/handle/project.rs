@@ -15,7 +15,7 @@ impl Control {
         .await
     }
 
-    /// Changes the quota of a project.
+    /// Changes the quota and the labels of a project.
     pub async fn update_project(
         &self,
         caller: &Caller,

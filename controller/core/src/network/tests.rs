@@ -18,6 +18,7 @@ use berth_state::testing::network::{
     app, balancer, create_object, external_address, ingress_policy, new_network, set_app, update_object,
 };
 use berth_state::testing::{World, delete_vm_command};
+use berth_state::{Body, LabelChanges, Precondition};
 use proptest::prelude::*;
 
 use super::{AddressClaim, AnnouncementReport, Directories, HostReports, Serving, TraceTarget, decide, serving, trace};
@@ -348,6 +349,24 @@ fn trace_follows_outside_addresses_to_their_vms() {
 
     leader.world.apply_ok(set_app(vm_uid(2), "other"));
     assert!(leader.last_step(balanced, 80).starts_with("balancer false: no running VM"));
+}
+
+#[test]
+fn policies_follow_the_labels_of_projects() {
+    let mut leader = Leader::with_apps(["web", "db"]);
+    let peers = vec![Peer::Vms { projects: Some(app("shop")), vms: app("web") }];
+    leader.create("open", policy_with_ingress("db", vec![PolicyRule { peers, ports: Vec::new() }]));
+    let db = leader.world.current_vm(vm_uid(2)).nics[0].address.v4.octets();
+    assert!(leader.last_step(db, 80).starts_with("ingress false"));
+    for (labels, last_step) in [
+        (LabelChanges { set: [("app".into(), "shop".into())].into(), remove: Vec::new() }, "destination true"),
+        (LabelChanges { set: BTreeMap::new(), remove: vec!["app".into()] }, "ingress false"),
+    ] {
+        let (quota, expect) = (BTreeMap::new(), Precondition::default());
+        leader.world.apply_ok(Body::UpdateProject { name: name("default"), quota, labels, expect });
+        assert!(leader.settle().iter().any(|change| change.rules.is_some()), "the hosts get new rules");
+        assert!(leader.last_step(db, 80).starts_with(last_step), "{}", leader.last_step(db, 80));
+    }
 }
 
 #[test]

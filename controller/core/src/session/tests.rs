@@ -112,7 +112,10 @@ fn first_update_is_full_and_later_ones_are_deltas() {
     let (mut session, mut since) = (session(), 0);
     let mut send_update = |world: &World| {
         let mut all = ChangedVms::default();
-        world.changes[since..].iter().flat_map(affected_hosts).for_each(|(_, changed_vms)| all.merge(changed_vms));
+        world.changes[since..]
+            .iter()
+            .flat_map(|change| affected_hosts(&world.cluster, change))
+            .for_each(|(_, changed_vms)| all.merge(changed_vms));
         since = world.changes.len();
         session.desired_update(&world.cluster, &all, &ReversingSeal).0
     };

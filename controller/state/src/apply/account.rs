@@ -9,7 +9,8 @@ use berth_model::{Actor, ActorRole, Meta, Name, Timestamp, Uid};
 use super::{check_revision, credential};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
-use crate::outcome::{Change, ObjectVersions, Outcome, Rejection};
+use crate::kinds::ObjectVersions;
+use crate::outcome::{Change, Outcome, Rejection};
 
 pub(super) struct NewAccount<'a> {
     pub(super) uid: Uid,

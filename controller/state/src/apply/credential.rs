@@ -15,7 +15,8 @@ use super::check_revision;
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::digest;
-use crate::outcome::{Change, ObjectVersions, Outcome, Rejection};
+use crate::kinds::ObjectVersions;
+use crate::outcome::{Change, Outcome, Rejection};
 
 /// Longest lifetime of a certificate. Older revocations are dropped, because these certificates have expired.
 const MAX_CERTIFICATE_LIFETIME: Millis = Millis(4 * 366 * 24 * 60 * 60 * 1000);

@@ -173,7 +173,7 @@ fn apply_vm_reports(cluster: &mut Cluster, changes: &mut Vec<Change>, host: Host
             }
             VmReport::Gone(gone_stamp) => {
                 if *gone_stamp == stamp && vm.meta.is_deleting() {
-                    cluster.remove_vm(changes, *uid);
+                    super::storage::remove_vm(cluster, changes, *uid);
                 }
             }
         }

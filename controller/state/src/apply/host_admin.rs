@@ -121,7 +121,7 @@ pub(super) fn confirm_dead(
     cluster.put_host(changes, host);
     for mut vm in vms {
         if vm.meta.is_deleting() {
-            cluster.remove_vm(changes, vm.uid());
+            super::storage::remove_vm(cluster, changes, vm.uid());
         } else {
             vm.evict();
             // The eviction on the host reserves what the VM may still have there.

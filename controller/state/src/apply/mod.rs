@@ -7,6 +7,7 @@ mod host;
 mod host_admin;
 mod hotplug;
 mod kube;
+mod labels;
 mod network;
 mod network_object;
 mod orphan;
@@ -22,7 +23,6 @@ mod volume;
 pub use network::{AUTO_SUBNET_POOL, preview_network, preview_nics};
 pub use network_object::preview_address;
 pub use power::{is_confirmed_down, stays_down};
-pub(crate) use storage::release_boot_disk;
 
 use berth_model::{Revision, Timestamp};
 
@@ -231,11 +231,16 @@ fn dispatch(
         }
         Body::DeletePreference { name } => catalog::delete_preference(cluster, changes, name),
         Body::CreateNetwork { network } => network::create(cluster, changes, at, network),
+        Body::UpdateNetwork { network, labels, dns, expect } => {
+            network::update(cluster, changes, *network, labels, dns.as_ref(), *expect)
+        }
         Body::DeleteNetwork { network, expect } => network::delete(cluster, changes, *network, *expect),
         Body::CreateProject { uid, name, labels, quota } => {
             project::create(cluster, changes, at, *uid, name, labels, quota)
         }
-        Body::UpdateProject { name, quota, expect } => project::update(cluster, changes, name, quota, *expect),
+        Body::UpdateProject { name, quota, labels, expect } => {
+            project::update(cluster, changes, name, quota, labels, *expect)
+        }
         Body::DeleteProject { name, expect } => project::delete(cluster, changes, name, *expect),
         Body::CreateAccount { uid, name, labels, grants } => {
             let new = account::NewAccount { uid: *uid, name, labels, grants };

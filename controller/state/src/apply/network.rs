@@ -18,7 +18,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use super::network_object::refused;
 use super::{check_revision, hotplug, vm};
 use crate::cluster::Cluster;
-use crate::command::{NewNetwork, Precondition};
+use crate::command::{LabelChanges, NewNetwork, Precondition};
 use crate::hash::sha256;
 use crate::outcome::{Change, Outcome, Rejection};
 
@@ -44,16 +44,42 @@ pub(super) fn create(
     Ok(Outcome::Done)
 }
 
+fn find_network(cluster: &Cluster, uid: NetworkUid, expect: Precondition) -> Result<&Network, Rejection> {
+    let Some(network) = cluster.networks.get(&uid) else {
+        return Err(Rejection::NotFound { kind: "network".into(), name: uid.to_string() });
+    };
+    check_revision("network", &network.meta.name, network.meta.revision, expect)?;
+    Ok(network)
+}
+
+pub(super) fn update(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    uid: NetworkUid,
+    labels: &LabelChanges,
+    dns: Option<&DnsConfig>,
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
+    let before = find_network(cluster, uid, expect)?;
+    let mut network = before.clone();
+    network.meta.labels = super::labels::changed("network", &before.meta, &labels.set, &labels.remove)?;
+    if let Some(dns) = dns.filter(|dns| **dns != before.spec.dns) {
+        network.spec.dns = dns.clone();
+        network.meta.generation = network.meta.generation.next();
+    }
+    if network != *before {
+        cluster.put_network(changes, network);
+    }
+    Ok(Outcome::Done)
+}
+
 pub(super) fn delete(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     uid: NetworkUid,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let Some(network) = cluster.networks.get(&uid) else {
-        return Err(Rejection::NotFound { kind: "network".into(), name: uid.to_string() });
-    };
-    check_revision("network", &network.meta.name, network.meta.revision, expect)?;
+    let network = find_network(cluster, uid, expect)?;
     if let Some(vm) = cluster.ipam.any_vm_in(uid) {
         let vm = cluster.vms.get(&vm).map_or_else(|| vm.to_string(), |vm| vm.meta.name.to_string());
         return Err(Rejection::NetworkInUse { name: network.meta.name.clone(), vm });

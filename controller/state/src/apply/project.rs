@@ -8,7 +8,7 @@ use berth_model::{Meta, Name, Timestamp, Uid};
 
 use super::check_revision;
 use crate::cluster::Cluster;
-use crate::command::Precondition;
+use crate::command::{LabelChanges, Precondition};
 use crate::outcome::{Change, Outcome, Rejection};
 
 pub(super) fn create(
@@ -41,18 +41,22 @@ pub(super) fn update(
     changes: &mut Vec<Change>,
     name: &Name,
     quota: &BTreeMap<QuotaResource, Option<u64>>,
+    labels: &LabelChanges,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let mut project = find_project(cluster, name, expect)?;
-    let before = project.quota.clone();
+    let before = find_project(cluster, name, expect)?;
+    let mut project = before.clone();
+    project.meta.labels = super::labels::changed("project", &before.meta, &labels.set, &labels.remove)?;
     for (resource, limit) in quota {
         match limit {
             Some(limit) => project.quota.insert(*resource, *limit),
             None => project.quota.remove(resource),
         };
     }
-    if project.quota != before {
+    if project.quota != before.quota {
         project.meta.generation = project.meta.generation.next();
+    }
+    if project != before {
         cluster.put_project(changes, project);
     }
     Ok(Outcome::Done)

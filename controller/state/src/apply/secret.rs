@@ -10,7 +10,8 @@ use berth_model::{Bytes, Meta, Name, Sealed, Timestamp, Uid};
 use super::check_revision;
 use crate::cluster::{Cluster, iter_by_name};
 use crate::command::Precondition;
-use crate::outcome::{Change, ObjectVersions, Outcome, Rejection};
+use crate::kinds::ObjectVersions;
+use crate::outcome::{Change, Outcome, Rejection};
 
 pub(super) struct NewSecret<'a> {
     pub(super) uid: Uid,

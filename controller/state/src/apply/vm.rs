@@ -208,18 +208,9 @@ pub(super) fn set_labels(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let current = find_undeleted_vm(cluster, uid, expect)?;
-    let mut labels = current.meta.labels.clone();
-    for key in remove {
-        labels.remove(key);
-    }
-    labels.extend(set.clone());
+    let labels = super::labels::changed("VM", &current.meta, set, remove)?;
     if labels == current.meta.labels {
         return Ok(Outcome::Vm(uid));
-    }
-    // An object with too many labels may still lose some.
-    if labels.len() > Meta::MAX_LABELS && labels.len() >= current.meta.labels.len() {
-        let (count, max) = (labels.len() as u64, Meta::MAX_LABELS as u64);
-        return Err(Rejection::TooManyLabels { kind: "VM".into(), name: current.meta.name.to_string(), count, max });
     }
     let mut vm = Vm::clone(&current);
     vm.meta.labels = labels;
@@ -244,7 +235,7 @@ pub(super) fn delete(
     storage::check_no_job(cluster, VolumeUid(uid.0))?;
     super::host_admin::delete_disks_after_eviction(cluster, changes, uid);
     if vm.assignment.is_none() {
-        cluster.remove_vm(changes, uid);
+        super::storage::remove_vm(cluster, changes, uid);
     } else {
         let mut vm = Vm::clone(&*vm);
         vm.meta.deleted_at = Some(at);

@@ -78,7 +78,7 @@ fn snapshot_with_wrong_digest_is_rejected() {
     let mut world = World::new();
     world.add_vm(1, vm_spec(1, Bytes::mib(64)));
     let mut wrong = world.cluster.clone();
-    wrong.digest_sum.add(DigestTag::Vm, &[b"something that is not there"]);
+    wrong.digest_sum.add(DigestTag::PROPOSAL, &[b"something that is not there"]);
     let refused = decode_snapshot(&encode_snapshot(&wrong).unwrap()).unwrap_err();
     assert!(refused.to_string().contains("digest"), "{refused}");
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use berth_model::vm::Vm;
 use berth_model::{Name, Revision};
 
-use super::query::{HistoryError, ObjectKey, Query, StoredObject, find_current};
-use super::{ChangeRecord, ObjectKind};
+use super::query::{HistoryError, ObjectKey, Query};
+use super::{ChangeRecord, ObjectKind, ObjectRef, StoredObject, decode_body};
 use crate::cluster::Cluster;
-use crate::record::{self, RecordError};
+use crate::record::RecordError;
 
 /// One change of a VM. Revisions in the metadata are not set, and secrets are removed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,7 +21,7 @@ pub struct VmChange {
 }
 
 fn decode_vm(body: &[u8]) -> Result<Arc<Vm>, RecordError> {
-    match record::decode_body(ObjectKind::Vm, body)? {
+    match decode_body(ObjectKind::Vm, body)? {
         StoredObject::Vm(vm) => Ok(Arc::new(*vm)),
         _ => Err(RecordError::Incomplete("the history record of a VM contains another kind of object".into())),
     }
@@ -37,9 +37,9 @@ pub fn vm_changes(
 ) -> Result<(Vec<VmChange>, bool), HistoryError> {
     let key = ObjectKey { kind: ObjectKind::Vm, project, name };
     let query = Query { object: Some(key), ..Query::default() };
-    let current = find_current(cluster, &key);
+    let current = cluster.find_object(ObjectKind::Vm, project, name);
     let mut uid = current.map(|current| current.meta().uid);
-    let mut body = current.map(|current| current.encode_body());
+    let mut body = current.map(ObjectRef::encode_body);
     let mut after = body.as_deref().map(decode_vm).transpose()?;
     let (mut changes, mut more, mut broken) = (Vec::new(), false, None);
     cluster.history.walk_newest_first(Revision::default(), |record| {

@@ -1,19 +1,9 @@
 //! Queries of the history: lists of changes, and objects at earlier revisions.
 
-use berth_model::access::{Account, Right, Role};
-use berth_model::credential::{Authority, Token};
-use berth_model::host::Host;
-use berth_model::image::Image;
-use berth_model::instancetype::{InstanceType, Preference};
-use berth_model::network::{Network, NetworkObject};
-use berth_model::project::Project;
-use berth_model::secret::Secret;
-use berth_model::storage::{Job, Pool, Snapshot, StorageClass};
-use berth_model::vm::Vm;
-use berth_model::volume::Volume;
+use berth_model::access::Right;
 use berth_model::{Actor, Name, Revision, Timestamp};
 
-use super::{ChainError, ChangeRecord, History, ObjectKind, ObjectRef, VerifiedChain};
+use super::{ChainError, ChangeRecord, History, ObjectKind, ObjectRef, StoredObject, VerifiedChain, decode_body};
 use crate::cluster::Cluster;
 use crate::record::{self, RecordError};
 
@@ -42,28 +32,6 @@ pub struct Query<'a> {
 
 /// An object at an earlier revision, without its secret.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum StoredObject {
-    Vm(Box<Vm>),
-    Host(Box<Host>),
-    Image(Box<Image>),
-    InstanceType(Box<InstanceType>),
-    Preference(Box<Preference>),
-    Network(Box<Network>),
-    Volume(Box<Volume>),
-    Project(Box<Project>),
-    Account(Box<Account>),
-    Role(Box<Role>),
-    Token(Box<Token>),
-    Authority(Box<Authority>),
-    Secret(Box<Secret>),
-    Pool(Box<Pool>),
-    StorageClass(Box<StorageClass>),
-    Snapshot(Box<Snapshot>),
-    Job(Box<Job>),
-    NetworkObject(Box<NetworkObject>),
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PastObject {
     /// Its revision is that of its last change.
     pub object: StoredObject,
@@ -76,27 +44,7 @@ pub struct PastObject {
 impl PastObject {
     /// Creation time of the object.
     pub fn created_at(&self) -> Timestamp {
-        let meta = match &self.object {
-            StoredObject::Vm(object) => &object.meta,
-            StoredObject::Host(object) => &object.meta,
-            StoredObject::Image(object) => &object.meta,
-            StoredObject::InstanceType(object) => &object.meta,
-            StoredObject::Preference(object) => &object.meta,
-            StoredObject::Network(object) => &object.meta,
-            StoredObject::Volume(object) => &object.meta,
-            StoredObject::Project(object) => &object.meta,
-            StoredObject::Account(object) => &object.meta,
-            StoredObject::Role(object) => &object.meta,
-            StoredObject::Token(object) => &object.meta,
-            StoredObject::Authority(object) => &object.meta,
-            StoredObject::Secret(object) => &object.meta,
-            StoredObject::Pool(pool) => &pool.meta,
-            StoredObject::StorageClass(class) => &class.meta,
-            StoredObject::Snapshot(snapshot) => &snapshot.meta,
-            StoredObject::Job(job) => &job.meta,
-            StoredObject::NetworkObject(object) => &object.meta,
-        };
-        meta.created_at
+        self.object.meta().created_at
     }
 }
 
@@ -217,17 +165,17 @@ pub fn object_at(
     revision: Revision,
 ) -> Result<Option<PastObject>, HistoryError> {
     check_revision_available(cluster, revision)?;
-    let now = find_current(cluster, key);
-    let mut body = now.map(|current| current.encode_body());
+    let now = cluster.find_object(key.kind, key.project, key.name);
+    let mut body = now.map(ObjectRef::encode_body);
     let mut object_revision = now.map(|current| current.meta().revision).unwrap_or_default();
-    let (mut by, mut ended_by, mut broken) = (None, None, None);
+    let (mut created_by, mut ended_by, mut broken) = (None, None, None);
     let query = Query { object: Some(*key), ..Query::default() };
     cluster.history.walk_newest_first(Revision::default(), |record| {
         if !query.matches(&record) {
             return true;
         }
         if record.revision <= revision {
-            by = Some(record);
+            created_by = Some(record);
             return false;
         }
         match &record.reverse_diff {
@@ -251,62 +199,7 @@ pub fn object_at(
         .into());
     }
     let Some(body) = body else { return Ok(None) };
-    let mut object = record::decode_body(key.kind, &body)?;
-    match &mut object {
-        StoredObject::Vm(vm) => vm.meta.revision = object_revision,
-        StoredObject::Host(host) => host.meta.revision = object_revision,
-        StoredObject::Image(image) => image.meta.revision = object_revision,
-        StoredObject::InstanceType(instance_type) => instance_type.meta.revision = object_revision,
-        StoredObject::Preference(preference) => preference.meta.revision = object_revision,
-        StoredObject::Network(network) => network.meta.revision = object_revision,
-        StoredObject::Volume(volume) => volume.meta.revision = object_revision,
-        StoredObject::Project(project) => project.meta.revision = object_revision,
-        StoredObject::Account(account) => account.meta.revision = object_revision,
-        StoredObject::Role(role) => role.meta.revision = object_revision,
-        StoredObject::Token(token) => token.meta.revision = object_revision,
-        StoredObject::Authority(authority) => authority.meta.revision = object_revision,
-        StoredObject::Secret(secret) => secret.meta.revision = object_revision,
-        StoredObject::Pool(pool) => pool.meta.revision = object_revision,
-        StoredObject::StorageClass(class) => class.meta.revision = object_revision,
-        StoredObject::Snapshot(snapshot) => snapshot.meta.revision = object_revision,
-        StoredObject::Job(job) => job.meta.revision = object_revision,
-        StoredObject::NetworkObject(object) => object.meta.revision = object_revision,
-    }
-    Ok(Some(PastObject { object, created_by_change: by, ended_by_change: ended_by }))
-}
-
-pub(super) fn find_current<'a>(cluster: &'a Cluster, key: &ObjectKey<'_>) -> Option<ObjectRef<'a>> {
-    match key.kind {
-        ObjectKind::Vm => cluster.vm_by_name(key.project, key.name).map(|vm| ObjectRef::Vm(vm)),
-        ObjectKind::Host => cluster.host_by_name(key.name).map(|host| ObjectRef::Host(host)),
-        ObjectKind::Image => cluster.images.get(key.name).map(|image| ObjectRef::Image(image)),
-        ObjectKind::Network => cluster.network_by_name(key.project, key.name).map(|object| ObjectRef::Network(object)),
-        ObjectKind::Volume => cluster.volume_by_name(key.project, key.name).map(|object| ObjectRef::Volume(object)),
-        ObjectKind::Project => cluster.projects.get(key.name).map(|object| ObjectRef::Project(object)),
-        ObjectKind::Account => cluster.accounts.get(key.name).map(|object| ObjectRef::Account(object)),
-        ObjectKind::Role => cluster.roles.get(key.name).map(|object| ObjectRef::Role(object)),
-        ObjectKind::Secret => cluster.secret(key.project, key.name).map(|object| ObjectRef::Secret(object)),
-        ObjectKind::Pool => cluster.storage.pools.get(key.name).map(|pool| ObjectRef::Pool(pool)),
-        ObjectKind::StorageClass => cluster.storage.classes.get(key.name).map(|class| ObjectRef::StorageClass(class)),
-        ObjectKind::Snapshot => cluster.snapshot(key.project, key.name).map(|snapshot| ObjectRef::Snapshot(snapshot)),
-        ObjectKind::Job => {
-            let job = key.name.as_str().parse::<berth_model::Uid>().ok().and_then(|uid| cluster.storage.jobs.get(&uid));
-            job.filter(|job| job.meta.project == *key.project).map(|job| ObjectRef::Job(job))
-        }
-        ObjectKind::NetworkObject(kind) => {
-            cluster.network_object(kind, key.project, key.name).map(|object| ObjectRef::NetworkObject(object))
-        }
-        // The history has neither their bodies nor their whole names.
-        ObjectKind::Kube => None,
-        ObjectKind::Token => cluster.tokens.get(key.name).map(|object| ObjectRef::Token(object)),
-        ObjectKind::Authority => cluster
-            .authority
-            .as_ref()
-            .filter(|object| object.meta.name == *key.name)
-            .map(|object| ObjectRef::Authority(object)),
-        ObjectKind::Preference => cluster.preferences.get(key.name).map(|object| ObjectRef::Preference(object)),
-        ObjectKind::InstanceType => {
-            cluster.instance_types.get(key.name).map(|instance_type| ObjectRef::InstanceType(instance_type))
-        }
-    }
+    let mut object = decode_body(key.kind, &body)?;
+    object.meta_mut().revision = object_revision;
+    Ok(Some(PastObject { object, created_by_change: created_by, ended_by_change: ended_by }))
 }

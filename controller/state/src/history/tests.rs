@@ -1,5 +1,7 @@
+use berth_model::host::Host;
 use berth_model::host::Liveness;
 use berth_model::testing::{MachineShape, name, operator_actor, vm_spec};
+use berth_model::vm::Vm;
 use berth_model::vm::{RunStrategy, VmSpec};
 use berth_model::{Bytes, Sealed};
 use proptest::prelude::*;

@@ -1,5 +1,6 @@
 //! Stored records stay readable: golden files with every record, and with every variant of every enum.
 
+mod extensions;
 mod kube;
 mod network;
 pub(super) mod samples;
@@ -13,14 +14,17 @@ use berth_model::vm::Unplaced;
 use proptest::prelude::*;
 
 use super::{
-    RecordError, decode_batch, decode_body, decode_command_answers, decode_snapshot, encode_batch,
-    encode_command_answers, encode_snapshot, encode_vm, kind,
+    RecordError, decode_batch, decode_command_answers, decode_snapshot, encode_batch, encode_command_answers,
+    encode_snapshot, kind,
 };
 use crate::apply::apply;
 use crate::command::{Batch, Body, Command};
-use crate::history::{self, ObjectKind, StoredObject};
+use crate::history::{self, ObjectKind, StoredObject, decode_body};
 use crate::outcome::{CommandAnswer, Rejection};
-use samples::{cluster_with_all_objects, cluster_with_v2_fields, every_actor, every_answer, every_body, request_id};
+use samples::answers::every_answer;
+use samples::clusters::{cluster_with_all_objects, cluster_with_v2_fields};
+use samples::commands::every_body;
+use samples::{every_actor, request_id};
 
 /// The records of a snapshot, one by one.
 fn split_records(snapshot: &[u8]) -> Vec<(String, Vec<u8>)> {
@@ -203,7 +207,7 @@ fn unplaced_reasons_are_stored_as_by_release_0_1() {
     let contains = |bytes: &[u8], text: &str| bytes.windows(text.len()).any(|part| part == text.as_bytes());
     let mut vm = berth_model::vm::Vm::clone(&cluster_with_all_objects().vms[&vm_uid(1)]);
     vm.unplaced = Some(Unplaced { since: NOW, hosts: 1, refusals: refusals.clone() });
-    let bytes = encode_vm(vm.clone());
+    let bytes = StoredObject::Vm(Box::new(vm.clone())).encode();
     assert!(contains(&bytes, stored) && !contains(&bytes, current));
     let StoredObject::Vm(decoded) = decode_body(ObjectKind::Vm, &bytes).unwrap() else { panic!("not a VM") };
     assert_eq!(*decoded, vm);
@@ -259,11 +263,11 @@ fn unknown_record_kind_or_version_is_an_error() {
         decode_snapshot(&records.concat())
     };
     let unknown = berth_frame::encode(0x02f0, 1, b"").unwrap();
-    let newer = berth_frame::encode(kind::SNAPSHOT_VM, 2, b"").unwrap();
+    let newer = berth_frame::encode(0x0202, 2, b"").unwrap();
     let old_head = berth_frame::encode(kind::SNAPSHOT_HEAD, 1, b"").unwrap();
     assert!(matches!(with(0, old_head), Err(RecordError::UnknownRecord { kind: kind::SNAPSHOT_HEAD, version: 1 })));
     assert!(matches!(with(1, unknown), Err(RecordError::UnknownRecord { kind: 0x02f0, version: 1 })));
-    assert!(matches!(with(1, newer), Err(RecordError::UnknownRecord { kind: kind::SNAPSHOT_VM, version: 2 })));
+    assert!(matches!(with(1, newer), Err(RecordError::UnknownRecord { kind: 0x0202, version: 2 })));
     let headless = records[1..].concat();
     assert!(matches!(decode_snapshot(&headless), Err(RecordError::UnknownRecord { .. })));
 }
@@ -325,7 +329,7 @@ proptest! {
         let _ = decode_batch(&framed(kind::BATCH));
         let _ = decode_command_answers(&framed(kind::ANSWERS));
         let head = parse_golden(GOLDEN_SNAPSHOT).next().unwrap().1;
-        for kind in kind::SNAPSHOT_VM..=kind::SNAPSHOT_PROJECT {
+        for kind in 0x0202..=0x021b {
             let _ = decode_snapshot(&[head.clone(), framed(kind)].concat());
         }
     }

@@ -1,7 +1,7 @@
 //! Wording of release 0.1, in which version 1 of the records stores the texts of `apply`.
 //!
-//! Members of different releases must store the same bytes, and the reason of a rejection is a part of them. So a text
-//! is stored as release 0.1 worded it, and is reworded when it is read.
+//! Below cluster version 3, members of different releases must store the same bytes, and the reason of a rejection is a
+//! part of them. So a text is stored as release 0.1 worded it, and is reworded when it is read.
 //!
 //! [`translate`] is its own inverse for every string. So a record keeps its bytes when it is read and written again,
 //! whatever its texts are. This holds because no string has the form of two texts, which a test checks. Only whole texts
@@ -9,9 +9,8 @@
 
 use std::sync::LazyLock;
 
+use berth_stored::{ExtensionReader, ExtensionWriter, FIRST_CLUSTER_VERSION, StoredForm};
 use serde::{Deserialize, Serialize};
-
-use super::stored::StoredForm;
 
 const PAIRS: &str = include_str!("wording_v1.txt");
 /// Where a value is in a form.
@@ -20,14 +19,17 @@ const VALUE: &str = "{}";
 /// Text of `apply` or the planner. Fields with names or other input of users are stored as a `String`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(in crate::record) struct Text(String);
+pub(crate) struct Text(String);
 
 impl StoredForm<String> for Text {
-    fn to_stored(text: String) -> Self {
+    fn to_stored(text: String, _: &mut ExtensionWriter) -> Self {
         Self(translate(text))
     }
-    fn into_model(self) -> String {
+    fn into_model(self, _: &mut ExtensionReader) -> String {
         translate(self.0)
+    }
+    fn required_version(_: &String) -> u32 {
+        FIRST_CLUSTER_VERSION
     }
 }
 

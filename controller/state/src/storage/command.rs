@@ -207,10 +207,6 @@ pub enum StorageCommand {
 }
 
 impl StorageCommand {
-    pub(crate) const fn required_cluster_version(&self) -> u32 {
-        if matches!(self, Self::NoteDamage { .. } | Self::AdoptDisks { .. }) { 3 } else { 2 }
-    }
-
     /// Name in logs, metrics and history.
     pub const fn name(&self) -> &'static str {
         match self {

@@ -20,8 +20,8 @@ pub use command::{BootContent, BootDisk, NewObject, PresentDisk, SnapshotSource,
 
 use crate::cluster::{Cluster, iter_by_name};
 use crate::digest::DigestTag;
-use crate::history::ObjectRef;
-use crate::outcome::{Change, ObjectVersions};
+use crate::kinds::ObjectVersions;
+use crate::outcome::Change;
 use crate::record;
 
 /// The part of the state that is about storage, apart from volumes and images.
@@ -53,15 +53,6 @@ pub(crate) struct StorageIndex {
     hosts_by_image: OrdMap<Sha256Digest, OrdSet<HostUid>>,
 }
 
-impl Storage {
-    pub(crate) fn objects(&self) -> impl Iterator<Item = ObjectRef<'_>> {
-        let pools = self.pools.values().map(|pool| ObjectRef::Pool(pool));
-        let classes = self.classes.values().map(|class| ObjectRef::StorageClass(class));
-        let snapshots = self.snapshots.values().map(|snapshot| ObjectRef::Snapshot(snapshot));
-        pools.chain(classes).chain(snapshots).chain(self.jobs.values().map(|job| ObjectRef::Job(job)))
-    }
-}
-
 impl StorageIndex {
     pub(crate) fn update_snapshot(&mut self, before: Option<&Snapshot>, after: Option<&Snapshot>) {
         for disk in before.iter().flat_map(|snapshot| &snapshot.disks) {
@@ -87,6 +78,7 @@ impl StorageIndex {
         }
         if let Some(job) = after {
             if let JobAction::Import { image, .. } = &job.action {
+                // An import stays as long as its image, so it is not among the ended jobs that are dropped.
                 self.import_by_image.insert(image.clone(), job.meta.uid);
             } else if !job.is_running() {
                 self.ended_jobs.insert((job.meta.revision, job.meta.uid));
@@ -300,10 +292,10 @@ impl Cluster {
     pub(crate) fn set_pools_on_host(&mut self, host: HostUid, pools: Vec<(Uid, PoolOnHost)>) {
         let after = (!pools.is_empty()).then(|| Arc::new(pools));
         if let Some(after) = &after {
-            self.digest_sum.add(DigestTag::PoolsOnHost, &[&record::encode_pools_on_host(host, after)]);
+            self.digest_sum.add(DigestTag::POOLS_ON_HOST, &[&record::encode_pools_on_host(host, after)]);
         }
         if let Some(before) = replace(&mut self.storage.pools_on_hosts, host, after) {
-            self.digest_sum.remove(DigestTag::PoolsOnHost, &[&record::encode_pools_on_host(host, &before)]);
+            self.digest_sum.remove(DigestTag::POOLS_ON_HOST, &[&record::encode_pools_on_host(host, &before)]);
         }
     }
 

@@ -1,16 +1,28 @@
-//! Storage format of the ledger: frozen encodings, with one module for each version.
+//! Storage format of the ledger.
 //!
-//! A stored [`LedgerRecord`] is a [`berth_frame`] frame around a postcard body of a struct in `vN`. Golden tests fix its bytes: a
-//! new field needs a new version, and old versions stay readable forever. An unknown kind or version stops the daemon,
-//! because the unreadable record may be the one that forbids an older placement (invariant: Unknown records halt).
+//! A stored [`LedgerRecord`] is a [`berth_frame`] frame around the bytes of a layout. A new field is an extension of its
+//! layout ([`berth_stored`]). An unknown kind, version or tag stops the daemon, because the unreadable record may be the
+//! one that forbids an older placement (invariant: Unknown records halt).
 
-mod stored;
-mod v1;
-mod v2;
+mod layout;
 
 use berth_frame::FrameError;
+use berth_model::network::Link;
+use berth_model::session::DesiredNic;
+use berth_model::{BootId, ClusterId, HostUid, Incarnation, Term, VmUid};
+use berth_stored::StoredForm;
+use serde::de::DeserializeOwned;
 
-use crate::ledger::LedgerRecord;
+use crate::ledger::{LedgerEntry, LedgerRecord};
+
+const VERSION: u16 = 1;
+/// A record of version 1 that contains a VM, and the link of each NIC's network. Only VMs in networks of cluster version 2
+/// need it, so release 0.1 can read the ledger until the cluster version is raised.
+const VERSION_WITH_LINKS: u16 = 2;
+
+type WithLinks = (Vec<u8>, Vec<berth_stored::layout::network::Link>);
+type StoredCluster = (ClusterId, (Incarnation, Term));
+type StoredJournal = (VmUid, layout::VmJournal);
 
 /// Record kinds. A number never changes its meaning.
 mod kind {
@@ -46,22 +58,79 @@ impl RecordError {
 }
 
 /// Encodes a record in the oldest version that can represent it.
-pub fn encode(record: LedgerRecord) -> Result<Vec<u8>, RecordError> {
-    v2::encode(record)
+pub fn encode(mut record: LedgerRecord) -> Result<Vec<u8>, RecordError> {
+    let links: Vec<Link> = nics_of(&mut record).iter().map(|nic| nic.network.spec.link.clone()).collect();
+    let (kind, body) = encode_without_links(record);
+    if links.iter().all(|link| *link == Link::default()) {
+        return Ok(berth_frame::encode(kind, VERSION, &body)?);
+    }
+    Ok(berth_frame::encode(kind, VERSION_WITH_LINKS, &berth_stored::encode::<WithLinks, _>((body, links)))?)
 }
 
 /// Decodes the record at the start of `bytes`, and returns its length in bytes.
 pub fn decode(bytes: &[u8]) -> Result<(LedgerRecord, usize), RecordError> {
     let framed = berth_frame::decode(bytes)?;
-    let taken = bytes.len() - framed.rest.len();
-    let record = match framed.header.version {
-        v1::VERSION => v1::decode(framed.header.kind, framed.body)?,
-        v2::VERSION if matches!(framed.header.kind, kind::ENTRY | kind::ORPHANED) => {
-            v2::decode(framed.header.kind, framed.body)?
+    let record = match (framed.header.kind, framed.header.version) {
+        (kind, VERSION) => decode_without_links(kind, framed.body)?,
+        (kind @ (kind::ENTRY | kind::ORPHANED), VERSION_WITH_LINKS) => {
+            let (body, links): (Vec<u8>, Vec<Link>) = decode_body::<WithLinks, _>(kind, framed.body)?;
+            let mut record = decode_without_links(kind, &body)?;
+            for (nic, link) in nics_of(&mut record).iter_mut().zip(links) {
+                nic.network.spec.link = link;
+            }
+            record
         }
-        version => return Err(RecordError::UnknownRecord { kind: framed.header.kind, version }),
+        (kind, version) => return Err(RecordError::UnknownRecord { kind, version }),
     };
-    Ok((record, taken))
+    Ok((record, bytes.len() - framed.rest.len()))
+}
+
+fn nics_of(record: &mut LedgerRecord) -> &mut [DesiredNic] {
+    match record {
+        LedgerRecord::Entry(LedgerEntry::Present(vm)) | LedgerRecord::Orphaned(vm) => &mut vm.placed.nics,
+        _ => &mut [],
+    }
+}
+
+/// Kind and body of a record of version 1.
+fn encode_without_links(record: LedgerRecord) -> (u16, Vec<u8>) {
+    use berth_stored::encode;
+    match record {
+        LedgerRecord::Host(host) => (kind::HOST, encode::<HostUid, _>(host)),
+        LedgerRecord::Boot(boot) => (kind::BOOT, encode::<BootId, _>(boot)),
+        LedgerRecord::Cluster { cluster, incarnation, term } => {
+            (kind::CLUSTER, encode::<StoredCluster, _>((cluster, (incarnation, term))))
+        }
+        LedgerRecord::Entry(entry) => (kind::ENTRY, encode::<layout::LedgerEntry, _>(entry)),
+        LedgerRecord::EntryRemoved(vm) => (kind::ENTRY_REMOVED, encode::<VmUid, _>(vm)),
+        LedgerRecord::Journal(vm, journal) => (kind::JOURNAL, encode::<StoredJournal, _>((vm, journal))),
+        LedgerRecord::Orphaned(vm) => (kind::ORPHANED, encode::<layout::FlatDesiredVm, _>(*vm)),
+        LedgerRecord::Unorphaned(vm) => (kind::UNORPHANED, encode::<VmUid, _>(vm)),
+    }
+}
+
+fn decode_without_links(kind: u16, body: &[u8]) -> Result<LedgerRecord, RecordError> {
+    Ok(match kind {
+        kind::HOST => LedgerRecord::Host(decode_body::<HostUid, _>(kind, body)?),
+        kind::BOOT => LedgerRecord::Boot(decode_body::<BootId, _>(kind, body)?),
+        kind::CLUSTER => {
+            let (cluster, (incarnation, term)) = decode_body::<StoredCluster, _>(kind, body)?;
+            LedgerRecord::Cluster { cluster, incarnation, term }
+        }
+        kind::ENTRY => LedgerRecord::Entry(decode_body::<layout::LedgerEntry, _>(kind, body)?),
+        kind::ENTRY_REMOVED => LedgerRecord::EntryRemoved(decode_body::<VmUid, _>(kind, body)?),
+        kind::JOURNAL => {
+            let (vm, journal) = decode_body::<StoredJournal, _>(kind, body)?;
+            LedgerRecord::Journal(vm, journal)
+        }
+        kind::ORPHANED => LedgerRecord::Orphaned(Box::new(decode_body::<layout::FlatDesiredVm, _>(kind, body)?)),
+        kind::UNORPHANED => LedgerRecord::Unorphaned(decode_body::<VmUid, _>(kind, body)?),
+        _ => return Err(RecordError::UnknownRecord { kind, version: VERSION }),
+    })
+}
+
+fn decode_body<F: StoredForm<M> + DeserializeOwned, M>(kind: u16, body: &[u8]) -> Result<M, FrameError> {
+    berth_stored::decode::<F, M>(body).map_err(|error| FrameError::InvalidBody { kind, reason: error.to_string() })
 }
 
 #[cfg(test)]

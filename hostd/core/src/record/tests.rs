@@ -1,13 +1,13 @@
-use berth_model::network::{Addressing, Link, Provider, Transport};
+use berth_model::Timestamp;
+use berth_model::network::{Addressing, Provider, Transport};
 use berth_model::session::Absent;
 use berth_model::vm::{RunEnd, StopReason};
-use berth_model::{BootId, Incarnation, Term, Timestamp};
 use proptest::prelude::*;
 
 use super::*;
 use crate::clock::BootTime;
 use crate::journal::{RunState, VmJournal};
-use crate::ledger::{Ledger, LedgerEntry};
+use crate::ledger::Ledger;
 use crate::testing::{always_entry, cluster, host, stamp, vm};
 
 fn hex(record: LedgerRecord) -> String {
@@ -107,6 +107,17 @@ fn unknown_kind_or_version_is_an_error() {
     let error = decode(&other).unwrap_err();
     assert!(matches!(error, RecordError::UnknownRecord { kind: 0x03ff, version: 1 }));
     assert!(error.to_string().contains("start the version that wrote it"), "{error}");
+}
+
+#[test]
+fn unknown_extension_is_an_error() {
+    for (record, _) in all_record_kinds() {
+        let (kind, body) = encode_without_links(record);
+        // Tag 2999, first occurrence, one byte.
+        let later = berth_frame::encode(kind, VERSION, &[&body[..], &[0xb7, 0x17, 0, 1, 1]].concat()).unwrap();
+        let error = decode(&later).unwrap_err();
+        assert!(!error.is_truncated() && error.to_string().contains("the tag 2999: a newer release"), "{error}");
+    }
 }
 
 #[test]

@@ -208,6 +208,11 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
         row!("NetworkService/GetNetwork", Readers, GetNetworkRequest { project: project.clone(), name: network() }),
         row!("NetworkService/CreateNetwork", Admins, CreateNetworkRequest { project: project.clone(), name: new() }),
         row!(
+            "NetworkService/UpdateNetwork",
+            Admins,
+            UpdateNetworkRequest { write: Some(write.clone()), project: project.clone(), name: network() }
+        ),
+        row!(
             "NetworkService/DeleteNetwork",
             Admins,
             DeleteNetworkRequest { write: Some(write.clone()), project: project.clone(), name: network() }

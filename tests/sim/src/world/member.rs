@@ -454,7 +454,7 @@ impl World {
     pub(super) fn notify_changes(&mut self, number: usize, changes: &[Change]) {
         let member = &mut self.members[number];
         let was_silent = member.changed_vms.is_empty();
-        for (host, concern) in changes.iter().flat_map(desired::affected_hosts) {
+        for (host, concern) in changes.iter().flat_map(|change| desired::affected_hosts(&member.cluster, change)) {
             if member.newest_session_by_host.contains_key(&host) {
                 member.changed_vms.entry(host).or_default().merge(concern);
             }

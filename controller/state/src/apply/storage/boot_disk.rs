@@ -1,10 +1,10 @@
 //! Keeps the record of a boot disk in step with its VM.
 
+use berth_model::VolumeUid;
 use berth_model::vm::{Vm, VmSpec};
 use berth_model::volume::Volume;
-use berth_model::{Name, VolumeUid};
 
-use super::{check_no_job, copy, find_volume, job};
+use super::{check_no_job, copy, find_volume};
 use crate::apply::vm::find_undeleted_vm;
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
@@ -32,26 +32,6 @@ pub(in crate::apply) fn follow_size(cluster: &mut Cluster, changes: &mut Vec<Cha
         let mut volume = Volume::clone(volume);
         volume.spec.size = vm.spec.disk_size;
         cluster.put_volume(changes, volume);
-    }
-}
-
-/// Deletes the boot disk of a VM that is gone, or makes it a free volume.
-pub(crate) fn release(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) {
-    let Some(volume) = cluster.volumes.get(&VolumeUid(vm.meta.uid)) else { return };
-    let mut volume = Volume::clone(volume);
-    cluster.remove_volume(changes, volume.uid());
-    if volume.storage.is_retained {
-        let has_generated_name = volume.meta.name == Volume::boot_disk_of(vm).meta.name;
-        if let Ok(name) = format!("{}-boot", vm.meta.name).parse::<Name>()
-            && has_generated_name
-            && !cluster.is_volume_name_taken(&vm.meta.project, &name, volume.uid())
-        {
-            volume.meta.name = name;
-        }
-        volume.storage.next_host = None;
-        cluster.put_volume(changes, Volume { holder: None, ..volume });
-    } else if let Some(file) = cluster.volume_file(&volume) {
-        job::delete_file(cluster, changes, &vm.meta.project, file);
     }
 }
 

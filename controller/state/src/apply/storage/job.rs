@@ -38,6 +38,7 @@ pub(super) fn start(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job) 
     if cluster.storage.jobs.contains_key(&uid) {
         return Err(Rejection::NameTaken { kind: "job".into(), name: uid.to_string() });
     }
+    // Deletions do not count: they may wait for a lost host for a long time, and must not block all other work.
     if cluster.running_jobs().filter(|job| !is_delete(job)).count() >= MAX_RUNNING_JOBS {
         return Err(refused(format!("{MAX_RUNNING_JOBS} jobs are running; try again when some have ended")));
     }
@@ -52,10 +53,43 @@ const fn is_delete(job: &Job) -> bool {
 /// Starts the job that removes a file. It stays until a host has done so.
 pub(in crate::apply) fn delete_file(cluster: &mut Cluster, changes: &mut Vec<Change>, project: &Name, file: DiskFile) {
     let (uid, host) = (derive_uid(file.id, "delete", 0), file.host);
+    // A host that was removed would never finish the job.
     if host.is_none_or(|host| cluster.hosts.contains_key(&host)) {
         let description = format!("remove disk {} from pool {}", file.id, file.pool);
         let job = Job { host, ..new(cluster, uid, project, JobAction::Delete { file }, description) };
         cluster.set_job(changes, uid, Some(job));
+    }
+}
+
+/// Removes a VM for good, and frees its volumes. This is the only way, because its boot disk may need a job.
+pub(in crate::apply) fn remove_vm(cluster: &mut Cluster, changes: &mut Vec<Change>, uid: VmUid) {
+    let Some(vm) = cluster.remove_vm(changes, uid) else { return };
+    release_boot_disk(cluster, changes, &vm);
+    for volume in vm.all_volumes() {
+        if let Some(volume) = cluster.volumes.get(&volume) {
+            let free = Volume { holder: None, ..Volume::clone(volume) };
+            cluster.put_volume(changes, free);
+        }
+    }
+}
+
+/// Deletes the boot disk of a VM that is gone, or makes it a free volume.
+fn release_boot_disk(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: &Vm) {
+    let Some(volume) = cluster.volumes.get(&VolumeUid(vm.meta.uid)) else { return };
+    let mut volume = Volume::clone(volume);
+    cluster.remove_volume(changes, volume.uid());
+    if volume.storage.is_retained {
+        let has_generated_name = volume.meta.name == Volume::boot_disk_of(vm).meta.name;
+        if let Ok(name) = format!("{}-boot", vm.meta.name).parse::<Name>()
+            && has_generated_name
+            && !cluster.is_volume_name_taken(&vm.meta.project, &name, volume.uid())
+        {
+            volume.meta.name = name;
+        }
+        volume.storage.next_host = None;
+        cluster.put_volume(changes, Volume { holder: None, ..volume });
+    } else if let Some(file) = cluster.volume_file(&volume) {
+        delete_file(cluster, changes, &vm.meta.project, file);
     }
 }
 
@@ -85,6 +119,7 @@ pub(super) fn finish(
     result: &JobResult,
 ) -> Result<Outcome, Rejection> {
     let job = find(cluster, uid)?;
+    // A late result must not switch to files that the job has given up, or that another host writes by now.
     if !job.is_running() || job.host.is_some_and(|own| own != host) {
         return Err(refused(format!("job {uid} no longer runs on that host")));
     }
@@ -173,6 +208,7 @@ pub(super) fn leave_host(
         let mut host = Host::clone(host);
         let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
         let (stamp, volumes) = (Stamp { incarnation, epoch: assignment.epoch }, vm.all_volumes().collect());
+        // The eviction makes the old host remove the domain, and keeps its resources occupied until it has.
         host.evictions.push(Eviction { vm: vm.uid(), stamp, resources: assignment.resources, volumes, with_disk });
         host.evictions.sort_by_key(|eviction| eviction.vm);
         cluster.put_host(changes, host);
@@ -190,7 +226,7 @@ fn fail(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, message: Str
                 cluster.remove_volume(changes, volume);
             }
             if let Some(vm) = new_vm {
-                cluster.remove_vm(changes, vm);
+                remove_vm(cluster, changes, vm);
             }
         }
         JobAction::Snapshot { .. } => {
@@ -204,6 +240,7 @@ fn fail(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, message: Str
         | JobAction::MoveVm
         | JobAction::Delete { .. } => {}
     }
+    // The host may have written a part of each target, and nothing else would ever remove it.
     for copy in &job.copies {
         delete_file(cluster, changes, &job.meta.project, copy.target.clone());
     }

@@ -1,4 +1,7 @@
 //! Commands about pools, copies of disks and jobs (invariant: Jobs write only new files).
+//!
+//! `apply` cannot copy data, so a command only records a job with the names of its new files. The old files stay in use until
+//! a host reports the result. So a job can fail, or be repeated by another leader, without harm to any disk (decision 13).
 
 mod adopt;
 mod boot_disk;
@@ -13,11 +16,10 @@ mod snapshot;
 use berth_model::volume::Volume;
 use berth_model::{Uid, VolumeUid};
 
-pub(crate) use boot_disk::release as release_boot_disk;
 pub(super) use boot_disk::{check_spec_change, follow_size};
 pub(super) use copy::check_growth;
 pub(super) use import::forget as forget_import;
-pub(super) use job::{abandon_host, delete_file, forget_host, forget_project};
+pub(super) use job::{abandon_host, delete_file, forget_host, forget_project, remove_vm};
 
 use super::check_revision;
 use crate::hash::sha256;

@@ -108,7 +108,7 @@ fn check_only_self_changed(before: &Cluster, after: &Cluster, object_name: &str)
             }
             Some(now) => prop_assert_eq!(now, vm),
             None => {
-                prop_assert!(is_on_host && vm.meta.is_deleting(), "{} was removed by a report of {}", uid, object_name)
+                prop_assert!(is_on_host && vm.meta.is_deleting(), "{} was removed by a report of {}", uid, object_name);
             }
         }
     }

@@ -245,12 +245,12 @@ fn first_authority_is_kept() {
     assert_eq!(world.cluster.authority.as_ref().unwrap().issuer.as_ref().unwrap().certificate, "first");
     world.apply_ok(Body::EndCertificates { subject: host_actor("h1") });
     let (project, object_name) = (name("default"), name("authority"));
-    let for_account = crate::history::ObjectKey {
+    let key = crate::history::ObjectKey {
         kind: crate::history::ObjectKind::Authority,
         project: &project,
         name: &object_name,
     };
-    let then = crate::history::object_at(&world.cluster, &for_account, revision).unwrap().unwrap();
+    let then = crate::history::object_at(&world.cluster, &key, revision).unwrap().unwrap();
     let crate::history::StoredObject::Authority(then) = then.object else { panic!("an authority") };
     assert!(then.revoked.is_empty() && then.issuer.unwrap().key.ciphertext.is_empty());
 }

@@ -172,8 +172,8 @@ fn condition_keeps_time_of_last_status_change() {
         message: message.into(),
         since: Timestamp::from_millis(since),
     };
-    let mut report_condition = |condition: Condition| {
-        world.apply_ok(report_host_command(1, Report { conditions: Some(vec![condition]), ..delta_report() }));
+    let mut report_condition = |reported: Condition| {
+        world.apply_ok(report_host_command(1, Report { conditions: Some(vec![reported]), ..delta_report() }));
         world.cluster.hosts[&host_uid(1)].conditions.clone()
     };
     report_condition(condition(ConditionStatus::False, "a", 10));

@@ -294,7 +294,7 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
             quota,
         }),
         2 => (project(), btree_map(resource(), option::of(0..4_u64), 0..3), preconditions())
-            .prop_map(|(name, quota, expect)| Body::UpdateProject { name, quota, expect }),
+            .prop_map(|(name, quota, expect)| Body::UpdateProject { name, quota, labels: crate::LabelChanges::default(), expect }),
         1 => (project(), preconditions()).prop_map(|(name, expect)| Body::DeleteProject { name, expect }),
     ];
     let sealed = || Sealed { key_id: "k1".into(), nonce: vec![1; 12], ciphertext: vec![2; 20] };
@@ -520,7 +520,7 @@ proptest! {
         let mut cluster = bootstrapped_cluster();
         let name = Name::default_project();
         let quota = quota.into_iter().map(|(resource, limit)| (resource, Some(limit))).collect();
-        let set_quota = Body::UpdateProject { name: name.clone(), quota, expect: Precondition::default() };
+        let set_quota = Body::UpdateProject { name: name.clone(), quota, labels: crate::LabelChanges::default(), expect: Precondition::default() };
         for body in std::iter::once(set_quota).chain(history) {
             let before = cluster.usage(&name);
             let actor = actor_for(&cluster, &body);
@@ -558,7 +558,7 @@ proptest! {
 
 fn check_change_revisions(change: &Change) -> Result<(), TestCaseError> {
     let revision = change.revision;
-    let (before, after) = crate::history::before_and_after(&change.object);
+    let (before, after) = change.object.before_and_after();
     let [before, after] = [before, after].map(|object| object.map(|object| object.meta().revision));
     prop_assert!(before.is_some() || after.is_some());
     prop_assert!(before.is_none_or(|before| before < revision));

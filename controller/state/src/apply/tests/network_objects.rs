@@ -174,7 +174,12 @@ fn load_balancer_may_come_before_the_first_vm() {
     let mut world = World::with_address_pool();
     let set_quota = |networks| {
         let quota = [(QuotaResource::Networks, networks)].into();
-        Body::UpdateProject { name: name("default"), quota, expect: Precondition::default() }
+        Body::UpdateProject {
+            name: name("default"),
+            quota,
+            labels: crate::LabelChanges::default(),
+            expect: Precondition::default(),
+        }
     };
     world.apply_ok(set_quota(Some(0)));
     assert_refused(&mut world, create_balancer("web", balancer("web")), "quota");

@@ -1,12 +1,12 @@
 //! Networks, and the addresses of NICs.
 
-use berth_model::network::{MacAddress, Transport};
+use berth_model::network::{DnsConfig, MacAddress, Transport};
 use berth_model::session::{Report, VmReport};
 use berth_model::testing::{MachineShape, name, network_uid, observed, vm_spec, vm_uid};
 use berth_model::vm::{DeviceKey, DomainState, NicSpec, Observed, VmSpec};
 use berth_model::{Bytes, Incarnation, VmUid};
 
-use crate::command::{Body, Precondition};
+use crate::command::{Body, LabelChanges, Precondition};
 use crate::outcome::Rejection;
 use crate::testing::network::new_network;
 use crate::testing::{World, create_project_command, create_vm_command, delete_vm_command, report_host_command};
@@ -211,4 +211,27 @@ fn nics_per_vm_are_limited() {
     }
     let one_more = world.apply_rejected(attach_nic(large, NicSpec::in_default_network()));
     assert!(matches!(one_more, Rejection::InvalidVmState { .. }), "{one_more}");
+}
+
+#[test]
+fn updated_network_keeps_its_addresses() {
+    let mut world = World::new();
+    world.apply_ok(create_network(1, "lan", None));
+    world.add_vm(1, vm_spec_with_nics(vec![nic_in("lan")]));
+    let (before, ipam) = (world.cluster.networks[&network_uid(1)].clone(), world.cluster.ipam.clone());
+    let labels = LabelChanges { set: [("tier".into(), "db".into())].into(), remove: Vec::new() };
+    let dns = DnsConfig { upstreams: Vec::new(), search: vec!["example.org".into()] };
+    let update = |revision| Body::UpdateNetwork {
+        network: network_uid(1),
+        labels: labels.clone(),
+        dns: Some(dns.clone()),
+        expect: Precondition { revision },
+    };
+    let revision = world.apply_ok(update(Some(before.meta.revision)));
+    let after = &world.cluster.networks[&network_uid(1)];
+    assert_eq!((&after.meta.labels, &after.spec.dns), (&labels.set, &dns));
+    assert_eq!(after.meta.generation, before.meta.generation.next());
+    assert_eq!(world.cluster.ipam, ipam);
+    assert_eq!(world.apply_ok(update(None)), revision, "the same settings are no change");
+    assert!(matches!(world.apply_rejected(update(Some(before.meta.revision))), Rejection::RevisionMismatch { .. }));
 }

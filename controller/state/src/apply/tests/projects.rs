@@ -5,16 +5,21 @@ use std::collections::BTreeMap;
 use berth_model::project::QuotaResource;
 use berth_model::testing::{name, network_uid, vm_spec, volume_uid};
 use berth_model::vm::{NicSpec, VmSpec};
-use berth_model::{Bytes, Name};
+use berth_model::{Bytes, Meta, Name};
 
-use crate::command::{Body, NewNetwork, Precondition};
+use crate::command::{Body, LabelChanges, NewNetwork, Precondition};
 use crate::outcome::Rejection;
 use crate::testing::{World, create_project_command, create_vm_command, create_volume_command, delete_vm_command};
 
 const ANY_REVISION: Precondition = Precondition { revision: None };
 
 fn set_quota(quota: impl IntoIterator<Item = (QuotaResource, Option<u64>)>) -> Body {
-    Body::UpdateProject { name: Name::default_project(), quota: quota.into_iter().collect(), expect: ANY_REVISION }
+    Body::UpdateProject {
+        name: Name::default_project(),
+        quota: quota.into_iter().collect(),
+        labels: LabelChanges::default(),
+        expect: ANY_REVISION,
+    }
 }
 
 fn small_vm_spec() -> VmSpec {
@@ -108,4 +113,32 @@ fn empty_project_is_deleted_with_its_networks() {
     assert!(world.cluster.networks.is_empty());
     let built_in = Rejection::BuiltIn { kind: "project".into(), name: "default".into() };
     assert_eq!(world.apply_rejected(delete("default")), built_in);
+}
+
+fn change_labels(set: BTreeMap<String, String>, remove: &[&str]) -> Body {
+    let labels = LabelChanges { set, remove: remove.iter().map(|&key| key.into()).collect() };
+    Body::UpdateProject { name: Name::default_project(), quota: BTreeMap::new(), labels, expect: ANY_REVISION }
+}
+
+#[test]
+fn labels_of_a_project_change_from_version_3_on() {
+    let mut world = World::with_version(2);
+    let set = change_labels([("team".into(), "ops".into()), ("tier".into(), "1".into())].into(), &[]);
+    assert!(matches!(world.apply_rejected(set.clone()), Rejection::NeedsClusterVersion { required_version: 3, .. }));
+    world.apply_ok(set_quota([(QuotaResource::Vms, Some(3))]));
+    let before = world.cluster.projects[&Name::default_project()].clone();
+
+    world.apply_ok(Body::RaiseClusterVersion { version: 3 });
+    let revision = world.apply_ok(set.clone());
+    assert_eq!(world.apply_ok(set), revision, "the same labels are no change");
+    world.apply_ok(change_labels(BTreeMap::new(), &["tier", "absent"]));
+    let after = &world.cluster.projects[&Name::default_project()];
+    assert_eq!(after.meta.labels, [("team".into(), "ops".into())].into());
+    assert_eq!((&after.quota, after.meta.generation), (&before.quota, before.meta.generation));
+}
+
+#[test]
+fn too_many_labels_of_a_project_are_rejected() {
+    let labels = (0..=Meta::MAX_LABELS).map(|number| (format!("key{number}"), String::new())).collect();
+    assert!(matches!(World::new().apply_rejected(change_labels(labels, &[])), Rejection::TooManyLabels { .. }));
 }

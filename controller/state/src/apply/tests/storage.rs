@@ -239,7 +239,12 @@ fn snapshots_count_against_the_quota() {
     let used = |world: &World| world.cluster.usage(&Name::default_project()).amount_of(QuotaResource::Storage);
     let before = used(&world);
     let quota = [(QuotaResource::Storage, Some(before + Bytes::gib(1).0))].into();
-    world.apply_ok(Body::UpdateProject { name: Name::default_project(), quota, expect: ANY });
+    world.apply_ok(Body::UpdateProject {
+        name: Name::default_project(),
+        quota,
+        labels: crate::LabelChanges::default(),
+        expect: ANY,
+    });
     world.apply_ok(create_snapshot("first", SnapshotSource::Volume(data), None));
     world.finish_jobs(true);
     assert_eq!(used(&world) - before, Bytes::mib(5).0);

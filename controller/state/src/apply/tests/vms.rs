@@ -9,8 +9,9 @@ use berth_model::vm::{DomainState, RunStrategy};
 use berth_model::{Bytes, Epoch, Generation, Incarnation, Meta, PageSize, Revision, Stamp};
 
 use crate::command::{Body, Precondition};
+use crate::kinds::ObjectVersions;
 use crate::ledger::Shortage;
-use crate::outcome::{ObjectVersions, Outcome, Rejection};
+use crate::outcome::{Outcome, Rejection};
 use crate::testing::{World, create_project_command, create_vm_command, delete_vm_command, report_host_command};
 
 const ANY_REVISION: Precondition = Precondition { revision: None };

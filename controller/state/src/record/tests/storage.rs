@@ -11,7 +11,7 @@ use berth_model::volume::IoLimits;
 use berth_model::{Bytes, Name, Revision, VolumeUid};
 
 use super::{assert_golden, parse_golden, split_records};
-use crate::record::storage::{decode_disk_snapshot, encode_disk_snapshot};
+use crate::kinds::{ObjectKind, StoredObject};
 use crate::record::{
     decode_batch, decode_command_answers, decode_snapshot, encode_batch, encode_command_answers, encode_snapshot,
 };
@@ -209,11 +209,13 @@ fn cluster_version_3_golden_bytes() {
         proposed_at: NOW,
         commands: bodies.map(|body| Command { request: None, actor: operator_actor(), body }).into(),
     };
-    let (batch_bytes, mut backup_bytes) = (encode_batch(&batch).unwrap(), encode_disk_snapshot(backup(&world)));
+    let (batch_bytes, mut backup_bytes) =
+        (encode_batch(&batch).unwrap(), StoredObject::Snapshot(Box::new(backup(&world))).encode());
     let written = [("Batch".into(), batch_bytes.clone()), ("DamagedBackup".into(), backup_bytes.clone())];
     assert_golden("cluster-3-storage.hex", GOLDEN_RECOVERY, &written);
     assert_eq!(decode_batch(&batch_bytes).unwrap(), batch);
     assert!(decode_snapshot(&encode_snapshot(&world.cluster).unwrap()).unwrap() == world.cluster);
-    backup_bytes.extend([1, 0]);
-    assert!(decode_disk_snapshot(&backup_bytes).is_err(), "an unknown extension is never skipped");
+    backup_bytes.extend([0xcf, 0x0f, 0, 1, 1]);
+    let unknown = berth_stored::DecodeError::UnknownTag { tag: 1999 };
+    assert_eq!(StoredObject::decode(ObjectKind::Snapshot, &backup_bytes), Err(unknown));
 }

@@ -1,0 +1,55 @@
+//! Layouts of projects, accounts, roles, tokens, secrets and the certificate authority.
+
+use berth_model as model;
+use berth_model::{Bytes, Name, Revision, Timestamp, VmUid};
+use berth_stored::{stored_enum, stored_struct};
+
+use super::Tags;
+use super::kube::KubeKey;
+use super::meta::{Actor, ActorRole, Meta, Sealed};
+
+stored_enum! {
+    QuotaResource = model::project::QuotaResource {
+        Vms, Cpus, ExclusiveCpus, Memory, HugePages, Devices, Nics, Networks, Volumes, Storage, Secrets,
+    }
+    Right = model::access::Right {
+        VmRead, VmCreate, VmUpdate, VmDelete, VmPower, VmConsole, VmScreen, VmPort, VmAgent, VmExec, DeviceUse,
+        VolumeRead, VolumeCreate, VolumeUpdate, VolumeDelete, VolumeUse, NetworkRead, NetworkCreate, NetworkDelete,
+        NetworkUse, ProjectRead, HistoryRead, MemberRead, MemberUpdate, ProjectCreate, ProjectUpdate, ProjectDelete,
+        ImageUpdate, CatalogUpdate, HostRead, HostUpdate, HostRemove, HostConfirmDead, HostOrphans, ClusterRead,
+        ClusterUpdate, ClusterBackup, AccountRead, AccountUpdate, HostAdd,
+        SecretRead, SecretUpdate, SecretUse,
+        #[since(2)] SecretReveal, #[since(2)] ConfigRead, #[since(2)] ConfigUpdate,
+    }
+    TokenPurpose = model::credential::TokenPurpose {
+        Account { account: Name },
+        Join { role: ActorRole, name: Option<Name>, used_by: Option<[u8; 32]> },
+        #[since(2)] JoinHosts { count: u32, used_by: Vec<[u8; 32]> },
+    }
+    SealedOwner = model::credential::SealedOwner {
+        Vm { vm: VmUid }, Secret { project: Name, name: Name }, Authority,
+        #[since(2)] Kube(key: KubeKey),
+    }
+}
+
+stored_struct! {
+    Project = model::project::Project { meta: Meta, quota: Vec<(QuotaResource, u64)> }
+    Grant = model::access::Grant { role: Name, project: Option<Name> }
+    Account = model::access::Account { meta: Meta, grants: Vec<Grant> }
+    Role = model::access::Role { meta: Meta, rights: Vec<Right> }
+    Issuer = model::credential::Issuer { certificate: String, key: Sealed }
+    RevokedIdentity = model::credential::RevokedIdentity { who: Actor, from: Revision, at: Timestamp }
+    FormerIssuer = model::credential::FormerIssuer { certificate: String, successor: String, is_trusted: bool }
+    Authority = model::credential::Authority {
+        meta: Meta,
+        issuer: Option<Issuer>,
+        former: Option<FormerIssuer>,
+        sealing: Option<SealingKey>,
+        revoked: Vec<RevokedIdentity>,
+    }
+    SealingKey = model::credential::SealingKey { id: String, wrapped: Option<Sealed> }
+    ResealedValue = model::credential::ResealedValue { of: SealedOwner, before: Vec<u8>, data: Sealed }
+    Secret = model::secret::Secret { meta: Meta, size: Bytes, data: Sealed }
+    AccessLogHead = model::credential::AccessLogHead { entries: u64, link: [u8; 32] }
+    Token = model::credential::Token { meta: Meta, hash: [u8; 32], expires_at: Timestamp, purpose: TokenPurpose }
+}

@@ -1,0 +1,25 @@
+//! Layouts of the replicated state, by topic. Golden tests fix their bytes (invariant: Stored formats are frozen).
+//!
+//! Never insert, remove, reorder or retype a field or a variant that a release contains. Append a variant with
+//! `#[since(VERSION)]`, and add a field after a semicolon with `#[tag(NUMBER, since = VERSION)]`.
+
+pub(crate) mod access;
+pub(crate) mod answer;
+pub(crate) mod catalog;
+pub(crate) mod command;
+pub(crate) mod host;
+pub(crate) mod kube;
+pub(crate) mod meta;
+pub(crate) mod network;
+pub(crate) mod placement;
+pub(crate) mod storage;
+pub(crate) mod vm;
+
+use std::ops::Range;
+
+/// The tags of the replicated state. Lower ones belong to the layouts that it shares with the ledger of a host.
+pub(crate) enum Tags {}
+
+impl Tags {
+    pub(crate) const RANGE: Range<u32> = 1000..2000;
+}

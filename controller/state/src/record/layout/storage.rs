@@ -1,0 +1,160 @@
+//! Layouts of volumes, pools, storage classes, snapshots and jobs, and of the commands about them.
+
+use std::collections::BTreeMap;
+
+use berth_model as model;
+use berth_model::image::Sha256Digest;
+use berth_model::{Bytes, HostUid, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
+use berth_stored::layout::vm::{IoLimits, VolumeSpec};
+use berth_stored::{stored_enum, stored_struct};
+
+use super::Tags;
+use super::catalog::ImageSpec;
+use super::host::StoragePool;
+use super::meta::{Meta, Precondition};
+use super::vm::VmSpec;
+
+stored_enum! {
+    PoolKind = model::storage::PoolKind {
+        Local,
+        Directory { path: String },
+        SharedDirectory { path: String },
+        LvmThin { volume_group: String, thin_pool: String },
+        Block { devices: Vec<String> },
+        BackupDirectory { path: String },
+        S3 { url: String, region: String, secret: SecretRef },
+    }
+    PoolOnHost = model::storage::PoolOnHost {
+        Ready { space: StoragePool, capabilities: PoolCapabilities, devices: Vec<(String, Bytes)> },
+        Unavailable { reason: String },
+    }
+    CopyMethod = model::storage::CopyMethod { Blank, Overlay, Reflink, FullCopy, Incremental }
+    ImageSource = model::storage::ImageSource {
+        Urls(urls: Vec<String>), Registry(reference: String), Upload { size: Bytes },
+    }
+    Checksum = model::storage::Checksum { Sha256(digits: String), Sha512(digits: String) }
+    SnapshotConsistency = model::storage::SnapshotConsistency { Offline, Frozen, Crash { reason: String } }
+    JobAction = model::storage::JobAction {
+        Import { image: Name, request: ImageImport, download: Uid },
+        Fill { new_vm: Option<VmUid> },
+        Snapshot { freeze: Millis },
+        Restore,
+        Move { class: Option<Name> },
+        MoveVm,
+        Delete { file: DiskFile },
+    }
+    JobResult = model::storage::JobResult {
+        Done,
+        Imported(image: ImportedImage),
+        Copied { disks: Vec<CopiedDisk>, consistency: SnapshotConsistency },
+        Failed { message: String },
+    }
+    VolumeContent = crate::storage::VolumeContent {
+        Spec, Volume(volume: VolumeUid), Snapshot { name: Name, volume: VolumeUid },
+    }
+    BootContent = crate::storage::BootContent { Image, Volume(volume: VolumeUid), Vm(vm: VmUid), Snapshot(name: Name) }
+    SnapshotSource = crate::storage::SnapshotSource { Volume(volume: VolumeUid), Vm(vm: VmUid) }
+    StorageCommand = crate::storage::StorageCommand {
+        CreatePool { pool: NewObject, spec: PoolSpec },
+        UpdatePool { name: Name, overcommit_percent: Option<u32>, add_devices: Vec<String>, expect: Precondition },
+        DeletePool { name: Name, expect: Precondition },
+        NotePools { host: HostUid, pools: Vec<(Uid, PoolOnHost)> },
+        CreateClass { class: NewObject, spec: StorageClassSpec },
+        SetDefaultClass { name: Name, is_default: bool, expect: Precondition },
+        DeleteClass { name: Name, expect: Precondition },
+        ImportImage { image: NewObject, request: ImageImport },
+        CreateVolume { volume: NewObject, spec: VolumeSpec, class: Option<Name>, content: VolumeContent },
+        CreateVm { vm: NewObject, spec: Box<VmSpec>, boot: BootDisk },
+        ProtectVolume { volume: VolumeUid, is_protected: bool, expect: Precondition },
+        MoveVolume { job: Uid, volume: VolumeUid, class: Option<Name>, host: Option<HostUid>, expect: Precondition },
+        MoveVm { job: Uid, vm: VmUid, host: HostUid, expect: Precondition },
+        CreateSnapshot { snapshot: NewObject, source: SnapshotSource, pool: Option<Name>, freeze: Millis },
+        RestoreSnapshot { job: Uid, project: Name, name: Name, expect: Precondition },
+        DeleteSnapshot { project: Name, name: Name, expect: Precondition },
+        CancelJob { job: Uid },
+        FinishJob { job: Uid, host: HostUid, result: JobResult },
+        #[since(3)] NoteDamage { project: Name, name: Name, file: Uid, damage: Option<String>, expect: Precondition },
+        #[since(3)] AdoptDisks { disks: Vec<PresentDisk> },
+    }
+}
+
+stored_struct! {
+    SecretRef = model::storage::SecretRef { project: Name, name: Name }
+    PoolSpec = model::storage::PoolSpec { kind: PoolKind, overcommit_percent: u32 }
+    Pool = model::storage::Pool { meta: Meta, spec: PoolSpec, is_initialised: bool }
+    PoolCapabilities = model::storage::PoolCapabilities {
+        file_system: String, reflink: bool, thin: bool, direct_io: bool,
+    }
+    StorageClassSpec = model::storage::StorageClassSpec {
+        pool: Name, is_default: bool, max_size: Option<Bytes>, limits: IoLimits,
+    }
+    StorageClass = model::storage::StorageClass { meta: Meta, spec: StorageClassSpec }
+    DiskFile = model::storage::DiskFile {
+        pool: Name,
+        host: Option<HostUid>,
+        id: Uid,
+        device: Option<String>,
+        series: Option<VolumeUid>,
+        size: Bytes,
+        image: Option<Sha256Digest>,
+        is_created_on_use: bool,
+    }
+    Provenance = model::storage::Provenance { method: CopyMethod, reason: String }
+    VolumeStorage = model::storage::VolumeStorage {
+        pool: Option<Name>,
+        class: Option<Name>,
+        file: Option<Uid>,
+        device: Option<String>,
+        is_standalone: bool,
+        provenance: Option<Provenance>,
+        is_retained: bool,
+        next_host: Option<HostUid>,
+    }
+    ImageImport = model::storage::ImageImport {
+        source: ImageSource, checksum: Option<Checksum>, secret: Option<SecretRef>,
+    }
+    ImportedImage = model::storage::ImportedImage {
+        spec: ImageSpec, source_sha256: Sha256Digest, source_size: Bytes, source_format: String,
+    }
+    SnapshotVm = model::storage::SnapshotVm { uid: VmUid, name: Name, spec: VmSpec }
+    SnapshotDisk = model::storage::SnapshotDisk {
+        volume: VolumeUid, name: Name, spec: VolumeSpec, file: DiskFile, stored: Bytes, provenance: Option<Provenance>,
+    }
+    DiskCopy = model::storage::DiskCopy {
+        source: Option<DiskFile>, source_volume: Option<VolumeUid>, target: DiskFile, target_volume: Option<VolumeUid>,
+    }
+    CopiedDisk = model::storage::CopiedDisk { provenance: Provenance, stored: Bytes }
+    Job = model::storage::Job {
+        meta: Meta,
+        action: JobAction,
+        description: String,
+        host: Option<HostUid>,
+        vm: Option<VmUid>,
+        vm_host: Option<HostUid>,
+        snapshot: Option<Name>,
+        copies: Vec<DiskCopy>,
+        is_cancelled: bool,
+        end: Option<(Timestamp, JobResult)>,
+    }
+    NewObject = crate::storage::NewObject {
+        uid: Uid, project: Name, name: Name, labels: BTreeMap<String, String>, annotations: BTreeMap<String, String>,
+    }
+    BootDisk = crate::storage::BootDisk { content: BootContent, class: Option<Name>, is_retained: bool }
+    PresentDisk = crate::storage::PresentDisk {
+        volume: VolumeUid,
+        expect: Precondition,
+        pool: Name,
+        host: Option<HostUid>,
+        id: Uid,
+        device: Option<String>,
+        is_standalone: bool,
+        provenance: Option<Provenance>,
+    }
+    // Where it is stored follows the frozen bytes: see `VolumeWithStorage`.
+    #[omit(storage)]
+    Volume = model::volume::Volume { meta: Meta, spec: VolumeSpec, host: Option<HostUid>, holder: Option<VmUid> }
+    Snapshot = model::storage::Snapshot {
+        meta: Meta, vm: Option<SnapshotVm>, disks: Vec<SnapshotDisk>, consistency: Option<SnapshotConsistency>;
+        #[tag(1000, since = 3)] damage: BTreeMap<Uid, String>,
+    }
+}

@@ -1,0 +1,30 @@
+//! Layouts of the networks and NICs that both controllers and hosts store.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use berth_model as model;
+use berth_model::network::InterfaceName;
+use berth_model::{Name, NetworkUid};
+use ipnet::{Ipv4Net, Ipv6Net};
+
+use super::Tags;
+use crate::{stored_enum, stored_struct};
+
+stored_enum! {
+    DnsPolicy = model::vm::DnsPolicy { Network, Own }
+    Transport = model::network::Transport { Overlay, EncryptedOverlay, Provider(provider: Provider) }
+    Addressing = model::network::Addressing { Range { first: Ipv4Addr, last: Ipv4Addr, gateway: Ipv4Addr }, Dhcp, None }
+}
+
+stored_struct! {
+    DnsConfig = model::network::DnsConfig { upstreams: Vec<IpAddr>, search: Vec<String> }
+    HostNetwork = model::network::HostNetwork { uid: NetworkUid, number: u32, project: Name, spec: NetworkSpec }
+    NicAddress = model::network::NicAddress { mac: [u8; 6], v4: Ipv4Addr, v6: Ipv6Addr }
+    GuestDns = model::vm::GuestDns { policy: DnsPolicy, servers: Vec<IpAddr>, search: Vec<String> }
+    DesiredNic = model::session::DesiredNic { index: u32, address: NicAddress, network: HostNetwork }
+    Link = model::network::Link { mtu: u16, transport: Transport }
+    Provider = model::network::Provider { interface: InterfaceName, vlan: Option<u16>, addressing: Addressing }
+    // Cluster version 2 stores the link beside the record that contains this.
+    #[omit(link)]
+    NetworkSpec = model::network::NetworkSpec { v4: Ipv4Net, v6: Ipv6Net, dns: DnsConfig }
+}
