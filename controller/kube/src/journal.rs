@@ -9,11 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use berth_model::kube::KubeKind;
 use berth_model::{Meta, Revision};
 use berth_state::{Change, Cluster, ObjectVersions};
+use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::source::{Family, Key, Source};
 use crate::status::{Result, Status};
-use crate::watch::Transition;
+use crate::wire::filter::Attributes;
 
 /// Some minutes of a busy cluster.
 const MAX_ENTRIES: usize = 10_000;
@@ -29,6 +30,15 @@ pub(crate) struct Entry {
     pub(crate) after: Option<Source>,
     /// Its events for each resource that a source can give. The first watch that needs them builds them for all.
     pub(crate) transitions: [OnceLock<Vec<Transition>>; 3],
+}
+
+/// One object before and after a change.
+#[derive(Debug)]
+pub(crate) struct Transition {
+    pub(crate) before: Option<Attributes>,
+    pub(crate) after: Option<Attributes>,
+    /// The object after the change, or its last state.
+    pub(crate) json: Bytes,
 }
 
 impl Entry {

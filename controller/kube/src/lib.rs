@@ -3,6 +3,9 @@
 //! What a client sends is stored as it is, sealed, beside Berth's own VM or volume. What it reads is computed from both,
 //! and Berth's own object wins where they differ. All changes go through [`Control`], so admission, rights and quotas
 //! are those of the gRPC API.
+//!
+//! Writes have three layers, and each uses only those after it: `write` answers requests, `reconcile` does what stored
+//! objects ask for, and `store` checks and stores one object.
 
 mod access;
 mod journal;
@@ -17,6 +20,7 @@ mod schema;
 mod show;
 mod source;
 mod status;
+mod store;
 mod subresource;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

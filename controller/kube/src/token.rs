@@ -18,6 +18,10 @@ use crate::json::{self, Json as _};
 use crate::source::Body;
 use crate::status::{Result, Status};
 
+/// Type of a Secret that gets a token.
+pub(crate) const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
+/// Names the ServiceAccount of such a Secret.
+pub(crate) const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.name";
 const HEADER: &str = r#"{"alg":"HS256","typ":"JWT"}"#;
 const DEFAULT_SECONDS: u64 = 3600;
 /// From the minimum of Kubernetes to the maximum of Berth's own tokens.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
 use crate::access::{self, Access};
-use crate::journal::Entry;
+use crate::journal::{Entry, Transition};
 use crate::json::to_bytes;
 use crate::list::{Cursor, SOURCES_PER_PIECE, Selection};
 use crate::resource::Resource;
@@ -31,15 +31,6 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(86_400);
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// With bookmarks, a quiet watch can continue after many other changes.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
-
-/// One object before and after a change.
-#[derive(Debug)]
-pub(crate) struct Transition {
-    before: Option<Attributes>,
-    after: Option<Attributes>,
-    /// The object after the change, or its last state.
-    json: Bytes,
-}
 
 fn transitions(entry: &Entry, resource: Resource, seal: &dyn Seal) -> Vec<Transition> {
     let objects = |source: &Option<Source>| {

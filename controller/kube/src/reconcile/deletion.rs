@@ -18,8 +18,9 @@ use crate::resource::Resource;
 use crate::show;
 use crate::source::{Body, Family, Key, Source};
 use crate::status::Result;
+use crate::store::has_label;
+use crate::store::record::{owner_uids, precondition, put, seal};
 use crate::wire::request::Target;
-use crate::write::store::{owner_uids, precondition, put, seal};
 
 pub(crate) const FOREGROUND: &str = "foregroundDeletion";
 pub(crate) const ORPHAN: &str = "orphan";
@@ -37,11 +38,6 @@ const fn has_native_object(kind: KubeKind) -> bool {
         kind,
         KubeKind::VirtualMachine | KubeKind::DataVolume | KubeKind::PersistentVolumeClaim | KubeKind::Namespace
     )
-}
-
-/// Whether the object has this label with another value than `false`.
-pub(crate) fn has_label(object: &Value, key: &str) -> bool {
-    object["metadata"]["labels"][key].as_str().is_some_and(|value| !value.eq_ignore_ascii_case("false"))
 }
 
 /// Whether a label forbids deleting a VM or volume.

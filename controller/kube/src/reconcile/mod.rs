@@ -7,7 +7,7 @@
 pub(crate) mod deletion;
 mod image;
 pub(crate) mod leader;
-pub(crate) mod secret;
+mod secret;
 mod vm;
 mod volume;
 
@@ -22,10 +22,11 @@ use crate::show::vm::{PROVISIONING, UNSCHEDULABLE};
 use crate::show::volume::FAILED;
 use crate::source::Body;
 use crate::status::{Result, Status};
-use crate::write::store::precondition;
+use crate::store::record::precondition;
+use crate::store::{Change, Stored};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Mode {
+enum Mode {
     /// A client waits, and is told if its object can never work.
     Request,
     /// That becomes a part of the object's status.
@@ -66,17 +67,16 @@ impl From<Rejection> for Blocked {
     }
 }
 
-/// Whether a new object stands for something that must be created.
-pub(crate) fn needs_provisioning(kind: KubeKind, object: &Value) -> bool {
-    match kind {
-        KubeKind::VirtualMachine | KubeKind::DataVolume | KubeKind::PersistentVolumeClaim => true,
-        KubeKind::Secret => object["type"] == secret::TOKEN_TYPE,
-        _ => false,
-    }
+/// Stores an object, and brings it as far as it can get in the same transaction. Returns warnings.
+pub(crate) fn store_and_advance(draft: &mut Draft, change: Change<'_>, object: &mut Value) -> Result<Vec<String>> {
+    let Some(Stored { key, is_spec_changed, warnings }) = change.store(draft, object)? else { return Ok(Vec::new()) };
+    // A write of metadata alone, such as the removal of a finalizer, must succeed even if the spec can never work.
+    advance(draft, &key, if is_spec_changed { Mode::Request } else { Mode::Background })?;
+    Ok(warnings)
 }
 
 /// Adds the commands that bring an object as far as it can get now.
-pub(crate) fn advance(draft: &mut Draft, key: &KubeKey, mode: Mode) -> Result<()> {
+fn advance(draft: &mut Draft, key: &KubeKey, mode: Mode) -> Result<()> {
     let Some(stored) = draft.view().kube.get(key).cloned() else { return Ok(()) };
     if !stored.meta.is_deleting() && deletion::is_garbage(draft, &stored) {
         return deletion::begin(draft, &Actor::leader(), KubeObject::clone(&stored));

@@ -11,11 +11,8 @@ use super::{Blocked, Step};
 use crate::json::{Json as _, shortened};
 use crate::show::vm::PROVISIONING;
 use crate::source::Body;
-use crate::token;
-use crate::write::store::{put, seal};
-
-pub(crate) const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
-pub(crate) const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.name";
+use crate::store::record::{put, seal};
+use crate::token::{self, ACCOUNT_ANNOTATION};
 
 /// The data of a Secret.
 pub(super) struct SecretData(Value);

@@ -13,17 +13,17 @@ use berth_state::{Body, Precondition};
 use serde_json::{Value, json};
 
 use super::secret::SecretData;
-use super::{Blocked, Step, image, uid_bits, volume};
+use super::{Blocked, Step, image, store_and_advance, uid_bits, volume};
 use crate::json::Json as _;
 use crate::resource::Resource;
 use crate::show::owner_reference;
 use crate::show::vm::{DATA_VOLUME_ERROR, IMAGE_PULL_ERROR, PROVISIONING};
 use crate::show::volume::IMPORT_FAILED;
 use crate::source::{Family, Key};
+use crate::store::Change;
 use crate::translate::disks::DiskSource;
 use crate::translate::vm::{DISKS, Machine, machine};
 use crate::wire::request::Target;
-use crate::write::store::Change;
 
 const USER_DATA_KEYS: [&str; 2] = ["userdata", "userData"];
 const NETWORK_DATA_KEYS: [&str; 2] = ["networkdata", "networkData"];
@@ -89,8 +89,8 @@ fn create_data_volumes(draft: &mut Draft, stored: &KubeObject, object: &Value) -
             data_volume["metadata"].set(map, template["metadata"][map].clone());
         }
         let target = Target::new(Resource::DataVolume, project, name);
-        Change { actor: &stored.author, manager: Some("berth"), target: &target, current: None }
-            .store(draft, &mut data_volume)?;
+        let change = Change { actor: &stored.author, manager: Some("berth"), target: &target, current: None };
+        store_and_advance(draft, change, &mut data_volume)?;
     }
     Ok(())
 }

@@ -10,12 +10,12 @@ use serde_json::Value;
 
 use super::Subject;
 use crate::json::Json as _;
-use crate::reconcile::note_progress;
+use crate::reconcile::{note_progress, store_and_advance};
 use crate::show::instance::is_active;
 use crate::source::VmSource;
 use crate::status::{Result, Status};
+use crate::store::Change;
 use crate::translate::vm::{run_strategy, set_run_strategy};
-use crate::write::store::Change;
 
 const ANY: Precondition = Precondition { revision: None };
 
@@ -28,9 +28,8 @@ impl Subject {
     fn store_run_strategy(&self, draft: &mut Draft, actor: &Actor, run: RunStrategy) -> Result<()> {
         let mut object = self.found.object.clone();
         set_run_strategy(&mut object["spec"], run);
-        Change { actor, manager: Some("berth"), target: &self.target, current: Some(&self.found) }
-            .store(draft, &mut object)
-            .map(drop)
+        let change = Change { actor, manager: Some("berth"), target: &self.target, current: Some(&self.found) };
+        store_and_advance(draft, change, &mut object).map(drop)
     }
 
     /// The VM, if its guest runs or is paused.

@@ -7,13 +7,14 @@ use serde_json::{Value, json};
 
 use super::Subject;
 use crate::json::Json as _;
+use crate::reconcile::store_and_advance;
 use crate::resource::Resource;
 use crate::show;
 use crate::status::{Result, Status};
+use crate::store::Change;
 use crate::translate::disks::{self, claim_of, is_hotpluggable};
 use crate::wire::request::Target;
 use crate::wire::validate;
-use crate::write::store::Change;
 
 fn change_template(
     draft: &mut Draft,
@@ -26,9 +27,8 @@ fn change_template(
     let mut object = current.object.clone();
     change(&mut object["spec"]["template"]["spec"])?;
     validate::check(target.resource, &mut object)?;
-    Change { actor, manager: Some("berth"), target: &target, current: Some(&current) }
-        .store(draft, &mut object)
-        .map(drop)
+    let change = Change { actor, manager: Some("berth"), target: &target, current: Some(&current) };
+    store_and_advance(draft, change, &mut object).map(drop)
 }
 
 pub(super) fn add(draft: &mut Draft, actor: &Actor, subject: &Subject, options: &Value) -> Result<()> {

@@ -7,7 +7,6 @@ use berth_model::volume::Volume;
 use berth_model::{Meta, Name};
 use serde_json::{Value, json};
 
-use super::store::{Change, check_preconditions};
 use crate::Api;
 use crate::json::Json as _;
 use crate::list::{Cursor, Selection};
@@ -17,6 +16,7 @@ use crate::schema::Schema;
 use crate::show::{self, Found};
 use crate::source::Source;
 use crate::status::{Result, Status};
+use crate::store::{Change, check_preconditions};
 use crate::subresource::power;
 use crate::wire::request::{self, Call, Target};
 use crate::wire::response::{self, Format, Response};

@@ -1,12 +1,7 @@
 //! Creates, replaces and patches objects. A request becomes one transaction, which stores the object and makes the
 //! changes that follow from it at once.
 
-mod deferred;
-pub(crate) mod delete;
-mod kinds;
-mod metadata;
-pub(crate) mod store;
-mod vm;
+mod delete;
 
 use std::sync::Arc;
 
@@ -20,14 +15,15 @@ use crate::access::{Access, Permissions};
 use crate::json::{Json as _, shortened};
 use crate::patch::Patch;
 use crate::patch::apply::Writer;
+use crate::reconcile::store_and_advance;
 use crate::resource::Resource;
 use crate::show::{self, Found};
 use crate::status::{Result, Status};
+use crate::store::{Change, kinds};
 use crate::wire::body::{self, Decoded};
 use crate::wire::request::{Call, Target};
 use crate::wire::response::{self, Format, Response};
 use crate::wire::validate;
-use store::Change;
 
 /// A change is computed again when another one got in between. Only a client that always loses gets a conflict.
 const MAX_ATTEMPTS: usize = 50;
@@ -241,7 +237,9 @@ fn finish(
     }
     let manager = (!is_applied).then(|| call.field_manager());
     let change = Change { actor: &call.client.actor, manager: manager.as_deref(), target: &target, current };
-    warnings.extend(change.store(draft, &mut object).map_err(|status| status.about(target.resource, &target.name))?);
+    warnings.extend(
+        store_and_advance(draft, change, &mut object).map_err(|status| status.about(target.resource, &target.name))?,
+    );
     let previous_version = current.map(|current| current.object["metadata"]["resourceVersion"].clone());
     Ok(Written { target, previous_version, object, warnings })
 }

@@ -13,8 +13,7 @@ use berth_model::{Actor, Name};
 use berth_state::Cluster;
 use serde_json::Value;
 
-use super::store::Change;
-use super::vm::native;
+use super::change::{Change, native};
 use crate::json::{Json as _, shortened};
 use crate::resource::Resource;
 use crate::source::{Body, Family, Key};

@@ -1,24 +1,35 @@
-//! Stores an object that fits its schema.
+//! Checks an object that fits its schema, and stores it.
+//!
+//! Requests write objects, and so does the leader, for the DataVolumes of a VM. Both come through here, so the same
+//! rules and rights apply to both. Nothing here creates the VM or volume of an object: `reconcile` does that afterwards,
+//! in the same transaction.
+
+mod change;
+mod deferred;
+pub(crate) mod kinds;
+mod metadata;
+pub(crate) mod record;
+mod vm;
 
 use berth_control::Draft;
 use berth_control::admit::{self, CreateProject};
-use berth_control::sealing::kube_context;
 use berth_model::kube::{KubeAction, KubeKey, KubeKind, KubeObject, KubeProgress};
-use berth_model::{Actor, Meta, Name, Revision, Sealed, Uid};
-use berth_state::Precondition;
-use berth_state::kube::KubeCommand;
+use berth_model::{Meta, Name, Revision, Uid};
 use serde_json::Value;
 
-use super::{deferred, kinds, metadata, vm};
+pub(crate) use change::Change;
+pub(crate) use metadata::has_label;
+
 use crate::json::Json as _;
 use crate::patch::apply::Writer;
-use crate::reconcile::{self, Mode};
 use crate::resource::Resource;
 use crate::show::Found;
 use crate::source::{Body, Family, Key, Source};
 use crate::status::{Result, Status};
 use crate::token;
 use crate::wire::request::Target;
+use change::native;
+use record::{owner_uids, put, seal};
 
 /// Metadata that clients cannot set.
 const SYSTEM_METADATA: [&str; 9] = [
@@ -33,13 +44,12 @@ const SYSTEM_METADATA: [&str; 9] = [
     "selfLink",
 ];
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Change<'a> {
-    pub(crate) actor: &'a Actor,
-    /// Who owns the changed fields afterwards; none if that is recorded already.
-    pub(crate) manager: Option<&'a str>,
-    pub(crate) target: &'a Target,
-    pub(crate) current: Option<&'a Found>,
+/// What a write has added to the draft.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    pub(crate) key: KubeKey,
+    pub(crate) is_spec_changed: bool,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The part of an object that clients can set.
@@ -57,12 +67,8 @@ fn has_same_spec(a: &Value, b: &Value) -> bool {
     a.entries().filter(is_spec).eq(b.entries().filter(is_spec))
 }
 
-pub(crate) fn precondition(stored: &KubeObject) -> Precondition {
-    Precondition { revision: Some(stored.meta.revision) }
-}
-
 /// Refuses a client that expects another object, or has not seen the last change of this one.
-pub(super) fn check_preconditions(draft: &Draft, target: &Target, current: &Found, expected: &Value) -> Result<()> {
+pub(crate) fn check_preconditions(draft: &Draft, target: &Target, current: &Found, expected: &Value) -> Result<()> {
     let (uid, actual) = (expected["uid"].text(), current.object["metadata"]["uid"].text());
     if !uid.is_empty() && uid != actual {
         return Err(target.conflict(&format!(
@@ -80,24 +86,6 @@ pub(super) fn check_preconditions(draft: &Draft, target: &Target, current: &Foun
     }
 }
 
-pub(crate) fn seal(draft: &Draft, uid: Uid, body: &Body) -> Result<Sealed> {
-    let plain = serde_json::to_vec(body).expect("a JSON value can be encoded");
-    if plain.len() as u64 > KubeObject::MAX_SIZE.0 {
-        return Err(Status::new(
-            413,
-            format!("the object has {} bytes, at most {} are allowed", plain.len(), KubeObject::MAX_SIZE.0),
-        ));
-    }
-    draft
-        .seal()
-        .seal(&plain, &kube_context(uid))
-        .map_err(|why| Status::new(500, format!("the object cannot be encrypted: {why}")))
-}
-
-pub(crate) fn owner_uids(object: &Value) -> Vec<String> {
-    object["metadata"]["ownerReferences"].items().iter().map(|owner| owner["uid"].text().to_owned()).collect()
-}
-
 impl Change<'_> {
     fn key(self) -> Result<KubeKey> {
         let Target { resource, namespace, name } = self.target;
@@ -108,8 +96,9 @@ impl Change<'_> {
         Ok(KubeKey::new(kind, &own.or_else(|| namespace.clone()).unwrap_or_else(Name::default_project), name))
     }
 
-    /// Adds the commands to the draft, unless nothing changes. Returns warnings.
-    pub(crate) fn store(self, draft: &mut Draft, object: &mut Value) -> Result<Vec<String>> {
+    /// Adds the commands to the draft. Returns `None` if nothing changes: the object keeps its revision then, so a client
+    /// that writes whenever it sees a change does not wake itself.
+    pub(crate) fn store(self, draft: &mut Draft, object: &mut Value) -> Result<Option<Stored>> {
         let (resource, key) = (self.target.resource, self.key()?);
         let old = self.current.map_or(&Value::Null, |current| &current.object);
         metadata::check(resource, old, object)?;
@@ -123,7 +112,7 @@ impl Change<'_> {
         }
         let (old_content, new_content) = (content(old), content(object));
         if self.current.is_some() && old_content == new_content {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         let is_spec_changed = !has_same_spec(&old_content, &new_content);
         let mut stored = self.record(draft, &key, new_content)?;
@@ -158,8 +147,7 @@ impl Change<'_> {
             Resource::Claim => kinds::update_volume(draft, self, old, object)?,
             _ => {}
         }
-        reconcile::advance(draft, &key, if is_spec_changed { Mode::Request } else { Mode::Background })?;
-        Ok(warnings)
+        Ok(Some(Stored { key, is_spec_changed, warnings }))
     }
 
     /// Checks that a new object has a namespace to go into, and a free name.
@@ -190,7 +178,7 @@ impl Change<'_> {
     }
 
     /// The record of the current object, also if it has none yet.
-    pub(super) fn current_record(self, draft: &Draft, current: &Found) -> Result<KubeObject> {
+    pub(crate) fn current_record(self, draft: &Draft, current: &Found) -> Result<KubeObject> {
         match current.source.stored(self.target.resource) {
             Some(stored) => Ok(KubeObject::clone(stored)),
             None => self.record(draft, &self.key()?, content(&current.object)),
@@ -211,7 +199,7 @@ impl Change<'_> {
                 && let Some((native, uid)) =
                     source.native_meta().zip(object["metadata"]["uid"].text().parse().ok()) =>
             {
-                let applied_size = vm::native(self).map(|vm| (vm.spec.cpus, vm.spec.memory));
+                let applied_size = native(self).map(|vm| (vm.spec.cpus, vm.spec.memory));
                 let meta = Meta { generation: native.generation, ..new_meta(uid, native.created_at) };
                 (meta, KubeProgress { is_created: true, applied_size, ..KubeProgress::default() })
             }
@@ -227,7 +215,7 @@ impl Change<'_> {
                 (
                     meta,
                     KubeProgress {
-                        is_created: !reconcile::needs_provisioning(key.kind, &content),
+                        is_created: !kinds::needs_provisioning(key.kind, &content),
                         ..KubeProgress::default()
                     },
                 )
@@ -249,10 +237,4 @@ impl Change<'_> {
             meta,
         })
     }
-}
-
-/// Stores a record in place of the one that it was made from, or as a new one.
-pub(crate) fn put(draft: &mut Draft, actor: &Actor, action: KubeAction, stored: KubeObject) -> Result<()> {
-    let (is_new, expect) = (draft.view().kube.get(&stored.key()).is_none(), precondition(&stored));
-    Ok(draft.push(actor, KubeCommand::Put { action, object: Box::new(stored), is_new, expect })?)
 }

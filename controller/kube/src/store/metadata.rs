@@ -102,3 +102,8 @@ pub(super) fn check_labels(metadata: &Value, field: &str) -> Result<()> {
     }
     Ok(())
 }
+
+/// Whether the object has this label with another value than `false`.
+pub(crate) fn has_label(object: &Value, key: &str) -> bool {
+    object["metadata"]["labels"][key].as_str().is_some_and(|value| !value.eq_ignore_ascii_case("false"))
+}

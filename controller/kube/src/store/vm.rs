@@ -6,26 +6,19 @@ use berth_control::Draft;
 use berth_control::admit::{self, UpdateLabels};
 use berth_model::Name;
 use berth_model::kube::KubeProgress;
-use berth_model::vm::Vm;
 use berth_state::{Body, Precondition};
 use serde_json::Value;
 
+use super::change::{Change, native};
 use super::metadata;
-use super::store::Change;
 use crate::json::Json as _;
 use crate::resource::Resource;
-use crate::source::{Source, VmSource};
 use crate::status::{Result, Status};
 use crate::translate::vm::{labels_of, machine, run_strategy};
 use crate::translate::volume;
 
 /// More than a VM can attach. Each is created in the same transaction.
 const MAX_TEMPLATES: usize = 64;
-
-/// Berth's VM before the change.
-pub(super) fn native(change: Change<'_>) -> Option<&Vm> {
-    if let Source::Vm(VmSource { vm, .. }) = &change.current?.source { vm.as_deref() } else { None }
-}
 
 /// Notes in `progress` what the VM must still get. Returns warnings.
 pub(super) fn check(

@@ -11,16 +11,16 @@ use berth_state::storage::StorageCommand;
 use berth_state::{Cluster, Precondition};
 use serde_json::Value;
 
+use super::change::Change;
 use super::deferred;
-use super::store::Change;
+use super::metadata::has_label;
 use crate::access::{cluster_role, is_own_service_account};
 use crate::json::{Json as _, shortened};
 use crate::quantity;
-use crate::reconcile::deletion::has_label;
-use crate::reconcile::secret::{ACCOUNT_ANNOTATION, TOKEN_TYPE};
 use crate::resource::Resource;
 use crate::source::{Source, VolumeSource};
 use crate::status::{Result, Status};
+use crate::token::{ACCOUNT_ANNOTATION, TOKEN_TYPE};
 use crate::translate::volume::{self, requested_size};
 
 const MAX_DATA_BYTES: usize = 1 << 20;
@@ -29,7 +29,7 @@ const MAX_RBAC_BYTES: usize = 1 << 20;
 const RBAC_GROUP: &str = Resource::Role.group();
 
 /// Brings what a client sent into the form in which it is stored.
-pub(super) fn convert(resource: Resource, object: &mut Value) {
+pub(crate) fn convert(resource: Resource, object: &mut Value) {
     if resource == Resource::Secret {
         for (key, text) in object.remove("stringData").entries() {
             object["data"][key] = BASE64_STANDARD.encode(text.text()).into();
@@ -47,6 +47,15 @@ pub(super) fn add_defaults(resource: Resource, object: &mut Value) {
             object["roleRef"]["apiGroup"] = RBAC_GROUP.into();
         }
         _ => {}
+    }
+}
+
+/// Whether a new object stands for something that must be created.
+pub(super) fn needs_provisioning(kind: KubeKind, object: &Value) -> bool {
+    match kind {
+        KubeKind::VirtualMachine | KubeKind::DataVolume | KubeKind::PersistentVolumeClaim => true,
+        KubeKind::Secret => object["type"] == TOKEN_TYPE,
+        _ => false,
     }
 }
 
