@@ -7,7 +7,8 @@ use berth_model::access::{Account, Grant, Right};
 use berth_model::{Name, Uid};
 use berth_state::{Body, Cluster, Rejection};
 
-use super::{Target, check_labels, parse_name};
+use super::fields::{check_labels, parse_name, truncated};
+use super::find::Target;
 use crate::error::{Error, ErrorKind};
 
 /// Requested role, in a project or in the whole cluster; not validated.
@@ -97,7 +98,7 @@ pub fn parse_right(word: &str) -> Result<Right, Error> {
 
 fn unknown_right_error(word: &str) -> Error {
     let all: Vec<_> = Right::ALL.iter().map(|right| right.name()).collect();
-    Error::invalid("BE-1055", format!("unknown right {:?}", super::truncated(word)))
+    Error::invalid("BE-1055", format!("unknown right {:?}", truncated(word)))
         .hint(format!("valid rights are {}", all.join(", ")))
 }
 

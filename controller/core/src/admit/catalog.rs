@@ -5,7 +5,8 @@ use berth_model::vm::{Performance, VmSpec};
 use berth_model::{Bytes, Uid};
 use berth_state::{Body, Cluster, Rejection};
 
-use super::{parse_name, spec, truncated};
+use super::fields::{parse_name, truncated};
+use super::spec;
 use crate::error::{Error, ErrorKind};
 
 /// Cluster version from which on no controller copies the maximum size of a preference into a VM with the template `high`.

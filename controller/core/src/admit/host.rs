@@ -8,7 +8,7 @@ use berth_model::placement::{Taint, TaintEffect};
 use berth_model::{HostUid, Meta, Name, Revision};
 use berth_state::{Body, Cluster, HostPatch, Precondition};
 
-use super::{check_labels, is_label_key, is_label_word, parse_name, truncated};
+use super::fields::{check_labels, is_label_key, is_label_word, parse_name, truncated};
 use crate::error::{Error, ErrorKind};
 
 /// Identifies a host, with the UID and revision that the client expects.

@@ -8,7 +8,8 @@ use berth_model::{Bytes, Name, Uid};
 use berth_state::storage::{NewObject, StorageCommand};
 use berth_state::{Body, Cluster};
 
-use super::{Target, check_labels, find_secret, parse_name, truncated};
+use super::fields::{check_labels, parse_name, truncated};
+use super::find::{Target, find_secret};
 use crate::error::Error;
 
 /// Request to import an image from one of three kinds of source; not validated.

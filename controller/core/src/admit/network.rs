@@ -10,8 +10,10 @@ use berth_model::{NetworkUid, Uid};
 use berth_state::{Body, Cluster, LabelChanges, NewNetwork, Rejection, apply};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
+use super::fields::{check_label_changes, check_labels, parse_name, parse_project, truncated};
+use super::find::{Target, find_vm};
 use super::network_object::invalid;
-use super::{Target, check_label_changes, check_labels, find_vm, parse_name, parse_project, spec, truncated};
+use super::spec;
 use crate::error::{Error, ErrorKind};
 
 /// Request to create a network; not validated.

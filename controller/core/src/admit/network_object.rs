@@ -12,8 +12,9 @@ use berth_model::{Meta, Name, Uid};
 use berth_state::network_objects::NetworkCommand;
 use berth_state::{Body, Cluster};
 
+use super::fields::{check_labels, parse_name, parse_project};
+use super::find::{Target, find_vm};
 use super::rules::check_selector;
-use super::{Target, check_labels, find_vm, parse_name, parse_project};
 use crate::error::{Error, ErrorKind};
 
 /// A spec as a client sends it.

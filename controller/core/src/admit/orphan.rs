@@ -3,7 +3,7 @@
 use berth_model::{HostUid, Revision, VmUid};
 use berth_state::{Cluster, Precondition};
 
-use super::{HostTarget, find_host};
+use super::host::{HostTarget, find_host};
 use crate::error::Error;
 
 /// Identifies an orphan on a host.

@@ -6,8 +6,10 @@ use berth_model::{Bytes, Name, Uid};
 use berth_state::storage::{NewObject, StorageCommand};
 use berth_state::{Body, Cluster};
 
+use super::fields::{parse_name, truncated};
+use super::find::Target;
 use super::import::{parse_secret, parse_url};
-use super::{Target, parse_name, truncated, volume};
+use super::volume;
 use crate::error::Error;
 
 /// Request to create a pool; not validated.
@@ -116,23 +118,6 @@ pub fn create_storage_class(request: &CreateStorageClass, random: u128) -> Resul
     }
     let spec = StorageClassSpec { pool: parse_name("spec.pool", &pool)?, is_default, max_size, limits };
     Ok(StorageCommand::CreateClass { class, spec }.into())
-}
-
-/// Finds a class, or a pool that serves as one; none for an empty text.
-pub(super) fn find_class(view: &Cluster, text: &str) -> Result<Option<Name>, Error> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let name = parse_name("storage class", text)?;
-    if view.class_spec(&name).is_some() {
-        return Ok(Some(name));
-    }
-    let problem = match view.pool(&name) {
-        Some(pool) if pool.spec.kind.is_for_backups() => "is a pool for backups",
-        Some(_) => "is a pool that can be used only through its classes",
-        None => "does not exist",
-    };
-    Err(invalid("storage class", text, problem).hint("'berth storageclass list' shows the existing ones"))
 }
 
 fn check_overcommit(percent: u32) -> Result<u32, Error> {

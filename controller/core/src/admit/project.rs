@@ -7,7 +7,8 @@ use berth_model::Uid;
 use berth_model::project::{Project, Quota, QuotaResource, UnknownQuotaResource};
 use berth_state::{Body, Cluster, LabelChanges, Rejection, apply};
 
-use super::{Target, check_label_changes, check_labels, parse_name};
+use super::fields::{check_label_changes, check_labels, parse_name, truncated};
+use super::find::Target;
 use crate::error::{Error, ErrorKind};
 
 /// Request to create a project; not validated.
@@ -31,7 +32,7 @@ pub struct UpdateProject {
 
 fn parse_quota_resource(called: &str) -> Result<QuotaResource, Error> {
     called.parse().map_err(|why: UnknownQuotaResource| {
-        let shown = UnknownQuotaResource { name: super::truncated(&why.name) };
+        let shown = UnknownQuotaResource { name: truncated(&why.name) };
         Error::invalid("BE-1050", format!("quota: {shown}")).hint("write a quota as vms=10,cpus=64,memory=256GiB")
     })
 }

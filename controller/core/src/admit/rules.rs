@@ -11,7 +11,7 @@ use berth_model::placement::{
 };
 use berth_state::Cluster;
 
-use super::{is_label_key, is_label_word, truncated};
+use super::fields::{is_label_key, is_label_word, truncated};
 use crate::error::{Error, ErrorKind};
 
 /// Maximum size of the keys and values in all rules of one VM, in bytes: enough for some hundred conditions of usual

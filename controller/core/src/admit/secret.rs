@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
 use berth_model::secret::Secret;
 use berth_model::session::UserData;
 use berth_model::{Bytes, Name, Sealed, Uid};
 use berth_state::{Body, Cluster, Rejection};
 
-use super::{Target, check_labels, parse_name, parse_project};
+use super::fields::{check_labels, parse_name, parse_project};
+use super::find::{Target, find_secret, find_secret_by_name};
 use crate::error::{Error, ErrorKind};
 use crate::ports::Seal;
 
@@ -66,24 +66,6 @@ pub fn create_secret(view: &Cluster, request: &CreateSecret, random: u128, seal:
     Ok(Body::CreateSecret { uid, project, name, labels: marks.clone(), size, data })
 }
 
-/// Finds a secret by name and checks the UID that the client expects.
-pub fn find_secret<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<Secret>, Error> {
-    let secret = find_by_name(view, &parse_project(&target.project)?, &parse_name("secret name", &target.name)?)?;
-    if !target.expected_uid.is_empty() && secret.meta.uid.as_str() != target.expected_uid {
-        let message = format!("secret {:?} has another uid than requested: found {}", target.name, secret.meta.uid);
-        return Err(Error::new(ErrorKind::Conflict, "BE-2003", message)
-            .hint("it was probably deleted and created again; read it, then repeat the request if it still applies"));
-    }
-    Ok(secret)
-}
-
-fn find_by_name<'a>(view: &'a Cluster, project: &Name, name: &Name) -> Result<&'a Arc<Secret>, Error> {
-    view.secret(project, name).ok_or_else(|| {
-        Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no secret {name:?} in project {project:?}"))
-            .hint("'berth secret list' shows the existing ones")
-    })
-}
-
 pub fn update_secret(view: &Cluster, target: &Target, data: &[u8], seal: &dyn Seal) -> Result<Body, Error> {
     let meta = &find_secret(view, target)?.meta;
     let (size, data) = seal_secret(data, meta.uid, seal)?;
@@ -98,7 +80,7 @@ pub fn delete_secret(view: &Cluster, target: &Target) -> Result<Body, Error> {
 
 /// Decrypts a secret for a VM that uses it.
 pub(crate) fn decrypt_secret(view: &Cluster, project: &Name, called: &str, seal: &dyn Seal) -> Result<UserData, Error> {
-    let secret = find_by_name(view, project, &parse_name("secret name", called)?)?;
+    let secret = find_secret_by_name(view, project, &parse_name("secret name", called)?)?;
     let opened = seal.open(&secret.data, secret.meta.uid.as_str().as_bytes());
     opened.map_err(|why| sealing_error("the secret could not be decrypted", why))
 }

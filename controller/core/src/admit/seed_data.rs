@@ -7,7 +7,8 @@ use berth_state::record::encode_seed_data;
 use berth_state::{Cluster, Rejection};
 
 use super::user_data::{USER_DATA, decode_to_text, warning};
-use super::{CreateVm, network_config, secret};
+use super::vm_request::CreateVm;
+use super::{network_config, secret};
 use crate::error::{Error, ErrorKind};
 use crate::ports::Seal;
 

@@ -1,14 +1,14 @@
 //! Admission of snapshots and backups.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use berth_model::storage::{Job, Snapshot, SnapshotDisk};
+use berth_model::storage::{Job, Snapshot};
 use berth_model::{Millis, Name, Uid};
 use berth_state::storage::{NewObject, SnapshotSource, StorageCommand};
 use berth_state::{Body, Cluster};
 
-use super::{Target, check_labels, find_vm, find_volume, parse_name, parse_project, truncated};
+use super::fields::{check_labels, parse_name, parse_project, truncated};
+use super::find::{Target, find_vm, find_volume};
 use crate::error::{Error, ErrorKind};
 
 /// Request for a snapshot or backup of either a VM or a volume; not validated.
@@ -58,29 +58,4 @@ fn choose_pool(view: &Cluster, text: &str, is_backup: bool) -> Result<Option<Nam
         _ => format!("there is no pool {:?} for {}", truncated(text), if is_backup { "backups" } else { "snapshots" }),
     };
     Err(Error::invalid("BE-1060", message).hint(format!("name one of {}", names.join(", "))))
-}
-
-/// Finds a snapshot or backup by name, and checks the UID that the client expects.
-pub fn find_snapshot<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<Snapshot>, Error> {
-    let (project, name) = (parse_project(&target.project)?, parse_name("snapshot name", &target.name)?);
-    let snapshot = view.snapshot(&project, &name).ok_or_else(|| {
-        let message = format!("there is no snapshot or backup {name:?} in project {project:?}");
-        Error::new(ErrorKind::NotFound, "BE-2002", message)
-            .hint("'berth snapshot list' and 'berth backup list' show the existing ones")
-    })?;
-    target.check_uid("snapshot", &snapshot.meta)?;
-    Ok(snapshot)
-}
-
-/// Finds a disk of a snapshot by its label; an empty text means its only disk.
-pub fn find_snapshot_disk<'a>(snapshot: &'a Snapshot, text: &str) -> Result<&'a SnapshotDisk, Error> {
-    let is_meant =
-        |disk: &&SnapshotDisk| text.is_empty() && snapshot.disks.len() == 1 || snapshot.label_of(disk) == text;
-    snapshot.disks.iter().find(is_meant).ok_or_else(|| {
-        let labels: Vec<String> = snapshot.disks.iter().map(|disk| snapshot.label_of(disk)).collect();
-        let problem =
-            if text.is_empty() { "several disks".to_owned() } else { format!("no disk {:?}", truncated(text)) };
-        Error::invalid("BE-1007", format!("{:?} has {problem}", snapshot.meta.name))
-            .hint(format!("name one of these volumes: {}", labels.join(", ")))
-    })
 }

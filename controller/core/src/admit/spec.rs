@@ -9,7 +9,7 @@ use berth_model::vm::{
 use berth_model::{Bytes, Millis, Name, PageSize};
 use berth_state::Cluster;
 
-use super::truncated;
+use super::fields::truncated;
 use crate::error::{Error, ErrorKind};
 
 /// CPUs and memory, either from an instance type or from numbers.

@@ -11,79 +11,13 @@ use berth_model::{Bytes, Meta, Name, Uid, VmUid};
 use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
 use berth_state::{Body, Cluster, Precondition};
 
-use super::{
-    DiskRequest, Target, check_labels, find_vm, network, parse_name, parse_project, pool, resize, rules, seed_data,
-    spec, volume,
-};
+use super::disk::resolve_disks;
+use super::fields::{check_labels, parse_name, parse_project, truncated};
+use super::find::{Target, find_class, find_vm, find_volume};
+use super::vm_request::{BootDiskRequest, CreateVm};
+use super::{network, resize, rules, seed_data, spec};
 use crate::error::{Error, ErrorKind};
 use crate::ports::Seal;
-
-/// Request to create a VM; not validated.
-#[derive(Clone, PartialEq, Eq, Default)]
-pub struct CreateVm {
-    /// Name of the project; empty means the default project.
-    pub project: String,
-    pub name: String,
-    pub labels: BTreeMap<String, String>,
-    /// Free-form data for programs; selectors ignore it.
-    pub annotations: BTreeMap<String, String>,
-    /// Name of the instance type, which sets CPUs and memory.
-    pub instance_type: Option<String>,
-    /// Number of CPUs; excludes an instance type.
-    pub cpus: Option<u32>,
-    /// Memory in bytes; excludes an instance type.
-    pub memory: Option<u64>,
-    /// Performance template; the default is `high`.
-    pub performance: Option<Performance>,
-    /// Name of the preference.
-    pub preference: Option<String>,
-    /// Overrides, which take precedence over the preference.
-    pub tuning: PreferenceSpec,
-    /// Names of images that are attached as CDs.
-    pub media: Vec<String>,
-    /// PCI devices to pass through.
-    pub devices: Vec<DeviceDemand>,
-    /// NICs; none means one in the default network of the project.
-    pub nics: Option<Vec<NicSpec>>,
-    /// DNS settings of the guest.
-    pub dns: GuestDns,
-    pub rules: Rules,
-    /// Name of the image.
-    pub image: String,
-    /// Size of the boot disk in bytes; none means the virtual size of the image.
-    pub disk_size: Option<u64>,
-    pub boot_disk: BootDiskRequest,
-    pub disks: Vec<DiskRequest>,
-    /// Run strategy; the default is `Always`.
-    pub run_strategy: Option<RunStrategy>,
-    /// Time for the guest to shut down, in milliseconds; the default is 30 s.
-    pub grace_period_ms: Option<u64>,
-    pub user_data: Option<Vec<u8>>,
-    /// Name of a secret to use as user data instead; empty means none.
-    pub user_data_secret: String,
-    /// Vendor data for cloud-init.
-    pub vendor_data: Option<Vec<u8>>,
-    /// Network configuration for cloud-init.
-    pub network_config: Option<Vec<u8>>,
-}
-
-/// Where the boot disk of a new VM is stored.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct BootDiskRequest {
-    /// Empty means the default.
-    pub storage_class: String,
-    /// Whether it stays as a volume when the VM is deleted.
-    pub keep: bool,
-    /// Name of a free volume that becomes the boot disk; excludes an image and a class.
-    pub volume: String,
-}
-
-impl std::fmt::Debug for CreateVm {
-    /// Omits everything that may contain user data.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CreateVm").field("project", &self.project).field("name", &self.name).finish_non_exhaustive()
-    }
-}
 
 pub fn create_vm(view: &Cluster, request: &CreateVm, random: u128, seal: &dyn Seal) -> Result<Body, Error> {
     let name = parse_name("VM name", &request.name)?;
@@ -92,7 +26,7 @@ pub fn create_vm(view: &Cluster, request: &CreateVm, random: u128, seal: &dyn Se
     check_labels("annotations", &request.annotations, 16 * 1024)?;
     let (boot, image, default_size) = resolve_boot_disk(view, request)?;
     let uid = VmUid(Uid::from_bits(random));
-    let disks = volume::resolve_disks(view, &project, &request.disks)?;
+    let disks = resolve_disks(view, &project, &request.disks)?;
     let mut spec = VmSpec { disks, ..build_spec(view, request, image)? };
     spec.disk_size = request.disk_size.map_or(default_size, Bytes);
     spec.user_data = seed_data::admit(view, &project, request, spec.guest.seed, seal)?
@@ -115,8 +49,7 @@ pub fn create_vm(view: &Cluster, request: &CreateVm, random: u128, seal: &dyn Se
 /// The boot disk with its image, and its size unless the request has one.
 fn resolve_boot_disk(view: &Cluster, request: &CreateVm) -> Result<(BootDisk, ImageRef, Bytes), Error> {
     let BootDiskRequest { storage_class, keep, volume } = &request.boot_disk;
-    let boot =
-        BootDisk { content: BootContent::Image, class: pool::find_class(view, storage_class)?, is_retained: *keep };
+    let boot = BootDisk { content: BootContent::Image, class: find_class(view, storage_class)?, is_retained: *keep };
     if volume.is_empty() {
         let image = spec::find_image(view, &request.image)?;
         let size = image.virtual_size;
@@ -125,7 +58,7 @@ fn resolve_boot_disk(view: &Cluster, request: &CreateVm) -> Result<(BootDisk, Im
     if !request.image.is_empty() || boot.class.is_some() {
         return Err(Error::invalid("BE-1007", "boot_disk.volume excludes an image and a storage class"));
     }
-    let volume = volume::find_volume(view, &Target::named(&request.project, volume))?;
+    let volume = find_volume(view, &Target::named(&request.project, volume))?;
     let VolumeSource::Image(image) = &volume.spec.source else {
         let message =
             format!("volume {:?} cannot be a boot disk, because it was not made from an image", volume.meta.name);
@@ -144,7 +77,7 @@ pub(crate) fn preview_spec(view: &Cluster, request: &CreateVm) -> Result<(Name, 
     } else {
         spec::find_image(view, &request.image)?
     };
-    let disks = volume::resolve_disks(view, &project, &request.disks)?;
+    let disks = resolve_disks(view, &project, &request.disks)?;
     let spec = VmSpec { disks, ..build_spec(view, request, image)? };
     spec::check_device_budget(&spec)?;
     Ok((project, spec))
@@ -242,7 +175,7 @@ const UPDATABLE_FIELDS: [&str; 22] = [
 
 /// Admits the deletion of a VM unless its label protects it.
 pub fn delete_vm(view: &Cluster, target: &Target) -> Result<Body, Error> {
-    let vm = super::find_vm(view, target)?;
+    let vm = find_vm(view, target)?;
     if vm.meta.is_delete_protected() {
         let name = vm.meta.name.as_str();
         let message = format!("VM {name:?} is protected against deletion");
@@ -255,7 +188,7 @@ pub fn delete_vm(view: &Cluster, target: &Target) -> Result<Body, Error> {
 /// Validates a new name. Apply checks that no other VM has it.
 pub fn rename_vm(view: &Cluster, target: &Target, new_name: &str) -> Result<Body, Error> {
     let vm = find_vm(view, target)?;
-    super::resize::check_stop_confirmed(vm)?;
+    resize::check_stop_confirmed(vm)?;
     Ok(Body::RenameVm { vm: vm.uid(), name: parse_name("new_name", new_name)?, expect: target.precondition() })
 }
 
@@ -268,11 +201,12 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
             .hint(format!("name one or more of {}", UPDATABLE_FIELDS.join(", "))));
     }
     if let Some((at, odd)) = fields.iter().enumerate().find(|(_, field)| !UPDATABLE_FIELDS.contains(&field.as_str())) {
-        return Err(Error::invalid("BE-1007", format!("fields[{at}]: {:?} cannot be changed", super::truncated(odd)))
-            .hint(format!(
+        return Err(Error::invalid("BE-1007", format!("fields[{at}]: {:?} cannot be changed", truncated(odd))).hint(
+            format!(
                 "these can: {}; to start or stop the VM, use 'berth vm start' or 'berth vm stop'",
                 UPDATABLE_FIELDS.join(", ")
-            )));
+            ),
+        ));
     }
     let vm = find_vm(view, target)?;
     let held = &vm.spec;

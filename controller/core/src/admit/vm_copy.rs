@@ -8,7 +8,9 @@ use berth_planner::PlannerIndex;
 use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
 use berth_state::{Body, Cluster};
 
-use super::{Target, check_labels, find_snapshot, find_vm, parse_name, parse_project, pool, resize, volume};
+use super::fields::{check_labels, parse_name, parse_project};
+use super::find::{Target, find_class, find_host_uid, find_snapshot, find_vm};
+use super::resize;
 use crate::error::{Error, ErrorKind};
 
 /// Request to copy either a VM or a snapshot of one; not validated.
@@ -51,7 +53,7 @@ pub fn clone_vm(view: &Cluster, request: &CloneVm, random: u128) -> Result<Body,
     for nic in &mut spec.nics {
         nic.mac = None;
     }
-    let boot = BootDisk { content, class: pool::find_class(view, storage_class)?, is_retained: false };
+    let boot = BootDisk { content, class: find_class(view, storage_class)?, is_retained: false };
     let vm = NewObject { labels: labels.clone(), ..vm };
     Ok(StorageCommand::CreateVm { vm, spec: Box::new(spec), boot }.into())
 }
@@ -60,7 +62,7 @@ pub fn clone_vm(view: &Cluster, request: &CloneVm, random: u128) -> Result<Body,
 pub fn move_vm(view: &Cluster, target: &Target, host: &str, random: u128) -> Result<Body, Error> {
     let vm = find_vm(view, target)?;
     resize::check_stop_confirmed(vm)?;
-    let host = choose_host(view, vm, volume::find_host_uid(view, host)?)?;
+    let host = choose_host(view, vm, find_host_uid(view, host)?)?;
     Ok(StorageCommand::MoveVm { job: Uid::from_bits(random), vm: vm.uid(), host, expect: target.precondition() }.into())
 }
 

@@ -1,19 +1,18 @@
-//! Admission of volumes, and of attaching them to VMs.
+//! Admission of volumes.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use berth_model::vm::VmSpec;
-use berth_model::volume::{Disk, DiskBus, IoLimits, Volume, VolumeSource, VolumeSpec};
-use berth_model::{Bytes, HostUid, Name, Uid, VolumeUid};
+use berth_model::volume::{IoLimits, VolumeSource, VolumeSpec};
+use berth_model::{Bytes, Uid, VolumeUid};
 use berth_state::storage::{NewObject, StorageCommand, VolumeContent};
 use berth_state::{Body, Cluster, Precondition, Rejection};
 
-use super::{
-    CreateVm, Target, UpdateVm, check_labels, find_snapshot, find_snapshot_disk, find_vm, parse_name, parse_project,
-    pool, spec,
-};
+use super::fields::{check_labels, parse_name, parse_project};
+use super::find::{Target, find_class, find_host_uid, find_snapshot, find_snapshot_disk, find_volume};
+use super::spec;
+use super::vm::{UpdateVm, update_vm};
+use super::vm_request::CreateVm;
 use crate::error::{Error, ErrorKind};
 
 /// Request to create a volume; not validated.
@@ -48,35 +47,6 @@ pub struct UpdateVolume {
     pub bandwidth: Option<u64>,
 }
 
-/// Request to attach a volume to a VM.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct DiskRequest {
-    /// Name of the volume, in the project of the VM.
-    pub volume_name: String,
-    /// Bus on which the guest sees the disk.
-    pub bus: DiskBus,
-    /// Whether the guest can only read it.
-    pub read_only: bool,
-}
-
-/// Finds a volume by name, or a boot disk by `vm/NAME`, and checks the UID that the client expects.
-pub fn find_volume<'a>(view: &'a Cluster, target: &Target) -> Result<Cow<'a, Volume>, Error> {
-    let volume = match target.name.strip_prefix("vm/") {
-        Some(vm) => view.boot_disk(find_vm(view, &Target::named(&target.project, vm))?),
-        None => Cow::Borrowed(&**find_by_name(view, &parse_project(&target.project)?, "volume name", &target.name)?),
-    };
-    target.check_uid("volume", &volume.meta)?;
-    Ok(volume)
-}
-
-fn find_by_name<'a>(view: &'a Cluster, project: &Name, field: &str, text: &str) -> Result<&'a Arc<Volume>, Error> {
-    let name = parse_name(field, text)?;
-    view.volume_by_name(project, &name).ok_or_else(|| {
-        Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no volume {name:?} in project {project:?}"))
-            .hint("'berth volume list' shows the existing ones, 'berth volume create' creates one")
-    })
-}
-
 pub fn create_volume(view: &Cluster, request: &CreateVolume, random: u128) -> Result<Body, Error> {
     let name = parse_name("volume name", &request.name)?;
     let project = parse_project(&request.project)?;
@@ -92,7 +62,7 @@ pub fn create_volume(view: &Cluster, request: &CreateVolume, random: u128) -> Re
         (VolumeSource::Blank, _) => Bytes(request.size),
         (VolumeSource::Image(image), _) => spec::resolve_disk_size(Some(request.size), image)?,
     };
-    let class = pool::find_class(view, &request.storage_class)?;
+    let class = find_class(view, &request.storage_class)?;
     let is_default = content == VolumeContent::Spec && class.is_none() && view.default_class().is_none();
     check_size(view, size, is_default)?;
     check_limits(&request.limits)?;
@@ -192,7 +162,7 @@ pub fn update_volume(view: &Cluster, target: &Target, request: &UpdateVolume) ->
         }
         let new_values = CreateVm { disk_size: size, ..CreateVm::default() };
         let request = UpdateVm { fields: vec!["disk_size_bytes".into()], new_values };
-        return super::update_vm(view, &Target::named(&target.project, vm.meta.name.as_str()), &request);
+        return update_vm(view, &Target::named(&target.project, vm.meta.name.as_str()), &request);
     }
     let size = size.map(Bytes);
     if let Some(size) = size {
@@ -229,64 +199,9 @@ pub fn move_volume(view: &Cluster, target: &Target, class: &str, host: &str, ran
     Ok(StorageCommand::MoveVolume {
         job: Uid::from_bits(random),
         volume: find_volume(view, target)?.uid(),
-        class: pool::find_class(view, class)?,
+        class: find_class(view, class)?,
         host: find_host_uid(view, host)?,
         expect: target.precondition(),
     }
     .into())
-}
-
-/// None for an empty text.
-pub(super) fn find_host_uid(view: &Cluster, text: &str) -> Result<Option<HostUid>, Error> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let host = view.host_by_name(&parse_name("host", text)?);
-    Ok(Some(host.ok_or_else(|| Rejection::NotFound { kind: "host".into(), name: text.into() })?.uid()))
-}
-
-/// Finds the volumes of a new VM. Apply checks whether other VMs use them.
-pub(super) fn resolve_disks(view: &Cluster, project: &Name, asked: &[DiskRequest]) -> Result<Vec<Disk>, Error> {
-    let disk = |(at, DiskRequest { volume_name: name, bus, read_only }): (usize, &DiskRequest)| {
-        let volume = find_by_name(view, project, &format!("spec.disks[{at}].name"), name)?;
-        Ok(Disk {
-            volume: volume.uid(),
-            name: volume.meta.name.clone(),
-            bus: *bus,
-            read_only: *read_only,
-            spec: volume.spec.clone(),
-        })
-    };
-    asked.iter().enumerate().map(disk).collect()
-}
-
-pub fn attach_disk(view: &Cluster, target: &Target, asked: &DiskRequest) -> Result<Body, Error> {
-    let vm = find_vm(view, target)?;
-    let DiskRequest { volume_name: name, bus, read_only } = asked;
-    let volume = find_by_name(view, &vm.meta.project, "disk.name", name)?;
-    let is_there = vm.spec.disks.iter().any(|disk| disk.volume == volume.uid());
-    if !is_there && volume.holder.is_none_or(|holder| holder == vm.uid()) {
-        let mut spec = vm.spec.clone();
-        spec.disks.push(Disk {
-            volume: volume.uid(),
-            name: volume.meta.name.clone(),
-            bus: *bus,
-            read_only: *read_only,
-            spec: volume.spec.clone(),
-        });
-        spec::check_device_budget(&spec)?;
-    }
-    Ok(Body::AttachDisk {
-        vm: vm.uid(),
-        volume: volume.uid(),
-        bus: *bus,
-        read_only: *read_only,
-        expect: target.precondition(),
-    })
-}
-
-pub fn detach_disk(view: &Cluster, target: &Target, volume: &str) -> Result<Body, Error> {
-    let vm = find_vm(view, target)?;
-    let volume = find_by_name(view, &vm.meta.project, "volume", volume)?;
-    Ok(Body::DetachDisk { vm: vm.uid(), volume: volume.uid(), expect: target.precondition() })
 }

@@ -1,0 +1,66 @@
+//! Admission of attaching volumes to VMs.
+
+use berth_model::Name;
+use berth_model::volume::{Disk, DiskBus};
+use berth_state::{Body, Cluster};
+
+use super::find::{Target, find_vm, find_volume_by_name};
+use super::spec;
+use crate::error::Error;
+
+/// Request to attach a volume to a VM.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct DiskRequest {
+    /// Name of the volume, in the project of the VM.
+    pub volume_name: String,
+    /// Bus on which the guest sees the disk.
+    pub bus: DiskBus,
+    /// Whether the guest can only read it.
+    pub read_only: bool,
+}
+
+/// Finds the volumes of a new VM. Apply checks whether other VMs use them.
+pub(super) fn resolve_disks(view: &Cluster, project: &Name, asked: &[DiskRequest]) -> Result<Vec<Disk>, Error> {
+    let disk = |(at, DiskRequest { volume_name: name, bus, read_only }): (usize, &DiskRequest)| {
+        let volume = find_volume_by_name(view, project, &format!("spec.disks[{at}].name"), name)?;
+        Ok(Disk {
+            volume: volume.uid(),
+            name: volume.meta.name.clone(),
+            bus: *bus,
+            read_only: *read_only,
+            spec: volume.spec.clone(),
+        })
+    };
+    asked.iter().enumerate().map(disk).collect()
+}
+
+pub fn attach_disk(view: &Cluster, target: &Target, asked: &DiskRequest) -> Result<Body, Error> {
+    let vm = find_vm(view, target)?;
+    let DiskRequest { volume_name: name, bus, read_only } = asked;
+    let volume = find_volume_by_name(view, &vm.meta.project, "disk.name", name)?;
+    let is_there = vm.spec.disks.iter().any(|disk| disk.volume == volume.uid());
+    if !is_there && volume.holder.is_none_or(|holder| holder == vm.uid()) {
+        let mut spec = vm.spec.clone();
+        spec.disks.push(Disk {
+            volume: volume.uid(),
+            name: volume.meta.name.clone(),
+            bus: *bus,
+            read_only: *read_only,
+            spec: volume.spec.clone(),
+        });
+        spec::check_device_budget(&spec)?;
+    }
+    Ok(Body::AttachDisk {
+        vm: vm.uid(),
+        volume: volume.uid(),
+        bus: *bus,
+        read_only: *read_only,
+        expect: target.precondition(),
+    })
+}
+
+pub fn detach_disk(view: &Cluster, target: &Target, volume: &str) -> Result<Body, Error> {
+    let vm = find_vm(view, target)?;
+    let volume = find_volume_by_name(view, &vm.meta.project, "volume", volume)?;
+    Ok(Body::DetachDisk { vm: vm.uid(), volume: volume.uid(), expect: target.precondition() })
+}

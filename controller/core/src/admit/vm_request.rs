@@ -1,0 +1,76 @@
+//! The request to create a VM, of which several modules check a part each.
+
+use std::collections::BTreeMap;
+
+use berth_model::instancetype::PreferenceSpec;
+use berth_model::placement::Rules;
+use berth_model::vm::{DeviceDemand, GuestDns, NicSpec, Performance, RunStrategy};
+
+use super::disk::DiskRequest;
+
+/// Request to create a VM; not validated.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct CreateVm {
+    /// Name of the project; empty means the default project.
+    pub project: String,
+    pub name: String,
+    pub labels: BTreeMap<String, String>,
+    /// Free-form data for programs; selectors ignore it.
+    pub annotations: BTreeMap<String, String>,
+    /// Name of the instance type, which sets CPUs and memory.
+    pub instance_type: Option<String>,
+    /// Number of CPUs; excludes an instance type.
+    pub cpus: Option<u32>,
+    /// Memory in bytes; excludes an instance type.
+    pub memory: Option<u64>,
+    /// Performance template; the default is `high`.
+    pub performance: Option<Performance>,
+    /// Name of the preference.
+    pub preference: Option<String>,
+    /// Overrides, which take precedence over the preference.
+    pub tuning: PreferenceSpec,
+    /// Names of images that are attached as CDs.
+    pub media: Vec<String>,
+    /// PCI devices to pass through.
+    pub devices: Vec<DeviceDemand>,
+    /// NICs; none means one in the default network of the project.
+    pub nics: Option<Vec<NicSpec>>,
+    /// DNS settings of the guest.
+    pub dns: GuestDns,
+    pub rules: Rules,
+    /// Name of the image.
+    pub image: String,
+    /// Size of the boot disk in bytes; none means the virtual size of the image.
+    pub disk_size: Option<u64>,
+    pub boot_disk: BootDiskRequest,
+    pub disks: Vec<DiskRequest>,
+    /// Run strategy; the default is `Always`.
+    pub run_strategy: Option<RunStrategy>,
+    /// Time for the guest to shut down, in milliseconds; the default is 30 s.
+    pub grace_period_ms: Option<u64>,
+    pub user_data: Option<Vec<u8>>,
+    /// Name of a secret to use as user data instead; empty means none.
+    pub user_data_secret: String,
+    /// Vendor data for cloud-init.
+    pub vendor_data: Option<Vec<u8>>,
+    /// Network configuration for cloud-init.
+    pub network_config: Option<Vec<u8>>,
+}
+
+/// Where the boot disk of a new VM is stored.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BootDiskRequest {
+    /// Empty means the default.
+    pub storage_class: String,
+    /// Whether it stays as a volume when the VM is deleted.
+    pub keep: bool,
+    /// Name of a free volume that becomes the boot disk; excludes an image and a class.
+    pub volume: String,
+}
+
+impl std::fmt::Debug for CreateVm {
+    /// Omits everything that may contain user data.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CreateVm").field("project", &self.project).field("name", &self.name).finish_non_exhaustive()
+    }
+}
