@@ -31,27 +31,9 @@ use crate::confinement::{self, Confinement};
 use crate::console::Consoles;
 use crate::guests::GuestAccess;
 use crate::metrics::VmStatsSource;
+use crate::paths::Paths;
 use crate::storage::HostStorage;
 use crate::vnc::VncSockets;
-
-/// Where the files of VMs are stored.
-#[derive(Clone, Debug)]
-pub struct Paths {
-    /// Directory of the image files.
-    pub images: PathBuf,
-    /// File with the results of earlier image scans.
-    pub image_scan_cache: PathBuf,
-    /// Directory of the disks.
-    pub volumes: PathBuf,
-    /// Directory of the seeds.
-    pub seeds: PathBuf,
-    /// Directory with a subdirectory for each VM's VNC socket.
-    pub vnc: PathBuf,
-    /// Directory that records which guests are frozen.
-    pub frozen_guests_dir: PathBuf,
-    /// Directory that records what storage jobs are doing to guests.
-    pub jobs_dir: PathBuf,
-}
 
 /// Kernel device that processes guests' packets without QEMU, if it exists.
 const VHOST_NET: &str = "/dev/vhost-net";

@@ -31,6 +31,7 @@ pub mod metrics;
 mod needed_addresses;
 mod neighbours;
 pub mod passthrough;
+pub mod paths;
 pub mod placements;
 mod random;
 mod renewal;

@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::backend::{HostBackend, Paths};
+use crate::backend::HostBackend;
 use crate::clock::now;
 use crate::config::Config;
 use crate::confinement::{Confinement, qemu_confined_condition};
@@ -36,6 +36,7 @@ use crate::driver::Handle;
 use crate::known_controllers::ControllersFile;
 use crate::ledger_writers::LedgerWriters;
 use crate::metrics::DaemonMetrics;
+use crate::paths::Paths;
 use crate::start_error::{StartError, create_dir, directory_error};
 use crate::{facts, images, needed_addresses, neighbours, renewal, storage, watchdog};
 

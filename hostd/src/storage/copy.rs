@@ -6,9 +6,10 @@ use std::fs::File;
 use anyhow::{Context as _, Result, bail, ensure};
 use berth_backup::TargetContent;
 use berth_hoststorage::StorageError;
-use berth_hoststorage::disk::{Content, Disk, Sidecar};
+use berth_hoststorage::disk::{Content, Disk};
 use berth_hoststorage::format::ImageFormat;
 use berth_hoststorage::moved::mark_moved;
+use berth_hoststorage::sidecar::Sidecar;
 use berth_libvirt::block::LiveDisk;
 use berth_libvirt::killpoint::reached;
 use berth_model::storage::{

@@ -59,7 +59,7 @@ impl Tasks {
             reached("live copy: paused");
             self.wait_for_mirrors(entry, vm, &mirrors, true)?;
             mirrors.iter().try_for_each(|copy| self.storage.libvirt.end_mirror(vm, copy.disk, false))?;
-            clones.iter().try_for_each(|copy| copy.target.pool.clone_disk(&copy.source, &copy.target.location.file))?;
+            clones.iter().try_for_each(|copy| copy.target.share_blocks_of(&copy.source))?;
             let disks: Vec<_> = pulled.iter().map(|copy| (copy.disk.clone(), copy.source.scratch_path())).collect();
             let exports = if disks.is_empty() { Vec::new() } else { self.storage.libvirt.export_disks(vm, disks)? };
             // Fails unless QEMU has lived and stayed paused until now.

@@ -36,7 +36,7 @@ use berth_model::volume::{self, VolumeSource};
 use berth_model::{Bytes, Uid, VmUid, VolumeUid};
 use tokio::sync::Notify;
 
-use crate::backend::Paths;
+use crate::paths::Paths;
 
 /// A pool whose probe takes this long is not used, so that steps and tasks do not all hang in it.
 const HUNG_POOL_AFTER: Duration = Duration::from_secs(10);

@@ -1,7 +1,8 @@
 //! The record beside a disk that says that a job has written it completely.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use berth_hoststorage::disk::{Disk, Sidecar};
+use berth_hoststorage::disk::Disk;
+use berth_hoststorage::sidecar::Sidecar;
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{CopiedDisk, Provenance, SnapshotConsistency};
 use berth_proto::v1;

@@ -7,8 +7,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use berth_hoststorage::directory::Directory;
-use berth_hoststorage::disk::{Disk, Sidecar};
+use berth_hoststorage::disk::Disk;
 use berth_hoststorage::moved;
+use berth_hoststorage::sidecar::Sidecar;
 use berth_model::storage::{DiskFile, DiskListing, DiskLocation, DiskOwner, DiskSearch, FoundDisk, PoolRef};
 use berth_model::{Bytes, Name, Uid, VolumeUid};
 use serde::{Deserialize, Serialize};

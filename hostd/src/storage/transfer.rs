@@ -5,8 +5,8 @@ use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
-use berth_hoststorage::disk::Sidecar;
 use berth_hoststorage::moved::mark_moved;
+use berth_hoststorage::sidecar::Sidecar;
 use berth_hoststorage::sparse::{self, BlockHasher, Blocks};
 use berth_libvirt::killpoint::reached;
 use berth_model::Bytes;

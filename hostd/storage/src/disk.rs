@@ -10,52 +10,16 @@ use std::path::{Path, PathBuf};
 use berth_diskformat::ImageFormat;
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{CopyMethod, DiskFile, DiskLocation, Provenance};
-use berth_model::{Bytes, Uid, VmUid};
+use berth_model::{Bytes, VmUid};
 use nix::fcntl::OFlag;
 
-use crate::directory::Directory;
 use crate::images::BaseImage;
 use crate::monitor::Monitor;
 use crate::overlay::{check_header, file_name};
-use crate::pool::{Pool, Pools};
+use crate::pool::{CloneSource, Pool, Pools};
+use crate::sidecar::{Sidecar, scratch_name};
 use crate::sparse::{self, BlockHasher, Blocks};
 use crate::{StorageError, moved, qemu_img};
-
-/// A small file that belongs to a disk.
-#[derive(Clone, Copy, Debug)]
-pub enum Sidecar {
-    /// Says that a job has written the disk completely.
-    Record,
-    /// UEFI variables and TPM state of a boot disk.
-    Firmware,
-    /// Names the volume for which a job writes the disk.
-    Owner,
-}
-
-impl Sidecar {
-    const fn suffix(self) -> &'static str {
-        match self {
-            Self::Record => ".json",
-            Self::Firmware => ".firmware",
-            Self::Owner => ".owner",
-        }
-    }
-
-    pub fn name(self, disk: Uid) -> String {
-        format!("{disk}{}", self.suffix())
-    }
-
-    /// The disk for which a file with this name is this sidecar.
-    pub fn disk_of(self, name: &str) -> Option<Uid> {
-        name.strip_suffix(self.suffix())?.parse().ok()
-    }
-
-    /// Leaves [`Self::Owner`].
-    pub(crate) fn remove_all(dir: &Directory, disk: Uid) -> Result<(), StorageError> {
-        dir.remove_written(&scratch_name(disk))?;
-        [Self::Record, Self::Firmware].into_iter().try_for_each(|sidecar| dir.remove_written(&sidecar.name(disk)))
-    }
-}
 
 /// A disk, whether it exists or not.
 #[derive(Debug)]
@@ -228,7 +192,7 @@ impl Disk {
 
     /// How it can get the data of `source`.
     pub fn choose_method(&self, source: &Disk) -> Result<Provenance, StorageError> {
-        let (method, reason) = match self.pool.clone_obstacle(source)? {
+        let (method, reason) = match self.pool.clone_obstacle(source.as_clone_source())? {
             Some(obstacle) => (CopyMethod::FullCopy, obstacle),
             None if self.backing() != source.backing() => {
                 (CopyMethod::FullCopy, "it includes the data of the image".into())
@@ -239,12 +203,21 @@ impl Disk {
         Ok(Provenance { method, reason })
     }
 
+    /// Creates it as a clone. The caller keeps guests from writing to the source, by a lock or a pause.
+    pub fn share_blocks_of(&self, source: &Disk) -> Result<(), StorageError> {
+        self.pool.clone_disk(source.as_clone_source(), &self.location.file)
+    }
+
+    fn as_clone_source(&self) -> CloneSource<'_> {
+        CloneSource { pool: &*self.pool, location: &self.location }
+    }
+
     /// Creates it as a copy. Fails if a guest may write to the source.
     pub fn copy_from(&self, source: &Disk, monitor: &Monitor) -> Result<Provenance, StorageError> {
         let _lock = source.lock()?;
         let provenance = self.choose_method(source)?;
         if provenance.method == CopyMethod::Reflink {
-            self.pool.clone_disk(source, &self.location.file)?;
+            self.share_blocks_of(source)?;
         } else if !self.is_device() && !source.is_device() && self.backing() == source.backing() {
             let (file, failed) = (self.create_file()?, |error| StorageError::io("writing", &self.path)(error));
             let length = source
@@ -320,8 +293,4 @@ impl Disk {
         }
         self.pool.remove(&self.location.file)
     }
-}
-
-fn scratch_name(disk: Uid) -> String {
-    format!(".{disk}.scratch")
 }

@@ -24,6 +24,7 @@ pub mod pool;
 mod program;
 mod qemu_img;
 pub mod seed;
+pub mod sidecar;
 pub mod sparse;
 
 use std::io;

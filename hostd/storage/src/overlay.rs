@@ -17,8 +17,8 @@ use berth_model::{Bytes, VmUid, VolumeUid};
 use nix::fcntl::OFlag;
 
 use crate::directory::{Directory, unique_name};
-use crate::disk::Sidecar;
 use crate::images::BaseImage;
+use crate::sidecar::Sidecar;
 use crate::{StorageError, moved, qemu_img};
 use berth_diskformat::{self as format, Header, ImageFormat};
 

@@ -6,9 +6,10 @@ use std::process::Command;
 
 use berth_host::backend::{Backend, BackendError};
 use berth_host::step::{DomainMetadata, DomainSpec, Step};
-use berth_hostd::backend::{HostBackend, Paths};
+use berth_hostd::backend::HostBackend;
 use berth_hostd::confinement::Confinement;
 use berth_hostd::console::{self, Consoles};
+use berth_hostd::paths::Paths;
 use berth_libvirt::{LibvirtBackend, Options};
 use berth_model::host::{NodeId, ThreadId};
 use berth_model::image::{ImageOnHost, Sha256Digest};

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use berth_host::backend::BackendError;
 use berth_hostd::access;
-use berth_hostd::backend::Paths;
 use berth_hostd::config::Config;
 use berth_hostd::console::Consoles;
 use berth_hostd::guests::GuestAccess;
+use berth_hostd::paths::Paths;
 use berth_hostd::storage::HostStorage;
 use berth_hostd::storage::tasks::{Dependencies, Tasks};
 use berth_hoststorage::disk::Disk;

@@ -12,9 +12,8 @@ use berth_model::host::StoragePool;
 use berth_model::storage::{DiskFile, PoolCapabilities, PoolOnHost};
 use nix::fcntl::{FallocateFlags, fallocate};
 
-use super::{Pool, write_image};
+use super::{CloneSource, Pool, write_image};
 use crate::directory::Directory;
-use crate::disk::Disk;
 use crate::images::BaseImage;
 use crate::monitor::Monitor;
 use crate::overlay::DiskDirectory;
@@ -92,11 +91,11 @@ impl Pool for BlockPool {
         Ok(())
     }
 
-    fn clone_obstacle(&self, _: &Disk) -> Result<Option<String>, StorageError> {
+    fn clone_obstacle(&self, _: CloneSource<'_>) -> Result<Option<String>, StorageError> {
         Ok(Some(NO_CLONES.into()))
     }
 
-    fn clone_disk(&self, _: &Disk, _: &DiskFile) -> Result<(), StorageError> {
+    fn clone_disk(&self, _: CloneSource<'_>, _: &DiskFile) -> Result<(), StorageError> {
         Err(StorageError::Pool(NO_CLONES.into()))
     }
 

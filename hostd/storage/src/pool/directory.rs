@@ -13,10 +13,9 @@ use nix::sys::statfs::{self, fstatfs};
 use nix::sys::statvfs::FsFlags;
 use rustix::fs::ioctl_ficlone;
 
-use super::{Pool, nfs};
+use super::{CloneSource, Pool, nfs};
 use crate::StorageError;
 use crate::directory::{Directory, unique_name};
-use crate::disk::Disk;
 use crate::images::BaseImage;
 use crate::monitor::Monitor;
 use crate::overlay::{DiskDirectory, file_name};
@@ -149,18 +148,22 @@ impl Pool for DirectoryPool {
         self.disks.grow(VmUid(file.id), image, file.size).map(drop)
     }
 
-    fn clone_obstacle(&self, source: &Disk) -> Result<Option<String>, StorageError> {
-        if source.is_device() || device_of(source.pool.directory())? != device_of(self.directory())? {
+    fn clone_obstacle(&self, source: CloneSource<'_>) -> Result<Option<String>, StorageError> {
+        if !source.location.pool.kind.has_overlays()
+            || device_of(source.pool.directory())? != device_of(self.directory())?
+        {
             return Ok(Some("source and target are not on the same file system".into()));
         }
         let PoolCapabilities { file_system, reflink, .. } = self.capabilities()?;
         Ok((!reflink).then(|| format!("{file_system} has no reflinks")))
     }
 
-    fn clone_disk(&self, source: &Disk, target: &DiskFile) -> Result<(), StorageError> {
-        let original = source.open()?;
+    fn clone_disk(&self, source: CloneSource<'_>, target: &DiskFile) -> Result<(), StorageError> {
+        let (dir, name) = (source.pool.directory(), file_name(VmUid(source.location.file.id)));
+        let original = dir.open_file(&name).map_err(StorageError::io("opening", dir.path_of(&name)))?;
         let copy = self.directory().create_new(&file_name(VmUid(target.id)), OFlag::empty());
-        copy.and_then(|copy| Ok(ioctl_ficlone(copy, original)?)).map_err(StorageError::io("cloning", &source.path))
+        copy.and_then(|copy| Ok(ioctl_ficlone(copy, original)?))
+            .map_err(StorageError::io("cloning", dir.path_of(&name)))
     }
 
     fn stored(&self, file: &DiskFile) -> Result<Bytes, StorageError> {

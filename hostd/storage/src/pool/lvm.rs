@@ -7,9 +7,8 @@ use berth_model::Bytes;
 use berth_model::host::StoragePool;
 use berth_model::storage::{DiskFile, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe};
 
-use super::{Pool, write_image};
+use super::{CloneSource, Pool, write_image};
 use crate::directory::Directory;
-use crate::disk::Disk;
 use crate::images::BaseImage;
 use crate::monitor::Monitor;
 use crate::overlay::DiskDirectory;
@@ -195,11 +194,11 @@ impl Pool for ThinPool {
         Ok(())
     }
 
-    fn clone_obstacle(&self, source: &Disk) -> Result<Option<String>, StorageError> {
+    fn clone_obstacle(&self, source: CloneSource<'_>) -> Result<Option<String>, StorageError> {
         Ok((source.location.pool.kind != self.kind).then(|| "the source is not in the same thin pool".into()))
     }
 
-    fn clone_disk(&self, source: &Disk, target: &DiskFile) -> Result<(), StorageError> {
+    fn clone_disk(&self, source: CloneSource<'_>, target: &DiskFile) -> Result<(), StorageError> {
         let original = self.device(&volume_name(&source.location.file));
         lvm(&["lvcreate", "--snapshot", "--setactivationskip=n", "--name", &volume_name(target), &original]).map(drop)
     }

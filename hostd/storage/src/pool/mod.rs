@@ -15,11 +15,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use berth_model::Bytes;
-use berth_model::storage::{DiskFile, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
+use berth_model::storage::{DiskFile, DiskLocation, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
 
 use crate::StorageError;
 use crate::directory::Directory;
-use crate::disk::Disk;
 use crate::images::BaseImage;
 use crate::monitor::Monitor;
 use crate::overlay::DiskDirectory;
@@ -50,16 +49,23 @@ pub trait Pool: Debug + Send + Sync {
     fn grow(&self, file: &DiskFile, image: Option<&BaseImage>) -> Result<(), StorageError>;
 
     /// Why a disk of this pool cannot share its blocks with `source`; `None` if it can.
-    fn clone_obstacle(&self, source: &Disk) -> Result<Option<String>, StorageError>;
+    fn clone_obstacle(&self, source: CloneSource<'_>) -> Result<Option<String>, StorageError>;
 
     /// Creates a disk that shares its blocks with `source`.
-    fn clone_disk(&self, source: &Disk, target: &DiskFile) -> Result<(), StorageError>;
+    fn clone_disk(&self, source: CloneSource<'_>, target: &DiskFile) -> Result<(), StorageError>;
 
     /// Space that a disk takes, including shared blocks.
     fn stored(&self, file: &DiskFile) -> Result<Bytes, StorageError>;
 
     /// A missing disk is no error.
     fn remove(&self, file: &DiskFile) -> Result<(), StorageError>;
+}
+
+/// A disk whose blocks are to be shared.
+#[derive(Clone, Copy, Debug)]
+pub struct CloneSource<'a> {
+    pub pool: &'a dyn Pool,
+    pub location: &'a DiskLocation,
 }
 
 /// Opens the pools of this host.
