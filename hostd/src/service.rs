@@ -72,7 +72,7 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
             wireguard_key_file: networks_dir.join("wireguard.key"),
             ..berth_hostnet::Options::new(cluster, config.name.clone())
         };
-        let (net, service) = options.open(sync.directories())?;
+        let (net, service) = berth_hostnet::open(options, sync.directories())?;
         answering = Some(service);
         let consoles = console::Options {
             sockets_dir: config.run_dir.join("console"),

@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use berth_model::Uid;
 use berth_model::network::{Directory, HostNetwork, HostNic, MacAddress};
 use berth_model::vm::{DnsPolicy, GuestDns};
+use berth_model::{NetworkUid, Uid};
 use hickory_proto::rr::Name;
+
+/// The networks of this host, each with its guests.
+pub(crate) type Networks = Arc<BTreeMap<NetworkUid, Arc<NetworkGuests>>>;
 
 /// The guests of one network on this host.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -16,9 +16,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::findings::Findings;
+use crate::guests::Networks;
 use crate::host::{HostNet, Shared};
 use crate::overlay::HealthyEndpoints;
-use crate::service::Networks;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);

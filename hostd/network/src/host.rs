@@ -13,91 +13,18 @@ use tokio::sync::watch;
 use tracing::info;
 
 use crate::desired::DesiredNetworks;
-use crate::filter_guard::FilterGuard;
 use crate::forwarding::Forwarding;
-use crate::guests::NetworkGuests;
+use crate::guests::{NetworkGuests, Networks};
 use crate::names::{DeviceAlias, bridge_name};
 use crate::netlink::{Link, LinkAddress, Netlink};
+use crate::options::Options;
 use crate::overlay::{Directories, HealthyEndpoints, Overlay};
 use crate::plan::{ObservedLinks, Step, alias_of, plan};
 use crate::rules::build_ruleset;
-use crate::service::{Networks, Service};
 use crate::surroundings::{Controllers, Surroundings};
 use crate::tables::Ruleset;
 use crate::uplinks::Uplinks;
 use crate::{Error, nft, sysctl};
-
-/// Options for the networks of a host.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Options {
-    /// The host's cluster. Devices with the alias of another cluster, or without one, are never changed.
-    pub cluster: ClusterId,
-    /// Name of this host.
-    pub host: Name,
-    /// `address:port` of the controllers, until [`HostNet::keep_way_to`] is called.
-    pub controllers: Vec<String>,
-    /// Addresses that guests can never reach through this host: the networks of hosts and controllers, and the range from
-    /// which the cluster takes guests' subnets. 169.254.0.0/16 is always blocked.
-    pub blocked: Vec<IpNet>,
-    /// Upstream DNS servers for networks that name none. If this is empty, the servers in the host's `/etc/resolv.conf` are
-    /// used.
-    pub dns_upstreams: Vec<IpAddr>,
-    /// Domains that are never resolved by upstream servers for guests, such as the domain of the hosts' names.
-    pub private_domains: Vec<String>,
-    /// Whether the guests of a new network wait for its directory, so that none is ever without its policies.
-    pub expects_directories: bool,
-    /// Where the private key for encrypted networks is kept. It should be in memory (tmpfs).
-    pub wireguard_key_file: PathBuf,
-    /// The user of QEMU, who may open taps without privileges; `None` if libvirt opens them as root.
-    pub tap_owner: Option<u32>,
-}
-
-impl Options {
-    /// Default options: no additional blocked addresses, and no directories.
-    pub fn new(cluster: ClusterId, host: Name) -> Self {
-        Self {
-            cluster,
-            host,
-            controllers: Vec::new(),
-            blocked: Vec::new(),
-            dns_upstreams: Vec::new(),
-            private_domains: Vec::new(),
-            expects_directories: false,
-            wireguard_key_file: PathBuf::new(),
-            tap_owner: None,
-        }
-    }
-
-    /// Reads the existing devices and changes nothing. `directories` are those that the host had before.
-    ///
-    /// The handle changes the networks. The service answers guests and protects the filter; without it, guests get no
-    /// addresses and names.
-    pub fn open(self, directories: Directories) -> Result<(HostNet, Service), Error> {
-        let mut values = DesiredNetworks::default();
-        values.adopt(&parse_aliases(&links()?, self.cluster), |_| true);
-        let (answered, follows) = watch::channel(Networks::default());
-        // Names are looked up later, so that no DNS server delays the start.
-        let without_lookup = |address: &String| (address.clone(), address.parse().iter().map(SocketAddr::ip).collect());
-        let controllers = self.controllers.iter().map(without_lookup).collect();
-        let state = Mutex::new(State {
-            surroundings: Surroundings::read(self.cluster, &controllers).map_err(Error::DevicesUnreadable)?,
-            controllers,
-            without_policies: values.networks.keys().filter(|uid| !directories.contains_key(uid)).copied().collect(),
-            desired: values,
-            directories,
-            expects_directories: self.expects_directories,
-            ..State::default()
-        });
-        let shared = Arc::new(Shared {
-            options: self.clone(),
-            state,
-            guest_networks: answered,
-            refusals: watch::Sender::default(),
-        });
-        let service = Service::new(self, follows, FilterGuard(Arc::downgrade(&shared)));
-        Ok((HostNet { shared }, service))
-    }
-}
 
 /// Handle for the networks of this host. All clones share the same state.
 ///
@@ -167,6 +94,27 @@ pub enum NeighbourSource {
 }
 
 impl HostNet {
+    /// Reads the existing devices and changes nothing. Also returns the networks that the service must answer.
+    pub(crate) fn open(options: Options, directories: Directories) -> Result<(Self, watch::Receiver<Networks>), Error> {
+        let mut desired = DesiredNetworks::default();
+        desired.adopt(&parse_aliases(&links()?, options.cluster), |_| true);
+        let (guest_networks, networks) = watch::channel(Networks::default());
+        // Names are looked up later, so that no DNS server delays the start.
+        let without_lookup = |address: &String| (address.clone(), address.parse().iter().map(SocketAddr::ip).collect());
+        let controllers = options.controllers.iter().map(without_lookup).collect();
+        let state = Mutex::new(State {
+            surroundings: Surroundings::read(options.cluster, &controllers).map_err(Error::DevicesUnreadable)?,
+            controllers,
+            without_policies: desired.networks.keys().filter(|uid| !directories.contains_key(uid)).copied().collect(),
+            desired,
+            directories,
+            expects_directories: options.expects_directories,
+            ..State::default()
+        });
+        let shared = Arc::new(Shared { options, state, guest_networks, refusals: watch::Sender::default() });
+        Ok((Self { shared }, networks))
+    }
+
     /// Changes the host's networks to exactly these: bridges, taps, filter and responses to guests. Changes nothing if they
     /// are already right.
     ///

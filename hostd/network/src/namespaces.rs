@@ -118,7 +118,7 @@ struct Daemon {
 impl Daemon {
     fn start(namespace: &Namespace, options: Options, directories: Directories) -> Self {
         namespace.run(|| {
-            let ((net, service), stop) = (options.open(directories).unwrap(), CancellationToken::new());
+            let ((net, service), stop) = (crate::open(options, directories).unwrap(), CancellationToken::new());
             let (findings, running) = (service.findings(), service.run(stop.clone()));
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             Self { net, findings, stop, thread: Some(thread::spawn(move || runtime.block_on(running))) }

@@ -23,12 +23,15 @@ use tracing::{debug, warn};
 
 use crate::announce::Announcer;
 use crate::dns::{DnsAction, PrivateNames, decide_action};
+use crate::error::Error;
 use crate::filter_guard::FilterGuard;
 use crate::findings::Findings;
 use crate::frames::{self, GUEST_REQUEST_FILTER, GuestRequest};
-use crate::guests::{NetworkGuests, parse_domain};
-use crate::host::Options;
+use crate::guests::{NetworkGuests, Networks, parse_domain};
+use crate::host::HostNet;
 use crate::names::{bridge_name, gateway_mac};
+use crate::options::Options;
+use crate::overlay::Directories;
 use crate::plan::GATEWAY_LINK_LOCAL;
 use crate::upstream::{self, UpstreamServers};
 use crate::{dhcp, dhcp6, health, router};
@@ -49,10 +52,7 @@ const TCP_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_QUERY_BYTES: usize = 2048;
 const DNS_PORT: u16 = 53;
 
-/// The networks of this host, each with its guests.
-pub(crate) type Networks = Arc<BTreeMap<NetworkUid, Arc<NetworkGuests>>>;
-
-/// Answers DHCP, router solicitations and DNS in the networks of a [`HostNet`](crate::HostNet), announces its outside
+/// Answers DHCP, router solicitations and DNS in the networks of a [`HostNet`], announces its outside
 /// addresses, checks the endpoints of its load balancers, and protects the packet filter.
 #[derive(Debug)]
 pub struct Service {
@@ -62,11 +62,17 @@ pub struct Service {
     findings: watch::Sender<Findings>,
 }
 
-impl Service {
-    pub(crate) fn new(options: Options, networks: watch::Receiver<Networks>, guard: FilterGuard) -> Self {
-        Self { options: Arc::new(options), networks, filter_guard: guard, findings: watch::Sender::default() }
-    }
+/// Reads the existing devices and changes nothing. `directories` are those that the host had before.
+///
+/// The handle changes the networks. The service answers guests and protects the filter; without it, guests get no
+/// addresses and names.
+pub fn open(options: Options, directories: Directories) -> Result<(HostNet, Service), Error> {
+    let (net, networks) = HostNet::open(options.clone(), directories)?;
+    let filter_guard = FilterGuard(Arc::downgrade(&net.shared));
+    Ok((net, Service { options: Arc::new(options), networks, filter_guard, findings: watch::Sender::default() }))
+}
 
+impl Service {
     pub fn findings(&self) -> watch::Receiver<Findings> {
         self.findings.subscribe()
     }

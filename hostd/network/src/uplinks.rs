@@ -10,13 +10,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use berth_model::network::{HostNetwork, Provider, Transport};
 use berth_model::{Name, NetworkUid};
 
+use crate::Error;
 use crate::desired::DesiredNetworks;
 use crate::names::{DeviceAlias, TUNNEL_PREFIX, VLAN_PREFIX, bridge_name, tunnel_name};
 use crate::netlink::{Link, LinkAddress, Netlink, is_link_local};
+use crate::options::Options;
 use crate::overlay::{Overlay, Tunnel, TunnelEntries, tunnel_id};
 use crate::plan::{ObservedLinks, alias_of, foreign_device_error};
 use crate::wireguard::{self, WireGuard};
-use crate::{Error, Options};
 
 /// What was last programmed. Reading 50,000 entries from the kernel for each change would take too long.
 #[derive(Debug, Default)]

@@ -25,8 +25,8 @@ use tokio_util::task::AbortOnDropHandle;
 pub use frames::parse_neighbour_frame;
 
 use crate::findings::Findings;
+use crate::guests::Networks;
 use crate::netlink::{Link, LinkAddress, Netlink};
-use crate::service::Networks;
 use frames::NeighbourFrame;
 use speaker::Speaker;
 

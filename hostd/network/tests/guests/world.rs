@@ -89,7 +89,7 @@ fn start_service() -> (HostNet, CancellationToken, JoinHandle<()>) {
     let mut options = Options::new("test".parse().unwrap(), "h1".parse().unwrap());
     options.blocked = vec!["192.0.2.0/24".parse().unwrap(), "2001:db8:c::/48".parse::<IpNet>().unwrap()];
     options.dns_upstreams = vec![INTERNET_SERVER_ADDRESSES[0]];
-    let (net, service) = options.open(berth_hostnet::Directories::new()).unwrap();
+    let (net, service) = berth_hostnet::open(options, berth_hostnet::Directories::new()).unwrap();
     let stop = CancellationToken::new();
     let stopped = stop.clone();
     let serving = std::thread::spawn(move || {
