@@ -23,9 +23,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
+pub use berth_http::HttpSettings;
 use berth_model::image::Sha256Digest;
 use berth_model::{Bytes, Uid};
-pub use berth_transfer::HttpSettings;
 
 pub use crate::credentials::Credentials;
 pub use crate::device::copy_to_device;

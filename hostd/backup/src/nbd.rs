@@ -7,8 +7,9 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use berth_http::printable;
 use berth_model::vm::VmSpec;
-use berth_transfer::{is_zero, printable};
+use berth_transfer::is_zero;
 use bytes::{Buf as _, BufMut as _};
 
 use crate::manifest::Layout;

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::AtomicBool;
 
-use berth_transfer::{Client, HttpError, HttpSettings, printable, redacted};
+use berth_http::blocking::Client;
+use berth_http::{HttpError, HttpSettings, printable, redacted};
 use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, StatusCode};

@@ -5,8 +5,9 @@
 
 use std::fs;
 
+use berth_http::blocking::{Client, Response};
+use berth_http::{HttpError, redacted};
 use berth_model::image::Sha256Digest;
-use berth_transfer::{Client, HttpError, Response, redacted};
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, ETAG, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};

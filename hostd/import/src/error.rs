@@ -3,8 +3,8 @@
 use std::io;
 
 use berth_diskformat::FormatError;
+use berth_http::{HttpError, printable};
 use berth_model::Bytes;
-use berth_transfer::{HttpError, printable};
 
 use crate::Checksum;
 

@@ -22,9 +22,9 @@ use std::time::Duration;
 
 use berth_diskformat::ImageFormat;
 pub use berth_diskformat::source::SourceFormat;
+pub use berth_http::{AddressGuard, HttpError, HttpSettings};
 use berth_model::Bytes;
 use berth_model::image::Sha256Digest;
-pub use berth_transfer::{AddressGuard, HttpError, HttpSettings};
 
 pub use crate::checksum::Checksum;
 pub use crate::error::ImportError;

@@ -2,7 +2,8 @@
 
 use std::cell::RefCell;
 
-use berth_transfer::{Client, HttpError, Response, printable};
+use berth_http::blocking::{Client, Response};
+use berth_http::{HttpError, printable};
 use http::header::{ACCEPT, AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::Deserialize;

@@ -6,7 +6,7 @@ use std::path::{Component, Path};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use berth_diskformat::source::{SIGNATURE_BYTES, identify};
-use berth_transfer::printable;
+use berth_http::printable;
 use liblzma::stream::{CONCATENATED, Stream};
 
 use crate::pipeline::Content;

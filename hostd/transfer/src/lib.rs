@@ -1,16 +1,8 @@
-//! What imports and backups share: a blocking HTTP client, and child processes that end with the daemon.
+//! What imports and backups share: child processes that end with the daemon, and the decoding of secrets.
 
-mod client;
-mod guard;
 mod process;
-mod settings;
-#[cfg(feature = "testing")]
-pub mod testing;
 
-pub use client::{Client, HttpError, Response, basic_authorization, redacted};
-pub use guard::AddressGuard;
 pub use process::Process;
-pub use settings::HttpSettings;
 
 /// Whether all bytes are zero.
 pub fn is_zero(data: &[u8]) -> bool {
@@ -28,9 +20,4 @@ pub fn secret_text(secret: &[u8]) -> Option<String> {
         str::from_utf8(secret).ok()?.to_owned()
     };
     Some(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
-}
-
-/// Shortens text from a server or a child process to one line that is safe in logs and terminals.
-pub fn printable(text: &str) -> String {
-    text.trim().chars().map(|character| if character.is_control() { ' ' } else { character }).take(300).collect()
 }

@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use crate::printable;
+use berth_http::printable;
 
 /// How much of the standard error is kept.
 const MESSAGE_BYTES: u64 = 4096;

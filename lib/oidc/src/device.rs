@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
+use berth_http::Client;
 use http::{StatusCode, Uri};
 use serde::Deserialize;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use crate::ProviderError;
-use crate::web::HttpClient;
+use crate::endpoint::post;
 
 /// Interval between two polls if the provider specifies none, and the increase each time that it asks for slower
 /// polling.
@@ -36,7 +37,7 @@ pub enum LoginError {
 /// A login that waits for the user.
 #[derive(Debug)]
 pub struct DeviceLogin {
-    http_client: HttpClient,
+    http_client: Client,
     token_endpoint: String,
     client_id: String,
     device_code: Zeroizing<String>,
@@ -62,14 +63,17 @@ struct DeviceAuthorization {
 
 impl DeviceLogin {
     pub(crate) async fn start(
-        web: HttpClient,
-        asked: &str,
-        endpoint: String,
+        http_client: Client,
+        authorization_endpoint: &str,
+        token_endpoint: String,
         client_id: &str,
         scopes: &[String],
     ) -> Result<Self, ProviderError> {
-        let odd = |why: String| ProviderError::UnexpectedAnswer { address: asked.to_owned(), reason: why };
-        let (status, body) = web.post(asked, &[("client_id", client_id), ("scope", &scopes.join(" "))]).await?;
+        let odd =
+            |why: String| ProviderError::UnexpectedAnswer { address: authorization_endpoint.to_owned(), reason: why };
+        let (status, body) =
+            post(&http_client, authorization_endpoint, &[("client_id", client_id), ("scope", &scopes.join(" "))])
+                .await?;
         if status != StatusCode::OK {
             return Err(odd(error_text(status, &body)));
         }
@@ -80,8 +84,8 @@ impl DeviceLogin {
             return Err(odd("its login address or its code is invalid".to_owned()));
         }
         Ok(Self {
-            http_client: web,
-            token_endpoint: endpoint,
+            http_client,
+            token_endpoint,
             client_id: client_id.to_owned(),
             device_code: Zeroizing::new(begun.device_code),
             login_url: address,
@@ -101,7 +105,7 @@ impl DeviceLogin {
         while Instant::now() + self.poll_interval < self.expires_at {
             tokio::time::sleep(self.poll_interval).await;
             // If the provider is unreachable for a moment, it is polled again, less often.
-            let Ok((status, body)) = self.http_client.post(&self.token_endpoint, &fields).await else {
+            let Ok((status, body)) = post(&self.http_client, &self.token_endpoint, &fields).await else {
                 self.poll_interval *= 2;
                 continue;
             };

@@ -13,11 +13,12 @@
 //! machine.
 
 mod device;
+mod endpoint;
 mod key;
 mod keys;
 mod token;
-mod web;
 
+use berth_http::Client;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
@@ -26,8 +27,6 @@ pub use device::{DeviceLogin, LoginError};
 pub use key::KeySet;
 pub use keys::{KeyCache, create_key_cache};
 pub use token::{ClientRegistration, IdToken, IdTokenError};
-
-use web::HttpClient;
 
 /// Why a request to a provider failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,7 +49,7 @@ pub enum ProviderError {
 #[derive(Clone, Debug)]
 pub struct Provider {
     issuer: String,
-    http_client: HttpClient,
+    http_client: Client,
 }
 
 /// The fields of the provider's metadata that are needed here (OpenID Connect Discovery).
@@ -65,18 +64,22 @@ struct ProviderMetadata {
 impl Provider {
     /// A provider with this issuer, verified with these CA certificates (PEM) or else with those of this machine.
     pub fn new(issuer: &str, authorities: Option<&[u8]>) -> Result<Self, ProviderError> {
-        web::parse_provider_address(issuer)?;
+        endpoint::parse_address(issuer)?;
         if issuer.contains(['?', '#']) {
             return Err(ProviderError::InvalidAddress(issuer.to_owned()));
         }
-        let odd = |error: &dyn std::fmt::Display| ProviderError::NoCaCertificates(error.to_string());
-        let believed = match authorities {
-            Some(pem) => {
-                CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().map_err(|error| odd(&error))?
-            }
-            None => rustls_native_certs::load_native_certs().certs,
+        let certificates = match authorities {
+            Some(pem) => CertificateDer::pem_slice_iter(pem)
+                .collect::<Result<Vec<_>, _>>()
+                .map_err(|error| ProviderError::NoCaCertificates(error.to_string()))?,
+            None => berth_http::system_authorities(),
         };
-        Ok(Self { issuer: issuer.to_owned(), http_client: HttpClient::new(believed)? })
+        let Some(http_client) = Client::trusting(certificates, "the CA that is configured for the provider") else {
+            let reason =
+                "none was found; correct the CA that is configured for the provider, or install ca-certificates";
+            return Err(ProviderError::NoCaCertificates(reason.to_owned()));
+        };
+        Ok(Self { issuer: issuer.to_owned(), http_client })
     }
 
     /// Starts a login. The result contains the web address for the user, and returns the ID token when the login is
@@ -94,14 +97,14 @@ impl Provider {
     /// The keys that currently sign the provider's ID tokens.
     pub async fn fetch_keys(&self) -> Result<KeySet, ProviderError> {
         let address = self.fetch_metadata().await?.jwks_uri;
-        let keys = KeySet::from_json(&self.http_client.get(&address).await?);
+        let keys = KeySet::from_json(&endpoint::get(&self.http_client, &address).await?);
         keys.map_err(|error| ProviderError::UnexpectedAnswer { address, reason: error.to_string() })
     }
 
     async fn fetch_metadata(&self) -> Result<ProviderMetadata, ProviderError> {
         let address = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
         let odd = |why: String| ProviderError::UnexpectedAnswer { address: address.clone(), reason: why };
-        let text = self.http_client.get(&address).await?;
+        let text = endpoint::get(&self.http_client, &address).await?;
         let described: ProviderMetadata = serde_json::from_slice(&text).map_err(|error| odd(error.to_string()))?;
         // Otherwise the keys of another issuer would be accepted for tokens of this one.
         if described.issuer != self.issuer {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use berth_backup::{Credentials, HttpSettings, Location, Repository};
-use berth_transfer::testing::{Request, Server, respond};
+use berth_http::testing::{Request, Server, respond};
 
 use crate::{assert_fails, check_life_cycle, check_repair};
 

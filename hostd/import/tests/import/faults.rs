@@ -7,9 +7,9 @@ use std::time::Duration;
 use std::{env, fs};
 
 use berth_diskformat::testing::create_qcow2;
+use berth_http::testing::Server;
 use berth_import::{Compression, ImportError, Job, Source, Step, append_upload, import, upload_length};
 use berth_model::Bytes;
-use berth_transfer::testing::Server;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill, raise};

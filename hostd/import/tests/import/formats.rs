@@ -4,8 +4,8 @@ use std::fs::{self, File};
 
 use berth_diskformat::testing::run_qemu_img;
 use berth_diskformat::{ImageFormat, sector_size};
+use berth_http::testing::{Server, respond};
 use berth_import::SourceFormat;
-use berth_transfer::testing::{Server, respond};
 
 use crate::{COMPRESSIONS, Host, VHDX_PARAMETERS, assert_fails, cd, compress, disk, patch, sha256};
 

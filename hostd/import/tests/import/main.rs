@@ -15,10 +15,10 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use berth_diskformat::testing::run_qemu_img;
+use berth_http::testing::{Request, Server, noise, respond};
 use berth_import::{Compression, ImportError, Imported, Job, Settings, Source, append_upload, import};
 use berth_model::Bytes;
 use berth_model::image::Sha256Digest;
-use berth_transfer::testing::{Request, Server, noise, respond};
 use tempfile::TempDir;
 
 struct Host {

@@ -1,7 +1,7 @@
 //! Container disks from a registry that requires a token and keeps its layers on another server.
 
+use berth_http::testing::{Server, respond};
 use berth_import::{Compression, ImportError, Imported, Job, Source};
-use berth_transfer::testing::{Server, respond};
 use serde_json::json;
 
 use crate::{Host, assert_fails, cd, compress, disk, serve, sha256};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use berth_http::testing::{Request, Server, respond};
 use berth_import::{Compression, Job, Source};
-use berth_transfer::testing::{Request, Server, respond};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
 use crate::{Host, assert_fails, compress, disk, serve, sha256};

@@ -3,16 +3,16 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use url::Url;
 
-use crate::client::{HttpError, host_name};
+use crate::error::HttpError;
+use crate::text::host_name;
 
 #[derive(Clone)]
 pub struct HttpSettings {
@@ -71,14 +71,11 @@ impl HttpSettings {
         }
     }
 
-    pub(crate) fn tls_config(&self) -> Result<ClientConfig, HttpError> {
+    /// Those of the settings and those of the system.
+    pub(crate) fn authorities(&self) -> Result<RootCertStore, HttpError> {
         let mut roots = self.own_authorities()?;
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Ok(ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions")
-            .with_root_certificates(roots)
-            .with_no_client_auth())
+        roots.add_parsable_certificates(system_authorities());
+        Ok(roots)
     }
 
     fn own_authorities(&self) -> Result<RootCertStore, HttpError> {
@@ -101,6 +98,11 @@ impl HttpSettings {
         }
         Ok(roots)
     }
+}
+
+/// The certificate authorities that this machine trusts. Reads files.
+pub fn system_authorities() -> Vec<CertificateDer<'static>> {
+    rustls_native_certs::load_native_certs().certs
 }
 
 fn matches(pattern: &str, url: &Url) -> bool {

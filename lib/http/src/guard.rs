@@ -1,8 +1,10 @@
 //! Decides which addresses a user's URL may lead to. The daemon can reach services that the user cannot.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
+
+use crate::error::HttpError;
 
 /// Refuses addresses of the host itself, of its link and of the cluster's management.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +40,23 @@ impl AddressGuard {
             None
         }
     }
+
+    pub(crate) fn check(&self, address: IpAddr) -> Result<(), HttpError> {
+        let Some(kind) = self.refusal(address) else { return Ok(()) };
+        Err(HttpError::Permanent(format!(
+            "{address} is {kind}; to allow it, add it to images.allowed_sources in the host's configuration"
+        )))
+    }
+
+    /// Those addresses of a name that may be connected; an error if all are refused.
+    pub(crate) fn permitted(&self, addresses: &[SocketAddr]) -> Result<Vec<SocketAddr>, HttpError> {
+        let permitted: Vec<_> =
+            addresses.iter().copied().filter(|address| self.refusal(address.ip()).is_none()).collect();
+        if let ([], [first, ..]) = (&permitted[..], addresses) {
+            self.check(first.ip())?;
+        }
+        Ok(permitted)
+    }
 }
 
 /// The IPv4 address that the kernel or a NAT64 gateway connects to.
@@ -49,6 +68,14 @@ fn embedded_ipv4(address: Ipv6Addr) -> Option<Ipv4Addr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn name_keeps_only_its_permitted_addresses() {
+        let [loopback, public] = ["127.0.0.1:80", "192.0.2.1:80"].map(|address| address.parse().unwrap());
+        let guard = AddressGuard::default();
+        assert_eq!(guard.permitted(&[loopback, public]).unwrap(), [public]);
+        assert!(guard.permitted(&[loopback]).unwrap_err().to_string().starts_with("127.0.0.1 is a loopback address"));
+    }
 
     #[test]
     fn internal_addresses_are_refused_unless_allowed() {
