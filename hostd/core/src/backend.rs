@@ -38,6 +38,9 @@ pub struct ObservedDomain {
     pub degraded: Vec<String>,
 }
 
+/// Reason of a [`BackendError::Failed`] for a domain that does not run. Callers act on it, so it has a name.
+pub const NOT_RUNNING: &str = "NotRunning";
+
 /// Why a step or a scan failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum BackendError {

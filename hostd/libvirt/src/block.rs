@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use berth_host::backend::BackendError;
+use berth_host::backend::{BackendError, NOT_RUNNING};
 use berth_host::history::DiskFaultCause;
 use berth_model::{Bytes, VmUid, VolumeUid};
 use roxmltree::{Document, Node};
@@ -61,7 +61,7 @@ impl LibvirtBackend {
                 .then_some(LiveDomain { is_paused: state != sys::VIR_DOMAIN_RUNNING, disks }))
         });
         match result {
-            Err(BackendError::Failed { reason: "NotRunning", .. }) => Ok(None),
+            Err(BackendError::Failed { reason: NOT_RUNNING, .. }) => Ok(None),
             other => other,
         }
     }
@@ -148,7 +148,7 @@ impl LibvirtBackend {
             (self.block_connection.clone(), self.options().cluster, format!("{verb} VM {vm}"));
         self.block_connection.call(CALL_TIMEOUT, move |connection| {
             let not_running = || BackendError::Failed {
-                reason: "NotRunning",
+                reason: NOT_RUNNING,
                 operation: operation.clone(),
                 message: "it is not running".into(),
             };

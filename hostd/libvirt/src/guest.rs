@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use berth_host::backend::BackendError;
+use berth_host::backend::{BackendError, NOT_RUNNING};
 use berth_model::VmUid;
 use virt::domain::Domain;
 use virt::error::{Error, ErrorNumber};
@@ -75,7 +75,7 @@ impl LibvirtBackend {
         let (link, cluster, what) = (self.guest_connection(), self.options().cluster, format!("{verb} VM {vm}"));
         self.guest_connection().call(limit, move |connection| {
             let not_running = || BackendError::Failed {
-                reason: "NotRunning",
+                reason: NOT_RUNNING,
                 operation: what.clone(),
                 message: "it is not running".to_owned(),
             };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
-use berth_host::backend::BackendError;
+use berth_host::backend::{BackendError, NOT_RUNNING};
 use berth_model::host::{ThreadId, ThreadSet};
 use berth_model::vm::Accelerator;
 use berth_model::{Bytes, VmUid};
@@ -115,7 +115,7 @@ impl LibvirtBackend {
         link.call(INSPECT_TIMEOUT, move |connection| {
             let what = format!("inspecting VM {vm}");
             let not_running = || BackendError::Failed {
-                reason: "NotRunning",
+                reason: NOT_RUNNING,
                 operation: what.clone(),
                 message: "it is not running on this host".to_owned(),
             };

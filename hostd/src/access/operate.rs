@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use berth_host::backend::BackendError;
+use berth_host::backend::{BackendError, NOT_RUNNING};
 use berth_model::VmUid;
 use berth_pki::ticket::Right;
 use berth_proto::status::to_status;
@@ -219,7 +219,7 @@ fn convert_backend_error(error: &BackendError) -> Status {
             let hint = "install qemu-guest-agent in the guest; if the guest is still booting, try again later";
             to_status(Code::Unavailable, "BE-6021", message, Some(hint))
         }
-        BackendError::Failed { reason: "NotRunning", .. } => to_status(
+        BackendError::Failed { reason: NOT_RUNNING, .. } => to_status(
             Code::FailedPrecondition,
             "BE-6005",
             message,

@@ -166,12 +166,12 @@ impl HostTransferService for Service {
             Subject::Image(digest) => {
                 let digest: Sha256Digest = parse_field(&digest, "image").map_err(invalid)?;
                 require(Right::ReadImage, digest.to_string())?;
-                self.stream(move |tasks, chunks| tasks.send_image(digest, chunks))
+                self.stream(move |tasks, chunks| Ok(tasks.send_image(digest, chunks)?))
             }
             Subject::Disk(disk) => {
                 let disk = DiskLocation::try_from(disk).map_err(invalid)?;
                 require(Right::ReadDisk, format!("{}/{}", disk.pool.uid, disk.file.id))?;
-                self.stream(move |tasks, chunks| tasks.send_disk(&disk, chunks))
+                self.stream(move |tasks, chunks| Ok(tasks.send_disk(&disk, chunks)?))
             }
         }
     }

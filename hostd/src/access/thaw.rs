@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use berth_host::backend::BackendError;
+use berth_host::backend::{BackendError, NOT_RUNNING};
 use berth_model::VmUid;
 use tokio::task::{AbortHandle, spawn_blocking};
 
@@ -116,7 +116,7 @@ impl ThawTimers {
                         break;
                     }
                     // There is no guest that could be frozen.
-                    Ok(Err(BackendError::Failed { reason: "NotRunning" | "ForeignDomain", .. })) => break,
+                    Ok(Err(BackendError::Failed { reason: NOT_RUNNING | "ForeignDomain", .. })) => break,
                     Ok(Err(error)) => tracing::warn!(vm.id = %vm, %error, "cannot thaw the guest; retrying"),
                     Err(_) => {}
                 }

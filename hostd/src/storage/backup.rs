@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context as _, Result, bail, ensure};
 use berth_backup::{
     Access, BackupId, Control, Credentials, Export, Location, NbdServer, Parent, Repository, TargetContent,
 };
@@ -22,6 +21,7 @@ use berth_model::storage::{
 use berth_model::{Bytes, Millis, Uid, VmUid};
 
 use super::copy::full_copy;
+use super::outcome::{Result, failure, require};
 use super::tasks::{Entry, Tasks};
 
 /// A backup of a running guest ends before its scratch files fill their pool, which would pause the guest.
@@ -41,7 +41,7 @@ impl Tasks {
             PoolKind::BackupDirectory { path } => Location::Directory(path.into()),
             PoolKind::S3 { url, region, secret: name } => {
                 let secret = secret
-                    .with_context(|| format!("the secret {} of pool {} is missing; create it", name.name, pool.name))?;
+                    .ok_or_else(|| failure!("the secret {} of pool {} is missing; create it", name.name, pool.name))?;
                 Location::S3 {
                     url,
                     region,
@@ -53,13 +53,13 @@ impl Tasks {
             | PoolKind::Directory { .. }
             | PoolKind::SharedDirectory { .. }
             | PoolKind::LvmThin { .. }
-            | PoolKind::Block { .. } => bail!("pool {} holds no backups", pool.name),
+            | PoolKind::Block { .. } => return Err(failure!("pool {} holds no backups", pool.name)),
         };
         Ok(Repository::new(location, pool.uid))
     }
 
     fn open_backup(&self, entry: &Entry, location: &DiskLocation) -> Result<(Repository, BackupId)> {
-        let series = location.file.series.context("the backup names no volume")?.0;
+        let series = location.file.series.ok_or_else(|| failure!("the backup names no volume"))?.0;
         Ok((
             self.repository(&location.pool, entry.task().secret.as_ref())?,
             BackupId { series, backup: location.file.id },
@@ -118,7 +118,7 @@ impl Tasks {
                 .source
                 .as_ref()
                 .filter(|source| !source.pool.kind.is_for_backups())
-                .context("only a disk can be backed up")?;
+                .ok_or_else(|| failure!("only a disk can be backed up"))?;
             if copy.from.is_some() {
                 let (content, firmware) = self.stage_from_peer(entry, location)?;
                 *result = Some(self.back_up_offline(entry, copy, &content, None, firmware.as_deref())?);
@@ -222,7 +222,7 @@ impl Tasks {
             input.firmware,
             Control { cancel: &entry.monitor.is_cancelled, progress: &progress },
         );
-        ensure!(
+        require!(
             !is_full.into_inner(),
             "no space is left for what the guest overwrites during the backup; free some space, or stop the VM"
         );

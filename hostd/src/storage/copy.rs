@@ -3,7 +3,6 @@
 
 use std::fs::File;
 
-use anyhow::{Context as _, Result, bail, ensure};
 use berth_backup::TargetContent;
 use berth_hoststorage::StorageError;
 use berth_hoststorage::disk::{Content, Disk};
@@ -22,9 +21,10 @@ use berth_proto::v1::host_read_request::Subject;
 
 use super::live::LiveCopy;
 use super::lock;
+use super::outcome::{Result, Wait, failure, require};
 use super::record::{self, Record};
 use super::search::write_owner;
-use super::tasks::{Entry, Tasks, Waiting};
+use super::tasks::{Entry, Tasks};
 use crate::random::random;
 
 impl Tasks {
@@ -41,7 +41,9 @@ impl Tasks {
             self.release_guest(vm);
         }
         if copies.iter().any(|copy| copy.target.pool.kind.is_for_backups()) {
-            let CopyMode::PointInTime { freeze } = mode else { bail!("a volume cannot be moved to a backup pool") };
+            let CopyMode::PointInTime { freeze } = mode else {
+                return Err(failure!("a volume cannot be moved to a backup pool"));
+            };
             return self.back_up(entry, vm, freeze, copies);
         }
         if let Some(result) = self.recorded_result(mode, copies)? {
@@ -57,7 +59,7 @@ impl Tasks {
             let _ = self.storage.disk(&copy.target).and_then(|target| target.remove());
         }
         written?;
-        bail!(Waiting("another attempt, because the guest stopped during the copy".into()))
+        Err(Wait::Guest("stopped during the copy").into())
     }
 
     /// The result, if all targets are complete and of one moment.
@@ -79,7 +81,7 @@ impl Tasks {
         read().map_err(|error| match (mode, copies) {
             // A guest may have switched to the target, so the move must not fail without knowing.
             (CopyMode::Move, [CopyTask { from: None, target, .. }]) => {
-                Waiting(format!("pool {}: {error}", target.pool.name)).into()
+                Wait::Pool { pool: target.pool.name.clone(), message: error.to_string() }.into()
             }
             _ => error,
         })
@@ -89,7 +91,9 @@ impl Tasks {
     pub(super) fn attached_disks(&self, entry: &Entry, vm: Option<VmUid>) -> Result<Vec<LiveDisk>> {
         entry.monitor.check()?;
         let Some(vm) = vm else { return Ok(Vec::new()) };
-        ensure!(self.jobs.borrow().get(&vm) == Some(&entry.id), Waiting("the VM".into()));
+        if self.jobs.borrow().get(&vm) != Some(&entry.id) {
+            return Err(Wait::Vm.into());
+        }
         Ok(self.storage.libvirt.live_domain(vm)?.map(|live| live.disks).unwrap_or_default())
     }
 
@@ -101,7 +105,7 @@ impl Tasks {
         }
         let is_verified = record::verify(&disk, || Ok(disk.checksum(&entry.monitor)?))?;
         // The record of a LUN is on the host that wrote it.
-        ensure!(
+        require!(
             is_verified || !needs_checksum || location.file.device.is_some(),
             "the checksum of the snapshot {} is missing; use another snapshot",
             disk.path.display()
@@ -162,7 +166,7 @@ impl Tasks {
                     }
                     let disk = attached.iter().find(|disk| disk.path == source.path);
                     if let (CopyMode::Move, Some(vm), Some(disk)) = (mode, vm, disk) {
-                        ensure!(copies.len() == 1, "the VM is running; stop it, or move its volumes one by one");
+                        require!(copies.len() == 1, "the VM is running; stop it, or move its volumes one by one");
                         return self.move_live(
                             entry,
                             vm,
@@ -243,7 +247,7 @@ impl Tasks {
         // From the latest request, because the first tickets may have expired while other disks were copied.
         let copies = if let Work::Copy { copies, .. } = entry.task().work { copies } else { Vec::new() };
         let peer = copies.into_iter().find(|copy| copy.source.as_ref() == Some(source)).and_then(|copy| copy.from);
-        let peer = peer.context("the task no longer names the host of its source")?;
+        let peer = peer.ok_or_else(|| failure!("the task no longer names the host of its source"))?;
         // A full qcow2 file is larger than its disk.
         self.receive(entry, &peer, Subject::Disk(source.into()), file, 2 * VmSpec::MAX_DISK_SIZE.0)
     }

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 
-use anyhow::Result;
 use berth_backup::TargetContent;
 use berth_hoststorage::disk::Content;
 use berth_hoststorage::images::digest_of_file;
@@ -10,6 +9,7 @@ use berth_model::Uid;
 use berth_model::image::Sha256Digest;
 use berth_model::storage::DiskLocation;
 
+use super::outcome::Result;
 use super::tasks::{Entry, Tasks};
 
 const FILE_NAME: &str = "export.qcow2";

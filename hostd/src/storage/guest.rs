@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
 use berth_host::backend::{BackendError, ObservedDomain};
 use berth_hoststorage::directory::Directory;
 use berth_libvirt::killpoint::reached;
@@ -19,8 +18,9 @@ use berth_model::{Millis, VmUid};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::outcome::{Result, Wait};
 use super::record::Record;
-use super::tasks::{Tasks, Waiting};
+use super::tasks::Tasks;
 use super::{HostStorage, POLL_INTERVAL, lock};
 use crate::access::guest::{encode_command, return_value};
 
@@ -138,7 +138,7 @@ impl Tasks {
         let result = work(&mut Guest { tasks: self, vm, interference: Interference::default() });
         self.release_guest(vm);
         if result.is_err() && self.storage.libvirt.live_domain(vm)?.is_none() {
-            bail!(Waiting("another attempt, because the guest has stopped".into()));
+            return Err(Wait::Guest("has stopped").into());
         }
         result
     }

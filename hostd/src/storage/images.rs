@@ -3,12 +3,11 @@
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Result, anyhow, bail, ensure};
 use berth_hoststorage::StorageError;
 use berth_hoststorage::directory::Directory;
 use berth_hoststorage::images::digest_of_file;
 use berth_hoststorage::overlay::backing_images;
-use berth_import::{AddressGuard, ImportError, Job, Phase, Progress, Settings, Source, Step};
+use berth_import::{AddressGuard, Job, Phase, Progress, Settings, Source, Step};
 use berth_libvirt::killpoint::reached;
 use berth_model::Uid;
 use berth_model::image::{ImageSpec, Sha256Digest};
@@ -17,7 +16,8 @@ use berth_proto::v1::host_read_request::Subject;
 use ipnet::IpNet;
 
 use super::lock;
-use super::tasks::{Entry, Tasks, Waiting};
+use super::outcome::{Result, Wait, failure, require};
+use super::tasks::{Entry, Tasks};
 use crate::known_controllers::ControllersFile;
 
 #[derive(Debug)]
@@ -30,32 +30,30 @@ pub(super) enum UploadState {
 }
 
 impl Tasks {
-    /// Returns `None` while an upload is incomplete.
     pub(super) fn import(
         &self,
         entry: &Entry,
         source: &ImageSource,
         checksum: Option<&Checksum>,
         management: &[IpNet],
-    ) -> Result<Option<JobResult>> {
+    ) -> Result<JobResult> {
         entry.monitor.check()?;
         let (work_dir, limit) = (entry.work_dir(&self.config.images_dir), self.config.images.max_size);
         let source = match source.clone() {
             ImageSource::Urls(urls) => Source::Url { urls },
             ImageSource::Registry(reference) => Source::Registry { reference },
             ImageSource::Upload { size } => {
-                ensure!(
+                require!(
                     size <= limit,
                     "the file is larger than {limit}; if that is intended, raise images.max_size in hostd.toml"
                 );
                 let mut upload = lock(&entry.upload);
                 if let UploadState::Failed(message) = &*upload {
-                    bail!("{message}");
+                    return Err(failure!("{message}"));
                 }
                 let received = berth_import::upload_length(&work_dir)?;
                 if received < size.0 {
-                    entry.monitor.report("uploading", received, Some(size.0));
-                    return Ok(None);
+                    return Err(Wait::Upload { received, size: size.0 }.into());
                 }
                 *upload = UploadState::Closed;
                 Source::Upload { size: size.0 }
@@ -68,7 +66,7 @@ impl Tasks {
             checksum: checksum
                 .map(|checksum| checksum.to_string().parse())
                 .transpose()
-                .map_err(|error| anyhow!("{error}"))?,
+                .map_err(|error| failure!("{error}"))?,
             secret: secret.as_ref().map(|secret| &secret.0[..]),
             work_dir: &work_dir,
             cancel: &entry.monitor.is_cancelled,
@@ -90,13 +88,8 @@ impl Tasks {
                 });
             },
         };
-        let image = match berth_import::import(
-            &job,
-            &Settings { guard: self.address_guard(management)?, ..self.import_settings() },
-        ) {
-            Err(ImportError::Busy) => bail!(Waiting("the converter of an earlier attempt".into())),
-            other => other?,
-        };
+        let settings = Settings { guard: self.address_guard(management)?, ..self.import_settings() };
+        let image = berth_import::import(&job, &settings)?;
         self.storage.images.add(&image.path, image.sha256, &entry.monitor.is_cancelled)?;
         reached("import: stored");
         self.storage.images_changed.notify_one();
@@ -111,7 +104,7 @@ impl Tasks {
         };
         let result = self.store_result(entry, JobResult::Imported(imported))?;
         reached("import: recorded");
-        Ok(Some(result))
+        Ok(result)
     }
 
     /// Appends to an upload if `offset` is its length. Returns the new length; `None` if there is no such upload. Blocks.
@@ -120,17 +113,21 @@ impl Tasks {
         let Work::Import { source: ImageSource::Upload { size }, .. } = entry.task().work else { return Ok(None) };
         let mut upload = lock(&entry.upload);
         if let Some(JobResult::Failed { message }) = &*entry.result.borrow() {
-            bail!("{message}");
+            return Err(failure!("{message}"));
         }
         match &*upload {
             UploadState::Open => {}
             UploadState::Closed => return Ok(Some(size.0)),
-            UploadState::Failed(message) => bail!("{message}"),
+            UploadState::Failed(message) => return Err(failure!("{message}")),
         }
         let work_dir = entry.work_dir(&self.config.images_dir);
         let mut received = berth_import::upload_length(&work_dir)?;
         if offset == received && !data.is_empty() {
-            ensure!(received + data.len() as u64 <= size.0, "the upload is longer than the announced {} bytes", size.0);
+            require!(
+                received + data.len() as u64 <= size.0,
+                "the upload is longer than the announced {} bytes",
+                size.0
+            );
             received =
                 berth_import::append_upload(&work_dir, offset, data, &self.import_settings()).inspect_err(|error| {
                     // At once, because the data may take space that guests need.
@@ -158,7 +155,7 @@ impl Tasks {
 
     /// Also refuses this host and the controllers, in whichever network they are.
     fn address_guard(&self, management: &[IpNet]) -> Result<AddressGuard> {
-        let own = nix::ifaddrs::getifaddrs()?.filter_map(|interface| {
+        let own = nix::ifaddrs::getifaddrs().map_err(std::io::Error::from)?.filter_map(|interface| {
             let address = interface.address?;
             address
                 .as_sockaddr_in()
@@ -188,15 +185,10 @@ impl Tasks {
             let space = dir.free_bytes()?.saturating_sub(self.config.images.min_free.0);
             let received = self.receive(entry, from, Subject::Image(digest.to_string()), &file, space);
             // Without waiting, because the leader knows other hosts that have it.
-            received.map_err(|error| {
-                anyhow!(
-                    "cannot fetch the image: {}",
-                    error.downcast().map_or_else(|error| error.to_string(), |Waiting(peer)| peer)
-                )
-            })?;
+            received.map_err(|error| failure!("cannot fetch the image: {error}"))?;
             reached("fetch: received");
             entry.monitor.report("verifying", 0, None);
-            ensure!(
+            require!(
                 digest_of_file(&path, stop)? == digest,
                 "host {} sent a file with another digest; check its copy of the image",
                 from.name

@@ -9,7 +9,6 @@
 
 use std::thread;
 
-use anyhow::{Result, bail, ensure};
 use berth_hoststorage::disk::Disk;
 use berth_libvirt::block::LiveDisk;
 use berth_libvirt::killpoint::reached;
@@ -18,8 +17,9 @@ use berth_model::{Millis, VmUid};
 
 use super::copy::full_copy;
 use super::guest::Guest;
+use super::outcome::{Result, TaskError, Wait, failure, require};
 use super::record::Record;
-use super::tasks::{Entry, Tasks, Waiting};
+use super::tasks::{Entry, Tasks};
 use super::{POLL_INTERVAL, thin};
 use crate::random::random;
 
@@ -78,7 +78,7 @@ impl Tasks {
     /// Only the record of the target tells whether the disk was moved.
     pub(super) fn move_live(&self, entry: &Entry, vm: VmUid, copy: &LiveCopy<'_>) -> Result<()> {
         // If this host were lost after the switch, no other could find the record.
-        ensure!(
+        require!(
             copy.target.location.file.device.is_none(),
             "a volume cannot be moved to a block pool while its VM runs; stop the VM first"
         );
@@ -86,14 +86,15 @@ impl Tasks {
             return self.move_by_mirror(entry, vm, copy, "it was mirrored while its VM ran".into());
         }
         let Err(error) = self.move_in_rounds(entry, vm, copy) else { return Ok(()) };
-        if error.is::<Waiting>() || entry.monitor.check().is_err() || Record::read(copy.target)?.is_some() {
+        let has_guest_changed = matches!(error, TaskError::Waiting(Wait::Guest(_)));
+        if has_guest_changed || entry.monitor.check().is_err() || Record::read(copy.target)?.is_some() {
             return Err(error);
         }
         // A mirror catches up with any guest, and needs no space in the pool that it leaves.
         copy.target.remove()?;
         let size = self.storage.libvirt.disk_size(vm, copy.disk)?;
         let pool = self.storage.pools.open(&copy.target.location.pool)?.state()?;
-        ensure!(
+        require!(
             matches!(pool, PoolOnHost::Ready { space, .. } if space.free > size),
             "{error}, and a mirror would need all {size} in pool {}; stop the VM first",
             copy.target.location.pool.name
@@ -141,7 +142,7 @@ impl Tasks {
     fn start_mirrors(&self, entry: &Entry, guest: &mut Guest<'_>, copies: &[&LiveCopy<'_>]) -> Result<()> {
         let libvirt = &self.storage.libvirt;
         for LiveCopy { source, disk, target, .. } in copies {
-            ensure!(
+            require!(
                 target.backing().is_none() || target.backing() == source.backing(),
                 "the target has another image than its source"
             );
@@ -159,15 +160,15 @@ impl Tasks {
         loop {
             entry.monitor.check()?;
             let Some(live) = libvirt.live_domain(vm)?.filter(|live| live.is_paused || !is_paused) else {
-                bail!(Waiting("another attempt, because the guest was stopped or resumed".into()));
+                return Err(Wait::Guest("was stopped or resumed").into());
             };
             let (mut done, mut total, mut are_ready) = (0, 0, true);
             for LiveCopy { disk, target, .. } in copies {
                 let Some(progress) = libvirt.mirror_progress(vm, disk)? else {
-                    bail!(
+                    return Err(failure!(
                         "QEMU could not write the copy; check whether pool {} is full or has failed",
                         target.location.pool.name
-                    );
+                    ));
                 };
                 (done, total) = (done + progress.0, total + progress.1);
                 are_ready &= live.disks.iter().any(|current| current.name == disk.name && current.is_mirror_ready);
@@ -177,7 +178,7 @@ impl Tasks {
             }
             entry.monitor.report("copying", done, Some(total));
             polls += 1;
-            ensure!(
+            require!(
                 !is_paused || polls < MAX_PAUSED_POLLS,
                 "the target is too slow to finish while the guest is paused; try again later"
             );

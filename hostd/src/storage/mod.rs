@@ -8,6 +8,7 @@ mod firmware;
 mod guest;
 mod images;
 mod live;
+mod outcome;
 mod probe;
 mod record;
 mod search;
@@ -35,6 +36,8 @@ use berth_model::storage::{DiskFile, DiskLocation, Pool, PoolKind};
 use berth_model::volume::{self, VolumeSource};
 use berth_model::{Bytes, Uid, VmUid, VolumeUid};
 use tokio::sync::Notify;
+
+pub use outcome::{TaskError, Wait};
 
 use crate::paths::Paths;
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
 use berth_model::host::StoragePool;
 use berth_model::storage::{PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::lock;
+use super::outcome::{Result, failure};
 use super::tasks::Tasks;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,7 +38,8 @@ impl Tasks {
                 lock(&self.storage.running_probes).remove(&pool);
                 state.inspect(|state| *last = Some((probe, Instant::now(), state.clone())))
             })
-            .await?
+            .await
+            .map_err(|panic| failure!("{panic}"))?
         });
         match answer.await {
             Ok(Ok(state)) => state,

@@ -1,12 +1,13 @@
 //! The record beside a disk that says that a job has written it completely.
 
-use anyhow::{Context as _, Result, anyhow, ensure};
 use berth_hoststorage::disk::Disk;
 use berth_hoststorage::sidecar::Sidecar;
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{CopiedDisk, Provenance, SnapshotConsistency};
 use berth_proto::v1;
 use serde::{Deserialize, Serialize};
+
+use super::outcome::{Result, failure, require};
 
 /// Stored as JSON for as long as the disk exists, so fields may be added but not changed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,7 +41,7 @@ impl Record {
 
     pub(super) fn read(disk: &Disk) -> Result<Option<Self>> {
         let record = disk.read_sidecar(Sidecar::Record)?.map(|json| serde_json::from_slice(&json)).transpose();
-        record.map_err(|error| anyhow!("the record of disk {} is damaged: {error}", disk.path.display()))
+        record.map_err(|error| failure!("the record of disk {} is damaged: {error}", disk.path.display()))
     }
 
     pub(super) fn write(&self, disk: &Disk) -> Result<()> {
@@ -62,14 +63,16 @@ impl Record {
 
     pub(super) fn provenance(&self) -> Result<Provenance> {
         let wire = v1::HostCopiedDisk { method: self.method.clone(), reason: self.reason.clone(), stored_bytes: 0 };
-        Ok(CopiedDisk::try_from(wire).context("the record of the copy names an unknown method")?.provenance)
+        Ok(CopiedDisk::try_from(wire)
+            .map_err(|_| failure!("the record of the copy names an unknown method"))?
+            .provenance)
     }
 }
 
 /// Compares a disk with its stored checksum. Returns whether it has one.
 pub(super) fn verify(disk: &Disk, compute: impl FnOnce() -> Result<Sha256Digest>) -> Result<bool> {
     let Some(expected) = Record::read(disk)?.and_then(|record| record.checksum) else { return Ok(false) };
-    ensure!(
+    require!(
         compute()? == expected,
         "the snapshot {} is damaged: its checksum has changed; use another snapshot",
         disk.path.display()

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
 use berth_hoststorage::directory::Directory;
 use berth_hoststorage::disk::Disk;
 use berth_hoststorage::moved;
@@ -14,6 +13,7 @@ use berth_model::storage::{DiskFile, DiskListing, DiskLocation, DiskOwner, DiskS
 use berth_model::{Bytes, Name, Uid, VolumeUid};
 use serde::{Deserialize, Serialize};
 
+use super::outcome::{Result, failure};
 use super::record::Record;
 use super::tasks::Tasks;
 
@@ -30,7 +30,7 @@ impl OwnerFile {
     fn read(dir: &Directory, disk: Uid) -> Result<Option<Self>> {
         let name = Sidecar::Owner.name(disk);
         let file = dir.read(&name)?.map(|json| serde_json::from_slice(&json)).transpose();
-        file.with_context(|| format!("{} is damaged", dir.path_of(&name).display()))
+        file.map_err(|_| failure!("{} is damaged", dir.path_of(&name).display()))
     }
 }
 

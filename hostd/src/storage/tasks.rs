@@ -1,7 +1,7 @@
 //! Runs the tasks that controllers send, each once, and remembers their results.
 //!
 //! A task is a series of attempts, each of which starts from what is on disk. One that lacks something, such as an image or
-//! the rest of an upload, ends with `Waiting` and gives up its slot. So waiting takes no thread, and the code that
+//! the rest of an upload, ends with [`Outcome::Waiting`] and gives up its slot. So waiting takes no thread, and the code that
 //! continues after a crash is the code that runs every day.
 
 use std::collections::{BTreeMap, HashMap};
@@ -12,8 +12,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use anyhow::Result;
-use berth_host::backend::BackendError;
 use berth_hoststorage::StorageError;
 use berth_hoststorage::directory::Directory;
 use berth_hoststorage::monitor::Monitor;
@@ -29,6 +27,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::images::UploadState;
+use super::outcome::{Outcome, Result};
 use super::probe::LastProbe;
 use super::{HostStorage, lock};
 use crate::config::Config;
@@ -47,11 +46,6 @@ const MAX_TASKS: usize = 50_000;
 /// Followed by the ID of the task, in the names of work directories and stored results.
 const FILE_PREFIX: &str = ".task-";
 const QUEUED: &str = "queued";
-
-/// Ends an attempt that is repeated later.
-#[derive(Debug, thiserror::Error)]
-#[error("waiting for {0}")]
-pub(super) struct Waiting(pub(super) String);
 
 /// Schedules the thaw of a guest after a time, or with `None` cancels that.
 pub type ThawScheduler = Box<dyn Fn(VmUid, Option<Duration>) -> io::Result<()> + Send + Sync>;
@@ -253,8 +247,9 @@ impl Tasks {
                 entry.cancelled.run_until_cancelled(self.slots[Queue::of(&entry.task().work) as usize].acquire()).await;
             let (tasks, current) = (Arc::clone(&self), Arc::clone(&entry));
             match spawn_blocking(move || tasks.attempt(&current)).await {
-                Ok(Some(result)) => return drop(entry.result.send_replace(Some(result))),
-                Ok(None) => {}
+                Ok(Outcome::Ended(result)) => return drop(entry.result.send_replace(Some(result))),
+                Ok(Outcome::Waiting(wait)) => wait.report(&entry.monitor),
+                Ok(Outcome::Interrupted) => {}
                 // Not a failure, which would promise that no guest has switched to a target.
                 Err(_) => entry.monitor.report("BE-9001: the task panicked and is repeated", 0, None),
             }
@@ -265,36 +260,27 @@ impl Tasks {
         lock(&self.entries).remove(&entry.id);
     }
 
-    /// Returns `None` if the task has to wait.
-    fn attempt(&self, entry: &Entry) -> Option<JobResult> {
-        let result = match self.execute(entry) {
-            Ok(Some(result)) => result,
-            Ok(None) => return None,
-            Err(_) if self.storage.daemon.check().is_err() => return None,
-            Err(error) => {
-                if let Some(phase) = waiting_phase(&error) {
-                    entry.monitor.report(&phase, 0, None);
-                    return None;
-                }
-                tracing::warn!(task = %entry.id, %error, "storage task failed");
-                JobResult::Failed { message: error.to_string() }
-            }
-        };
-        if entry.export_digest.get().is_none() {
+    fn attempt(&self, entry: &Entry) -> Outcome {
+        let outcome = Outcome::of(self.execute(entry), self.storage.daemon.check().is_err());
+        if let Outcome::Ended(JobResult::Failed { message }) = &outcome {
+            tracing::warn!(task = %entry.id, error = %message, "storage task failed");
+        }
+        // The file of an export stays until its client has downloaded it.
+        if matches!(outcome, Outcome::Ended(_)) && entry.export_digest.get().is_none() {
             self.remove_work_dirs(entry);
         }
-        Some(result)
+        outcome
     }
 
-    fn execute(&self, entry: &Entry) -> Result<Option<JobResult>> {
+    fn execute(&self, entry: &Entry) -> Result<JobResult> {
         if let Some(result) = self.stored_result(entry) {
-            return Ok(Some(result));
+            return Ok(result);
         }
         match &entry.task().work {
             Work::Import { source, checksum, management_subnets } => {
                 return self.import(entry, source, checksum.as_ref(), management_subnets);
             }
-            Work::Copy { vm, mode, copies } => return self.copy(entry, *vm, *mode, copies).map(Some),
+            Work::Copy { vm, mode, copies } => return self.copy(entry, *vm, *mode, copies),
             Work::FetchImage { digest, from } => self.fetch_image(entry, *digest, from)?,
             Work::RemoveImages(digests) => self.remove_images(entry, digests)?,
             Work::SaveFirmware { vm, disk } => self.storage.prepare_departure(*vm, disk)?,
@@ -302,7 +288,7 @@ impl Tasks {
             Work::Delete(disk) => self.storage.disk(disk)?.remove()?,
             Work::Export(disk) => self.export(entry, disk)?,
         }
-        Ok(Some(JobResult::Done))
+        Ok(JobResult::Done)
     }
 
     /// For results that the next daemon could not find out from the files.
@@ -361,17 +347,4 @@ impl Tasks {
 
 fn file_name(task: Uid) -> String {
     format!("{FILE_PREFIX}{task}")
-}
-
-/// What a task waits for, if this error is likely to pass.
-fn waiting_phase(error: &anyhow::Error) -> Option<String> {
-    match (error.downcast_ref(), error.downcast_ref()) {
-        (Some(BackendError::Unreachable { .. } | BackendError::Failed { reason: "NotRunning", .. }), _) => {
-            Some(format!("waiting for libvirt: {error}"))
-        }
-        (_, Some(StorageError::UnusableImage { digest, missing: true, .. })) => {
-            Some(format!("waiting for image {digest}"))
-        }
-        _ => error.is::<Waiting>().then(|| error.to_string()),
-    }
 }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
 use berth_backup::{Control, Export, copy_to_device};
 use berth_libvirt::backup::{BITMAP_PREFIX, BackupDisk, BackupExport};
 use berth_libvirt::killpoint::reached;
@@ -17,6 +16,7 @@ use super::POLL_INTERVAL;
 use super::backup::lacks_scratch_space;
 use super::guest::Guest;
 use super::live::LiveCopy;
+use super::outcome::{Result, failure, require};
 use super::tasks::{Entry, Tasks};
 
 /// After a round that is this short, the next one is about as short, so the guest may be paused for it.
@@ -36,7 +36,7 @@ impl Tasks {
                 return self.copy_round(entry, guest.vm, copy, round + 1).map(drop);
             }
         }
-        bail!("the guest writes faster than its disk is copied")
+        Err(failure!("the guest writes faster than its disk is copied"))
     }
 
     /// Round 0 copies all data, and each further one the changes. Returns how long the copying took.
@@ -48,8 +48,13 @@ impl Tasks {
             bitmap: bitmap(round),
             parent_bitmap: round.checked_sub(1).map(bitmap),
         };
-        let export = self.storage.libvirt.begin_backup(vm, vec![request])?.pop().context("QEMU exports no disk")?;
-        ensure!(round == 0 || export.bitmap.is_some(), "QEMU has lost the record of the guest's changes");
+        let export = self
+            .storage
+            .libvirt
+            .begin_backup(vm, vec![request])?
+            .pop()
+            .ok_or_else(|| failure!("QEMU exports no disk"))?;
+        require!(round == 0 || export.bitmap.is_some(), "QEMU has lost the record of the guest's changes");
         let started = Instant::now();
         pull(entry, copy, export, &[copy])?;
         let duration = started.elapsed();
@@ -61,7 +66,7 @@ impl Tasks {
 
     /// Also makes room for the scratch file of the source.
     pub(super) fn create_thin_target(&self, entry: &Entry, guest: &mut Guest<'_>, copy: &LiveCopy<'_>) -> Result<()> {
-        ensure!(!lacks_scratch_space(&copy.source), NO_SCRATCH_SPACE);
+        require!(!lacks_scratch_space(&copy.source), "{NO_SCRATCH_SPACE}");
         copy.target.create_empty(self.storage.libvirt.disk_size(guest.vm, copy.disk)?, &entry.monitor)?;
         let scratch_file = copy.source.scratch_path();
         let _ = std::fs::remove_file(&scratch_file); // exists only after a power cut
@@ -84,6 +89,6 @@ pub(super) fn pull(entry: &Entry, copy: &LiveCopy<'_>, export: BackupExport, exp
     let control = Control { cancel: &cancel, progress: &progress };
     let copied = copy_to_device(&Export { socket, name }, bitmap.as_deref(), &copy.target.path, control);
     entry.monitor.check()?;
-    ensure!(!cancel.into_inner(), NO_SCRATCH_SPACE);
+    require!(!cancel.into_inner(), "{NO_SCRATCH_SPACE}");
     Ok(copied?)
 }

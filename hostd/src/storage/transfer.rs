@@ -4,7 +4,6 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail, ensure};
 use berth_hoststorage::moved::mark_moved;
 use berth_hoststorage::sidecar::Sidecar;
 use berth_hoststorage::sparse::{self, BlockHasher, Blocks};
@@ -20,7 +19,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::tasks::{Entry, Tasks, Waiting};
+use super::outcome::{Result, Wait, failure, require};
+use super::tasks::{Entry, Tasks};
 use super::{lock, record};
 use crate::connection;
 
@@ -45,13 +45,13 @@ impl Tasks {
     /// A disk that waits for its first use is sent as an empty file. Blocks.
     pub(crate) fn send_disk(&self, location: &DiskLocation, chunks: &ChunkSender) -> Result<()> {
         // The reader describes the pool. Its marker ties that to the ticket, and a LUN has none.
-        ensure!(location.file.device.is_none(), "a LUN is not read through another host");
+        require!(location.file.device.is_none(), "a LUN is not read through another host");
         let disk = self.storage.disk(location)?;
         if disk.is_uncreated()? {
             return send_end(chunks, 0, BlockHasher::default().finish(0), None);
         }
         let (size, checksum) = self.send_blocks(&disk.lock()?, chunks)?;
-        ensure!(size > 0, "the file {} is empty", disk.path.display());
+        require!(size > 0, "the file {} is empty", disk.path.display());
         record::verify(&disk, || Ok(checksum))?;
         if location.file.is_created_on_use {
             mark_moved(disk.pool.directory(), location.file.id, None);
@@ -66,7 +66,7 @@ impl Tasks {
             if !data.is_empty() || offset.is_multiple_of(EMPTY_CHUNK_DISTANCE) {
                 hasher.update(offset, &data);
                 self.limit_bandwidth(data.len() as u64);
-                chunks.blocking_send(Ok(v1::HostReadChunk { offset, data, size, checksum: None, firmware: None }))?;
+                send(chunks, v1::HostReadChunk { offset, data, size, checksum: None, firmware: None })?;
             }
         }
         Ok((size, hasher.finish(size)))
@@ -110,28 +110,28 @@ impl Tasks {
                         Code::FailedPrecondition | Code::InvalidArgument | Code::Unimplemented
                     ) =>
                 {
-                    bail!("host {host}: {}", status.message())
+                    return Err(failure!("host {host}: {}", status.message()));
                 }
                 // That includes a used or expired ticket, because the leader sends new ones.
-                Err(status) => bail!(Waiting(format!("host {host}: {}", status.message()))),
+                Err(status) => return Err(Wait::Peer { host: host.clone(), message: status.message().into() }.into()),
             };
-            ensure!(
+            require!(
                 chunk.size <= max_size,
                 "the file of host {host} has {}, but there is space for only {}",
                 Bytes(chunk.size),
                 Bytes(max_size)
             );
-            ensure!(
+            require!(
                 chunk.offset.saturating_add(chunk.data.len() as u64) <= chunk.size,
                 "host {host} sent data beyond the end of its file"
             );
             file.write_all_at(&chunk.data, chunk.offset)
-                .map_err(|error| anyhow!("cannot store the data of host {host}: {error}"))?;
+                .map_err(|error| failure!("cannot store the data of host {host}: {error}"))?;
             hasher.update(chunk.offset, &chunk.data);
             reached(crash_point);
             entry.monitor.report(&phase, chunk.offset, Some(chunk.size));
             if let Some(checksum) = &chunk.checksum {
-                ensure!(
+                require!(
                     *checksum == hasher.finish(chunk.size).to_string(),
                     "the data of host {host} arrived with a wrong checksum; try again"
                 );
@@ -144,13 +144,14 @@ impl Tasks {
 }
 
 fn send_end(chunks: &ChunkSender, size: u64, checksum: Sha256Digest, firmware: Option<Vec<u8>>) -> Result<()> {
-    Ok(chunks.blocking_send(Ok(v1::HostReadChunk {
-        offset: size,
-        data: Vec::new(),
-        size,
-        checksum: Some(checksum.to_string()),
-        firmware,
-    }))?)
+    send(
+        chunks,
+        v1::HostReadChunk { offset: size, data: Vec::new(), size, checksum: Some(checksum.to_string()), firmware },
+    )
+}
+
+fn send(chunks: &ChunkSender, chunk: v1::HostReadChunk) -> Result<()> {
+    chunks.blocking_send(Ok(chunk)).map_err(|_| failure!("the other host has stopped reading"))
 }
 
 async fn read_from(peer: Peer, subject: Subject, credentials: Credentials, chunks: ChunkSender) -> Result<(), Status> {
