@@ -61,19 +61,19 @@ pub struct HostBackend {
 impl HostBackend {
     /// Opens the directories, which must exist. Connects to libvirt when it is first needed.
     pub fn open(
-        folders: &Paths,
+        dirs: &Paths,
         libvirt: LibvirtBackend,
         consoles: Consoles,
         net: HostNet,
         confinement: Confinement,
     ) -> Result<Self, StorageError> {
         Ok(Self {
-            storage: Arc::new(HostStorage::open(folders, libvirt.clone())?),
+            storage: Arc::new(HostStorage::open(dirs, libvirt.clone())?),
             libvirt,
-            images_dir: folders.images.clone(),
-            seeds: Seeds::open(&folders.seeds)?,
-            vnc_sockets: VncSockets(folders.vnc.clone()),
-            frozen_guests_dir: folders.frozen_guests_dir.clone(),
+            images_dir: dirs.images.clone(),
+            seeds: Seeds::open(&dirs.seeds)?,
+            vnc_sockets: VncSockets(dirs.vnc.clone()),
+            frozen_guests_dir: dirs.frozen_guests_dir.clone(),
             confinement,
             consoles,
             capabilities: Mutex::new(None),
@@ -107,14 +107,14 @@ impl HostBackend {
 
     /// The capabilities of libvirt and QEMU. The first call may take seconds, so make it before a VM needs the answer.
     pub fn capabilities(&self, accelerator: Accelerator) -> Result<Arc<Capabilities>, BackendError> {
-        let mut known = self.capabilities.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((of, capabilities)) = &*known
+        let mut cached = self.capabilities.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((of, capabilities)) = &*cached
             && *of == accelerator
         {
             return Ok(Arc::clone(capabilities));
         }
         let capabilities = Arc::new(Capabilities::probe(&self.libvirt.options().uri, accelerator)?);
-        *known = Some((accelerator, Arc::clone(&capabilities)));
+        *cached = Some((accelerator, Arc::clone(&capabilities)));
         Ok(capabilities)
     }
 
@@ -143,15 +143,15 @@ impl HostBackend {
     /// removed in the meantime gets none, because nothing would delete it.
     fn create_taps(&self, domain: &DomainSpec) -> Result<(), NetworkError> {
         let _turn = self.lock_taps();
-        let mut wanted = domain.nics().filter_map(|(_, nic)| self.find_expected_nic(nic));
-        wanted.try_for_each(|(network, nic)| self.net.ensure_nic(&network, &nic))
+        let mut desired = domain.nics().filter_map(|(_, nic)| self.find_expected_nic(nic));
+        desired.try_for_each(|(network, nic)| self.net.ensure_nic(&network, &nic))
     }
 
     /// Removes the tap devices of a VM that is not running.
     fn remove_taps(&self, vm: VmUid) -> Result<(), NetworkError> {
         let _turn = self.lock_taps();
-        let cards = self.net.scan_nics()?.into_iter().filter(|nic| nic.vm == vm);
-        cards.into_iter().try_for_each(|nic| self.net.remove_nic(nic.vm, nic.index))
+        let nics = self.net.scan_nics()?.into_iter().filter(|nic| nic.vm == vm);
+        nics.into_iter().try_for_each(|nic| self.net.remove_nic(nic.vm, nic.index))
     }
 
     fn prepare_files(&self, domain: &DomainSpec) -> Result<(), StorageError> {
@@ -181,9 +181,10 @@ impl HostBackend {
 
     fn plug(&self, vm: VmUid, device: &Device, locations: &DiskLocations) -> Result<(), BackendError> {
         // If the guest already has the volume, only the guest may write to it.
-        let seen = self.libvirt.scan()?;
-        let has_it = |seen: &ObservedDomain| seen.metadata.vm == vm && seen.devices.contains(&device.as_observed());
-        if seen.iter().any(has_it) {
+        let observed = self.libvirt.scan()?;
+        let has_it =
+            |observed: &ObservedDomain| observed.metadata.vm == vm && observed.devices.contains(&device.as_observed());
+        if observed.iter().any(has_it) {
             return Ok(());
         }
         let plug = match device {
@@ -203,7 +204,8 @@ impl HostBackend {
             }
         };
         reached(if device.key().volume().is_some() { "plug: its file" } else { "plug: its tap" });
-        let accelerator = seen.iter().find(|seen| seen.metadata.vm == vm).map(|seen| seen.accelerator);
+        let accelerator =
+            observed.iter().find(|observed| observed.metadata.vm == vm).map(|observed| observed.accelerator);
         let Some(accelerator) = accelerator else { return Ok(()) };
         let capabilities = self.capabilities(accelerator)?;
         self.libvirt.plug(vm, plug, &capabilities)
@@ -314,7 +316,7 @@ impl Backend for HostBackend {
             Step::Start(domain) => self.start(domain),
             Step::Shutdown(vm) => self.libvirt.shutdown(*vm),
             Step::ForceOff(vm) => self.libvirt.force_off(*vm),
-            Step::Repin { vm, affinity: floats } => self.libvirt.repin(*vm, floats),
+            Step::Repin { vm, affinity } => self.libvirt.repin(*vm, affinity),
             Step::ReadBack(vm) => self.libvirt.verify_domain(*vm),
             Step::Plug { vm, device, locations } => self.plug(*vm, device, locations),
             Step::Unplug { vm, device } => self.libvirt.unplug(*vm, *device),
@@ -340,8 +342,8 @@ impl Backend for HostBackend {
         let networks: Vec<_> = networks.into_values().cloned().collect();
         let nics: Vec<_> = expected.iter().map(|(_, nic)| nic.clone()).collect();
         drop(expected);
-        let made = self.net.reconcile(&networks, &nics);
-        made.map(drop).map_err(|error| network_error("configuring the guest networks".into(), &error))
+        let result = self.net.reconcile(&networks, &nics);
+        result.map(drop).map_err(|error| network_error("configuring the guest networks".into(), &error))
     }
 
     fn has_leftovers(&self, vm: VmUid) -> Result<bool, BackendError> {
@@ -389,7 +391,7 @@ fn check_devices_unused(devices: &[PciAddress], what: &impl Fn() -> String) -> R
     if devices.is_empty() {
         return Ok(());
     }
-    let refused = |reason, why| BackendError::Failed { reason, operation: what(), message: why };
+    let refused = |reason, message| BackendError::Failed { reason, operation: what(), message };
     let claims = DevicesInUse::read(Path::new("/")).map_err(|error| refused("DevicesUnknown", error.to_string()))?;
     match devices.iter().find_map(|device| Some((device, claims.usage_of(*device)?))) {
         Some((device, used)) => Err(refused("DeviceUsedByHost", format!("{device} is used by this host: {used}"))),

@@ -310,7 +310,7 @@ impl Config {
         if let Some(address) = &self.address {
             validate_host_and_port("address", address)?;
         }
-        let folders = [
+        let dirs = [
             ("data_dir", &self.data_dir),
             ("images_dir", &self.images_dir),
             ("volumes_dir", &self.volumes_dir),
@@ -321,7 +321,7 @@ impl Config {
             ("tls.cert", &self.tls.cert),
             ("tls.key", &self.tls.key),
         ];
-        for (field, path) in folders {
+        for (field, path) in dirs {
             if path.as_os_str().is_empty() {
                 return Err(format!("{field} is empty; write a path"));
             }
@@ -478,9 +478,9 @@ mod tests {
         }
         let problem = Config::parse(&FULL_CONFIG.replace("memory = \"2GiB\"", "memory = \"512MiB\"")).unwrap_err();
         assert!(problem.contains("more than lab_slice.memory"), "{problem}");
-        for (said, expected) in [("timeout_seconds = 5", "at least 20"), ("device = \"watchdog\"", "must begin with /")]
+        for (text, expected) in [("timeout_seconds = 5", "at least 20"), ("device = \"watchdog\"", "must begin with /")]
         {
-            let problem = Config::parse(&format!("{MINIMAL_CONFIG}\n[watchdog]\n{said}")).unwrap_err();
+            let problem = Config::parse(&format!("{MINIMAL_CONFIG}\n[watchdog]\n{text}")).unwrap_err();
             assert!(problem.contains(expected), "{problem}");
         }
         let problem = Config::parse(&FULL_CONFIG.replace("\"1GiB\"", "\"1 Gigabyte\"")).unwrap_err();

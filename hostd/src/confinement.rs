@@ -52,12 +52,12 @@ impl Confinement {
         if usual.uid == 0 {
             return QemuUsers::Root;
         }
-        let look = |path: &str| fs::metadata(self.root.join(path)).ok();
+        let metadata_of = |path: &str| fs::metadata(self.root.join(path)).ok();
         let is_closed =
-            |path: &&str| look(path).is_some_and(|found| found.permissions().mode() & OTHERS_MAY_ENTER == 0);
+            |path: &&str| metadata_of(path).is_some_and(|found| found.permissions().mode() & OTHERS_MAY_ENTER == 0);
         match LIBVIRT_QEMU_DIRS.into_iter().find(is_closed) {
             Some(closed) => QemuUsers::SharedByClosedDirectory(Path::new("/").join(closed)),
-            None => QemuUsers::PerVm { gid: look(KVM_DEVICE).map_or(usual.gid, |device| device.gid()) },
+            None => QemuUsers::PerVm { gid: metadata_of(KVM_DEVICE).map_or(usual.gid, |device| device.gid()) },
         }
     }
 
@@ -72,38 +72,38 @@ impl Confinement {
 
 /// The condition `QemuConfined` of the host.
 pub fn qemu_confined_condition(sandbox: bool, users: &QemuUsers, since: Timestamp) -> Condition {
-    let told = |holds, reason, message: String| condition("QemuConfined", holds, reason, message, since);
+    let build_condition = |holds, reason, message: String| condition("QemuConfined", holds, reason, message, since);
     match (sandbox, users) {
-        (_, QemuUsers::Root) => told(
+        (_, QemuUsers::Root) => build_condition(
             false,
             "RunsAsRoot",
             "QEMU runs as root, and so would a guest that breaks out of it: set an unprivileged user and group in \
              /etc/libvirt/qemu.conf, then restart libvirt, berth-hostd and the running VMs"
                 .to_owned(),
         ),
-        (false, _) => told(
+        (false, _) => build_condition(
             false,
             "NoSandbox",
             "QEMU runs without its seccomp sandbox, so a guest that breaks out of it can make any system call: set \
              seccomp_sandbox = 1 in /etc/libvirt/qemu.conf, then restart libvirt, berth-hostd and the running VMs"
                 .to_owned(),
         ),
-        (true, QemuUsers::SharedByClosedDirectory(folder)) => {
-            let folder = folder.display();
+        (true, QemuUsers::SharedByClosedDirectory(dir)) => {
+            let dir = dir.display();
             let message = format!(
-                "all VMs share one QEMU user, because other users cannot enter {folder}; a guest that breaks out of QEMU \
+                "all VMs share one QEMU user, because other users cannot enter {dir}; a guest that breaks out of QEMU \
                  can read the disks of other VMs: run \
-                 `dpkg-statoverride --update --add libvirt-qemu libvirt-qemu 0751 {folder}`, then restart berth-hostd \
+                 `dpkg-statoverride --update --add libvirt-qemu libvirt-qemu 0751 {dir}`, then restart berth-hostd \
                  and the running VMs, or set user_per_vm = false in hostd.toml"
             );
-            told(false, "SharedUser", message)
+            build_condition(false, "SharedUser", message)
         }
         (true, QemuUsers::Shared) => {
             let message = "QEMU runs in its seccomp sandbox, as an unprivileged user that all VMs share";
-            told(true, "UserAndSandbox", message.to_owned())
+            build_condition(true, "UserAndSandbox", message.to_owned())
         }
         (true, QemuUsers::PerVm { .. }) => {
-            told(true, "UserPerVm", "each VM's QEMU runs as its own user in its seccomp sandbox".to_owned())
+            build_condition(true, "UserPerVm", "each VM's QEMU runs as its own user in its seccomp sandbox".to_owned())
         }
     }
 }
@@ -130,9 +130,9 @@ mod tests {
 
     fn temp_confinement(mode: u32, user_per_vm: bool) -> (tempfile::TempDir, Confinement) {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join(LIBVIRT_QEMU_DIRS[0]);
-        fs::create_dir_all(&folder).unwrap();
-        fs::set_permissions(&folder, fs::Permissions::from_mode(mode)).unwrap();
+        let dir = root.path().join(LIBVIRT_QEMU_DIRS[0]);
+        fs::create_dir_all(&dir).unwrap();
+        fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).unwrap();
         let confinement = Confinement { root: root.path().into(), user_per_vm };
         (root, confinement)
     }

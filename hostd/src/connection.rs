@@ -37,12 +37,12 @@ pub(crate) async fn run_connection(
     inputs: mpsc::Sender<Input>,
     directories: DirectorySync,
 ) {
-    let why = match run_session(connection, &address, &credentials, words, &inputs, directories).await {
+    let reason = match run_session(connection, &address, &credentials, words, &inputs, directories).await {
         Ok(()) => format!("{address} ended the session"),
-        Err(why) => format!("{address}: {why}"),
+        Err(reason) => format!("{address}: {reason}"),
     };
     // This fails only if the agent has stopped.
-    let _ = inputs.send(Input::Disconnected(connection, why)).await;
+    let _ = inputs.send(Input::Disconnected(connection, reason)).await;
 }
 
 async fn run_session(
@@ -58,15 +58,15 @@ async fn run_session(
     inputs.send(Input::Connected(connection)).await.map_err(|_| ended())?;
     let mut client = AgentServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let outgoing = ReceiverStream::new(words).map(|word| v1::ToController::from(&word));
-    let said = |status: tonic::Status| {
+    let describe = |status: tonic::Status| {
         let problem = berth_pki::find_connection_problem(&status);
         problem.map_or_else(|| format!("{}: {}", status.code(), status.message()), |problem| problem.to_string())
     };
-    let mut incoming = client.session(outgoing).await.map_err(said)?.into_inner();
+    let mut incoming = client.session(outgoing).await.map_err(describe)?.into_inner();
     let mut syncing = None;
-    while let Some(word) = incoming.message().await.map_err(said)? {
+    while let Some(word) = incoming.message().await.map_err(describe)? {
         // A message arrives at least once per second, so a revoked certificate is noticed quickly.
-        controller.check().map_err(|why| format!("its certificate is no longer trusted: {why}"))?;
+        controller.check().map_err(|reason| format!("its certificate is no longer trusted: {reason}"))?;
         let word = ToHost::try_from(word).map_err(|error| format!("it sent an invalid message: {error}"))?;
         if matches!(word, ToHost::Welcome(_)) {
             syncing

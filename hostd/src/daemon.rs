@@ -85,24 +85,24 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
         let vms = ledger.entries().len();
         tracing::info!(host = %config.name, host.id = %ledger.host(), vms, "starting the host daemon");
         let entropy = random();
-        let known = ControllersFile::in_dir(&config.data_dir);
-        let told = known.load();
-        credentials.add_revocations(&told.revocations());
-        let patience = session::Options {
-            learned_controllers: told.controllers,
+        let file = ControllersFile::in_dir(&config.data_dir);
+        let learned = file.load();
+        credentials.add_revocations(&learned.revocations());
+        let session_options = session::Options {
+            learned_controllers: learned.controllers,
             ..session::Options::new(config.controllers.clone())
         };
-        let agent = Agent::new(me, ledger, patience, now(), entropy);
-        let meters = DaemonMetrics::default();
+        let agent = Agent::new(me, ledger, session_options, now(), entropy);
+        let metrics = DaemonMetrics::default();
         let (driver, handle) = Driver::new(DriverDependencies {
             agent,
             store,
             writers,
-            controllers_file: known,
+            controllers_file: file,
             backend: Arc::clone(&backend),
             credentials: credentials.clone(),
             rng_seed: entropy,
-            metrics: meters.clone(),
+            metrics: metrics.clone(),
             directories,
         });
         let (placements, all_placements) = (handle.clone(), handle.clone());
@@ -114,7 +114,7 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
             credentials: credentials.clone(),
             placement_of: Arc::new(move |vm| placements.placement(vm)),
             metrics_page: metrics::create_metrics_page(
-                &meters,
+                &metrics,
                 config,
                 credentials.clone(),
                 Arc::clone(&backend) as Arc<dyn VmStatsSource>,
@@ -131,16 +131,7 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
         };
         let serving = tokio::spawn(access::serve(listener, options, stop.clone()));
         let driving = tokio::spawn(driver.run(stop.clone()));
-        Ok(Self {
-            backend,
-            handle,
-            metrics: meters,
-            credentials,
-            driver_task: driving,
-            server_task: serving,
-            usage_task,
-            stop,
-        })
+        Ok(Self { backend, handle, metrics, credentials, driver_task: driving, server_task: serving, usage_task, stop })
     }
 
     /// Waits for the stop signal, or until the server fails. In both cases, all other parts are then stopped.

@@ -154,39 +154,39 @@ impl<B: Backend> Driver<B> {
             agent,
             store,
             writers,
-            controllers_file: known,
+            controllers_file,
             backend,
             credentials,
-            rng_seed: entropy,
-            metrics: meters,
+            rng_seed,
+            metrics,
             directories,
         } = parts;
         let (sender, inputs) = mpsc::channel(INPUT_QUEUE_LENGTH);
         let placed = agent.ledger().entries().iter().filter_map(|(vm, entry)| Some((*vm, Placement::of(entry)?)));
-        let (placements, seen) = watch::channel(Arc::new(placed.collect()));
+        let (placements, placements_receiver) = watch::channel(Arc::new(placed.collect()));
         let (events, pulse) = (Arc::new(Notify::new()), LoopMonitor::default());
         let vms_shut_down = CancellationToken::new();
-        let known = known.start_writer();
+        let controllers_file = controllers_file.start_writer();
         let storage_jobs = watch::Sender::default();
         let handle = Handle {
             storage_jobs: storage_jobs.subscribe(),
             input_sender: sender.clone(),
             events: Arc::clone(&events),
-            placements: seen,
-            controllers: known.subscribe(),
+            placements: placements_receiver,
+            controllers: controllers_file.subscribe(),
             loop_monitor: pulse.clone(),
             vms_shut_down: vms_shut_down.clone(),
         };
         let driver = Self {
             agent,
-            steps: StepRunner::new(Arc::clone(&backend), sender.clone(), meters.clone()),
+            steps: StepRunner::new(Arc::clone(&backend), sender.clone(), metrics.clone()),
             taps: TapSync::new(Arc::clone(&backend)),
             backend,
             credentials,
-            rng: Rng::new(entropy),
+            rng: Rng::new(rng_seed),
             inputs,
-            writer: writers.new_writer(store, sender.clone(), meters.clone()),
-            controller_list: known,
+            writer: writers.new_writer(store, sender.clone(), metrics.clone()),
+            controller_list: controllers_file,
             input_sender: sender,
             events,
             placements,
@@ -196,7 +196,7 @@ impl<B: Backend> Driver<B> {
             loop_monitor: pulse,
             vms_shut_down,
             logged_reasons: BTreeSet::new(),
-            metrics: meters,
+            metrics,
             directories,
         };
         (driver, handle)
@@ -206,15 +206,15 @@ impl<B: Backend> Driver<B> {
     pub async fn run(mut self, stop: CancellationToken) {
         self.handle_input(Input::Tick);
         let mut stopping = false;
-        let mut beats = tokio::time::interval(LoopMonitor::MAX_TICK_INTERVAL);
-        beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = tokio::time::interval(LoopMonitor::MAX_TICK_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             // No VM can start while the taps are stuck, so the watchdog should restart the daemon then.
             if !self.taps.is_waiting() {
                 self.loop_monitor.tick();
             }
             let input = tokio::select! {
-                _ = beats.tick() => continue,
+                _ = ticks.tick() => continue,
                 () = stop.cancelled(), if !stopping => {
                     stopping = true;
                     Input::Drain
@@ -239,7 +239,7 @@ impl<B: Backend> Driver<B> {
         if let Input::Scanned(_, scanned) = &input {
             self.metrics.set_libvirt_reachable(scanned.is_ok());
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let mut waiting = vec![input];
         while let Some(input) = waiting.pop() {
             let entropy = self.rng.next_u64();
@@ -249,8 +249,8 @@ impl<B: Backend> Driver<B> {
             }
         }
         let jobs = self.agent.storage_jobs();
-        self.storage_jobs.send_if_modified(|known| std::mem::replace(known, jobs) != *known);
-        self.metrics.record_reconcile(began.elapsed());
+        self.storage_jobs.send_if_modified(|current| std::mem::replace(current, jobs) != *current);
+        self.metrics.record_reconcile(started.elapsed());
         self.metrics.set_session_open(self.agent.has_session());
     }
 
@@ -260,7 +260,7 @@ impl<B: Backend> Driver<B> {
             Output::Connect { connection, address } => {
                 tracing::debug!(address, "connecting to a controller");
                 let (words, receiver) = mpsc::channel(connection::SEND_QUEUE_LENGTH);
-                let carry = connection::run_connection(
+                let connection_task = connection::run_connection(
                     connection,
                     address,
                     self.credentials.clone(),
@@ -268,7 +268,7 @@ impl<B: Backend> Driver<B> {
                     self.input_sender.clone(),
                     self.directories.clone(),
                 );
-                let task = tokio::spawn(carry).abort_handle();
+                let task = tokio::spawn(connection_task).abort_handle();
                 self.connections.insert(connection, Connection { message_sender: words, task });
             }
             Output::Send { connection, message } => {
@@ -296,12 +296,12 @@ impl<B: Backend> Driver<B> {
             ),
             Output::SaveControllers { controllers } => {
                 tracing::info!(?controllers, "received new controller addresses");
-                self.controller_list.send_modify(|known| known.controllers = controllers);
+                self.controller_list.send_modify(|current| current.controllers = controllers);
             }
-            Output::SetTrust(Trust { authorities, revoked: ended }) => {
-                self.controller_list.send_modify(|known| {
-                    known.ended = ended.into_iter().map(|(name, from)| (name, from.0)).collect();
-                    known.authorities = authorities;
+            Output::SetTrust(Trust { authorities, revoked }) => {
+                self.controller_list.send_modify(|current| {
+                    current.ended = revoked.into_iter().map(|(name, from)| (name, from.0)).collect();
+                    current.authorities = authorities;
                 });
                 self.credentials.add_revocations(&self.controller_list.borrow().revocations());
             }
@@ -341,17 +341,17 @@ impl<B: Backend> Driver<B> {
                 self.metrics.session_started();
                 tracing::info!(leader, "session with the leader established");
             }
-            LogEvent::SessionFailed { reason: why }
-                if self.logged_reasons.len() < MAX_LOGGED_REASONS && self.logged_reasons.insert(why.clone()) =>
+            LogEvent::SessionFailed { reason }
+                if self.logged_reasons.len() < MAX_LOGGED_REASONS && self.logged_reasons.insert(reason.clone()) =>
             {
-                tracing::warn!(why, "no session");
+                tracing::warn!(why = reason, "no session");
             }
-            LogEvent::SessionFailed { reason: why } => tracing::debug!(why, "no session"),
-            LogEvent::EntriesAccepted { changed, unlisted: left } => {
+            LogEvent::SessionFailed { reason } => tracing::debug!(why = reason, "no session"),
+            LogEvent::EntriesAccepted { changed, unlisted } => {
                 let entries = self.agent.ledger().entries();
                 self.placements.send_modify(|placements| {
                     let placements = Arc::make_mut(placements);
-                    for vm in changed.iter().chain(left) {
+                    for vm in changed.iter().chain(unlisted) {
                         match entries.get(vm).and_then(Placement::of) {
                             Some(placement) => placements.insert(*vm, placement),
                             None => placements.remove(vm),
@@ -359,7 +359,7 @@ impl<B: Backend> Driver<B> {
                     }
                 });
                 tracing::info!(changed = changed.len(), "the desired set changed");
-                for vm in left.iter().filter(|vm| self.agent.ledger().orphaned().contains_key(vm)) {
+                for vm in unlisted.iter().filter(|vm| self.agent.ledger().orphaned().contains_key(vm)) {
                     tracing::warn!(vm.id = %vm, "the cluster no longer lists this VM; if it still runs here, it is an orphan");
                 }
             }

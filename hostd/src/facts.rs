@@ -29,7 +29,7 @@ pub struct Facts {
 pub fn gather(config: &Config, preflight: &Preflight, now: Timestamp) -> Result<Facts, berth_hostsys::Error> {
     let root = &config.sysfs_root;
     let whole = topology::read(root)?;
-    let (topology, pools, memory, wanted) = match &config.lab_slice {
+    let (topology, pools, memory, desired) = match &config.lab_slice {
         Some(slice) => {
             let topology = topology::restrict(&whole, &slice.cpus)?;
             let pools = slice_hugepages(&hugepages::read(root)?, slice.hugepages_2m);
@@ -51,8 +51,8 @@ pub fn gather(config: &Config, preflight: &Preflight, now: Timestamp) -> Result<
             (whole, pools, memory, config.hugepages_2m)
         }
     };
-    let wanted = [(PageSize::Huge2M, wanted), (PageSize::Huge1G, config.hugepages_1g)];
-    let mut conditions = vec![kvm_usable_condition(preflight, now), hugepages_ready_condition(&pools, wanted, now)];
+    let desired = [(PageSize::Huge2M, desired), (PageSize::Huge1G, config.hugepages_1g)];
+    let mut conditions = vec![kvm_usable_condition(preflight, now), hugepages_ready_condition(&pools, desired, now)];
     conditions.push(swap_off_condition(&memory::swaps(root)?, config.swap, now));
     conditions.extend(ksm::read(root)?.map(|merging| pages_merged_condition(merging.is_running, now)));
     if let Some(slice) = &config.lab_slice {
@@ -83,9 +83,9 @@ pub fn gather(config: &Config, preflight: &Preflight, now: Timestamp) -> Result<
     Ok(Facts { inventory, conditions })
 }
 
-/// Takes the first `wanted` pages of 2 MiB from the machine's pools, in the order of nodes.
-fn slice_hugepages(pools: &[HugepagePool], wanted: u64) -> Vec<HugepagePool> {
-    let mut left = wanted;
+/// Takes the first `desired` pages of 2 MiB from the machine's pools, in the order of nodes.
+fn slice_hugepages(pools: &[HugepagePool], desired: u64) -> Vec<HugepagePool> {
+    let mut left = desired;
     let mut shares = Vec::new();
     for pool in pools.iter().filter(|pool| pool.page == PageSize::Huge2M) {
         let total = pool.total.min(left);
@@ -123,15 +123,15 @@ fn kvm_usable_condition(preflight: &Preflight, since: Timestamp) -> Condition {
 
 fn hugepages_ready_condition(
     pools: &[HugepagePool],
-    wanted: [(PageSize, Option<u64>); 2],
+    desired: [(PageSize, Option<u64>); 2],
     since: Timestamp,
 ) -> Condition {
     let given = |page| pools.iter().filter(|pool| pool.page == page).map(|pool| pool.total).sum::<u64>();
-    let short = wanted.into_iter().find_map(|(page, wanted)| {
-        let wanted = wanted.filter(|wanted| given(page) < *wanted)?;
-        Some((page, wanted))
+    let short = desired.into_iter().find_map(|(page, desired)| {
+        let desired = desired.filter(|desired| given(page) < *desired)?;
+        Some((page, desired))
     });
-    let Some((page, wanted)) = short else {
+    let Some((page, desired)) = short else {
         let message = match (given(PageSize::Huge2M), given(PageSize::Huge1G)) {
             (small, 0) => format!("the kernel has {small} hugepages of 2MiB"),
             (small, large) => format!("the kernel has {small} hugepages of 2MiB and {large} of 1GiB"),
@@ -140,7 +140,7 @@ fn hugepages_ready_condition(
     };
     let (given, setting) = (given(page), if page == PageSize::Huge1G { "hugepages_1g" } else { "hugepages_2m" });
     let message = format!(
-        "{wanted} hugepages of {page} are configured, but the kernel allocated {given}: restart the machine, whose \
+        "{desired} hugepages of {page} are configured, but the kernel allocated {given}: restart the machine, whose \
          memory may be fragmented (for a lab slice, allocate the pages on the machine yourself), or set a lower \
          {setting}"
     );
@@ -275,16 +275,16 @@ mod tests {
         };
         write("sys/devices/system/cpu/online", "0-7\n");
         for cpu in 0..8 {
-            let folder = format!("sys/devices/system/cpu/cpu{cpu}/topology");
-            write(&format!("{folder}/core_cpus_list"), &format!("{},{}\n", cpu % 4, cpu % 4 + 4));
-            write(&format!("{folder}/physical_package_id"), "0\n");
+            let dir = format!("sys/devices/system/cpu/cpu{cpu}/topology");
+            write(&format!("{dir}/core_cpus_list"), &format!("{},{}\n", cpu % 4, cpu % 4 + 4));
+            write(&format!("{dir}/physical_package_id"), "0\n");
         }
         write("sys/devices/system/node/online", "0-1\n");
         for (node, cpus) in [(0, "0-1,4-5\n"), (1, "2-3,6-7\n")] {
-            let folder = format!("sys/devices/system/node/node{node}");
-            write(&format!("{folder}/cpulist"), cpus);
-            write(&format!("{folder}/meminfo"), &format!("Node {node} MemTotal:       4194304 kB\n"));
-            write(&format!("{folder}/hugepages/hugepages-2048kB/nr_hugepages"), "100\n");
+            let dir = format!("sys/devices/system/node/node{node}");
+            write(&format!("{dir}/cpulist"), cpus);
+            write(&format!("{dir}/meminfo"), &format!("Node {node} MemTotal:       4194304 kB\n"));
+            write(&format!("{dir}/hugepages/hugepages-2048kB/nr_hugepages"), "100\n");
         }
         write("proc/meminfo", "MemTotal:        8388608 kB\n");
         write("proc/swaps", "Filename\tType\tSize\tUsed\tPriority\n");
@@ -331,8 +331,8 @@ mod tests {
 
     #[test]
     fn world_writable_libvirt_socket_is_reported() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("libvirt-sock");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("libvirt-sock");
         assert_eq!(libvirt_closed_condition(&path, Timestamp::default()), None, "a missing socket is not reported");
         fs::write(&path, "").unwrap();
         for (mode, reason) in [(0o660, "SocketIsClosed"), (0o666, "SocketIsOpen")] {

@@ -122,11 +122,11 @@ impl Fleet {
     ///
     /// # Errors
     /// The file cannot be read, or it is invalid for one of the hosts.
-    pub fn load(path: &Path, order: FleetArgs) -> Result<Self, ConfigError> {
+    pub fn load(path: &Path, args: FleetArgs) -> Result<Self, ConfigError> {
         let read = |source| ConfigError::Read { path: path.into(), source };
         let text = std::fs::read_to_string(path).map_err(read)?;
         let invalid = |problem| ConfigError::Invalid { path: path.into(), problem };
-        if order.fleet > 1 && !text.contains(PLACEHOLDER) {
+        if args.fleet > 1 && !text.contains(PLACEHOLDER) {
             return Err(invalid(format!(
                 "use {PLACEHOLDER} in the settings that differ between hosts: name, data_dir and tls"
             )));
@@ -136,7 +136,7 @@ impl Fleet {
             // The figures of simulated VMs are invented.
             Ok(Config { usage_days: 0, ..config })
         };
-        Ok(Self { configs: (1..=order.fleet).map(config).collect::<Result<_, _>>()?, args: order })
+        Ok(Self { configs: (1..=args.fleet).map(config).collect::<Result<_, _>>()?, args })
     }
 
     /// Runs all hosts until `stop`.
@@ -144,16 +144,16 @@ impl Fleet {
     /// # Errors
     /// The error of the first host that could not start or failed while running. All other hosts are stopped in order.
     pub async fn run(self, stop: CancellationToken) -> Result<(), StartError> {
-        let Self { configs, args: order } = self;
+        let Self { configs, args } = self;
         let mut writers = LedgerWriters::new(MAX_LEDGER_WRITERS.min(configs.len()));
-        if let Some(path) = &order.told {
+        if let Some(path) = &args.told {
             writers = writers.with_listener(sync_listener(path)?);
         }
-        let held = |image: &SimImage| (image.sha256, ImageOnHost::Verified { virtual_size: image.virtual_size });
+        let verified = |image: &SimImage| (image.sha256, ImageOnHost::Verified { virtual_size: image.virtual_size });
         let common = Arc::new(FleetState {
             inventory: inventory(),
-            images: order.images.iter().map(held).collect(),
-            boot_time: Duration::from_millis(order.boot_ms),
+            images: args.images.iter().map(verified).collect(),
+            boot_time: Duration::from_millis(args.boot_ms),
             writers,
             started_hosts: AtomicUsize::new(0),
             hosts: configs.len(),
@@ -221,27 +221,25 @@ impl GuestAccess for SimBackend {
 }
 
 fn no_guest(vm: VmUid) -> BackendError {
-    let (what, why) = (format!("accessing the guest of VM {vm}"), "simulated hosts have no guests".into());
-    BackendError::Failed { reason: "GuestFailed", operation: what, message: why }
+    let (what, reason) = (format!("accessing the guest of VM {vm}"), "simulated hosts have no guests".into());
+    BackendError::Failed { reason: "GuestFailed", operation: what, message: reason }
 }
 
 /// Invented values with the same names as libvirt's statistics of a VM with one disk and one NIC.
 impl VmStatsSource for SimBackend {
     fn vm_stats(&self, _: Duration, _: StatsDetail) -> Result<BTreeMap<VmUid, VmStats>, BackendError> {
-        let figures = |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), 1_000_000)).collect();
-        let part = |name: &str, names| BTreeMap::from([(name.to_owned(), figures(names))]);
+        let metric_values = |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), 1_000_000)).collect();
+        let part = |name: &str, names| BTreeMap::from([(name.to_owned(), metric_values(names))]);
         let whole = ["cpu.time", "cpu.user", "cpu.system", "balloon.current", "balloon.maximum", "balloon.rss"];
         let disk = ["rd.reqs", "rd.bytes", "rd.times", "wr.reqs", "wr.bytes", "wr.times", "fl.reqs", "fl.times"];
-        let card = ["rx.bytes", "rx.pkts", "rx.errs", "rx.drop", "tx.bytes", "tx.pkts", "tx.errs", "tx.drop"];
-        let latency = LatencyHistogram {
-            bins: [1, 2, 3, 4, 5, 6, u64::MAX].map(|most| (most, 1000)).into(),
-            total_ns: 1_000_000,
-        };
+        let nic = ["rx.bytes", "rx.pkts", "rx.errs", "rx.drop", "tx.bytes", "tx.pkts", "tx.errs", "tx.drop"];
+        let latency =
+            LatencyHistogram { bins: [1, 2, 3, 4, 5, 6, u64::MAX].map(|max| (max, 1000)).into(), total_ns: 1_000_000 };
         let stats = VmStats {
-            totals: figures(&whole),
+            totals: metric_values(&whole),
             vcpus: part("0", &["state", "time", "wait", "delay"]),
             disks: part("vda", &disk),
-            nics: part("tap0", &card),
+            nics: part("tap0", &nic),
             latencies: BTreeMap::from([(
                 "vda".to_owned(),
                 ["read", "write", "flush"].map(|name| (name, latency.clone())).into(),
@@ -317,9 +315,9 @@ mod tests {
     fn load(text: &str, hosts: usize) -> Result<Fleet, ConfigError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
-        let order =
+        let args =
             FleetArgs { backend: Some(BackendKind::Sim), fleet: hosts, boot_ms: 50, images: Vec::new(), told: None };
-        Fleet::load(file.path(), order)
+        Fleet::load(file.path(), args)
     }
 
     #[test]
@@ -351,8 +349,8 @@ mod tests {
     #[test]
     fn image_is_parsed_from_digest_and_size() {
         let digest = Sha256Digest([7; 32]);
-        let held: SimImage = format!("{digest}:2GiB").parse().unwrap();
-        assert_eq!(held, SimImage { sha256: digest, virtual_size: Bytes::gib(2) });
+        let image: SimImage = format!("{digest}:2GiB").parse().unwrap();
+        assert_eq!(image, SimImage { sha256: digest, virtual_size: Bytes::gib(2) });
         format!("{digest}").parse::<SimImage>().unwrap_err();
     }
 }

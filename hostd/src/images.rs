@@ -29,34 +29,34 @@ type DirectoryState = BTreeSet<(std::ffi::OsString, u64, u64, i64, i64)>;
 
 /// Reports the images at the start and after each change.
 pub(crate) async fn watch_images(backend: Arc<HostBackend>, handle: Handle) {
-    let mut told = current_directory_state(&backend).await;
+    let mut reported = current_directory_state(&backend).await;
     scan_and_report(&backend, &handle, true).await;
-    let (mut before, mut looks) = (told.clone(), 0);
+    let (mut before, mut scans) = (reported.clone(), 0);
     loop {
         let is_changed_by_task = timeout(CHECK_INTERVAL, backend.storage().images_changed.notified()).await.is_ok();
         let now = current_directory_state(&backend).await;
-        looks += 1;
+        scans += 1;
         let is_still = now == before;
         before.clone_from(&now);
-        if is_changed_by_task || (is_still && (now != told || looks >= MAX_UNCHANGED_CHECKS)) {
-            told = now;
-            looks = 0;
+        if is_changed_by_task || (is_still && (now != reported || scans >= MAX_UNCHANGED_CHECKS)) {
+            reported = now;
+            scans = 0;
             scan_and_report(&backend, &handle, false).await;
         }
     }
 }
 
 async fn scan_and_report(backend: &Arc<HostBackend>, handle: &Handle, first: bool) {
-    let looked_at = Arc::clone(backend);
-    let mut looking = spawn_blocking(move || looked_at.scan_images());
-    let found = match timeout(FIRST_REPORT_TIMEOUT, &mut looking).await {
+    let task_backend = Arc::clone(backend);
+    let mut scan_task = spawn_blocking(move || task_backend.scan_images());
+    let found = match timeout(FIRST_REPORT_TIMEOUT, &mut scan_task).await {
         Ok(found) => found,
         Err(_) => {
             if first {
                 // Report without images for now, so that the host does not stay silent while gigabytes are read.
                 handle.send(Input::Images(BTreeMap::new())).await;
             }
-            looking.await
+            scan_task.await
         }
     };
     match found {
@@ -67,14 +67,14 @@ async fn scan_and_report(backend: &Arc<HostBackend>, handle: &Handle, first: boo
 }
 
 async fn current_directory_state(backend: &Arc<HostBackend>) -> DirectoryState {
-    let folder = backend.images_dir().to_owned();
-    let looked: Result<DirectoryState, JoinError> = spawn_blocking(move || read_directory_state(&folder)).await;
-    looked.unwrap_or_default()
+    let dir = backend.images_dir().to_owned();
+    let state: Result<DirectoryState, JoinError> = spawn_blocking(move || read_directory_state(&dir)).await;
+    state.unwrap_or_default()
 }
 
 /// An unreadable directory looks empty; the scan reports the error.
-fn read_directory_state(folder: &Path) -> DirectoryState {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+fn read_directory_state(dir: &Path) -> DirectoryState {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries
         .filter_map(|entry| {
             let facts = entry.metadata().ok().filter(|metadata| !metadata.is_dir())?;
@@ -89,17 +89,17 @@ mod tests {
 
     #[test]
     fn directory_state_reflects_file_changes() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("image");
-        let look = || read_directory_state(folder.path());
-        let empty = look();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("image");
+        let read_state = || read_directory_state(dir.path());
+        let empty = read_state();
         std::fs::write(&path, "one").unwrap();
-        let one = look();
+        let one = read_state();
         assert_ne!(one, empty);
-        assert_eq!(look(), one);
+        assert_eq!(read_state(), one);
         std::fs::write(&path, "three").unwrap();
-        assert_ne!(look(), one);
+        assert_ne!(read_state(), one);
         std::fs::remove_file(&path).unwrap();
-        assert_eq!(look(), empty);
+        assert_eq!(read_state(), empty);
     }
 }

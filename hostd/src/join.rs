@@ -67,8 +67,8 @@ impl Join {
     /// has received its certificate.
     pub fn run(&self, path: &Path) -> anyhow::Result<String> {
         let token: Token = self.token.parse()?;
-        let there = if path.exists() { Some(Config::load(path)?) } else { None };
-        let name = match (&self.name, &there) {
+        let existing = if path.exists() { Some(Config::load(path)?) } else { None };
+        let name = match (&self.name, &existing) {
             (Some(name), Some(config)) if *name != config.name => {
                 bail!(
                     "{} names this host {:?}; move that file away, or join under that name",
@@ -80,30 +80,29 @@ impl Join {
             (None, Some(config)) => config.name.clone(),
             (None, None) => local_hostname()?,
         };
-        let in_folder = |file: &str| self.tls_dir.join(file);
-        let tls = there.as_ref().map_or_else(
-            || Tls { ca: in_folder("ca.pem"), cert: in_folder("cert.pem"), key: in_folder("key.pem") },
+        let in_dir = |file: &str| self.tls_dir.join(file);
+        let tls = existing.as_ref().map_or_else(
+            || Tls { ca: in_dir("ca.pem"), cert: in_dir("cert.pem"), key: in_dir("key.pem") },
             |config| config.tls.clone(),
         );
-        let listen = match (&there, self.address) {
+        let listen = match (&existing, self.address) {
             (Some(config), _) => config.listen,
             (None, Some(address)) => SocketAddr::new(address, DEFAULT_LISTEN_PORT),
             (None, None) => SocketAddr::new(local_address(&self.controllers)?, DEFAULT_LISTEN_PORT),
         };
         for file in [path, &tls.ca, &tls.cert, &tls.key] {
-            let folder =
-                file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-            create_dir(folder, 0o700).with_context(|| format!("cannot create the directory {}", folder.display()))?;
+            let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+            create_dir(dir, 0o700).with_context(|| format!("cannot create the directory {}", dir.display()))?;
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let newcomer = JoinIdentity { role: Role::Host, name: name.as_str() };
+        let new_member = JoinIdentity { role: Role::Host, name: name.as_str() };
         // The key is stored first, so that the same command can continue with it after an interruption.
         let next = tls.key.with_extension("joining");
         let request = CertificateRequest::load_or_generate(&next)?;
-        let joined = berth_join::join(&self.controllers, &token, &newcomer, request);
+        let joined = berth_join::join(&self.controllers, &token, &new_member, request);
         let JoinResult { issued, controllers, .. } = runtime.block_on(joined).map_err(describe_join_error)?;
         issued.save_as(&tls.ca, &tls.cert, &tls.key)?;
-        if there.is_none() {
+        if existing.is_none() {
             let paths = Paths { ca: &tls.ca, cert: &tls.cert, key: &tls.key };
             let text =
                 toml::to_string(&ConfigFile { name: name.as_str(), listen, controllers: &controllers, tls: paths })?;

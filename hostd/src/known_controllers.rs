@@ -59,8 +59,8 @@ pub struct ControllersFile {
 
 impl ControllersFile {
     /// The file in this directory; it may be missing.
-    pub fn in_dir(folder: &Path) -> Self {
-        Self { dir: folder.to_owned() }
+    pub fn in_dir(dir: &Path) -> Self {
+        Self { dir: dir.to_owned() }
     }
 
     /// The stored data; empty if there is none or the file cannot be read.
@@ -96,8 +96,8 @@ impl ControllersFile {
     ///
     /// # Errors
     /// The I/O error. The file then remains unchanged.
-    pub fn store(&self, known: &ControllerInfo) -> io::Result<()> {
-        let content = Content { version: VERSION, known: known.clone() };
+    pub fn store(&self, info: &ControllerInfo) -> io::Result<()> {
+        let content = Content { version: VERSION, known: info.clone() };
         let bytes = serde_json::to_vec(&content).expect("texts can be written as JSON");
         let temporary = self.dir.join(NEW_FILE);
         let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&temporary)?;
@@ -110,17 +110,17 @@ impl ControllersFile {
     /// Starts a task that stores the latest value that was sent. It ends when the sender is dropped. Must be called
     /// within a tokio runtime.
     pub(crate) fn start_writer(self) -> watch::Sender<ControllerInfo> {
-        let (sender, mut news) = watch::channel(self.load());
+        let (sender, mut updates) = watch::channel(self.load());
         tokio::spawn(async move {
-            while news.changed().await.is_ok() {
+            while updates.changed().await.is_ok() {
                 loop {
-                    let newest = news.borrow_and_update().clone();
+                    let newest = updates.borrow_and_update().clone();
                     let Err(error) = self.store_async(newest).await else { break };
                     tracing::warn!(
                         folder = %self.dir.display(), %error,
                         "cannot store the addresses and revoked certificates of the controllers; retrying"
                     );
-                    if tokio::time::timeout(WRITE_RETRY_DELAY, news.changed())
+                    if tokio::time::timeout(WRITE_RETRY_DELAY, updates.changed())
                         .await
                         .is_ok_and(|changed| changed.is_err())
                     {
@@ -133,9 +133,9 @@ impl ControllersFile {
     }
 
     /// Stores the data on a thread for blocking work.
-    async fn store_async(&self, known: ControllerInfo) -> io::Result<()> {
+    async fn store_async(&self, info: ControllerInfo) -> io::Result<()> {
         let this = self.clone();
-        spawn_blocking(move || this.store(&known)).await.map_err(io::Error::other)?
+        spawn_blocking(move || this.store(&info)).await.map_err(io::Error::other)?
     }
 }
 
@@ -150,51 +150,51 @@ mod tests {
 
     #[test]
     fn newest_list_is_loaded_after_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let known = ControllersFile::in_dir(folder.path());
-        assert_eq!(known.load(), ControllerInfo::default());
-        for told in [controller_info(&["c1:7440", "c2:7440"]), controller_info(&["c3:7440"])] {
-            known.store(&told).unwrap();
-            assert_eq!(ControllersFile::in_dir(folder.path()).load(), told);
+        let dir = tempfile::tempdir().unwrap();
+        let file = ControllersFile::in_dir(dir.path());
+        assert_eq!(file.load(), ControllerInfo::default());
+        for list in [controller_info(&["c1:7440", "c2:7440"]), controller_info(&["c3:7440"])] {
+            file.store(&list).unwrap();
+            assert_eq!(ControllersFile::in_dir(dir.path()).load(), list);
         }
-        let files: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
+        let files: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
         assert_eq!(files, [FILE]);
     }
 
     #[test]
     fn invalid_file_is_ignored_and_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let known = ControllersFile::in_dir(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let file = ControllersFile::in_dir(dir.path());
         for bad in ["", "{\"version\":1,\"controllers\":[\"c1:7", "{\"version\":2,\"controllers\":[\"c1:7440\"]}", "[]"]
         {
-            fs::write(folder.path().join(FILE), bad).unwrap();
-            assert_eq!(known.load(), ControllerInfo::default(), "{bad}");
+            fs::write(dir.path().join(FILE), bad).unwrap();
+            assert_eq!(file.load(), ControllerInfo::default(), "{bad}");
         }
-        known.store(&controller_info(&["c1:7440"])).unwrap();
-        assert_eq!(known.load(), controller_info(&["c1:7440"]));
+        file.store(&controller_info(&["c1:7440"])).unwrap();
+        assert_eq!(file.load(), controller_info(&["c1:7440"]));
     }
 
     #[test]
     fn interrupted_write_keeps_previous_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let known = ControllersFile::in_dir(folder.path());
-        known.store(&controller_info(&["c1:7440"])).unwrap();
-        fs::write(folder.path().join(NEW_FILE), "{\"version\":1,\"contr").unwrap();
-        assert_eq!(known.load(), controller_info(&["c1:7440"]));
-        known.store(&controller_info(&["c2:7440"])).unwrap();
-        assert_eq!(known.load(), controller_info(&["c2:7440"]));
+        let dir = tempfile::tempdir().unwrap();
+        let file = ControllersFile::in_dir(dir.path());
+        file.store(&controller_info(&["c1:7440"])).unwrap();
+        fs::write(dir.path().join(NEW_FILE), "{\"version\":1,\"contr").unwrap();
+        assert_eq!(file.load(), controller_info(&["c1:7440"]));
+        file.store(&controller_info(&["c2:7440"])).unwrap();
+        assert_eq!(file.load(), controller_info(&["c2:7440"]));
     }
 
     #[tokio::test]
     async fn newest_list_is_written() {
-        let folder = tempfile::tempdir().unwrap();
-        let known = ControllersFile::in_dir(folder.path());
-        let sender = known.clone().start_writer();
+        let dir = tempfile::tempdir().unwrap();
+        let file = ControllersFile::in_dir(dir.path());
+        let sender = file.clone().start_writer();
         for number in 1..=9 {
             sender.send_replace(controller_info(&[&format!("c{number}:7440")]));
         }
         let written = async {
-            while known.load() != controller_info(&["c9:7440"]) {
+            while file.load() != controller_info(&["c9:7440"]) {
                 tokio::task::yield_now().await;
             }
         };

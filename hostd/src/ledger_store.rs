@@ -82,17 +82,17 @@ pub struct LedgerStore {
 
 impl LedgerStore {
     /// Opens the ledger in `dir`. If there is none, creates one with the UID that `mint` returns.
-    pub fn open(folder: &Path, mint: impl FnOnce() -> HostUid) -> Result<(Self, Ledger), StoreError> {
-        fs::create_dir_all(folder).map_err(io_error("cannot create", folder))?;
-        let lock = lock(folder)?;
+    pub fn open(dir: &Path, mint: impl FnOnce() -> HostUid) -> Result<(Self, Ledger), StoreError> {
+        fs::create_dir_all(dir).map_err(io_error("cannot create", dir))?;
+        let lock = lock(dir)?;
         // Left by an interrupted rewrite. The old log is complete.
-        match fs::remove_file(folder.join(NEW_LOG)) {
+        match fs::remove_file(dir.join(NEW_LOG)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(io_error("cannot remove", folder.join(NEW_LOG))(error));
+                return Err(io_error("cannot remove", dir.join(NEW_LOG))(error));
             }
             _ => {}
         }
-        let path = folder.join(LOG);
+        let path = dir.join(LOG);
         let mut log = open_log(&path)?;
         let mut bytes = Vec::new();
         log.read_to_end(&mut bytes).map_err(io_error("cannot read", &path))?;
@@ -112,15 +112,9 @@ impl LedgerStore {
         } else {
             Ledger::replay(records).ok_or_else(|| StoreError::MissingHostRecord { path: path.clone() })?
         };
-        let folder = folder.to_owned();
-        let mut store = Self {
-            dir: folder,
-            log,
-            length: whole as u64,
-            stored_ledger: ledger.clone(),
-            needs_rewrite: false,
-            _lock: lock,
-        };
+        let dir = dir.to_owned();
+        let mut store =
+            Self { dir, log, length: whole as u64, stored_ledger: ledger.clone(), needs_rewrite: false, _lock: lock };
         let mut ledger = ledger;
         if is_new {
             // Store the UID before anything uses it, so that the host has the same one after the next start.
@@ -166,14 +160,14 @@ impl LedgerStore {
         if self.length < MIN_COMPACTION_BYTES {
             return;
         }
-        let said: usize = self
+        let length: usize = self
             .stored_ledger
             .snapshot()
             .into_iter()
             .filter_map(|record| record::encode(record).ok())
             .map(|bytes| bytes.len())
             .sum();
-        if self.length > MAX_LOG_GROWTH_FACTOR * said as u64 {
+        if self.length > MAX_LOG_GROWTH_FACTOR * length as u64 {
             let mirror = self.stored_ledger.clone();
             if let Err(error) = self.rewrite(&mirror) {
                 tracing::warn!(%error, "cannot compact the ledger; it keeps growing");
@@ -225,8 +219,8 @@ fn decode_records(path: &Path, bytes: &[u8]) -> Result<(Vec<LedgerRecord>, usize
     Ok((records, at))
 }
 
-fn lock(folder: &Path) -> Result<Flock<File>, StoreError> {
-    let path = folder.join(LOCK);
+fn lock(dir: &Path) -> Result<Flock<File>, StoreError> {
+    let path = dir.join(LOCK);
     let file = OpenOptions::new()
         .create(true)
         .truncate(false)
@@ -235,7 +229,7 @@ fn lock(folder: &Path) -> Result<Flock<File>, StoreError> {
         .open(&path)
         .map_err(io_error("cannot open", &path))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, error)| match error {
-        nix::errno::Errno::EWOULDBLOCK => StoreError::InUse { path: folder.into() },
+        nix::errno::Errno::EWOULDBLOCK => StoreError::InUse { path: dir.into() },
         other => io_error("cannot lock", &path)(other.into()),
     })
 }
@@ -251,8 +245,8 @@ fn open_log(path: &Path) -> Result<File, StoreError> {
         .map_err(io_error("cannot open", path))
 }
 
-fn sync_dir(folder: &Path) -> Result<(), StoreError> {
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_error("cannot sync", folder))
+fn sync_dir(dir: &Path) -> Result<(), StoreError> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error("cannot sync", dir))
 }
 
 fn io_error(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> StoreError {
@@ -272,12 +266,12 @@ mod tests {
         "host1".parse().unwrap()
     }
 
-    fn open(folder: &Path) -> (LedgerStore, Ledger) {
-        LedgerStore::open(folder, host).unwrap()
+    fn open(dir: &Path) -> (LedgerStore, Ledger) {
+        LedgerStore::open(dir, host).unwrap()
     }
 
-    fn open_error(folder: &Path) -> StoreError {
-        LedgerStore::open(folder, || panic!("the ledger already has a host UID")).unwrap_err()
+    fn open_error(dir: &Path) -> StoreError {
+        LedgerStore::open(dir, || panic!("the ledger already has a host UID")).unwrap_err()
     }
 
     fn vm(number: u64) -> VmUid {
@@ -293,37 +287,37 @@ mod tests {
 
     #[test]
     fn host_uid_is_generated_once() {
-        let folder = tempfile::tempdir().unwrap();
-        drop(open(folder.path()));
-        let (_store, ledger) = LedgerStore::open(folder.path(), || panic!("a second host UID was generated")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        drop(open(dir.path()));
+        let (_store, ledger) = LedgerStore::open(dir.path(), || panic!("a second host UID was generated")).unwrap();
         assert_eq!(ledger.host(), host());
     }
 
     #[test]
     fn ledger_is_restored_after_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut store, mut ledger) = open(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut store, mut ledger) = open(dir.path());
         accept_and_store(&mut store, &mut ledger, 1, 5);
         accept_and_store(&mut store, &mut ledger, 2, 6);
-        let said = ledger.snapshot();
+        let snapshot = ledger.snapshot();
         drop(store);
-        assert_eq!(open(folder.path()).1.snapshot(), said);
+        assert_eq!(open(dir.path()).1.snapshot(), snapshot);
     }
 
     #[test]
     fn second_daemon_is_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let (_store, _) = open(folder.path());
-        assert!(matches!(open_error(folder.path()), StoreError::InUse { .. }));
+        let dir = tempfile::tempdir().unwrap();
+        let (_store, _) = open(dir.path());
+        assert!(matches!(open_error(dir.path()), StoreError::InUse { .. }));
     }
 
     #[test]
     fn truncated_last_record_is_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(LOG);
-        let (mut store, mut ledger) = open(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(LOG);
+        let (mut store, mut ledger) = open(dir.path());
         accept_and_store(&mut store, &mut ledger, 1, 5);
-        let (before, said) = (fs::metadata(&path).unwrap().len(), ledger.snapshot());
+        let (before, snapshot) = (fs::metadata(&path).unwrap().len(), ledger.snapshot());
         // This appends two records, the entry and its journal. Either may be truncated.
         accept_and_store(&mut store, &mut ledger, 2, 6);
         let whole = fs::read(&path).unwrap();
@@ -332,44 +326,44 @@ mod tests {
         let (_, second) = record::decode(&whole[first..]).unwrap();
         for length in first + 1..first + second {
             fs::write(&path, &whole[..length]).unwrap();
-            assert_eq!(open(folder.path()).1.snapshot(), said);
+            assert_eq!(open(dir.path()).1.snapshot(), snapshot);
             assert_eq!(fs::metadata(&path).unwrap().len(), before);
             let zeros = vec![0; length - first];
             fs::write(&path, [&whole[..first], &zeros].concat()).unwrap();
-            assert_eq!(open(folder.path()).1.snapshot(), said);
+            assert_eq!(open(dir.path()).1.snapshot(), snapshot);
         }
     }
 
     #[test]
     fn damaged_ledger_is_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(LOG);
-        let (mut store, mut ledger) = open(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(LOG);
+        let (mut store, mut ledger) = open(dir.path());
         accept_and_store(&mut store, &mut ledger, 1, 5);
         drop(store);
         let mut bytes = fs::read(&path).unwrap();
         bytes[18] ^= 1;
         fs::write(&path, bytes).unwrap();
-        let message = open_error(folder.path()).to_string();
+        let message = open_error(dir.path()).to_string();
         assert!(message.contains(&path.display().to_string()) && message.contains("move it away"), "{message}");
     }
 
     #[test]
     fn unknown_record_version_is_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(LOG);
-        drop(open(folder.path()));
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(LOG);
+        drop(open(dir.path()));
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();
         file.write_all(&berth_frame::encode_value(0x0304, 9, &1_u8).unwrap()).unwrap();
-        let message = open_error(folder.path()).to_string();
+        let message = open_error(dir.path()).to_string();
         assert!(message.contains("unknown record of kind 0x0304 version 9"), "{message}");
     }
 
     #[test]
     fn long_ledger_is_compacted() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(LOG);
-        let (mut store, mut ledger) = open(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(LOG);
+        let (mut store, mut ledger) = open(dir.path());
         accept_and_store(&mut store, &mut ledger, 1, 5);
         let journals = (0..20_000).map(|restart_done| {
             LedgerRecord::Journal(vm(1), VmJournal { last_restart_count: restart_done, ..VmJournal::default() })
@@ -381,25 +375,25 @@ mod tests {
             (0..20_000).map(|number| LedgerRecord::Boot(BootId(format!("a boot with a long name {number}")))).collect();
         store.append(boots).unwrap();
         assert!(fs::metadata(&path).unwrap().len() < 1000);
-        assert!(!folder.path().join(NEW_LOG).exists());
+        assert!(!dir.path().join(NEW_LOG).exists());
         accept_and_store(&mut store, &mut ledger, 2, 9);
         drop(store);
-        let (_store, ledger) = open(folder.path());
+        let (_store, ledger) = open(dir.path());
         assert_eq!(ledger.journal(vm(1)).last_restart_count, 19_999);
         assert!(ledger.entries().contains_key(&vm(2)), "appends must go to the new log");
     }
 
     #[test]
     fn ledger_is_rewritten_after_failed_write() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut store, mut ledger) = open(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut store, mut ledger) = open(dir.path());
         accept_and_store(&mut store, &mut ledger, 1, 5);
         // As if a write had failed in the middle.
         store.log.write_all(b"BRTH half a record").unwrap();
         store.needs_rewrite = true;
         accept_and_store(&mut store, &mut ledger, 2, 6);
-        let said = ledger.snapshot();
+        let snapshot = ledger.snapshot();
         drop(store);
-        assert_eq!(open(folder.path()).1.snapshot(), said);
+        assert_eq!(open(dir.path()).1.snapshot(), snapshot);
     }
 }

@@ -67,9 +67,9 @@ impl LedgerWriters {
         &self,
         store: LedgerStore,
         inputs: inputs::Sender<Input>,
-        meters: DaemonMetrics,
+        metrics: DaemonMetrics,
     ) -> Writer {
-        Writer { writers: self.clone(), store: Arc::new(Mutex::new(store)), input_sender: inputs, metrics: meters }
+        Writer { writers: self.clone(), store: Arc::new(Mutex::new(store)), input_sender: inputs, metrics }
     }
 }
 
@@ -85,11 +85,11 @@ pub(crate) struct Writer {
 impl Writer {
     /// Starts to write records. The agent is notified when they are durable. It never has two writes in progress.
     pub(crate) fn start_write(&self, number: u64, records: Vec<LedgerRecord>) {
-        let (store, inputs, meters) = (Arc::clone(&self.store), self.input_sender.clone(), self.metrics.clone());
+        let (store, inputs, metrics) = (Arc::clone(&self.store), self.input_sender.clone(), self.metrics.clone());
         let listener = self.writers.listener.clone();
         let write = move || {
             let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
-            let began = Instant::now();
+            let started = Instant::now();
             while let Err(error) = store.append(records.clone()) {
                 tracing::error!(
                     %error,
@@ -101,7 +101,7 @@ impl Writer {
                 std::thread::sleep(WRITE_RETRY_DELAY);
             }
             drop(store);
-            meters.record_ledger_sync(began.elapsed());
+            metrics.record_ledger_sync(started.elapsed());
             if let Some(listener) = listener {
                 listener(&records);
             }

@@ -29,20 +29,20 @@ type SeenAddresses = BTreeMap<VmUid, BTreeSet<SeenAddress>>;
 
 /// Sends the addresses to the agent whenever they have changed.
 pub(crate) async fn watch_neighbours(backend: Arc<HostBackend>, handle: Handle) {
-    let mut known = SeenAddresses::new();
+    let mut addresses = SeenAddresses::new();
     loop {
-        let asked = Arc::clone(&backend);
-        let seen = spawn_blocking(move || {
-            let networks = asked.networks();
+        let task_backend = Arc::clone(&backend);
+        let observed = spawn_blocking(move || {
+            let networks = task_backend.networks();
             Ok::<_, berth_hostnet::Error>((networks.scan_nics()?, networks.neighbours()?))
         });
         // Errors are already reported as a condition of the host.
-        if let Ok(Ok((cards, met))) = seen.await {
-            let now = update_addresses(&known, &cards, &met);
-            if now != known {
-                let told = now.iter().map(|(vm, seen)| (*vm, seen.iter().copied().collect())).collect();
-                known = now;
-                handle.send(Input::GuestAddresses(told)).await;
+        if let Ok(Ok((nics, neighbours))) = observed.await {
+            let now = update_addresses(&addresses, &nics, &neighbours);
+            if now != addresses {
+                let reported = now.iter().map(|(vm, observed)| (*vm, observed.iter().copied().collect())).collect();
+                addresses = now;
+                handle.send(Input::GuestAddresses(reported)).await;
             }
         }
         tokio::time::sleep(READ_INTERVAL).await;
@@ -50,23 +50,29 @@ pub(crate) async fn watch_neighbours(backend: Arc<HostBackend>, handle: Handle) 
 }
 
 /// The addresses to keep, given the current NICs and neighbour entries.
-fn update_addresses(known: &SeenAddresses, cards: &[HostNic], met: &[Neighbour]) -> SeenAddresses {
+fn update_addresses(addresses: &SeenAddresses, nics: &[HostNic], neighbours: &[Neighbour]) -> SeenAddresses {
     let mut now = SeenAddresses::new();
-    for card in cards {
-        let held = known.get(&card.vm).into_iter().flatten().filter(|seen| seen.mac == card.address.mac);
-        let fresh = met.iter().filter(|met| met.network == card.network && met.mac == card.address.mac);
-        let fresh = fresh.filter(|met| !is_link_local(met.address));
+    for nic in nics {
+        let previous = addresses.get(&nic.vm).into_iter().flatten().filter(|observed| observed.mac == nic.address.mac);
+        let fresh = neighbours
+            .iter()
+            .filter(|neighbours| neighbours.network == nic.network && neighbours.mac == nic.address.mac);
+        let fresh = fresh.filter(|neighbours| !is_link_local(neighbours.address));
         let fresh: Vec<_> = fresh
-            .map(|met| SeenAddress { mac: met.mac, address: met.address, source: AddressSource::Neighbour })
+            .map(|neighbours| SeenAddress {
+                mac: neighbours.mac,
+                address: neighbours.address,
+                source: AddressSource::Neighbour,
+            })
             .collect();
-        let seen = now.entry(card.vm).or_default();
-        for address in held.chain(&fresh) {
-            if seen.len() < MAX_ADDRESSES_PER_VM {
-                seen.insert(*address);
+        let observed = now.entry(nic.vm).or_default();
+        for address in previous.chain(&fresh) {
+            if observed.len() < MAX_ADDRESSES_PER_VM {
+                observed.insert(*address);
             }
         }
     }
-    now.retain(|_, seen| !seen.is_empty());
+    now.retain(|_, observed| !observed.is_empty());
     now
 }
 
@@ -90,7 +96,7 @@ mod tests {
         let (mac, network) = (MacAddress([0x52, 0x54, 0, 0, 0, 1]), "n1".parse().unwrap());
         let address = NicAddress { mac, v4: "10.0.0.2".parse().unwrap(), v6: "fd00::2".parse().unwrap() };
         let (vm, hostname): (VmUid, _) = ("vm1".parse().unwrap(), "web".parse().unwrap());
-        let card = HostNic {
+        let nic = HostNic {
             vm,
             index: 0,
             network,
@@ -100,15 +106,15 @@ mod tests {
             queues: 1,
             has_default_route: true,
         };
-        let met = |address: &str| {
+        let neighbour = |address: &str| {
             let address = address.parse().unwrap();
             Neighbour { network, mac, address, source: NeighbourSource::Arp }
         };
-        let met = [met("10.0.0.2"), met("fe80::1")];
-        let known = update_addresses(&SeenAddresses::new(), std::slice::from_ref(&card), &met);
-        let seen: Vec<_> = known[&vm].iter().map(|seen| seen.address.to_string()).collect();
-        assert_eq!(seen, ["10.0.0.2"]);
-        assert_eq!(update_addresses(&known, std::slice::from_ref(&card), &[]), known);
-        assert!(update_addresses(&known, &[], &[]).is_empty());
+        let neighbour = [neighbour("10.0.0.2"), neighbour("fe80::1")];
+        let addresses = update_addresses(&SeenAddresses::new(), std::slice::from_ref(&nic), &neighbour);
+        let observed: Vec<_> = addresses[&vm].iter().map(|observed| observed.address.to_string()).collect();
+        assert_eq!(observed, ["10.0.0.2"]);
+        assert_eq!(update_addresses(&addresses, std::slice::from_ref(&nic), &[]), addresses);
+        assert!(update_addresses(&addresses, &[], &[]).is_empty());
     }
 }

@@ -66,19 +66,19 @@ pub fn select(
         let mut others = functions
             .iter()
             .filter(|other| other.device.iommu_group == Some(group) && !other.is_bridge && other.device != *device);
-        let stranger = others.clone().find(|other| !is_chosen(other));
+        let unselected = others.clone().find(|other| !is_chosen(other));
         let used = others.find_map(|other| Some((other.device.address, claims.usage_of(other.device.address)?)));
-        match (stranger, claims.usage_of(address).map(|what| (address, what)).or(used)) {
+        match (unselected, claims.usage_of(address).map(|what| (address, what)).or(used)) {
             _ if *is_bridge => problems.push(format!("{address} is a bridge, which cannot be assigned to a VM")),
             (Some(other), _) => problems.push(format!(
                 "{address} shares its IOMMU group {group} with {}, which is not named in pci_devices",
                 other.device.address
             )),
-            (None, Some((held, what))) if held == address => {
+            (None, Some((bound, what))) if bound == address => {
                 problems.push(format!("{address} is used by this host: {what}"));
             }
-            (None, Some((held, what))) => problems.push(format!(
-                "{address} shares its IOMMU group {group} with {held}, which is used by this host: {what}"
+            (None, Some((bound, what))) => problems.push(format!(
+                "{address} shares its IOMMU group {group} with {bound}, which is used by this host: {what}"
             )),
             (None, None) => devices.push(*device),
         }
@@ -152,10 +152,10 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         };
-        let card = root.path().join("sys/devices/0000:3b:00.1/net/eno1");
-        std::fs::create_dir_all(&card).unwrap();
+        let nic = root.path().join("sys/devices/0000:3b:00.1/net/eno1");
+        std::fs::create_dir_all(&nic).unwrap();
         std::fs::create_dir_all(root.path().join("sys/class/net")).unwrap();
-        std::os::unix::fs::symlink(card, root.path().join("sys/class/net/eno1")).unwrap();
+        std::os::unix::fs::symlink(nic, root.path().join("sys/class/net/eno1")).unwrap();
         write("proc/net/route", "Iface\neno1 00000000\n");
         let functions = [function("0000:3b:00.0", Some(1)), function("0000:3b:00.1", Some(1))];
         let (devices, problems) =

@@ -52,11 +52,11 @@ pub struct GuestAddress {
 
 impl GuestAddress {
     /// The IPv4 and the IPv6 address of a NIC. The host has no way into a provider network.
-    fn of(card: &DesiredNic) -> impl Iterator<Item = Self> {
-        let device = berth_hostnet::bridge_name(card.network.number);
-        card.address
+    fn of(nic: &DesiredNic) -> impl Iterator<Item = Self> {
+        let device = berth_hostnet::bridge_name(nic.network.number);
+        nic.address
             .assigned()
-            .filter(|_| card.network.spec.is_overlay())
+            .filter(|_| nic.network.spec.is_overlay())
             .map(move |address| Self { bridge: device.clone(), address })
     }
 }

@@ -22,24 +22,24 @@ const ADDRESS_RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) async fn maintain_certificates(
     credentials: Credentials,
     address: String,
-    mut told: watch::Receiver<ControllerInfo>,
+    mut controller_info: watch::Receiver<ControllerInfo>,
     configured: Vec<String>,
 ) {
-    let mut look = tokio::time::interval(CHECK_INTERVAL);
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     let mut address_requested_at: Option<Instant> = None;
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            _ = look.tick() => {}
-            changed = told.changed() => if changed.is_err() { return },
+            _ = ticks.tick() => {}
+            changed = controller_info.changed() => if changed.is_err() { return },
         }
         match credentials.reload() {
             Ok(true) => tracing::info!("loaded a new certificate"),
             Ok(false) => {}
             Err(error) => tracing::warn!("cannot reload the certificate; keeping the old one: {error}"),
         }
-        let ControllerInfo { controllers, authorities, .. } = told.borrow_and_update().clone();
-        let follows = authorities.is_empty()
+        let ControllerInfo { controllers, authorities, .. } = controller_info.borrow_and_update().clone();
+        let is_current = authorities.is_empty()
             || match credentials.set_trusted_cas(&authorities) {
                 Ok(true) => {
                     tracing::info!("trusted certificate authorities changed");
@@ -55,7 +55,7 @@ pub(crate) async fn maintain_certificates(
         let lacks_address = !controllers.is_empty()
             && !credentials.is_valid_at(&address)
             && address_requested_at.is_none_or(|at| at.elapsed() > ADDRESS_RETRY_INTERVAL);
-        if follows && !lacks_address && !credentials.needs_renewal(SystemTime::now()) {
+        if is_current && !lacks_address && !credentials.needs_renewal(SystemTime::now()) {
             continue;
         }
         address_requested_at = Some(Instant::now());

@@ -52,28 +52,28 @@ const POOL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How much more time systemd is asked for at once while VMs shut down.
 const STOP_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
-/// Runs the daemon until `asked_to_stop`.
-pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(), StartError> {
+/// Runs the daemon until `shutdown`.
+pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), StartError> {
     let uri = &config.libvirt_uri;
     let stop = CancellationToken::new();
-    let mut answering = None;
+    let mut network_service = None;
     let networks_dir = config.run_dir.join("networks");
     let directories_file = networks_dir.join("directories");
     let sync = DirectorySync::load(&directories_file);
     let mut daemon = Daemon::start(&config, LedgerWriters::new(1), sync.clone(), stop.clone(), |cluster| {
-        let folders = create_dirs(&config)?;
-        let closed = config.management.iter().copied().chain([IpNet::V4(GUEST_SUBNET_RANGE)]).collect();
+        let dirs = create_dirs(&config)?;
+        let blocked = config.management.iter().copied().chain([IpNet::V4(GUEST_SUBNET_RANGE)]).collect();
         create_dir(&networks_dir, 0o700)?;
         let learned = ControllersFile::in_dir(&config.data_dir).load().controllers;
         let options = berth_hostnet::Options {
             controllers: [&config.controllers[..], &learned].concat(),
-            blocked: closed,
+            blocked,
             expects_directories: true,
             wireguard_key_file: networks_dir.join("wireguard.key"),
             ..berth_hostnet::Options::new(cluster, config.name.clone())
         };
         let (net, service) = berth_hostnet::open(options, sync.directories())?;
-        answering = Some(service);
+        network_service = Some(service);
         let consoles = console::Options {
             sockets_dir: config.run_dir.join("console"),
             logs_dir: config.console_log_dir.clone(),
@@ -82,33 +82,38 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
         let consoles = Consoles::open(consoles).map_err(directory_error(&config.console_log_dir))?;
         let libvirt = LibvirtBackend::new(berth_libvirt::Options { uri: uri.clone(), cluster });
         let confinement = Confinement { root: "/".into(), user_per_vm: config.user_per_vm };
-        let backend = HostBackend::open(&folders, libvirt, consoles, net, confinement)?;
+        let backend = HostBackend::open(&dirs, libvirt, consoles, net, confinement)?;
         let storage = Arc::clone(backend.storage());
         Ok((backend, Some(storage)))
     })
     .await?;
     let (backend, handle) = (Arc::clone(&daemon.backend), daemon.handle.clone());
-    tokio::spawn(stop_after_vms(asked_to_stop, handle.clone(), stop.clone()));
+    tokio::spawn(stop_after_vms(shutdown, handle.clone(), stop.clone()));
     let watch = watch_libvirt(uri, &backend, &handle);
-    let (watchdog, told) =
+    let (watchdog, watchdog_condition) =
         config.watchdog.as_ref().map(|config| watchdog::arm(config, handle.loop_monitor(), now().wall)).unzip();
-    let telling = report_facts(config.clone(), told, Arc::clone(&backend), handle.clone(), daemon.metrics.clone());
-    let gathering = tokio::spawn(telling);
-    let programming = answering.as_ref().map(|service| {
+    let facts_task =
+        report_facts(config.clone(), watchdog_condition, Arc::clone(&backend), handle.clone(), daemon.metrics.clone());
+    let gathering = tokio::spawn(facts_task);
+    let programming = network_service.as_ref().map(|service| {
         let program = directories::program::run(sync, backend.networks().clone(), service.findings(), directories_file);
         AbortOnDropHandle::new(tokio::spawn(program))
     });
-    let answering = answering.map(|service| tokio::spawn(service.run(stop)));
-    let meeting = tokio::spawn(neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
+    let network_service = network_service.map(|service| tokio::spawn(service.run(stop)));
+    let neighbours_task = tokio::spawn(neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
     let disk_faults = tokio::spawn(storage::disk_faults::watch(Arc::clone(backend.storage()), handle.clone()));
     let guarding = needed_addresses::watch(backend.networks().clone(), handle.clone(), config.controllers.clone());
     let guarding = AbortOnDropHandle::new(tokio::spawn(guarding));
-    let looking = tokio::spawn(images::watch_images(Arc::clone(&backend), handle));
+    let images_task = tokio::spawn(images::watch_images(Arc::clone(&backend), handle));
     let reloading = tokio::spawn(reload_credentials_on_sighup(daemon.credentials.clone()));
-    let told = daemon.handle.controllers();
+    let watchdog_condition = daemon.handle.controllers();
     let address = config.advertised_address(config.listen);
-    let renewing =
-        renewal::maintain_certificates(daemon.credentials.clone(), address, told, config.controllers.clone());
+    let renewing = renewal::maintain_certificates(
+        daemon.credentials.clone(),
+        address,
+        watchdog_condition,
+        config.controllers.clone(),
+    );
     let renewing = tokio::spawn(renewing);
     supervisor::notify_ready(vec![("agent", daemon.handle.loop_monitor())]);
     let served = daemon.wait_until_stopped().await;
@@ -120,21 +125,21 @@ pub async fn run(config: Config, asked_to_stop: CancellationToken) -> Result<(),
     backend.storage().stop().await;
     disk_faults.abort();
     gathering.abort();
-    looking.abort();
-    meeting.abort();
+    images_task.abort();
+    neighbours_task.abort();
     reloading.abort();
     renewing.abort();
     daemon.shut_down().await;
-    if let Some(answering) = answering {
+    if let Some(network_service) = network_service {
         // It got the stop signal and has nothing to finish.
-        answering.abort();
+        network_service.abort();
     }
     served
 }
 
 /// Stops the daemon when it is asked to. If the machine is shutting down, its VMs are shut down before that.
-async fn stop_after_vms(asked_to_stop: CancellationToken, handle: Handle, stop: CancellationToken) {
-    asked_to_stop.cancelled().await;
+async fn stop_after_vms(shutdown: CancellationToken, handle: Handle, stop: CancellationToken) {
+    shutdown.cancelled().await;
     if spawn_blocking(supervisor::is_machine_shutting_down).await.unwrap_or_default() {
         tracing::info!("this machine is shutting down, so its VMs are shut down first");
         let mut shutting_down = pin!(handle.shut_down_vms());
@@ -151,8 +156,8 @@ async fn stop_after_vms(asked_to_stop: CancellationToken, handle: Handle, stop: 
 /// The versions of libvirt and QEMU. Repeats the query until it succeeds.
 async fn query_versions(backend: Arc<HostBackend>) -> Vec<String> {
     loop {
-        let asked = Arc::clone(&backend);
-        if let Ok(Ok(versions)) = spawn_blocking(move || asked.libvirt().versions()).await {
+        let task_backend = Arc::clone(&backend);
+        if let Ok(Ok(versions)) = spawn_blocking(move || task_backend.libvirt().versions()).await {
             return versions;
         }
         tokio::time::sleep(QUERY_RETRY_INTERVAL).await;
@@ -162,8 +167,8 @@ async fn query_versions(backend: Arc<HostBackend>) -> Vec<String> {
 /// The capabilities of libvirt and QEMU. Repeats the query until it succeeds.
 async fn query_capabilities(backend: Arc<HostBackend>, accelerator: Accelerator) -> Arc<Capabilities> {
     loop {
-        let asked = Arc::clone(&backend);
-        match spawn_blocking(move || asked.capabilities(accelerator)).await {
+        let task_backend = Arc::clone(&backend);
+        match spawn_blocking(move || task_backend.capabilities(accelerator)).await {
             Ok(Ok(capabilities)) => return capabilities,
             Ok(Err(error)) => tracing::warn!(%error, "cannot read the capabilities of libvirt; retrying"),
             Err(error) => tracing::error!(%error, "BE-9001: reading the capabilities of libvirt panicked"),
@@ -190,7 +195,7 @@ async fn reload_credentials_on_sighup(credentials: Credentials) -> io::Result<()
 /// Creates the daemon's directories. Other users cannot list the runtime directory, because it contains user data and
 /// sockets.
 fn create_dirs(config: &Config) -> Result<Paths, StartError> {
-    let folders = Paths {
+    let dirs = Paths {
         images: config.images_dir.clone(),
         image_scan_cache: config.data_dir.join("images.json"),
         volumes: config.volumes_dir.clone(),
@@ -204,12 +209,12 @@ fn create_dirs(config: &Config) -> Result<Paths, StartError> {
     create_dir(&config.volumes_dir, 0o711)?;
     // QEMU processes may enter these directories but not list them. Each file or subdirectory is accessible to one VM
     // only.
-    for folder in [&config.run_dir, &folders.seeds, &folders.vnc] {
-        create_dir(folder, 0o711)?;
-        std::fs::set_permissions(folder, Permissions::from_mode(0o711)).map_err(directory_error(folder))?;
+    for dir in [&config.run_dir, &dirs.seeds, &dirs.vnc] {
+        create_dir(dir, 0o711)?;
+        std::fs::set_permissions(dir, Permissions::from_mode(0o711)).map_err(directory_error(dir))?;
     }
-    create_dir(&folders.jobs_dir, 0o700)?;
-    Ok(folders)
+    create_dir(&dirs.jobs_dir, 0o700)?;
+    Ok(dirs)
 }
 
 fn watch_libvirt(uri: &str, backend: &Arc<HostBackend>, handle: &Handle) -> EventSubscription {
@@ -228,7 +233,7 @@ async fn report_facts(
     watchdog: Option<Condition>,
     backend: Arc<HostBackend>,
     handle: Handle,
-    meters: DaemonMetrics,
+    metrics: DaemonMetrics,
 ) {
     let preflight = spawn_blocking(|| berth_hostsys::kvm::preflight(berth_hostsys::kvm::PREFLIGHT_TIMEOUT)).await;
     let Ok(preflight) = preflight else {
@@ -263,24 +268,24 @@ async fn report_facts(
             tracing::info!(condition = condition.kind, status = %condition.status, "{}", condition.message);
         }
     }
-    meters.record_thread_counts(&facts.inventory);
+    metrics.record_thread_counts(&facts.inventory);
     handle.send(Input::Conditions(facts.conditions.clone())).await;
     facts.inventory.pool = query_pool(&backend).await;
-    let mut asking = tokio::spawn(query_versions(Arc::clone(&backend)));
-    let known = match timeout(VERSION_QUERY_TIMEOUT, &mut asking).await {
-        Ok(known) => known,
+    let mut versions_task = tokio::spawn(query_versions(Arc::clone(&backend)));
+    let versions = match timeout(VERSION_QUERY_TIMEOUT, &mut versions_task).await {
+        Ok(versions) => versions,
         Err(_) => {
             handle.send(Input::Inventory(Box::new(facts.inventory.clone()))).await;
-            asking.await
+            versions_task.await
         }
     };
-    let known = known.unwrap_or_default();
-    let supported = facts::versions_supported_condition(&known, now().wall);
+    let versions = versions.unwrap_or_default();
+    let supported = facts::versions_supported_condition(&versions, now().wall);
     if supported.status == ConditionStatus::False {
         tracing::warn!(condition = supported.kind, status = %supported.status, "{}", supported.message);
     }
     facts.conditions.push(supported);
-    facts.inventory.versions.splice(0..0, known);
+    facts.inventory.versions.splice(0..0, versions);
     let accelerator = facts.inventory.accelerator.accelerator;
     handle.send(Input::Inventory(Box::new(facts.inventory.clone()))).await;
     // libvirt takes seconds to probe a new QEMU. Do it now, so that the first VM does not have to wait.
@@ -306,8 +311,8 @@ async fn report_facts(
 
 /// Total and free space for disks; zero if it cannot be read, so that the host gets no new volumes.
 async fn query_pool(backend: &Arc<HostBackend>) -> StoragePool {
-    let asked = Arc::clone(backend);
-    match spawn_blocking(move || asked.pool()).await {
+    let task_backend = Arc::clone(backend);
+    match spawn_blocking(move || task_backend.pool()).await {
         Ok(Ok(pool)) => pool,
         Ok(Err(error)) => {
             tracing::warn!(%error, "cannot read the size of the volumes directory; this host accepts no new volumes");

@@ -59,14 +59,14 @@ impl<B: Backend> StepRunner<B> {
 
     fn work(&self) {
         while let Some((step, start_deadline)) = self.next_step() {
-            let began = Instant::now();
+            let started = Instant::now();
             let outcome = catch_panic(|| self.execute(&step, start_deadline)).unwrap_or_else(StepResult::Failed);
             let result = match &outcome {
                 StepResult::Done => "done",
                 StepResult::Failed(_) => "failed",
                 StepResult::Expired => "lapsed",
             };
-            self.metrics.record_step(step.name(), result, began.elapsed());
+            self.metrics.record_step(step.name(), result, started.elapsed());
             if self.results.blocking_send(Input::Executed(step.vm(), outcome)).is_err() {
                 // The agent has stopped.
                 return;
@@ -159,7 +159,8 @@ mod tests {
             }
             outcomes
         };
-        let is_panic = |outcome: &_| matches!(outcome, StepResult::Failed(why) if why.to_string().contains("BE-9001"));
+        let is_panic =
+            |outcome: &_| matches!(outcome, StepResult::Failed(reason) if reason.to_string().contains("BE-9001"));
         assert!(run(Step::ForceOff, None).await.iter().all(is_panic));
         assert!(run(Step::Pause, Some(now().boot)).await.iter().all(|outcome| matches!(outcome, StepResult::Expired)));
         assert!(run(Step::Pause, None).await.iter().all(|outcome| matches!(outcome, StepResult::Done)));

@@ -22,9 +22,9 @@ impl VncSockets {
     /// Creates the directory for a VM's socket and returns its path. The caller must give it to the user of the VM's
     /// QEMU.
     pub fn create_vm_dir(&self, vm: VmUid) -> io::Result<PathBuf> {
-        let folder = self.vm_dir(vm);
-        DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-        Ok(folder)
+        let dir = self.vm_dir(vm);
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        Ok(dir)
     }
 
     pub fn socket(&self, vm: VmUid) -> PathBuf {
@@ -48,8 +48,8 @@ impl VncSockets {
 pub async fn connect(socket: &Path) -> io::Result<UnixStream> {
     let flags = (OFlag::O_PATH | OFlag::O_NOFOLLOW).bits();
     let found = OpenOptions::new().read(true).custom_flags(flags).open(socket)?;
-    let (what, folder) = (found.metadata()?, fs::symlink_metadata(socket.parent().unwrap_or(socket))?);
-    if !what.file_type().is_socket() || what.uid() != folder.uid() {
+    let (what, dir) = (found.metadata()?, fs::symlink_metadata(socket.parent().unwrap_or(socket))?);
+    if !what.file_type().is_socket() || what.uid() != dir.uid() {
         return Err(io::Error::other(format!("{} is not the socket that this VM's QEMU created", socket.display())));
     }
     UnixStream::connect(format!("/proc/self/fd/{}", found.as_raw_fd())).await
@@ -67,7 +67,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let screens = VncSockets(root.path().join("vnc"));
         let vm: VmUid = "vm1".parse().unwrap();
-        let folder = screens.create_vm_dir(vm).unwrap();
+        let dir = screens.create_vm_dir(vm).unwrap();
         let path = screens.socket(vm);
         assert_eq!(connect(&path).await.unwrap_err().kind(), io::ErrorKind::NotFound);
         let listener = UnixListener::bind(&path).unwrap();
@@ -82,7 +82,7 @@ mod tests {
         assert!(refused.contains("not the socket that this VM's QEMU created"), "{refused}");
         fs::remove_file(&path).unwrap();
         fs::hard_link(&other, &path).unwrap();
-        chown(&folder, Some(2_100_000_000), None).unwrap();
+        chown(&dir, Some(2_100_000_000), None).unwrap();
         connect(&path).await.unwrap_err();
 
         screens.remove(vm).unwrap();

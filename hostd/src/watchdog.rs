@@ -42,7 +42,7 @@ pub(crate) fn arm(
     since: Timestamp,
 ) -> (Option<ArmedWatchdog>, Condition) {
     let armed = Watchdog::arm(&config.device, config.timeout()).and_then(check_watchdog_timeout);
-    let told = watchdog_condition(config, &armed, since);
+    let condition = watchdog_condition(config, &armed, since);
     let armed = armed.ok().map(|watchdog| {
         let watchdog = Arc::new(watchdog);
         let device = Arc::clone(&watchdog);
@@ -54,18 +54,21 @@ pub(crate) fn arm(
         let feeding = tokio::spawn(supervisor::feed_while_running(watchdog.timeout(), vec![("agent", pulse)], feed));
         ArmedWatchdog { watchdog, feeder_task: feeding }
     });
-    (armed, told)
+    (armed, condition)
 }
 
 /// Rejects a watchdog whose timeout is too short: it would reset the machine while the daemon is idle. Some hardware
 /// supports only shorter timeouts than requested.
 fn check_watchdog_timeout(watchdog: Watchdog) -> io::Result<Watchdog> {
-    let (waits, least) = (watchdog.timeout().as_secs(), config::Watchdog::MIN_TIMEOUT_SECONDS);
-    if waits >= least.into() {
+    let (timeout_seconds, min) = (watchdog.timeout().as_secs(), config::Watchdog::MIN_TIMEOUT_SECONDS);
+    if timeout_seconds >= min.into() {
         return Ok(watchdog);
     }
     watchdog.disarm()?;
-    Err(io::Error::new(io::ErrorKind::Unsupported, format!("its timeout is {waits} s; at least {least} s are needed")))
+    Err(io::Error::new(
+        io::ErrorKind::Unsupported,
+        format!("its timeout is {timeout_seconds} s; at least {min} s are needed"),
+    ))
 }
 
 fn watchdog_condition(config: &config::Watchdog, armed: &io::Result<Watchdog>, since: Timestamp) -> Condition {
@@ -104,9 +107,13 @@ mod tests {
     #[tokio::test]
     async fn missing_watchdog_is_reported() {
         let config = config::Watchdog { device: "/dev/no-such-watchdog".into(), timeout_seconds: 60 };
-        let (armed, told) = arm(&config, LoopMonitor::default(), Timestamp::default());
+        let (armed, condition) = arm(&config, LoopMonitor::default(), Timestamp::default());
         assert!(armed.is_none());
-        assert_eq!((told.status, told.reason.as_str()), (ConditionStatus::False, "NotArmed"));
-        assert!(told.message.contains("/dev/no-such-watchdog") && told.message.contains("driver"), "{}", told.message);
+        assert_eq!((condition.status, condition.reason.as_str()), (ConditionStatus::False, "NotArmed"));
+        assert!(
+            condition.message.contains("/dev/no-such-watchdog") && condition.message.contains("driver"),
+            "{}",
+            condition.message
+        );
     }
 }

@@ -28,7 +28,8 @@ impl ListVmsResponse {
     /// # Errors
     /// An element is an error if it is not a valid VM, as for any other response that cannot be decoded.
     pub fn vms(&self) -> impl Iterator<Item = Result<v1::Vm, Status>> {
-        let read = |encoded: &Bytes| v1::Vm::decode(&encoded[..]).map_err(|why| Status::internal(why.to_string()));
+        let read =
+            |encoded: &Bytes| v1::Vm::decode(&encoded[..]).map_err(|reason| Status::internal(reason.to_string()));
         self.encoded_vms.iter().map(read)
     }
 }

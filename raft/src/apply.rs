@@ -95,8 +95,8 @@ impl StateMachineDriver {
         if answers.len() == entries.len() {
             return Ok(answers);
         }
-        let (got, wanted) = (answers.len(), entries.len());
-        Err(self.mark_failed(format!("the state machine returned {got} results for the {wanted} entries {}", range())))
+        let (got, desired) = (answers.len(), entries.len());
+        Err(self.mark_failed(format!("the state machine returned {got} results for the {desired} entries {}", range())))
     }
 }
 

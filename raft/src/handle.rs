@@ -61,9 +61,9 @@ impl Handle {
             if size > limit {
                 return Err(ProposeError::TooLarge { size, limit });
             }
-            let attempt = async |leader: LeaderLocation, patience| match leader {
-                LeaderLocation::Local => local.propose_as_leader(payload.clone(), patience).await,
-                LeaderLocation::Remote(member) => local.forward_proposal(&member, payload.clone(), patience).await,
+            let attempt = async |leader: LeaderLocation, time_limit| match leader {
+                LeaderLocation::Local => local.propose_as_leader(payload.clone(), time_limit).await,
+                LeaderLocation::Remote(member) => local.forward_proposal(&member, payload.clone(), time_limit).await,
                 LeaderLocation::Unknown => Err(ProposeError::NoLeader),
             };
             let stopped = |reason| ProposeError::Stopped { reason };
@@ -91,9 +91,9 @@ impl Handle {
         let call = async move {
             let local = &self.slot.local_member();
             let deadline = Instant::now() + timeout;
-            let attempt = async |leader: LeaderLocation, patience| match leader {
-                LeaderLocation::Local => local.read_index_as_leader(mode, patience).await,
-                LeaderLocation::Remote(member) => local.request_read_index(&member, mode, patience).await,
+            let attempt = async |leader: LeaderLocation, time_limit| match leader {
+                LeaderLocation::Local => local.read_index_as_leader(mode, time_limit).await,
+                LeaderLocation::Remote(member) => local.request_read_index(&member, mode, time_limit).await,
                 LeaderLocation::Unknown => Err(ReadError::NoLeader),
             };
             let stopped = |reason| ReadError::Stopped { reason };
@@ -152,10 +152,10 @@ impl Handle {
     pub fn replace_member(
         &self,
         dead: u64,
-        with: NewMember,
+        new_member: NewMember,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Member, MembershipError>> {
-        self.change_membership(MembershipChange::Replace { dead, new_member: with }, timeout)
+        self.change_membership(MembershipChange::Replace { dead, new_member }, timeout)
     }
 
     /// Changes the addresses or the failure domain of a member. Its name and ID cannot change.
@@ -175,22 +175,22 @@ impl Handle {
     ) -> BoxFuture<'_, Result<Member, MembershipError>> {
         let call = async move {
             let local = &self.slot.local_member();
-            let going = match change {
+            let leaving = match change {
                 MembershipChange::Remove { id, .. } => {
                     let metrics = local.metrics();
                     metrics.membership_config.membership().get_node(&id).map(|address| address.to_member(id))
                 }
                 _ => None,
             };
-            let begun = OnceLock::new();
-            let attempt = async |leader: LeaderLocation, patience| {
+            let started = OnceLock::new();
+            let attempt = async |leader: LeaderLocation, time_limit| {
                 let result = match leader {
-                    LeaderLocation::Local => local.change_membership_as_leader(&change, patience).await,
-                    LeaderLocation::Remote(member) => local.forward_change(&member, &change, patience).await,
+                    LeaderLocation::Local => local.change_membership_as_leader(&change, time_limit).await,
+                    LeaderLocation::Remote(member) => local.forward_change(&member, &change, time_limit).await,
                     LeaderLocation::Unknown => Err(MembershipError::NoLeader),
                 };
                 if let Err(MembershipError::OutcomeUnknown { reason }) = &result {
-                    begun.get_or_init(|| reason.clone());
+                    started.get_or_init(|| reason.clone());
                 }
                 result
             };
@@ -199,8 +199,8 @@ impl Handle {
             };
             let stopped = |reason| MembershipError::Stopped { reason };
             let result = retry_until_leader(local, timeout, attempt, is_open, stopped).await;
-            let Some(reason) = begun.into_inner() else { return result };
-            match (result, going) {
+            let Some(reason) = started.into_inner() else { return result };
+            match (result, leaving) {
                 (Err(MembershipError::Refused(refusal)), Some(gone)) if refusal.kind == RefusalKind::UnknownMember => {
                     Ok(gone)
                 }
@@ -261,9 +261,9 @@ impl Handle {
     ) -> BoxFuture<'_, Result<Member, TransferError>> {
         let call = async move {
             let local = &self.slot.local_member();
-            let attempt = async |leader: LeaderLocation, patience| match leader {
-                LeaderLocation::Local => local.transfer_as_leader(to, patience).await,
-                LeaderLocation::Remote(member) => local.forward_transfer(&member, to, patience).await,
+            let attempt = async |leader: LeaderLocation, time_limit| match leader {
+                LeaderLocation::Local => local.transfer_as_leader(to, time_limit).await,
+                LeaderLocation::Remote(member) => local.forward_transfer(&member, to, time_limit).await,
                 LeaderLocation::Unknown => Err(TransferError::NotLeader { leader: None }),
             };
             let is_leaderless = |error: &TransferError| matches!(error, TransferError::NotLeader { .. });
@@ -296,12 +296,12 @@ impl Handle {
 /// Repeats an attempt that needs the leader until it succeeds, fails for another reason, or the time is up.
 async fn retry_until_leader<T, E, F: Future<Output = Result<T, E>>>(
     local: &LocalMember,
-    patience: Duration,
+    time_limit: Duration,
     attempt: impl Fn(LeaderLocation, Duration) -> F,
     is_leaderless: impl Fn(&E) -> bool,
     stopped: impl Fn(String) -> E,
 ) -> Result<T, E> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + time_limit;
     let mut metrics = local.raft.server_metrics();
     loop {
         if let Some(reason) = local.stop_reason() {

@@ -122,14 +122,8 @@ impl LocalMember {
             closer,
             ..
         } = parts;
-        let LocalMemberParts {
-            applied,
-            metrics_recorder: meters,
-            has_state_machine_failed: is_beyond_help,
-            log_stats: gauge,
-            store_limits: room,
-            ..
-        } = parts;
+        let LocalMemberParts { applied, metrics_recorder, has_state_machine_failed, log_stats, store_limits, .. } =
+            parts;
         Self {
             id,
             raft,
@@ -142,12 +136,12 @@ impl LocalMember {
             lead_lease: election * 2,
             membership_change_lock: tokio::sync::Mutex::new(()),
             applied,
-            metrics_recorder: meters,
+            metrics_recorder,
             full_reason: Mutex::new(None),
             is_full: AtomicBool::new(false),
-            has_state_machine_failed: is_beyond_help,
-            log_stats: gauge,
-            store_limits: room,
+            has_state_machine_failed,
+            log_stats,
+            store_limits,
             closer: tokio::sync::Mutex::new(Some(closer)),
             has_ended: AtomicBool::new(false),
             exclusion_reason: Mutex::new(None),
@@ -269,26 +263,27 @@ impl LocalMember {
         let membership = metrics.membership_config.membership();
         // A removed leader only waits for its successor.
         membership.get_node(&self.id)?;
-        let seat = |(&id, address): (&u64, &MemberInfo)| {
+        let member = |(&id, address): (&u64, &MemberInfo)| {
             let is_self = id == self.id;
-            let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&id)).copied().flatten();
+            let last_heartbeat =
+                metrics.heartbeat.as_ref().and_then(|last_heartbeat| last_heartbeat.get(&id)).copied().flatten();
             let replicated = if is_self {
                 metrics.last_log_index
             } else {
                 progress.get(&id).copied().flatten().map(|log| log.index)
             };
-            let seat = MemberState {
+            let member = MemberState {
                 info: address.clone(),
                 replicated_index: replicated,
-                is_responsive: is_self || heard.is_some_and(|at| at.elapsed() < SILENCE_LIMIT),
+                is_responsive: is_self || last_heartbeat.is_some_and(|at| at.elapsed() < SILENCE_LIMIT),
                 has_lost_data: self.peers.has_lost_data(id),
             };
-            (id, seat)
+            (id, member)
         };
         Some(LeaderView {
             leader: self.id,
             last_log_index: metrics.last_log_index.unwrap_or_default(),
-            members: membership.nodes().map(seat).collect::<BTreeMap<_, _>>(),
+            members: membership.nodes().map(member).collect::<BTreeMap<_, _>>(),
             voters: membership.get_joint_config().last().cloned().unwrap_or_default(),
             has_committed_entries: metrics.local_committed.is_some_and(|id| id.index > 0),
             is_membership_committed: metrics.membership_config.log_id() == metrics.committed_membership_config.log_id(),
@@ -307,15 +302,16 @@ impl LocalMember {
 
     /// Checks whether the sender was removed; returns the reason if so. Only a later, committed membership with the
     /// same lineage proves a removal.
-    pub(crate) fn removal_reason(&self, question: proto::StandingRequest) -> Option<String> {
-        let proto::StandingRequest { member, lineage, membership: theirs } = question;
+    pub(crate) fn removal_reason(&self, request: proto::StandingRequest) -> Option<String> {
+        let proto::StandingRequest { member, lineage, membership: peer_membership } = request;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let ours = &metrics.committed_membership_config;
-        let (_, address) = ours.membership().nodes().next()?;
-        let theirs: Option<LogId> = theirs.map(id_from_wire);
-        let was_removed =
-            address.lineage == lineage && *ours.log_id() > theirs && ours.membership().get_node(&member).is_none();
+        let own_membership = &metrics.committed_membership_config;
+        let (_, address) = own_membership.membership().nodes().next()?;
+        let peer_membership: Option<LogId> = peer_membership.map(id_from_wire);
+        let was_removed = address.lineage == lineage
+            && *own_membership.log_id() > peer_membership
+            && own_membership.membership().get_node(&member).is_none();
         was_removed.then(|| {
             "this member was removed from the cluster; stop it, or add it again with an empty directory".to_owned()
         })
@@ -416,7 +412,7 @@ impl LocalMember {
     }
 
     /// Proposes on this member; returns [`ProposeError::NoLeader`] if it is not the leader.
-    pub(crate) async fn propose_as_leader(&self, payload: Bytes, patience: Duration) -> Result<Bytes, ProposeError> {
+    pub(crate) async fn propose_as_leader(&self, payload: Bytes, time_limit: Duration) -> Result<Bytes, ProposeError> {
         if let Some(reason) = self.stop_reason() {
             return Err(ProposeError::Stopped { reason });
         }
@@ -430,10 +426,10 @@ impl LocalMember {
             return Err(ProposeError::Full { reason });
         }
         let unknown = |reason: String| Err(ProposeError::OutcomeUnknown { reason });
-        let began = Instant::now();
-        match timeout(patience, self.raft.client_write(Payload(payload))).await {
+        let started = Instant::now();
+        match timeout(time_limit, self.raft.client_write(Payload(payload))).await {
             Ok(Ok(response)) => {
-                self.metrics_recorder.proposal_durations.observe(began.elapsed());
+                self.metrics_recorder.proposal_durations.observe(started.elapsed());
                 Ok(response.data)
             }
             Ok(Err(RaftError::APIError(error))) => match error {
@@ -450,7 +446,7 @@ impl LocalMember {
 
     /// Index up to which a reader must have applied the log; returns [`ReadError::NoLeader`] if this member is not the
     /// leader.
-    pub(crate) async fn read_index_as_leader(&self, mode: ReadMode, patience: Duration) -> Result<u64, ReadError> {
+    pub(crate) async fn read_index_as_leader(&self, mode: ReadMode, time_limit: Duration) -> Result<u64, ReadError> {
         if let Some(reason) = self.stop_reason() {
             return Err(ReadError::Stopped { reason });
         }
@@ -458,7 +454,7 @@ impl LocalMember {
             ReadMode::Index => LinearizerOption::from(ReadPolicy::ReadIndex),
             ReadMode::Lease => LinearizerOption::new(Some(self.read_lease), true),
         };
-        match timeout(patience, self.raft.get_read_linearizer(option)).await {
+        match timeout(time_limit, self.raft.get_read_linearizer(option)).await {
             Ok(Ok(read)) => Ok(read.read_log_id().index()),
             Ok(Err(RaftError::APIError(
                 LinearizableReadError::ForwardToLeader(_) | LinearizableReadError::QuorumNotEnough(_),
@@ -473,14 +469,14 @@ impl LocalMember {
     pub(crate) async fn change_membership_as_leader(
         &self,
         change: &MembershipChange,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Member, MembershipError> {
         if let Some(reason) = self.stop_reason() {
             return Err(MembershipError::Stopped { reason });
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         // A new leader has not received responses from all members yet.
-        let heard_by = deadline.min(Instant::now() + SILENCE_LIMIT * 3 / 2);
+        let response_deadline = deadline.min(Instant::now() + SILENCE_LIMIT * 3 / 2);
         loop {
             // Not held while waiting: the maintenance task may have to complete another change first.
             let Ok(changing) = timeout_at(deadline, self.membership_change_lock.lock()).await else {
@@ -489,7 +485,9 @@ impl LocalMember {
             };
             let view = self.leader_view().ok_or(MembershipError::NoLeader)?;
             let refusal = match membership::decide_change(&view, change) {
-                Err(refusal) if refusal.kind == RefusalKind::WouldLoseQuorum && Instant::now() < heard_by => refusal,
+                Err(refusal) if refusal.kind == RefusalKind::WouldLoseQuorum && Instant::now() < response_deadline => {
+                    refusal
+                }
                 Err(refusal) => {
                     drop(changing);
                     // A leader that was replaced without noticing it does not know the newest members.
@@ -565,20 +563,20 @@ impl LocalMember {
             return Ok(TransferTarget::ThisMember(own.info.to_member(self.id)));
         }
         let is_candidate = |id: &u64| *id != self.id && view.voters.contains(id) && to.is_none_or(|to| to == *id);
-        let (id, seat) = view
+        let (id, member) = view
             .members
             .iter()
             .filter(|(id, _)| is_candidate(id))
-            .max_by_key(|(_, seat)| (seat.is_responsive && !seat.has_lost_data, seat.replicated_index))
+            .max_by_key(|(_, member)| (member.is_responsive && !member.has_lost_data, member.replicated_index))
             .ok_or(TransferError::NoCandidate { to })?;
-        let name = seat.info.name.clone();
-        if seat.has_lost_data {
+        let name = member.info.name.clone();
+        if member.has_lost_data {
             return Err(TransferError::NotReady { name, reason: "it lost data that it had acknowledged".to_owned() });
         }
-        if !seat.is_responsive {
+        if !member.is_responsive {
             return Err(TransferError::NotReady { name, reason: "it does not respond".to_owned() });
         }
-        let lag = view.last_log_index.saturating_sub(seat.replicated_index.unwrap_or_default());
+        let lag = view.last_log_index.saturating_sub(member.replicated_index.unwrap_or_default());
         if lag > MAX_TRANSFER_LAG {
             return Err(TransferError::NotReady { name, reason: format!("it is {lag} log entries behind") });
         }
@@ -587,12 +585,8 @@ impl LocalMember {
 
     /// Transfers the leadership to `to`, or to the voter with the most complete log, and waits until that member is the
     /// leader.
-    pub(crate) async fn transfer_as_leader(
-        &self,
-        to: Option<u64>,
-        patience: Duration,
-    ) -> Result<Member, TransferError> {
-        let deadline = Instant::now() + patience;
+    pub(crate) async fn transfer_as_leader(&self, to: Option<u64>, timeout: Duration) -> Result<Member, TransferError> {
+        let deadline = Instant::now() + timeout;
         let stopped = |reason: String| TransferError::Stopped { reason };
         if let Some(reason) = self.stop_reason() {
             return Err(stopped(reason));

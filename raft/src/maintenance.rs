@@ -36,7 +36,7 @@ const MEMBERSHIP_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs until the Raft core ends.
 pub(crate) async fn run(local: Arc<LocalMember>) {
     let metrics = local.raft.metrics();
-    let mut asked = Instant::now();
+    let mut last_query = Instant::now();
     // A member that was just opened waits before it gives up the leadership.
     let mut handed_over = Instant::now();
     loop {
@@ -50,9 +50,9 @@ pub(crate) async fn run(local: Arc<LocalMember>) {
             return;
         }
         local.compact().await;
-        let lacks_room = local.check_space();
+        let space_problem = local.check_space();
         if leads
-            && lacks_room
+            && space_problem
             && local.has_quorum_contact(&local.metrics())
             && handed_over.elapsed() > FULL_DISK_TRANSFER_DELAY
         {
@@ -67,9 +67,10 @@ pub(crate) async fn run(local: Arc<LocalMember>) {
             if let Some(view) = local.leader_view() {
                 make_maintenance_change(&local, &view).await;
             }
-        } else if local.time_since_leader_contact() > MEMBERSHIP_CHECK_DELAY && asked.elapsed() > MEMBERSHIP_CHECK_DELAY
+        } else if local.time_since_leader_contact() > MEMBERSHIP_CHECK_DELAY
+            && last_query.elapsed() > MEMBERSHIP_CHECK_DELAY
         {
-            asked = Instant::now();
+            last_query = Instant::now();
             check_still_member(&local).await;
         }
     }
@@ -77,17 +78,17 @@ pub(crate) async fn run(local: Arc<LocalMember>) {
 
 /// Makes the next automatic membership change, unless a requested change is in progress.
 async fn make_maintenance_change(local: &LocalMember, view: &LeaderView) {
-    let Some(upkeep) = membership::next_maintenance(view) else { return };
+    let Some(maintenance) = membership::next_maintenance(view) else { return };
     let Ok(_changing) = local.membership_change_lock.try_lock() else { return };
-    if matches!(upkeep, MaintenanceChange::Replace { dead, .. } if dead == local.id) {
+    if matches!(maintenance, MaintenanceChange::Replace { dead, .. } if dead == local.id) {
         // The next leader makes this change.
         if let Err(error) = local.transfer_as_leader(None, TRANSFER_TIMEOUT).await {
             tracing::info!(%error, "could not transfer the leadership, although this leader is being replaced");
         }
         return;
     }
-    match timeout(MEMBERSHIP_CHANGE_TIMEOUT, local.submit_membership_change(upkeep.to_openraft())).await {
-        Ok(Ok(())) => tracing::info!("{upkeep}"),
+    match timeout(MEMBERSHIP_CHANGE_TIMEOUT, local.submit_membership_change(maintenance.to_openraft())).await {
+        Ok(Ok(())) => tracing::info!("{maintenance}"),
         // Retried in the next round or by the next leader.
         Ok(Err(MembershipError::NoLeader | MembershipError::OutcomeUnknown { .. })) | Err(_) => {}
         Ok(Err(error)) => tracing::warn!(%error, "could not complete a membership change"),
@@ -97,10 +98,10 @@ async fn make_maintenance_change(local: &LocalMember, view: &LeaderView) {
 /// Asks the known members whether this one is still a member. A later membership without it is the proof that it was
 /// removed.
 async fn check_still_member(local: &LocalMember) {
-    let Some(question) = local.membership_query() else { return };
+    let Some(request) = local.membership_query() else { return };
     for member in local.other_members() {
         let mut client = local.peers.client(&member, ChannelKind::Control);
-        let Ok(Ok(answer)) = timeout(MEMBERSHIP_CHECK_TIMEOUT, client.standing(question)).await else { continue };
+        let Ok(Ok(answer)) = timeout(MEMBERSHIP_CHECK_TIMEOUT, client.standing(request)).await else { continue };
         if let proto::StandingResponse { excluded: Some(reason) } = answer.into_inner() {
             local.mark_excluded(format!("according to {}, {reason}", member.name));
             return;

@@ -81,11 +81,11 @@ fn refuse<T>(kind: RefusalKind, reason: String) -> Result<T, Refusal> {
 
 impl LeaderView {
     fn name(&self, id: u64) -> &str {
-        self.members.get(&id).map_or("?", |seat| &seat.info.name)
+        self.members.get(&id).map_or("?", |member| &member.info.name)
     }
 
     fn find_by_name(&self, name: &str) -> Option<(u64, &MemberState)> {
-        self.members.iter().find(|(_, seat)| seat.info.name == name).map(|(id, seat)| (*id, seat))
+        self.members.iter().find(|(_, member)| member.info.name == name).map(|(id, member)| (*id, member))
     }
 
     fn find_member(&self, id: u64) -> Result<&MemberState, Refusal> {
@@ -101,11 +101,11 @@ impl LeaderView {
     }
 
     fn is_responsive(&self, id: u64) -> bool {
-        id == self.leader || self.members.get(&id).is_some_and(|seat| seat.is_responsive && !seat.has_lost_data)
+        id == self.leader || self.members.get(&id).is_some_and(|member| member.is_responsive && !member.has_lost_data)
     }
 
-    fn lag(&self, seat: &MemberState) -> u64 {
-        self.last_log_index.saturating_sub(seat.replicated_index.unwrap_or_default())
+    fn lag(&self, member: &MemberState) -> u64 {
+        self.last_log_index.saturating_sub(member.replicated_index.unwrap_or_default())
     }
 
     /// Rejects the change if fewer than a majority of `voters` respond.
@@ -134,11 +134,11 @@ impl LeaderView {
     }
 
     fn check_address_unused(&self, name: &str, raft_addr: &str) -> Result<(), Refusal> {
-        let taken = self.members.values().find(|seat| seat.info.name != name && seat.info.raft_addr == raft_addr);
+        let taken = self.members.values().find(|member| member.info.name != name && member.info.raft_addr == raft_addr);
         match taken {
             None => Ok(()),
-            Some(seat) => {
-                let reason = format!("the address {raft_addr} is already used by {}", seat.info.name);
+            Some(member) => {
+                let reason = format!("the address {raft_addr} is already used by {}", member.info.name);
                 refuse(RefusalKind::AddressTaken, reason)
             }
         }
@@ -148,10 +148,9 @@ impl LeaderView {
     /// that adds a member uses up its index.
     fn new_learner(&self, new: &NewMember, replaces: Option<u64>) -> (u64, MemberInfo) {
         let largest = self.members.keys().next_back().copied().unwrap_or_default();
-        let NewMember { name, raft_addr, api_addr, failure_domain: domain } = new.clone();
-        let lineage = self.members.get(&self.leader).map_or(0, |seat| seat.info.lineage);
-        let address =
-            MemberInfo { name, raft_addr, api_addr, failure_domain: domain, lineage, has_joined: false, replaces };
+        let NewMember { name, raft_addr, api_addr, failure_domain } = new.clone();
+        let lineage = self.members.get(&self.leader).map_or(0, |member| member.info.lineage);
+        let address = MemberInfo { name, raft_addr, api_addr, failure_domain, lineage, has_joined: false, replaces };
         (largest.max(self.last_log_index) + 1, address)
     }
 
@@ -166,11 +165,11 @@ impl LeaderView {
 }
 
 fn matches(address: &MemberInfo, new: &NewMember) -> bool {
-    let NewMember { name, raft_addr, api_addr, failure_domain: domain } = new;
+    let NewMember { name, raft_addr, api_addr, failure_domain } = new;
     address.name == *name
         && address.raft_addr == *raft_addr
         && address.api_addr == *api_addr
-        && address.failure_domain == *domain
+        && address.failure_domain == *failure_domain
 }
 
 /// Decides what to do with a requested change.
@@ -179,7 +178,7 @@ pub(crate) fn decide_change(view: &LeaderView, change: &MembershipChange) -> Res
         MembershipChange::Add(new) => decide_add(view, new),
         MembershipChange::Promote(id) => decide_promote(view, *id),
         MembershipChange::Remove { id, force } => decide_remove(view, *id, *force),
-        MembershipChange::Replace { dead, new_member: with } => decide_replace(view, *dead, with),
+        MembershipChange::Replace { dead, new_member } => decide_replace(view, *dead, new_member),
         MembershipChange::Update(member) => decide_update(view, member),
     };
     match (step, view.change_in_progress()) {
@@ -204,7 +203,7 @@ fn name_taken<T>(id: u64, name: &str) -> Result<T, Refusal> {
 fn decide_add(view: &LeaderView, new: &NewMember) -> Result<ChangeDecision, Refusal> {
     view.check_new_member(new)?;
     match view.find_by_name(&new.name) {
-        Some((id, seat)) if matches(&seat.info, new) => Ok(ChangeDecision::Done(seat.info.to_member(id))),
+        Some((id, member)) if matches(&member.info, new) => Ok(ChangeDecision::Done(member.info.to_member(id))),
         Some((id, _)) => name_taken(id, &new.name),
         None => {
             let (id, address) = view.new_learner(new, None);
@@ -215,22 +214,22 @@ fn decide_add(view: &LeaderView, new: &NewMember) -> Result<ChangeDecision, Refu
 }
 
 fn decide_promote(view: &LeaderView, id: u64) -> Result<ChangeDecision, Refusal> {
-    let seat = view.find_member(id)?;
-    let (member, name) = (seat.info.to_member(id), &seat.info.name);
+    let member_info = view.find_member(id)?;
+    let (member, name) = (member_info.info.to_member(id), &member_info.info.name);
     if view.voters.contains(&id) {
         // During a joint change the promotion is not complete.
         return Ok(view.change_in_progress().map_or(ChangeDecision::Done(member), ChangeDecision::Wait));
     }
-    if seat.has_lost_data {
+    if member_info.has_lost_data {
         return refuse(RefusalKind::HasLostData, lost_data_message(name));
     }
-    if !seat.is_responsive {
+    if !member_info.is_responsive {
         let reason =
             format!("{name} does not respond; start it, and check that its address {} is correct", member.raft_addr);
         return Ok(ChangeDecision::Wait(Refusal { kind: RefusalKind::Silent, reason }));
     }
-    let lag = view.lag(seat);
-    if seat.replicated_index.is_none() || lag > MAX_PROMOTION_LAG {
+    let lag = view.lag(member_info);
+    if member_info.replicated_index.is_none() || lag > MAX_PROMOTION_LAG {
         let reason = format!("{name} is {lag} log entries behind; wait until it has caught up");
         return Ok(ChangeDecision::Wait(Refusal { kind: RefusalKind::Lagging, reason }));
     }
@@ -240,8 +239,8 @@ fn decide_promote(view: &LeaderView, id: u64) -> Result<ChangeDecision, Refusal>
 }
 
 fn decide_remove(view: &LeaderView, id: u64, force: bool) -> Result<ChangeDecision, Refusal> {
-    let seat = view.find_member(id)?;
-    let (member, ids) = (seat.info.to_member(id), BTreeSet::from([id]));
+    let member_info = view.find_member(id)?;
+    let (member, ids) = (member_info.info.to_member(id), BTreeSet::from([id]));
     if !view.voters.contains(&id) {
         // A joint change may be removing its vote at this moment; its second entry also removes the member.
         return Ok(match view.change_in_progress() {
@@ -260,25 +259,25 @@ fn decide_remove(view: &LeaderView, id: u64, force: bool) -> Result<ChangeDecisi
     Ok(ChangeDecision::Submit { changes: ChangeMembers::RemoveVoters(ids), member })
 }
 
-fn decide_replace(view: &LeaderView, dead: u64, with: &NewMember) -> Result<ChangeDecision, Refusal> {
-    view.check_new_member(with)?;
-    let standing = view.find_by_name(&with.name);
-    if let Some((id, seat)) = standing {
+fn decide_replace(view: &LeaderView, dead: u64, new_member: &NewMember) -> Result<ChangeDecision, Refusal> {
+    view.check_new_member(new_member)?;
+    let existing = view.find_by_name(&new_member.name);
+    if let Some((id, member)) = existing {
         if id == dead {
             let reason = format!(
                 "the new member cannot have the name {:?} of the member that it replaces; choose another name",
-                with.name
+                new_member.name
             );
             return refuse(RefusalKind::NameTaken, reason);
         }
-        if !matches(&seat.info, with) {
-            return name_taken(id, &with.name);
+        if !matches(&member.info, new_member) {
+            return name_taken(id, &new_member.name);
         }
-        if seat.info.replaces == Some(dead) || !view.members.contains_key(&dead) {
-            return Ok(ChangeDecision::Done(seat.info.to_member(id)));
+        if member.info.replaces == Some(dead) || !view.members.contains_key(&dead) {
+            return Ok(ChangeDecision::Done(member.info.to_member(id)));
         }
         if view.voters.contains(&id) {
-            let (new, old) = (&with.name, view.name(dead));
+            let (new, old) = (&new_member.name, view.name(dead));
             let reason = format!("{new} is already a voter, so it cannot replace {old}; only remove {old}");
             return refuse(RefusalKind::Invalid, reason);
         }
@@ -286,20 +285,20 @@ fn decide_replace(view: &LeaderView, dead: u64, with: &NewMember) -> Result<Chan
     view.find_member(dead)?;
     if view.voters.contains(&dead) {
         // The new member must respond before it becomes a voter, so it counts as responsive.
-        let mut imagined = view.clone();
-        let newcomer = u64::MAX;
-        imagined.members.insert(newcomer, MemberState { is_responsive: true, ..MemberState::default() });
-        let voters = view.voters.iter().copied().filter(|&id| id != dead).chain([newcomer]).collect();
-        imagined.check_quorum(&voters)?;
+        let mut preview = view.clone();
+        let new_id = u64::MAX;
+        preview.members.insert(new_id, MemberState { is_responsive: true, ..MemberState::default() });
+        let voters = view.voters.iter().copied().filter(|&id| id != dead).chain([new_id]).collect();
+        preview.check_quorum(&voters)?;
     }
-    Ok(match standing {
-        Some((id, seat)) => {
-            let address = MemberInfo { replaces: Some(dead), ..seat.info.clone() };
+    Ok(match existing {
+        Some((id, member)) => {
+            let address = MemberInfo { replaces: Some(dead), ..member.info.clone() };
             let member = address.to_member(id);
             ChangeDecision::Submit { changes: ChangeMembers::SetNodes(BTreeMap::from([(id, address)])), member }
         }
         None => {
-            let (id, address) = view.new_learner(with, Some(dead));
+            let (id, address) = view.new_learner(new_member, Some(dead));
             let member = address.to_member(id);
             ChangeDecision::Submit { changes: ChangeMembers::AddNodes(BTreeMap::from([(id, address)])), member }
         }
@@ -307,20 +306,20 @@ fn decide_replace(view: &LeaderView, dead: u64, with: &NewMember) -> Result<Chan
 }
 
 fn decide_update(view: &LeaderView, member: &Member) -> Result<ChangeDecision, Refusal> {
-    let seat = view.find_member(member.id)?;
-    if seat.info.name != member.name {
-        let reason = format!("the name of member {} is {:?} and cannot be changed", member.id, seat.info.name);
+    let member_info = view.find_member(member.id)?;
+    if member_info.info.name != member.name {
+        let reason = format!("the name of member {} is {:?} and cannot be changed", member.id, member_info.info.name);
         return refuse(RefusalKind::Invalid, reason);
     }
     if member.raft_addr.is_empty() {
         return refuse(RefusalKind::Invalid, "a member needs an address".to_owned());
     }
     view.check_address_unused(&member.name, &member.raft_addr)?;
-    if seat.info.to_member(member.id) == *member {
+    if member_info.info.to_member(member.id) == *member {
         return Ok(ChangeDecision::Done(member.clone()));
     }
-    let MemberInfo { lineage, has_joined: is_seated, replaces, .. } = seat.info;
-    let address = MemberInfo { lineage, has_joined: is_seated, replaces, ..MemberInfo::from(member) };
+    let MemberInfo { lineage, has_joined, replaces, .. } = member_info.info;
+    let address = MemberInfo { lineage, has_joined, replaces, ..MemberInfo::from(member) };
     let changes = ChangeMembers::SetNodes(BTreeMap::from([(member.id, address)]));
     Ok(ChangeDecision::Submit { changes, member: member.clone() })
 }
@@ -351,8 +350,8 @@ impl fmt::Display for MaintenanceChange {
                 let names: Vec<_> = members.values().map(|member| member.name.as_str()).collect();
                 write!(formatter, "members have stored their first log entries: {}", names.join(", "))
             }
-            Self::Replace { new_member: newcomer, dead, .. } => {
-                write!(formatter, "member {newcomer} replaced member {dead}")
+            Self::Replace { new_member, dead, .. } => {
+                write!(formatter, "member {new_member} replaced member {dead}")
             }
         }
     }
@@ -380,23 +379,26 @@ pub(crate) fn next_maintenance(view: &LeaderView) -> Option<MaintenanceChange> {
     }
     // Committed entries are never truncated. So a member that has more than the first entry can have fewer later only
     // if it loses data.
-    let unseated: BTreeMap<u64, MemberInfo> = view
+    let not_joined: BTreeMap<u64, MemberInfo> = view
         .members
         .iter()
-        .filter(|(_, seat)| view.has_committed_entries && !seat.info.has_joined && seat.replicated_index > Some(0))
-        .map(|(id, seat)| (*id, MemberInfo { has_joined: true, ..seat.info.clone() }))
+        .filter(|(_, member)| {
+            view.has_committed_entries && !member.info.has_joined && member.replicated_index > Some(0)
+        })
+        .map(|(id, member)| (*id, MemberInfo { has_joined: true, ..member.info.clone() }))
         .collect();
-    if !unseated.is_empty() {
-        return Some(MaintenanceChange::MarkJoined(unseated));
+    if !not_joined.is_empty() {
+        return Some(MaintenanceChange::MarkJoined(not_joined));
     }
-    view.members.iter().find_map(|(&id, seat)| {
-        let dead = seat.info.replaces?;
-        let is_ready = view.is_responsive(id) && seat.replicated_index.is_some() && view.lag(seat) <= MAX_PROMOTION_LAG;
+    view.members.iter().find_map(|(&id, member)| {
+        let dead = member.info.replaces?;
+        let is_ready =
+            view.is_responsive(id) && member.replicated_index.is_some() && view.lag(member) <= MAX_PROMOTION_LAG;
         let voters: BTreeSet<u64> = view.voters.iter().copied().filter(|&voter| voter != dead).chain([id]).collect();
         if !is_ready || view.check_quorum(&voters).is_err() {
             return None;
         }
-        let address = MemberInfo { replaces: None, ..seat.info.clone() };
+        let address = MemberInfo { replaces: None, ..member.info.clone() };
         let mut changes =
             vec![ChangeMembers::SetNodes(BTreeMap::from([(id, address)])), ChangeMembers::ReplaceAllVoters(voters)];
         if view.members.contains_key(&dead) && !view.voters.contains(&dead) {

@@ -35,10 +35,10 @@ impl Default for Durations {
 }
 
 impl Durations {
-    pub(crate) fn observe(&self, took: Duration) {
-        self.histogram.observe(took.as_secs_f64());
+    pub(crate) fn observe(&self, elapsed: Duration) {
+        self.histogram.observe(elapsed.as_secs_f64());
         self.count.fetch_add(1, Ordering::Relaxed);
-        self.nanoseconds.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.nanoseconds.fetch_add(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     pub(crate) fn totals(&self) -> (u64, Duration) {
@@ -63,26 +63,26 @@ pub(crate) struct MetricsRecorder {
 
 impl MetricsRecorder {
     /// Records the duration of a barrier.
-    pub(crate) fn record_barrier(&self, took: Duration) {
-        self.barrier_durations.observe(took);
+    pub(crate) fn record_barrier(&self, elapsed: Duration) {
+        self.barrier_durations.observe(elapsed);
         let mut last = self.recent_barriers.lock().unwrap_or_else(PoisonError::into_inner);
         if last.len() == MAX_RECENT_BARRIERS {
             last.pop_front();
         }
-        last.push_back((Instant::now(), took));
+        last.push_back((Instant::now(), elapsed));
     }
 
     /// Median duration of the recent barriers if that is too long.
     pub(crate) fn slow_barrier_median(&self) -> Option<Duration> {
         let last = self.recent_barriers.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut took: Vec<_> =
-            last.iter().filter(|(at, _)| at.elapsed() < MAX_BARRIER_AGE).map(|(_, took)| *took).collect();
+        let mut elapsed: Vec<_> =
+            last.iter().filter(|(at, _)| at.elapsed() < MAX_BARRIER_AGE).map(|(_, elapsed)| *elapsed).collect();
         drop(last);
-        if took.len() < MAX_RECENT_BARRIERS {
+        if elapsed.len() < MAX_RECENT_BARRIERS {
             return None;
         }
-        took.sort_unstable();
-        Some(took[MAX_RECENT_BARRIERS / 2]).filter(|median| *median > SLOW_BARRIER_THRESHOLD)
+        elapsed.sort_unstable();
+        Some(elapsed[MAX_RECENT_BARRIERS / 2]).filter(|median| *median > SLOW_BARRIER_THRESHOLD)
     }
 }
 
@@ -92,13 +92,13 @@ mod tests {
 
     #[test]
     fn disk_is_slow_when_median_barrier_is_slow() {
-        let meters = MetricsRecorder::default();
-        let barriers = |number, millis| (0..number).for_each(|_| meters.record_barrier(Duration::from_millis(millis)));
+        let metrics = MetricsRecorder::default();
+        let barriers = |number, millis| (0..number).for_each(|_| metrics.record_barrier(Duration::from_millis(millis)));
         barriers(5, 300);
-        assert_eq!(meters.slow_barrier_median(), None, "too few barriers");
+        assert_eq!(metrics.slow_barrier_median(), None, "too few barriers");
         barriers(5, 1);
-        assert_eq!(meters.slow_barrier_median(), Some(Duration::from_millis(300)));
+        assert_eq!(metrics.slow_barrier_median(), Some(Duration::from_millis(300)));
         barriers(1, 1);
-        assert_eq!(meters.slow_barrier_median(), None, "fewer than half are slow");
+        assert_eq!(metrics.slow_barrier_median(), None, "fewer than half are slow");
     }
 }

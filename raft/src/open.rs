@@ -78,11 +78,11 @@ pub(crate) async fn open_into_slot(
     let opening = tokio::task::spawn_blocking(move || load(&data_dir, id, policy, state_machine));
     let LoadedDirectory { directory, machine, snapshots, meta } =
         opening.await.map_err(|error| start_failed(error.to_string()))??;
-    let is_pristine = directory.is_new && meta.is_none();
+    let is_new = directory.is_new && meta.is_none();
     let machine = StateMachineDriver::new(machine, meta, Arc::clone(&snapshots));
     let DataDirectory { engine, tail, lock, .. } = directory;
-    let meters = Arc::clone(&slot.metrics_recorder);
-    let observer = Box::new(move |took| meters.record_barrier(took));
+    let metrics = Arc::clone(&slot.metrics_recorder);
+    let observer = Box::new(move |elapsed| metrics.record_barrier(elapsed));
     let engine = wrap(engine);
     // Repairs what a crash left; this blocks.
     let starting =
@@ -90,7 +90,7 @@ pub(crate) async fn open_into_slot(
     let started = starting.await.map_err(|error| start_failed(error.to_string()))?;
     let (log, closer) = started.map_err(io_error("start the log in", &options.data_dir))?;
     tracing::info!(member = id, log_bytes = log.stats_reader().bytes(), "opened the log");
-    start_raft_core(slot, options, LoadedMember { machine, snapshots, log, closer, is_new: is_pristine }).await
+    start_raft_core(slot, options, LoadedMember { machine, snapshots, log, closer, is_new }).await
 }
 
 /// The loaded local state of a member, before it connects to others.
@@ -110,22 +110,15 @@ pub(crate) async fn start_raft_core(
     loaded: LoadedMember,
 ) -> Result<(), OpenError> {
     let config = config(options)?;
-    let Options {
-        id,
-        data_dir,
-        initial_members: bootstrap,
-        connector: links,
-        timing,
-        snapshot_policy: _,
-        max_payload_bytes,
-        ..
-    } = options.clone();
-    let room =
+    let Options { id, data_dir, initial_members, connector, timing, snapshot_policy: _, max_payload_bytes, .. } =
+        options.clone();
+    let store_limits =
         StoreLimits { data_dir, max_store_bytes: options.max_store_bytes, min_free_bytes: options.min_free_bytes };
-    let LoadedMember { machine, snapshots, log, closer, is_new: is_pristine } = loaded;
+    let LoadedMember { machine, snapshots, log, closer, is_new } = loaded;
     let start_failed = |reason: String| OpenError::StartFailed { id, reason };
-    let (applied, is_beyond_help, gauge) = (machine.watch_applied_index(), machine.failure_flag(), log.stats_reader());
-    let peers = Arc::new(Peers::new(links));
+    let (applied, has_state_machine_failed, log_stats) =
+        (machine.watch_applied_index(), machine.failure_flag(), log.stats_reader());
+    let peers = Arc::new(Peers::new(connector));
     let factory = PeerClientFactory { peers: Arc::clone(&peers) };
     let raft = Raft::new(id, Arc::new(config), factory, log, machine)
         .await
@@ -134,8 +127,9 @@ pub(crate) async fn start_raft_core(
     // contacts this member would conclude that the member has lost its data.
     raft.with_raft_state(|_| ()).await.map_err(|fatal| start_failed(fatal.to_string()))?;
     peers.set_membership_source(raft.server_metrics());
-    if is_pristine && !bootstrap.is_empty() {
-        let members: BTreeMap<u64, MemberInfo> = bootstrap.iter().map(|member| (member.id, member.into())).collect();
+    if is_new && !initial_members.is_empty() {
+        let members: BTreeMap<u64, MemberInfo> =
+            initial_members.iter().map(|member| (member.id, member.into())).collect();
         match raft.initialize(members).await {
             // Another member may have started first and already sent the initial membership.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
@@ -156,9 +150,9 @@ pub(crate) async fn start_raft_core(
         closer,
         applied,
         metrics_recorder: Arc::clone(&slot.metrics_recorder),
-        has_state_machine_failed: is_beyond_help,
-        log_stats: gauge,
-        store_limits: room,
+        has_state_machine_failed,
+        log_stats,
+        store_limits,
     })));
     Ok(())
 }
@@ -207,17 +201,17 @@ pub(crate) fn restore(
 }
 
 pub(crate) fn check_options(options: &Options) -> Result<(), OpenError> {
-    let Options { id, initial_members: bootstrap, max_payload_bytes, .. } = options;
+    let Options { id, initial_members, max_payload_bytes, .. } = options;
     let wrong = |reason: String| Err(OpenError::InvalidOptions { id: *id, reason });
-    if !bootstrap.is_empty() && bootstrap.iter().all(|member| member.id != *id) {
+    if !initial_members.is_empty() && initial_members.iter().all(|member| member.id != *id) {
         return wrong(
             "the list of initial members does not include this member; all members need the same complete list"
                 .to_owned(),
         );
     }
-    let ids: BTreeSet<_> = bootstrap.iter().map(|member| member.id).collect();
-    let names: BTreeSet<_> = bootstrap.iter().map(|member| &member.name).collect();
-    if ids.len() < bootstrap.len() || names.len() < bootstrap.len() {
+    let ids: BTreeSet<_> = initial_members.iter().map(|member| member.id).collect();
+    let names: BTreeSet<_> = initial_members.iter().map(|member| &member.name).collect();
+    if ids.len() < initial_members.len() || names.len() < initial_members.len() {
         return wrong("two initial members have the same ID or name".to_owned());
     }
     if *max_payload_bytes > MAX_PAYLOAD_BYTES {

@@ -150,11 +150,16 @@ pub const MAX_PAYLOAD_BYTES: usize = 4 * 1024 * 1024;
 
 impl Options {
     /// The default options for member `id` with its data in `data_dir`.
-    pub fn new(id: u64, data_dir: impl Into<PathBuf>, bootstrap: Vec<Member>, connector: Arc<dyn Connector>) -> Self {
+    pub fn new(
+        id: u64,
+        data_dir: impl Into<PathBuf>,
+        initial_members: Vec<Member>,
+        connector: Arc<dyn Connector>,
+    ) -> Self {
         Self {
             id,
             data_dir: data_dir.into(),
-            initial_members: bootstrap,
+            initial_members,
             connector,
             timing: Timing::default(),
             snapshot_policy: SnapshotPolicy::default(),
@@ -167,14 +172,13 @@ impl Options {
 
 impl fmt::Debug for Options {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { id, data_dir, initial_members: bootstrap, connector: _, timing, snapshot_policy: snapshots, .. } =
-            self;
+        let Self { id, data_dir, initial_members, connector: _, timing, snapshot_policy: snapshots, .. } = self;
         let Self { max_payload_bytes, max_store_bytes, min_free_bytes, .. } = self;
         formatter
             .debug_struct("Options")
             .field("id", id)
             .field("data_dir", data_dir)
-            .field("initial_members", bootstrap)
+            .field("initial_members", initial_members)
             .field("timing", timing)
             .field("snapshots", snapshots)
             .field("max_payload_bytes", max_payload_bytes)

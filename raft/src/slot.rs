@@ -90,7 +90,8 @@ impl MemberSlot {
                     Some(progress) if leads => progress.get(&id).copied().flatten().map(|log| log.index),
                     Some(_) | None => None,
                 };
-                let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&id)).copied().flatten();
+                let last_heartbeat =
+                    metrics.heartbeat.as_ref().and_then(|last_heartbeat| last_heartbeat.get(&id)).copied().flatten();
                 MemberStatus {
                     member: address.to_member(id),
                     role: if voters.contains(&id) { VotingRole::Voter } else { VotingRole::Learner },
@@ -101,7 +102,7 @@ impl MemberSlot {
                     } else if is_self {
                         Some(0)
                     } else {
-                        heard.map(|at| millis(at.elapsed()))
+                        last_heartbeat.map(|at| millis(at.elapsed()))
                     },
                     replaces: address.replaces,
                     has_lost_data: leads && local.peers.has_lost_data(id),
@@ -114,8 +115,8 @@ impl MemberSlot {
         let mut warnings = Warning::of(&members, is_changing);
         let slow =
             self.metrics_recorder.slow_barrier_median().map(|median| Warning::SlowDisk { median_ms: millis(median) });
-        let no_room = full.clone().map(|reason| Warning::Full { reason });
-        warnings.extend(slow.into_iter().chain(no_room));
+        let full_warning = full.clone().map(|reason| Warning::Full { reason });
+        warnings.extend(slow.into_iter().chain(full_warning));
         Status {
             id: local.id,
             state,

@@ -235,8 +235,8 @@ impl SnapshotStore {
     pub(crate) fn write(&self, meta: &SnapshotMeta, state: SnapshotEncoder) -> io::Result<Snapshot> {
         let _working = self.lock_writes();
         self.check_open()?;
-        let aside = self.temp_path("making");
-        let written = StateWriter::create(&aside, meta).and_then(|writer| {
+        let temporary = self.temp_path("making");
+        let written = StateWriter::create(&temporary, meta).and_then(|writer| {
             let mut while_open = AbortableWriter { store: self, writer };
             state(&mut while_open).map_err(io::Error::other)?;
             self.check_open()?;
@@ -244,10 +244,10 @@ impl SnapshotStore {
         });
         if let Err(error) = written {
             // Free the space, because the disk may be full. If the removal fails, the next opening removes the file.
-            let _ = fs::remove_file(&aside);
+            let _ = fs::remove_file(&temporary);
             return Err(error);
         }
-        self.install_file(meta, &aside)
+        self.install_file(meta, &temporary)
     }
 
     /// Makes a received snapshot the current one after verifying all of it. Blocks.
@@ -256,38 +256,38 @@ impl SnapshotStore {
         self.check_open()?;
         let invalid = |message: String| io::Error::new(io::ErrorKind::InvalidData, message);
         let path = received.path.display();
-        let found = received.check().map_err(|flaw| invalid(format!("the snapshot {path} is damaged: {flaw}")))?;
+        let found = received.check().map_err(|defect| invalid(format!("the snapshot {path} is damaged: {defect}")))?;
         if found != *meta {
             return Err(invalid(format!("the snapshot {path} does not cover the log entries that were announced")));
         }
-        let is_here = received.path.starts_with(&self.directory);
-        if is_here && !received.is_incoming {
+        let is_local = received.path.starts_with(&self.directory);
+        if is_local && !received.is_incoming {
             return Ok(received.clone());
         }
-        let aside = if is_here { received.path.clone() } else { self.copy(received)? };
-        self.install_file(meta, &aside)?;
+        let temporary = if is_local { received.path.clone() } else { self.copy(received)? };
+        self.install_file(meta, &temporary)?;
         SnapshotFile::open(self.directory.join(file_name(meta.last_log_id)), false)
     }
 
     fn copy(&self, other: &SnapshotFile) -> io::Result<PathBuf> {
-        let aside = self.temp_path("copy");
-        let mut file = files::create(&aside)?;
+        let temporary = self.temp_path("copy");
+        let mut file = files::create(&temporary)?;
         io::copy(&mut FileCursor { file: Arc::clone(&other.file), offset: 0 }, &mut file)?;
         file.sync_all()?;
-        Ok(aside)
+        Ok(temporary)
     }
 
     /// Renames a complete file to its final name, and removes the file that it replaces.
-    fn install_file(&self, meta: &SnapshotMeta, aside: &Path) -> io::Result<Snapshot> {
+    fn install_file(&self, meta: &SnapshotMeta, temporary: &Path) -> io::Result<Snapshot> {
         let mut current = self.lock();
         let path = self.directory.join(file_name(meta.last_log_id));
         if let Some((newer, file)) = &*current
             && newer.last_log_id > meta.last_log_id
         {
-            fs::remove_file(aside)?;
+            fs::remove_file(temporary)?;
             return Ok(Snapshot { meta: newer.clone(), snapshot: file.clone() });
         }
-        fs::rename(aside, &path)?;
+        fs::rename(temporary, &path)?;
         sync_directory(&self.directory)?;
         let file = SnapshotFile::open(path.clone(), false)?;
         let old = current.replace((meta.clone(), file.clone()));
@@ -347,7 +347,7 @@ fn list_snapshots(directory: &Path) -> Result<SnapshotFiles, OpenError> {
 /// Opens a snapshot file and verifies every record.
 fn open_verified(path: &Path) -> Result<(SnapshotMeta, SnapshotFile), OpenError> {
     let file = SnapshotFile::open(path.to_owned(), false).map_err(io_error("open", path))?;
-    let meta = file.check().map_err(|flaw| match flaw {
+    let meta = file.check().map_err(|defect| match defect {
         SnapshotError::DamagedRecord { record, source } => damaged(path, &record, source),
         SnapshotError::Io(error) => io_error("read", path)(error),
     })?;
@@ -378,22 +378,22 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let store = Arc::new(SnapshotStore::open(root.path()).unwrap());
         let meta = SnapshotMeta { last_log_id: Some(log_id(1, 7)), ..SnapshotMeta::default() };
-        let (begun, has_begun) = mpsc::channel();
-        let (maker, closer) = (Arc::clone(&store), Arc::clone(&store));
+        let (started, has_begun) = mpsc::channel();
+        let (writer, closer) = (Arc::clone(&store), Arc::clone(&store));
         let announced = meta.clone();
-        let made = thread::spawn(move || {
+        let created = thread::spawn(move || {
             let endless: SnapshotEncoder = Box::new(move |out| {
                 loop {
                     out.write_all(&[7; 1000])?;
-                    begun.send(()).unwrap_or_default();
+                    started.send(()).unwrap_or_default();
                 }
             });
-            maker.write(&announced, endless).map(drop)
+            writer.write(&announced, endless).map(drop)
         });
         has_begun.recv().unwrap();
         closer.close();
         assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0, "the partial file is removed");
-        assert!(made.join().unwrap().unwrap_err().to_string().contains("shutting down"));
+        assert!(created.join().unwrap().unwrap_err().to_string().contains("shutting down"));
         let small: SnapshotEncoder = Box::new(|out| Ok(out.write_all(b"state")?));
         assert!(store.write(&meta, small).is_err());
         assert!(SnapshotStore::open(root.path()).unwrap().current().is_none());

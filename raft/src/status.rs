@@ -112,10 +112,10 @@ pub enum Warning {
 impl fmt::Display for Warning {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::SharedFailureDomain { failure_domain: domain, members } => {
+            Self::SharedFailureDomain { failure_domain, members } => {
                 write!(
                     formatter,
-                    "{} share the failure domain {domain:?}: one failure can stop all of them",
+                    "{} share the failure domain {failure_domain:?}: one failure can stop all of them",
                     members.join(" and ")
                 )
             }
@@ -147,10 +147,9 @@ impl Warning {
         for MemberStatus { member, .. } in voters.iter().filter(|voter| !voter.member.failure_domain.is_empty()) {
             domains.entry(&member.failure_domain).or_default().push(member.name.clone());
         }
-        let shared = domains
-            .into_iter()
-            .filter(|(_, members)| members.len() > 1)
-            .map(|(domain, members)| Self::SharedFailureDomain { failure_domain: domain.to_owned(), members });
+        let shared = domains.into_iter().filter(|(_, members)| members.len() > 1).map(|(failure_domain, members)| {
+            Self::SharedFailureDomain { failure_domain: failure_domain.to_owned(), members }
+        });
         let even = (!voters.is_empty() && voters.len().is_multiple_of(2) && !is_changing)
             .then_some(Self::EvenVoters { voters: voters.len() });
         let forgetful = members
@@ -204,8 +203,8 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    fn voter(name: &str, domain: &str) -> MemberStatus {
-        let member = Member { name: name.to_owned(), failure_domain: domain.to_owned(), ..Member::default() };
+    fn voter(name: &str, failure_domain: &str) -> MemberStatus {
+        let member = Member { name: name.to_owned(), failure_domain: failure_domain.to_owned(), ..Member::default() };
         MemberStatus { member, ..MemberStatus::default() }
     }
 

@@ -55,12 +55,12 @@ fn open_simulated(
         let tail = disk.load().map_err(io_error("read", log))?;
         let (snapshots, meta) = restore(&tail, &directory, options.snapshot_policy.clone(), log, machine.as_mut())?;
         let snapshots: Arc<SnapshotStore> = Arc::new(snapshots);
-        let is_pristine = disk.is_empty() && meta.is_none();
+        let is_new = disk.is_empty() && meta.is_none();
         let machine = StateMachineDriver::new(machine, meta, Arc::clone(&snapshots));
         let pace = disk.clone();
         let (log, closer) = LogStore::start_simulated(Arc::new(disk), tail, move || pace.random_latency());
         let slot = MemberSlot::new();
-        start_raft_core(&slot, &options, LoadedMember { machine, snapshots, log, closer, is_new: is_pristine }).await?;
+        start_raft_core(&slot, &options, LoadedMember { machine, snapshots, log, closer, is_new }).await?;
         Ok((Handle::new(Arc::clone(&slot)), Service { slot }))
     };
     opening.boxed()

@@ -46,12 +46,12 @@ pub(crate) struct MemberInfo {
 }
 
 impl From<&Member> for MemberInfo {
-    fn from(Member { id: _, name, raft_addr, api_addr, failure_domain: domain }: &Member) -> Self {
+    fn from(Member { id: _, name, raft_addr, api_addr, failure_domain }: &Member) -> Self {
         Self {
             name: name.clone(),
             raft_addr: raft_addr.clone(),
             api_addr: api_addr.clone(),
-            failure_domain: domain.clone(),
+            failure_domain: failure_domain.clone(),
             ..Self::default()
         }
     }
@@ -59,8 +59,8 @@ impl From<&Member> for MemberInfo {
 
 impl MemberInfo {
     pub(crate) fn to_member(&self, id: u64) -> Member {
-        let Self { name, raft_addr, api_addr, failure_domain: domain, .. } = self.clone();
-        Member { id, name, raft_addr, api_addr, failure_domain: domain }
+        let Self { name, raft_addr, api_addr, failure_domain, .. } = self.clone();
+        Member { id, name, raft_addr, api_addr, failure_domain }
     }
 }
 

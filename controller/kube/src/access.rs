@@ -67,7 +67,7 @@ impl Access {
     fn required_rights(&self) -> Option<(Resource, Vec<Right>)> {
         if self.group == SUBRESOURCES_GROUP {
             let subresource =
-                Subresource::find(&self.resource, &self.subresource).filter(|known| known.verb == self.verb)?;
+                Subresource::find(&self.resource, &self.subresource).filter(|candidate| candidate.verb == self.verb)?;
             return Some((subresource.of, vec![subresource.right]));
         }
         let resource = Resource::find(&self.group, &self.resource)?;
@@ -168,12 +168,12 @@ impl<'a> Permissions<'a> {
             .map_or_else(|| "at the cluster scope".into(), |name| format!("in the namespace {name:?}"));
         let rights = access.required_rights().map(|(_, rights)| rights).unwrap_or_default();
         let missing = rights.into_iter().find(|right| !self.view.is_allowed(self.actor, *right, namespace.as_ref()));
-        let why = missing.map(|right| format!(": it requires the right {right}")).unwrap_or_default();
+        let reason = missing.map(|right| format!(": it requires the right {right}")).unwrap_or_default();
         let (user, path) = (&self.actor.name, access.path());
         Err(Status::new(
             403,
             format!(
-                "{object} is forbidden: User {user:?} cannot {verb} resource {path:?} in API group {group:?} {place}{why}"
+                "{object} is forbidden: User {user:?} cannot {verb} resource {path:?} in API group {group:?} {place}{reason}"
             ),
         ))
     }
@@ -183,8 +183,9 @@ impl<'a> Permissions<'a> {
         let resources = Resource::ALL
             .iter()
             .map(|resource| (resource.verbs().to_vec(), Access::to(&Target::new(*resource, namespace, ""), "")));
-        let subresources = SUBRESOURCES
-            .map(|known| (vec![known.verb], Access::to_subresource(&Target::new(known.of, namespace, ""), known)));
+        let subresources = SUBRESOURCES.map(|candidate| {
+            (vec![candidate.verb], Access::to_subresource(&Target::new(candidate.of, namespace, ""), candidate))
+        });
         let rule = |(mut verbs, access): (Vec<&str>, Access)| {
             verbs.retain(|verb| self.allow(&Access { verb: (*verb).into(), ..access.clone() }));
             (!verbs.is_empty())
@@ -261,7 +262,7 @@ pub(crate) fn is_own_service_account(subject: &Value, project: &Name) -> bool {
 }
 
 fn permits(rule: &Value, access: &Access) -> bool {
-    let has = |list: &str, wanted: &str| rule[list].texts().any(|item| item == "*" || item == wanted);
+    let has = |list: &str, requested: &str| rule[list].texts().any(|item| item == "*" || item == requested);
     let is_any_parent = !access.subresource.is_empty() && has("resources", &format!("*/{}", access.subresource));
     has("verbs", &access.verb)
         && has("apiGroups", &access.group)

@@ -228,8 +228,8 @@ fn affected_keys(
         }
         // A class hides the pool that it names, and the default one changes which other is the default.
         ObjectVersions::Pool { .. } | ObjectVersions::StorageClass { .. } => {
-            let known = sources.keys().filter(|key| key.family == Family::Class).cloned();
-            known.chain(Family::Class.keys(view, None)).for_each(|key| report(key, true));
+            let existing = sources.keys().filter(|key| key.family == Family::Class).cloned();
+            existing.chain(Family::Class.keys(view, None)).for_each(|key| report(key, true));
         }
         // This API shows no other objects.
         _ => {}

@@ -23,10 +23,11 @@ fn parse_text(text: &str) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let mut amount: u128 = format!("{whole}{fraction}").parse().ok()?;
     let mut exponent = -i32::try_from(fraction.len()).ok()?;
-    if let Some(step) = BINARY_SUFFIXES.iter().position(|known| *known == suffix) {
+    if let Some(step) = BINARY_SUFFIXES.iter().position(|candidate| *candidate == suffix) {
         amount = amount.checked_mul(1 << (10 * (step + 1)))?;
     } else {
-        let decimal = DECIMAL_SUFFIXES.iter().find(|(known, _)| *known == suffix).map(|(_, exponent)| *exponent);
+        let decimal =
+            DECIMAL_SUFFIXES.iter().find(|(candidate, _)| *candidate == suffix).map(|(_, exponent)| *exponent);
         exponent = exponent.checked_add(decimal.or_else(|| suffix.strip_prefix(['e', 'E'])?.parse().ok())?)?;
     }
     let power = 10_u128.checked_pow(exponent.unsigned_abs())?;

@@ -98,7 +98,7 @@ impl Api {
     }
 
     async fn review(&self, call: &Call, resource: Resource) -> Result<Response> {
-        let mut review = decode_question(call, &resource.api_version(), resource.kind())?;
+        let mut review = decode_unstored(call, &resource.api_version(), resource.kind())?;
         let view = self.view_since(None).await?;
         review["status"] =
             Permissions::of(&view, self.control.seal(), &call.client.actor).review(resource, &review["spec"]);
@@ -109,7 +109,7 @@ impl Api {
         let (view, seal) = (self.view_since(None).await?, self.control.seal());
         Permissions::of(&view, seal, &call.client.actor)
             .check(&Access { subresource: "token".into(), ..Access::to(target, "create") })?;
-        let mut request = decode_question(call, "authentication.k8s.io/v1", TOKEN_REQUEST)?;
+        let mut request = decode_unstored(call, "authentication.k8s.io/v1", TOKEN_REQUEST)?;
         let found = crate::show::find(&view, seal, target).ok_or_else(|| target.not_found())?;
         let account = found.source.stored(target.resource).ok_or_else(|| target.not_found())?;
         request["status"] = token::answer(&view, seal, account, &request["spec"], self.control.now())?;
@@ -118,10 +118,10 @@ impl Api {
 }
 
 /// Decodes an object that is answered and not stored.
-fn decode_question(call: &Call, api_version: &str, kind: &str) -> Result<Value> {
-    let mut question = body::decode(&call.media_type(), &call.body, Some(kind))?.value;
-    validate::check_as(Schema::named(kind), true, &mut question)?;
-    question.set("apiVersion", api_version);
-    question.set("kind", kind);
-    Ok(question)
+fn decode_unstored(call: &Call, api_version: &str, kind: &str) -> Result<Value> {
+    let mut object = body::decode(&call.media_type(), &call.body, Some(kind))?.value;
+    validate::check_as(Schema::named(kind), true, &mut object)?;
+    object.set("apiVersion", api_version);
+    object.set("kind", kind);
+    Ok(object)
 }

@@ -89,12 +89,12 @@ impl Body {
 
     /// The body as JSON.
     pub(crate) fn decrypt(seal: &dyn Seal, stored: &KubeObject) -> Result<Vec<u8>> {
-        Ok(seal.open(&stored.body, &kube_context(stored.meta.uid)).map_err(|why| unreadable(stored, &why))?.0)
+        Ok(seal.open(&stored.body, &kube_context(stored.meta.uid)).map_err(|reason| unreadable(stored, &reason))?.0)
     }
 }
 
-fn unreadable(stored: &KubeObject, why: &str) -> Status {
-    Status::new(500, format!("{} cannot be decrypted: {why}", stored.key()))
+fn unreadable(stored: &KubeObject, reason: &str) -> Status {
+    Status::new(500, format!("{} cannot be decrypted: {reason}", stored.key()))
 }
 
 impl Family {

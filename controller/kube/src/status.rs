@@ -65,25 +65,25 @@ impl Status {
         Self { reason: "AlreadyExists", ..Self::of_object(409, resource, name, message) }
     }
 
-    pub(crate) fn conflict(resource: Resource, name: &str, why: &str) -> Self {
-        let message = format!("Operation cannot be fulfilled on {} {name:?}: {why}", resource.full_name());
+    pub(crate) fn conflict(resource: Resource, name: &str, reason: &str) -> Self {
+        let message = format!("Operation cannot be fulfilled on {} {name:?}: {reason}", resource.full_name());
         Self::of_object(409, resource, name, message)
     }
 
     /// virtctl compares this text.
     pub(crate) fn modified(resource: Resource, name: &str) -> Self {
-        let why = "the object has been modified; please apply your changes to the latest version and try again";
-        Self::conflict(resource, name, why)
+        let reason = "the object has been modified; please apply your changes to the latest version and try again";
+        Self::conflict(resource, name, reason)
     }
 
-    pub(crate) fn forbidden(resource: Resource, name: &str, why: &str) -> Self {
-        Self::of_object(403, resource, name, format!("{} {name:?} is forbidden: {why}", resource.full_name()))
+    pub(crate) fn forbidden(resource: Resource, name: &str, reason: &str) -> Self {
+        Self::of_object(403, resource, name, format!("{} {name:?} is forbidden: {reason}", resource.full_name()))
     }
 
     /// A field with a wrong value. [`Self::about`] adds the object.
-    pub(crate) fn invalid(field: &str, why: impl std::fmt::Display) -> Self {
-        let why = format!("Invalid value: {why}");
-        Self::new(422, format!("{field}: {why}")).with_cause("FieldValueInvalid", field, &why)
+    pub(crate) fn invalid(field: &str, reason: impl std::fmt::Display) -> Self {
+        let reason = format!("Invalid value: {reason}");
+        Self::new(422, format!("{field}: {reason}")).with_cause("FieldValueInvalid", field, &reason)
     }
 
     pub(crate) fn required(field: &str) -> Self {

@@ -72,19 +72,19 @@ impl<'a> Demand<'a> {
 
     /// Whether a host with this summary might fit; if not, it certainly does not. `pages` and `shared_cpu` are what the
     /// VM needs on that host.
-    pub(crate) fn might_fit(&self, brief: &HostSummary, pages: u64, shared: u64) -> bool {
+    pub(crate) fn might_fit(&self, summary: &HostSummary, pages: u64, shared: u64) -> bool {
         let at = page_size_index(self.page_size);
         let counted = self.thread_count_index();
-        let (threads, room) = if self.needs_single_node {
-            (brief.max_node_threads[counted], brief.max_node_pages[at])
+        let (threads, free_pages) = if self.needs_single_node {
+            (summary.max_node_threads[counted], summary.max_node_pages[at])
         } else {
-            (brief.free_threads[counted], brief.free_pages[at])
+            (summary.free_threads[counted], summary.free_pages[at])
         };
         threads >= self.exclusive_threads
-            && room >= pages
-            && brief.free_shared_cpu >= shared.max(u64::from(self.exclusive_threads) * 1000)
-            && brief.free_ordinary_memory >= self.ordinary_memory(pages).0
-            && brief.free_devices >= self.device_count
+            && free_pages >= pages
+            && summary.free_shared_cpu >= shared.max(u64::from(self.exclusive_threads) * 1000)
+            && summary.free_ordinary_memory >= self.ordinary_memory(pages).0
+            && summary.free_devices >= self.device_count
     }
 }
 
@@ -135,8 +135,8 @@ pub(crate) fn allocate(
     let chosen = if demand.needs_single_node {
         vec![tightest_node(layout, demand, &nodes, &devices, host, pages)?]
     } else if demand.exclusive_threads > 0 {
-        fewest_nodes(&nodes, demand.exclusive_threads, pages, |ours| {
-            devices::count_remote(host, &devices, |id| ours.iter().any(|node| layout.nodes[node.index] == id))
+        fewest_nodes(&nodes, demand.exclusive_threads, pages, |is_chosen| {
+            devices::count_remote(host, &devices, |id| is_chosen.iter().any(|node| layout.nodes[node.index] == id))
         })
     } else {
         nodes_for_memory(&nodes, pages)
@@ -157,11 +157,11 @@ pub(crate) fn allocate(
         return Err(Refusal::Promised { requested: alone, free: free.shared_cpu });
     }
     let memory = distribute_pages(&chosen, &by_node, pages);
-    let mut of_ours: Vec<NodeId> = by_node.iter().map(|(node, _)| layout.nodes[node.index]).collect();
-    of_ours.extend(memory.iter().map(|(at, _)| layout.nodes[*at]));
-    of_ours.sort_unstable();
-    of_ours.dedup();
-    let given = devices::pick(host, &devices, demand.needs_single_node, |id| of_ours.contains(&id));
+    let mut chosen_nodes: Vec<NodeId> = by_node.iter().map(|(node, _)| layout.nodes[node.index]).collect();
+    chosen_nodes.extend(memory.iter().map(|(at, _)| layout.nodes[*at]));
+    chosen_nodes.sort_unstable();
+    chosen_nodes.dedup();
+    let given = devices::pick(host, &devices, demand.needs_single_node, |id| chosen_nodes.contains(&id));
     let Some(given) = given else { return Err(devices::refusal(host, &devices, None)) };
     let mut parts: Vec<NodePages> = memory
         .into_iter()
@@ -169,7 +169,7 @@ pub(crate) fn allocate(
         .collect();
     parts.sort_unstable_by_key(|part| part.node);
     Ok(Allocation {
-        node_count: u32::try_from(of_ours.len()).unwrap_or(u32::MAX),
+        node_count: u32::try_from(chosen_nodes.len()).unwrap_or(u32::MAX),
         cache_count: taken.cache_count(),
         leftover_cpu: free.shared_cpu.saturating_sub(alone).saturating_sub(shared),
         resources: build_resources(layout, demand, taken, shared, parts, given),
@@ -232,21 +232,21 @@ fn tightest_node(
     host: &Host,
     pages: u64,
 ) -> Result<FreeNumaNode, Refusal> {
-    let roomy: Vec<&FreeNumaNode> =
+    let fitting_nodes: Vec<&FreeNumaNode> =
         nodes.iter().filter(|node| node.threads >= demand.exclusive_threads && node.pages >= pages).collect();
-    if roomy.is_empty() {
+    if fitting_nodes.is_empty() {
         let has = |node: &FreeNumaNode| (layout.nodes[node.index], node.threads, node.pages);
         let nodes = nodes.iter().map(has).collect();
         return Err(Refusal::Node { threads: demand.exclusive_threads, pages, page_size: demand.page_size, nodes });
     }
     let has_devices =
         |node: &FreeNumaNode| devices::pick(host, devices, true, |id| id == layout.nodes[node.index]).is_some();
-    roomy
+    fitting_nodes
         .iter()
         .filter(|node| has_devices(node))
         .min_by_key(|node| (node.threads, node.pages, node.index))
         .map(|node| **node)
-        .ok_or_else(|| devices::refusal(host, devices, Some(layout.nodes[roomy[0].index])))
+        .ok_or_else(|| devices::refusal(host, devices, Some(layout.nodes[fitting_nodes[0].index])))
 }
 
 /// With more nodes than this, not every combination is tried.
@@ -286,7 +286,7 @@ fn fewest_nodes(
             continue;
         }
         let key = (size, devices_missing(&set), all_threads, all_pages, mask);
-        if best.as_ref().is_none_or(|(standing, _)| key < *standing) {
+        if best.as_ref().is_none_or(|(best_key, _)| key < *best_key) {
             best = Some((key, set));
         }
     }
@@ -337,8 +337,11 @@ fn distribute_pages(chosen: &[FreeNumaNode], by_node: &[(FreeNumaNode, u32)], pa
     let even =
         |(node, count): &(FreeNumaNode, u32)| (*node, (pages * u64::from(*count) / threads.max(1)).min(node.pages));
     let mut parts: Vec<(FreeNumaNode, u64)> = by_node.iter().map(even).collect();
-    let mut others: Vec<FreeNumaNode> =
-        chosen.iter().filter(|node| by_node.iter().all(|(held, _)| held.index != node.index)).copied().collect();
+    let mut others: Vec<FreeNumaNode> = chosen
+        .iter()
+        .filter(|node| by_node.iter().all(|(candidate, _)| candidate.index != node.index))
+        .copied()
+        .collect();
     others.sort_by_key(|node| (std::cmp::Reverse(node.pages), node.index));
     parts.extend(others.into_iter().map(|node| (node, 0)));
     let mut missing = pages - parts.iter().map(|(_, count)| *count).sum::<u64>();

@@ -23,36 +23,36 @@ pub struct FittingVms {
     pub is_truncated: bool,
 }
 
-/// Counts how many more VMs like this one fit if they are placed one after another, up to `most`.
-pub fn count_fitting_vms(view: &Cluster, index: &mut PlannerIndex, like: &Vm, most: u64) -> FittingVms {
+/// Counts how many more VMs like this one fit if they are placed one after another, up to `max`.
+pub fn count_fitting_vms(view: &Cluster, index: &mut PlannerIndex, like: &Vm, max: u64) -> FittingVms {
     index.sync_to(view);
     let like = Vm { assignment: None, ..like.clone() };
-    let ask = PreparedVm::of(index, &like);
+    let prepared = PreparedVm::of(index, &like);
     let mut counts: BTreeMap<usize, u64> = BTreeMap::new();
     let mut total = 0;
-    if ask.rules.is_empty() {
+    if prepared.rules.is_empty() {
         // Without rules, placements on one host do not affect others.
         for row in 0..index.rows.len() {
-            let count = count_on_host(index, &like, &ask, row, most - total);
+            let count = count_on_host(index, &like, &prepared, row, max - total);
             counts.insert(row, count);
             total += count;
         }
     } else {
-        let mark = index.savepoint();
-        while total < most {
+        let savepoint = index.savepoint();
+        while total < max {
             let mut next = like.clone();
             next.meta.uid = placeholder_uid(total).0;
             let next = Arc::new(next);
-            let ask = PreparedVm::of(index, &next);
-            let Some((row, berth, _)) = choose_host(index, &next, &ask, TieBreaker::FewestVms) else { break };
-            index.try_placing(&next, row, &berth.resources);
+            let prepared = PreparedVm::of(index, &next);
+            let Some((row, allocation, _)) = choose_host(index, &next, &prepared, TieBreaker::FewestVms) else { break };
+            index.try_placing(&next, row, &allocation.resources);
             *counts.entry(row).or_default() += 1;
             total += 1;
         }
-        index.rollback_to(mark);
+        index.rollback_to(savepoint);
     }
     let count = |row: &usize| (index.rows[*row].host.meta.name.clone(), counts.get(row).copied().unwrap_or(0));
-    FittingVms { total, count_by_host: index.rows_by_name.iter().map(count).collect(), is_truncated: total == most }
+    FittingVms { total, count_by_host: index.rows_by_name.iter().map(count).collect(), is_truncated: total == max }
 }
 
 /// UID of a VM that is only counted. Real UIDs are random and never among the last ones.
@@ -60,20 +60,20 @@ fn placeholder_uid(number: u64) -> VmUid {
     VmUid(Uid::from_bits(u128::MAX - u128::from(number)))
 }
 
-fn count_on_host(index: &PlannerIndex, like: &Vm, ask: &PreparedVm<'_>, row: usize, most: u64) -> u64 {
-    let Ok((berth, _)) = evaluate_host(index, like, ask, row) else { return 0 };
-    if most == 0 {
+fn count_on_host(index: &PlannerIndex, like: &Vm, prepared: &PreparedVm<'_>, row: usize, max: u64) -> u64 {
+    let Ok((allocation, _)) = evaluate_host(index, like, prepared, row) else { return 0 };
+    if max == 0 {
         return 0;
     }
-    let standing = &index.rows[row];
-    let mut held = HostBookings::clone(&standing.bookings);
-    held.book(placeholder_uid(0), &berth.resources);
+    let fit = &index.rows[row];
+    let mut bookings = HostBookings::clone(&fit.bookings);
+    bookings.book(placeholder_uid(0), &allocation.resources);
     let demand = Demand::of(&like.spec);
     let mut count = 1;
-    while count < most {
-        let free = FreeResources::of(&standing.host, &standing.layout, &held);
-        let Ok(berth) = allocate(&standing.host, &standing.layout, &free, &demand) else { break };
-        held.book(placeholder_uid(count), &berth.resources);
+    while count < max {
+        let free = FreeResources::of(&fit.host, &fit.layout, &bookings);
+        let Ok(allocation) = allocate(&fit.host, &fit.layout, &free, &demand) else { break };
+        bookings.book(placeholder_uid(count), &allocation.resources);
         count += 1;
     }
     count
@@ -130,11 +130,11 @@ pub struct HostCapacity {
 pub fn host_capacity(view: &Cluster, index: &mut PlannerIndex, host: HostUid) -> Option<HostCapacity> {
     index.sync_to(view);
     let row = &index.rows[index.row(host)?];
-    let (inventory, layout, free, held) = (&row.host.inventory, &row.layout, &row.free, &row.bookings);
-    let node_room = |(at, node): (usize, &NodeId)| {
+    let (inventory, layout, free, bookings) = (&row.host.inventory, &row.layout, &row.free, &row.bookings);
+    let node_capacity = |(at, node): (usize, &NodeId)| {
         let cores = || layout.cores.iter().enumerate().filter(move |(_, core)| core.node == at);
         let threads = cores().flat_map(|(_, core)| &core.threads).filter_map(|id| inventory.topology.thread(*id));
-        let of = |thread: &Thread| match held.thread_owner(thread.id) {
+        let of = |thread: &Thread| match bookings.thread_owner(thread.id) {
             _ if inventory.reserve.contains(thread.id) => ThreadUse::Reserved,
             Some(vm) => ThreadUse::Exclusive(vm),
             None => ThreadUse::Free,
@@ -153,15 +153,15 @@ pub fn host_capacity(view: &Cluster, index: &mut PlannerIndex, host: HostUid) ->
             pages: pages.into_iter().filter(|(_, all, _)| *all > 0).collect(),
         }
     };
-    let nodes: Vec<NumaNodeCapacity> = layout.nodes.iter().enumerate().map(node_room).collect();
+    let nodes: Vec<NumaNodeCapacity> = layout.nodes.iter().enumerate().map(node_capacity).collect();
     let all_free: u32 = nodes.iter().map(|node| node.free_threads).sum();
     let on_one = nodes.iter().map(|node| node.free_threads).max().unwrap_or(0);
     let ordinary = HostBookings::default().free_ordinary_memory(inventory);
     Some(HostCapacity {
         host: row.host.meta.name.clone(),
         vm_count: free.vm_count,
-        threads: (layout.thread_count, layout.reserved_thread_count, held.booked_thread_count(), all_free as usize),
-        shared_cpu: (held.shared_cpu(), free.shared_cpu),
+        threads: (layout.thread_count, layout.reserved_thread_count, bookings.booked_thread_count(), all_free as usize),
+        shared_cpu: (bookings.shared_cpu(), free.shared_cpu),
         ordinary_memory: (ordinary, free.ordinary_memory),
         devices: (inventory.devices.len(), free.devices.iter().filter(|is_free| **is_free).count()),
         fragmented_percent: (all_free - on_one) * 100 / all_free.max(1),

@@ -86,8 +86,8 @@ pub(crate) struct PreparedVm<'a> {
 
 impl<'a> PreparedVm<'a> {
     pub(crate) fn of(index: &mut PlannerIndex, vm: &'a Vm) -> Self {
-        let shape = index.equivalence_class_index(&vm.spec);
-        Self { demand: Demand::of(&vm.spec), equivalence_class: shape, rules: RuleCosts::of(index, vm, shape) }
+        let equivalence_class = index.equivalence_class_index(&vm.spec);
+        Self { demand: Demand::of(&vm.spec), equivalence_class, rules: RuleCosts::of(index, vm, equivalence_class) }
     }
 }
 
@@ -103,20 +103,20 @@ struct ClassDemand {
 
 impl ClassDemand {
     fn of(demand: &Demand<'_>, mode: TieBreaker, sort: HostClass) -> Self {
-        let HostClass { overcommit: ratios, core_thread_range: core_threads } = sort;
-        let (pages, shared) = (demand.pages(ratios), demand.shared_cpu(ratios));
+        let HostClass { overcommit, core_thread_range: core_threads } = sort;
+        let (pages, shared) = (demand.pages(overcommit), demand.shared_cpu(overcommit));
         // Includes threads that stay idle. If cores have different sizes, their number is known only after the
         // allocation: then this is the maximum, or none for the mode that looks for the most free CPU.
-        let (least, most) = core_threads;
+        let (min, max) = core_threads;
         let alone = match (demand.smt, mode) {
-            (SmtPolicy::WholeCores, _) if least == most => demand.exclusive_threads.next_multiple_of(most.max(1)),
+            (SmtPolicy::WholeCores, _) if min == max => demand.exclusive_threads.next_multiple_of(max.max(1)),
             (SmtPolicy::WholeCores, TieBreaker::FewestVms | TieBreaker::LeastFreeCpu)
                 if demand.exclusive_threads > 0 =>
             {
-                demand.exclusive_threads + most - 1
+                demand.exclusive_threads + max - 1
             }
             (SmtPolicy::Isolate, TieBreaker::FewestVms | TieBreaker::LeastFreeCpu) => {
-                demand.exclusive_threads.saturating_mul(most)
+                demand.exclusive_threads.saturating_mul(max)
             }
             (SmtPolicy::Siblings | SmtPolicy::WholeCores | SmtPolicy::Isolate, _) => demand.exclusive_threads,
         };
@@ -140,31 +140,31 @@ const fn tie_break_values(mode: TieBreaker, vms: u32, must_fetch_image: bool, le
 pub(crate) fn choose_host(
     index: &PlannerIndex,
     vm: &Vm,
-    ask: &PreparedVm<'_>,
+    prepared: &PreparedVm<'_>,
     mode: TieBreaker,
 ) -> Option<(usize, Allocation, Candidate)> {
     if index.view.unfenced_reason(vm.uid()).is_some() {
         return None;
     }
-    let mut look = HostSearch::new(index, vm, ask, mode)?;
-    let mut unseen = index.emptiest_first().peekable();
+    let mut search = HostSearch::new(index, vm, prepared, mode)?;
+    let mut unvisited = index.emptiest_first().peekable();
     let mut heap: BinaryHeap<Reverse<ScoreKey>> = BinaryHeap::new();
     let mut berths = BTreeMap::new();
     loop {
-        while let Some(next) = unseen.peek() {
-            if heap.peek().is_some_and(|Reverse(best)| *best < look.min_remaining_score(next)) {
+        while let Some(next) = unvisited.peek() {
+            if heap.peek().is_some_and(|Reverse(best)| *best < search.min_remaining_score(next)) {
                 break;
             }
-            heap.extend(look.min_host_score(next.row).map(Reverse));
-            unseen.next();
+            heap.extend(search.min_host_score(next.row).map(Reverse));
+            unvisited.next();
         }
         let Reverse(key) = heap.pop()?;
         if key.is_exact {
-            let berth = berths.remove(&key.row)?;
-            return Some(build_choice(index, ask, &key, berth));
+            let allocation = berths.remove(&key.row)?;
+            return Some(build_choice(index, prepared, &key, allocation));
         }
-        if let Some((key, berth)) = compute_exact_score(index, vm, ask, mode, key) {
-            berths.insert(key.row, berth);
+        if let Some((key, allocation)) = compute_exact_score(index, vm, prepared, mode, key) {
+            berths.insert(key.row, allocation);
             heap.push(Reverse(key));
         }
     }
@@ -190,11 +190,11 @@ struct HostSearch<'a> {
 
 impl<'a> HostSearch<'a> {
     /// None if there is no host, or if the rules exclude all topology domains.
-    fn new(index: &'a PlannerIndex, vm: &Vm, ask: &'a PreparedVm<'a>, mode: TieBreaker) -> Option<Self> {
-        let PreparedVm { demand, equivalence_class: shape, rules } = ask;
-        let shape = index.equivalence_class_at(*shape);
+    fn new(index: &'a PlannerIndex, vm: &Vm, prepared: &'a PreparedVm<'a>, mode: TieBreaker) -> Option<Self> {
+        let PreparedVm { demand, equivalence_class, rules } = prepared;
+        let equivalence_class = index.equivalence_class_at(*equivalence_class);
         let cost = rules.min_cost()?;
-        let (taints, unmet) = shape.min_cost();
+        let (taints, unmet) = equivalence_class.min_cost();
         let mut all = index.host_classes().map(|sort| ClassDemand::of(demand, mode, sort));
         let of_sort = all.next()?;
         let (mut most_taken, mut is_same) = (of_sort.max_cpu_taken, true);
@@ -202,7 +202,7 @@ impl<'a> HostSearch<'a> {
             is_same &= other.max_cpu_taken == most_taken;
             most_taken = most_taken.max(other.max_cpu_taken);
         }
-        let least = ScoreKey {
+        let min = ScoreKey {
             untolerated_taints: taints,
             skew: cost.skew,
             unmet_preferences: cost.unmet_preferences.saturating_add(unmet),
@@ -216,12 +216,12 @@ impl<'a> HostSearch<'a> {
         };
         Some(Self {
             index,
-            prepared_vm: ask,
+            prepared_vm: prepared,
             images: index.view.required_images(vm).map(|image| image.sha256).collect(),
             tie_breaker: mode,
-            host_fits: &shape.host_fits,
+            host_fits: &equivalence_class.host_fits,
             class_demand: of_sort,
-            min_score: least,
+            min_score: min,
             max_cpu_taken: most_taken,
             is_cpu_taken_equal: is_same,
         })
@@ -245,33 +245,33 @@ impl<'a> HostSearch<'a> {
     /// Lower bound for one host; none if it certainly does not fit.
     fn min_host_score(&mut self, row: usize) -> Option<ScoreKey> {
         let (index, PreparedVm { demand, rules, .. }) = (self.index, self.prepared_vm);
-        let standing = &self.host_fits[row];
-        if !standing.is_schedulable || index.is_excluded(row) {
+        let fit = &self.host_fits[row];
+        if !fit.is_schedulable || index.is_excluded(row) {
             return None;
         }
-        let brief = &index.summaries[row];
-        if self.class_demand.host_class != brief.host_class {
-            self.class_demand = ClassDemand::of(demand, self.tie_breaker, brief.host_class);
+        let summary = &index.summaries[row];
+        if self.class_demand.host_class != summary.host_class {
+            self.class_demand = ClassDemand::of(demand, self.tie_breaker, summary.host_class);
         }
-        let ClassDemand { pages, shared_cpu: shared, max_cpu_taken: taken, .. } = self.class_demand;
-        if brief.is_overbooked || !demand.might_fit(brief, pages, shared) {
+        let ClassDemand { pages, shared_cpu: shared, max_cpu_taken, .. } = self.class_demand;
+        if summary.is_overbooked || !demand.might_fit(summary, pages, shared) {
             return None;
         }
         let cost = rules.cost(index, row)?;
-        let (nodes, caches) = min_nodes_and_caches(demand, brief, pages);
+        let (nodes, caches) = min_nodes_and_caches(demand, summary, pages);
         // Known here, so that a new image does not make the search allocate on every host.
         let must_fetch_image = self.images.iter().any(|image| !index.rows[row].host.images.contains_key(image));
         Some(ScoreKey {
-            untolerated_taints: standing.untolerated_taints,
+            untolerated_taints: fit.untolerated_taints,
             skew: cost.skew,
-            unmet_preferences: cost.unmet_preferences.saturating_add(standing.unmet_preferences),
+            unmet_preferences: cost.unmet_preferences.saturating_add(fit.unmet_preferences),
             node_count: nodes,
             cache_count: caches,
             tie_break_values: tie_break_values(
                 self.tie_breaker,
-                brief.vm_count,
+                summary.vm_count,
                 must_fetch_image,
-                brief.free_shared_cpu.saturating_sub(taken),
+                summary.free_shared_cpu.saturating_sub(max_cpu_taken),
             ),
             name_rank: index.name_ranks[row],
             is_exact: false,
@@ -282,35 +282,35 @@ impl<'a> HostSearch<'a> {
 }
 
 /// Minimum number of nodes and caches that the VM would span.
-fn min_nodes_and_caches(demand: &Demand<'_>, brief: &HostSummary, pages: u64) -> (u32, u32) {
+fn min_nodes_and_caches(demand: &Demand<'_>, summary: &HostSummary, pages: u64) -> (u32, u32) {
     let counted = demand.thread_count_index();
-    let one_node = brief.max_node_threads[counted] >= demand.exclusive_threads
-        && brief.max_node_pages[page_size_index(demand.page_size)] >= pages;
-    (if one_node { 1 } else { 2 }, demand.exclusive_threads.div_ceil(brief.max_cache_threads[counted].max(1)))
+    let one_node = summary.max_node_threads[counted] >= demand.exclusive_threads
+        && summary.max_node_pages[page_size_index(demand.page_size)] >= pages;
+    (if one_node { 1 } else { 2 }, demand.exclusive_threads.div_ceil(summary.max_cache_threads[counted].max(1)))
 }
 
 /// Computes the allocation on a host and the exact key.
 fn compute_exact_score(
     index: &PlannerIndex,
     vm: &Vm,
-    ask: &PreparedVm<'_>,
+    prepared: &PreparedVm<'_>,
     mode: TieBreaker,
     key: ScoreKey,
 ) -> Option<(ScoreKey, Allocation)> {
     let row = &index.rows[key.row];
     let must_fetch_image = check_storage(index, vm, &row.host).ok()?;
-    let berth = allocate(&row.host, &row.layout, &row.free, &ask.demand).ok()?;
-    let balance = tie_break_values(mode, index.summaries[key.row].vm_count, must_fetch_image, berth.leftover_cpu);
+    let allocation = allocate(&row.host, &row.layout, &row.free, &prepared.demand).ok()?;
+    let balance = tie_break_values(mode, index.summaries[key.row].vm_count, must_fetch_image, allocation.leftover_cpu);
     Some((
         ScoreKey {
-            node_count: berth.node_count,
-            cache_count: berth.cache_count,
+            node_count: allocation.node_count,
+            cache_count: allocation.cache_count,
             tie_break_values: balance,
             is_exact: true,
             must_fetch_image,
             ..key
         },
-        berth,
+        allocation,
     ))
 }
 
@@ -339,33 +339,33 @@ fn check_storage(index: &PlannerIndex, vm: &Vm, host: &Host) -> Result<bool, Ref
 
 fn build_choice(
     index: &PlannerIndex,
-    ask: &PreparedVm<'_>,
+    prepared: &PreparedVm<'_>,
     key: &ScoreKey,
-    berth: Allocation,
+    allocation: Allocation,
 ) -> (usize, Allocation, Candidate) {
     let cost = Cost { skew: key.skew, unmet_preferences: key.unmet_preferences };
-    let candidate = build_candidate(index, ask, key.row, cost, key.must_fetch_image, &berth);
-    (key.row, berth, candidate)
+    let candidate = build_candidate(index, prepared, key.row, cost, key.must_fetch_image, &allocation);
+    (key.row, allocation, candidate)
 }
 
 /// `cost.unmet` includes preferences for hosts.
 fn build_candidate(
     index: &PlannerIndex,
-    ask: &PreparedVm<'_>,
+    prepared: &PreparedVm<'_>,
     row: usize,
     cost: Cost,
     must_fetch_image: bool,
-    berth: &Allocation,
+    allocation: &Allocation,
 ) -> Candidate {
     Candidate {
-        untolerated_taints: index.equivalence_class_at(ask.equivalence_class).host_fits[row].untolerated_taints,
+        untolerated_taints: index.equivalence_class_at(prepared.equivalence_class).host_fits[row].untolerated_taints,
         skew: cost.skew,
         unmet_preferences: cost.unmet_preferences,
-        node_count: berth.node_count,
-        cache_count: berth.cache_count,
+        node_count: allocation.node_count,
+        cache_count: allocation.cache_count,
         vms_on_host: index.summaries[row].vm_count,
         must_fetch_image,
-        leftover_cpu: berth.leftover_cpu,
+        leftover_cpu: allocation.leftover_cpu,
         name: index.rows[row].host.meta.name.clone(),
     }
 }
@@ -374,40 +374,40 @@ fn build_candidate(
 pub(crate) fn evaluate_host(
     index: &PlannerIndex,
     vm: &Vm,
-    ask: &PreparedVm<'_>,
+    prepared: &PreparedVm<'_>,
     row: usize,
 ) -> Result<(Allocation, Candidate), Refusal> {
     let HostRow { host, layout, free, overbooked_reason: overbooked, .. } = &index.rows[row];
     filter_host(host, overbooked.as_ref(), &vm.spec)?;
     let must_fetch_image = check_storage(index, vm, host)?;
-    if let Some(refusal) = ask.rules.refusal(index, row) {
+    if let Some(refusal) = prepared.rules.refusal(index, row) {
         return Err(refusal);
     }
-    let berth = allocate(host, layout, free, &ask.demand)?;
-    let cost = ask.rules.cost(index, row).unwrap_or_default();
-    let wishes = index.equivalence_class_at(ask.equivalence_class).host_fits[row].unmet_preferences;
-    let cost = Cost { unmet_preferences: cost.unmet_preferences.saturating_add(wishes), ..cost };
-    let candidate = build_candidate(index, ask, row, cost, must_fetch_image, &berth);
-    Ok((berth, candidate))
+    let allocation = allocate(host, layout, free, &prepared.demand)?;
+    let cost = prepared.rules.cost(index, row).unwrap_or_default();
+    let preference_cost = index.equivalence_class_at(prepared.equivalence_class).host_fits[row].unmet_preferences;
+    let cost = Cost { unmet_preferences: cost.unmet_preferences.saturating_add(preference_cost), ..cost };
+    let candidate = build_candidate(index, prepared, row, cost, must_fetch_image, &allocation);
+    Ok((allocation, candidate))
 }
 
-/// Why a VM fits on no host: the number of hosts, and the reasons of at most `most` hosts in the order of their
+/// Why a VM fits on no host: the number of hosts, and the reasons of at most `max` hosts in the order of their
 /// names.
 pub(crate) fn refusals(
     index: &PlannerIndex,
     vm: &Vm,
-    ask: &PreparedVm<'_>,
-    most: usize,
+    prepared: &PreparedVm<'_>,
+    max: usize,
 ) -> (usize, Vec<(Name, Refusal)>) {
-    if let Some(stray) = index.view.unfenced_reason(vm.uid()) {
-        return (1, vec![Refusal::of_unfenced(stray)]);
+    if let Some(unfenced) = index.view.unfenced_reason(vm.uid()) {
+        return (1, vec![Refusal::of_unfenced(unfenced)]);
     }
     let refusal = |row: &usize| {
-        let refusal = evaluate_host(index, vm, ask, *row).err()?;
+        let refusal = evaluate_host(index, vm, prepared, *row).err()?;
         Some((index.rows[*row].host.meta.name.clone(), refusal))
     };
-    let there = || index.rows_by_name.iter().filter(|row| !index.is_excluded(**row));
-    (there().count(), there().filter_map(refusal).take(most).collect())
+    let candidates = || index.rows_by_name.iter().filter(|row| !index.is_excluded(**row));
+    (candidates().count(), candidates().filter_map(refusal).take(max).collect())
 }
 
 pub(crate) fn host_of(index: &PlannerIndex, row: usize) -> HostUid {

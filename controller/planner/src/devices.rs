@@ -21,30 +21,31 @@ pub(crate) struct DeviceRequest {
 
 /// The devices that a VM requests, by kind.
 pub(crate) fn device_requests(host: &Host, free: &FreeResources, spec: &VmSpec) -> Vec<DeviceRequest> {
-    let mut wanted: Vec<DeviceRequest> = Vec::new();
+    let mut requested: Vec<DeviceRequest> = Vec::new();
     for demand in &spec.devices {
         let count = demand.count as usize;
-        if let Some(held) = wanted.iter_mut().find(|held| held.kind == demand.kind) {
-            held.count += count;
+        if let Some(current) = requested.iter_mut().find(|current| current.kind == demand.kind) {
+            current.count += count;
             continue;
         }
         let devices = host.inventory.devices.iter().enumerate();
         let can_be_given = devices.filter(|(at, device)| device.kind == demand.kind && free.devices[*at]);
-        wanted.push(DeviceRequest { kind: demand.kind, count, free: can_be_given.map(|(at, _)| at).collect() });
+        requested.push(DeviceRequest { kind: demand.kind, count, free: can_be_given.map(|(at, _)| at).collect() });
     }
-    wanted
+    requested
 }
 
 /// Whether the host has enough free devices on any node.
-pub(crate) fn check_available(host: &Host, wanted: &[DeviceRequest]) -> Result<(), Refusal> {
-    if pick(host, wanted, false, |_| true).is_some() { Ok(()) } else { Err(refusal(host, wanted, None)) }
+pub(crate) fn check_available(host: &Host, requested: &[DeviceRequest]) -> Result<(), Refusal> {
+    if pick(host, requested, false, |_| true).is_some() { Ok(()) } else { Err(refusal(host, requested, None)) }
 }
 
 /// The first kind with too few free devices, on one node if one is given.
-pub(crate) fn refusal(host: &Host, wanted: &[DeviceRequest], node: Option<NodeId>) -> Refusal {
-    let is_there = |at: &&usize| host.inventory.devices[**at].node.is_none_or(|id| node.is_none_or(|node| node == id));
-    let free = |kind: &DeviceRequest| kind.free.iter().filter(is_there).count();
-    let short = wanted.iter().find(|kind| free(kind) < kind.count).or_else(|| wanted.last());
+pub(crate) fn refusal(host: &Host, requested: &[DeviceRequest], node: Option<NodeId>) -> Refusal {
+    let is_on_nodes =
+        |at: &&usize| host.inventory.devices[**at].node.is_none_or(|id| node.is_none_or(|node| node == id));
+    let free = |kind: &DeviceRequest| kind.free.iter().filter(is_on_nodes).count();
+    let short = requested.iter().find(|kind| free(kind) < kind.count).or_else(|| requested.last());
     let short = short.expect("only a VM that requests devices is rejected because of devices");
     Refusal::Devices {
         kind: short.kind,
@@ -56,31 +57,31 @@ pub(crate) fn refusal(host: &Host, wanted: &[DeviceRequest], node: Option<NodeId
 }
 
 /// Number of devices that would have to come from other nodes.
-pub(crate) fn count_remote(host: &Host, wanted: &[DeviceRequest], is_ours: impl Fn(NodeId) -> bool) -> u32 {
-    let near = |at: &&usize| host.inventory.devices[**at].node.is_none_or(&is_ours);
-    let missing = wanted.iter().map(|kind| kind.count.saturating_sub(kind.free.iter().filter(near).count()));
+pub(crate) fn count_remote(host: &Host, requested: &[DeviceRequest], is_chosen_node: impl Fn(NodeId) -> bool) -> u32 {
+    let near = |at: &&usize| host.inventory.devices[**at].node.is_none_or(&is_chosen_node);
+    let missing = requested.iter().map(|kind| kind.count.saturating_sub(kind.free.iter().filter(near).count()));
     u32::try_from(missing.sum::<usize>()).unwrap_or(u32::MAX)
 }
 
 /// Chooses devices, in ascending order; none if there are too few. `only` excludes devices of other nodes.
 pub(crate) fn pick(
     host: &Host,
-    wanted: &[DeviceRequest],
+    requested: &[DeviceRequest],
     only: bool,
-    is_ours: impl Fn(NodeId) -> bool,
+    is_chosen_node: impl Fn(NodeId) -> bool,
 ) -> Option<Vec<PciAddress>> {
-    if wanted.is_empty() {
+    if requested.is_empty() {
         return Some(Vec::new());
     }
     let all = &host.inventory.devices;
-    let is_near = |at: usize| all[at].node.is_none_or(&is_ours);
-    let is_card_of = |card: &PciDevice, function: &PciDevice| function.physical == Some(card.address);
+    let is_near = |at: usize| all[at].node.is_none_or(&is_chosen_node);
+    let is_nic_of = |nic: &PciDevice, function: &PciDevice| function.physical == Some(nic.address);
     // Number of requested virtual functions that would become unavailable with this card.
     let functions = |at: usize| {
-        let asked = wanted.iter().flat_map(|kind| &kind.free);
-        asked.filter(|other| is_card_of(&all[at], &all[**other])).count()
+        let candidates = requested.iter().flat_map(|kind| &kind.free);
+        candidates.filter(|other| is_nic_of(&all[at], &all[**other])).count()
     };
-    let mut kinds: Vec<(&DeviceRequest, Vec<usize>)> = wanted
+    let mut kinds: Vec<(&DeviceRequest, Vec<usize>)> = requested
         .iter()
         .map(|kind| (kind, kind.free.iter().copied().filter(|at| !only || is_near(*at)).collect()))
         .collect();
@@ -98,7 +99,9 @@ pub(crate) fn pick(
                 }
             });
             let clashes = |given: &[usize], at: usize| {
-                given.iter().any(|held| is_card_of(&all[*held], &all[at]) || is_card_of(&all[at], &all[*held]))
+                given
+                    .iter()
+                    .any(|candidate| is_nic_of(&all[*candidate], &all[at]) || is_nic_of(&all[at], &all[*candidate]))
             };
             let mut count = 0;
             for at in order {

@@ -30,27 +30,30 @@ impl Explanation {
 /// were not.
 pub fn explain(view: &Cluster, index: &mut PlannerIndex, vm: &Vm) -> Explanation {
     index.sync_to(view);
-    if let Some(stray) = view.unfenced_reason(vm.uid()) {
-        let (host, refusal) = Refusal::of_unfenced(stray);
+    if let Some(unfenced) = view.unfenced_reason(vm.uid()) {
+        let (host, refusal) = Refusal::of_unfenced(unfenced);
         let hosts = vec![(host, Err(refusal))];
         return Explanation { hosts, smallest_change: None };
     }
-    let mark = index.savepoint();
-    let placed = vm.assignment.as_ref().and_then(|held| Some((view.vms.get(&vm.uid())?, index.row(held.host)?, held)));
-    if let Some((vm, row, held)) = placed {
-        index.try_removing(vm, row, &held.resources);
+    let savepoint = index.savepoint();
+    let placed = vm
+        .assignment
+        .as_ref()
+        .and_then(|assignment| Some((view.vms.get(&vm.uid())?, index.row(assignment.host)?, assignment)));
+    if let Some((vm, row, assignment)) = placed {
+        index.try_removing(vm, row, &assignment.resources);
     }
-    let ask = PreparedVm::of(index, vm);
+    let prepared = PreparedVm::of(index, vm);
     let hosts: Vec<_> = index
         .rows_by_name
         .iter()
         .map(|row| {
-            let word = evaluate_host(index, vm, &ask, *row).map(|(_, candidate)| candidate);
+            let word = evaluate_host(index, vm, &prepared, *row).map(|(_, candidate)| candidate);
             (index.rows[*row].host.meta.name.clone(), word)
         })
         .collect();
     let smallest_change =
         if hosts.iter().any(|(_, word)| word.is_ok()) { None } else { find_smallest_change(index, vm) };
-    index.rollback_to(mark);
+    index.rollback_to(savepoint);
     Explanation { hosts, smallest_change }
 }

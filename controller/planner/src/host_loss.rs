@@ -41,19 +41,19 @@ pub struct OutageImpact {
 pub fn simulate_each_host_loss(view: &Cluster, index: &mut PlannerIndex) -> Vec<HostLossImpact> {
     index.sync_to(view);
     let rows = index.rows_by_name.clone();
-    let carrying =
+    let occupied =
         rows.into_iter().filter(|row| view.vms_on(host_of(index, *row)).next().is_some()).collect::<Vec<_>>();
     let loss = |row: usize| {
         let host = Arc::clone(&index.rows[row].host);
-        let mut homeless = Vec::new();
-        let vms = simulate_loss(view, index, vec![row], |_, vm, _, berth| {
-            if berth.is_none() {
-                homeless.push(vm.uid());
+        let mut unplaced = Vec::new();
+        let vms = simulate_loss(view, index, vec![row], |_, vm, _, allocation| {
+            if allocation.is_none() {
+                unplaced.push(vm.uid());
             }
         });
-        HostLossImpact { host: host.uid(), name: host.meta.name.clone(), vm_count: vms, unschedulable: homeless }
+        HostLossImpact { host: host.uid(), name: host.meta.name.clone(), vm_count: vms, unschedulable: unplaced }
     };
-    carrying.into_iter().map(loss).collect()
+    occupied.into_iter().map(loss).collect()
 }
 
 /// Simulates the loss of these hosts at once. Ignores unknown hosts.
@@ -61,9 +61,9 @@ pub fn simulate_outage(view: &Cluster, index: &mut PlannerIndex, hosts: &BTreeSe
     index.sync_to(view);
     let rows: Vec<usize> = hosts.iter().filter_map(|host| index.row(*host)).collect();
     let mut outage = OutageImpact { hosts_left: index.rows.len() - rows.len(), ..OutageImpact::default() };
-    simulate_loss(view, index, rows, |index, vm, ask, berth| match berth {
+    simulate_loss(view, index, rows, |index, vm, prepared, allocation| match allocation {
         Some(row) => outage.moved.push((vm.uid(), host_of(index, row))),
-        None => outage.unschedulable.push((vm.uid(), refusals(index, vm, ask, Unplaced::MAX_LISTED_REFUSALS).1)),
+        None => outage.unschedulable.push((vm.uid(), refusals(index, vm, prepared, Unplaced::MAX_LISTED_REFUSALS).1)),
     });
     outage
 }
@@ -74,9 +74,9 @@ fn simulate_loss(
     view: &Cluster,
     index: &mut PlannerIndex,
     rows: Vec<usize>,
-    mut tell: impl FnMut(&PlannerIndex, &Vm, &PreparedVm<'_>, Option<usize>),
+    mut emit: impl FnMut(&PlannerIndex, &Vm, &PreparedVm<'_>, Option<usize>),
 ) -> usize {
-    let mark = index.savepoint();
+    let savepoint = index.savepoint();
     let mut vms: Vec<&Arc<Vm>> = Vec::new();
     for row in &rows {
         for vm in view.vms_on(host_of(index, *row)) {
@@ -89,14 +89,15 @@ fn simulate_loss(
     vms.retain(|vm| !vm.meta.is_deleting());
     vms.sort_by_key(|vm| Reverse((vm.spec.rules.priority, vm.spec.cpus, vm.spec.memory, Reverse(vm.uid()))));
     for vm in &vms {
-        let ask = PreparedVm::of(index, vm);
-        let chosen = choose_host(index, vm, &ask, TieBreaker::FewestVms).map(|(row, berth, _)| (row, berth.resources));
-        tell(index, vm, &ask, chosen.as_ref().map(|(row, _)| *row));
+        let prepared = PreparedVm::of(index, vm);
+        let chosen = choose_host(index, vm, &prepared, TieBreaker::FewestVms)
+            .map(|(row, allocation, _)| (row, allocation.resources));
+        emit(index, vm, &prepared, chosen.as_ref().map(|(row, _)| *row));
         if let Some((row, resources)) = chosen {
             index.try_placing(vm, row, &resources);
         }
     }
-    index.rollback_to(mark);
+    index.rollback_to(savepoint);
     index.exclude_hosts(Vec::new());
     vms.len()
 }

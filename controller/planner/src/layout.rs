@@ -93,7 +93,7 @@ impl Layout {
 
     /// Index of a thread's core, and the thread's bit there.
     fn thread_position(&self, thread: ThreadId) -> Option<(usize, usize)> {
-        let at = self.thread_positions.binary_search_by_key(&thread, |(held, _, _)| *held).ok()?;
+        let at = self.thread_positions.binary_search_by_key(&thread, |(candidate, _, _)| *candidate).ok()?;
         Some((self.thread_positions[at].1, self.thread_positions[at].2))
     }
 }
@@ -125,35 +125,35 @@ pub(crate) struct FreeResources {
 }
 
 impl FreeResources {
-    pub(crate) fn of(host: &Host, layout: &Layout, held: &HostBookings) -> Self {
+    pub(crate) fn of(host: &Host, layout: &Layout, bookings: &HostBookings) -> Self {
         let inventory = &host.inventory;
         let mut threads: Vec<u64> = layout.cores.iter().map(|core| core.usable_thread_mask).collect();
-        for (core, bit) in held.booked_threads().filter_map(|thread| layout.thread_position(thread)) {
+        for (core, bit) in bookings.booked_threads().filter_map(|thread| layout.thread_position(thread)) {
             threads[core] &= !(1 << bit);
         }
-        let for_vms = (layout.thread_count - layout.reserved_thread_count).saturating_sub(held.booked_thread_count())
-            as u64
+        let for_vms = (layout.thread_count - layout.reserved_thread_count)
+            .saturating_sub(bookings.booked_thread_count()) as u64
             * 1000;
         let pages = layout
             .nodes
             .iter()
             .map(|node| {
                 [PageSize::Small, PageSize::Huge2M, PageSize::Huge1G]
-                    .map(|page| held.free_pages(inventory, *node, page))
+                    .map(|page| bookings.free_pages(inventory, *node, page))
             })
             .collect();
-        let can_be_given = |device| held.device_group_owner(inventory, device).is_none();
+        let can_be_given = |device| bookings.device_group_owner(inventory, device).is_none();
         Self {
             thread_masks: threads,
             pages,
-            ordinary_memory: held.free_ordinary_memory(inventory),
-            shared_cpu: for_vms.saturating_sub(held.shared_cpu()),
+            ordinary_memory: bookings.free_ordinary_memory(inventory),
+            shared_cpu: for_vms.saturating_sub(bookings.shared_cpu()),
             devices: inventory
                 .devices
                 .iter()
                 .map(|device| device.iommu_group.is_some() && can_be_given(device))
                 .collect(),
-            vm_count: held.vm_count(),
+            vm_count: bookings.vm_count(),
         }
     }
 
@@ -211,7 +211,7 @@ pub(crate) struct HostSummary {
 impl HostSummary {
     pub(crate) fn of(host: &Host, layout: &Layout, free: &FreeResources, overbooked: bool) -> Self {
         let small = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let mut brief = Self {
+        let mut summary = Self {
             vm_count: small(free.vm_count),
             free_ordinary_memory: free.ordinary_memory.0,
             free_shared_cpu: free.shared_cpu,
@@ -224,31 +224,31 @@ impl HostSummary {
         let (mut of_node, mut of_cache) = ([0; 3], [0; 3]);
         let mut place = None;
         for (at, core) in layout.cores.iter().enumerate() {
-            let here = (core.node, core.cache);
-            if place.is_some_and(|(node, _)| node != here.0) {
+            let location = (core.node, core.cache);
+            if place.is_some_and(|(node, _)| node != location.0) {
                 of_node = [0; 3];
             }
-            if place.is_some_and(|last| last != here) {
+            if place.is_some_and(|last| last != location) {
                 of_cache = [0; 3];
             }
-            place = Some(here);
+            place = Some(location);
             let all = free.count_free_core_threads(at);
             let whole = free.is_core_free(layout, at);
             let counts = [all, if whole { all } else { 0 }, u32::from(whole)];
             for (at, count) in counts.into_iter().enumerate() {
                 of_node[at] += count;
                 of_cache[at] += count;
-                brief.free_threads[at] += count;
-                brief.max_node_threads[at] = brief.max_node_threads[at].max(of_node[at]);
-                brief.max_cache_threads[at] = brief.max_cache_threads[at].max(of_cache[at]);
+                summary.free_threads[at] += count;
+                summary.max_node_threads[at] = summary.max_node_threads[at].max(of_node[at]);
+                summary.max_cache_threads[at] = summary.max_cache_threads[at].max(of_cache[at]);
             }
         }
         for node in &free.pages {
             for (at, count) in node.iter().enumerate() {
-                brief.free_pages[at] = brief.free_pages[at].saturating_add(*count);
-                brief.max_node_pages[at] = brief.max_node_pages[at].max(*count);
+                summary.free_pages[at] = summary.free_pages[at].saturating_add(*count);
+                summary.max_node_pages[at] = summary.max_node_pages[at].max(*count);
             }
         }
-        brief
+        summary
     }
 }

@@ -11,8 +11,8 @@ use crate::refusal::{Refusal, cached_layout};
 /// Chooses resources for `spec` on this host, as if the VM had none there.
 pub fn allocate_on_host(view: &Cluster, host: &Host, vm: &Vm, spec: &VmSpec) -> Result<Resources, Refusal> {
     let mut others = HostBookings::clone(&view.occupied_resources(host.uid()));
-    if let Some(held) = vm.assignment.as_ref().filter(|held| held.host == host.uid()) {
-        others.release(vm.uid(), &held.resources);
+    if let Some(assignment) = vm.assignment.as_ref().filter(|assignment| assignment.host == host.uid()) {
+        others.release(vm.uid(), &assignment.resources);
     }
     let layout = cached_layout(&host.inventory);
     let free = FreeResources::of(host, &layout, &others);

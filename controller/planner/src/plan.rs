@@ -86,40 +86,40 @@ pub struct Plan {
 pub fn plan(view: &Cluster, index: &mut PlannerIndex, after: Option<QueuePosition>, budget: Budget) -> Plan {
     index.sync_to(view);
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let most = budget.max_vms.max(1);
+    let max = budget.max_vms.max(1);
     let turns: Vec<QueuePosition> =
-        index.pending_vms.range((from, Bound::Unbounded)).take(most.saturating_add(1)).copied().collect();
-    let mut vms: Vec<Arc<Vm>> = turns.iter().take(most).filter_map(|turn| view.vms.get(&turn.vm).cloned()).collect();
+        index.pending_vms.range((from, Bound::Unbounded)).take(max.saturating_add(1)).copied().collect();
+    let mut vms: Vec<Arc<Vm>> = turns.iter().take(max).filter_map(|turn| view.vms.get(&turn.vm).cloned()).collect();
     let prepared = index.prepare_counters(&vms);
     vms.truncate(prepared);
     let mut plan = Plan::default();
     if turns.len() > vms.len() {
         plan.next = vms.last().map(|vm| QueuePosition::of(vm));
     }
-    let figures = NumberChanges::for_pending_count(index.pending_vms.len());
-    let mark = index.savepoint();
+    let number_changes = NumberChanges::for_pending_count(index.pending_vms.len());
+    let savepoint = index.savepoint();
     let mut placed = place_in_best_order(index, &vms);
     // In the order in which they were placed, because rules depend on earlier placements.
     let (mut assigns, mut notes) = (BTreeMap::new(), Vec::new());
     // All reasons describe the final state, which includes VMs that were placed later.
     for vm in &vms {
-        let verdict = match placed.remove(&vm.uid()) {
+        let result = match placed.remove(&vm.uid()) {
             Some(PlacedVm { host, candidate, resources, placement_order: order }) => {
                 let generation = vm.meta.generation;
                 assigns.insert(order, Body::Assign { vm: vm.uid(), generation, host, resources });
                 PlacementResult::Placed { host, candidate }
             }
             None => {
-                let ask = PreparedVm::of(index, vm);
-                let (hosts, listed) = refusals(index, vm, &ask, Unplaced::MAX_LISTED_REFUSALS);
+                let prepared = PreparedVm::of(index, vm);
+                let (hosts, listed) = refusals(index, vm, &prepared, Unplaced::MAX_LISTED_REFUSALS);
                 let refused = Unschedulable { host_count: hosts, refusals: listed };
-                notes.extend(build_refusals_update(vm, &refused, figures));
+                notes.extend(build_refusals_update(vm, &refused, number_changes));
                 PlacementResult::Refused(refused)
             }
         };
-        plan.results.push((vm.uid(), verdict));
+        plan.results.push((vm.uid(), result));
     }
-    index.rollback_to(mark);
+    index.rollback_to(savepoint);
     plan.commands = assigns.into_values().chain(notes).collect();
     plan
 }
@@ -143,7 +143,7 @@ const MAX_SHUFFLES: usize = 12;
 
 /// Places the VMs on the index in the order that places the most, and leaves them there.
 fn place_in_best_order(index: &mut PlannerIndex, vms: &[Arc<Vm>]) -> Attempt {
-    let mark = index.savepoint();
+    let savepoint = index.savepoint();
     let plain: Vec<&Arc<Vm>> = vms.iter().collect();
     let mut best = place_in_order(index, &plain, TieBreaker::FewestVms);
     if best.len() == vms.len()
@@ -152,7 +152,7 @@ fn place_in_best_order(index: &mut PlannerIndex, vms: &[Arc<Vm>]) -> Attempt {
     {
         return best;
     }
-    let seniors: BTreeSet<VmUid> =
+    let earlier_vms: BTreeSet<VmUid> =
         vms.iter().filter(|vm| vm.unplaced.is_some()).map(|vm| vm.uid()).filter(|vm| best.contains_key(vm)).collect();
     let size = |vm: &&Arc<Vm>| (vm.spec.cpus, vm.spec.memory, vm.uid());
     let mut largest = plain.clone();
@@ -161,7 +161,7 @@ fn place_in_best_order(index: &mut PlannerIndex, vms: &[Arc<Vm>]) -> Attempt {
     smallest.sort_by_key(size);
     let mut by_memory = plain.clone();
     by_memory.sort_by_key(|vm| Reverse((vm.spec.memory, vm.spec.cpus, vm.uid())));
-    let mut standing = (plain.clone(), TieBreaker::FewestVms);
+    let mut best_attempt = (plain.clone(), TieBreaker::FewestVms);
     let mut queue = vec![
         (smallest, TieBreaker::LeastFreeCpu),
         (by_memory, TieBreaker::LeastFreeCpu),
@@ -171,7 +171,7 @@ fn place_in_best_order(index: &mut PlannerIndex, vms: &[Arc<Vm>]) -> Attempt {
     let mut shuffles = 0;
     while best.len() < vms.len() {
         let Some((order, mode)) = queue.pop() else { break };
-        index.rollback_to(mark);
+        index.rollback_to(savepoint);
         let tried = place_in_order(index, &order, mode);
         // The VMs that did not fit go first in the next attempt.
         if shuffles < MAX_SHUFFLES && tried.len() < vms.len() && queue.is_empty() {
@@ -181,14 +181,14 @@ fn place_in_best_order(index: &mut PlannerIndex, vms: &[Arc<Vm>]) -> Attempt {
             queue.push((next, mode));
             shuffles += 1;
         }
-        let keeps_seniors = seniors.iter().all(|vm| tried.contains_key(vm));
-        if keeps_seniors && placed_by_priority(vms, &tried) > placed_by_priority(vms, &best) {
+        let places_earlier_vms = earlier_vms.iter().all(|vm| tried.contains_key(vm));
+        if places_earlier_vms && placed_by_priority(vms, &tried) > placed_by_priority(vms, &best) {
             best = tried;
-            standing = (order, mode);
+            best_attempt = (order, mode);
         }
     }
-    index.rollback_to(mark);
-    place_in_order(index, &standing.0, standing.1)
+    index.rollback_to(savepoint);
+    place_in_order(index, &best_attempt.0, best_attempt.1)
 }
 
 /// Number of placed VMs by priority, highest first.
@@ -206,26 +206,26 @@ fn place_in_order(index: &mut PlannerIndex, order: &[&Arc<Vm>], mode: TieBreaker
     let mut left: Vec<&Arc<Vm>> = order.to_vec();
     loop {
         let before = placed.len();
-        let mut may_ease = Vec::new();
+        let mut may_be_unblocked = Vec::new();
         for vm in left {
-            let ask = PreparedVm::of(index, vm);
-            let Some((row, berth, candidate)) = choose_host(index, vm, &ask, mode) else {
+            let prepared = PreparedVm::of(index, vm);
+            let Some((row, allocation, candidate)) = choose_host(index, vm, &prepared, mode) else {
                 // Other placements may still satisfy its rules.
-                if ask.rules.depends_on_placements() {
-                    may_ease.push(vm);
+                if prepared.rules.depends_on_placements() {
+                    may_be_unblocked.push(vm);
                 }
                 continue;
             };
-            index.try_placing(vm, row, &berth.resources);
+            index.try_placing(vm, row, &allocation.resources);
             let host = host_of(index, row);
             placed.insert(
                 vm.uid(),
-                PlacedVm { host, candidate, resources: berth.resources, placement_order: placed.len() },
+                PlacedVm { host, candidate, resources: allocation.resources, placement_order: placed.len() },
             );
         }
-        if placed.len() == before || may_ease.is_empty() {
+        if placed.len() == before || may_be_unblocked.is_empty() {
             return placed;
         }
-        left = may_ease;
+        left = may_be_unblocked;
     }
 }

@@ -65,11 +65,11 @@ pub const MIN_PLACEMENT_AGE: Millis = Millis(10 * 60 * 1000);
 /// Minimum difference between the loads of two hosts after a move, in percentage points.
 pub const LOAD_MARGIN: u64 = 20;
 
-/// Finds at most `most` moves that would improve the cluster. Each one is possible after those before it.
-pub fn find_rebalancing_moves(view: &Cluster, index: &mut PlannerIndex, most: usize) -> Vec<Move> {
+/// Finds at most `max` moves that would improve the cluster. Each one is possible after those before it.
+pub fn find_rebalancing_moves(view: &Cluster, index: &mut PlannerIndex, max: usize) -> Vec<Move> {
     index.sync_to(view);
-    let mark = index.savepoint();
-    let mut strains = ViolationTracker::of(view, index);
+    let savepoint = index.savepoint();
+    let mut violations = ViolationTracker::of(view, index);
     let mut moves = Vec::new();
     // Moves only increase the load of their new hosts, so hosts with little more load than this one lose no VM
     // because of load.
@@ -79,26 +79,26 @@ pub fn find_rebalancing_moves(view: &Cluster, index: &mut PlannerIndex, most: us
         .min();
     let least_load = least_load.unwrap_or(100);
     for vm in view.vms.values() {
-        if moves.len() >= most {
+        if moves.len() >= max {
             break;
         }
-        let Some(held) = &vm.assignment else { continue };
-        let settled = held.at.plus(MIN_PLACEMENT_AGE) <= view.last_entry_time;
-        let Some(row) = index.row(held.host).filter(|_| settled && !vm.meta.is_deleting()) else { continue };
+        let Some(assignment) = &vm.assignment else { continue };
+        let settled = assignment.at.plus(MIN_PLACEMENT_AGE) <= view.last_entry_time;
+        let Some(row) = index.row(assignment.host).filter(|_| settled && !vm.meta.is_deleting()) else { continue };
         if !may_improve(index, vm, row, least_load) {
             continue;
         }
-        if let Some((to, resources, gain)) = find_improvement(index, &mut strains, vm, row, &held.resources) {
+        if let Some((to, resources, gain)) = find_improvement(index, &mut violations, vm, row, &assignment.resources) {
             moves.push(Move {
                 vm: vm.uid(),
-                from: held.host,
+                from: assignment.host,
                 to: index.rows[to].host.uid(),
                 resources,
                 improvement: gain,
             });
         }
     }
-    index.rollback_to(mark);
+    index.rollback_to(savepoint);
     moves
 }
 
@@ -109,7 +109,7 @@ fn may_improve(index: &PlannerIndex, vm: &Vm, row: usize, least_load: u64) -> bo
         || !rules.affinity.is_empty()
         || !rules.spread.is_empty()
         || index.anti_affinity_against(vm).next().is_some()
-        || vm.assignment.as_ref().is_some_and(|held| nodes_spanned(index, row, &held.resources) > 1)
+        || vm.assignment.as_ref().is_some_and(|assignment| nodes_spanned(index, row, &assignment.resources) > 1)
 }
 
 /// Finds a better row, the allocation there, and the improvement.
@@ -118,69 +118,74 @@ type FindMove<'a> = dyn Fn(&PlannerIndex) -> Option<(usize, Allocation, Improvem
 /// Finds a better host for a VM. If there is one, the VM is placed there on the index, otherwise it stays.
 fn find_improvement(
     index: &mut PlannerIndex,
-    strains: &mut ViolationTracker,
+    violations: &mut ViolationTracker,
     vm: &Arc<Vm>,
     row: usize,
-    held: &Resources,
+    resources: &Resources,
 ) -> Option<(usize, Resources, Improvement)> {
     let before = load_percent(index, row);
-    let spans = nodes_spanned(index, row, held);
-    let touched = strains.affected_rules(index, vm);
-    let strained = strains.score(index, &touched);
-    let mark = index.savepoint();
-    index.try_removing(vm, row, held);
-    let ask = PreparedVm::of(index, vm);
-    let stays = evaluate_host(index, vm, &ask, row).map(|(_, candidate)| Candidate { node_count: spans, ..candidate });
-    let kinder = |index: &PlannerIndex| {
-        let (to, berth, there) = choose_host(index, vm, &ask, TieBreaker::FewestVms)?;
+    let spans = nodes_spanned(index, row, resources);
+    let touched = violations.affected_rules(index, vm);
+    let violation_score = violations.score(index, &touched);
+    let savepoint = index.savepoint();
+    index.try_removing(vm, row, resources);
+    let prepared = PreparedVm::of(index, vm);
+    let stays =
+        evaluate_host(index, vm, &prepared, row).map(|(_, candidate)| Candidate { node_count: spans, ..candidate });
+    let improve_rules = |index: &PlannerIndex| {
+        let (to, allocation, target_score) = choose_host(index, vm, &prepared, TieBreaker::FewestVms)?;
         let gain = match &stays {
             // Other problems of the host, such as a cordon, are no reason to move the VM.
-            Err(_) => ask.rules.refusal(index, row).map(|_| Improvement::Rules),
-            Ok(here) if there.skew < here.skew => Some(Improvement::Skew { before: here.skew, after: there.skew }),
-            Ok(here)
-                if there.skew == here.skew
-                    && there.unmet_preferences <= here.unmet_preferences
-                    && there.node_count < spans =>
+            Err(_) => prepared.rules.refusal(index, row).map(|_| Improvement::Rules),
+            Ok(current_score) if target_score.skew < current_score.skew => {
+                Some(Improvement::Skew { before: current_score.skew, after: target_score.skew })
+            }
+            Ok(current_score)
+                if target_score.skew == current_score.skew
+                    && target_score.unmet_preferences <= current_score.unmet_preferences
+                    && target_score.node_count < spans =>
             {
-                Some(Improvement::Nodes { before: spans, after: there.node_count })
+                Some(Improvement::Nodes { before: spans, after: target_score.node_count })
             }
             Ok(_) => None,
         }?;
-        Some((to, berth, gain))
+        Some((to, allocation, gain))
     };
-    let emptier = |index: &PlannerIndex| {
+    let reduce_load = |index: &PlannerIndex| {
         // Check the host with the most free CPU: if its load is not much lower, no other one's is.
-        let here = stays.as_ref().ok()?;
-        let (to, berth, there) = choose_host(index, vm, &ask, TieBreaker::MostFreeCpu)?;
-        let no_worse = there.untolerated_taints <= here.untolerated_taints
-            && there.skew <= here.skew
-            && there.unmet_preferences <= here.unmet_preferences
-            && there.node_count <= here.node_count;
-        let after = load_percent_with_free(index, to, berth.leftover_cpu);
+        let current_score = stays.as_ref().ok()?;
+        let (to, allocation, target_score) = choose_host(index, vm, &prepared, TieBreaker::MostFreeCpu)?;
+        let no_worse = target_score.untolerated_taints <= current_score.untolerated_taints
+            && target_score.skew <= current_score.skew
+            && target_score.unmet_preferences <= current_score.unmet_preferences
+            && target_score.node_count <= current_score.node_count;
+        let after = load_percent_with_free(index, to, allocation.leftover_cpu);
         let gain = Improvement::Load { before, after };
-        (no_worse && after + LOAD_MARGIN <= before).then_some((to, berth, gain))
+        (no_worse && after + LOAD_MARGIN <= before).then_some((to, allocation, gain))
     };
-    let ways: [&FindMove<'_>; 2] = [&kinder, &emptier];
-    for way in ways {
-        let Some((to, berth, gain)) = way(index).filter(|(to, _, _)| *to != row) else { continue };
-        let away = index.savepoint();
-        index.try_placing(vm, to, &berth.resources);
-        strains.apply_move(index, vm, row, to);
-        let after = strains.score(index, &touched);
+    let strategies: [&FindMove<'_>; 2] = [&improve_rules, &reduce_load];
+    for strategy in strategies {
+        let Some((to, allocation, gain)) = strategy(index).filter(|(to, _, _)| *to != row) else { continue };
+        let after_removal = index.savepoint();
+        index.try_placing(vm, to, &allocation.resources);
+        violations.apply_move(index, vm, row, to);
+        let after = violations.score(index, &touched);
         let is_worth = match gain {
-            Improvement::Rules => after.violated_rules < strained.violated_rules,
-            Improvement::Skew { .. } => after.violated_rules <= strained.violated_rules && after.skew < strained.skew,
+            Improvement::Rules => after.violated_rules < violation_score.violated_rules,
+            Improvement::Skew { .. } => {
+                after.violated_rules <= violation_score.violated_rules && after.skew < violation_score.skew
+            }
             Improvement::Nodes { .. } | Improvement::Load { .. } => {
-                after.violated_rules <= strained.violated_rules && after.skew <= strained.skew
+                after.violated_rules <= violation_score.violated_rules && after.skew <= violation_score.skew
             }
         };
         if is_worth {
-            return Some((to, berth.resources, gain));
+            return Some((to, allocation.resources, gain));
         }
-        strains.apply_move(index, vm, to, row);
-        index.rollback_to(away);
+        violations.apply_move(index, vm, to, row);
+        index.rollback_to(after_removal);
     }
-    index.rollback_to(mark);
+    index.rollback_to(savepoint);
     None
 }
 
@@ -195,10 +200,12 @@ fn load_percent_with_free(index: &PlannerIndex, row: usize, left: u64) -> u64 {
     all.saturating_sub(left) * 100 / all.max(1)
 }
 
-fn nodes_spanned(index: &PlannerIndex, row: usize, held: &Resources) -> u32 {
+fn nodes_spanned(index: &PlannerIndex, row: usize, resources: &Resources) -> u32 {
     let topology = &index.rows[row].host.inventory.topology;
-    let threads = held.vcpus.iter().copied().chain(held.dedicated.iter()).filter_map(|id| topology.thread(id));
-    let mut nodes: Vec<_> = threads.map(|thread| thread.node).chain(held.memory.iter().map(|part| part.node)).collect();
+    let threads =
+        resources.vcpus.iter().copied().chain(resources.dedicated.iter()).filter_map(|id| topology.thread(id));
+    let mut nodes: Vec<_> =
+        threads.map(|thread| thread.node).chain(resources.memory.iter().map(|part| part.node)).collect();
     nodes.sort_unstable();
     nodes.dedup();
     u32::try_from(nodes.len()).unwrap_or(u32::MAX)

@@ -171,11 +171,11 @@ fn join_list<T: fmt::Display>(values: &[T], between: &str) -> String {
 }
 
 /// Text for a topology domain, such as `zone "a"`; only `host` for a host.
-fn topology_domain_text(domain: &TopologyKey, part: &str) -> String {
-    match domain {
+fn topology_domain_text(topology_key: &TopologyKey, topology_domain: &str) -> String {
+    match topology_key {
         TopologyKey::Host => "host".into(),
-        TopologyKey::Rack | TopologyKey::Zone => format!("{domain} {part:?}"),
-        TopologyKey::Label(key) => format!("{key} {part:?}"),
+        TopologyKey::Rack | TopologyKey::Zone => format!("{topology_key} {topology_domain:?}"),
+        TopologyKey::Label(key) => format!("{key} {topology_domain:?}"),
     }
 }
 
@@ -214,8 +214,8 @@ impl Refusal {
     }
 
     /// Why an unfenced VM is placed nowhere, and the host on which it may still run.
-    pub(crate) fn of_unfenced(stray: UnfencedReason) -> (Name, Self) {
-        let (host, refusal) = match stray {
+    pub(crate) fn of_unfenced(unfenced: UnfencedReason) -> (Name, Self) {
+        let (host, refusal) = match unfenced {
             UnfencedReason::Orphan(host) => (host, Self::Orphan),
             UnfencedReason::Evicted(host) => (host, Self::Evicted),
             UnfencedReason::AwaitingReport(host) => (host, Self::Awaited),
@@ -241,11 +241,11 @@ impl fmt::Display for Refusal {
                 "has not reported since the cluster was restored, and the VM may run there; it is not started until the \
                  host reports, is confirmed dead, or is removed for good"
             ),
-            Self::NotAlive(how) => write!(f, "is {how}: it sends no heartbeats"),
+            Self::NotAlive(liveness) => write!(f, "is {liveness}: it sends no heartbeats"),
             Self::Cordoned => write!(f, "is cordoned"),
-            Self::Overbooked(why) => write!(f, "is overbooked: {why}"),
+            Self::Overbooked(reason) => write!(f, "is overbooked: {reason}"),
             Self::ImageMissing => write!(f, "does not have the image's file"),
-            Self::ImageRefused(why) => write!(f, "rejected the image's file: {why}"),
+            Self::ImageRefused(reason) => write!(f, "rejected the image's file: {reason}"),
             Self::ImageSize { expected, found } => {
                 write!(f, "has the image with a virtual size of {found}, not {expected}")
             }
@@ -257,33 +257,33 @@ impl fmt::Display for Refusal {
             Self::NotAskedFor(hosts) => write!(f, "does not match the requested labels: {}", join_list(hosts, ", or ")),
             Self::NotInGroup(group) => write!(f, "is not in the host group {:?}", group.as_str()),
             Self::Tainted(taint) => write!(f, "has the taint {taint}, which the VM does not tolerate"),
-            Self::NoDomain { topology_key: domain, rule } => {
-                write!(f, "belongs to no {domain}, which the VM's {rule} requires")
+            Self::NoDomain { topology_key, rule } => {
+                write!(f, "belongs to no {topology_key}, which the VM's {rule} requires")
             }
-            Self::NotNear { topology_key: domain, topology_domain: part, vms } => {
+            Self::NotNear { topology_key, topology_domain, vms } => {
                 write!(
                     f,
                     "violates the affinity to VMs with {vms}: its {} has none",
-                    topology_domain_text(domain, part)
+                    topology_domain_text(topology_key, topology_domain)
                 )
             }
-            Self::TooNear { topology_key: domain, topology_domain: part, vms, count } => {
+            Self::TooNear { topology_key, topology_domain, vms, count } => {
                 write!(
                     f,
                     "violates the anti-affinity to VMs with {vms}: its {} has {count}",
-                    topology_domain_text(domain, part)
+                    topology_domain_text(topology_key, topology_domain)
                 )
             }
-            Self::KeptAway { topology_key: domain, topology_domain: part, vms, count } => {
-                let place = topology_domain_text(domain, part);
+            Self::KeptAway { topology_key, topology_domain, vms, count } => {
+                let place = topology_domain_text(topology_key, topology_domain);
                 write!(f, "violates the anti-affinity of {count} VMs in its {place} to VMs with {vms}")
             }
-            Self::Uneven { topology_key: domain, topology_domain: part, vms, count, min_count: least, max_skew } => {
+            Self::Uneven { topology_key, topology_domain, vms, count, min_count, max_skew } => {
                 write!(
                     f,
-                    "violates the spread of VMs with {vms}: {count} in its {}, {least} in the emptiest, \
+                    "violates the spread of VMs with {vms}: {count} in its {}, {min_count} in the emptiest, \
                  and the difference can be at most {max_skew}",
-                    topology_domain_text(domain, part)
+                    topology_domain_text(topology_key, topology_domain)
                 )
             }
             Self::Threads { requested, free, reserved, total } => {
@@ -345,7 +345,7 @@ pub(crate) fn cached_layout(inventory: &Inventory) -> Arc<Layout> {
         static LAST: RefCell<Option<(Inventory, Arc<Layout>)>> = const { RefCell::new(None) };
     }
     LAST.with_borrow_mut(|last| match last {
-        Some((known, layout)) if Layout::has_same_layout(known, inventory) => Arc::clone(layout),
+        Some((existing, layout)) if Layout::has_same_layout(existing, inventory) => Arc::clone(layout),
         _ => {
             let layout = Arc::new(Layout::of(inventory));
             *last = Some((inventory.clone(), Arc::clone(&layout)));

@@ -82,10 +82,10 @@ pub(crate) struct RuleCosts {
 
 impl RuleCosts {
     /// Evaluates the rules of a VM.
-    pub(crate) fn of(index: &mut PlannerIndex, vm: &Vm, shape: usize) -> Self {
+    pub(crate) fn of(index: &mut PlannerIndex, vm: &Vm, class: usize) -> Self {
         let mut rules = Vec::new();
-        let asked = &vm.spec.rules;
-        for VmAffinity { anti, strength, topology_key: domain, vms } in &asked.affinity {
+        let requested = &vm.spec.rules;
+        for VmAffinity { anti, strength, topology_key: domain, vms } in &requested.affinity {
             let counter = index.counter_index(vm, domain, vms);
             rules.push(if *anti {
                 Rule::AntiAffinity { counter, strength: *strength }
@@ -97,19 +97,22 @@ impl RuleCosts {
         // The numbers of guards depend on the history of the index, but the first reason must be the same on every
         // index.
         let mut guards: Vec<&AntiAffinityTerm> = index.anti_affinity_against(vm).collect();
-        guards
-            .sort_by_key(|guard| (&index.topology_domains[guard.key.topology_key_index].topology_key, &guard.key.vms));
-        for guard in guards {
-            let by_part = guard.count_by_domain.iter().map(|(part, count)| (*part, *count)).collect();
-            let guard = CountedVms { topology_key_index: guard.key.topology_key_index, vms: guard.key.vms.clone() };
-            rules.push(Rule::AntiAffinityOfOthers { counted_vms: guard, count_by_domain: by_part });
+        guards.sort_by_key(|counted_vms| {
+            (&index.topology_domains[counted_vms.key.topology_key_index].topology_key, &counted_vms.key.vms)
+        });
+        for counted_vms in guards {
+            let count_by_domain =
+                counted_vms.count_by_domain.iter().map(|(domain_index, count)| (*domain_index, *count)).collect();
+            let counted_vms =
+                CountedVms { topology_key_index: counted_vms.key.topology_key_index, vms: counted_vms.key.vms.clone() };
+            rules.push(Rule::AntiAffinityOfOthers { counted_vms, count_by_domain });
         }
-        for Spread { topology_key: domain, max_skew, when_unsatisfiable, vms } in &asked.spread {
+        for Spread { topology_key: domain, max_skew, when_unsatisfiable, vms } in &requested.spread {
             let counter = index.counter_index(vm, domain, vms);
             let own = u32::from(vms.matches(&vm.meta.labels));
-            let least = min_count(index, counter, shape);
+            let min = min_count(index, counter, class);
             let strict = *when_unsatisfiable == WhenUnsatisfiable::DoNotSchedule;
-            rules.push(Rule::Spread { counter, own_count: own, min_count: least, max_skew: *max_skew, strict });
+            rules.push(Rule::Spread { counter, own_count: own, min_count: min, max_skew: *max_skew, strict });
         }
         let mut found = Self { rules, topology_key_costs: Vec::new() };
         for at in 0..found.rules.len() {
@@ -126,23 +129,23 @@ impl RuleCosts {
     fn add_rule(&mut self, index: &PlannerIndex, at: usize) {
         let rule = &self.rules[at];
         let kind = rule.topology_key_index(index);
-        let parts = index.topology_domains[kind].names.len();
-        let of_kind = match self.topology_key_costs.iter().position(|held| held.topology_key_index == kind) {
-            Some(held) => &mut self.topology_key_costs[held],
+        let domains = index.topology_domains[kind].names.len();
+        let of_kind = match self.topology_key_costs.iter().position(|candidate| candidate.topology_key_index == kind) {
+            Some(candidate) => &mut self.topology_key_costs[candidate],
             None => {
                 self.topology_key_costs
-                    .push(KeyCosts { topology_key_index: kind, domain_costs: vec![DomainCost::default(); parts] });
+                    .push(KeyCosts { topology_key_index: kind, domain_costs: vec![DomainCost::default(); domains] });
                 self.topology_key_costs.last_mut().expect("it was pushed")
             }
         };
-        if let Rule::AntiAffinityOfOthers { count_by_domain: by_part, .. } = rule {
-            for (part, _) in by_part {
-                of_kind.domain_costs[*part].is_excluded = true;
+        if let Rule::AntiAffinityOfOthers { count_by_domain, .. } = rule {
+            for (domain, _) in count_by_domain {
+                of_kind.domain_costs[*domain].is_excluded = true;
             }
             return;
         }
-        for (part, word) in of_kind.domain_costs.iter_mut().enumerate() {
-            let (closed, cost) = rule.cost_in(index, part);
+        for (domain, word) in of_kind.domain_costs.iter_mut().enumerate() {
+            let (closed, cost) = rule.cost_in(index, domain);
             word.is_excluded |= closed;
             word.skew = word.skew.saturating_add(cost.skew);
             word.unmet_preferences = word.unmet_preferences.saturating_add(cost.unmet_preferences);
@@ -165,14 +168,14 @@ impl RuleCosts {
 
     /// Lower bound over all hosts; none if the rules exclude every host.
     pub(crate) fn min_cost(&self) -> Option<Cost> {
-        let mut least = Cost::default();
+        let mut min = Cost::default();
         for KeyCosts { domain_costs: words, .. } in &self.topology_key_costs {
             let open = || words.iter().filter(|word| !word.is_excluded);
-            least.skew = least.skew.saturating_add(open().map(|word| word.skew).min()?);
-            least.unmet_preferences =
-                least.unmet_preferences.saturating_add(open().map(|word| word.unmet_preferences).min()?);
+            min.skew = min.skew.saturating_add(open().map(|word| word.skew).min()?);
+            min.unmet_preferences =
+                min.unmet_preferences.saturating_add(open().map(|word| word.unmet_preferences).min()?);
         }
-        Some(least)
+        Some(min)
     }
 
     /// The first rule that excludes a host.
@@ -191,20 +194,24 @@ impl RuleCosts {
 }
 
 /// Number of counted VMs in the emptiest domain, among those with a host that permits the VM.
-pub(crate) fn min_count(index: &PlannerIndex, counter: usize, shape: usize) -> u32 {
+pub(crate) fn min_count(index: &PlannerIndex, counter: usize, class: usize) -> u32 {
     let counter = index.counter_at(counter);
-    let parts = &index.topology_domains[counter.key.topology_key_index];
-    let mut is_there = vec![false; parts.names.len()];
-    for (row, standing) in index.equivalence_class_at(shape).host_fits.iter().enumerate() {
-        is_there[parts.domain_by_row[row]] |= standing.is_eligible && !index.is_excluded(row);
+    let domains = &index.topology_domains[counter.key.topology_key_index];
+    let mut is_present = vec![false; domains.names.len()];
+    for (row, fit) in index.equivalence_class_at(class).host_fits.iter().enumerate() {
+        is_present[domains.domain_by_row[row]] |= fit.is_eligible && !index.is_excluded(row);
     }
-    (1..is_there.len()).filter(|part| is_there[*part]).map(|part| counter.count_in_domain(part)).min().unwrap_or(0)
+    (1..is_present.len())
+        .filter(|domain| is_present[*domain])
+        .map(|domain| counter.count_in_domain(domain))
+        .min()
+        .unwrap_or(0)
 }
 
 impl Rule {
     fn topology_key_index(&self, index: &PlannerIndex) -> usize {
         match self {
-            Self::AntiAffinityOfOthers { counted_vms: guard, .. } => guard.topology_key_index,
+            Self::AntiAffinityOfOthers { counted_vms, .. } => counted_vms.topology_key_index,
             Self::Affinity { counter, .. } | Self::AntiAffinity { counter, .. } | Self::Spread { counter, .. } => {
                 index.counter_at(*counter).key.topology_key_index
             }
@@ -212,7 +219,7 @@ impl Rule {
     }
 
     /// Whether the rule excludes a domain, and its cost there.
-    fn cost_in(&self, index: &PlannerIndex, part: usize) -> (bool, Cost) {
+    fn cost_in(&self, index: &PlannerIndex, domain: usize) -> (bool, Cost) {
         let required_or = |strength: &RuleStrength, holds: bool| match strength {
             RuleStrength::Required => (!holds, Cost::default()),
             RuleStrength::Preferred(weight) => {
@@ -221,43 +228,43 @@ impl Rule {
         };
         match self {
             Self::Affinity { counter, is_first: first, strength } => {
-                let holds = part != NO_DOMAIN && (*first || index.counter_at(*counter).count_in_domain(part) > 0);
+                let holds = domain != NO_DOMAIN && (*first || index.counter_at(*counter).count_in_domain(domain) > 0);
                 required_or(strength, holds)
             }
             Self::AntiAffinity { counter, strength } => {
-                required_or(strength, index.counter_at(*counter).count_in_domain(part) == 0)
+                required_or(strength, index.counter_at(*counter).count_in_domain(domain) == 0)
             }
-            Self::AntiAffinityOfOthers { count_by_domain: by_part, .. } => {
-                (by_part.iter().any(|(held, _)| *held == part), Cost::default())
+            Self::AntiAffinityOfOthers { count_by_domain, .. } => {
+                (count_by_domain.iter().any(|(candidate, _)| *candidate == domain), Cost::default())
             }
-            Self::Spread { counter, own_count: own, min_count: least, max_skew, strict } => {
+            Self::Spread { counter, own_count: own, min_count: min, max_skew, strict } => {
                 let counter = index.counter_at(*counter);
-                let excess = |count: u32| (count + own).saturating_sub(*least).saturating_sub(*max_skew);
-                if part != NO_DOMAIN {
-                    let excess = excess(counter.count_in_domain(part));
+                let excess = |count: u32| (count + own).saturating_sub(*min).saturating_sub(*max_skew);
+                if domain != NO_DOMAIN {
+                    let excess = excess(counter.count_in_domain(domain));
                     return (
                         *strict && excess > 0,
                         Cost { skew: if *strict { 0 } else { excess }, unmet_preferences: 0 },
                     );
                 }
                 // Worse than in any domain.
-                let most = counter.count_by_domain.iter().copied().max().unwrap_or(0);
-                (*strict, Cost { skew: if *strict { 0 } else { excess(most) + 1 }, unmet_preferences: 0 })
+                let max = counter.count_by_domain.iter().copied().max().unwrap_or(0);
+                (*strict, Cost { skew: if *strict { 0 } else { excess(max) + 1 }, unmet_preferences: 0 })
             }
         }
     }
 
     fn refusal(&self, index: &PlannerIndex, row: usize) -> Option<Refusal> {
-        let parts = &index.topology_domains[self.topology_key_index(index)];
-        let part = parts.domain_by_row[row];
-        if !self.cost_in(index, part).0 {
+        let domains = &index.topology_domains[self.topology_key_index(index)];
+        let domain_index = domains.domain_by_row[row];
+        if !self.cost_in(index, domain_index).0 {
             return None;
         }
-        let (domain, name) = (parts.topology_key.clone(), parts.names[part].clone());
+        let (domain, name) = (domains.topology_key.clone(), domains.names[domain_index].clone());
         let nowhere = |domain: TopologyKey, rule| Refusal::NoDomain { topology_key: domain, rule };
         Some(match self {
-            Self::Affinity { .. } if part == NO_DOMAIN => nowhere(domain, "affinity"),
-            Self::Spread { .. } if part == NO_DOMAIN => nowhere(domain, "spread"),
+            Self::Affinity { .. } if domain_index == NO_DOMAIN => nowhere(domain, "affinity"),
+            Self::Spread { .. } if domain_index == NO_DOMAIN => nowhere(domain, "spread"),
             Self::Affinity { counter, .. } => Refusal::NotNear {
                 topology_key: domain,
                 topology_domain: name,
@@ -269,21 +276,24 @@ impl Rule {
                     topology_key: domain,
                     topology_domain: name,
                     vms: counter.key.vms.clone(),
-                    count: counter.count_in_domain(part),
+                    count: counter.count_in_domain(domain_index),
                 }
             }
-            Self::AntiAffinityOfOthers { counted_vms: guard, count_by_domain: by_part } => {
-                let count = by_part.iter().find(|(held, _)| *held == part).map_or(0, |(_, count)| *count);
-                Refusal::KeptAway { topology_key: domain, topology_domain: name, vms: guard.vms.clone(), count }
+            Self::AntiAffinityOfOthers { counted_vms, count_by_domain } => {
+                let count = count_by_domain
+                    .iter()
+                    .find(|(candidate, _)| *candidate == domain_index)
+                    .map_or(0, |(_, count)| *count);
+                Refusal::KeptAway { topology_key: domain, topology_domain: name, vms: counted_vms.vms.clone(), count }
             }
-            Self::Spread { counter, own_count: own, min_count: least, max_skew, .. } => {
+            Self::Spread { counter, own_count: own, min_count: min, max_skew, .. } => {
                 let counter = index.counter_at(*counter);
                 Refusal::Uneven {
                     topology_key: domain,
                     topology_domain: name,
                     vms: counter.key.vms.clone(),
-                    count: counter.count_in_domain(part) + own,
-                    min_count: *least,
+                    count: counter.count_in_domain(domain_index) + own,
+                    min_count: *min,
                     max_skew: *max_skew,
                 }
             }

@@ -65,12 +65,12 @@ impl fmt::Display for SpecChange {
             Self::Cpus { to } => write!(f, "request {to} CPUs"),
             Self::AnyHostLabels => write!(f, "allow hosts with any labels"),
             Self::AnyHostGroup => write!(f, "allow hosts of any group"),
-            Self::WithoutAffinity(VmAffinity { anti, topology_key: domain, vms, .. }) => {
-                let how = if *anti { "anti-affinity" } else { "affinity" };
-                write!(f, "remove the required {how} to VMs with {vms} by {domain}")
+            Self::WithoutAffinity(VmAffinity { anti, topology_key, vms, .. }) => {
+                let kind = if *anti { "anti-affinity" } else { "affinity" };
+                write!(f, "remove the required {kind} to VMs with {vms} by {topology_key}")
             }
-            Self::SoftSpread(Spread { topology_key: domain, vms, .. }) => {
-                write!(f, "set the spread of VMs with {vms} by {domain} to ScheduleAnyway")
+            Self::SoftSpread(Spread { topology_key, vms, .. }) => {
+                write!(f, "set the spread of VMs with {vms} by {topology_key} to ScheduleAnyway")
             }
             Self::Tolerate(taint) => write!(f, "tolerate the taint {taint}"),
             Self::Devices { kind, to } => write!(f, "request {to} PCI devices {kind}"),
@@ -91,12 +91,12 @@ impl SpecChange {
             Self::AnyHostLabels => spec.rules.hosts.clear(),
             Self::AnyHostGroup => spec.rules.host_group = None,
             Self::WithoutAffinity(rule) => {
-                let at = spec.rules.affinity.iter().position(|held| held == rule);
+                let at = spec.rules.affinity.iter().position(|candidate| candidate == rule);
                 at.map(|at| spec.rules.affinity.remove(at));
             }
             Self::SoftSpread(rule) => {
-                if let Some(held) = spec.rules.spread.iter_mut().find(|held| *held == rule) {
-                    held.when_unsatisfiable = WhenUnsatisfiable::ScheduleAnyway;
+                if let Some(candidate) = spec.rules.spread.iter_mut().find(|candidate| *candidate == rule) {
+                    candidate.when_unsatisfiable = WhenUnsatisfiable::ScheduleAnyway;
                 }
             }
             Self::Tolerate(Taint { key, value, effect }) => spec.rules.tolerations.push(Toleration {
@@ -134,9 +134,9 @@ impl SpecKnob {
     }
 
     fn from_steps(steps: Vec<SpecChange>) -> Option<Self> {
-        let most = steps.len() as u64;
+        let max = steps.len() as u64;
         let at = move |step: u64| steps[usize::try_from(step).unwrap_or(0).min(steps.len() - 1)].clone();
-        (most > 0).then(|| Self { steps: most, change: Box::new(at) })
+        (max > 0).then(|| Self { steps: max, change: Box::new(at) })
     }
 
     fn largest_change(&self) -> SpecChange {
@@ -145,32 +145,32 @@ impl SpecKnob {
 }
 
 /// All fields that can be changed to request less, in the order of preference.
-fn knobs(index: &PlannerIndex, spec: &VmSpec) -> Vec<SpecKnob> {
-    let mut levers = Vec::new();
+fn adjustable_settings(index: &PlannerIndex, spec: &VmSpec) -> Vec<SpecKnob> {
+    let mut options = Vec::new();
     let (rules, tuning) = (&spec.rules, spec.tuning);
     // Ordinary memory in whole MiB, for readable amounts.
     let unit = spec.page_size().bytes().0.max(Bytes::mib(1).0);
-    let least = VmSpec::MIN_MEMORY.0.div_ceil(unit);
+    let min = VmSpec::MIN_MEMORY.0.div_ceil(unit);
     let now = spec.memory.0.div_ceil(unit);
-    if now > least {
+    if now > min {
         let change = move |step: u64| SpecChange::Memory { to: Bytes((now - 1 - step) * unit) };
-        levers.push(SpecKnob { steps: now - least, change: Box::new(change) });
+        options.push(SpecKnob { steps: now - min, change: Box::new(change) });
     }
     let cpus = spec.cpus;
     if cpus > 1 {
         let change = move |step: u64| SpecChange::Cpus { to: cpus - 1 - u32::try_from(step).unwrap_or(0) };
-        levers.push(SpecKnob { steps: u64::from(cpus - 1), change: Box::new(change) });
+        options.push(SpecKnob { steps: u64::from(cpus - 1), change: Box::new(change) });
     }
     if !rules.hosts.is_empty() {
-        levers.push(SpecKnob::single_step(SpecChange::AnyHostLabels));
+        options.push(SpecKnob::single_step(SpecChange::AnyHostLabels));
     }
     if rules.host_group.is_some() {
-        levers.push(SpecKnob::single_step(SpecChange::AnyHostGroup));
+        options.push(SpecKnob::single_step(SpecChange::AnyHostGroup));
     }
     let required = rules.affinity.iter().filter(|rule| rule.strength == RuleStrength::Required);
-    levers.extend(required.map(|rule| SpecKnob::single_step(SpecChange::WithoutAffinity(rule.clone()))));
+    options.extend(required.map(|rule| SpecKnob::single_step(SpecChange::WithoutAffinity(rule.clone()))));
     let strict = rules.spread.iter().filter(|rule| rule.when_unsatisfiable == WhenUnsatisfiable::DoNotSchedule);
-    levers.extend(strict.map(|rule| SpecKnob::single_step(SpecChange::SoftSpread(rule.clone()))));
+    options.extend(strict.map(|rule| SpecKnob::single_step(SpecChange::SoftSpread(rule.clone()))));
     let mut taints: Vec<&Taint> = index
         .rows
         .iter()
@@ -180,38 +180,38 @@ fn knobs(index: &PlannerIndex, spec: &VmSpec) -> Vec<SpecKnob> {
         .collect();
     taints.sort_unstable();
     taints.dedup();
-    levers.extend(taints.into_iter().map(|taint| SpecKnob::single_step(SpecChange::Tolerate(taint.clone()))));
+    options.extend(taints.into_iter().map(|taint| SpecKnob::single_step(SpecChange::Tolerate(taint.clone()))));
     let mut kinds: Vec<PciId> = spec.devices.iter().map(|demand| demand.kind).collect();
     kinds.sort_unstable();
     kinds.dedup();
     for kind in kinds {
-        let asked: u32 = spec.devices.iter().filter(|demand| demand.kind == kind).map(|demand| demand.count).sum();
-        levers.extend(SpecKnob::from_steps((0..asked).rev().map(|to| SpecChange::Devices { kind, to }).collect()));
+        let requested: u32 = spec.devices.iter().filter(|demand| demand.kind == kind).map(|demand| demand.count).sum();
+        options.extend(SpecKnob::from_steps((0..requested).rev().map(|to| SpecChange::Devices { kind, to }).collect()));
     }
     if spec.performance.is_pinned() {
-        let looser = match tuning.smt {
+        let relaxed = match tuning.smt {
             SmtPolicy::Isolate => vec![SmtPolicy::WholeCores, SmtPolicy::Siblings],
             SmtPolicy::WholeCores => vec![SmtPolicy::Siblings],
             SmtPolicy::Siblings => Vec::new(),
         };
-        levers.extend(SpecKnob::from_steps(looser.into_iter().map(|to| SpecChange::Smt { to }).collect()));
+        options.extend(SpecKnob::from_steps(relaxed.into_iter().map(|to| SpecChange::Smt { to }).collect()));
         if tuning.numa == NumaPolicy::Single {
-            levers.push(SpecKnob::single_step(SpecChange::SeveralNumaNodes));
+            options.push(SpecKnob::single_step(SpecChange::SeveralNumaNodes));
         }
         if tuning.dedicated_emulator {
-            levers.push(SpecKnob::single_step(SpecChange::SharedEmulator));
+            options.push(SpecKnob::single_step(SpecChange::SharedEmulator));
         }
         let fewer = (0..tuning.dedicated_iothreads).rev().map(|to| SpecChange::Iothreads { to }).collect();
-        levers.extend(SpecKnob::from_steps(fewer));
+        options.extend(SpecKnob::from_steps(fewer));
         let smaller = match tuning.pages {
             PageSize::Huge1G => vec![PageSize::Huge2M, PageSize::Small],
             PageSize::Huge2M => vec![PageSize::Small],
             PageSize::Small => Vec::new(),
         };
         // Hosts may lack pages of one size and have the other, so each size is a change of its own.
-        levers.extend(smaller.into_iter().map(|to| SpecKnob::single_step(SpecChange::Pages { to })));
+        options.extend(smaller.into_iter().map(|to| SpecKnob::single_step(SpecChange::Pages { to })));
     }
-    levers
+    options
 }
 
 /// Maximum number of combinations to try.
@@ -220,15 +220,15 @@ const MAX_COMBINATIONS: usize = 1500;
 /// The smallest change with which some host could run the VM now. None if no change helps, for example because no
 /// host is alive, or if none is needed.
 pub(crate) fn find_smallest_change(index: &mut PlannerIndex, vm: &Vm) -> Option<Vec<SpecChange>> {
-    let levers = knobs(index, &vm.spec);
-    let mut search = Search { index, vm, knobs: &levers };
+    let options = adjustable_settings(index, &vm.spec);
+    let mut search = Search { index, vm, knobs: &options };
     if search.fits(&[]) {
         return None;
     }
     // A host may have fewer pages of another size. If all changes together do not help, those without a change of the
     // page size may.
-    let is_pages = |at: &usize| matches!(levers[*at].largest_change(), SpecChange::Pages { .. });
-    let (pages, others): (Vec<usize>, Vec<usize>) = (0..levers.len()).partition(is_pages);
+    let is_pages = |at: &usize| matches!(options[*at].largest_change(), SpecChange::Pages { .. });
+    let (pages, others): (Vec<usize>, Vec<usize>) = (0..options.len()).partition(is_pages);
     let with = |pages: usize| others.iter().copied().chain([pages]).collect();
     let widest: Vec<Vec<usize>> = [others.clone()].into_iter().chain(pages.into_iter().map(with)).collect();
     let all = widest.into_iter().find(|set| search.fits_with_largest_changes(set))?;
@@ -238,7 +238,7 @@ pub(crate) fn find_smallest_change(index: &mut PlannerIndex, vm: &Vm) -> Option<
         let grown = |set: &Vec<usize>| {
             let first = set.last().map_or(0, |last| last + 1);
             let set = set.clone();
-            (first..levers.len()).map(move |next| [set.clone(), vec![next]].concat())
+            (first..options.len()).map(move |next| [set.clone(), vec![next]].concat())
         };
         sets = sets.iter().flat_map(grown).collect();
         for set in &sets {
@@ -266,8 +266,8 @@ impl Search<'_> {
         for change in changes {
             change.apply_to(&mut vm.spec);
         }
-        let ask = PreparedVm::of(self.index, &vm);
-        choose_host(self.index, &vm, &ask, TieBreaker::FewestVms).is_some()
+        let prepared = PreparedVm::of(self.index, &vm);
+        choose_host(self.index, &vm, &prepared, TieBreaker::FewestVms).is_some()
     }
 
     fn fits_with_largest_changes(&mut self, set: &[usize]) -> bool {
@@ -277,8 +277,8 @@ impl Search<'_> {
 
     /// Removes every change that is not needed, starting with the last.
     fn remove_unneeded_changes(&mut self, mut set: Vec<usize>) -> Vec<SpecChange> {
-        for lever in set.clone().into_iter().rev() {
-            let without: Vec<usize> = set.iter().copied().filter(|held| *held != lever).collect();
+        for option in set.clone().into_iter().rev() {
+            let without: Vec<usize> = set.iter().copied().filter(|candidate| *candidate != option).collect();
             if self.fits_with_largest_changes(&without) {
                 set = without;
             }
@@ -289,19 +289,19 @@ impl Search<'_> {
     /// Finds the smallest amounts, one field after another.
     fn minimise_changes(&mut self, set: &[usize]) -> Vec<SpecChange> {
         let mut changes: Vec<SpecChange> = set.iter().map(|at| self.knobs[*at].largest_change()).collect();
-        for (at, lever) in set.iter().enumerate() {
-            let lever = &self.knobs[*lever];
-            let (mut too_little, mut enough) = (0, lever.steps - 1);
+        for (at, option) in set.iter().enumerate() {
+            let option = &self.knobs[*option];
+            let (mut too_little, mut enough) = (0, option.steps - 1);
             while too_little < enough {
                 let middle = too_little + (enough - too_little) / 2;
-                changes[at] = (lever.change)(middle);
+                changes[at] = (option.change)(middle);
                 if self.fits(&changes) {
                     enough = middle;
                 } else {
                     too_little = middle + 1;
                 }
             }
-            changes[at] = (lever.change)(enough);
+            changes[at] = (option.change)(enough);
         }
         changes
     }

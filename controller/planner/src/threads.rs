@@ -59,9 +59,9 @@ pub(crate) fn select_threads(
             continue;
         }
         match caches.last_mut() {
-            Some((sum, last, held)) if *last == cache => {
+            Some((sum, last, current)) if *last == cache => {
                 *sum += offered;
-                held.push(core);
+                current.push(core);
             }
             _ => caches.push((offered, cache, vec![core])),
         }

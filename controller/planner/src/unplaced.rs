@@ -30,23 +30,27 @@ impl NumberChanges {
 }
 
 /// The command that stores new reasons; none if the same reasons are stored already.
-pub(crate) fn build_refusals_update(vm: &Vm, refused: &Unschedulable, figures: NumberChanges) -> Option<Body> {
+pub(crate) fn build_refusals_update(vm: &Vm, refused: &Unschedulable, number_changes: NumberChanges) -> Option<Body> {
     let hosts = u32::try_from(refused.host_count).unwrap_or(u32::MAX);
     let listed: Vec<(Name, String)> = refused
         .refusals
         .iter()
-        .map(|(name, why)| (name.clone(), why.to_string().chars().take(MAX_REASON_CHARS).collect()))
+        .map(|(name, reason)| (name.clone(), reason.to_string().chars().take(MAX_REASON_CHARS).collect()))
         .collect();
-    let same = |held: &str, now: &str| match figures {
-        NumberChanges::Record => held == now,
-        NumberChanges::Ignore => without_numbers(held).eq(without_numbers(now)),
+    let same = |recorded: &str, now: &str| match number_changes {
+        NumberChanges::Record => recorded == now,
+        NumberChanges::Ignore => without_numbers(recorded).eq(without_numbers(now)),
     };
-    let known = vm.unplaced.as_ref().is_some_and(|held| {
-        held.hosts == hosts
-            && held.refusals.len() == listed.len()
-            && held.refusals.iter().zip(&listed).all(|(held, now)| held.0 == now.0 && same(&held.1, &now.1))
+    let is_recorded = vm.unplaced.as_ref().is_some_and(|recorded| {
+        recorded.hosts == hosts
+            && recorded.refusals.len() == listed.len()
+            && recorded
+                .refusals
+                .iter()
+                .zip(&listed)
+                .all(|(recorded, now)| recorded.0 == now.0 && same(&recorded.1, &now.1))
     });
-    (!known).then(|| Body::NoteUnplaced { vm: vm.uid(), checked_host_count: hosts, refusals: listed })
+    (!is_recorded).then(|| Body::NoteUnplaced { vm: vm.uid(), checked_host_count: hosts, refusals: listed })
 }
 
 /// The words of a reason that contain no digit.

@@ -220,12 +220,12 @@ impl Agent {
             Input::Connected(connection) => {
                 self.session.handle_connected(connection, self.hello(), now.boot, &mut effects);
             }
-            Input::Disconnected(connection, why) => {
-                self.session.handle_disconnected(connection, &why, now.boot, entropy, &mut effects);
+            Input::Disconnected(connection, reason) => {
+                self.session.handle_disconnected(connection, &reason, now.boot, entropy, &mut effects);
             }
             Input::Received(connection, message) => {
-                if let Some(heard) = self.session.handle_message(connection, message, now.boot, entropy, &mut effects) {
-                    self.handle_session_event(heard, now, entropy, &mut effects, outputs);
+                if let Some(event) = self.session.handle_message(connection, message, now.boot, entropy, &mut effects) {
+                    self.handle_session_event(event, now, entropy, &mut effects, outputs);
                 }
             }
             Input::Persisted(number) => {
@@ -282,7 +282,7 @@ impl Agent {
                 Effect::Connect { connection, address } => Output::Connect { connection, address },
                 Effect::Send { connection, message } => Output::Send { connection, message },
                 Effect::Close { connection } => Output::Close { connection },
-                Effect::SessionFailed { reason: why } => Output::Log(LogEvent::SessionFailed { reason: why }),
+                Effect::SessionFailed { reason } => Output::Log(LogEvent::SessionFailed { reason }),
             });
         }
         if !self.session.is_open() {
@@ -296,11 +296,11 @@ impl Agent {
 
     fn hello(&self) -> Hello {
         let Identity { name, address, boot_id: boot, start_id: start, version } = self.identity.clone();
-        let heard = self.ledger.cluster();
+        let cluster_id = self.ledger.cluster();
         Hello {
-            cluster: heard.map(|(cluster, ..)| cluster),
-            incarnation: heard.map(|(_, incarnation, _)| incarnation).unwrap_or_default(),
-            term: heard.map(|(_, _, term)| term).unwrap_or_default(),
+            cluster: cluster_id.map(|(cluster, ..)| cluster),
+            incarnation: cluster_id.map(|(_, incarnation, _)| incarnation).unwrap_or_default(),
+            term: cluster_id.map(|(_, _, term)| term).unwrap_or_default(),
             protocol: SUPPORTED_PROTOCOLS,
             host: self.ledger.host(),
             name,
@@ -313,21 +313,21 @@ impl Agent {
 
     fn handle_session_event(
         &mut self,
-        heard: SessionEvent,
+        event: SessionEvent,
         now: Now,
         entropy: u64,
         effects: &mut Vec<Effect>,
         outputs: &mut Vec<Output>,
     ) {
-        match heard {
+        match event {
             SessionEvent::Opened(welcome)
                 if welcome.protocol < SUPPORTED_PROTOCOLS.oldest || welcome.protocol > SUPPORTED_PROTOCOLS.newest =>
             {
-                let why = format!(
+                let reason = format!(
                     "BE-5006: the controller selected protocol version {}, but this host supports versions {} to {}",
                     welcome.protocol, SUPPORTED_PROTOCOLS.oldest, SUPPORTED_PROTOCOLS.newest
                 );
-                self.session.refuse(why, now.boot, entropy, effects);
+                self.session.refuse(reason, now.boot, entropy, effects);
             }
             SessionEvent::Opened(welcome) => match self.ledger.accept_session(&welcome) {
                 Ok(()) => {
@@ -359,12 +359,12 @@ impl Agent {
                 self.handle_entry_changes(accepted, outputs);
             }
             SessionEvent::ReportAck(number) => {
-                if let Some((telling, picture)) = self.pending_report.take() {
-                    if telling == number {
-                        self.acked_report = Some(picture);
+                if let Some((report_number, snapshot)) = self.pending_report.take() {
+                    if report_number == number {
+                        self.acked_report = Some(snapshot);
                         self.has_changes = true;
                     } else {
-                        self.pending_report = Some((telling, picture));
+                        self.pending_report = Some((report_number, snapshot));
                     }
                 }
             }
@@ -375,24 +375,24 @@ impl Agent {
     }
 
     fn handle_entry_changes(&mut self, accepted: EntryChanges, outputs: &mut Vec<Output>) {
-        let EntryChanges { changed, unlisted: left, refused } = accepted;
+        let EntryChanges { changed, unlisted, refused } = accepted;
         for vm in &changed {
             if let Some(progress) = self.progress.get_mut(vm) {
                 progress.reset_errors();
             }
             self.vms_to_plan.insert(*vm, false);
         }
-        for vm in &left {
+        for vm in &unlisted {
             self.vms_to_plan.remove(vm);
             self.vm_reports.as_mut().map(|vms| vms.remove(vm));
             self.transient_since.remove(vm);
             self.drop_volatile_data(*vm);
         }
-        if !changed.is_empty() || !left.is_empty() {
+        if !changed.is_empty() || !unlisted.is_empty() {
             self.unlisted_domains = None;
             self.invalidate_shared_cpus();
-            self.tap_changes.add(changed.iter().chain(&left).copied());
-            outputs.push(Output::Log(LogEvent::EntriesAccepted { changed, unlisted: left }));
+            self.tap_changes.add(changed.iter().chain(&unlisted).copied());
+            outputs.push(Output::Log(LogEvent::EntriesAccepted { changed, unlisted }));
         }
         outputs.extend(refused.into_iter().map(|refusal| Output::Log(LogEvent::EntryRefused(refusal))));
     }
@@ -402,8 +402,8 @@ impl Agent {
         for entry in entries {
             let vm = entry.vm();
             match (self.ledger.entries().get(&vm), entry) {
-                (Some(LedgerEntry::Present(held)), DesiredEntry::Present(present))
-                    if held.stamp == present.desired.stamp =>
+                (Some(LedgerEntry::Present(current)), DesiredEntry::Present(present))
+                    if current.stamp == present.desired.stamp =>
                 {
                     self.seed_data.insert(vm, present.seed_data);
                     if self.storage.get(&vm) != Some(&present.storage) {
@@ -543,14 +543,14 @@ impl Agent {
         };
         let history = History { journals: self.ledger.journals(), progress: &self.progress };
         let desired = self.desired();
-        let restless = self.vms_to_plan.keys().filter_map(|vm| desired.entries.get_key_value(vm));
+        let unsettled = self.vms_to_plan.keys().filter_map(|vm| desired.entries.get_key_value(vm));
         let shared = self.shared_cpus.clone().map_or_else(OnceCell::new, OnceCell::from);
-        let (plan, resting) = plan::plan_for(restless, &shared, &desired, &observed, &history, now);
+        let (plan, resting) = plan::plan_for(unsettled, &shared, &desired, &observed, &history, now);
         debug_assert_eq!(plan, plan::plan(&desired, &observed, &history, now), "a settled VM needs no steps");
         (plan, resting)
     }
 
-    fn start_steps(&mut self, steps: Vec<Step>, looks: Vec<VmUid>, now: Now, outputs: &mut Vec<Output>) {
+    fn start_steps(&mut self, steps: Vec<Step>, leftover_checks: Vec<VmUid>, now: Now, outputs: &mut Vec<Output>) {
         let permitted_until = self.session.start_lease().expiry_if_valid(now.boot);
         for step in steps {
             let vm = step.vm();
@@ -565,7 +565,7 @@ impl Agent {
             let before = match &step {
                 Step::Prepare(_) | Step::Start(_) | Step::Resume { .. } | Step::Reset { .. } => permitted_until,
                 Step::Shutdown(_) => {
-                    let first = progress.shutdown_request.map_or(now.boot, |asked| asked.first);
+                    let first = progress.shutdown_request.map_or(now.boot, |request| request.first);
                     progress.shutdown_request = Some(RepeatedRequest { first, last: now.boot });
                     progress.stop_requested = true;
                     None
@@ -590,7 +590,7 @@ impl Agent {
             self.in_flight_steps.insert(vm, InFlightStep { step: step.clone(), stamp });
             outputs.push(Output::Execute { step, start_deadline: before });
         }
-        for vm in looks {
+        for vm in leftover_checks {
             self.progress.entry(vm).or_default().checking_leftovers = true;
             outputs.push(Output::CheckLeftovers { vm });
         }

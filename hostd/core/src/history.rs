@@ -133,7 +133,7 @@ impl VmProgress {
         host_shuts_down: bool,
     ) {
         let active = domain.filter(|domain| domain.state.is_active());
-        let (shall_run, may_run) = match entry {
+        let (should_run, may_run) = match entry {
             LedgerEntry::Present(desired_vm) => (desired_vm.effective_run_strategy() != RunStrategy::Halted, true),
             LedgerEntry::Absent(_) => (false, false),
         };
@@ -147,7 +147,7 @@ impl VmProgress {
                     self.prepared_domain = None;
                 }
                 self.hotplug.observe(&entry.devices(), &domain.devices);
-                if shall_run && !host_shuts_down && !entry.should_shut_down(domain.metadata.restart_count) {
+                if should_run && !host_shuts_down && !entry.should_shut_down(domain.metadata.restart_count) {
                     self.shutdown_request = None;
                     self.stop_requested = false;
                     self.last_error = None;

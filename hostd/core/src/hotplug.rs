@@ -48,24 +48,25 @@ impl HotplugState {
     }
 
     /// Processes a scan: drops devices that are gone, and requests to detach devices that should stay after all.
-    pub(crate) fn observe(&mut self, wanted: &[Device], seen: &[ObservedDevice]) {
-        let is_there = |key: &DeviceKey| seen.iter().any(|device| device.key() == *key);
+    pub(crate) fn observe(&mut self, desired: &[Device], observed: &[ObservedDevice]) {
+        let is_present = |key: &DeviceKey| observed.iter().any(|device| device.key() == *key);
         self.attaching.clear();
-        self.applied_settings.retain(|key, _| is_there(key));
-        self.detaching.retain(|key, _| seen.iter().any(|device| device.key() == *key && !is_desired(wanted, device)));
-        if wanted.len() == seen.len() && seen.iter().all(|device| is_desired(wanted, device)) {
+        self.applied_settings.retain(|key, _| is_present(key));
+        self.detaching
+            .retain(|key, _| observed.iter().any(|device| device.key() == *key && !is_desired(desired, device)));
+        if desired.len() == observed.len() && observed.iter().all(|device| is_desired(desired, device)) {
             self.last_error = None;
         }
     }
 }
 
-fn is_desired(wanted: &[Device], seen: &ObservedDevice) -> bool {
-    wanted.iter().any(|device| device.as_observed() == *seen)
+fn is_desired(desired: &[Device], observed: &ObservedDevice) -> bool {
+    desired.iter().any(|device| device.as_observed() == *observed)
 }
 
 /// The first device that the VM has but should not have.
-pub(crate) fn device_to_detach(wanted: &[Device], seen: &[ObservedDevice]) -> Option<DeviceKey> {
-    seen.iter().find(|device| !is_desired(wanted, device)).map(ObservedDevice::key)
+pub(crate) fn device_to_detach(desired: &[Device], observed: &[ObservedDevice]) -> Option<DeviceKey> {
+    observed.iter().find(|device| !is_desired(desired, device)).map(ObservedDevice::key)
 }
 
 /// What to do next about the devices of a running VM.
@@ -81,36 +82,37 @@ pub(crate) struct NextStep {
 /// Decides the next step towards the desired devices. Detaching comes first, because an old device may block a new one.
 pub(crate) fn next_step(
     vm: VmUid,
-    wanted: &[Device],
-    seen: &[ObservedDevice],
-    past: &HotplugState,
+    desired: &[Device],
+    observed: &[ObservedDevice],
+    history: &HotplugState,
     locations: &DiskLocations,
     now: BootTime,
 ) -> NextStep {
     let mut next = NextStep::default();
-    for device in seen.iter().filter(|device| !is_desired(wanted, device)) {
+    for device in observed.iter().filter(|device| !is_desired(desired, device)) {
         let key = device.key();
-        let Some(asked) = past.detaching.get(&key) else {
+        let Some(requested_at) = history.detaching.get(&key) else {
             return NextStep { step: Some(Step::Unplug { vm, device: key }), ..next };
         };
-        if now >= asked.first.plus(DETACH_OVERDUE_AFTER) {
+        if now >= requested_at.first.plus(DETACH_OVERDUE_AFTER) {
             next.overdue_device.get_or_insert(key);
         }
-        let again = asked.last.plus(DETACH_RETRY_INTERVAL);
+        let again = requested_at.last.plus(DETACH_RETRY_INTERVAL);
         if now >= again {
             return NextStep { step: Some(Step::Unplug { vm, device: key }), ..next };
         }
-        next.wake_at = Some(next.wake_at.map_or(again, |held: BootTime| held.min(again)));
+        next.wake_at = Some(next.wake_at.map_or(again, |current: BootTime| current.min(again)));
     }
-    let is_there = |device: &&Device| seen.iter().any(|held| held.key() == device.key());
-    if let Some(missing) = wanted.iter().find(|device| !is_there(device)) {
+    let is_present = |device: &&Device| observed.iter().any(|current| current.key() == device.key());
+    if let Some(missing) = desired.iter().find(|device| !is_present(device)) {
         next.step = Some(Step::Plug { vm, device: Box::new(missing.clone()), locations: locations.clone() });
         return next;
     }
-    let is_as_asked =
-        |device: &&Device| !device.is_adjustable() || past.applied_settings.get(&device.key()) == Some(*device);
-    let is_plugged = |device: &&Device| seen.contains(&device.as_observed());
-    let others: Vec<Device> = wanted.iter().filter(is_plugged).filter(|device| !is_as_asked(device)).cloned().collect();
+    let is_as_desired =
+        |device: &&Device| !device.is_adjustable() || history.applied_settings.get(&device.key()) == Some(*device);
+    let is_plugged = |device: &&Device| observed.contains(&device.as_observed());
+    let others: Vec<Device> =
+        desired.iter().filter(is_plugged).filter(|device| !is_as_desired(device)).cloned().collect();
     if !others.is_empty() {
         next.step = Some(Step::Adjust { vm, devices: others, locations: locations.clone() });
     }

@@ -65,10 +65,10 @@ pub fn backoff(failures: u32) -> Millis {
 }
 
 impl VmJournal {
-    /// Processes a scan. `asked` tells whether this host itself was stopping the domain.
+    /// Processes a scan. `was_requested` tells whether this host itself was stopping the domain.
     #[must_use]
-    pub fn after_scan(mut self, seen: Option<&ObservedDomain>, asked: bool, now: Now) -> Self {
-        let ended = match seen {
+    pub fn after_scan(mut self, observed: Option<&ObservedDomain>, was_requested: bool, now: Now) -> Self {
+        let ended = match observed {
             Some(ObservedDomain { state: DomainState::Stopped(reason), .. }) => *reason,
             Some(ObservedDomain { state: DomainState::Panicked, .. }) => StopReason::Panicked,
             None => StopReason::Unknown,
@@ -91,7 +91,7 @@ impl VmJournal {
                 return self;
             }
         };
-        if let Some(domain) = seen {
+        if let Some(domain) = observed {
             self.gone_stamp = None;
             self.record_missed_run(domain, ended);
             // A definition without a remembered run may have run.
@@ -99,8 +99,8 @@ impl VmJournal {
         }
         if matches!(self.run_state, RunState::Running { .. }) {
             self.reset_after_long_run(now);
-            let reason = if asked && ended != StopReason::Panicked { StopReason::Asked } else { ended };
-            let since = seen.and_then(|domain| domain.state_since).unwrap_or(now.wall);
+            let reason = if was_requested && ended != StopReason::Panicked { StopReason::Asked } else { ended };
+            let since = observed.and_then(|domain| domain.state_since).unwrap_or(now.wall);
             self.run_state = RunState::Stopped { reason, since };
             self.last_end = Some(RunEnd { reason, at: since });
             match reason {
@@ -119,7 +119,7 @@ impl VmJournal {
             StopReason::GuestShutdown | StopReason::Crashed | StopReason::Panicked => true,
             StopReason::NeverStarted | StopReason::Asked | StopReason::StartFailed | StopReason::Unknown => false,
         };
-        let is_news = match self.run_state {
+        let is_changed = match self.run_state {
             RunState::Never => true,
             RunState::Running { .. } => false,
             // This is a new run of which only the end was seen. The end of the earlier run is already known.
@@ -131,7 +131,7 @@ impl VmJournal {
         if ran {
             self.last_restart_count = self.last_restart_count.max(domain.metadata.restart_count);
         }
-        if ran && is_news {
+        if ran && is_changed {
             self.may_have_run = true;
             self.run_state = RunState::Running { since: domain.state_since.unwrap_or_default(), since_boot_time: None };
         }

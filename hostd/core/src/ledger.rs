@@ -256,8 +256,8 @@ impl Ledger {
     }
 
     /// Drops the orphaned VMs without a domain on this host, and returns them.
-    pub fn retain_orphaned(&mut self, is_here: impl Fn(VmUid) -> bool) -> Vec<VmUid> {
-        let gone: Vec<_> = self.orphaned.keys().copied().filter(|vm| !is_here(*vm)).collect();
+    pub fn retain_orphaned(&mut self, is_local: impl Fn(VmUid) -> bool) -> Vec<VmUid> {
+        let gone: Vec<_> = self.orphaned.keys().copied().filter(|vm| !is_local(*vm)).collect();
         for vm in &gone {
             self.append_record(LedgerRecord::Unorphaned(*vm));
         }
@@ -349,15 +349,15 @@ impl Ledger {
             DesiredEntry::Absent(absent) => LedgerEntry::Absent(*absent),
         };
         let vm = entry.vm();
-        let held = self.entries.get(&vm);
-        if held == Some(&entry) {
+        let current = self.entries.get(&vm);
+        if current == Some(&entry) {
             return;
         }
-        if let Some(held) = held
-            && !held.is_superseded_by(&entry)
+        if let Some(current) = current
+            && !current.is_superseded_by(&entry)
         {
-            let (held, offered) = (held.stamp(), entry.stamp());
-            accepted.refused.push(EntryRefusal::Stale { vm, current: held, offered });
+            let (current, offered) = (current.stamp(), entry.stamp());
+            accepted.refused.push(EntryRefusal::Stale { vm, current, offered });
             return;
         }
         self.append_record(LedgerRecord::Entry(entry));

@@ -102,9 +102,9 @@ pub struct Scan {
 
 impl Scan {
     /// Keeps only the domains of this cluster (invariant: Foreign domains are untouched).
-    pub fn new(number: u64, cluster: Option<ClusterId>, seen: Vec<ObservedDomain>) -> Self {
+    pub fn new(number: u64, cluster: Option<ClusterId>, observed: Vec<ObservedDomain>) -> Self {
         let mut scan = Self { number, cluster, domains: BTreeMap::new() };
-        scan.update(number, cluster, seen);
+        scan.update(number, cluster, observed);
         scan
     }
 
@@ -113,11 +113,11 @@ impl Scan {
         &mut self,
         number: u64,
         cluster: Option<ClusterId>,
-        seen: Vec<ObservedDomain>,
+        observed: Vec<ObservedDomain>,
     ) -> BTreeMap<VmUid, Option<ObservedDomain>> {
         (self.number, self.cluster) = (number, cluster);
-        let (mut changed, mut found) = (BTreeMap::new(), Vec::with_capacity(seen.len()));
-        for domain in seen.into_iter().filter(|domain| Some(domain.metadata.cluster) == cluster) {
+        let (mut changed, mut found) = (BTreeMap::new(), Vec::with_capacity(observed.len()));
+        for domain in observed.into_iter().filter(|domain| Some(domain.metadata.cluster) == cluster) {
             let vm = domain.metadata.vm;
             found.push(vm);
             if self.domains.get(&vm) != Some(&domain) {
@@ -128,8 +128,9 @@ impl Scan {
         found.sort_unstable();
         found.dedup();
         if found.len() < self.domains.len() {
-            let gone: Vec<_> = self.domains.keys().copied().filter(|vm| found.binary_search(vm).is_err()).collect();
-            changed.extend(gone.into_iter().map(|vm| (vm, self.domains.remove(&vm))));
+            let removed_vms: Vec<_> =
+                self.domains.keys().copied().filter(|vm| found.binary_search(vm).is_err()).collect();
+            changed.extend(removed_vms.into_iter().map(|vm| (vm, self.domains.remove(&vm))));
         }
         changed
     }
@@ -181,7 +182,7 @@ pub struct HostPlan {
 
 impl HostPlan {
     fn schedule_wake(&mut self, at: BootTime) {
-        self.wake_at = Some(self.wake_at.map_or(at, |held| held.min(at)));
+        self.wake_at = Some(self.wake_at.map_or(at, |current| current.min(at)));
     }
 
     fn add_note(&mut self, vm: VmUid, reason: &'static str, message: String) {
@@ -195,12 +196,11 @@ impl HostPlan {
     }
 
     fn merge(&mut self, other: Self) {
-        let Self { steps, leftover_checks: looks, removed_vms: gone, single_run_starts: begins, wake_at, notes } =
-            other;
+        let Self { steps, leftover_checks, removed_vms, single_run_starts, wake_at, notes } = other;
         self.steps.extend(steps);
-        self.leftover_checks.extend(looks);
-        self.removed_vms.extend(gone);
-        self.single_run_starts.extend(begins);
+        self.leftover_checks.extend(leftover_checks);
+        self.removed_vms.extend(removed_vms);
+        self.single_run_starts.extend(single_run_starts);
         self.notes.extend(notes);
         if let Some(wake_at) = wake_at {
             self.schedule_wake(wake_at);
@@ -248,10 +248,10 @@ pub(crate) fn plan_for<'a>(
             all.schedule_wake(next_try);
             continue;
         }
-        if let Some(seen) = case.observed_domain
-            && seen.metadata.stamp > entry.stamp()
+        if let Some(observed) = case.observed_domain
+            && observed.metadata.stamp > entry.stamp()
         {
-            let (newer, ours) = (seen.metadata.stamp, entry.stamp());
+            let (newer, ours) = (observed.metadata.stamp, entry.stamp());
             all.add_note(
                 *vm,
                 "NewerDomain",
@@ -265,10 +265,12 @@ pub(crate) fn plan_for<'a>(
         }
         match entry {
             LedgerEntry::Absent(absent) => case.plan_removal(*vm, *absent, &mut plan),
-            LedgerEntry::Present(desired_vm) => match case.observed_domain.filter(|seen| seen.state.is_active()) {
-                Some(seen) => case.plan_active_vm(desired_vm, seen, &mut plan),
-                None => case.plan_start(desired_vm, &mut plan),
-            },
+            LedgerEntry::Present(desired_vm) => {
+                match case.observed_domain.filter(|observed| observed.state.is_active()) {
+                    Some(observed) => case.plan_active_vm(desired_vm, observed, &mut plan),
+                    None => case.plan_start(desired_vm, &mut plan),
+                }
+            }
         }
         if plan == HostPlan::default() {
             rest.push(*vm);
@@ -305,7 +307,7 @@ struct VmContext<'a> {
 
 impl VmContext<'_> {
     fn is_active(&self) -> bool {
-        self.observed_domain.is_some_and(|seen| seen.state.is_active())
+        self.observed_domain.is_some_and(|observed| observed.state.is_active())
     }
 
     fn may_start(&self, plan: &mut HostPlan) -> bool {
@@ -338,53 +340,53 @@ impl VmContext<'_> {
     }
 
     /// Plans steps for a VM with an active domain.
-    fn plan_active_vm(&self, desired_vm: &DesiredVm, seen: &ObservedDomain, plan: &mut HostPlan) {
+    fn plan_active_vm(&self, desired_vm: &DesiredVm, observed: &ObservedDomain, plan: &mut HostPlan) {
         let vm = desired_vm.placed.vm;
-        if seen.state == DomainState::Panicked {
+        if observed.state == DomainState::Panicked {
             plan.steps.push(Step::ForceOff(vm));
         } else if self.desired.host_shuts_down {
             plan.note_host_shutdown(vm);
-            self.plan_shutdown(desired_vm, seen, plan);
-        } else if desired_vm.should_shut_down(seen.metadata.restart_count) {
+            self.plan_shutdown(desired_vm, observed, plan);
+        } else if desired_vm.should_shut_down(observed.metadata.restart_count) {
             if desired_vm.effective_run_strategy() == RunStrategy::Halted {
-                self.plan_shutdown(desired_vm, seen, plan);
+                self.plan_shutdown(desired_vm, observed, plan);
             } else if !self.may_start(plan) {
                 // Without a start lease, the VM would stay stopped after the shutdown.
                 plan.add_note(vm, "AwaitsPermission", awaiting_lease_text("it will be restarted"));
             } else if let Err((reason, message)) = self.disk_locations(vm, "it will be restarted") {
                 plan.add_note(vm, reason, message);
             } else {
-                self.plan_shutdown(desired_vm, seen, plan);
+                self.plan_shutdown(desired_vm, observed, plan);
             }
         } else if desired_vm.power.paused {
-            if seen.state == DomainState::Running {
+            if observed.state == DomainState::Running {
                 plan.steps.push(Step::Pause(vm));
             } else {
-                self.plan_updates(desired_vm, seen, plan);
+                self.plan_updates(desired_vm, observed, plan);
             }
-        } else if let Some((step, what)) = self.pending_power_step(desired_vm, seen) {
+        } else if let Some((step, what)) = self.pending_power_step(desired_vm, observed) {
             if self.may_start(plan) {
                 plan.steps.push(step);
             } else {
                 plan.add_note(vm, "AwaitsPermission", awaiting_lease_text(what));
             }
-        } else if let Some(fault) = self.progress.disk_fault.filter(|_| seen.state == DomainState::Paused) {
+        } else if let Some(fault) = self.progress.disk_fault.filter(|_| observed.state == DomainState::Paused) {
             let (reason, message) = self.describe_disk_fault(desired_vm, fault);
             plan.add_note(vm, reason, message);
             if fault.may_retry && self.may_start(plan) {
                 plan.steps.push(Step::Resume { vm, resume_count: desired_vm.power.resume_count });
             } else {
-                self.plan_updates(desired_vm, seen, plan);
+                self.plan_updates(desired_vm, observed, plan);
             }
         } else {
-            self.plan_updates(desired_vm, seen, plan);
+            self.plan_updates(desired_vm, observed, plan);
         }
     }
 
     /// A requested resume or reset that was not executed yet.
-    fn pending_power_step(&self, desired_vm: &DesiredVm, seen: &ObservedDomain) -> Option<(Step, &'static str)> {
+    fn pending_power_step(&self, desired_vm: &DesiredVm, observed: &ObservedDomain) -> Option<(Step, &'static str)> {
         let (vm, power) = (desired_vm.placed.vm, desired_vm.power);
-        match seen.state {
+        match observed.state {
             DomainState::Paused if self.journal.last_resume_count < power.resume_count => {
                 Some((Step::Resume { vm, resume_count: power.resume_count }, "it will be resumed"))
             }
@@ -400,34 +402,34 @@ impl VmContext<'_> {
         }
     }
 
-    fn plan_shutdown(&self, desired_vm: &DesiredVm, seen: &ObservedDomain, plan: &mut HostPlan) {
+    fn plan_shutdown(&self, desired_vm: &DesiredVm, observed: &ObservedDomain, plan: &mut HostPlan) {
         let vm = desired_vm.placed.vm;
         if desired_vm.power.forced {
             plan.steps.push(Step::ForceOff(vm));
             return;
         }
-        let Some(asked) = self.progress.shutdown_request else {
+        let Some(request) = self.progress.shutdown_request else {
             // A paused guest cannot receive the request. If it may not be resumed, it is forced off after its grace period.
-            let may_hear = seen.state == DomainState::Paused && self.progress.failed_steps == 0;
-            let goes_on = may_hear && self.may_start(plan);
-            let resume = self.pending_power_step(desired_vm, seen).filter(|_| goes_on).map(|(step, _)| step);
+            let can_receive = observed.state == DomainState::Paused && self.progress.failed_steps == 0;
+            let continues = can_receive && self.may_start(plan);
+            let resume = self.pending_power_step(desired_vm, observed).filter(|_| continues).map(|(step, _)| step);
             plan.steps.push(resume.unwrap_or(Step::Shutdown(vm)));
             return;
         };
-        let (ask_again, end) = (asked.last.plus(SHUTDOWN_RETRY_INTERVAL), asked.first.plus(desired_vm.grace));
+        let (retry_at, end) = (request.last.plus(SHUTDOWN_RETRY_INTERVAL), request.first.plus(desired_vm.grace));
         if self.now >= end {
             plan.steps.push(Step::ForceOff(vm));
-        } else if self.now >= ask_again {
+        } else if self.now >= retry_at {
             plan.steps.push(Step::Shutdown(vm));
         } else {
-            plan.schedule_wake(ask_again.min(end));
+            plan.schedule_wake(retry_at.min(end));
         }
     }
 
     /// Starts a stopped VM if it should run.
     fn plan_start(&self, desired_vm: &DesiredVm, plan: &mut HostPlan) {
-        let past = self.progress.run_history(self.journal);
-        if should_start(desired_vm.effective_run_strategy(), desired_vm.placed.restart_count, past).is_err() {
+        let history = self.progress.run_history(self.journal);
+        if should_start(desired_vm.effective_run_strategy(), desired_vm.placed.restart_count, history).is_err() {
             return;
         }
         if self.desired.host_shuts_down {
@@ -459,10 +461,10 @@ impl VmContext<'_> {
             plan.add_note(desired_vm.placed.vm, reason, message);
             return;
         }
-        let held = devices_of(&desired_vm.placed)
+        let current = devices_of(&desired_vm.placed)
             .iter()
             .find_map(|device| self.device_in_use_reason(desired_vm.placed.vm, device.key()));
-        if let Some(message) = held {
+        if let Some(message) = current {
             plan.add_note(desired_vm.placed.vm, "DeviceInUse", message);
             return;
         }
@@ -510,14 +512,15 @@ impl VmContext<'_> {
     /// The controller gives a volume to one VM at a time. But after a restore of older data it may choose another VM than
     /// the one that has the volume now, and only this host sees that.
     fn device_in_use_reason(&self, vm: VmUid, device: DeviceKey) -> Option<String> {
-        let has =
-            |seen: &ObservedDomain| seen.state.is_active() && seen.devices.iter().any(|held| held.key() == device);
+        let has = |observed: &ObservedDomain| {
+            observed.state.is_active() && observed.devices.iter().any(|candidate| candidate.key() == device)
+        };
         // VMs do not share NICs.
         device.volume()?;
-        let seen = self.observed.scan.into_iter().flat_map(|scan| &scan.domains);
-        let seen = seen.filter(|(_, seen)| has(seen)).map(|(other, _)| *other);
+        let observed = self.observed.scan.into_iter().flat_map(|scan| &scan.domains);
+        let observed = observed.filter(|(_, observed)| has(observed)).map(|(other, _)| *other);
         let given = self.history.progress.iter().filter(|(_, progress)| progress.hotplug.may_have(device));
-        let other = seen.chain(given.map(|(other, _)| *other)).find(|other| *other != vm)?;
+        let other = observed.chain(given.map(|(other, _)| *other)).find(|other| *other != vm)?;
         Some(format!(
             "{device} is still attached to VM {other} on this host; this VM gets it after it is detached there"
         ))
@@ -529,19 +532,19 @@ impl VmContext<'_> {
 
     /// Plans steps for a running VM in this order: move shared-CPU VMs off reserved threads, detach and attach devices, add
     /// CPUs and memory, and check how far the VM runs as requested.
-    fn plan_updates(&self, desired_vm: &DesiredVm, seen: &ObservedDomain, plan: &mut HostPlan) {
-        let wanted = self
+    fn plan_updates(&self, desired_vm: &DesiredVm, observed: &ObservedDomain, plan: &mut HostPlan) {
+        let desired = self
             .observed
             .inventory
             .and_then(|inventory| self.shared_cpus(inventory).affinity_for(&desired_vm.placed.resources));
-        let misplaced = wanted.filter(|wanted| seen.affinity.as_ref().is_some_and(|held| held != wanted));
-        if let Some(floats) = misplaced {
-            plan.steps.push(Step::Repin { vm: desired_vm.placed.vm, affinity: floats });
+        let misplaced = desired.filter(|desired| observed.affinity.as_ref().is_some_and(|current| current != desired));
+        if let Some(affinity) = misplaced {
+            plan.steps.push(Step::Repin { vm: desired_vm.placed.vm, affinity });
             return;
         }
-        let mut wanted = devices_of(&desired_vm.placed);
-        if seen.state == DomainState::Paused
-            && let Some(device) = hotplug::device_to_detach(&wanted, &seen.devices)
+        let mut desired = devices_of(&desired_vm.placed);
+        if observed.state == DomainState::Paused
+            && let Some(device) = hotplug::device_to_detach(&desired, &observed.devices)
         {
             // A paused guest cannot release the device, so a request now would only become overdue.
             plan.add_note(
@@ -551,41 +554,42 @@ impl VmContext<'_> {
             );
             return;
         }
-        let is_there = |device: &Device| seen.devices.iter().any(|there| there.key() == device.key());
-        if !self.desired.start_lease.desired_set_confirmed && !wanted.iter().all(is_there) {
+        let is_present = |device: &Device| observed.devices.iter().any(|found| found.key() == device.key());
+        if !self.desired.start_lease.desired_set_confirmed && !desired.iter().all(is_present) {
             // If the ledger comes from an older copy, another VM may have this device or its addresses by now.
             let message = "its new devices will be attached once a controller has confirmed them".to_owned();
             plan.add_note(desired_vm.placed.vm, "AwaitsPermission", message);
-            wanted.retain(is_there);
+            desired.retain(is_present);
         }
-        let mut held = None;
-        wanted.retain(|device| {
-            let is_there = is_there(device);
-            let in_use = if is_there { None } else { self.device_in_use_reason(desired_vm.placed.vm, device.key()) };
+        let mut current = None;
+        desired.retain(|device| {
+            let is_present = is_present(device);
+            let in_use = if is_present { None } else { self.device_in_use_reason(desired_vm.placed.vm, device.key()) };
             let is_free = in_use.is_none();
-            held = held.take().or(in_use);
+            current = current.take().or(in_use);
             is_free
         });
-        let mut attached = seen.devices.clone();
+        let mut attached = observed.devices.clone();
         let no_locations = DiskLocations::new();
-        let locations =
-            self.postpone_disk_changes(desired_vm.placed.vm, &mut wanted, &mut attached, plan).unwrap_or(&no_locations);
-        let NextStep { step, wake_at, overdue_device: late } =
-            hotplug::next_step(desired_vm.placed.vm, &wanted, &attached, &self.progress.hotplug, locations, self.now);
-        if let Some(device) = late {
+        let locations = self
+            .postpone_disk_changes(desired_vm.placed.vm, &mut desired, &mut attached, plan)
+            .unwrap_or(&no_locations);
+        let NextStep { step, wake_at, overdue_device } =
+            hotplug::next_step(desired_vm.placed.vm, &desired, &attached, &self.progress.hotplug, locations, self.now);
+        if let Some(device) = overdue_device {
             let message = format!(
                 "the guest has not released {device} yet; this host repeats the request; to detach it at once, stop \
                  the VM; to keep it, attach it to the VM again"
             );
             plan.add_note(desired_vm.placed.vm, "NotLetGo", message);
         }
-        if let Some(message) = held {
+        if let Some(message) = current {
             plan.add_note(desired_vm.placed.vm, "DeviceInUse", message);
         }
         if let Some(wake_at) = wake_at {
             plan.schedule_wake(wake_at);
         }
-        let is_smaller = seen.cpus < desired_vm.placed.cpus || seen.memory < desired_vm.placed.memory;
+        let is_smaller = observed.cpus < desired_vm.placed.cpus || observed.memory < desired_vm.placed.memory;
         match step {
             Some(step) => plan.steps.push(step),
             None if is_smaller => {
@@ -595,7 +599,7 @@ impl VmContext<'_> {
                     memory: desired_vm.placed.memory,
                 });
             }
-            None if !seen.is_verified => plan.steps.push(Step::ReadBack(desired_vm.placed.vm)),
+            None if !observed.is_verified => plan.steps.push(Step::ReadBack(desired_vm.placed.vm)),
             None => {}
         }
     }

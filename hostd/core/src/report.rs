@@ -65,8 +65,8 @@ impl HostSnapshot {
     }
 
     fn diff_since(&self, acknowledged: &Self, number: u64) -> Report {
-        let Self { inventory, conditions, images, vms, orphans, orphan_placements: holdings } = self;
-        let orphans_changed = *orphans != acknowledged.orphans || *holdings != acknowledged.orphan_placements;
+        let Self { inventory, conditions, images, vms, orphans, orphan_placements } = self;
+        let orphans_changed = *orphans != acknowledged.orphans || *orphan_placements != acknowledged.orphan_placements;
         let (no_images, no_vms) = (BTreeMap::new(), BTreeMap::new());
         let (images_now, acknowledged_images) =
             (images.as_deref(), acknowledged.images.as_deref().unwrap_or(&no_images));
@@ -74,8 +74,8 @@ impl HostSnapshot {
         let mut changed_images: Vec<_> = images_now
             .into_iter()
             .flatten()
-            .filter(|(digest, found)| acknowledged_images.get(*digest) != Some(*found))
-            .map(|(digest, found)| (*digest, Some(found.clone())))
+            .filter(|(digest, observed_domain)| acknowledged_images.get(*digest) != Some(*observed_domain))
+            .map(|(digest, observed_domain)| (*digest, Some(observed_domain.clone())))
             .collect();
         if let Some(now) = images_now {
             changed_images.extend(
@@ -95,7 +95,7 @@ impl HostSnapshot {
                 .map(|(vm, report)| (*vm, VmReport::clone(report)))
                 .collect(),
             orphans: orphans.clone().filter(|_| orphans_changed),
-            orphan_placements: if orphans_changed { holdings.clone() } else { Vec::new() },
+            orphan_placements: if orphans_changed { orphan_placements.clone() } else { Vec::new() },
         }
     }
 }
@@ -124,11 +124,11 @@ pub struct VmEvidence<'a> {
 pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
     let VmEvidence {
         entry,
-        observed_domain: seen,
+        observed_domain,
         scan_is_fresh: fresh,
         journal,
         progress,
-        blocker: hindrance,
+        blocker,
         previous_report: before,
         addresses,
         now,
@@ -142,7 +142,7 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
         Some(VmReport::Seen(observed)) => Some(observed),
         Some(VmReport::Gone(_)) | None => None,
     };
-    let state = reported_state(entry, seen, fresh, journal, progress, before);
+    let state = reported_state(entry, observed_domain, fresh, journal, progress, before);
     let active = state.is_active();
     let since = match (before.filter(|before| before.state == state), journal.run_state) {
         (Some(before), _) => before.since,
@@ -151,8 +151,8 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
         (None, RunState::Never | RunState::Running { .. } | RunState::Stopped { .. }) => now,
     };
     let previous = |pick: fn(&Observed) -> Option<berth_model::vm::Accelerator>| before.and_then(pick);
-    let mut degraded = match seen {
-        Some(seen) => seen.degraded.clone(),
+    let mut degraded = match observed_domain {
+        Some(observed_domain) => observed_domain.degraded.clone(),
         None => before.map(|before| before.degraded.clone()).unwrap_or_default(),
     };
     // The previous report may contain the line already.
@@ -161,29 +161,29 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
             degraded.push(line);
         }
     };
-    if let Some(seen) = seen
-        && seen.state.is_active()
-        && seen.metadata.stamp.epoch < entry.stamp().epoch
+    if let Some(observed_domain) = observed_domain
+        && observed_domain.state.is_active()
+        && observed_domain.metadata.stamp.epoch < entry.stamp().epoch
     {
-        let epoch = seen.metadata.stamp.epoch;
+        let epoch = observed_domain.metadata.stamp.epoch;
         add(format!("runs on the resources of its earlier placement {epoch} until it is restarted"));
     }
-    if let Some(why) = &progress.repin_error {
-        add(format!("its CPUs may still run on threads that are reserved for other VMs: {why}"));
+    if let Some(reason) = &progress.repin_error {
+        add(format!("its CPUs may still run on threads that are reserved for other VMs: {reason}"));
     }
-    if let Some(why) = &progress.grow_error {
+    if let Some(reason) = &progress.grow_error {
         add(format!(
             "it has fewer CPUs or less memory than requested; this host tries again to add them, and a restart of the VM \
-             adds them too: {why}"
+             adds them too: {reason}"
         ));
     }
-    let (plug_count, plugged) = reported_devices(entry, seen, fresh, progress, before);
-    let at_ease = matches!(state, DomainState::Running | DomainState::Paused);
+    let (plug_count, plugged) = reported_devices(entry, observed_domain, fresh, progress, before);
+    let is_settled = matches!(state, DomainState::Running | DomainState::Paused);
     VmReport::Seen(Observed {
         epoch: entry.stamp().epoch,
         state,
-        accelerator: match seen {
-            Some(seen) if active => Some(seen.accelerator),
+        accelerator: match observed_domain {
+            Some(observed_domain) if active => Some(observed_domain.accelerator),
             None if active => previous(|before| before.accelerator),
             Some(_) | None => None,
         },
@@ -193,10 +193,10 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
         plugged,
         last_end: journal.last_end,
         failures: journal.failures,
-        trouble: hindrance
-            .or_else(|| progress.last_error.clone().filter(|_| !at_ease))
-            .or_else(|| progress.hotplug.last_error.clone().filter(|_| at_ease))
-            .or_else(|| power_off_warning(entry, seen, journal)),
+        trouble: blocker
+            .or_else(|| progress.last_error.clone().filter(|_| !is_settled))
+            .or_else(|| progress.hotplug.last_error.clone().filter(|_| is_settled))
+            .or_else(|| power_off_warning(entry, observed_domain, journal)),
         degraded,
         addresses: if active { addresses.to_vec() } else { Vec::new() },
         since,
@@ -206,13 +206,13 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
 /// Reports that a guest did not react to the request to shut down, because it may have lost data.
 fn power_off_warning(
     entry: &LedgerEntry,
-    seen: Option<&ObservedDomain>,
+    observed: Option<&ObservedDomain>,
     journal: &VmJournal,
 ) -> Option<(String, String)> {
     let LedgerEntry::Present(desired) = entry else { return None };
     let was_requested = desired.power.forced || desired.effective_run_strategy() != RunStrategy::Halted;
     // A domain that shut down by itself reports another reason than one that was ended.
-    let was_ended = seen?.state == DomainState::Stopped(StopReason::Asked);
+    let was_ended = observed?.state == DomainState::Stopped(StopReason::Asked);
     let ran_until_then = matches!(journal.run_state, RunState::Stopped { reason: StopReason::Asked, .. });
     (was_ended && ran_until_then && !was_requested).then(|| {
         let message = format!(
@@ -229,7 +229,7 @@ fn power_off_warning(
 /// step, the previous values are kept.
 fn reported_devices(
     entry: &LedgerEntry,
-    seen: Option<&ObservedDomain>,
+    observed: Option<&ObservedDomain>,
     fresh: bool,
     progress: &VmProgress,
     before: Option<&Observed>,
@@ -241,13 +241,14 @@ fn reported_devices(
         LedgerEntry::Present(desired_vm) => desired_vm.plug_count,
         LedgerEntry::Absent(_) => 0,
     };
-    let devices = seen.filter(|seen| seen.state.is_active()).into_iter().flat_map(|seen| &seen.devices);
+    let devices =
+        observed.filter(|observed| observed.state.is_active()).into_iter().flat_map(|observed| &observed.devices);
     (count, devices.map(ObservedDevice::key).collect())
 }
 
 fn reported_state(
     entry: &LedgerEntry,
-    seen: Option<&ObservedDomain>,
+    observed: Option<&ObservedDomain>,
     fresh: bool,
     journal: &VmJournal,
     progress: &VmProgress,
@@ -268,7 +269,7 @@ fn reported_state(
         // Between a step and the next scan, the state during the step is still the best answer.
         return before.map_or(DomainState::Stopped(StopReason::Unknown), |before| before.state);
     }
-    match seen.map(|seen| seen.state) {
+    match observed.map(|observed| observed.state) {
         Some(DomainState::Starting | DomainState::Running | DomainState::Paused)
             if progress.shutdown_request.is_some() =>
         {

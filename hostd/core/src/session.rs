@@ -240,22 +240,22 @@ impl Session {
         match &self.state {
             SessionState::BackingOff { until } if now >= *until => self.connect_next(now, entropy, effects),
             SessionState::Connecting { connection, since } if now >= since.plus(self.options.connect_timeout) => {
-                let why = format!("{}: no connection within {} ms", self.address, self.options.connect_timeout.0);
-                self.fail_connection(*connection, why, now, entropy, effects);
+                let reason = format!("{}: no connection within {} ms", self.address, self.options.connect_timeout.0);
+                self.fail_connection(*connection, reason, now, entropy, effects);
             }
             SessionState::Handshaking { connection, since } if now >= since.plus(self.options.hello_timeout) => {
-                let why = format!(
+                let reason = format!(
                     "{}: the controller did not answer the Hello within {} ms",
                     self.address, self.options.hello_timeout.0
                 );
-                self.fail_connection(*connection, why, now, entropy, effects);
+                self.fail_connection(*connection, reason, now, entropy, effects);
             }
             SessionState::Open { connection, session: open } if now >= self.heartbeat_deadline(open) => {
-                let why = format!(
+                let reason = format!(
                     "{}: the controller did not answer {} heartbeats",
                     self.address, self.options.max_missed_heartbeats
                 );
-                self.fail_connection(*connection, why, now, entropy, effects);
+                self.fail_connection(*connection, reason, now, entropy, effects);
             }
             SessionState::Open { .. } => self.send_due_heartbeat(now, effects),
             SessionState::BackingOff { .. } | SessionState::Connecting { .. } | SessionState::Handshaking { .. } => {}
@@ -271,7 +271,7 @@ impl Session {
         effects: &mut Vec<Effect>,
     ) {
         match self.state {
-            SessionState::Connecting { connection: awaited, .. } if awaited == connection => {
+            SessionState::Connecting { connection: expected, .. } if expected == connection => {
                 effects.push(Effect::Send { connection, message: ToController::Hello(hello) });
                 self.state = SessionState::Handshaking { connection, since: now };
             }
@@ -283,13 +283,13 @@ impl Session {
     pub fn handle_disconnected(
         &mut self,
         connection: ConnectionId,
-        why: &str,
+        reason: &str,
         now: BootTime,
         entropy: u64,
         effects: &mut Vec<Effect>,
     ) {
         if self.connection() == Some(connection) {
-            effects.push(Effect::SessionFailed { reason: why.to_owned() });
+            effects.push(Effect::SessionFailed { reason: reason.to_owned() });
             self.connect_or_back_off(now, entropy, effects);
         }
     }
@@ -330,8 +330,8 @@ impl Session {
                 None
             }
             (SessionState::Handshaking { .. } | SessionState::Open { .. }, ToHost::Refuse { code, message }) => {
-                let why = format!("{}: the controller rejected the session: {code}: {message}", self.address);
-                self.refuse(why, now, entropy, effects);
+                let reason = format!("{}: the controller rejected the session: {code}: {message}", self.address);
+                self.refuse(reason, now, entropy, effects);
                 None
             }
             (SessionState::Handshaking { .. }, ToHost::Welcome(welcome)) => {
@@ -399,11 +399,11 @@ impl Session {
     }
 
     /// Call this when the host rejects the session. Ends it and waits before the next try.
-    pub fn refuse(&mut self, why: String, now: BootTime, entropy: u64, effects: &mut Vec<Effect>) {
+    pub fn refuse(&mut self, reason: String, now: BootTime, entropy: u64, effects: &mut Vec<Effect>) {
         if let Some(connection) = self.connection() {
             effects.push(Effect::Close { connection });
         }
-        effects.push(Effect::SessionFailed { reason: why });
+        effects.push(Effect::SessionFailed { reason });
         self.redirect_count = 0;
         // The other controllers are tried after the delay: the one that rejects the host may have been removed from the
         // cluster.
@@ -451,8 +451,8 @@ impl Session {
     }
 
     fn heartbeat_deadline(&self, open: &OpenSession) -> BootTime {
-        let patience = open.heartbeat_every.0.saturating_mul(u64::from(self.options.max_missed_heartbeats));
-        open.last_ack_at.plus(Millis(patience))
+        let timeout = open.heartbeat_every.0.saturating_mul(u64::from(self.options.max_missed_heartbeats));
+        open.last_ack_at.plus(Millis(timeout))
     }
 
     fn send_due_heartbeat(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
@@ -473,13 +473,13 @@ impl Session {
     fn fail_connection(
         &mut self,
         connection: ConnectionId,
-        why: String,
+        reason: String,
         now: BootTime,
         entropy: u64,
         effects: &mut Vec<Effect>,
     ) {
         effects.push(Effect::Close { connection });
-        effects.push(Effect::SessionFailed { reason: why });
+        effects.push(Effect::SessionFailed { reason });
         self.connect_or_back_off(now, entropy, effects);
     }
 

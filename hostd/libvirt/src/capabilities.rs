@@ -181,12 +181,12 @@ impl Capabilities {
             |name| child(root, name).and_then(|node| node.text()).ok_or(CapabilitiesError::MissingElement(name));
         let device = |name| child(root, "devices").and_then(|devices| child(devices, name)).filter(is_supported);
         let device_offers = |name, list, value| device(name).is_some_and(|device| has_enum_value(device, list, value));
-        let cpu_mode = |wanted| {
+        let cpu_mode = |desired| {
             child(root, "cpu").is_some_and(|cpu| {
-                cpu.children().any(|mode| mode.attribute("name") == Some(wanted) && is_supported(&mode))
+                cpu.children().any(|mode| mode.attribute("name") == Some(desired) && is_supported(&mode))
             })
         };
-        let stands = |trial: FeatureProbe| {
+        let is_accepted = |trial: FeatureProbe| {
             answers.command_lines.get(&trial).is_some_and(|line| line.contains(trial.expected_argument()))
         };
         let os = child(root, "os").filter(is_supported);
@@ -202,14 +202,14 @@ impl Capabilities {
             cpu_host_passthrough: cpu_mode("host-passthrough"),
             cpu_mode_maximum: cpu_mode("maximum"),
             disk: DiskFeatures {
-                queues: stands(FeatureProbe::Queues),
+                queues: is_accepted(FeatureProbe::Queues),
                 iothread: child(root, "iothreads").is_some_and(|node| is_supported(&node))
-                    && stands(FeatureProbe::Iothread),
-                native_aio: stands(FeatureProbe::NativeAio),
-                io_uring: stands(FeatureProbe::IoUring),
-                virtqueue_mapping: stands(FeatureProbe::VirtqueueMapping),
+                    && is_accepted(FeatureProbe::Iothread),
+                native_aio: is_accepted(FeatureProbe::NativeAio),
+                io_uring: is_accepted(FeatureProbe::IoUring),
+                virtqueue_mapping: is_accepted(FeatureProbe::VirtqueueMapping),
             },
-            free_page_reporting: stands(FeatureProbe::Balloon),
+            free_page_reporting: is_accepted(FeatureProbe::Balloon),
             guest_support: GuestSupport {
                 uefi: os.is_some_and(|os| has_enum_value(os, "firmware", "efi")),
                 secure_boot: os.is_some_and(|os| {

@@ -93,12 +93,12 @@ struct SharedConnection {
 
 impl LazyConnection {
     pub(crate) fn new(uri: &str, purpose: &'static str) -> Self {
-        let held = Mutex::new(None);
+        let shared = Mutex::new(None);
         Self {
             shared: Arc::new(SharedConnection {
                 uri: uri.to_owned(),
                 purpose,
-                connection: held,
+                connection: shared,
                 pending_calls: AtomicUsize::new(0),
             }),
         }
@@ -174,28 +174,28 @@ impl Drop for CallGuard {
 
 impl SharedConnection {
     fn connection(&self) -> Result<Arc<Connection>, BackendError> {
-        let mut held = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(connection) = held.as_ref()
+        let mut shared = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(connection) = shared.as_ref()
             && connection.is_alive().unwrap_or(false)
         {
             return Ok(Arc::clone(connection));
         }
-        *held = None;
+        *shared = None;
         let opened = Connection::open(&self.uri).map_err(|error| self.unreachable_error(truncated(error.message())))?;
         let connection = Arc::new(opened);
-        *held = Some(Arc::clone(&connection));
+        *shared = Some(Arc::clone(&connection));
         Ok(connection)
     }
 
     /// Makes the next call open a new connection. Does not wait for the lock: whoever holds it is already opening one.
     fn drop_connection(&self) {
-        if let Ok(mut held) = self.connection.try_lock() {
-            *held = None;
+        if let Ok(mut shared) = self.connection.try_lock() {
+            *shared = None;
         }
     }
 
-    fn unreachable_error(&self, why: String) -> BackendError {
-        BackendError::Unreachable { target: format!("libvirt at {}", self.uri), message: why }
+    fn unreachable_error(&self, reason: String) -> BackendError {
+        BackendError::Unreachable { target: format!("libvirt at {}", self.uri), message: reason }
     }
 }
 

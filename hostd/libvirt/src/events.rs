@@ -104,11 +104,11 @@ struct Watcher<H> {
 
 impl<H: Fn(LibvirtEvent) + Send + Sync + 'static> Watcher<H> {
     fn run(self) {
-        let mut told = false;
+        let mut is_logged = false;
         for number in 0_u64.. {
             match SubscribedConnection::open(&self.uri, number, &self.handler, &self.message_tx) {
                 Ok(subscription) => {
-                    told = false;
+                    is_logged = false;
                     (self.handler)(LibvirtEvent::Connected);
                     if self.wait_until_closed(&subscription, number) == WatcherMessage::Stop {
                         return;
@@ -117,9 +117,9 @@ impl<H: Fn(LibvirtEvent) + Send + Sync + 'static> Watcher<H> {
                     (self.handler)(LibvirtEvent::Disconnected);
                 }
                 // Logged as a warning once, then at debug level until the next success.
-                Err(error) if told => tracing::debug!(uri = self.uri, %error, "libvirt is still unreachable"),
+                Err(error) if is_logged => tracing::debug!(uri = self.uri, %error, "libvirt is still unreachable"),
                 Err(error) => {
-                    told = true;
+                    is_logged = true;
                     tracing::warn!(uri = self.uri, %error, "cannot connect to libvirt for events; retrying");
                 }
             }
@@ -138,7 +138,9 @@ impl<H: Fn(LibvirtEvent) + Send + Sync + 'static> Watcher<H> {
         loop {
             match self.message_rx.recv_timeout(ALIVE_CHECK_INTERVAL) {
                 Ok(WatcherMessage::Stop) | Err(RecvTimeoutError::Disconnected) => return WatcherMessage::Stop,
-                Ok(WatcherMessage::Closed(which)) if which == number => return WatcherMessage::Closed(number),
+                Ok(WatcherMessage::Closed(closed_number)) if closed_number == number => {
+                    return WatcherMessage::Closed(number);
+                }
                 Ok(WatcherMessage::Closed(_)) => {} // a late signal of an earlier connection
                 Err(RecvTimeoutError::Timeout) => {
                     if !subscription.connection.is_alive().unwrap_or(false) {
@@ -167,14 +169,14 @@ impl SubscribedConnection {
     ) -> Result<Self, virt::error::Error> {
         let connection = Connection::open(uri)?;
         let (handler, unplugged) = (Arc::clone(handler), Arc::clone(handler));
-        let told = move |raw: ffi::RawEvent| {
+        let on_event = move |raw: ffi::RawEvent| {
             if let Some(vm) = metadata::vm_of_name(&raw.domain_name) {
                 let what = to_lifecycle_event(raw.event);
                 tracing::debug!(vm.id = %vm, ?what, detail = raw.detail, "libvirt event");
                 handler(LibvirtEvent::Domain { vm, lifecycle: what });
             }
         };
-        let lifecycle = ffi::register_lifecycle(&connection, Box::new(told))?;
+        let lifecycle = ffi::register_lifecycle(&connection, Box::new(on_event))?;
         let removed = move |domain_name: String| {
             if let Some(vm) = metadata::vm_of_name(&domain_name) {
                 unplugged(LibvirtEvent::Domain { vm, lifecycle: LifecycleEvent::Unplugged });

@@ -133,33 +133,33 @@ impl LibvirtBackend {
     ) -> Result<RenderedDomain, BackendError> {
         let what = format!("starting VM {} ({})", spec.metadata.name, spec.metadata.vm);
         let rendered = xml::render(spec, files, capabilities).map_err(|error| start_error(&what, error.to_string()))?;
-        let (link, cluster, wanted, definition) =
+        let (link, cluster, desired, definition) =
             (self.operation_connection.clone(), self.options.cluster, spec.metadata.clone(), rendered.xml.clone());
-        if wanted.cluster != cluster {
+        if desired.cluster != cluster {
             return Err(start_error(
                 &what,
-                format!("it belongs to cluster {}, but this host to cluster {cluster}", wanted.cluster),
+                format!("it belongs to cluster {}, but this host to cluster {cluster}", desired.cluster),
             ));
         }
         self.operation_connection.call(START_TIMEOUT, move |connection| {
             let failed = |error: &Error| link.backend_error("StartFailed", &what, error);
-            if let Some(FoundDomain { domain, metadata: mark }) =
-                find_domain(connection, &link, cluster, wanted.vm, &what)?
+            if let Some(FoundDomain { domain, metadata }) =
+                find_domain(connection, &link, cluster, desired.vm, &what)?
                 && domain.is_active().map_err(|error| failed(&error))?
             {
-                return check_same_placement(&what, &wanted, &mark);
+                return check_same_placement(&what, &desired, &metadata);
             }
             let domain = Domain::define_xml(connection, &definition).map_err(|error| failed(&error))?;
             reached("start: its definition");
             match domain.create() {
                 Ok(_) => {
                     reached("start: its domain");
-                    tracing::info!(vm.id = %wanted.vm, vm.name = %wanted.name, stamp = %wanted.stamp, "domain started");
+                    tracing::info!(vm.id = %desired.vm, vm.name = %desired.name, stamp = %desired.stamp, "domain started");
                     // The VM is running. Its metadata still says that it was not verified, so the agent verifies it
                     // later.
                     if let Err(error) = verify_domain(&domain, &definition, &link, &what) {
                         tracing::warn!(
-                            vm.id = %wanted.vm, %error,
+                            vm.id = %desired.vm, %error,
                             "cannot compare the started domain with its definition; trying again later"
                         );
                     }
@@ -191,8 +191,8 @@ impl LibvirtBackend {
 
     /// Moves a running shared-CPU VM to other CPU threads, now and after its next start. Does nothing if the VM is not
     /// running or does not exist.
-    pub fn repin(&self, vm: VmUid, floats: &CpuAffinity) -> Result<(), BackendError> {
-        let (vcpus, mut helpers) = (encode_cpu_map(&floats.vcpus), encode_cpu_map(&floats.qemu_threads));
+    pub fn repin(&self, vm: VmUid, affinity: &CpuAffinity) -> Result<(), BackendError> {
+        let (vcpus, mut helpers) = (encode_cpu_map(&affinity.vcpus), encode_cpu_map(&affinity.qemu_threads));
         self.run_on_domain(vm, "RepinFailed", "changing the CPU threads of", move |domain| -> Result<(), Error> {
             let flags = sys::VIR_DOMAIN_AFFECT_LIVE | sys::VIR_DOMAIN_AFFECT_CONFIG;
             for vcpu in 0..domain.get_vcpus_flags(0)? {
@@ -253,8 +253,8 @@ impl LibvirtBackend {
             };
             let failed = |error: &Error| link.backend_error("UndefineFailed", &what, error);
             if domain.is_active().map_err(|error| failed(&error))? {
-                let why = "it is still running; it is forced off before the next attempt".to_owned();
-                return Err(BackendError::Failed { reason: "UndefineFailed", operation: what, message: why });
+                let reason = "it is still running; it is forced off before the next attempt".to_owned();
+                return Err(BackendError::Failed { reason: "UndefineFailed", operation: what, message: reason });
             }
             let everything = sys::VIR_DOMAIN_UNDEFINE_MANAGED_SAVE
                 | sys::VIR_DOMAIN_UNDEFINE_SNAPSHOTS_METADATA
@@ -301,8 +301,8 @@ impl LibvirtBackend {
             }
             match act(&domain).map_err(Into::into) {
                 Ok(()) => Ok(()),
-                Err(DomainAccessError::Unexpected(why)) => {
-                    Err(BackendError::Failed { reason, operation: what, message: why })
+                Err(DomainAccessError::Unexpected(message)) => {
+                    Err(BackendError::Failed { reason, operation: what, message })
                 }
                 Err(DomainAccessError::Libvirt(error)) if error.code() == ErrorNumber::NoDomain => Ok(()),
                 // If the domain stopped in the meantime, there is nothing left to do.
@@ -317,22 +317,23 @@ impl LibvirtBackend {
 
 /// Compares a running domain with this definition, and stores the differences in its metadata.
 fn verify_domain(domain: &Domain, definition: &str, link: &LazyConnection, what: &str) -> Result<(), BackendError> {
-    let odd = |why: String| BackendError::Failed { reason: "ReadBackFailed", operation: what.to_owned(), message: why };
-    let facts = read_facts(domain).map_err(|unseen| unseen.into_backend_error(link, what))?;
-    let differs = verify::find_differences(definition, &facts).map_err(|error| odd(error.to_string()))?;
-    for sentence in &differs {
+    let unexpected =
+        |reason: String| BackendError::Failed { reason: "ReadBackFailed", operation: what.to_owned(), message: reason };
+    let facts = read_facts(domain).map_err(|error| error.into_backend_error(link, what))?;
+    let differences = verify::find_differences(definition, &facts).map_err(|error| unexpected(error.to_string()))?;
+    for sentence in &differences {
         tracing::warn!(
             domain = domain.get_name().unwrap_or_default(),
             "domain differs from its definition: {sentence}"
         );
     }
-    let document = roxmltree::Document::parse(definition).map_err(|error| odd(error.to_string()))?;
+    let document = roxmltree::Document::parse(definition).map_err(|error| unexpected(error.to_string()))?;
     let marked = match StoredMetadata::read(document.root_element()) {
-        Some(Ok(marked)) => StoredMetadata { differences: Some(differs), ..marked },
-        Some(Err(error)) => return Err(odd(error.to_string())),
-        None => return Err(odd("its definition has no Berth metadata".to_owned())),
+        Some(Ok(marked)) => StoredMetadata { differences: Some(differences), ..marked },
+        Some(Err(error)) => return Err(unexpected(error.to_string())),
+        None => return Err(unexpected("its definition has no Berth metadata".to_owned())),
     };
-    let element = marked.to_replacement_element().render().map_err(|error| odd(error.to_string()))?;
+    let element = marked.to_replacement_element().render().map_err(|error| unexpected(error.to_string()))?;
     let kind = sys::VIR_DOMAIN_METADATA_ELEMENT.cast_signed();
     let flags = sys::VIR_DOMAIN_AFFECT_LIVE | sys::VIR_DOMAIN_AFFECT_CONFIG;
     domain
@@ -369,12 +370,12 @@ pub(crate) fn find_domain(
     vm: VmUid,
     what: &str,
 ) -> Result<Option<FoundDomain>, BackendError> {
-    let look = || {
+    let read_state = || {
         let domain = Domain::lookup_by_uuid_string(connection, &metadata::domain_uuid(cluster, vm))?;
         let xml = domain.get_xml_desc(0)?;
         Ok((domain, xml))
     };
-    let (domain, xml) = match look() {
+    let (domain, xml) = match read_state() {
         Ok(found) => found,
         Err(error) => {
             let error: Error = error;
@@ -385,7 +386,7 @@ pub(crate) fn find_domain(
         }
     };
     match scan::read_domain(cluster, &xml) {
-        DomainOwnership::Own(ours) => Ok(Some(FoundDomain { domain, metadata: ours.stored_metadata.metadata })),
+        DomainOwnership::Own(own) => Ok(Some(FoundDomain { domain, metadata: own.stored_metadata.metadata })),
         DomainOwnership::Foreign | DomainOwnership::InvalidMetadata(_) => Err(BackendError::Failed {
             reason: "ForeignDomain",
             operation: what.to_owned(),
@@ -398,17 +399,17 @@ pub(crate) fn find_domain(
     }
 }
 
-fn check_same_placement(what: &str, wanted: &DomainMetadata, found: &DomainMetadata) -> Result<(), BackendError> {
-    if wanted == found {
+fn check_same_placement(what: &str, desired: &DomainMetadata, found: &DomainMetadata) -> Result<(), BackendError> {
+    if desired == found {
         return Ok(());
     }
-    let why = format!(
+    let reason = format!(
         "it is already running, started by placement {} with restart count {} instead of placement {} with {}",
-        found.stamp, found.restart_count, wanted.stamp, wanted.restart_count
+        found.stamp, found.restart_count, desired.stamp, desired.restart_count
     );
-    Err(start_error(what, why))
+    Err(start_error(what, reason))
 }
 
-fn start_error(what: &str, why: String) -> BackendError {
-    BackendError::Failed { reason: "StartFailed", operation: what.to_owned(), message: why }
+fn start_error(what: &str, reason: String) -> BackendError {
+    BackendError::Failed { reason: "StartFailed", operation: what.to_owned(), message: reason }
 }

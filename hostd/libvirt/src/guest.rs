@@ -49,19 +49,19 @@ impl LibvirtBackend {
         self.run_on_guest(vm, "taking a screenshot of", GUEST_REQUEST_TIMEOUT, |connection, domain| {
             let stream = Stream::new(connection, 0)?;
             domain.screenshot(&stream, 0, 0)?;
-            let (mut picture, mut piece) = (Vec::new(), vec![0; 64 << 10]);
+            let (mut screenshot, mut piece) = (Vec::new(), vec![0; 64 << 10]);
             loop {
                 match stream.recv(&mut piece)? {
                     0 => break,
-                    count if picture.len() + count <= MAX_SCREENSHOT_BYTES => {
-                        picture.extend_from_slice(&piece[..count]);
+                    count if screenshot.len() + count <= MAX_SCREENSHOT_BYTES => {
+                        screenshot.extend_from_slice(&piece[..count]);
                     }
                     // A truncated image is useless. The caller reports an empty one as invalid.
                     _ => return stream.abort().map(|()| Vec::new()),
                 }
             }
             stream.finish()?;
-            Ok(picture)
+            Ok(screenshot)
         })
     }
 

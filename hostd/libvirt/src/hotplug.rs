@@ -70,11 +70,11 @@ impl DomainDevices {
     }
 
     pub(crate) fn target_of(&self, alias: &str) -> Option<&str> {
-        self.disks.iter().find(|(_, held)| held == alias).map(|(target, _)| target.as_str())
+        self.disks.iter().find(|(_, candidate)| candidate == alias).map(|(target, _)| target.as_str())
     }
 
     fn has_device(&self, alias: &str) -> bool {
-        self.target_of(alias).is_some() || self.nics.iter().any(|held| held == alias)
+        self.target_of(alias).is_some() || self.nics.iter().any(|candidate| candidate == alias)
     }
 }
 
@@ -179,8 +179,8 @@ impl LibvirtBackend {
             "GrowFailed",
             "adding CPUs or memory to",
             move |domain| -> Result<(), DomainAccessError> {
-                for (look, flags) in [(sys::VIR_DOMAIN_XML_INACTIVE, AFFECT_CONFIG), (0, AFFECT_LIVE)] {
-                    let xml = domain.get_xml_desc(look)?;
+                for (xml_flags, flags) in [(sys::VIR_DOMAIN_XML_INACTIVE, AFFECT_CONFIG), (0, AFFECT_LIVE)] {
+                    let xml = domain.get_xml_desc(xml_flags)?;
                     let document =
                         Document::parse(&xml).map_err(|error| DomainAccessError::Unexpected(error.to_string()))?;
                     let (has_cpus, has_memory) = scan::read_cpus_and_memory(document.root_element());
@@ -245,8 +245,8 @@ fn plug_disk(
     let alias = disk::alias(disk.volume);
     let taken: BTreeSet<&str> =
         both.live.disks.iter().chain(&both.config.disks).map(|(target, _)| target.as_str()).collect();
-    let known = both.live.target_of(&alias).or_else(|| both.config.target_of(&alias)).map(str::to_owned);
-    let target = known.unwrap_or_else(|| disk::free_target(disk.bus, |name| taken.contains(name)));
+    let existing_target = both.live.target_of(&alias).or_else(|| both.config.target_of(&alias)).map(str::to_owned);
+    let target = existing_target.unwrap_or_else(|| disk::free_target(disk.bus, |name| taken.contains(name)));
     // Distribute the disks over the IOThreads.
     let count = u32::try_from(both.live.disks.len()).unwrap_or(0);
     let iothread = count.checked_rem(both.live.iothreads).map_or(0, |at| at + 1);

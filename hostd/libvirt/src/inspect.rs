@@ -147,8 +147,8 @@ impl DomainAccessError {
     pub(crate) fn into_backend_error(self, link: &LazyConnection, what: &str) -> BackendError {
         match self {
             Self::Libvirt(error) => link.backend_error("InspectFailed", what, &error),
-            Self::Unexpected(why) => {
-                BackendError::Failed { reason: "InspectFailed", operation: what.to_owned(), message: why }
+            Self::Unexpected(reason) => {
+                BackendError::Failed { reason: "InspectFailed", operation: what.to_owned(), message: reason }
             }
         }
     }
@@ -156,31 +156,31 @@ impl DomainAccessError {
 
 /// Reads how an active domain runs.
 pub(crate) fn read_facts(domain: &Domain) -> Result<DomainFacts, DomainAccessError> {
-    let (failed, odd) = (DomainAccessError::Libvirt, DomainAccessError::Unexpected);
+    let (failed, unexpected) = (DomainAccessError::Libvirt, DomainAccessError::Unexpected);
     let qmp = Qmp { domain };
     let vcpus = domain.get_vcpus_flags(0).map_err(failed)?;
-    let seen = qmp.execute("query-cpus-fast", &json!({})).map_err(odd)?;
-    let threads_of_vcpus: Vec<u32> = array_items(&seen)
+    let observed = qmp.execute("query-cpus-fast", &json!({})).map_err(unexpected)?;
+    let threads_of_vcpus: Vec<u32> = array_items(&observed)
         .map(|cpu| cpu.get("thread-id").and_then(as_u32))
         .collect::<Option<_>>()
-        .ok_or_else(|| odd("QEMU reports a vCPU without its thread".to_owned()))?;
-    let first = threads_of_vcpus.first().ok_or_else(|| odd("QEMU reports no vCPU".to_owned()))?;
-    let qemu_pid = process_id_of(*first).map_err(odd)?;
+        .ok_or_else(|| unexpected("QEMU reports a vCPU without its thread".to_owned()))?;
+    let first = threads_of_vcpus.first().ok_or_else(|| unexpected("QEMU reports no vCPU".to_owned()))?;
+    let qemu_pid = process_id_of(*first).map_err(unexpected)?;
     let pins = ffi::iothread_pins(domain).map_err(failed)?.into_iter();
     let mut iothreads: Vec<_> = pins.map(|(id, cpus)| (id, to_thread_set(cpus))).collect();
     iothreads.sort_unstable();
     Ok(DomainFacts {
-        accelerator: qmp.accelerator().map_err(odd)?,
+        accelerator: qmp.accelerator().map_err(unexpected)?,
         vcpu_affinity: ffi::vcpu_pins(domain, vcpus).map_err(failed)?.into_iter().map(to_thread_set).collect(),
-        cpu: qmp.cpu(&seen, &threads_of_vcpus).map_err(odd)?,
+        cpu: qmp.cpu(&observed, &threads_of_vcpus).map_err(unexpected)?,
         emulator_affinity: to_thread_set(ffi::emulator_pins(domain).map_err(failed)?),
         iothread_affinity: iothreads,
-        disks: qmp.disks(&disk_aio_modes(qemu_pid)).map_err(odd)?,
-        nics: qmp.nics().map_err(odd)?,
-        memory: qmp.memory().map_err(odd)?,
+        disks: qmp.disks(&disk_aio_modes(qemu_pid)).map_err(unexpected)?,
+        nics: qmp.nics().map_err(unexpected)?,
+        memory: qmp.memory().map_err(unexpected)?,
         balloon: qmp.balloon(),
         qemu_pid,
-        hugepage_memory: hugepage_memory_of(qemu_pid).map_err(odd)?,
+        hugepage_memory: hugepage_memory_of(qemu_pid).map_err(unexpected)?,
     })
 }
 
@@ -191,8 +191,8 @@ pub(crate) struct Qmp<'a> {
 
 impl Qmp<'_> {
     pub(crate) fn execute(&self, command: &str, arguments: &Value) -> Result<Value, String> {
-        let question = json!({ "execute": command, "arguments": arguments }).to_string();
-        let answer = self.domain.qemu_monitor_command(&question, 0).map_err(|error| error.message().to_owned())?;
+        let request = json!({ "execute": command, "arguments": arguments }).to_string();
+        let answer = self.domain.qemu_monitor_command(&request, 0).map_err(|error| error.message().to_owned())?;
         let mut answer: Value =
             serde_json::from_str(&answer).map_err(|error| format!("invalid answer of QEMU: {error}"))?;
         match answer.get_mut("return") {
@@ -215,15 +215,15 @@ impl Qmp<'_> {
         Ok(if is_kvm { Accelerator::Kvm } else { Accelerator::Tcg })
     }
 
-    /// `seen` is the answer to `query-cpus-fast`.
-    fn cpu(&self, seen: &Value, threads: &[u32]) -> Result<CpuFacts, String> {
-        let path = seen.pointer("/0/qom-path").and_then(Value::as_str).unwrap_or_default();
+    /// `observed` is the answer to `query-cpus-fast`.
+    fn cpu(&self, observed: &Value, threads: &[u32]) -> Result<CpuFacts, String> {
+        let path = observed.pointer("/0/qom-path").and_then(Value::as_str).unwrap_or_default();
         let model = self.property(path, "type");
         let count = |names: &[&str]| {
             let place = |cpu: &Value| -> Vec<Option<u64>> {
                 names.iter().map(|name| cpu.get("props")?.get(*name)?.as_u64()).collect()
             };
-            array_items(seen).map(place).collect::<BTreeSet<_>>().len().max(1)
+            array_items(observed).map(place).collect::<BTreeSet<_>>().len().max(1)
         };
         let (sockets, cores) = (count(&["socket-id"]), count(&["socket-id", "die-id", "core-id"]));
         Ok(CpuFacts {
@@ -330,12 +330,13 @@ fn as_u32(value: &Value) -> Option<u32> {
 /// I/O mode of each disk file, from QEMU's command line, because no monitor command returns it.
 fn disk_aio_modes(process: u32) -> BTreeMap<String, String> {
     let line = fs::read(format!("/proc/{process}/cmdline")).unwrap_or_default();
-    let told = line.split(|byte| *byte == 0).filter_map(|word| serde_json::from_slice::<Value>(word).ok());
-    told.filter_map(|node| {
-        let text = |name: &str| node.get(name).and_then(Value::as_str).map(str::to_owned);
-        Some((text("filename")?, text("aio").unwrap_or_else(|| "threads".to_owned())))
-    })
-    .collect()
+    let answers = line.split(|byte| *byte == 0).filter_map(|word| serde_json::from_slice::<Value>(word).ok());
+    answers
+        .filter_map(|node| {
+            let text = |name: &str| node.get(name).and_then(Value::as_str).map(str::to_owned);
+            Some((text("filename")?, text("aio").unwrap_or_else(|| "threads".to_owned())))
+        })
+        .collect()
 }
 
 /// CPU threads on which the kernel lets a thread run.

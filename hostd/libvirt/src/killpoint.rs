@@ -31,8 +31,8 @@ pub fn reached(place: &str) {
     }
     let Some(list) = std::env::var_os("BERTH_DIE_ONCE") else { return };
     let _turn = KILL_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    let known = std::fs::read_to_string(&list).unwrap_or_default();
-    if known.lines().any(|line| line == place) {
+    let existing = std::fs::read_to_string(&list).unwrap_or_default();
+    if existing.lines().any(|line| line == place) {
         return;
     }
     let noted = std::fs::OpenOptions::new().create(true).append(true).open(&list);

@@ -32,24 +32,24 @@ pub(crate) fn query_disk_latencies(domain: &Domain) -> DiskLatencies {
     let Some(devices) = domain.get_xml_desc(0).ok().and_then(|xml| DomainDevices::parse(&xml)) else {
         return DiskLatencies::new();
     };
-    let (known, unknown) = parse_histograms(&blocks, &devices);
+    let (latencies, unknown) = parse_histograms(&blocks, &devices);
     for device in unknown {
         // If this fails, the next query tries again.
         let _ =
             query_monitor(domain, "block-latency-histogram-set", &json!({ "id": device, "boundaries": BIN_BOUNDS_NS }));
     }
-    known
+    latencies
 }
 
 fn query_monitor(domain: &Domain, command: &str, arguments: &Value) -> Option<Value> {
-    let question = json!({ "execute": command, "arguments": arguments }).to_string();
-    let mut answer: Value = serde_json::from_str(&domain.qemu_monitor_command(&question, 0).ok()?).ok()?;
+    let request = json!({ "execute": command, "arguments": arguments }).to_string();
+    let mut answer: Value = serde_json::from_str(&domain.qemu_monitor_command(&request, 0).ok()?).ok()?;
     answer.get_mut("return").map(Value::take)
 }
 
 /// The existing histograms, and the devices that do not have any yet.
 fn parse_histograms(blocks: &Value, devices: &DomainDevices) -> (DiskLatencies, Vec<String>) {
-    let (mut known, mut unknown) = (DiskLatencies::new(), Vec::new());
+    let (mut latencies, mut unknown) = (DiskLatencies::new(), Vec::new());
     for block in blocks.as_array().into_iter().flatten() {
         let (Some(device), Some(stats)) = (block.get("qdev").and_then(Value::as_str), block.get("stats")) else {
             continue;
@@ -60,10 +60,10 @@ fn parse_histograms(blocks: &Value, devices: &DomainDevices) -> (DiskLatencies, 
         if histograms.is_empty() {
             unknown.push(device.to_owned());
         } else {
-            known.insert(disk_target(device, devices), histograms);
+            latencies.insert(disk_target(device, devices), histograms);
         }
     }
-    (known, unknown)
+    (latencies, unknown)
 }
 
 fn parse_histogram(stats: &Value, key: &str) -> Option<LatencyHistogram> {

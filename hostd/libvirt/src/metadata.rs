@@ -82,7 +82,7 @@ impl StoredMetadata {
         self.fill_element(Element::new("vm"), "degraded", "differs")
     }
 
-    fn fill_element(&self, element: Element, degraded: &'static str, differs: &'static str) -> Element {
+    fn fill_element(&self, element: Element, degraded: &'static str, differences: &'static str) -> Element {
         let DomainMetadata { cluster, vm, project, name, stamp, restart_count } = &self.metadata;
         let found = self.differences.iter().flatten();
         element
@@ -95,7 +95,7 @@ impl StoredMetadata {
             .attr("restarts", restart_count)
             .attr_if(self.differences.is_some(), "read-back", "yes")
             .children(self.degraded.iter().map(|sentence| Element::with_text(degraded, sentence)))
-            .children(found.map(|sentence| Element::with_text(differs, sentence)))
+            .children(found.map(|sentence| Element::with_text(differences, sentence)))
     }
 
     /// Reads the metadata from a `<domain>` element. Returns `None` if there is none, which means that the domain is
@@ -106,7 +106,7 @@ impl StoredMetadata {
     }
 
     fn read_element(vm: Node<'_, '_>) -> Result<Self, MetadataError> {
-        let mark = DomainMetadata {
+        let metadata = DomainMetadata {
             cluster: parse_attribute(vm, "cluster")?,
             vm: parse_attribute(vm, "uid")?,
             project: parse_attribute(vm, "project")?,
@@ -122,11 +122,7 @@ impl StoredMetadata {
             of_that_name.filter_map(|node| node.text().map(str::to_owned)).collect()
         };
         let is_read_back = vm.attribute("read-back") == Some("yes");
-        Ok(Self {
-            metadata: mark,
-            degraded: sentences("degraded"),
-            differences: is_read_back.then(|| sentences("differs")),
-        })
+        Ok(Self { metadata, degraded: sentences("degraded"), differences: is_read_back.then(|| sentences("differs")) })
     }
 }
 

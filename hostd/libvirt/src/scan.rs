@@ -78,14 +78,14 @@ pub fn read_domain(cluster: ClusterId, xml: &str) -> DomainOwnership {
     }
     let accelerator = if domain.attribute("type") == Some("kvm") { Accelerator::Kvm } else { Accelerator::Tcg };
     let (cpus, memory) = read_cpus_and_memory(domain);
-    let (floats, devices) = (read_affinity(domain, cpus), read_devices(domain));
+    let (affinity, devices) = (read_affinity(domain, cpus), read_devices(domain));
     DomainOwnership::Own(Box::new(OwnDomain {
         stored_metadata: marked,
         accelerator,
         cpus,
         memory,
-        pinned_threads: if floats.is_none() { read_pinned_threads(domain) } else { ThreadSet::default() },
-        affinity: floats,
+        pinned_threads: if affinity.is_none() { read_pinned_threads(domain) } else { ThreadSet::default() },
+        affinity,
         devices,
     }))
 }
@@ -172,17 +172,17 @@ pub(crate) fn scan_domains(
     cluster: ClusterId,
 ) -> Result<Vec<ObservedDomain>, BackendError> {
     let failed = |error: &Error| link.backend_error("ScanFailed", "listing domains", error);
-    let mut seen = Vec::new();
+    let mut observed = Vec::new();
     for domain in connection.list_all_domains(0).map_err(|error| failed(&error))? {
         match inspect_domain(&domain, cluster) {
-            Ok(Some(found)) => seen.push(found),
+            Ok(Some(found)) => observed.push(found),
             Ok(None) => {}
             Err(error) if error.code() == ErrorNumber::NoDomain => {} // removed since it was listed
             Err(error) => return Err(failed(&error)),
         }
     }
-    seen.sort_unstable_by_key(|domain| domain.metadata.vm);
-    Ok(seen)
+    observed.sort_unstable_by_key(|domain| domain.metadata.vm);
+    Ok(observed)
 }
 
 fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<ObservedDomain>, Error> {
@@ -195,31 +195,31 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
     let (state, reason) = domain.get_state()?;
     match read_domain(cluster, &domain.get_xml_desc(0)?) {
         DomainOwnership::Foreign => Ok(None),
-        DomainOwnership::InvalidMetadata(why) => {
-            tracing::warn!(domain = name, why, "ignoring a domain with invalid Berth metadata");
+        DomainOwnership::InvalidMetadata(reason) => {
+            tracing::warn!(domain = name, why = reason, "ignoring a domain with invalid Berth metadata");
             Ok(None)
         }
-        DomainOwnership::Own(ours) => {
+        DomainOwnership::Own(own) => {
             let OwnDomain {
-                stored_metadata: StoredMetadata { metadata: mark, mut degraded, differences: differs },
+                stored_metadata: StoredMetadata { metadata, mut degraded, differences },
                 accelerator,
                 cpus,
                 memory,
-                affinity: floats,
+                affinity,
                 pinned_threads,
                 devices,
-            } = *ours;
+            } = *own;
             let state = domain_state(state, reason);
-            let is_read_back = differs.is_some();
-            degraded.extend(differs.into_iter().flatten());
+            let is_read_back = differences.is_some();
+            degraded.extend(differences.into_iter().flatten());
             Ok(Some(ObservedDomain {
-                metadata: mark,
+                metadata,
                 state,
                 accelerator,
                 state_since: None,
                 cpus,
                 memory,
-                affinity: floats,
+                affinity,
                 pinned_threads,
                 devices,
                 is_verified: is_read_back,

@@ -39,7 +39,7 @@ pub struct VmStats {
 impl VmStats {
     /// Whether QEMU answered, because only QEMU provides disk statistics.
     fn has_qemu_stats(&self) -> bool {
-        self.disks.values().any(|figures| figures.contains_key("rd.reqs"))
+        self.disks.values().any(|stats| stats.contains_key("rd.reqs"))
     }
 }
 
@@ -108,15 +108,15 @@ impl LibvirtBackend {
     }
 }
 
-fn group_stats((domain, figures): RawStats) -> Option<(VmUid, VmStats)> {
+fn group_stats((domain, stats): RawStats) -> Option<(VmUid, VmStats)> {
     let vm = metadata::vm_of_name(&domain)?;
-    let figures: BTreeMap<_, _> = figures.into_iter().collect();
+    let stats: BTreeMap<_, _> = stats.into_iter().collect();
     let parts = |sort: &str, count: &str| -> BTreeMap<String, StatValues> {
-        let Some(RawValue::Number(count)) = figures.get(count) else { return BTreeMap::new() };
+        let Some(RawValue::Number(count)) = stats.get(count) else { return BTreeMap::new() };
         let part = |number: u64| {
             let prefix = format!("{sort}.{number}.");
-            let its = figures.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
-            let name = match figures.get(&format!("{prefix}name")) {
+            let its = stats.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
+            let name = match stats.get(&format!("{prefix}name")) {
                 Some(RawValue::Text(name)) => name.clone(),
                 _ => number.to_string(),
             };
@@ -124,11 +124,11 @@ fn group_stats((domain, figures): RawStats) -> Option<(VmUid, VmStats)> {
         };
         (0..(*count).min(MAX_DEVICES_PER_KIND))
             .map(part)
-            .filter(|(_, figures): &(_, StatValues)| !figures.is_empty())
+            .filter(|(_, stats): &(_, StatValues)| !stats.is_empty())
             .collect()
     };
     let is_of_a_part = |name: &str| ["vcpu.", "block.", "net."].iter().any(|sort| name.starts_with(sort));
-    let whole = figures.iter().filter(|(name, _)| !is_of_a_part(name));
+    let whole = stats.iter().filter(|(name, _)| !is_of_a_part(name));
     let stats = VmStats {
         totals: whole.filter_map(|(name, value)| numeric_stat(name, value)).collect(),
         // The maximum includes vCPUs that can be added later. The current ones have the lowest numbers.

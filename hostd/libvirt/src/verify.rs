@@ -27,15 +27,15 @@ pub fn find_differences(definition: &str, facts: &DomainFacts) -> Result<Vec<Str
         let file = child(disk, "source")
             .and_then(|source| source.attribute("file").or_else(|| source.attribute("dev")))
             .unwrap_or_default();
-        match facts.disks.iter().find(|seen| seen.file == file) {
-            Some(seen) => compare_disk(disk, seen, &mut found),
+        match facts.disks.iter().find(|observed| observed.file == file) {
+            Some(observed) => compare_disk(disk, observed, &mut found),
             None => found.0.push(format!("QEMU has no disk on {file}.")),
         }
     }
     for interface in children_named(child(domain, "devices"), "interface") {
         let mac = child(interface, "mac").and_then(|mac| mac.attribute("address")).unwrap_or_default();
-        match facts.nics.iter().find(|seen| seen.mac == mac) {
-            Some(seen) => compare_nic(interface, seen, &mut found),
+        match facts.nics.iter().find(|observed| observed.mac == mac) {
+            Some(observed) => compare_nic(interface, observed, &mut found),
             None => found.0.push(format!("QEMU has no NIC {mac}.")),
         }
     }
@@ -47,9 +47,9 @@ pub fn find_differences(definition: &str, facts: &DomainFacts) -> Result<Vec<Str
 struct Differences(Vec<String>);
 
 impl Differences {
-    fn compare<T: PartialEq + fmt::Display>(&mut self, what: impl fmt::Display, asked: &T, seen: &T) {
-        if asked != seen {
-            self.0.push(format!("{what}: configured is {asked}, actual is {seen}."));
+    fn compare<T: PartialEq + fmt::Display>(&mut self, what: impl fmt::Display, desired: &T, observed: &T) {
+        if desired != observed {
+            self.0.push(format!("{what}: configured is {desired}, actual is {observed}."));
         }
     }
 }
@@ -62,8 +62,8 @@ fn children_named<'a, 'input>(
 }
 
 fn compare_cpus(domain: Node<'_, '_>, facts: &DomainFacts, found: &mut Differences) {
-    let asked = if domain.attribute("type") == Some("kvm") { Accelerator::Kvm } else { Accelerator::Tcg };
-    found.compare("The accelerator", &asked, &facts.accelerator);
+    let desired = if domain.attribute("type") == Some("kvm") { Accelerator::Kvm } else { Accelerator::Tcg };
+    found.compare("The accelerator", &desired, &facts.accelerator);
     let vcpu = child(domain, "vcpu");
     // If false, vCPUs can be added later.
     let has_all = vcpu.is_none_or(|vcpu| vcpu.attribute("current").is_none());
@@ -85,8 +85,12 @@ fn compare_cpus(domain: Node<'_, '_>, facts: &DomainFacts, found: &mut Differenc
         let shape = |sockets, cores, threads| format!("{sockets} sockets of {cores} cores of {threads} threads");
         let part = |name| topology.attribute(name).unwrap_or("1");
         let (sockets, cores, threads) = facts.cpu.topology;
-        let asked = shape(part("sockets").to_owned(), part("cores").to_owned(), part("threads").to_owned());
-        found.compare("The CPU topology", &asked, &shape(sockets.to_string(), cores.to_string(), threads.to_string()));
+        let desired = shape(part("sockets").to_owned(), part("cores").to_owned(), part("threads").to_owned());
+        found.compare(
+            "The CPU topology",
+            &desired,
+            &shape(sockets.to_string(), cores.to_string(), threads.to_string()),
+        );
     }
     let hint = child(domain, "features").and_then(|features| child(features, "kvm"));
     let hint = hint.and_then(|kvm| child(kvm, "hint-dedicated")).is_some();
@@ -96,20 +100,20 @@ fn compare_cpus(domain: Node<'_, '_>, facts: &DomainFacts, found: &mut Differenc
 fn compare_threads(domain: Node<'_, '_>, facts: &DomainFacts, found: &mut Differences) {
     let set = |node: Node<'_, '_>| node.attribute("cpuset").and_then(|list| list.parse::<ThreadSet>().ok());
     let tune = child(domain, "cputune");
-    let floats = child(domain, "vcpu").and_then(set);
-    for (at, (told, allowed)) in facts.vcpu_affinity.iter().zip(&facts.cpu.allowed_threads).enumerate() {
+    let affinity = child(domain, "vcpu").and_then(set);
+    for (at, (reported, allowed)) in facts.vcpu_affinity.iter().zip(&facts.cpu.allowed_threads).enumerate() {
         let own = children_named(tune, "vcpupin").find(|pin| pin.attribute("vcpu") == Some(&at.to_string()));
-        let Some(asked) = own.and_then(set).or_else(|| floats.clone()) else { continue };
-        found.compare(format_args!("CPU thread IDs of vCPU {at} in libvirt"), &asked, told);
-        found.compare(format_args!("CPU thread IDs of vCPU {at} in the kernel"), &asked, allowed);
+        let Some(desired) = own.and_then(set).or_else(|| affinity.clone()) else { continue };
+        found.compare(format_args!("CPU thread IDs of vCPU {at} in libvirt"), &desired, reported);
+        found.compare(format_args!("CPU thread IDs of vCPU {at} in the kernel"), &desired, allowed);
     }
-    if let Some(asked) = children_named(tune, "emulatorpin").find_map(set) {
-        found.compare("CPU thread IDs of the emulator", &asked, &facts.emulator_affinity);
+    if let Some(desired) = children_named(tune, "emulatorpin").find_map(set) {
+        found.compare("CPU thread IDs of the emulator", &desired, &facts.emulator_affinity);
     }
     for pin in children_named(tune, "iothreadpin") {
-        let (Some(id), Some(asked)) = (pin.attribute("iothread"), set(pin)) else { continue };
-        match facts.iothread_affinity.iter().find(|(seen, _)| seen.to_string() == id) {
-            Some((_, seen)) => found.compare(format_args!("CPU thread IDs of IOThread {id}"), &asked, seen),
+        let (Some(id), Some(desired)) = (pin.attribute("iothread"), set(pin)) else { continue };
+        match facts.iothread_affinity.iter().find(|(observed, _)| observed.to_string() == id) {
+            Some((_, observed)) => found.compare(format_args!("CPU thread IDs of IOThread {id}"), &desired, observed),
             None => found.0.push(format!("QEMU has no IOThread {id}.")),
         }
     }
@@ -117,13 +121,13 @@ fn compare_threads(domain: Node<'_, '_>, facts: &DomainFacts, found: &mut Differ
 
 fn compare_memory(domain: Node<'_, '_>, facts: &DomainFacts, found: &mut Differences) {
     let kib = |node: Node<'_, '_>| node.text()?.trim().parse::<u64>().ok();
-    let asked = Bytes(child(domain, "memory").and_then(kib).unwrap_or(0) * 1024);
-    let seen = facts.memory.iter().fold(Bytes(0), |sum, part| sum.saturating_add(part.size));
-    found.compare("Memory", &asked, &seen);
+    let desired = Bytes(child(domain, "memory").and_then(kib).unwrap_or(0) * 1024);
+    let observed = facts.memory.iter().fold(Bytes(0), |sum, part| sum.saturating_add(part.size));
+    found.compare("Memory", &desired, &observed);
     let backing = child(domain, "memoryBacking");
     let pages = children_named(backing.and_then(|backing| child(backing, "hugepages")), "page").count();
     if pages > 0 {
-        found.compare("Memory on hugepages", &asked, &facts.hugepage_memory);
+        found.compare("Memory on hugepages", &desired, &facts.hugepage_memory);
     }
     let merge = backing.and_then(|backing| child(backing, "nosharepages")).is_none();
     for part in &facts.memory {
@@ -147,51 +151,63 @@ fn compare_memory(domain: Node<'_, '_>, facts: &DomainFacts, found: &mut Differe
 }
 
 fn compare_balloon(domain: Node<'_, '_>, facts: &DomainFacts, found: &mut Differences) {
-    let Some(asked) = child(domain, "devices").and_then(|devices| child(devices, "memballoon")) else { return };
-    let is_there = asked.attribute("model") != Some("none");
-    found.compare("The memory balloon", &is_there, &facts.balloon.is_some());
-    if let Some(seen) = facts.balloon.filter(|_| is_there) {
-        let on = |name| asked.attribute(name) == Some("on");
-        found.compare("Free page reporting", &on("freePageReporting"), &seen.reports_free_pages);
-        found.compare("Balloon deflation when the guest is out of memory", &on("autodeflate"), &seen.deflates_on_oom);
+    let Some(desired) = child(domain, "devices").and_then(|devices| child(devices, "memballoon")) else { return };
+    let is_present = desired.attribute("model") != Some("none");
+    found.compare("The memory balloon", &is_present, &facts.balloon.is_some());
+    if let Some(observed) = facts.balloon.filter(|_| is_present) {
+        let on = |name| desired.attribute(name) == Some("on");
+        found.compare("Free page reporting", &on("freePageReporting"), &observed.reports_free_pages);
+        found.compare(
+            "Balloon deflation when the guest is out of memory",
+            &on("autodeflate"),
+            &observed.deflates_on_oom,
+        );
     }
 }
 
-fn compare_nic(interface: Node<'_, '_>, seen: &NicFacts, found: &mut Differences) {
+fn compare_nic(interface: Node<'_, '_>, observed: &NicFacts, found: &mut Differences) {
     let number = |name: &'static str, attribute| child(interface, name)?.attribute(attribute)?.parse::<u64>().ok();
-    found.compare(format_args!("Queues of NIC {}", seen.mac), &number("driver", "queues").unwrap_or(1), &seen.queues);
+    found.compare(
+        format_args!("Queues of NIC {}", observed.mac),
+        &number("driver", "queues").unwrap_or(1),
+        &observed.queues,
+    );
     if let Some(mtu) = number("mtu", "size") {
-        found.compare(format_args!("MTU of NIC {}", seen.mac), &mtu, &seen.mtu.unwrap_or(0));
+        found.compare(format_args!("MTU of NIC {}", observed.mac), &mtu, &observed.mtu.unwrap_or(0));
     }
 }
 
-fn compare_disk(disk: Node<'_, '_>, seen: &DiskFacts, found: &mut Differences) {
+fn compare_disk(disk: Node<'_, '_>, observed: &DiskFacts, found: &mut Differences) {
     let name = child(disk, "target").and_then(|target| target.attribute("dev")).unwrap_or("?");
     let Some(driver) = child(disk, "driver") else { return };
-    let asked = |attribute| driver.attribute(attribute);
-    if let Some(queues) = asked("queues") {
-        let has = seen.queues.map_or_else(|| "none".to_owned(), |queues| queues.to_string());
+    let desired = |attribute| driver.attribute(attribute);
+    if let Some(queues) = desired("queues") {
+        let has = observed.queues.map_or_else(|| "none".to_owned(), |queues| queues.to_string());
         found.compare(format_args!("Queues of disk {name}"), &queues.to_owned(), &has);
     }
     let mapped: Vec<_> =
         children_named(child(driver, "iothreads"), "iothread").filter_map(|thread| thread.attribute("id")).collect();
     let serving = |names: Vec<String>| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    let of_disk = if mapped.is_empty() { asked("iothread").into_iter().collect() } else { mapped };
-    let asked_threads = serving(of_disk.iter().map(|id| format!("iothread{id}")).collect());
-    let seen_threads = if seen.mapped_iothreads.is_empty() {
-        seen.iothread.iter().cloned().collect()
+    let of_disk = if mapped.is_empty() { desired("iothread").into_iter().collect() } else { mapped };
+    let desired_threads = serving(of_disk.iter().map(|id| format!("iothread{id}")).collect());
+    let observed_threads = if observed.mapped_iothreads.is_empty() {
+        observed.iothread.iter().cloned().collect()
     } else {
-        seen.mapped_iothreads.clone()
+        observed.mapped_iothreads.clone()
     };
-    found.compare(format_args!("IOThreads of disk {name}"), &asked_threads, &serving(seen_threads));
-    if let Some(cache) = asked("cache") {
-        found.compare(format_args!("Direct I/O of disk {name}"), &(cache == "none"), &seen.direct_io);
+    found.compare(format_args!("IOThreads of disk {name}"), &desired_threads, &serving(observed_threads));
+    if let Some(cache) = desired("cache") {
+        found.compare(format_args!("Direct I/O of disk {name}"), &(cache == "none"), &observed.direct_io);
     }
     // The I/O mode of a hotplugged disk is unknown.
-    if let (Some(io), Some(seen)) = (asked("io"), seen.aio_mode.as_deref()) {
-        found.compare(format_args!("I/O of disk {name}"), &io, &seen);
+    if let (Some(io), Some(observed)) = (desired("io"), observed.aio_mode.as_deref()) {
+        found.compare(format_args!("I/O of disk {name}"), &io, &observed);
     }
-    found.compare(format_args!("Write protection of disk {name}"), &child(disk, "readonly").is_some(), &seen.read_only);
+    found.compare(
+        format_args!("Write protection of disk {name}"),
+        &child(disk, "readonly").is_some(),
+        &observed.read_only,
+    );
 }
 
 #[cfg(test)]

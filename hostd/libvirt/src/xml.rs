@@ -148,9 +148,9 @@ pub fn render(spec: &DomainSpec, files: &VmFiles, capabilities: &Capabilities) -
     if let Some(what) = capabilities.guest_support.first_missing_feature(GuestSupport::required_by(&spec.guest)) {
         return Err(RenderError::Unsupported(what));
     }
-    let (cards, taps) = (spec.nics().count(), files.taps.names_and_mtus.len());
-    if cards != taps {
-        return Err(RenderError::TapCount { nics: cards, taps });
+    let (nics, taps) = (spec.nics().count(), files.taps.names_and_mtus.len());
+    if nics != taps {
+        return Err(RenderError::TapCount { nics, taps });
     }
     let mut degraded = Vec::new();
     let cells = guest_numa_cells(spec, capabilities);
@@ -158,12 +158,12 @@ pub fn render(spec: &DomainSpec, files: &VmFiles, capabilities: &Capabilities) -
     let iothreads = Iothreads::of(spec, capabilities, &mut degraded);
     let devices = devices(spec, files, capabilities, &iothreads, &mut degraded)?;
     let marked = StoredMetadata { metadata: spec.metadata.clone(), degraded, differences: None };
-    let metadata::StoredMetadata { metadata: mark, .. } = &marked;
+    let metadata::StoredMetadata { metadata, .. } = &marked;
     let domain = Element::new("domain")
         .attr("type", domain_type(spec.accelerator))
-        .child(Element::with_text("name", metadata::domain_name(mark.vm)))
-        .child(Element::with_text("uuid", metadata::domain_uuid(mark.cluster, mark.vm)))
-        .child(Element::with_text("title", format_args!("{}/{}", mark.project, mark.name)))
+        .child(Element::with_text("name", metadata::domain_name(metadata.vm)))
+        .child(Element::with_text("uuid", metadata::domain_uuid(metadata.cluster, metadata.vm)))
+        .child(Element::with_text("title", format_args!("{}/{}", metadata.project, metadata.name)))
         .child(Element::new("metadata").child(marked.to_element()))
         .children(max_memory(spec))
         .child(Element::with_text("memory", spec.memory.0 / 1024).attr("unit", "KiB"))
@@ -193,23 +193,23 @@ pub fn render(spec: &DomainSpec, files: &VmFiles, capabilities: &Capabilities) -
 
 fn validate_spec(spec: &DomainSpec) -> Result<(), RenderError> {
     let resources = &spec.resources;
-    let floats = resources.vcpus.is_empty();
-    if spec.cpus == 0 || (!floats && resources.vcpus.len() != spec.cpus as usize) {
+    let affinity = resources.vcpus.is_empty();
+    if spec.cpus == 0 || (!affinity && resources.vcpus.len() != spec.cpus as usize) {
         return Err(RenderError::ThreadCount { cpus: spec.cpus, threads: resources.vcpus.len() });
     }
     let bytes_of = |pages: &NodePages| u128::from(pages.page.bytes().0) * u128::from(pages.count);
     let sum = resources.memory.iter().map(bytes_of).sum::<u128>();
     // The reserved memory of a shared-CPU VM can be less than it may use.
-    let given = if floats { sum <= u128::from(spec.memory.0) } else { sum == u128::from(spec.memory.0) };
+    let given = if affinity { sum <= u128::from(spec.memory.0) } else { sum == u128::from(spec.memory.0) };
     if !given {
         let pages = Bytes(u64::try_from(sum).unwrap_or(u64::MAX));
         return Err(RenderError::PageSumMismatch { memory: spec.memory, pages });
     }
-    if floats != spec.affinity.as_ref().is_some_and(|floats| !floats.vcpus.is_empty()) {
+    if affinity != spec.affinity.as_ref().is_some_and(|affinity| !affinity.vcpus.is_empty()) {
         return Err(RenderError::AffinityMismatch(resources.vcpus.len()));
     }
     let iothreads = spec.dedicated_iothreads;
-    if !floats && iothreads > 0 && resources.iothread.len() != iothreads as usize {
+    if !affinity && iothreads > 0 && resources.iothread.len() != iothreads as usize {
         return Err(RenderError::IothreadCount { iothreads, threads: resources.iothread.len() });
     }
     for (what, threads) in [("emulator", &resources.emulator), ("IOThread", &resources.iothread)] {
@@ -288,9 +288,9 @@ impl Iothreads {
 /// normal memory.
 fn max_memory(spec: &DomainSpec) -> Option<Element> {
     const MAX_MEMORY_SLOTS: u32 = 32;
-    let most =
+    let max =
         Element::with_text("maxMemory", spec.max_memory.0 / 1024).attr("slots", MAX_MEMORY_SLOTS).attr("unit", "KiB");
-    (spec.max_memory > spec.memory).then_some(most)
+    (spec.max_memory > spec.memory).then_some(max)
 }
 
 /// A memory device that is added to a running VM.
@@ -308,7 +308,7 @@ fn vcpus(spec: &DomainSpec) -> Element {
         spec.cpus,
     );
     match &spec.affinity {
-        Some(floats) => element.attr("cpuset", &floats.vcpus),
+        Some(affinity) => element.attr("cpuset", &affinity.vcpus),
         None => element,
     }
 }
@@ -351,7 +351,7 @@ fn numa_tune(cells: &[GuestNumaCell], capabilities: &Capabilities) -> Option<Ele
 fn cpu_tune(spec: &DomainSpec, iothreads: &Iothreads) -> Element {
     let resources = &spec.resources;
     let (emulator, helpers) = match &spec.affinity {
-        Some(floats) => (&floats.qemu_threads, &floats.qemu_threads),
+        Some(affinity) => (&affinity.qemu_threads, &affinity.qemu_threads),
         None => (&resources.emulator, &resources.iothread),
     };
     // Dedicated IOThreads get one CPU thread each; otherwise all use the same set.
@@ -498,7 +498,7 @@ fn volumes(
     let mut taken = ["vda", "vdb", "sda", "sdb", "sdc", "sdd", "sde"].map(str::to_owned).to_vec();
     elements.extend(spec.disks().any(|disk| disk.bus == DiskBus::Scsi).then(|| disk::scsi_controller(None)));
     for ((disk, file), at) in spec.disks().zip(&files.volumes).zip(0..) {
-        let target = disk::free_target(disk.bus, |name| taken.iter().any(|held| held == name));
+        let target = disk::free_target(disk.bus, |name| taken.iter().any(|candidate| candidate == name));
         let iothread = u32::checked_rem(at, iothreads.count).map_or(0, |at| at + 1);
         let slot = DiskSlot { target: &target, iothread, cpus: spec.cpus, on_bridge: None };
         elements.push(disk::volume_disk(disk, file, capabilities, slot)?);
@@ -511,17 +511,17 @@ fn volumes(
 fn balloon(performance: Performance, capabilities: &Capabilities, degraded: &mut Vec<String>) -> Element {
     /// Interval of the guest's memory statistics, in seconds.
     const STATS_PERIOD_SECONDS: u32 = 10;
-    let asking = |balloon: Element| balloon.child(Element::new("stats").attr("period", STATS_PERIOD_SECONDS));
+    let with_stats = |balloon: Element| balloon.child(Element::new("stats").attr("period", STATS_PERIOD_SECONDS));
     match performance {
         Performance::High => Element::new("memballoon").attr("model", "none"),
-        Performance::Standard => asking(Element::new("memballoon").attr("model", "virtio")),
-        Performance::Density if capabilities.free_page_reporting => asking(balloon_device()),
+        Performance::Standard => with_stats(Element::new("memballoon").attr("model", "virtio")),
+        Performance::Density if capabilities.free_page_reporting => with_stats(balloon_device()),
         Performance::Density => {
             degraded.push(
                 "The guest does not return free memory to the host: free page reporting needs libvirt 6.9 and QEMU 5.1."
                     .to_owned(),
             );
-            asking(Element::new("memballoon").attr("model", "virtio"))
+            with_stats(Element::new("memballoon").attr("model", "virtio"))
         }
     }
 }

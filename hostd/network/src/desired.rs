@@ -72,20 +72,20 @@ impl DesiredNetworks {
     /// Adds NICs that the devices' aliases describe and that are missing here. Returns the added NICs.
     ///
     /// An alias that conflicts with known NICs or networks is skipped, because it cannot be trusted.
-    pub(crate) fn adopt(&mut self, marks: &[DeviceAlias], is_wanted: impl Fn(&HostNic) -> bool) -> Vec<HostNic> {
+    pub(crate) fn adopt(&mut self, aliases: &[DeviceAlias], is_wanted: impl Fn(&HostNic) -> bool) -> Vec<HostNic> {
         let mut adopted = Vec::new();
-        for mark in marks {
-            let DeviceAlias::Tap(nic) = mark else { continue };
+        for alias in aliases {
+            let DeviceAlias::Tap(nic) = alias else { continue };
             if self.nics.contains_key(&(nic.vm, nic.index)) || !is_wanted(nic) {
                 continue;
             }
-            let known = self.networks.get(&nic.network).cloned().or_else(|| {
-                marks.iter().find_map(|mark| match mark {
+            let existing = self.networks.get(&nic.network).cloned().or_else(|| {
+                aliases.iter().find_map(|alias| match alias {
                     DeviceAlias::Bridge(network) if network.uid == nic.network => Some(network.clone()),
                     _ => None,
                 })
             });
-            if known.is_some_and(|network| self.insert(&network, nic).is_ok()) {
+            if existing.is_some_and(|network| self.insert(&network, nic).is_ok()) {
                 adopted.push(nic.clone());
             }
         }

@@ -33,38 +33,38 @@ pub(crate) struct DhcpResponse {
 
 /// The response to a message from the NIC `mac`; `None` if the NIC is unknown, the message names another one, or it needs
 /// no response.
-pub(crate) fn respond(guests: &NetworkGuests, mac: MacAddress, question: &[u8]) -> Option<DhcpResponse> {
+pub(crate) fn respond(guests: &NetworkGuests, mac: MacAddress, request: &[u8]) -> Option<DhcpResponse> {
     let nic = guests.by_mac(mac)?;
-    let question = Message::decode(&mut dhcproto::Decoder::new(&sanitised_message(question)?)).ok()?;
-    if question.opcode() != Opcode::BootRequest || question.hlen() != 6 || question.chaddr() != mac.0 {
+    let request = Message::decode(&mut dhcproto::Decoder::new(&sanitised_message(request)?)).ok()?;
+    if request.opcode() != Opcode::BootRequest || request.hlen() != 6 || request.chaddr() != mac.0 {
         return None;
     }
     let gateway = guests.network.spec.gateway_v4();
-    if let Some(DhcpOption::ServerIdentifier(server)) = question.opts().get(OptionCode::ServerIdentifier)
+    if let Some(DhcpOption::ServerIdentifier(server)) = request.opts().get(OptionCode::ServerIdentifier)
         && *server != gateway
     {
         return None;
     }
-    let Some(DhcpOption::MessageType(kind)) = question.opts().get(OptionCode::MessageType) else { return None };
-    let wanted = match question.opts().get(OptionCode::RequestedIpAddress) {
+    let Some(DhcpOption::MessageType(kind)) = request.opts().get(OptionCode::MessageType) else { return None };
+    let desired = match request.opts().get(OptionCode::RequestedIpAddress) {
         Some(DhcpOption::RequestedIpAddress(address)) => *address,
-        _ => question.ciaddr(),
+        _ => request.ciaddr(),
     };
     let kind = match kind {
         MessageType::Discover => MessageType::Offer,
-        MessageType::Request if wanted == nic.address.v4 => MessageType::Ack,
+        MessageType::Request if desired == nic.address.v4 => MessageType::Ack,
         // The guest had another address before, perhaps in another network, and must start again.
         MessageType::Request => MessageType::Nak,
         MessageType::Inform => MessageType::Ack,
         _ => return None,
     };
-    let is_inform = question.opts().get(OptionCode::MessageType) == Some(&DhcpOption::MessageType(MessageType::Inform));
-    let message = build_response(guests, nic, &question, kind, is_inform)?;
-    let everybody = (MacAddress([0xff; 6]), Ipv4Addr::BROADCAST);
+    let is_inform = request.opts().get(OptionCode::MessageType) == Some(&DhcpOption::MessageType(MessageType::Inform));
+    let message = build_response(guests, nic, &request, kind, is_inform)?;
+    let broadcast = (MacAddress([0xff; 6]), Ipv4Addr::BROADCAST);
     let (mac, address) = match kind {
-        MessageType::Nak => everybody,
-        _ if !question.ciaddr().is_unspecified() => (mac, question.ciaddr()),
-        _ if question.flags().broadcast() => everybody,
+        MessageType::Nak => broadcast,
+        _ if !request.ciaddr().is_unspecified() => (mac, request.ciaddr()),
+        _ if request.flags().broadcast() => broadcast,
         _ => (mac, nic.address.v4),
     };
     Some(DhcpResponse { destination_mac: mac, destination_ip: address, message })
@@ -76,7 +76,7 @@ pub(crate) fn respond(guests: &NetworkGuests, mac: MacAddress, question: &[u8]) 
 /// The DHCP library panics on some invalid options, and guests may send anything.
 fn sanitised_message(message: &[u8]) -> Option<Vec<u8>> {
     let (head, mut options) = message.split_at_checked(FIXED_HEADER_BYTES)?;
-    let mut essence = head.to_vec();
+    let mut minimal = head.to_vec();
     while let [code, rest @ ..] = options {
         options = match (code, rest) {
             (0, rest) => rest,
@@ -84,36 +84,36 @@ fn sanitised_message(message: &[u8]) -> Option<Vec<u8>> {
             (code, [length, rest @ ..]) => {
                 let (value, behind) = rest.split_at_checked(usize::from(*length))?;
                 if matches!((code, length), (50 | 54, 4) | (53, 1)) {
-                    essence.extend([*code, *length]);
-                    essence.extend(value);
+                    minimal.extend([*code, *length]);
+                    minimal.extend(value);
                 }
                 behind
             }
             (_, []) => return None,
         };
     }
-    essence.push(255);
-    Some(essence)
+    minimal.push(255);
+    Some(minimal)
 }
 
 fn build_response(
     guests: &NetworkGuests,
     nic: &HostNic,
-    question: &Message,
+    request: &Message,
     kind: MessageType,
     is_inform: bool,
 ) -> Option<Vec<u8>> {
     let spec = &guests.network.spec;
     let gateway = spec.gateway_v4();
     let mut answer = Message::new_with_id(
-        question.xid(),
-        if kind == MessageType::Nak { Ipv4Addr::UNSPECIFIED } else { question.ciaddr() },
+        request.xid(),
+        if kind == MessageType::Nak { Ipv4Addr::UNSPECIFIED } else { request.ciaddr() },
         if kind == MessageType::Nak || is_inform { Ipv4Addr::UNSPECIFIED } else { nic.address.v4 },
         Ipv4Addr::UNSPECIFIED,
-        question.giaddr(),
-        question.chaddr(),
+        request.giaddr(),
+        request.chaddr(),
     );
-    answer.set_opcode(Opcode::BootReply).set_flags(question.flags());
+    answer.set_opcode(Opcode::BootReply).set_flags(request.flags());
     let options = answer.opts_mut();
     options.insert(DhcpOption::MessageType(kind));
     options.insert(DhcpOption::ServerIdentifier(gateway));

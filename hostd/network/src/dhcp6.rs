@@ -11,17 +11,17 @@ use crate::guests::NetworkGuests;
 use crate::names::gateway_mac;
 
 /// The response to a message from the NIC `mac`; `None` if the NIC is unknown or the message needs no response.
-pub(crate) fn respond(guests: &NetworkGuests, mac: MacAddress, question: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn respond(guests: &NetworkGuests, mac: MacAddress, request: &[u8]) -> Option<Vec<u8>> {
     let nic = guests.by_mac(mac)?;
-    let question = Message::decode(&mut dhcproto::Decoder::new(&sanitised_message(question)?)).ok()?;
+    let request = Message::decode(&mut dhcproto::Decoder::new(&sanitised_message(request)?)).ok()?;
     let server = server_id(guests.network.number);
-    if let Some(DhcpOption::ServerId(asked)) = question.opts().get(OptionCode::ServerId)
-        && *asked != server
+    if let Some(DhcpOption::ServerId(server_id)) = request.opts().get(OptionCode::ServerId)
+        && *server_id != server
     {
         return None;
     }
-    let is_rapid = question.opts().get(OptionCode::RapidCommit).is_some();
-    let (kind, gives_addresses) = match question.msg_type() {
+    let is_rapid = request.opts().get(OptionCode::RapidCommit).is_some();
+    let (kind, gives_addresses) = match request.msg_type() {
         MessageType::Solicit if is_rapid => (MessageType::Reply, true),
         MessageType::Solicit => (MessageType::Advertise, true),
         MessageType::Request | MessageType::Renew | MessageType::Rebind => (MessageType::Reply, true),
@@ -30,26 +30,26 @@ pub(crate) fn respond(guests: &NetworkGuests, mac: MacAddress, question: &[u8]) 
         }
         _ => return None,
     };
-    let mut answer = Message::new_with_id(kind, question.xid());
+    let mut answer = Message::new_with_id(kind, request.xid());
     let options = answer.opts_mut();
     options.insert(DhcpOption::ServerId(server));
-    if let Some(client) = question.opts().get(OptionCode::ClientId) {
+    if let Some(client) = request.opts().get(OptionCode::ClientId) {
         options.insert(client.clone());
     }
-    if is_rapid && kind == MessageType::Reply && question.msg_type() == MessageType::Solicit {
+    if is_rapid && kind == MessageType::Reply && request.msg_type() == MessageType::Solicit {
         options.insert(DhcpOption::RapidCommit);
     }
-    if question.msg_type() == MessageType::Solicit {
+    if request.msg_type() == MessageType::Solicit {
         // The guest need not wait for other servers.
         options.insert(DhcpOption::Preference(255));
     }
-    if question.msg_type() == MessageType::Confirm {
-        let fits = requested_addresses(question.opts()).all(|address| address == nic.address.v6);
+    if request.msg_type() == MessageType::Confirm {
+        let fits = requested_addresses(request.opts()).all(|address| address == nic.address.v6);
         let status = if fits { Status::Success } else { Status::NotOnLink };
         options.insert(DhcpOption::StatusCode(StatusCode { status, msg: String::new() }));
     }
     if gives_addresses {
-        for association in first_client_association(question.opts()) {
+        for association in first_client_association(request.opts()) {
             options.insert(DhcpOption::IANA(grant_address(association, nic.address.v6)));
         }
     }
@@ -78,11 +78,11 @@ const OPTION_RAPID_COMMIT: u16 = 14;
 /// panics on other options that are too short, and nesting could be arbitrarily deep.
 fn sanitised_message(message: &[u8]) -> Option<Vec<u8>> {
     let (head, rest) = message.split_at_checked(FIXED_HEADER_BYTES)?;
-    let mut essence = head.to_vec();
+    let mut minimal = head.to_vec();
     for (code, value) in parse_options(rest) {
         match code {
-            OPTION_CLIENT_ID | OPTION_SERVER_ID => append_option(&mut essence, code, value),
-            OPTION_RAPID_COMMIT => append_option(&mut essence, code, &[]),
+            OPTION_CLIENT_ID | OPTION_SERVER_ID => append_option(&mut minimal, code, value),
+            OPTION_RAPID_COMMIT => append_option(&mut minimal, code, &[]),
             OPTION_IA_NA => {
                 // An ID and two times, followed by addresses. Each address has two times and options that do not matter
                 // here.
@@ -92,12 +92,12 @@ fn sanitised_message(message: &[u8]) -> Option<Vec<u8>> {
                 for address in addresses.filter_map(|(_, value)| value.get(..24)) {
                     append_option(&mut association, OPTION_IA_ADDRESS, address);
                 }
-                append_option(&mut essence, code, &association);
+                append_option(&mut minimal, code, &association);
             }
             _ => {}
         }
     }
-    Some(essence)
+    Some(minimal)
 }
 
 /// Codes and values of the options, up to the first truncated one.
@@ -142,17 +142,17 @@ fn option_addresses(options: &DhcpOptions) -> impl Iterator<Item = Ipv6Addr> {
 }
 
 /// Grants `address`, and revokes all other addresses that the client names.
-fn grant_address(asked: &IANA, address: Ipv6Addr) -> IANA {
+fn grant_address(server_id: &IANA, address: Ipv6Addr) -> IANA {
     let mut opts = DhcpOptions::new();
     let mut insert = |addr, life| {
         let address = IAAddr { addr, preferred_life: life, valid_life: life, opts: DhcpOptions::new() };
         opts.insert(DhcpOption::IAAddr(address));
     };
     insert(address, LEASE_SECONDS);
-    for old in option_addresses(&asked.opts).filter(|old| *old != address).take(4) {
+    for old in option_addresses(&server_id.opts).filter(|old| *old != address).take(4) {
         insert(old, 0);
     }
-    IANA { id: asked.id, t1: RENEWAL_SECONDS, t2: REBINDING_SECONDS, opts }
+    IANA { id: server_id.id, t1: RENEWAL_SECONDS, t2: REBINDING_SECONDS, opts }
 }
 
 #[cfg(test)]

@@ -39,8 +39,8 @@ pub struct PrivateNames {
 
 /// Decides about one query of a guest. A resolver asks only one gateway, so each answers for all `networks` of the guest.
 /// Of those that know a name, the first counts.
-pub fn decide_action(networks: &[&NetworkGuests], private: &PrivateNames, question: &[u8]) -> DnsAction {
-    let Ok(message) = Message::from_vec(question) else { return DnsAction::Drop };
+pub fn decide_action(networks: &[&NetworkGuests], private: &PrivateNames, query: &[u8]) -> DnsAction {
+    let Ok(message) = Message::from_vec(query) else { return DnsAction::Drop };
     if message.metadata.message_type != MessageType::Query {
         return DnsAction::Drop;
     }
@@ -141,31 +141,31 @@ pub(crate) fn is_forbidden_server(address: IpAddr) -> bool {
 }
 
 /// A response with the question and nothing else from the request.
-fn build_response(question: &Message, code: ResponseCode, answers: Vec<Record>) -> DnsAction {
-    let mut answer = Message::response(question.metadata.id, question.metadata.op_code);
-    answer.metadata = Metadata::response_from_request(&question.metadata);
+fn build_response(query: &Message, code: ResponseCode, answers: Vec<Record>) -> DnsAction {
+    let mut answer = Message::response(query.metadata.id, query.metadata.op_code);
+    answer.metadata = Metadata::response_from_request(&query.metadata);
     answer.metadata.response_code = code;
     answer.metadata.recursion_available = true;
     answer.metadata.authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
-    answer.add_queries(question.queries.iter().take(1).cloned());
+    answer.add_queries(query.queries.iter().take(1).cloned());
     // More answers do not fit into a datagram, and no network has so many guests with the same name.
     answer.add_answers(answers.into_iter().take(8));
     answer.to_vec().map_or(DnsAction::Drop, DnsAction::Answer)
 }
 
 /// The response if no upstream server answered; empty if the query cannot be parsed.
-pub(crate) fn server_failure(question: &[u8]) -> Vec<u8> {
-    match Message::from_vec(question).map(|message| build_response(&message, ResponseCode::ServFail, Vec::new())) {
+pub(crate) fn server_failure(query: &[u8]) -> Vec<u8> {
+    match Message::from_vec(query).map(|message| build_response(&message, ResponseCode::ServFail, Vec::new())) {
         Ok(DnsAction::Answer(answer)) => answer,
         Ok(DnsAction::Drop | DnsAction::Forward) | Err(_) => Vec::new(),
     }
 }
 
-/// Whether `answer` has the transaction ID `id` and the same question as `question`.
-pub(crate) fn is_response_to(question: &[u8], id: [u8; 2], answer: &[u8]) -> bool {
+/// Whether `answer` has the transaction ID `id` and the same question as `query`.
+pub(crate) fn is_response_to(query: &[u8], id: [u8; 2], answer: &[u8]) -> bool {
     let is_reply = answer.get(2).is_some_and(|flags| flags & 0x80 != 0);
     let words = |bytes| Message::from_vec(bytes).map(|message| message.queries).ok();
-    answer.get(..2) == Some(&id[..]) && is_reply && words(question) == words(answer)
+    answer.get(..2) == Some(&id[..]) && is_reply && words(query) == words(answer)
 }
 
 #[cfg(test)]

@@ -41,8 +41,8 @@ impl FilterGuard {
     async fn restore_on_changes(&self) -> io::Result<()> {
         let changes = subscribe_rule_changes()?;
         while let Some(shared) = self.0.upgrade() {
-            let mended = tokio::task::spawn_blocking(move || HostNet { shared }.restore_filter()).await?;
-            match mended {
+            let restored = tokio::task::spawn_blocking(move || HostNet { shared }.restore_filter()).await?;
+            match restored {
                 Ok(false) => {}
                 Ok(true) => warn!("another program removed or changed the packet filter for guests; loaded it again"),
                 Err(error) => {

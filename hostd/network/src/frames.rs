@@ -36,7 +36,7 @@ pub(crate) enum GuestRequest<'a> {
 pub(crate) fn parse_request(frame: &[u8]) -> Option<(MacAddress, GuestRequest<'_>)> {
     let packet = SlicedPacket::from_ethernet(frame).ok()?;
     let Some(LinkSlice::Ethernet2(ethernet)) = &packet.link else { return None };
-    let question = match (packet.net?, packet.transport?) {
+    let request = match (packet.net?, packet.transport?) {
         (NetSlice::Ipv4(_), TransportSlice::Udp(udp)) if udp.destination_port() == DHCP_PORTS.0 => {
             GuestRequest::Dhcp(udp.payload())
         }
@@ -48,7 +48,7 @@ pub(crate) fn parse_request(frame: &[u8]) -> Option<(MacAddress, GuestRequest<'_
         }
         _ => return None,
     };
-    Some((MacAddress(ethernet.source()), question))
+    Some((MacAddress(ethernet.source()), request))
 }
 
 pub(crate) fn build_dhcp_frame(from: (MacAddress, Ipv4Addr), to: (MacAddress, Ipv4Addr), message: &[u8]) -> Vec<u8> {
@@ -69,9 +69,9 @@ pub(crate) fn build_advertisement_frame(
     head: [u8; 4],
     rest: &[u8],
 ) -> Vec<u8> {
-    let everybody = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+    let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
     // Guests accept only advertisements that no router has forwarded, which a hop limit of 255 proves.
-    let builder = PacketBuilder::ethernet2(from.0.0, to.0).ipv6(from.1.octets(), everybody.octets(), 255);
+    let builder = PacketBuilder::ethernet2(from.0.0, to.0).ipv6(from.1.octets(), all_nodes.octets(), 255);
     let builder = builder.icmpv6_raw(ROUTER_DISCOVERY_TYPES.1, 0, head);
     let mut frame = Vec::with_capacity(builder.size(rest.len()));
     builder.write(&mut frame, rest).expect("the message fits into a packet, and writing to a Vec cannot fail");
@@ -128,13 +128,13 @@ pub(crate) const fn load_byte(offset: u32) -> BpfInstruction {
     BpfInstruction { code: 0x30, skip_if_true: 0, skip_if_false: 0, operand: offset }
 }
 
-/// The instruction at `here` that jumps to `yes` if the loaded value is `value`, and to `no` otherwise.
+/// The instruction at `position` that jumps to `yes` if the loaded value is `value`, and to `no` otherwise.
 #[expect(clippy::cast_possible_truncation, reason = "the program is shorter than 256 instructions")]
-pub(crate) const fn jump_if_equal(here: usize, value: u32, yes: usize, no: usize) -> BpfInstruction {
+pub(crate) const fn jump_if_equal(position: usize, value: u32, yes: usize, no: usize) -> BpfInstruction {
     BpfInstruction {
         code: 0x15,
-        skip_if_true: (yes - here - 1) as u8,
-        skip_if_false: (no - here - 1) as u8,
+        skip_if_true: (yes - position - 1) as u8,
+        skip_if_false: (no - position - 1) as u8,
         operand: value,
     }
 }

@@ -71,9 +71,9 @@ impl NetworkGuests {
     /// Search domains for a guest with these DNS settings.
     pub(crate) fn search_domains_for(&self, dns: &GuestDns) -> Vec<Name> {
         let (_, search) = self.network.spec.dns_settings(dns);
-        let asked = search.iter().filter_map(|text| parse_domain(text));
+        let requested = search.iter().filter_map(|text| parse_domain(text));
         let own = (dns.policy == DnsPolicy::Network).then(|| self.guest_domain());
-        own.into_iter().chain(asked).take(MAX_SEARCH_DOMAINS).collect()
+        own.into_iter().chain(requested).take(MAX_SEARCH_DOMAINS).collect()
     }
 
     /// DNS servers for a guest with these DNS settings, in order of preference.

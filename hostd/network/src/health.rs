@@ -68,16 +68,16 @@ pub(crate) async fn check_endpoints(
             }
         }
         if healthy != programmed {
-            let (Some(shared), wanted) = (shared.upgrade(), healthy.clone()) else { return };
-            match spawn_blocking(move || HostNet { shared }.set_healthy_endpoints(wanted)).await {
+            let (Some(shared), desired) = (shared.upgrade(), healthy.clone()) else { return };
+            match spawn_blocking(move || HostNet { shared }.set_healthy_endpoints(desired)).await {
                 Ok(Ok(())) => programmed = healthy.clone(),
                 Ok(Err(error)) => tracing::warn!(%error, "cannot change the endpoints of load balancers; retrying"),
                 Err(_) => return,
             }
         }
         if healthy == programmed {
-            findings.send_if_modified(|known| {
-                std::mem::replace(&mut known.unhealthy_endpoints, unhealthy) != known.unhealthy_endpoints
+            findings.send_if_modified(|current| {
+                std::mem::replace(&mut current.unhealthy_endpoints, unhealthy) != current.unhealthy_endpoints
             });
         }
         if !is_idle {

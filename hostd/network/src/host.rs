@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_hostsys::tap::Tap;
 use berth_model::network::{HostNetwork, HostNic, MacAddress, NeededAddress, Transport};
 use berth_model::{ClusterId, Name, NetworkUid, VmUid};
-use ipnet::IpNet;
 use tokio::sync::watch;
 use tracing::info;
 
@@ -127,7 +125,7 @@ impl HostNet {
         let links = links()?;
         let cluster = self.shared.options.cluster;
         let is_in_use = |nic: &HostNic| {
-            let is_it = |mark| matches!(mark, DeviceAlias::Tap(held) if held == *nic);
+            let is_it = |alias| matches!(alias, DeviceAlias::Tap(current) if current == *nic);
             links.iter().any(|link| link.has_carrier && alias_of(link, cluster).is_some_and(is_it))
         };
         let kept = values.adopt(&parse_aliases(&links, cluster), is_in_use);
@@ -170,7 +168,7 @@ impl HostNet {
         if state
             .directories
             .values()
-            .any(|known| known.rules.network.spec.link.transport == Transport::EncryptedOverlay)
+            .any(|candidate| candidate.rules.network.spec.link.transport == Transport::EncryptedOverlay)
         {
             drop(state.uplinks.wireguard.ensure_key(&self.shared.options.wireguard_key_file));
         }
@@ -194,10 +192,10 @@ impl HostNet {
     /// From now on, refuses networks and outside addresses that would cut this host off from the controllers at these
     /// `address:port`. Returns the addresses that the host needs, sorted. It may wait for a DNS server.
     pub fn keep_way_to(&self, controllers: &[String]) -> Result<Vec<NeededAddress>, Error> {
-        let known = self.lock_state().controllers.clone();
+        let existing = self.lock_state().controllers.clone();
         let look_up = |address: &String| match address.to_socket_addrs() {
             Ok(found) => found.map(|found| found.ip()).collect(),
-            Err(_) => known.get(address).cloned().unwrap_or_default(),
+            Err(_) => existing.get(address).cloned().unwrap_or_default(),
         };
         let controllers = controllers.iter().map(|address| (address.clone(), look_up(address))).collect();
         let found = Surroundings::read(self.shared.options.cluster, &controllers).map_err(Error::DevicesUnreadable)?;
@@ -231,18 +229,18 @@ impl HostNet {
 
     /// The NICs that have a tap on this host, read from the devices' aliases.
     pub fn scan_nics(&self) -> Result<Vec<HostNic>, Error> {
-        let cards = parse_aliases(&links()?, self.shared.options.cluster).into_iter().filter_map(|mark| match mark {
+        let nics = parse_aliases(&links()?, self.shared.options.cluster).into_iter().filter_map(|alias| match alias {
             DeviceAlias::Tap(nic) => Some(nic),
             DeviceAlias::Bridge(_) | DeviceAlias::Uplink(_) => None,
         });
-        Ok(cards.collect())
+        Ok(nics.collect())
     }
 
     /// The addresses that guests were seen to use in their traffic with this host.
     pub fn neighbours(&self) -> Result<Vec<Neighbour>, Error> {
         let mut netlink = Netlink::open().map_err(Error::DevicesUnreadable)?;
         let links = netlink.links().map_err(Error::DevicesUnreadable)?;
-        let met = netlink.neighbours().map_err(Error::DevicesUnreadable)?;
+        let neighbours = netlink.neighbours().map_err(Error::DevicesUnreadable)?;
         let network_of = |index: u32| {
             let link = links.iter().find(|link| link.index == index)?;
             match alias_of(link, self.shared.options.cluster)? {
@@ -250,12 +248,17 @@ impl HostNet {
                 DeviceAlias::Tap(_) | DeviceAlias::Uplink(_) => None,
             }
         };
-        let neighbours = met.into_iter().filter_map(|met| {
-            let source = match met.address {
+        let neighbours = neighbours.into_iter().filter_map(|neighbours| {
+            let source = match neighbours.address {
                 IpAddr::V4(_) => NeighbourSource::Arp,
                 IpAddr::V6(_) => NeighbourSource::NeighbourDiscovery,
             };
-            Some(Neighbour { network: network_of(met.link)?, mac: met.mac, address: met.address, source })
+            Some(Neighbour {
+                network: network_of(neighbours.link)?,
+                mac: neighbours.mac,
+                address: neighbours.address,
+                source,
+            })
         });
         Ok(neighbours.collect())
     }
@@ -268,17 +271,17 @@ impl HostNet {
     /// Applies the filter before it changes devices, so that no NIC is ever unfiltered. The service is updated when the
     /// gateway exists. Returns the networks that are refused, or could not be connected to other hosts.
     fn apply_networks(&self, state: &mut State, local: DesiredNetworks) -> Result<BTreeMap<NetworkUid, Error>, Error> {
-        let options @ Options { cluster, host, blocked: closed, tap_owner, .. } = &self.shared.options;
+        let options @ Options { cluster, host, blocked, tap_owner, .. } = &self.shared.options;
         let (values, tap_owner) = (state.with_overlays(&local, host), *tap_owner);
         let mut netlink = Netlink::open().map_err(Error::DevicesUnreadable)?;
         let (links, addresses) = (
             netlink.links().map_err(Error::DevicesUnreadable)?,
             netlink.addresses().map_err(Error::DevicesUnreadable)?,
         );
-        let seen = ObservedLinks { cluster: *cluster, links: &links, addresses: &addresses, tap_owner };
-        let steps = plan(&values, seen)?;
+        let observed = ObservedLinks { cluster: *cluster, links: &links, addresses: &addresses, tap_owner };
+        let steps = plan(&values, observed)?;
         let has_br_netfilter = sysctl::has_br_netfilter();
-        let rules = build_ruleset(&values, has_br_netfilter, closed);
+        let rules = build_ruleset(&values, has_br_netfilter, blocked);
         if values.networks.is_empty() {
             nft::remove(&rules)?;
             state.rules = None;
@@ -301,22 +304,23 @@ impl HostNet {
             sysctl::harden(&bridge_name(network.number))?;
         }
         let answered = build_guest_networks(&mut netlink, &values)?;
-        let has_policies =
-            |guests: &NetworkGuests| guests.directory.as_ref().is_some_and(|known| !known.rules.policies.is_empty());
+        let has_policies = |guests: &NetworkGuests| {
+            guests.directory.as_ref().is_some_and(|existing| !existing.rules.policies.is_empty())
+        };
         for guests in answered.values().filter(|guests| has_br_netfilter && has_policies(guests)) {
             netlink.filter_as_ip(guests.bridge_index).map_err(Error::DevicesUnreadable)?;
         }
-        self.shared.guest_networks.send_if_modified(|held| {
-            let has_changed = *held != answered;
-            *held = answered;
+        self.shared.guest_networks.send_if_modified(|current| {
+            let has_changed = *current != answered;
+            *current = answered;
             has_changed
         });
         state.desired = local;
         let of_addresses = values.overlays.values().flat_map(|overlay| overlay.refused.values());
         let refusals = values.refused.values().chain(of_addresses).copied().collect();
-        self.shared.refusals.send_if_modified(|held| std::mem::replace(held, refusals) != *held);
+        self.shared.refusals.send_if_modified(|current| std::mem::replace(current, refusals) != *current);
         let resolve = |address: &str| state.host_addresses.get(address).copied().flatten();
-        let mut failures = state.uplinks.apply(&mut netlink, &values, seen, (options, resolve));
+        let mut failures = state.uplinks.apply(&mut netlink, &values, observed, (options, resolve));
         failures
             .extend(values.networks.values().filter_map(|network| Some((network.uid, refusal_of(&values, network)?))));
         Ok(failures)

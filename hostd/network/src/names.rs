@@ -40,8 +40,8 @@ pub(crate) fn tunnel_name(number: u32) -> String {
 pub fn tap_name(vm: VmUid, index: u32) -> String {
     let index = index.to_string();
     let uid = vm.0.as_str();
-    let room = MAX_DEVICE_NAME_BYTES.saturating_sub(TAP_PREFIX.len() + 1 + index.len());
-    format!("{TAP_PREFIX}{}.{index}", &uid[uid.len().saturating_sub(room)..])
+    let max_length = MAX_DEVICE_NAME_BYTES.saturating_sub(TAP_PREFIX.len() + 1 + index.len());
+    format!("{TAP_PREFIX}{}.{index}", &uid[uid.len().saturating_sub(max_length)..])
 }
 
 /// The gateway's hardware address. It is the same on every host, so that a guest can move without noticing.
@@ -87,7 +87,7 @@ impl DeviceAlias {
         if words.next() != Some(ALIAS_PREFIX) || parse_next_word::<ClusterId>(&mut words)? != cluster {
             return Err(ForeignAlias);
         }
-        let mark = match words.next() {
+        let alias = match words.next() {
             Some("network") => Self::Bridge(HostNetwork {
                 uid: parse_next_word(&mut words)?,
                 number: parse_next_word(&mut words)?,
@@ -116,7 +116,7 @@ impl DeviceAlias {
             Some("uplink") => Self::Uplink(words.by_ref().collect::<Vec<_>>().join(" ")),
             Some(_) | None => return Err(ForeignAlias),
         };
-        if words.next().is_some() { Err(ForeignAlias) } else { Ok(mark) }
+        if words.next().is_some() { Err(ForeignAlias) } else { Ok(alias) }
     }
 }
 

@@ -39,12 +39,12 @@ pub(crate) fn remove(rules: &Ruleset) -> Result<(), Error> {
     }
 }
 
-fn run(how: &[&str], text: &str) -> Result<(), Error> {
-    let output = run_with_input("nft", how, text).map_err(Error::NftMissing)?;
+fn run(arguments: &[&str], text: &str) -> Result<(), Error> {
+    let output = run_with_input("nft", arguments, text).map_err(Error::NftMissing)?;
     if output.status.success() {
         return Ok(());
     }
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    let first = complaint.lines().find(|line| line.contains("Error")).unwrap_or("nft gave no reason");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let first = stderr.lines().find(|line| line.contains("Error")).unwrap_or("nft gave no reason");
     Err(Error::FilterRejected(first.chars().take(MAX_ERROR_CHARS).collect()))
 }

@@ -50,24 +50,24 @@ pub(crate) struct ObservedLinks<'a> {
 }
 
 /// Returns all necessary changes in the order in which they must be made.
-pub(crate) fn plan(values: &DesiredNetworks, seen: ObservedLinks<'_>) -> Result<Vec<Step>, Error> {
+pub(crate) fn plan(values: &DesiredNetworks, observed: ObservedLinks<'_>) -> Result<Vec<Step>, Error> {
     let mut steps = Vec::new();
     for network in values.networks.values() {
         let has_gateway = network.spec.is_overlay() && !values.refused.contains_key(&network.uid);
-        plan_bridge(network, has_gateway, seen, &mut steps)?;
+        plan_bridge(network, has_gateway, observed, &mut steps)?;
     }
     for nic in values.nics.values() {
         // `DesiredNetworks` contains the network of each NIC.
         if let Some(network) = values.networks.get(&nic.network) {
-            plan_tap(nic, network, seen, &mut steps)?;
+            plan_tap(nic, network, observed, &mut steps)?;
         }
     }
-    let is_needed = |link: &Link| match alias_of(link, seen.cluster) {
+    let is_needed = |link: &Link| match alias_of(link, observed.cluster) {
         Some(DeviceAlias::Tap(nic)) => {
             values.nics.contains_key(&(nic.vm, nic.index)) && link.name == tap_name(nic.vm, nic.index)
         }
         Some(DeviceAlias::Bridge(network)) => {
-            values.networks.get(&network.uid).is_some_and(|held| held.number == network.number)
+            values.networks.get(&network.uid).is_some_and(|current| current.number == network.number)
         }
         Some(DeviceAlias::Uplink(_)) => true,
         None => {
@@ -75,7 +75,7 @@ pub(crate) fn plan(values: &DesiredNetworks, seen: ObservedLinks<'_>) -> Result<
                 || values.networks.values().any(|network| bridge_name(network.number) == link.name)
         }
     };
-    let mut idle: Vec<&Link> = seen.links.iter().filter(|link| !is_needed(link)).collect();
+    let mut idle: Vec<&Link> = observed.links.iter().filter(|link| !is_needed(link)).collect();
     // Remove ports before their bridges.
     idle.sort_by_key(|link| link.kind == LinkKind::Bridge);
     steps.extend(idle.into_iter().map(|link| Step::Remove { name: link.name.clone() }));
@@ -96,19 +96,19 @@ fn is_unfinished_bridge(link: &Link) -> bool {
 fn plan_bridge(
     network: &HostNetwork,
     has_gateway: bool,
-    seen: ObservedLinks<'_>,
+    observed: ObservedLinks<'_>,
     steps: &mut Vec<Step>,
 ) -> Result<(), Error> {
     let HostNetwork { uid: _, number, project: _, spec } = network;
     let (name, mac, mtu) = (bridge_name(*number), gateway_mac(*number), spec.link.mtu.into());
-    let alias = DeviceAlias::Bridge(network.clone()).text(seen.cluster);
-    let link = seen.links.iter().find(|link| link.name == name);
+    let alias = DeviceAlias::Bridge(network.clone()).text(observed.cluster);
+    let link = observed.links.iter().find(|link| link.name == name);
     match link {
         None => steps.push(Step::AddBridge { name: name.clone(), mac, mtu }),
         Some(link) => {
-            let is_ours =
-                matches!(alias_of(link, seen.cluster), Some(DeviceAlias::Bridge(_))) || is_unfinished_bridge(link);
-            if !is_ours || link.kind != LinkKind::Bridge {
+            let is_own =
+                matches!(alias_of(link, observed.cluster), Some(DeviceAlias::Bridge(_))) || is_unfinished_bridge(link);
+            if !is_own || link.kind != LinkKind::Bridge {
                 return Err(foreign_device_error(link));
             }
             if link.mac != Some(mac) || link.mtu != mtu {
@@ -128,37 +128,42 @@ fn plan_bridge(
         (spec.gateway_v6().into(), spec.v6.prefix_len()),
         (GATEWAY_LINK_LOCAL.into(), 64),
     ];
-    let wanted = if has_gateway { &gateway[..] } else { &[] };
-    let held: Vec<(IpAddr, u8)> = seen
+    let desired = if has_gateway { &gateway[..] } else { &[] };
+    let current: Vec<(IpAddr, u8)> = observed
         .addresses
         .iter()
         .filter(|address| link.is_some_and(|link| link.index == address.link))
         .map(|address| (address.address, address.prefix))
         .collect();
-    for &(address, prefix) in held.iter().filter(|address| !wanted.contains(address)) {
+    for &(address, prefix) in current.iter().filter(|address| !desired.contains(address)) {
         steps.push(Step::RemoveAddress { name: name.clone(), address, prefix });
     }
-    for &(address, prefix) in wanted.iter().filter(|address| !held.contains(address)) {
+    for &(address, prefix) in desired.iter().filter(|address| !current.contains(address)) {
         steps.push(Step::AddAddress { name: name.clone(), address, prefix });
     }
     Ok(())
 }
 
-fn plan_tap(nic: &HostNic, network: &HostNetwork, seen: ObservedLinks<'_>, steps: &mut Vec<Step>) -> Result<(), Error> {
+fn plan_tap(
+    nic: &HostNic,
+    network: &HostNetwork,
+    observed: ObservedLinks<'_>,
+    steps: &mut Vec<Step>,
+) -> Result<(), Error> {
     let (name, bridge, mtu) = (tap_name(nic.vm, nic.index), bridge_name(network.number), network.spec.link.mtu.into());
-    let alias = DeviceAlias::Tap(nic.clone()).text(seen.cluster);
+    let alias = DeviceAlias::Tap(nic.clone()).text(observed.cluster);
     let is_multiqueue = nic.queues > 1;
     let add = Step::AddTap { name: name.clone(), alias: alias.clone(), bridge: bridge.clone(), is_multiqueue, mtu };
-    let Some(link) = seen.links.iter().find(|link| link.name == name) else {
+    let Some(link) = observed.links.iter().find(|link| link.name == name) else {
         steps.push(add);
         return Ok(());
     };
-    if !matches!(alias_of(link, seen.cluster), Some(DeviceAlias::Tap(held)) if (held.vm, held.index) == (nic.vm, nic.index))
+    if !matches!(alias_of(link, observed.cluster), Some(DeviceAlias::Tap(current)) if (current.vm, current.index) == (nic.vm, nic.index))
     {
         return Err(foreign_device_error(link));
     }
     // QEMU can open a tap only with the options with which it was created. A tap that is in use is kept as it is.
-    let fits = link.kind == LinkKind::Tap { is_multiqueue, owner: seen.tap_owner };
+    let fits = link.kind == LinkKind::Tap { is_multiqueue, owner: observed.tap_owner };
     if !fits && !link.has_carrier {
         steps.extend([Step::Remove { name }, add]);
         return Ok(());
@@ -166,8 +171,8 @@ fn plan_tap(nic: &HostNic, network: &HostNetwork, seen: ObservedLinks<'_>, steps
     if link.alias.as_deref() != Some(&alias) {
         steps.push(Step::SetAlias { name: name.clone(), alias });
     }
-    let held = seen.links.iter().find(|other| Some(other.index) == link.bridge_index);
-    if held.is_none_or(|held| held.name != bridge) || link.mtu != mtu {
+    let current = observed.links.iter().find(|other| Some(other.index) == link.bridge_index);
+    if current.is_none_or(|current| current.name != bridge) || link.mtu != mtu {
         steps.push(Step::SetBridge { name: name.clone(), bridge, mtu });
     }
     if !link.is_up {

@@ -94,17 +94,17 @@ impl Service {
         .map(AbortOnDropHandle::new);
         let mut running: BTreeMap<NetworkUid, (Arc<NetworkGuests>, JoinHandle<()>)> = BTreeMap::new();
         loop {
-            let wanted = Arc::clone(&self.networks.borrow_and_update());
-            running.retain(|uid, (begun_with, task)| {
-                let goes_on =
-                    !task.is_finished() && wanted.get(uid).is_some_and(|now| can_reuse_sockets(begun_with, now));
-                if !goes_on {
+            let desired = Arc::clone(&self.networks.borrow_and_update());
+            running.retain(|uid, (initial, task)| {
+                let continues =
+                    !task.is_finished() && desired.get(uid).is_some_and(|now| can_reuse_sockets(initial, now));
+                if !continues {
                     task.abort();
                 }
-                goes_on
+                continues
             });
             let is_served = |guests: &NetworkGuests| guests.network.spec.assigns_addresses() && !guests.is_refused;
-            for (&uid, guests) in wanted.iter().filter(|(_, guests)| is_served(guests)) {
+            for (&uid, guests) in desired.iter().filter(|(_, guests)| is_served(guests)) {
                 running.entry(uid).or_insert_with(|| (Arc::clone(guests), tokio::spawn(self.new_responder(uid).run())));
             }
             tokio::select! {
@@ -224,21 +224,21 @@ impl NetworkResponder {
     /// Answers DNS over UDP.
     async fn answer_udp_queries(&self, socket: UdpSocket, waiting: Arc<Semaphore>) -> io::Result<()> {
         let socket = Arc::new(socket);
-        let mut asking = JoinSet::new();
-        let mut question = [0; MAX_QUERY_BYTES];
+        let mut queries = JoinSet::new();
+        let mut query = [0; MAX_QUERY_BYTES];
         loop {
-            let (length, from) = socket.recv_from(&mut question).await?;
-            while asking.try_join_next().is_some() {}
-            let Some((fate, servers)) = self.decide_dns_action(from, &question[..length]) else { continue };
-            match fate {
+            let (length, from) = socket.recv_from(&mut query).await?;
+            while queries.try_join_next().is_some() {}
+            let Some((action, servers)) = self.decide_dns_action(from, &query[..length]) else { continue };
+            match action {
                 DnsAction::Drop => {}
                 DnsAction::Answer(answer) => _ = socket.send_to(&answer, from).await,
                 DnsAction::Forward => {
                     // If too many queries are waiting, this one is dropped, and the guest repeats it.
                     let Ok(place) = Arc::clone(&waiting).try_acquire_owned() else { continue };
-                    let (socket, question) = (Arc::clone(&socket), question[..length].to_vec());
-                    asking.spawn(async move {
-                        let answer = upstream::query_udp(&question, &servers).await;
+                    let (socket, query) = (Arc::clone(&socket), query[..length].to_vec());
+                    queries.spawn(async move {
+                        let answer = upstream::query_udp(&query, &servers).await;
                         _ = socket.send_to(&answer, from).await;
                         drop(place);
                     });
@@ -255,9 +255,9 @@ impl NetworkResponder {
             let place = Arc::clone(&places).acquire_owned().await.expect("the semaphore is never closed");
             while answering.try_join_next().is_some() {}
             let (connection, from) = listener.accept().await?;
-            let answerer = self.clone();
+            let responder = self.clone();
             answering.spawn(async move {
-                answerer.serve_connection(connection, from).await;
+                responder.serve_connection(connection, from).await;
                 drop(place);
             });
         }
@@ -270,16 +270,16 @@ impl NetworkResponder {
 
     /// Answers one query. Returns whether another one may follow.
     async fn answer_tcp_query(&self, connection: &mut TcpStream, from: SocketAddr) -> io::Result<bool> {
-        let mut question = vec![0; usize::from(connection.read_u16().await?)];
-        if question.len() > MAX_QUERY_BYTES {
+        let mut query = vec![0; usize::from(connection.read_u16().await?)];
+        if query.len() > MAX_QUERY_BYTES {
             return Ok(false);
         }
-        connection.read_exact(&mut question).await?;
-        let Some((fate, servers)) = self.decide_dns_action(from, &question) else { return Ok(false) };
-        let answer = match fate {
+        connection.read_exact(&mut query).await?;
+        let Some((action, servers)) = self.decide_dns_action(from, &query) else { return Ok(false) };
+        let answer = match action {
             DnsAction::Drop => return Ok(false),
             DnsAction::Answer(answer) => answer,
-            DnsAction::Forward => upstream::query_tcp(&question, &servers).await,
+            DnsAction::Forward => upstream::query_tcp(&query, &servers).await,
         };
         let Ok(length) = u16::try_from(answer.len()) else { return Ok(false) };
         connection.write_all(&[&length.to_be_bytes(), &answer[..]].concat()).await?;
@@ -287,7 +287,7 @@ impl NetworkResponder {
     }
 
     /// The decision about a query, and the upstream servers for it; `None` if it does not come from a known guest.
-    fn decide_dns_action(&self, from: SocketAddr, question: &[u8]) -> Option<(DnsAction, UpstreamServers)> {
+    fn decide_dns_action(&self, from: SocketAddr, query: &[u8]) -> Option<(DnsAction, UpstreamServers)> {
         let networks = Arc::clone(&self.networks.borrow());
         let guests = networks.get(&self.uid)?;
         let vm = guests.by_address(from.ip())?.vm;
@@ -296,21 +296,21 @@ impl NetworkResponder {
             |other: &&NetworkGuests| other.network.uid != self.uid && other.network.spec.is_overlay();
         let others = networks.values().map(Arc::as_ref).filter(is_other_overlay).filter(has_vm);
         let visible: Vec<&NetworkGuests> = std::iter::once(guests.as_ref()).chain(others).collect();
-        let Options { blocked: closed, dns_upstreams: upstreams, private_domains, .. } = &*self.options;
+        let Options { blocked, dns_upstreams: upstreams, private_domains, .. } = &*self.options;
         let private = PrivateNames {
             domains: private_domains.iter().filter_map(|text| parse_domain(text)).collect(),
-            blocked: closed.clone(),
+            blocked: blocked.clone(),
         };
-        let fate = decide_action(&visible, &private, question);
-        Some((fate, UpstreamServers::choose(&guests.network.spec, upstreams, closed)))
+        let action = decide_action(&visible, &private, query);
+        Some((action, UpstreamServers::choose(&guests.network.spec, upstreams, blocked)))
     }
 }
 
 /// The response to a guest's frame, as a frame: DHCP and router advertisements.
 pub fn answer_frame(guests: &NetworkGuests, frame: &[u8]) -> Option<Vec<u8>> {
-    let (mac, question) = frames::parse_request(frame)?;
+    let (mac, query) = frames::parse_request(frame)?;
     let gateway = gateway_mac(guests.network.number);
-    match question {
+    match query {
         GuestRequest::Dhcp(message) => {
             let dhcp::DhcpResponse { destination_mac: mac, destination_ip: address, message } =
                 dhcp::respond(guests, mac, message)?;

@@ -74,8 +74,8 @@ impl Surroundings {
             }
         }
         let with_prefix = |needed: NeededAddress| {
-            let leading_there = routes.iter().filter(|route| route.destination.contains(&needed.address));
-            (needed, leading_there.map(|route| route.destination.prefix_len()).max().unwrap_or_default())
+            let matching_routes = routes.iter().filter(|route| route.destination.contains(&needed.address));
+            (needed, matching_routes.map(|route| route.destination.prefix_len()).max().unwrap_or_default())
         };
         let needs_resolvers = controllers.keys().any(|address| address.parse::<SocketAddr>().is_err());
         Self { needed: found.into_iter().map(with_prefix).collect(), needs_resolvers }

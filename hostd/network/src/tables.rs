@@ -174,8 +174,8 @@ impl Table {
             }
         }
         for (name, set) in &after.sets {
-            let held = self.sets.get(name).map_or(&none, |set| &set.elements);
-            let new: BTreeSet<String> = set.elements.difference(held).cloned().collect();
+            let current = self.sets.get(name).map_or(&none, |set| &set.elements);
+            let new: BTreeSet<String> = set.elements.difference(current).cloned().collect();
             if !new.is_empty() {
                 _ = writeln!(text, "add element {family} berth {name} {{ {} }}", join_elements(&new));
             }

@@ -30,9 +30,9 @@ pub(crate) struct Uplinks {
 /// The devices as they were before this pass, and the ones that it wants.
 struct Pass<'a> {
     netlink: &'a mut Netlink,
-    seen: ObservedLinks<'a>,
-    wanted: BTreeSet<String>,
-    /// Indexes of the devices in `seen` that are gone.
+    observed: ObservedLinks<'a>,
+    desired: BTreeSet<String>,
+    /// Indexes of the devices in `observed` that are gone.
     removed: BTreeSet<u32>,
 }
 
@@ -51,10 +51,10 @@ impl Uplinks {
         &mut self,
         netlink: &'a mut Netlink,
         values: &DesiredNetworks,
-        seen: ObservedLinks<'a>,
+        observed: ObservedLinks<'a>,
         (options, resolve): (&Options, impl Fn(&str) -> Option<IpAddr>),
     ) -> BTreeMap<NetworkUid, Error> {
-        let mut pass = Pass { netlink, seen, wanted: BTreeSet::new(), removed: BTreeSet::new() };
+        let mut pass = Pass { netlink, observed, desired: BTreeSet::new(), removed: BTreeSet::new() };
         let (mut errors, mut previous) = (BTreeMap::new(), std::mem::take(&mut self.entries));
         let encrypted: Vec<&Overlay> = values.overlays.values().filter(|overlay| overlay.is_encrypted()).collect();
         let is_encrypted = |network: &HostNetwork| network.spec.link.transport == Transport::EncryptedOverlay;
@@ -65,16 +65,16 @@ impl Uplinks {
                 match (network.spec.provider(), values.overlays.get(uid), &encryption) {
                     (Some(provider), ..) => pass.connect_provider(network, provider),
                     (None, _, Err(error)) if is_encrypted(network) => Err(Error::EncryptionFailed(match error {
-                        Error::EncryptionFailed(why) => why.clone(),
+                        Error::EncryptionFailed(reason) => reason.clone(),
                         other => other.to_string(),
                     })),
                     (None, Some(overlay @ Overlay { tunnel: Some(tunnel), .. }), _) => {
                         pass.ensure_tunnel(network, tunnel).and_then(|index| {
-                            let wanted = overlay.tunnel_entries(&values.local_macs(*uid));
+                            let desired = overlay.tunnel_entries(&values.local_macs(*uid));
                             pass.netlink
-                                .set_tunnel_entries(index, previous.remove(&index), &wanted)
+                                .set_tunnel_entries(index, previous.remove(&index), &desired)
                                 .map_err(failed(&tunnel_name(network.number), "setting its entries", "module vxlan"))?;
-                            self.entries.insert(index, wanted);
+                            self.entries.insert(index, desired);
                             Ok(())
                         })
                     }
@@ -82,7 +82,7 @@ impl Uplinks {
                 };
             errors.extend(result.err().map(|error| (*uid, error)));
         }
-        for link in seen.links.iter().filter(|link| is_own(link, seen) && !pass.wanted.contains(&link.name)) {
+        for link in observed.links.iter().filter(|link| is_own(link, observed) && !pass.desired.contains(&link.name)) {
             if let Err(error) = pass.netlink.remove_link(link.index) {
                 tracing::warn!(device = link.name, %error, "cannot remove a network device that is no longer needed");
             }
@@ -103,7 +103,7 @@ impl Uplinks {
             pass.ensure(wireguard::DEVICE, "wireguard", &failed, |netlink, name| netlink.add_wireguard(name, mtu))?;
         let address = wireguard::address_of(&options.host).into();
         let address = LinkAddress { link: index, address, prefix: wireguard::SUBNET.prefix_len() };
-        if !pass.seen.addresses.contains(&address) {
+        if !pass.observed.addresses.contains(&address) {
             pass.netlink.add_address(address).map_err(failed)?;
         }
         let hosts =
@@ -115,17 +115,17 @@ impl Uplinks {
 }
 
 /// A device gets its alias shortly after it was created, so one without an alias is recognised by its name.
-fn is_own(link: &Link, seen: ObservedLinks<'_>) -> bool {
+fn is_own(link: &Link, observed: ObservedLinks<'_>) -> bool {
     let has_prefix = |prefix| link.name.strip_prefix(prefix).is_some_and(|number| number.parse::<u32>().is_ok());
     match &link.alias {
-        Some(_) => matches!(alias_of(link, seen.cluster), Some(DeviceAlias::Uplink(_))),
+        Some(_) => matches!(alias_of(link, observed.cluster), Some(DeviceAlias::Uplink(_))),
         None => has_prefix(TUNNEL_PREFIX) || has_prefix(VLAN_PREFIX) || link.name == wireguard::DEVICE,
     }
 }
 
 impl<'a> Pass<'a> {
     fn find(&self, name: &str) -> Option<&'a Link> {
-        self.seen.links.iter().find(|link| link.name == name && !self.removed.contains(&link.index))
+        self.observed.links.iter().find(|link| link.name == name && !self.removed.contains(&link.index))
     }
 
     /// Returns the index of a device that is up. One that was created with other `settings` is replaced.
@@ -136,11 +136,11 @@ impl<'a> Pass<'a> {
         failed: impl Fn(io::Error) -> Error,
         create: impl FnOnce(&mut Netlink, &str) -> io::Result<()>,
     ) -> Result<u32, Error> {
-        self.wanted.insert(name.to_owned());
-        let alias = DeviceAlias::Uplink(settings.to_owned()).text(self.seen.cluster);
+        self.desired.insert(name.to_owned());
+        let alias = DeviceAlias::Uplink(settings.to_owned()).text(self.observed.cluster);
         match self.find(name) {
             Some(link) if link.alias.as_ref() == Some(&alias) && link.is_up => return Ok(link.index),
-            Some(link) if is_own(link, self.seen) => self.netlink.remove_link(link.index).map_err(&failed)?,
+            Some(link) if is_own(link, self.observed) => self.netlink.remove_link(link.index).map_err(&failed)?,
             Some(link) => return Err(foreign_device_error(link)),
             None => {}
         }
@@ -156,15 +156,16 @@ impl<'a> Pass<'a> {
     fn ensure_tunnel(&mut self, network: &HostNetwork, tunnel: &Tunnel) -> Result<u32, Error> {
         let (name, bridge) = (tunnel_name(network.number), self.bridge_index(network)?);
         // Behind NAT, the address of a host is not on any of its interfaces.
-        let is_here = self.seen.addresses.iter().any(|own| own.address == tunnel.local);
+        let is_local = self.observed.addresses.iter().any(|own| own.address == tunnel.local);
         let local = match tunnel.local {
-            IpAddr::V6(address) if is_here || wireguard::SUBNET.contains(&address) => tunnel.local,
-            IpAddr::V4(_) if is_here => tunnel.local,
+            IpAddr::V6(address) if is_local || wireguard::SUBNET.contains(&address) => tunnel.local,
+            IpAddr::V4(_) if is_local => tunnel.local,
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
         // Another program may have taken the tunnel out of its bridge. It is then replaced, and so gets all its entries.
-        if let Some(link) = self.find(&name).filter(|link| is_own(link, self.seen) && link.bridge_index != Some(bridge))
+        if let Some(link) =
+            self.find(&name).filter(|link| is_own(link, self.observed) && link.bridge_index != Some(bridge))
         {
             self.netlink.remove_link(link.index).map_err(Error::DevicesUnreadable)?;
             self.removed.insert(link.index);
@@ -190,7 +191,7 @@ impl<'a> Pass<'a> {
             return Err(unusable("it is a port of another bridge or of a bond".into()));
         }
         let is_global = |address: IpAddr| !matches!(address, IpAddr::V6(address) if is_link_local(address));
-        let address = self.seen.addresses.iter().find(|own| own.link == link.index && is_global(own.address));
+        let address = self.observed.addresses.iter().find(|own| own.link == link.index && is_global(own.address));
         if let Some(own) = address.filter(|_| provider.vlan.is_none()) {
             let reason =
                 format!("this host would lose its address {} there; use a VLAN or another interface", own.address);

@@ -33,11 +33,11 @@ impl UpstreamServers {
     ///
     /// The owner of a network may not have access to everything: the host asks no server for its guests that they could not
     /// reach themselves.
-    pub(crate) fn choose(spec: &NetworkSpec, configured: &[IpAddr], closed: &[IpNet]) -> Self {
-        let may_be_asked =
-            |server: &&IpAddr| !is_forbidden_server(**server) && !closed.iter().any(|net| net.contains(*server));
+    pub(crate) fn choose(spec: &NetworkSpec, configured: &[IpAddr], blocked: &[IpNet]) -> Self {
+        let is_usable =
+            |server: &&IpAddr| !is_forbidden_server(**server) && !blocked.iter().any(|net| net.contains(*server));
         Self(if !spec.dns.upstreams.is_empty() {
-            spec.dns.upstreams.iter().filter(may_be_asked).copied().collect()
+            spec.dns.upstreams.iter().filter(is_usable).copied().collect()
         } else if !configured.is_empty() {
             configured.to_vec()
         } else {
@@ -54,65 +54,65 @@ pub(crate) fn parse_resolv_conf(text: &str) -> Vec<IpAddr> {
 }
 
 /// Sends a query over UDP. If no server answers, the response is an error for the guest.
-pub(crate) async fn query_udp(question: &[u8], servers: &UpstreamServers) -> Vec<u8> {
+pub(crate) async fn query_udp(query: &[u8], servers: &UpstreamServers) -> Vec<u8> {
     for &server in servers.0.iter().take(MAX_SERVERS_TRIED) {
-        if let Ok(Ok(answer)) = timeout(SERVER_TIMEOUT, query_server_udp(question, server)).await {
+        if let Ok(Ok(answer)) = timeout(SERVER_TIMEOUT, query_server_udp(query, server)).await {
             return answer;
         }
     }
-    server_failure(question)
+    server_failure(query)
 }
 
 /// Sends a query over TCP. If no server answers, the response is an error for the guest.
-pub(crate) async fn query_tcp(question: &[u8], servers: &UpstreamServers) -> Vec<u8> {
+pub(crate) async fn query_tcp(query: &[u8], servers: &UpstreamServers) -> Vec<u8> {
     for &server in servers.0.iter().take(MAX_SERVERS_TRIED) {
-        if let Ok(Ok(answer)) = timeout(SERVER_TIMEOUT, query_server_tcp(question, server)).await {
+        if let Ok(Ok(answer)) = timeout(SERVER_TIMEOUT, query_server_tcp(query, server)).await {
             return answer;
         }
     }
-    server_failure(question)
+    server_failure(query)
 }
 
-async fn query_server_udp(question: &[u8], server: IpAddr) -> io::Result<Vec<u8>> {
+async fn query_server_udp(query: &[u8], server: IpAddr) -> io::Result<Vec<u8>> {
     let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(SocketAddr::new(server, DNS_PORT)).await?;
-    let (id, asked) = with_random_id(question);
-    socket.send(&asked).await?;
+    let (id, upstream_query) = with_random_id(query);
+    socket.send(&upstream_query).await?;
     let mut answer = vec![0; MAX_UDP_RESPONSE_BYTES];
     loop {
         let length = socket.recv(&mut answer).await?;
-        if is_response_to(question, id, &answer[..length]) {
+        if is_response_to(query, id, &answer[..length]) {
             answer.truncate(length);
-            return Ok(with_query_id(question, answer));
+            return Ok(with_query_id(query, answer));
         }
     }
 }
 
-async fn query_server_tcp(question: &[u8], server: IpAddr) -> io::Result<Vec<u8>> {
+async fn query_server_tcp(query: &[u8], server: IpAddr) -> io::Result<Vec<u8>> {
     let mut connection = TcpStream::connect(SocketAddr::new(server, DNS_PORT)).await?;
-    let (id, asked) = with_random_id(question);
-    let length = u16::try_from(asked.len()).map_err(io::Error::other)?;
-    connection.write_all(&[&length.to_be_bytes(), &asked[..]].concat()).await?;
+    let (id, upstream_query) = with_random_id(query);
+    let length = u16::try_from(upstream_query.len()).map_err(io::Error::other)?;
+    connection.write_all(&[&length.to_be_bytes(), &upstream_query[..]].concat()).await?;
     let mut answer = vec![0; usize::from(connection.read_u16().await?)];
     connection.read_exact(&mut answer).await?;
-    if is_response_to(question, id, &answer) {
-        Ok(with_query_id(question, answer))
+    if is_response_to(query, id, &answer) {
+        Ok(with_query_id(query, answer))
     } else {
         Err(io::ErrorKind::InvalidData.into())
     }
 }
 
 /// The query with a random transaction ID.
-fn with_random_id(question: &[u8]) -> ([u8; 2], Vec<u8>) {
+fn with_random_id(query: &[u8]) -> ([u8; 2], Vec<u8>) {
     let id = Message::query().metadata.id.to_be_bytes();
-    (id, id.iter().chain(question.iter().skip(2)).copied().collect())
+    (id, id.iter().chain(query.iter().skip(2)).copied().collect())
 }
 
 /// The response with the transaction ID of the guest's query.
-fn with_query_id(question: &[u8], mut answer: Vec<u8>) -> Vec<u8> {
-    for (held, given) in answer.iter_mut().zip(question.iter().take(2)) {
-        *held = *given;
+fn with_query_id(query: &[u8], mut answer: Vec<u8>) -> Vec<u8> {
+    for (byte, given) in answer.iter_mut().zip(query.iter().take(2)) {
+        *byte = *given;
     }
     answer
 }

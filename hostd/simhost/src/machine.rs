@@ -82,16 +82,16 @@ impl fmt::Display for Obstacle {
             Self::ThreadInUse { thread, used_by: by } => {
                 write!(f, "CPU thread {thread} is used by the running VM {by}")
             }
-            Self::NotEnoughPages { node, page, requested: wanted, free: left } => {
-                write!(f, "it needs {wanted} pages of {page} on node {node}, but {left} are free")
+            Self::NotEnoughPages { node, page, requested: desired, free: left } => {
+                write!(f, "it needs {desired} pages of {page} on node {node}, but {left} are free")
             }
-            Self::NotEnoughSharedCpu { requested: wanted, free: left } => {
-                write!(f, "it needs {wanted} thousandths of a shared CPU thread, but {left} are free")
+            Self::NotEnoughSharedCpu { requested: desired, free: left } => {
+                write!(f, "it needs {desired} thousandths of a shared CPU thread, but {left} are free")
             }
             Self::NoDevice(device) => write!(f, "device {device} does not exist"),
             Self::DeviceInUse { device, used_by: by } => write!(f, "device {device} is used by the running VM {by}"),
-            Self::NotEnoughMemory { requested: wanted, free: left } => {
-                write!(f, "it needs {wanted} of ordinary memory, but {left} are free")
+            Self::NotEnoughMemory { requested: desired, free: left } => {
+                write!(f, "it needs {desired} of ordinary memory, but {left} are free")
             }
             Self::NoDisk => write!(f, "it has no disk"),
             Self::NoTap(index) => write!(f, "its NIC {index} has no tap"),
@@ -168,7 +168,7 @@ impl SimMachine {
     /// Returns all domains as a host daemon sees them.
     pub fn scan(&self) -> Result<Vec<ObservedDomain>, BackendError> {
         self.check_reachable()?;
-        let seen = |domain: &Domain| ObservedDomain {
+        let observed = |domain: &Domain| ObservedDomain {
             metadata: domain.spec.metadata.clone(),
             state: domain.state,
             accelerator: domain.spec.accelerator,
@@ -181,7 +181,7 @@ impl SimMachine {
             is_verified: domain.is_verified,
             degraded: Vec::new(),
         };
-        Ok(self.domains.values().map(seen).collect())
+        Ok(self.domains.values().map(observed).collect())
     }
 
     /// Whether anything of a VM is left on the machine.
@@ -209,8 +209,8 @@ impl SimMachine {
     /// Creates the expected taps, and removes others that no running guest uses.
     pub fn sync_taps(&mut self) {
         let running = self.domains.values().filter(|domain| domain.state.is_active());
-        let held = running.flat_map(|domain| domain.spec.nics()).map(|(_, nic)| (nic.vm, nic.index));
-        self.taps = held.filter(|tap| self.taps.contains(tap)).chain(self.expected_taps.iter().copied()).collect();
+        let current = running.flat_map(|domain| domain.spec.nics()).map(|(_, nic)| (nic.vm, nic.index));
+        self.taps = current.filter(|tap| self.taps.contains(tap)).chain(self.expected_taps.iter().copied()).collect();
     }
 
     /// Executes a step at time `now`. A guest that is asked to shut down stops only when [`SimMachine::guest_ends`] is
@@ -244,9 +244,9 @@ impl SimMachine {
                     domain.is_verified = true;
                 }
             }
-            Step::Repin { vm, affinity: floats } => {
+            Step::Repin { vm, affinity } => {
                 if let Some(domain) = self.domains.get_mut(vm).filter(|domain| domain.state.is_active()) {
-                    domain.spec.affinity = Some(floats.clone());
+                    domain.spec.affinity = Some(affinity.clone());
                 }
             }
             Step::Plug { vm, device, .. } => {
@@ -262,7 +262,7 @@ impl SimMachine {
                 }
                 self.create_volumes_and_taps(std::slice::from_ref(device));
                 if let Some(domain) = self.domains.get_mut(vm).filter(|domain| domain.state.is_active())
-                    && !domain.spec.devices.iter().any(|held| held.key() == device.key())
+                    && !domain.spec.devices.iter().any(|candidate| candidate.key() == device.key())
                 {
                     domain.spec.devices.push(Device::clone(device));
                 }
@@ -274,10 +274,11 @@ impl SimMachine {
                 }
             }
             Step::Adjust { vm, devices, .. } => {
-                let held = self.domains.get_mut(vm).filter(|domain| domain.state.is_active());
-                for held in held.into_iter().flat_map(|domain| &mut domain.spec.devices) {
-                    if let Some(device) = devices.iter().find(|device| device.as_observed() == held.as_observed()) {
-                        held.clone_from(device);
+                let candidate = self.domains.get_mut(vm).filter(|domain| domain.state.is_active());
+                for candidate in candidate.into_iter().flat_map(|domain| &mut domain.spec.devices) {
+                    if let Some(device) = devices.iter().find(|device| device.as_observed() == candidate.as_observed())
+                    {
+                        candidate.clone_from(device);
                     }
                 }
             }
@@ -297,7 +298,7 @@ impl SimMachine {
                     });
                 }
                 self.domains.remove(vm);
-                self.taps.retain(|(held, _)| held != vm);
+                self.taps.retain(|(candidate, _)| candidate != vm);
                 if *with_disk {
                     self.disks.remove(vm);
                     self.volumes.remove(&VolumeUid(vm.0));
@@ -331,7 +332,7 @@ impl SimMachine {
     pub fn volume_conflict(&self, vm: VmUid, devices: &[Device]) -> Option<Obstacle> {
         let others = self.domains.values().filter(|other| other.spec.metadata.vm != vm && other.state.is_active());
         others.into_iter().find_map(|other| {
-            let is_held = |volume: &VolumeUid| other.spec.disks().any(|held| held.volume == *volume);
+            let is_held = |volume: &VolumeUid| other.spec.disks().any(|candidate| candidate.volume == *volume);
             let volume = devices.iter().filter_map(|device| device.key().volume()).find(is_held)?;
             Some(Obstacle::VolumeInUse { volume, used_by: other.spec.metadata.vm })
         })
@@ -373,26 +374,26 @@ impl SimMachine {
     }
 
     fn cpu_obstacle(&self, others: &[&DomainSpec], spec: &DomainSpec) -> Option<Obstacle> {
-        let mut held = BTreeMap::new();
+        let mut in_use = BTreeMap::new();
         for other in others {
-            held.extend(other.resources.exclusive_threads().map(|thread| (thread, other.metadata.vm)));
+            in_use.extend(other.resources.exclusive_threads().map(|thread| (thread, other.metadata.vm)));
         }
         for thread in spec.resources.exclusive_threads() {
             if self.inventory.topology.thread(thread).is_none() {
                 return Some(Obstacle::NoThread(thread));
             }
-            if let Some(by) = held.get(&thread) {
+            if let Some(by) = in_use.get(&thread) {
                 return Some(Obstacle::ThreadInUse { thread, used_by: *by });
             }
         }
         let usable = self.inventory.topology.threads.len() - self.inventory.reserve.len();
         let own = spec.resources.exclusive_threads().count();
-        let capacity = 1000 * u64::try_from(usable.saturating_sub(held.len() + own)).unwrap_or(0);
+        let capacity = 1000 * u64::try_from(usable.saturating_sub(in_use.len() + own)).unwrap_or(0);
         let promised: u64 = others.iter().map(|other| other.resources.shared_cpu).sum();
-        let (wanted, left) = (spec.resources.shared_cpu, capacity.saturating_sub(promised));
+        let (desired, left) = (spec.resources.shared_cpu, capacity.saturating_sub(promised));
         // A pinned domain must leave enough threads for the shared-CPU domains.
-        let is_short = wanted > left || own > 0 && promised > capacity;
-        is_short.then_some(Obstacle::NotEnoughSharedCpu { requested: wanted, free: left })
+        let is_short = desired > left || own > 0 && promised > capacity;
+        is_short.then_some(Obstacle::NotEnoughSharedCpu { requested: desired, free: left })
     }
 
     fn memory_obstacle(&self, others: &[&DomainSpec], spec: &DomainSpec) -> Option<Obstacle> {
@@ -401,19 +402,19 @@ impl SimMachine {
             *given.entry((part.node, part.page)).or_default() += part.count;
         }
         for part in &spec.resources.memory {
-            let (node, page, wanted) = (part.node, part.page, part.count);
-            let held = given.entry((node, page)).or_default();
-            let left = self.total_pages(node, page).saturating_sub(*held);
-            if wanted > left {
-                return Some(Obstacle::NotEnoughPages { node, page, requested: wanted, free: left });
+            let (node, page, desired) = (part.node, part.page, part.count);
+            let in_use = given.entry((node, page)).or_default();
+            let left = self.total_pages(node, page).saturating_sub(*in_use);
+            if desired > left {
+                return Some(Obstacle::NotEnoughPages { node, page, requested: desired, free: left });
             }
-            *held += wanted;
+            *in_use += desired;
         }
         let ordinary = |spec: &DomainSpec| spec.resources.overhead.saturating_add(spec.resources.ordinary_memory()).0;
         let total: u64 = self.inventory.memory.iter().map(|node| node.ordinary.0).sum();
-        let held: u64 = others.iter().map(|other| ordinary(other)).sum();
-        let (wanted, left) = (Bytes(ordinary(spec)), Bytes(total.saturating_sub(held)));
-        (wanted > left).then_some(Obstacle::NotEnoughMemory { requested: wanted, free: left })
+        let in_use: u64 = others.iter().map(|other| ordinary(other)).sum();
+        let (desired, left) = (Bytes(ordinary(spec)), Bytes(total.saturating_sub(in_use)));
+        (desired > left).then_some(Obstacle::NotEnoughMemory { requested: desired, free: left })
     }
 
     /// Total number of pages of this size on this node.
@@ -492,9 +493,9 @@ impl SimMachine {
 }
 
 fn to_observed_devices(devices: &[Device]) -> Vec<ObservedDevice> {
-    let mut seen: Vec<_> = devices.iter().map(Device::as_observed).collect();
-    seen.sort_unstable();
-    seen
+    let mut observed: Vec<_> = devices.iter().map(Device::as_observed).collect();
+    observed.sort_unstable();
+    observed
 }
 
 #[cfg(test)]

@@ -31,10 +31,10 @@ enum SessionEnd {
 pub(super) fn start_session(
     opened: OpenStream,
     console: Arc<Console>,
-    door: v1::ConsoleDoor,
+    endpoint: v1::ConsoleDoor,
     shown: OutputSender,
 ) -> Result<(), Status> {
-    let v1::ConsoleDoor { start, read_only, log, take_over, session, position, host } = door;
+    let v1::ConsoleDoor { start, read_only, log, take_over, session, position, host } = endpoint;
     let vm = opened.vm;
     if !log && !console.watch().borrow().is_running {
         return Err(console_unavailable_error(format!("VM {vm} is not running, or its console is not connected yet")));
@@ -43,9 +43,9 @@ pub(super) fn start_session(
         None
     } else {
         let hold = console.lock_for_writing(&session, &opened.actor, take_over).map_err(|holder| {
-            let (who, since) = (holder.actor, holder.since.elapsed().as_secs());
+            let (actor, since) = (holder.actor, holder.since.elapsed().as_secs());
             let message =
-                format!("{who} has been writing to the console of VM {vm} for {since} s; only one user can write");
+                format!("{actor} has been writing to the console of VM {vm} for {since} s; only one user can write");
             to_status(
                 Code::FailedPrecondition,
                 "BE-6020",
@@ -76,11 +76,11 @@ struct Session {
 
 impl Session {
     async fn run(self, opened: OpenStream, shown: OutputSender) {
-        let OpenStream { vm, host, actor, client_input: typed, stop, _slot } = opened;
+        let OpenStream { vm, host, actor, client_input, stop, _slot } = opened;
         tracing::info!(vm.id = %vm, actor, writes = self.write_lock.is_some(), "console opened");
         let ended = tokio::select! {
             ended = self.send_output(vm.to_string(), host, &shown) => ended,
-            ended = forward_input(self.write_lock.as_ref(), typed) => ended,
+            ended = forward_input(self.write_lock.as_ref(), client_input) => ended,
             () = shown.closed() => SessionEnd::Disconnected,
             () = stop.cancelled() => {
                 SessionEnd::Finished(Reason::GoingAway, "the host daemon is stopping; the VM keeps running".to_owned())
@@ -108,7 +108,7 @@ impl Session {
                 }
             }
             word = loop {
-                let seen = *watch.borrow_and_update();
+                let state = *watch.borrow_and_update();
                 let (from, bytes) = self.console.read(position, MAX_OUTPUT_BYTES);
                 if from > position {
                     let lost = from - position;
@@ -122,7 +122,7 @@ impl Session {
                 if self.stop_after_log {
                     return SessionEnd::Finished(Reason::Done, String::new());
                 }
-                if !seen.is_running {
+                if !state.is_running {
                     return SessionEnd::Finished(Reason::VmStopped, "the VM stopped".to_owned());
                 }
                 if watch.changed().await.is_err() {
@@ -134,10 +134,10 @@ impl Session {
 }
 
 /// Forwards the client's input to the guest until another session takes over.
-async fn forward_input(hold: Option<&WriteLock>, mut typed: Streaming<v1::HostAttachInput>) -> SessionEnd {
+async fn forward_input(hold: Option<&WriteLock>, mut client_input: Streaming<v1::HostAttachInput>) -> SessionEnd {
     let Some(hold) = hold else { return std::future::pending().await };
     let typing = async {
-        while let Ok(Some(word)) = typed.message().await {
+        while let Ok(Some(word)) = client_input.message().await {
             match word.input {
                 Some(Input::Data(bytes)) if bytes.len() <= MAX_INPUT_BYTES => {
                     if !hold.write(bytes).await {

@@ -21,12 +21,12 @@ pub(super) async fn run(
     stopped: impl Future<Output = ()> + Send,
     shown: OutputSender,
 ) -> bool {
-    let OpenStream { vm, host, actor, client_input: typed, stop, _slot } = opened;
+    let OpenStream { vm, host, actor, client_input, stop, _slot } = opened;
     tracing::info!(vm.id = %vm, actor, "{what} opened");
     let first = v1::AttachOpened { vm: vm.to_string(), host, position: None };
     let _ = shown.try_send(Ok(output_message(Output::Opened(first)))); // never full: this is the first message
     let ended = tokio::select! {
-        ended = copy_both_ways(stream, typed, &shown) => Some(ended),
+        ended = copy_both_ways(stream, client_input, &shown) => Some(ended),
         () = shown.closed() => None,
         () = stopped => Some((Reason::VmStopped, "the VM stopped".to_owned())),
         () = stop.cancelled() => {
@@ -43,11 +43,11 @@ pub(super) async fn run(
 
 async fn copy_both_ways(
     stream: impl AsyncRead + AsyncWrite + Send,
-    typed: Streaming<v1::HostAttachInput>,
+    client_input: Streaming<v1::HostAttachInput>,
     shown: &OutputSender,
 ) -> EndReason {
     let (from_guest, to_guest) = tokio::io::split(stream);
-    let ended = match tokio::try_join!(forward_output(from_guest, shown), forward_input(typed, to_guest)) {
+    let ended = match tokio::try_join!(forward_output(from_guest, shown), forward_input(client_input, to_guest)) {
         Ok(((), None)) => (Reason::Done, "both sides closed the connection".to_owned()),
         Ok(((), Some(refused))) => (Reason::Failed, refused),
         Err(ended) => ended,
@@ -76,10 +76,10 @@ async fn forward_output(mut from_guest: impl AsyncRead + Unpin, shown: &OutputSe
 /// Forwards the client's input until its end. If the guest stops accepting data, its output is still forwarded, and the
 /// reason is returned.
 async fn forward_input(
-    mut typed: Streaming<v1::HostAttachInput>,
+    mut client_input: Streaming<v1::HostAttachInput>,
     mut to_guest: impl AsyncWrite + Unpin,
 ) -> Result<Option<String>, EndReason> {
-    while let Ok(Some(word)) = typed.message().await {
+    while let Ok(Some(word)) = client_input.message().await {
         match word.input {
             Some(Input::Data(bytes)) if bytes.len() <= MAX_INPUT_BYTES => {
                 if let Err(error) = to_guest.write_all(&bytes).await {

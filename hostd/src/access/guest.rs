@@ -134,10 +134,10 @@ mod tests {
             {"name":"lo","ip-addresses":[{"ip-address-type":"ipv4","ip-address":"127.0.0.1","prefix":8}],"hardware-address":"00:00:00:00:00:00"},
             {"name":"enp1s0","ip-addresses":[{"ip-address-type":"ipv4","ip-address":"10.1.0.5","prefix":24},
              {"ip-address-type":"ipv6","ip-address":"fd00::5","prefix":64}],"hardware-address":"52:54:00:00:00:05"}]}"#;
-        let seen = parse_interfaces(&return_value(answer));
-        assert_eq!(seen.len(), 1);
+        let observed = parse_interfaces(&return_value(answer));
+        assert_eq!(observed.len(), 1);
         assert_eq!(
-            (seen[0].name.as_str(), &seen[0].addresses[..]),
+            (observed[0].name.as_str(), &observed[0].addresses[..]),
             ("enp1s0", &["10.1.0.5/24".into(), "fd00::5/64".into()][..])
         );
         let answer = r#"{"return":{"name":"Debian GNU/Linux","kernel-release":"6.1.0","version":"12 (bookworm)","pretty-name":"Debian GNU/Linux 12 (bookworm)","version-id":"12"}}"#;
@@ -162,8 +162,8 @@ mod tests {
             json!({ "name": "eth0", "ip-addresses": vec![json!({ "ip-address": "::1\n", "prefix": 999 }); 999] });
             999
         ]);
-        let seen = parse_interfaces(&many);
-        assert!(seen.len() == MAX_LIST_ENTRIES && seen[0].addresses.is_empty());
+        let observed = parse_interfaces(&many);
+        assert!(observed.len() == MAX_LIST_ENTRIES && observed[0].addresses.is_empty());
         let long = json!({ "exited": true, "out-data": BASE64.encode(vec![0; MAX_OUTPUT_BYTES + 1]) });
         let ended = parse_exec_status(&long).unwrap();
         assert!(ended.truncated && ended.output.len() == MAX_OUTPUT_BYTES);

@@ -100,8 +100,8 @@ pub async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let allow = berth_pki::AllowedRoles::only([Role::Controller, Role::Host, Role::Scraper]);
-    let door = options.credentials.acceptor_config(allow).with_http1();
-    let incoming = berth_pki::accept(listener, door, berth_pki::AcceptLimits::default());
+    let acceptor = options.credentials.acceptor_config(allow).with_http1();
+    let incoming = berth_pki::accept(listener, acceptor, berth_pki::AcceptLimits::default());
     let (page, ending) = (options.metrics_page.clone(), stop.clone());
     let incoming = incoming.filter_map(move |accepted| match accepted {
         Ok(reader) if !matches!(reader.peer.role(), Role::Controller | Role::Host) => {
@@ -180,13 +180,13 @@ impl HostAccessService for Service {
         request: Request<Streaming<v1::HostAttachInput>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
         let bearer = client_identity(&request)?;
-        let mut typed = request.into_inner();
-        let v1::HostAttachOpen { ticket, door, actor } = receive_open_request(&mut typed).await?;
+        let mut client_input = request.into_inner();
+        let v1::HostAttachOpen { ticket, door, actor } = receive_open_request(&mut client_input).await?;
         let door = door.and_then(|door| door.door).ok_or_else(|| missing_field_error("door"))?;
         let (vm, placement) = self.verify_ticket(&ticket, &bearer, required_ticket_right(&door))?;
         let slot = take_slot(&self.stream_slots, MAX_STREAMS, "open connections to VMs", &self.options.host)?;
         let (host, actor, stop) = (self.options.host.clone(), sanitised_actor(&actor), self.stop.clone());
-        let opened = OpenStream { vm, host, actor, client_input: typed, stop, _slot: slot };
+        let opened = OpenStream { vm, host, actor, client_input, stop, _slot: slot };
         let (sender, receiver) = mpsc::channel(OUTPUT_QUEUE_LENGTH);
         match door {
             Door::Console(door) => {
@@ -232,31 +232,33 @@ impl HostAccessService for Service {
         let what = operate::name(&operation);
         tracing::info!(vm.id = %vm, actor = sanitised_actor(&actor), "{what}");
         // Runs in its own task, so that a started operation completes even if the client disconnects.
-        let doing = tokio::spawn(async move { guest.operate(operation).await });
-        let done = doing.await.map_err(|_| to_status(Code::Internal, "BE-9001", format!("{what} panicked"), None))?;
+        let operation_task = tokio::spawn(async move { guest.operate(operation).await });
+        let done =
+            operation_task.await.map_err(|_| to_status(Code::Internal, "BE-9001", format!("{what} panicked"), None))?;
         done.map(Response::new)
     }
 }
 
 impl Service {
-    /// Verifies that the ticket allows this client to do what it `wanted` with the VM's current placement. Returns the VM
+    /// Verifies that the ticket allows this client to do what it `desired` with the VM's current placement. Returns the VM
     /// and the placement.
-    fn verify_ticket(&self, ticket: &[u8], bearer: &Identity, wanted: Right) -> Result<(VmUid, Placement), Status> {
+    fn verify_ticket(&self, ticket: &[u8], bearer: &Identity, desired: Right) -> Result<(VmUid, Placement), Status> {
         let now = now().wall.as_millis();
         let admitted = self.ticket_verifier.lock().unwrap_or_else(PoisonError::into_inner).redeem(ticket, bearer, now);
         let Ticket { vm_uid, epoch, incarnation, right, .. } =
             admitted.map_err(|error| ticket_rejected_error(&error))?;
-        if right != wanted {
-            return Err(ticket_rejected_error(&format!("it is for {right} and not for {wanted}")));
+        if right != desired {
+            return Err(ticket_rejected_error(&format!("it is for {right} and not for {desired}")));
         }
         let stamp = Stamp { incarnation: Incarnation(incarnation), epoch: Epoch(epoch) };
         let vm: VmUid = vm_uid.parse().map_err(|error| ticket_rejected_error(&error))?;
-        let held = match (self.options.placement_of)(vm) {
-            Some(held) if held.stamp == stamp => return Ok((vm, held)),
-            held => held.map_or_else(|| "none".to_owned(), |held| held.stamp.to_string()),
+        let placement = match (self.options.placement_of)(vm) {
+            Some(placement) if placement.stamp == stamp => return Ok((vm, placement)),
+            placement => placement.map_or_else(|| "none".to_owned(), |placement| placement.stamp.to_string()),
         };
         let host = &self.options.host;
-        let message = format!("the ticket is for placement {stamp} of VM {vm}; the placement on host {host} is {held}");
+        let message =
+            format!("the ticket is for placement {stamp} of VM {vm}; the placement on host {host} is {placement}");
         Err(to_status(
             Code::FailedPrecondition,
             "BE-4004",
@@ -266,9 +268,9 @@ impl Service {
     }
 }
 
-fn required_ticket_right(door: &Door) -> Right {
-    match door {
-        Door::Console(door) if door.read_only || door.log => Right::ConsoleRead,
+fn required_ticket_right(endpoint: &Door) -> Right {
+    match endpoint {
+        Door::Console(endpoint) if endpoint.read_only || endpoint.log => Right::ConsoleRead,
         Door::Console(_) => Right::Console,
         Door::Vnc(_) => Right::Vnc,
         Door::Port(_) => Right::Port,
@@ -276,10 +278,10 @@ fn required_ticket_right(door: &Door) -> Right {
 }
 
 /// Receives the first message, which must contain the ticket.
-async fn receive_open_request(typed: &mut Streaming<v1::HostAttachInput>) -> Result<v1::HostAttachOpen, Status> {
+async fn receive_open_request(client_input: &mut Streaming<v1::HostAttachInput>) -> Result<v1::HostAttachOpen, Status> {
     let no_ticket =
         || to_status(Code::Unauthenticated, "BE-4004", "the first message of a stream must contain a ticket", None);
-    let word = timeout(TICKET_TIMEOUT, typed.message()).await.map_err(|_| {
+    let word = timeout(TICKET_TIMEOUT, client_input.message()).await.map_err(|_| {
         let message = format!("the client sent no ticket within {} s", TICKET_TIMEOUT.as_secs());
         to_status(Code::Unauthenticated, "BE-4004", message, None)
     })??;
@@ -290,8 +292,8 @@ async fn receive_open_request(typed: &mut Streaming<v1::HostAttachInput>) -> Res
 }
 
 fn client_identity<T>(request: &Request<T>) -> Result<Identity, Status> {
-    let known = request.extensions().get::<Identity>().cloned();
-    known.ok_or_else(|| to_status(Code::Unauthenticated, "BE-4001", "the client's identity is unknown", None))
+    let identity = request.extensions().get::<Identity>().cloned();
+    identity.ok_or_else(|| to_status(Code::Unauthenticated, "BE-4001", "the client's identity is unknown", None))
 }
 
 fn require_controller(request: Request<()>) -> Result<Request<()>, Status> {
@@ -306,9 +308,9 @@ fn require_controller(request: Request<()>) -> Result<Request<()>, Status> {
     Ok(request)
 }
 
-fn take_slot(slots: &Arc<Semaphore>, most: usize, what: &str, host: &str) -> Result<OwnedSemaphorePermit, Status> {
+fn take_slot(slots: &Arc<Semaphore>, max: usize, what: &str, host: &str) -> Result<OwnedSemaphorePermit, Status> {
     Arc::clone(slots).try_acquire_owned().map_err(|_| {
-        let message = format!("host {host} has reached its limit of {most} {what}");
+        let message = format!("host {host} has reached its limit of {max} {what}");
         to_status(Code::ResourceExhausted, "BE-6005", message, Some("try again when one of them has ended"))
     })
 }

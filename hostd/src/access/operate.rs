@@ -152,8 +152,8 @@ impl OperationExecutor {
                 Some("for larger input, use 'berth vm ssh'"),
             ));
         }
-        let begun = self.send_agent_command("guest-exec", guest::exec_arguments(exec)).await?;
-        let Some(process) = begun["pid"].as_i64() else {
+        let started = self.send_agent_command("guest-exec", guest::exec_arguments(exec)).await?;
+        let Some(process) = started["pid"].as_i64() else {
             return Err(unknown_outcome_error("the guest agent returned no process ID; the program may be running"));
         };
         let mut pause = EXEC_POLL_INTERVALS.0;
@@ -238,12 +238,12 @@ pub fn screenshot_to_png(vm: VmUid, ppm: &[u8]) -> Result<Vec<u8>, BackendError>
     if ppm.starts_with(PNG_SIGNATURE) {
         return Ok(ppm.to_vec());
     }
-    let odd = |why: String| BackendError::Failed {
+    let unexpected = |reason: String| BackendError::Failed {
         reason: "GuestFailed",
         operation: format!("taking a screenshot of VM {vm}"),
-        message: why,
+        message: reason,
     };
-    let no_picture = || odd("QEMU returned no valid image".to_owned());
+    let no_image = || unexpected("QEMU returned no valid image".to_owned());
     let mut rest = ppm;
     let mut word = || {
         let end = rest.iter().position(u8::is_ascii_whitespace)?;
@@ -252,11 +252,11 @@ pub fn screenshot_to_png(vm: VmUid, ppm: &[u8]) -> Result<Vec<u8>, BackendError>
         std::str::from_utf8(word).ok()
     };
     let header = [word(), word(), word(), word()];
-    let [Some("P6"), Some(width), Some(height), Some("255")] = header else { return Err(no_picture()) };
+    let [Some("P6"), Some(width), Some(height), Some("255")] = header else { return Err(no_image()) };
     let size = width.parse::<u32>().ok().zip(height.parse::<u32>().ok());
-    let (width, height) = size.filter(|(width, height)| *width > 0 && *height > 0).ok_or_else(no_picture)?;
+    let (width, height) = size.filter(|(width, height)| *width > 0 && *height > 0).ok_or_else(no_image)?;
     if rest.len() as u128 != u128::from(width) * u128::from(height) * 3 {
-        return Err(no_picture());
+        return Err(no_image());
     }
     let mut file = Vec::new();
     let mut encoder = png::Encoder::new(&mut file, width, height);
@@ -266,7 +266,7 @@ pub fn screenshot_to_png(vm: VmUid, ppm: &[u8]) -> Result<Vec<u8>, BackendError>
         writer.write_image_data(rest)?;
         writer.finish()
     });
-    written.map_err(|error| odd(error.to_string()))?;
+    written.map_err(|error| unexpected(error.to_string()))?;
     Ok(file)
 }
 
@@ -284,14 +284,14 @@ mod tests {
         let mut shown = vec![0; reader.output_buffer_size().unwrap()];
         let info = reader.next_frame(&mut shown).unwrap();
         assert_eq!((info.width, info.height, &shown[..]), (2, 1, &points[..]));
-        for odd in [
+        for invalid in [
             &b""[..],
             b"P6\n2 1\n255\n",
             b"P6\n0 0\n255\n",
             b"P6\n4294967295 4294967295\n255\n123",
             b"P5\n2 1\n255\n123456",
         ] {
-            screenshot_to_png(vm, odd).unwrap_err();
+            screenshot_to_png(vm, invalid).unwrap_err();
         }
     }
 }

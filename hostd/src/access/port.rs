@@ -37,24 +37,24 @@ pub(super) async fn connect(vm: VmUid, addresses: &[GuestAddress], port: u32) ->
         return Err(to_status(Code::InvalidArgument, "BE-1007", message, Some("ports are 1 to 65535")));
     };
     let each = CONNECT_TIMEOUT / u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
-    let mut why = None;
+    let mut reason = None;
     for target in addresses {
         let outcome = match timeout(each, connect_to(target, port)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no answer".to_owned(),
         };
-        why.get_or_insert_with(|| format!("{}: {outcome}", target.address));
+        reason.get_or_insert_with(|| format!("{}: {outcome}", target.address));
     }
-    let (why, hint) = match why {
-        Some(why) => (
-            why,
+    let (reason, hint) = match reason {
+        Some(reason) => (
+            reason,
             "check that a program listens on this port, not only on the guest's loopback address, and that the guest's \
              firewall allows the connection",
         ),
         None => ("the VM has no NIC".to_owned(), "attach a NIC with 'berth vm nic attach'"),
     };
-    let message = format!("port {port} of VM {vm} cannot be reached: {why}");
+    let message = format!("port {port} of VM {vm} cannot be reached: {reason}");
     Err(to_status(Code::FailedPrecondition, "BE-6024", message, Some(hint)))
 }
 
@@ -80,6 +80,6 @@ pub(super) async fn forward(
 async fn wait_until_vm_stopped(console: Option<watch::Receiver<ConsoleState>>) {
     let Some(mut console) = console else { return std::future::pending().await };
     // After its start, the daemon needs a moment to notice each running QEMU.
-    let _ = console.wait_for(|seen| seen.is_running).await;
-    let _ = console.wait_for(|seen| !seen.is_running).await;
+    let _ = console.wait_for(|state| state.is_running).await;
+    let _ = console.wait_for(|state| !state.is_running).await;
 }

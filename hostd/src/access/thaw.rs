@@ -38,8 +38,8 @@ impl ThawTimers {
     /// Restores the scheduled thaws from disk. Must be called within a tokio runtime.
     pub(super) fn open(guests: &Arc<dyn GuestAccess>) -> Arc<Self> {
         let thaws = Arc::new(Self { frozen_guests_dir: guests.frozen_guests_dir(), pending_thaws: Mutex::default() });
-        if let Some(folder) = &thaws.frozen_guests_dir
-            && let Err(error) = thaws.restore_timers(folder, guests)
+        if let Some(dir) = &thaws.frozen_guests_dir
+            && let Err(error) = thaws.restore_timers(dir, guests)
         {
             tracing::error!(
                 %error,
@@ -50,9 +50,9 @@ impl ThawTimers {
         thaws
     }
 
-    fn restore_timers(self: &Arc<Self>, folder: &Path, guests: &Arc<dyn GuestAccess>) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        for entry in fs::read_dir(folder)? {
+    fn restore_timers(self: &Arc<Self>, dir: &Path, guests: &Arc<dyn GuestAccess>) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        for entry in fs::read_dir(dir)? {
             let entry = entry?;
             let Some(vm) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
             // Without a readable time, the guest is thawed at once.
@@ -71,9 +71,9 @@ impl ThawTimers {
         span: Duration,
         guests: &Arc<dyn GuestAccess>,
     ) -> io::Result<()> {
-        if let Some(folder) = &self.frozen_guests_dir {
+        if let Some(dir) = &self.frozen_guests_dir {
             let end = berth_hostsys::time_since_boot() + span;
-            fs::write(folder.join(vm.to_string()), end.as_millis().to_string())?;
+            fs::write(dir.join(vm.to_string()), end.as_millis().to_string())?;
         }
         self.start_timer(vm, span, Arc::clone(guests));
         Ok(())
@@ -88,8 +88,8 @@ impl ThawTimers {
     }
 
     fn remove_record(&self, vm: VmUid) {
-        let Some(folder) = &self.frozen_guests_dir else { return };
-        match fs::remove_file(folder.join(vm.to_string())) {
+        let Some(dir) = &self.frozen_guests_dir else { return };
+        match fs::remove_file(dir.join(vm.to_string())) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(vm.id = %vm, %error, "cannot delete the record that this VM must be thawed");
             }
@@ -102,9 +102,9 @@ impl ThawTimers {
         let waiting = tokio::spawn(async move {
             tokio::time::sleep(span).await;
             loop {
-                let asked = Arc::clone(&guests);
+                let task_guests = Arc::clone(&guests);
                 let thaw = move || {
-                    asked.send_agent_command(
+                    task_guests.send_agent_command(
                         vm,
                         encode_command("guest-fsfreeze-thaw", serde_json::Value::Null),
                         AGENT_TIMEOUT,

@@ -24,8 +24,8 @@ impl Service {
         self.monitor.as_ref().ok_or_else(|| self.unavailable("usage_days is 0 in its hostd.toml"))
     }
 
-    fn unavailable(&self, why: &str) -> Status {
-        let message = format!("host {} has no usage figures: {why}", self.host);
+    fn unavailable(&self, reason: &str) -> Status {
+        let message = format!("host {} has no usage figures: {reason}", self.host);
         to_status(Code::Unavailable, "BE-6005", message, Some("try again; the log of berth-hostd has details"))
     }
 }

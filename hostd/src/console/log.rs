@@ -27,11 +27,11 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    /// Opens the logs below `folder`; each VM may use about `limit` bytes.
-    pub(super) fn open(folder: &Path, limit: u64) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    /// Opens the logs below `dir`; each VM may use about `limit` bytes.
+    pub(super) fn open(dir: &Path, limit: u64) -> io::Result<Self> {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         Ok(Self {
-            dir: folder.to_owned(),
+            dir: dir.to_owned(),
             max_file_size: (limit / FILES_PER_VM as u64).max(1),
             current_files: HashMap::new(),
         })
@@ -39,25 +39,25 @@ impl Logs {
 
     /// Appends output that starts at `position`.
     pub(super) fn append(&mut self, vm: VmUid, position: u64, bytes: &[u8]) -> io::Result<()> {
-        let folder = self.dir.join(vm.to_string());
+        let dir = self.dir.join(vm.to_string());
         // Inserted again only after a successful write; after a failure, the next attempt reads the directory.
-        let known = match self.current_files.remove(&vm) {
-            Some(known) => Some(known),
-            None => list_segments(&folder)?.last().map(|file| (file.start, file.length)),
+        let existing = match self.current_files.remove(&vm) {
+            Some(existing) => Some(existing),
+            None => list_segments(&dir)?.last().map(|file| (file.start, file.length)),
         };
-        let continued = known.filter(|(start, length)| start + length == position && *length < self.max_file_size);
-        let (start, length) = if let Some(known) = continued {
-            known
+        let continued = existing.filter(|(start, length)| start + length == position && *length < self.max_file_size);
+        let (start, length) = if let Some(existing) = continued {
+            existing
         } else {
-            DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-            let files = list_segments(&folder)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+            let files = list_segments(&dir)?;
             // The new file counts as one of `FILES_PER_VM`.
             for file in &files[..(files.len() + 1).saturating_sub(FILES_PER_VM)] {
                 fs::remove_file(&file.path)?;
             }
             (position, 0)
         };
-        let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(segment_path(&folder, start))?;
+        let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(segment_path(&dir, start))?;
         file.write_all(bytes)?;
         self.current_files.insert(vm, (start, length + bytes.len() as u64));
         Ok(())
@@ -72,25 +72,25 @@ impl Logs {
     }
 }
 
-/// Restores the scrollback of a VM from the end of its log below `folder`.
-pub(super) fn restore_scrollback(folder: &Path, vm: VmUid) -> io::Result<Scrollback> {
+/// Restores the scrollback of a VM from the end of its log below `dir`.
+pub(super) fn restore_scrollback(dir: &Path, vm: VmUid) -> io::Result<Scrollback> {
     let mut pieces = Vec::new();
-    let (mut end, mut wanted, mut next) = (0, MAX_SCROLLBACK_BYTES as u64, None);
-    for file in list_segments(&folder.join(vm.to_string()))?.iter().rev() {
-        let stands = file.start + file.length;
-        if wanted == 0 || next.is_some_and(|next| next != stands) {
+    let (mut end, mut desired, mut next) = (0, MAX_SCROLLBACK_BYTES as u64, None);
+    for file in list_segments(&dir.join(vm.to_string()))?.iter().rev() {
+        let end_position = file.start + file.length;
+        if desired == 0 || next.is_some_and(|next| next != end_position) {
             break;
         }
         if next.is_none() {
-            end = stands;
+            end = end_position;
         }
         next = Some(file.start);
-        let taken = file.length.min(wanted);
+        let taken = file.length.min(desired);
         let mut bytes = Vec::new();
         let mut opened = fs::File::open(&file.path)?;
         opened.seek(SeekFrom::Start(file.length - taken))?;
         opened.take(taken).read_to_end(&mut bytes)?;
-        wanted -= taken;
+        desired -= taken;
         pieces.push(bytes);
     }
     pieces.reverse();
@@ -103,13 +103,13 @@ struct Segment {
     path: PathBuf,
 }
 
-fn segment_path(folder: &Path, start: u64) -> PathBuf {
-    folder.join(format!("{start:020}.log"))
+fn segment_path(dir: &Path, start: u64) -> PathBuf {
+    dir.join(format!("{start:020}.log"))
 }
 
 /// The log files of a VM, oldest first; empty if it has no directory. Ignores files with other names.
-fn list_segments(folder: &Path) -> io::Result<Vec<Segment>> {
-    let entries = match fs::read_dir(folder) {
+fn list_segments(dir: &Path) -> io::Result<Vec<Segment>> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -135,41 +135,41 @@ mod tests {
         "vm1".parse().unwrap()
     }
 
-    fn starts_and_lengths(folder: &Path) -> Vec<(u64, u64)> {
-        list_segments(&folder.join("vm1")).unwrap().iter().map(|file| (file.start, file.length)).collect()
+    fn starts_and_lengths(dir: &Path) -> Vec<(u64, u64)> {
+        list_segments(&dir.join("vm1")).unwrap().iter().map(|file| (file.start, file.length)).collect()
     }
 
     #[test]
     fn log_is_rotated_and_restored_after_restart() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let text: Vec<u8> = (0..400_000_u32).map(|at| b'a' + u8::try_from(at % 23).unwrap()).collect();
         let mut at = 0;
         for part in text.chunks(100_000) {
             // A new instance for each part, as after a restart of the daemon.
-            let mut logs = Logs::open(folder.path(), 200_000).unwrap();
+            let mut logs = Logs::open(dir.path(), 200_000).unwrap();
             for piece in part.chunks(9_973) {
                 logs.append(vm(), at, piece).unwrap();
                 at += piece.len() as u64;
             }
-            let restored = restore_scrollback(folder.path(), vm()).unwrap();
+            let restored = restore_scrollback(dir.path(), vm()).unwrap();
             assert_eq!(restored, Scrollback::restored(at, &text[..usize::try_from(at).unwrap()]));
         }
-        let kept = starts_and_lengths(folder.path());
+        let kept = starts_and_lengths(dir.path());
         assert_eq!(kept.len(), 4);
         assert!(kept.iter().map(|(_, length)| length).sum::<u64>() < 250_000, "{kept:?}");
-        let newest = list_segments(&folder.path().join("vm1")).unwrap().pop().unwrap();
+        let newest = list_segments(&dir.path().join("vm1")).unwrap().pop().unwrap();
         assert_eq!(fs::metadata(newest.path).unwrap().permissions().mode() & 0o777, 0o600);
-        Logs::open(folder.path(), 200_000).unwrap().remove(vm()).unwrap();
-        assert_eq!(restore_scrollback(folder.path(), vm()).unwrap(), Scrollback::default());
+        Logs::open(dir.path(), 200_000).unwrap().remove(vm()).unwrap();
+        assert_eq!(restore_scrollback(dir.path(), vm()).unwrap(), Scrollback::default());
     }
 
     #[test]
     fn gap_in_log_starts_new_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut logs = Logs::open(folder.path(), 200_000).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut logs = Logs::open(dir.path(), 200_000).unwrap();
         logs.append(vm(), 0, b"before").unwrap();
         logs.append(vm(), 10, b"after").unwrap();
-        assert_eq!(starts_and_lengths(folder.path()), [(0, 6), (10, 5)]);
-        assert_eq!(restore_scrollback(folder.path(), vm()).unwrap(), Scrollback::restored(15, b"after"));
+        assert_eq!(starts_and_lengths(dir.path()), [(0, 6), (10, 5)]);
+        assert_eq!(restore_scrollback(dir.path(), vm()).unwrap(), Scrollback::restored(15, b"after"));
     }
 }

@@ -149,11 +149,11 @@ impl Consoles {
         self.listen(vm, false)
     }
 
-    fn listen(&self, vm: VmUid, goes_on: bool) -> io::Result<PathBuf> {
+    fn listen(&self, vm: VmUid, continues: bool) -> io::Result<PathBuf> {
         let path = self.socket_path(vm);
         let mut consoles = lock(&self.shared.consoles);
         if let Some((console, _)) = consoles.get(&vm) {
-            lock(&console.state).continues_run = goes_on;
+            lock(&console.state).continues_run = continues;
             return Ok(path);
         }
         let listener = listen(&path)?;
@@ -161,11 +161,11 @@ impl Consoles {
             tracing::warn!(vm.id = %vm, %error, "cannot restore earlier console output from the log");
             Scrollback::default()
         });
-        let (console, typed) = Console::new(vm, scrollback, goes_on, Arc::clone(&self.shared.pending_logs));
+        let (console, client_input) = Console::new(vm, scrollback, continues, Arc::clone(&self.shared.pending_logs));
         let console = Arc::new(console);
         let _inside = self.runtime.enter();
         let listener = UnixListener::from_std(listener)?;
-        let task = self.runtime.spawn(Arc::clone(&console).serve(listener, typed));
+        let task = self.runtime.spawn(Arc::clone(&console).serve(listener, client_input));
         consoles.insert(vm, (console, task.abort_handle()));
         Ok(path)
     }
@@ -249,10 +249,10 @@ impl Console {
     fn new(
         vm: VmUid,
         scrollback: Scrollback,
-        goes_on: bool,
+        continues: bool,
         unwritten: Arc<PendingLogs>,
     ) -> (Self, mpsc::Receiver<Vec<u8>>) {
-        let (typing, typed) = mpsc::channel(INPUT_QUEUE_LENGTH);
+        let (typing, client_input) = mpsc::channel(INPUT_QUEUE_LENGTH);
         let end = scrollback.end();
         let console = Self {
             vm,
@@ -261,7 +261,7 @@ impl Console {
                 run_start: scrollback.oldest_position(),
                 logged_position: end,
                 scrollback,
-                continues_run: goes_on,
+                continues_run: continues,
             }),
             state_sender: watch::Sender::new(ConsoleState { end, is_running: false }),
             writer: watch::Sender::new(None),
@@ -269,7 +269,7 @@ impl Console {
             input_sender: typing,
             pending_logs: unwritten,
         };
-        (console, typed)
+        (console, client_input)
     }
 
     /// Position at which the current or last run began, or the oldest recorded position if that is later.
@@ -283,10 +283,10 @@ impl Console {
         lock(&self.state).scrollback.oldest_position()
     }
 
-    /// Up to `most` bytes from `position`, and the position of the first of them. It is later than `position` if older
+    /// Up to `max` bytes from `position`, and the position of the first of them. It is later than `position` if older
     /// output was discarded.
-    pub fn read(&self, position: u64, most: usize) -> (u64, Vec<u8>) {
-        lock(&self.state).scrollback.read(position, most)
+    pub fn read(&self, position: u64, max: usize) -> (u64, Vec<u8>) {
+        lock(&self.state).scrollback.read(position, max)
     }
 
     /// Notifies about changes of the console's state.
@@ -305,8 +305,8 @@ impl Console {
         let number = self.lock_counter.fetch_add(1, Ordering::Relaxed) + 1;
         let mut refused = None;
         self.writer.send_if_modified(|holder| {
-            let is_own = |held: &Writer| !session.is_empty() && held.session == session;
-            refused = holder.clone().filter(|held| !take_over && !is_own(held));
+            let is_own = |mutex: &Writer| !session.is_empty() && mutex.session == session;
+            refused = holder.clone().filter(|mutex| !take_over && !is_own(mutex));
             if refused.is_none() {
                 let session = session.to_vec();
                 *holder = Some(Writer { actor: actor.to_owned(), since: Instant::now(), session, lock_number: number });
@@ -327,17 +327,17 @@ impl Console {
     }
 
     /// Serves the connections of one QEMU after another.
-    async fn serve(self: Arc<Self>, listener: UnixListener, mut typed: mpsc::Receiver<Vec<u8>>) {
+    async fn serve(self: Arc<Self>, listener: UnixListener, mut client_input: mpsc::Receiver<Vec<u8>>) {
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => {
                     // Discard input that was typed for an earlier run.
-                    while typed.try_recv().is_ok() {}
+                    while client_input.try_recv().is_ok() {}
                     self.mark_run_started();
-                    if let Err(error) = self.forward_data(&stream, &mut typed).await {
+                    if let Err(error) = self.forward_data(&stream, &mut client_input).await {
                         tracing::debug!(vm.id = %self.vm, %error, "the console connection failed");
                     }
-                    self.state_sender.send_modify(|seen| seen.is_running = false);
+                    self.state_sender.send_modify(|state| state.is_running = false);
                 }
                 Err(error) => {
                     tracing::error!(vm.id = %self.vm, %error, "cannot accept QEMU's connection to the console; retrying");
@@ -353,11 +353,11 @@ impl Console {
             state.run_start = state.scrollback.end();
         }
         drop(state);
-        self.state_sender.send_modify(|seen| seen.is_running = true);
+        self.state_sender.send_modify(|state| state.is_running = true);
     }
 
     /// Transfers data in both directions until QEMU ends.
-    async fn forward_data(&self, stream: &UnixStream, typed: &mut mpsc::Receiver<Vec<u8>>) -> io::Result<()> {
+    async fn forward_data(&self, stream: &UnixStream, client_input: &mut mpsc::Receiver<Vec<u8>>) -> io::Result<()> {
         let mut input: Vec<u8> = Vec::new();
         loop {
             let interest = if input.is_empty() { Interest::READABLE } else { Interest::READABLE | Interest::WRITABLE };
@@ -375,7 +375,7 @@ impl Console {
                         }
                     }
                 }
-                piece = typed.recv(), if input.is_empty() => input = piece.unwrap_or_default(),
+                piece = client_input.recv(), if input.is_empty() => input = piece.unwrap_or_default(),
             }
         }
     }
@@ -392,7 +392,7 @@ impl Console {
                     state.scrollback.push(&buffer[..count]);
                     state.scrollback.end()
                 };
-                self.state_sender.send_modify(|seen| seen.end = end);
+                self.state_sender.send_modify(|state| state.end = end);
                 self.pending_logs.add(self.vm);
                 Ok(false)
             }
@@ -413,9 +413,11 @@ impl WriteLock {
     /// Waits until another session takes over, and returns the name of its user.
     pub async fn wait_for_takeover(&self) -> String {
         let mut holder = self.console.writer.subscribe();
-        let is_other = |held: &Option<Writer>| held.as_ref().is_none_or(|held| held.lock_number != self.lock_number);
-        let held = holder.wait_for(is_other).await;
-        let by = held.map(|held| held.as_ref().map_or_else(|| "another session".to_owned(), |held| held.actor.clone()));
+        let is_other =
+            |writer: &Option<Writer>| writer.as_ref().is_none_or(|writer| writer.lock_number != self.lock_number);
+        let writer = holder.wait_for(is_other).await;
+        let by = writer
+            .map(|writer| writer.as_ref().map_or_else(|| "another session".to_owned(), |writer| writer.actor.clone()));
         match by {
             Ok(by) => by,
             Err(_) => std::future::pending().await,
@@ -426,11 +428,11 @@ impl WriteLock {
 impl Drop for WriteLock {
     fn drop(&mut self) {
         self.console.writer.send_if_modified(|holder| {
-            let is_ours = holder.as_ref().is_some_and(|held| held.lock_number == self.lock_number);
-            if is_ours {
+            let is_own = holder.as_ref().is_some_and(|writer| writer.lock_number == self.lock_number);
+            if is_own {
                 *holder = None;
             }
-            is_ours
+            is_own
         });
     }
 }
@@ -455,8 +457,8 @@ fn listen(path: &Path) -> io::Result<StdListener> {
     Ok(listener)
 }
 
-fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {
-    held.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -40,12 +40,12 @@ impl Scrollback {
         self.end - self.bytes.len() as u64
     }
 
-    /// Up to `most` bytes from `position`, and the position of the first of them. That is the oldest available position
+    /// Up to `max` bytes from `position`, and the position of the first of them. That is the oldest available position
     /// if `position` was discarded, and the end if it does not exist yet.
-    pub(super) fn read(&self, position: u64, most: usize) -> (u64, Vec<u8>) {
+    pub(super) fn read(&self, position: u64, max: usize) -> (u64, Vec<u8>) {
         let from = position.clamp(self.oldest_position(), self.end);
         let skipped = usize::try_from(from - self.oldest_position()).expect("the scrollback holds at most 64 KiB");
-        (from, self.bytes.iter().skip(skipped).take(most).copied().collect())
+        (from, self.bytes.iter().skip(skipped).take(max).copied().collect())
     }
 }
 

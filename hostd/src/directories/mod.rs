@@ -74,8 +74,8 @@ impl Received {
         let mut change = decode_directory_change(&update.change)?;
         // A new leader knows the key of a host only after that host has connected to it.
         for (host, end) in change.hosts.iter_mut().flatten().filter(|(_, end)| end.public_key.is_empty()) {
-            let known = self.directories.get(&uid).and_then(|directory| directory.hosts.get(host));
-            end.public_key = known.map(|known| known.public_key.clone()).unwrap_or_default();
+            let existing = self.directories.get(&uid).and_then(|directory| directory.hosts.get(host));
+            end.public_key = existing.map(|existing| existing.public_key.clone()).unwrap_or_default();
         }
         if let Some(rules) = change.rules.as_ref().filter(|_| update.is_whole) {
             self.directories.insert(uid, Arc::new(Directory::new(rules.network.clone())));
@@ -126,8 +126,10 @@ impl DirectorySync {
         let programmed = std::mem::take(&mut first.networks);
         for (uid, digests) in &self.received.borrow().digests {
             let network = uid.to_string();
-            let rules_digest =
-                programmed.iter().find(|known| known.network == network).map_or(0, |known| known.rules_digest);
+            let rules_digest = programmed
+                .iter()
+                .find(|candidate| candidate.network == network)
+                .map_or(0, |candidate| candidate.rules_digest);
             first.networks.push(v1::ProgrammedNetwork { network, digest: digests.whole, rules_digest });
         }
         let reports = tokio_stream::once(first).chain(WatchStream::from_changes(reports));
@@ -146,6 +148,6 @@ impl DirectorySync {
     }
 
     fn publish(&self, report: v1::DirectoryReport) {
-        self.report.send_if_modified(|known| std::mem::replace(known, report) != *known);
+        self.report.send_if_modified(|current| std::mem::replace(current, report) != *current);
     }
 }

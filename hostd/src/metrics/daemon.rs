@@ -58,23 +58,23 @@ impl DaemonMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         let Self {
             steps,
-            reconcile_seconds: reconciling,
-            ledger_sync_seconds: syncing,
+            reconcile_seconds,
+            ledger_sync_seconds,
             has_session,
             sessions,
-            is_libvirt_reachable: libvirt_answers,
+            is_libvirt_reachable,
             thread_counts: _,
         } = self;
         registry.register("berth_host_step_seconds", "Duration of steps on VMs, by step and result", steps.clone());
         registry.register(
             "berth_host_reconcile_seconds",
             "Time to decide how to react to an event",
-            reconciling.clone(),
+            reconcile_seconds.clone(),
         );
         registry.register(
             "berth_host_ledger_sync_seconds",
             "Time to write the ledger and sync it to disk",
-            syncing.clone(),
+            ledger_sync_seconds.clone(),
         );
         registry.register(
             "berth_host_has_session",
@@ -85,22 +85,22 @@ impl DaemonMetrics {
         registry.register(
             "berth_host_libvirt_answers",
             "1 if libvirt answered the last query for its domains",
-            libvirt_answers.clone(),
+            is_libvirt_reachable.clone(),
         );
     }
 
-    pub(crate) fn record_step(&self, step: &'static str, result: &'static str, took: Duration) {
-        self.steps.get_or_create(&StepLabels { step, result }).observe(took.as_secs_f64());
+    pub(crate) fn record_step(&self, step: &'static str, result: &'static str, elapsed: Duration) {
+        self.steps.get_or_create(&StepLabels { step, result }).observe(elapsed.as_secs_f64());
     }
 
     /// Records how long the agent took to handle an input and everything that followed from it.
-    pub(crate) fn record_reconcile(&self, took: Duration) {
-        self.reconcile_seconds.observe(took.as_secs_f64());
+    pub(crate) fn record_reconcile(&self, elapsed: Duration) {
+        self.reconcile_seconds.observe(elapsed.as_secs_f64());
     }
 
     /// Records how long it took to write and sync records of the ledger.
-    pub(crate) fn record_ledger_sync(&self, took: Duration) {
-        self.ledger_sync_seconds.observe(took.as_secs_f64());
+    pub(crate) fn record_ledger_sync(&self, elapsed: Duration) {
+        self.ledger_sync_seconds.observe(elapsed.as_secs_f64());
     }
 
     pub(crate) fn set_session_open(&self, is_open: bool) {

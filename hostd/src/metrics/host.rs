@@ -22,8 +22,8 @@ pub(super) struct HostCollector<P> {
 }
 
 impl<P> HostCollector<P> {
-    pub(super) fn new(root: PathBuf, meters: DaemonMetrics, placements: P) -> Self {
-        Self { root, metrics: meters, placements }
+    pub(super) fn new(root: PathBuf, metrics: DaemonMetrics, placements: P) -> Self {
+        Self { root, metrics, placements }
     }
 }
 

@@ -43,7 +43,7 @@ const DIRTY_RATE: &str = "dirty_rate=1";
 
 /// Creates the page with all metrics.
 pub(crate) fn create_metrics_page(
-    meters: &DaemonMetrics,
+    recorder: &DaemonMetrics,
     config: &Config,
     credentials: Credentials,
     backend: Arc<dyn VmStatsSource>,
@@ -53,8 +53,8 @@ pub(crate) fn create_metrics_page(
     let vms = vms::VmStatsCache::new(config.name.as_str());
     let root = config.sysfs_root.clone();
     metrics.register(|registry| {
-        meters.register(registry);
-        registry.register_collector(Box::new(host::HostCollector::new(root, meters.clone(), placements.clone())));
+        recorder.register(registry);
+        registry.register_collector(Box::new(host::HostCollector::new(root, recorder.clone(), placements.clone())));
         registry.register_collector(Box::new(vms::VmCollector::new(vms.clone(), placements)));
     });
     metrics.register_certificate_expiry(move || credentials.expires_at());
@@ -76,8 +76,8 @@ mod tests {
     /// Dashboards, alerts and users rely on these names, so every change must be mentioned in the changelog.
     #[tokio::test]
     async fn metric_names_match_published_list() {
-        let (metrics, meters) = (Metrics::new("berth-hostd"), DaemonMetrics::default());
-        let figures = vms::VmStatsCache::new("h1");
+        let (metrics, recorder) = (Metrics::new("berth-hostd"), DaemonMetrics::default());
+        let cache = vms::VmStatsCache::new("h1");
         let (vm, placement, stats) = vms::sample();
         // Simulated hugepages, so that the result does not depend on this machine.
         let root = tempfile::tempdir().unwrap();
@@ -86,17 +86,17 @@ mod tests {
         for file in ["nr_hugepages", "free_hugepages"] {
             std::fs::write(pool.join(file), "0\n").unwrap();
         }
-        figures.refresh(move |_| Ok(BTreeMap::from([(vm, stats)]))).await;
-        meters.record_step("start", "done", Duration::from_secs(1));
+        cache.refresh(move |_| Ok(BTreeMap::from([(vm, stats)]))).await;
+        recorder.record_step("start", "done", Duration::from_secs(1));
         let placements = move || Arc::new(Placements::from([(vm, placement.clone())]));
         metrics.register(|registry| {
-            meters.register(registry);
+            recorder.register(registry);
             registry.register_collector(Box::new(host::HostCollector::new(
                 root.path().into(),
-                meters.clone(),
+                recorder.clone(),
                 placements.clone(),
             )));
-            registry.register_collector(Box::new(vms::VmCollector::new(figures, placements)));
+            registry.register_collector(Box::new(vms::VmCollector::new(cache, placements)));
         });
         metrics.register_certificate_expiry(std::time::SystemTime::now);
         let (names, listed) =

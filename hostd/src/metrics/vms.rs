@@ -158,25 +158,25 @@ impl VmStatsCache {
         self.lock_cached_stats().updated_at.map(|at| at.elapsed())
     }
 
-    /// Updates the statistics unless they are new enough. `ask` blocks; its argument is how long it may take.
+    /// Updates the statistics unless they are new enough. `read_stats` blocks; its argument is how long it may take.
     pub(super) async fn refresh(
         &self,
-        ask: impl FnOnce(Duration) -> Result<BTreeMap<VmUid, VmStats>, BackendError> + Send + 'static,
+        read_stats: impl FnOnce(Duration) -> Result<BTreeMap<VmUid, VmStats>, BackendError> + Send + 'static,
     ) {
         let _turn = self.0.refresh_lock.lock().await;
         if self.age().is_some_and(|age| age < CACHE_LIFETIME) {
             return;
         }
-        let began = Instant::now();
-        let told = spawn_blocking(move || ask(STATS_TIMEOUT)).await;
-        let mut held = self.lock_cached_stats();
-        match told {
-            Ok(Ok(vms)) => (held.updated_at, held.vms) = (Some(began), Arc::new(vms)),
+        let started = Instant::now();
+        let result = spawn_blocking(move || read_stats(STATS_TIMEOUT)).await;
+        let mut cached = self.lock_cached_stats();
+        match result {
+            Ok(Ok(vms)) => (cached.updated_at, cached.vms) = (Some(started), Arc::new(vms)),
             Ok(Err(error)) => {
-                held.failures += 1;
+                cached.failures += 1;
                 tracing::debug!(%error, "cannot read the VM statistics");
             }
-            Err(_) => held.failures += 1,
+            Err(_) => cached.failures += 1,
         }
     }
 }
@@ -188,8 +188,8 @@ pub(super) struct VmCollector<P> {
 }
 
 impl<P> VmCollector<P> {
-    pub(super) fn new(figures: VmStatsCache, placements: P) -> Self {
-        Self { stats_cache: figures, placements }
+    pub(super) fn new(stats_cache: VmStatsCache, placements: P) -> Self {
+        Self { stats_cache, placements }
     }
 }
 
@@ -216,7 +216,8 @@ impl<P> VmCollector<P> {
                 for (operation, histogram) in operations {
                     let mut labels = self.stats_cache.labels(placement);
                     labels.extend([("drive", drive.as_str()), ("operation", operation)]);
-                    let bins: Vec<_> = histogram.bins.iter().map(|(most, count)| (seconds(*most), *count)).collect();
+                    let bins: Vec<_> =
+                        histogram.bins.iter().map(|(upper_bound, count)| (seconds(*upper_bound), *count)).collect();
                     let count = bins.iter().map(|(_, count)| count).sum();
                     let mut one = family.encode_family(&labels)?;
                     one.encode_histogram::<NoLabelSet>(seconds(histogram.total_ns), count, &bins, None)?;
@@ -231,8 +232,8 @@ impl<P: Fn() -> Arc<Placements> + Send + Sync + 'static> Collector for VmCollect
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let placements = (self.placements)();
         let (vms, failures) = {
-            let held = self.stats_cache.lock_cached_stats();
-            (Arc::clone(&held.vms), held.failures)
+            let cached = self.stats_cache.lock_cached_stats();
+            (Arc::clone(&cached.vms), cached.failures)
         };
         let age = self.stats_cache.age();
         let shown: Vec<_> = if age.is_some_and(|age| age < MAX_STATS_AGE) {
@@ -273,21 +274,21 @@ impl MetricSpec {
         &self,
         family: &mut MetricEncoder<'_>,
         is_counter: bool,
-        who: &[(&str, &str)],
+        labels: &[(&str, &str)],
         stats: &VmStats,
     ) -> fmt::Result {
         let (parts, label) = match self.subject {
             Subject::Vm => {
                 let Some(value) = stats.totals.get(self.libvirt_key) else { return Ok(()) };
-                return self.encode_value(family, is_counter, who, &[], *value);
+                return self.encode_value(family, is_counter, labels, &[], *value);
             }
             Subject::Vcpu => (&stats.vcpus, "id"),
             Subject::Disk => (&stats.disks, "drive"),
             Subject::Nic => (&stats.nics, "interface"),
         };
-        for (name, figures) in parts {
-            let Some(value) = figures.get(self.libvirt_key) else { continue };
-            let word = match figures.get("state") {
+        for (name, stats) in parts {
+            let Some(value) = stats.get(self.libvirt_key) else { continue };
+            let word = match stats.get("state") {
                 Some(0) => "offline",
                 Some(1) => "running",
                 Some(2) => "blocked",
@@ -295,7 +296,7 @@ impl MetricSpec {
             };
             let more = [(label, name.as_str()), ("state", word)];
             let more = if self.subject == Subject::Vcpu && self.libvirt_key == "time" { &more[..] } else { &more[..1] };
-            self.encode_value(family, is_counter, who, more, *value)?;
+            self.encode_value(family, is_counter, labels, more, *value)?;
         }
         Ok(())
     }
@@ -304,11 +305,11 @@ impl MetricSpec {
         &self,
         family: &mut MetricEncoder<'_>,
         is_counter: bool,
-        who: &[(&str, &str)],
+        labels: &[(&str, &str)],
         more: &[(&str, &str)],
         value: u64,
     ) -> fmt::Result {
-        let labels = [who, more].concat();
+        let labels = [labels, more].concat();
         let mut one = family.encode_family(&labels)?;
         let whole = match self.unit {
             Unit::Dimensionless => value,

@@ -161,7 +161,8 @@ impl HostStorage {
     }
 
     fn disk(&self, location: &DiskLocation) -> Result<Disk, StorageError> {
-        if lock(&self.running_probes).get(&location.pool.uid).is_some_and(|began| began.elapsed() > HUNG_POOL_AFTER) {
+        if lock(&self.running_probes).get(&location.pool.uid).is_some_and(|started| started.elapsed() > HUNG_POOL_AFTER)
+        {
             return Err(StorageError::Pool(probe::no_answer_text(&location.pool)));
         }
         Disk::new(&self.pools, location)

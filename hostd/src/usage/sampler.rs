@@ -50,8 +50,8 @@ impl Sampler {
     pub(super) fn measure(&mut self) -> Option<Measurement> {
         self.count += 1;
         self.find_new_vms();
-        let (asked, cycle) = next_turns(self.vms.iter().map(|(uid, vm)| (vm.last_turn, *uid)).collect(), self.queries);
-        let guests = self.backend.guest_stats(QUERY_TIMEOUT, asked.clone()).unwrap_or_else(|error| {
+        let (due, cycle) = next_turns(self.vms.iter().map(|(uid, vm)| (vm.last_turn, *uid)).collect(), self.queries);
+        let guests = self.backend.guest_stats(QUERY_TIMEOUT, due.clone()).unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot measure disks and memory of VMs");
             BTreeMap::new()
         });
@@ -60,7 +60,7 @@ impl Sampler {
         let nic_indexes = interfaces.keys().filter_map(|name| name.rsplit_once('.')?.1.parse().ok()).collect();
         let mut vms = BTreeMap::new();
         self.vms.retain(|uid, vm| {
-            if asked.contains(uid) {
+            if due.contains(uid) {
                 vm.last_turn = self.count;
                 vm.process.find_vcpus();
             }
@@ -115,8 +115,8 @@ mod tests {
         let last_turns = [(5, vm_uid(1)), (3, vm_uid(2)), (4, vm_uid(3))];
         assert_eq!(next_turns(last_turns.into(), 2), (vec![vm_uid(2), vm_uid(3)], 2));
         assert_eq!(next_turns(BTreeSet::new(), 0), (vec![], 1));
-        let (asked, cycle) = next_turns((0..600).map(|vm| (1, vm_uid(vm))).collect(), 2);
-        assert_eq!((asked.len(), cycle), (20, MAX_CYCLE));
+        let (due, cycle) = next_turns((0..600).map(|vm| (1, vm_uid(vm))).collect(), 2);
+        assert_eq!((due.len(), cycle), (20, MAX_CYCLE));
     }
 
     #[test]

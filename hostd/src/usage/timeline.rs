@@ -63,7 +63,7 @@ impl Timeline {
         {
             figures = counters.since(&last.counters, length);
             let rounds = self.unsaved.iter_mut().rev().take(last.rounds_since);
-            rounds.filter_map(|round| round.vms.get_mut(&vm)).for_each(|known| known.fill_from(&figures));
+            rounds.filter_map(|round| round.vms.get_mut(&vm)).for_each(|existing| existing.fill_from(&figures));
         }
         self.last_turns.insert(vm, Turn { at, counters, figures, rounds_since: 0 });
     }

@@ -174,8 +174,8 @@ impl Directory {
         let status = fstatvfs(self.handle.as_fd())?;
         let (free, unit) = (status.blocks_available(), status.fragment_size());
         // Blocks that are reserved for root cannot be used for disks.
-        let kept = status.blocks_free().saturating_sub(free);
-        Ok((status.blocks().saturating_sub(kept) * unit, free * unit))
+        let reserved = status.blocks_free().saturating_sub(free);
+        Ok((status.blocks().saturating_sub(reserved) * unit, free * unit))
     }
 
     pub(crate) fn sync(&self) -> io::Result<()> {
@@ -212,17 +212,17 @@ mod tests {
         let outside = tempfile::tempdir().unwrap();
         fs::write(outside.path().join("secret"), "x").unwrap();
         let inside = tempfile::tempdir().unwrap();
-        let folder = Directory::open(inside.path()).unwrap();
+        let dir = Directory::open(inside.path()).unwrap();
         symlink(outside.path().join("secret"), inside.path().join("link")).unwrap();
         fs::write(inside.path().join("file"), "x").unwrap();
         symlink("file", inside.path().join("near")).unwrap();
         fs::create_dir(inside.path().join("sub")).unwrap();
         nix::unistd::mkfifo(&inside.path().join("fifo"), Mode::S_IRWXU).unwrap();
 
-        assert!(folder.open_file("file").is_ok());
+        assert!(dir.open_file("file").is_ok());
         for name in ["link", "near", "sub", "fifo", "../secret", "/etc/passwd", "..", ".", "", "sub/../file"] {
-            assert!(folder.open_file(name).is_err(), "{name}");
-            assert!(folder.create_new(name, OFlag::empty()).is_err(), "{name}");
+            assert!(dir.open_file(name).is_err(), "{name}");
+            assert!(dir.create_new(name, OFlag::empty()).is_err(), "{name}");
         }
         assert_eq!(fs::read_to_string(outside.path().join("secret")).unwrap(), "x");
     }
@@ -231,14 +231,14 @@ mod tests {
     fn new_file_is_private_and_rename_does_not_overwrite() {
         use std::os::unix::fs::PermissionsExt as _;
         let inside = tempfile::tempdir().unwrap();
-        let folder = Directory::open(inside.path()).unwrap();
-        let file = folder.create_new("a", OFlag::empty()).unwrap();
+        let dir = Directory::open(inside.path()).unwrap();
+        let file = dir.create_new("a", OFlag::empty()).unwrap();
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-        folder.create_new("b", OFlag::empty()).unwrap();
-        assert!(folder.rename("a", "b", false).is_err());
-        folder.rename("a", "b", true).unwrap();
-        assert_eq!(folder.names().unwrap(), ["b"]);
-        assert!(folder.remove("b").unwrap());
-        assert!(!folder.remove("b").unwrap());
+        dir.create_new("b", OFlag::empty()).unwrap();
+        assert!(dir.rename("a", "b", false).is_err());
+        dir.rename("a", "b", true).unwrap();
+        assert_eq!(dir.names().unwrap(), ["b"]);
+        assert!(dir.remove("b").unwrap());
+        assert!(!dir.remove("b").unwrap());
     }
 }

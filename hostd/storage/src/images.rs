@@ -87,24 +87,24 @@ pub struct Images {
 
 impl Images {
     /// Opens the directory, which must exist. `memory` is the path of the cache file, in a directory of the daemon.
-    pub fn open(folder: &Path, memory: &Path) -> Result<Self, StorageError> {
+    pub fn open(dir: &Path, memory: &Path) -> Result<Self, StorageError> {
         let not_a_file = || io::Error::new(io::ErrorKind::InvalidInput, "not a file path");
         let name = memory.file_name().and_then(|name| name.to_str());
         let (Some(parent), Some(name)) = (memory.parent(), name) else {
             return Err(StorageError::io("opening", memory)(not_a_file()));
         };
-        let memory_folder = Directory::open(parent)?;
-        let known = load_cache(&memory_folder, name).unwrap_or_else(|why| {
-            tracing::warn!(file = %memory.display(), why, "cannot read the cached image digests; verifying all images again");
+        let cache_dir = Directory::open(parent)?;
+        let cached = load_cache(&cache_dir, name).unwrap_or_else(|reason| {
+            tracing::warn!(file = %memory.display(), why = reason, "cannot read the cached image digests; verifying all images again");
             BTreeMap::new()
         });
-        let folder = Directory::open(folder)?;
+        let dir = Directory::open(dir)?;
         Ok(Self {
-            image_dir: folder,
-            cache_dir: memory_folder,
+            image_dir: dir,
+            cache_dir,
             cache_file_name: name.to_owned(),
             min_cacheable_age_nanos: MIN_CACHEABLE_AGE_NANOS,
-            cached_results: Mutex::new(known),
+            cached_results: Mutex::new(cached),
             write_lock: Mutex::new(()),
         })
     }
@@ -119,7 +119,7 @@ impl Images {
         let mut outcome = Ok(());
         for digest in &digests {
             match self.check_image(*digest, stop) {
-                Ok(Some(verdict)) => drop(found.insert(*digest, verdict.report())),
+                Ok(Some(result)) => drop(found.insert(*digest, result.report())),
                 Ok(None) => {} // removed since the directory was listed
                 Err(error) => {
                     outcome = Err(error);
@@ -136,8 +136,11 @@ impl Images {
 
     /// Returns one image, and verifies it first if it is new or has changed.
     pub fn verified_image(&self, digest: Sha256Digest, stop: &AtomicBool) -> Result<BaseImage, StorageError> {
-        let unusable =
-            |missing, why: String| StorageError::UnusableImage { digest: digest.to_string(), missing, message: why };
+        let unusable = |missing, reason: String| StorageError::UnusableImage {
+            digest: digest.to_string(),
+            missing,
+            message: reason,
+        };
         let path = self.image_dir.path_of(&digest.to_string());
         match self.check_image(digest, stop)? {
             None => Err(unusable(true, format!("the file {} does not exist; copy the image there", path.display()))),
@@ -201,14 +204,14 @@ impl Images {
         };
         let path = self.image_dir.path_of(&name);
         let identity = identity_of(&file).map_err(StorageError::io("reading the metadata of", &path))?;
-        if let Some(known) = self.lock_cached_results().get(&digest)
-            && known.identity == identity
+        if let Some(cached) = self.lock_cached_results().get(&digest)
+            && cached.identity == identity
         {
-            return Ok(Some(known.verdict.clone()));
+            return Ok(Some(cached.verdict.clone()));
         }
-        let looked_at = now_nanos();
-        let verdict = match verify(&file, digest, stop) {
-            Ok(verdict) => verdict,
+        let checked_at = now_nanos();
+        let result = match verify(&file, digest, stop) {
+            Ok(result) => result,
             Err(VerifyAborted::Cancelled) => return Err(StorageError::Cancelled),
             // A disk error says nothing about the image: it is reported now, and the next scan tries again.
             Err(VerifyAborted::Io(error)) => return refused(format!("it cannot be read: {error}")),
@@ -216,17 +219,17 @@ impl Images {
         if identity_of(&file).map_err(StorageError::io("reading the metadata of", &path))? != identity {
             return refused("it changed while it was read; it will be checked again later".to_owned());
         }
-        match &verdict {
+        match &result {
             VerifyResult::Verified { format, virtual_size } => {
                 tracing::info!(image = %digest, format = format.name(), size = %virtual_size, "image verified");
             }
             VerifyResult::Refused { reason } => tracing::warn!(image = %digest, reason, "image refused"),
         }
         let changed = i128::from(identity.changed.0) * 1_000_000_000 + i128::from(identity.changed.1);
-        if looked_at - changed > self.min_cacheable_age_nanos {
-            self.lock_cached_results().insert(digest, CachedResult { identity, verdict: verdict.clone() });
+        if checked_at - changed > self.min_cacheable_age_nanos {
+            self.lock_cached_results().insert(digest, CachedResult { identity, verdict: result.clone() });
         }
-        Ok(Some(verdict))
+        Ok(Some(result))
     }
 
     /// Writes the cache file. A failure only makes the next start slower.
@@ -281,9 +284,9 @@ enum VerifyAborted {
 fn verify(file: &File, digest: Sha256Digest, stop: &AtomicBool) -> Result<VerifyResult, VerifyAborted> {
     let header = match format::read_image_header(file) {
         Ok(header) => header,
-        Err(FormatError::Refused(why)) => {
+        Err(FormatError::Refused(reason)) => {
             let reason = format!(
-                "{why}; copy the file to this host again, or, if the original has the same fault, correct it and register it as \
+                "{reason}; copy the file to this host again, or, if the original has the same fault, correct it and register it as \
                  a new image"
             );
             return Ok(VerifyResult::Refused { reason });
@@ -330,8 +333,8 @@ fn now_nanos() -> i128 {
     i128::try_from(since.as_nanos()).unwrap_or(0)
 }
 
-fn load_cache(folder: &Directory, name: &str) -> Result<BTreeMap<Sha256Digest, CachedResult>, String> {
-    let file = match folder.open_file(name) {
+fn load_cache(dir: &Directory, name: &str) -> Result<BTreeMap<Sha256Digest, CachedResult>, String> {
+    let file = match dir.open_file(name) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         Err(error) => return Err(error.to_string()),

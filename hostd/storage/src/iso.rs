@@ -71,8 +71,8 @@ fn directories<'a>(files: &[IsoFile<'a>]) -> Vec<IsoDirectory<'a>> {
 /// Creates the image. The files must be sorted by name.
 pub(crate) fn build_image(label: &str, files: &[IsoFile<'_>]) -> Vec<u8> {
     let sectors_of = |file: &IsoFile<'_>| u32::try_from(file.bytes.len().div_ceil(SECTOR)).expect("files are small");
-    let folders = directories(files);
-    let mut next = DirectoryTree::Plain.directory_sector(folders.len());
+    let dirs = directories(files);
+    let mut next = DirectoryTree::Plain.directory_sector(dirs.len());
     let placed: Vec<(&IsoFile<'_>, u32)> = files
         .iter()
         .map(|file| {
@@ -92,12 +92,12 @@ pub(crate) fn build_image(label: &str, files: &[IsoFile<'_>]) -> Vec<u8> {
     for (names, at, table) in
         [(DirectoryTree::Plain, 16, PATH_TABLE_SECTOR), (DirectoryTree::Joliet, 17, JOLIET_PATH_TABLE_SECTOR)]
     {
-        let little = path_table(names, &folders, u32::to_le_bytes, u16::to_le_bytes);
+        let little = path_table(names, &dirs, u32::to_le_bytes, u16::to_le_bytes);
         put(at, &descriptor(names, label, total, u32::try_from(little.len()).expect("there are few directories")));
         put(table, &little);
-        put(table + 1, &path_table(names, &folders, u32::to_be_bytes, u16::to_be_bytes));
-        for number in 0..folders.len() {
-            put(names.directory_sector(number), &directory_content(names, &folders, number, &placed));
+        put(table + 1, &path_table(names, &dirs, u32::to_be_bytes, u16::to_be_bytes));
+        for number in 0..dirs.len() {
+            put(names.directory_sector(number), &directory_content(names, &dirs, number, &placed));
         }
     }
     for (file, at) in placed {
@@ -126,10 +126,10 @@ impl DirectoryTree {
     }
 
     /// A name as it is stored in this tree's records.
-    fn encode_name(self, name: &str, is_folder: bool) -> Vec<u8> {
-        let version = if is_folder { "" } else { ";1" };
+    fn encode_name(self, name: &str, is_dir: bool) -> Vec<u8> {
+        let version = if is_dir { "" } else { ";1" };
         match self {
-            Self::Plain if is_folder => replace_disallowed_chars(name).into_bytes(),
+            Self::Plain if is_dir => replace_disallowed_chars(name).into_bytes(),
             // `user-data` becomes `USER_DATA.;1`.
             Self::Plain => format!("{}.;1", replace_disallowed_chars(name)).into_bytes(),
             Self::Joliet => format!("{name}{version}").encode_utf16().flat_map(u16::to_be_bytes).collect(),
@@ -216,16 +216,16 @@ fn descriptor(names: DirectoryTree, label: &str, total: u32, table_bytes: u32) -
 /// A path table (ECMA-119 9.4), with numbers in one byte order.
 fn path_table(
     names: DirectoryTree,
-    folders: &[IsoDirectory<'_>],
+    dirs: &[IsoDirectory<'_>],
     long: fn(u32) -> [u8; 4],
     short: fn(u16) -> [u8; 2],
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for (number, folder) in folders.iter().enumerate() {
-        let identifier = if number == 0 { vec![0] } else { names.encode_name(folder.name(), true) };
+    for (number, dir) in dirs.iter().enumerate() {
+        let identifier = if number == 0 { vec![0] } else { names.encode_name(dir.name(), true) };
         bytes.extend([u8::try_from(identifier.len()).expect("names are short"), 0]);
         bytes.extend(long(names.directory_sector(number)));
-        bytes.extend(short(u16::try_from(folder.parent + 1).expect("there are few directories")));
+        bytes.extend(short(u16::try_from(dir.parent + 1).expect("there are few directories")));
         bytes.extend(&identifier);
         if identifier.len() % 2 == 1 {
             bytes.push(0);
@@ -237,31 +237,31 @@ fn path_table(
 /// The content of one directory. Records may not cross sectors, and all records fit into one.
 fn directory_content(
     names: DirectoryTree,
-    folders: &[IsoDirectory<'_>],
+    dirs: &[IsoDirectory<'_>],
     number: usize,
     files: &[(&IsoFile<'_>, u32)],
 ) -> Vec<u8> {
-    let this = &folders[number];
+    let this = &dirs[number];
     let ridge = |entries: &[Vec<u8>]| if names == DirectoryTree::Plain { entries.concat() } else { Vec::new() };
-    let of_folder = || posix_attributes_entry(0o040_555, 2);
+    let of_dir = || posix_attributes_entry(0o040_555, 2);
     let own = match number {
-        0 => ridge(&[b"SP\x07\x01\xbe\xef\0".to_vec(), of_folder(), rock_ridge()]),
-        _ => ridge(&[of_folder()]),
+        0 => ridge(&[b"SP\x07\x01\xbe\xef\0".to_vec(), of_dir(), rock_ridge()]),
+        _ => ridge(&[of_dir()]),
     };
     let mut bytes = record(names.directory_sector(number), 2048, true, b"\0", &own);
-    bytes.extend(record(names.directory_sector(this.parent), 2048, true, b"\x01", &ridge(&[of_folder()])));
-    for (at, child) in folders.iter().enumerate().skip(1).filter(|(_, child)| child.parent == number) {
+    bytes.extend(record(names.directory_sector(this.parent), 2048, true, b"\x01", &ridge(&[of_dir()])));
+    for (at, child) in dirs.iter().enumerate().skip(1).filter(|(_, child)| child.parent == number) {
         let identifier = names.encode_name(child.name(), true);
-        let system_use = ridge(&[of_folder(), name_entry(child.name())]);
+        let system_use = ridge(&[of_dir(), name_entry(child.name())]);
         bytes.extend(record(names.directory_sector(at), 2048, true, &identifier, &system_use));
     }
-    let is_here = |file: &IsoFile<'_>| file.path.rsplit_once('/').map_or("", |(path, _)| path) == this.path;
-    for (file, at) in files.iter().filter(|(file, _)| is_here(file)) {
+    let is_in_directory = |file: &IsoFile<'_>| file.path.rsplit_once('/').map_or("", |(path, _)| path) == this.path;
+    for (file, at) in files.iter().filter(|(file, _)| is_in_directory(file)) {
         let size = u32::try_from(file.bytes.len()).expect("files are small");
-        let called = last_component(file.path);
+        let name = last_component(file.path);
         // User data may contain secrets, so only root may read it in the guest.
-        let system_use = ridge(&[posix_attributes_entry(0o100_400, 1), name_entry(called)]);
-        bytes.extend(record(*at, size, false, &names.encode_name(called, false), &system_use));
+        let system_use = ridge(&[posix_attributes_entry(0o100_400, 1), name_entry(name)]);
+        bytes.extend(record(*at, size, false, &names.encode_name(name, false), &system_use));
     }
     assert!(bytes.len() <= SECTOR, "the records of a directory fit into one sector");
     bytes.resize(SECTOR, 0);
@@ -269,12 +269,12 @@ fn directory_content(
 }
 
 /// A directory record (ECMA-119 9.1).
-fn record(at: u32, size: u32, is_folder: bool, identifier: &[u8], system_use: &[u8]) -> Vec<u8> {
+fn record(at: u32, size: u32, is_dir: bool, identifier: &[u8], system_use: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0, 0];
     bytes.extend(both_endian_u32(at));
     bytes.extend(both_endian_u32(size));
     bytes.extend([80, 1, 1, 0, 0, 0, 0]); // always 1980-01-01
-    bytes.push(if is_folder { 2 } else { 0 });
+    bytes.push(if is_dir { 2 } else { 0 });
     bytes.extend([0, 0]);
     bytes.extend(both_endian_u16(1));
     bytes.push(u8::try_from(identifier.len()).expect("names are short"));

@@ -75,10 +75,11 @@ mod tests {
 
     use super::*;
 
-    fn spec(cards: Vec<DesiredNic>, dns: &GuestDns) -> DomainSpec {
-        let asked = vm_spec(1, Bytes::mib(64));
-        let nic =
-            |card: DesiredNic| Device::Nic(card.network.clone(), card.to_host_nic(vm_uid(1), &name("web"), dns, 1));
+    fn spec(nics: Vec<DesiredNic>, dns: &GuestDns) -> DomainSpec {
+        let spec = vm_spec(1, Bytes::mib(64));
+        let nic = |each_nic: DesiredNic| {
+            Device::Nic(each_nic.network.clone(), each_nic.to_host_nic(vm_uid(1), &name("web"), dns, 1))
+        };
         DomainSpec {
             metadata: DomainMetadata {
                 cluster: cluster_id(),
@@ -89,21 +90,21 @@ mod tests {
                 restart_count: 0,
             },
             cpus: 1,
-            memory: asked.memory,
+            memory: spec.memory,
             max_cpus: 1,
-            max_memory: asked.memory,
-            page_size: asked.page_size(),
-            performance: asked.performance,
+            max_memory: spec.memory,
+            page_size: spec.page_size(),
+            performance: spec.performance,
             queues: 1,
             dedicated_iothreads: 0,
-            cpu_shape: asked.tuning.cpu_shape,
-            guest: asked.guest,
+            cpu_shape: spec.tuning.cpu_shape,
+            guest: spec.guest,
             resources: berth_model::vm::Resources::default(),
             affinity: None,
             dns: dns.clone(),
             image: digest(1),
-            disk_size: asked.disk_size,
-            devices: cards.into_iter().map(nic).collect(),
+            disk_size: spec.disk_size,
+            devices: nics.into_iter().map(nic).collect(),
             pcie_ports: 1,
             accelerator: Accelerator::Tcg,
             locations: berth_host::step::DiskLocations::new(),

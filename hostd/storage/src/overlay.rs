@@ -44,8 +44,8 @@ pub struct DiskFile {
 
 impl DiskDirectory {
     /// Opens the directory, which must exist.
-    pub fn open(folder: &Path) -> Result<Self, StorageError> {
-        Directory::open(folder).map(|folder| Self { dir: folder })
+    pub fn open(dir: &Path) -> Result<Self, StorageError> {
+        Directory::open(dir).map(|dir| Self { dir })
     }
 
     /// The path of a VM's disk, whether it exists or not.
@@ -94,8 +94,8 @@ impl DiskDirectory {
         if let Some(base) = base
             && size < base.virtual_size
         {
-            let why = format!("a disk of {size} cannot hold an image of {}", base.virtual_size);
-            return Err(StorageError::DiskMismatch { path, message: why });
+            let reason = format!("a disk of {size} cannot hold an image of {}", base.virtual_size);
+            return Err(StorageError::DiskMismatch { path, message: reason });
         }
         self.check_space()?;
         self.create(vm, base, size)?;
@@ -167,8 +167,8 @@ impl DiskDirectory {
             arguments.push(base.path.clone().into_os_string());
         }
         arguments.extend([target.clone().into_os_string(), size.0.to_string().into()]);
-        let made = qemu_img::run("create", arguments);
-        let named = made.map_err(|error| self.map_no_space_error(error)).and_then(|_| {
+        let created = qemu_img::run("create", arguments);
+        let renamed = created.map_err(|error| self.map_no_space_error(error)).and_then(|_| {
             let file = self.dir.open_file(&temporary).map_err(StorageError::io("opening", &target))?;
             file.sync_all().map_err(StorageError::io("syncing", &target))?;
             let name = file_name(vm);
@@ -176,10 +176,10 @@ impl DiskDirectory {
                 .rename(&temporary, &name, false)
                 .map_err(StorageError::io("renaming the new disk to", self.vm_disk_path(vm)))
         });
-        if named.is_err() {
+        if renamed.is_err() {
             let _ = self.remove_temporary(vm); // report the first error; the next try removes the file
         }
-        named
+        renamed
     }
 
     /// Reads the header of an existing disk and compares it with the request.
@@ -205,7 +205,7 @@ impl DiskDirectory {
 
     fn map_no_space_error(&self, error: StorageError) -> StorageError {
         match &error {
-            StorageError::QemuImg { message: why, .. } if why.contains("No space left on device") => {
+            StorageError::QemuImg { message: reason, .. } if reason.contains("No space left on device") => {
                 self.check_space().err().unwrap_or(error)
             }
             _ => error,
@@ -219,7 +219,7 @@ pub(crate) fn check_header(
     path: &Path,
     base: Option<&BaseImage>,
 ) -> Result<Header, StorageError> {
-    let other = |why: String| StorageError::DiskMismatch { path: path.into(), message: why };
+    let other = |reason: String| StorageError::DiskMismatch { path: path.into(), message: reason };
     let header = format::read_disk_header(file).map_err(|error| other(error.to_string()))?;
     if header.format != ImageFormat::Qcow2 {
         return Err(other("it is not a qcow2 file".to_owned()));
@@ -237,8 +237,8 @@ pub(crate) fn check_header(
         return Err(other(format!("its backing image is {}, not {}", backing.name, base.path.display())));
     }
     if backing.format.as_deref() != Some(base.format.name()) {
-        let said = backing.format.as_deref().unwrap_or("none");
-        return Err(other(format!("the backing format in its header is {said}, not {}", base.format.name())));
+        let actual = backing.format.as_deref().unwrap_or("none");
+        return Err(other(format!("the backing format in its header is {actual}, not {}", base.format.name())));
     }
     Ok(header)
 }
@@ -265,12 +265,12 @@ pub fn backing_images(dir: &Directory) -> Result<Vec<PathBuf>, StorageError> {
     Ok(headers.filter_map(|header| Some(header.backing?.name.into())).collect())
 }
 
-fn can_use_direct_io(folder: &Directory) -> Result<bool, StorageError> {
+fn can_use_direct_io(dir: &Directory) -> Result<bool, StorageError> {
     let name = unique_name("direct-io");
-    let path = folder.path_of(&name);
-    let created = folder.create_new(&name, OFlag::O_DIRECT);
+    let path = dir.path_of(&name);
+    let created = dir.create_new(&name, OFlag::O_DIRECT);
     // The name goes before the slow part, so that a daemon that is killed there leaves no file.
-    let removed = folder.remove(&name).map_err(StorageError::io("removing", &path));
+    let removed = dir.remove(&name).map_err(StorageError::io("removing", &path));
     match created.and_then(|file| write_and_read_back(&file)) {
         Ok(same) => removed.map(|_| same),
         // Filesystems without direct I/O return these errors, either on opening or on the first transfer.
@@ -282,9 +282,9 @@ fn can_use_direct_io(folder: &Directory) -> Result<bool, StorageError> {
 }
 
 fn write_and_read_back(file: &std::fs::File) -> io::Result<bool> {
-    let mut room = vec![0_u8; 3 * DIRECT_IO_BLOCK_BYTES];
-    let skipped = room.as_ptr().align_offset(DIRECT_IO_BLOCK_BYTES);
-    let (written, read) = room[skipped..skipped + 2 * DIRECT_IO_BLOCK_BYTES].split_at_mut(DIRECT_IO_BLOCK_BYTES);
+    let mut buffer = vec![0_u8; 3 * DIRECT_IO_BLOCK_BYTES];
+    let skipped = buffer.as_ptr().align_offset(DIRECT_IO_BLOCK_BYTES);
+    let (written, read) = buffer[skipped..skipped + 2 * DIRECT_IO_BLOCK_BYTES].split_at_mut(DIRECT_IO_BLOCK_BYTES);
     written.fill(0xb5);
     file.write_all_at(written, 0)?;
     file.sync_data()?;
@@ -310,13 +310,13 @@ mod tests {
 
     impl TestDirectory {
         fn new() -> Self {
-            let folder = tempfile::tempdir().unwrap();
-            fs::create_dir(folder.path().join("volumes")).unwrap();
-            let volumes = DiskDirectory::open(&folder.path().join("volumes")).unwrap();
-            let path = fs::canonicalize(folder.path()).unwrap().join("image");
+            let dir = tempfile::tempdir().unwrap();
+            fs::create_dir(dir.path().join("volumes")).unwrap();
+            let volumes = DiskDirectory::open(&dir.path().join("volumes")).unwrap();
+            let path = fs::canonicalize(dir.path()).unwrap().join("image");
             create_qcow2(&path, "16M", &[]);
             let base = BaseImage { path, format: ImageFormat::Qcow2, virtual_size: Bytes::mib(16) };
-            Self { dir: folder, volumes, base }
+            Self { dir, volumes, base }
         }
 
         fn names(&self) -> Vec<String> {
@@ -326,109 +326,115 @@ mod tests {
 
     #[test]
     fn overlay_is_created_once_with_backing_format() {
-        let bench = TestDirectory::new();
-        let made = bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(64)).unwrap();
-        assert_eq!(made.size, Bytes::mib(64));
-        let header = format::read_disk_header(&open(&made.path)).unwrap();
+        let fixture = TestDirectory::new();
+        let created = fixture.volumes.ensure_disk(vm(), Some(&fixture.base), Bytes::mib(64)).unwrap();
+        assert_eq!(created.size, Bytes::mib(64));
+        let header = format::read_disk_header(&open(&created.path)).unwrap();
         assert_eq!(header.virtual_size, Bytes::mib(64));
         assert_eq!(header.backing.unwrap().format.as_deref(), Some("qcow2"));
-        let before = fs::metadata(&made.path).unwrap().modified().unwrap();
-        assert_eq!(bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(64)).unwrap(), made);
-        assert_eq!(fs::metadata(&made.path).unwrap().modified().unwrap(), before, "not touched again");
-        assert_eq!(bench.names(), ["vm-1.qcow2"], "no temporary file is left");
-        assert!(bench.volumes.remove(vm()).unwrap());
-        assert!(!bench.volumes.remove(vm()).unwrap());
-        assert_eq!(bench.names(), Vec::<String>::new());
+        let before = fs::metadata(&created.path).unwrap().modified().unwrap();
+        assert_eq!(fixture.volumes.ensure_disk(vm(), Some(&fixture.base), Bytes::mib(64)).unwrap(), created);
+        assert_eq!(fs::metadata(&created.path).unwrap().modified().unwrap(), before, "not touched again");
+        assert_eq!(fixture.names(), ["vm-1.qcow2"], "no temporary file is left");
+        assert!(fixture.volumes.remove(vm()).unwrap());
+        assert!(!fixture.volumes.remove(vm()).unwrap());
+        assert_eq!(fixture.names(), Vec::<String>::new());
     }
 
     #[test]
     fn disk_grows_but_never_shrinks() {
-        let bench = TestDirectory::new();
-        bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(32)).unwrap();
-        assert_eq!(bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(48)).unwrap().size, Bytes::mib(48));
-        assert_eq!(bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(32)).unwrap().size, Bytes::mib(48));
+        let fixture = TestDirectory::new();
+        fixture.volumes.ensure_disk(vm(), Some(&fixture.base), Bytes::mib(32)).unwrap();
+        assert_eq!(
+            fixture.volumes.ensure_disk(vm(), Some(&fixture.base), Bytes::mib(48)).unwrap().size,
+            Bytes::mib(48)
+        );
+        assert_eq!(
+            fixture.volumes.ensure_disk(vm(), Some(&fixture.base), Bytes::mib(32)).unwrap().size,
+            Bytes::mib(48)
+        );
     }
 
     #[test]
     fn mismatched_disk_is_not_changed() {
-        let bench = TestDirectory::new();
-        let path = bench.volumes.vm_disk_path(vm());
-        let other = BaseImage { path: "/elsewhere".into(), ..bench.base.clone() };
-        let ensure = |base| bench.volumes.ensure_disk(vm(), Some(base), Bytes::mib(64));
-        ensure(&bench.base).unwrap();
+        let fixture = TestDirectory::new();
+        let path = fixture.volumes.vm_disk_path(vm());
+        let other = BaseImage { path: "/elsewhere".into(), ..fixture.base.clone() };
+        let ensure = |base| fixture.volumes.ensure_disk(vm(), Some(base), Bytes::mib(64));
+        ensure(&fixture.base).unwrap();
         let kept = fs::read(&path).unwrap();
         assert!(matches!(ensure(&other), Err(StorageError::DiskMismatch { .. })));
-        let raw_base = BaseImage { format: ImageFormat::Raw, ..bench.base.clone() };
+        let raw_base = BaseImage { format: ImageFormat::Raw, ..fixture.base.clone() };
         assert!(matches!(ensure(&raw_base), Err(StorageError::DiskMismatch { .. })));
         assert_eq!(fs::read(&path).unwrap(), kept);
 
         fs::remove_file(&path).unwrap();
         create_raw_disk(&path, 8);
-        assert!(matches!(ensure(&bench.base), Err(StorageError::DiskMismatch { .. })));
+        assert!(matches!(ensure(&fixture.base), Err(StorageError::DiskMismatch { .. })));
         fs::remove_file(&path).unwrap();
-        std::os::unix::fs::symlink(&bench.base.path, &path).unwrap();
-        assert!(matches!(ensure(&bench.base), Err(StorageError::Io { .. })), "a link is not followed");
+        std::os::unix::fs::symlink(&fixture.base.path, &path).unwrap();
+        assert!(matches!(ensure(&fixture.base), Err(StorageError::Io { .. })), "a link is not followed");
     }
 
     #[test]
     fn leftover_temporary_file_is_replaced() {
-        let bench = TestDirectory::new();
-        fs::write(bench.volumes.dir.path_of(&temporary_name(vm())), "half").unwrap();
-        bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(64)).unwrap();
-        assert_eq!(bench.names(), ["vm-1.qcow2"]);
+        let fixture = TestDirectory::new();
+        fs::write(fixture.volumes.dir.path_of(&temporary_name(vm())), "half").unwrap();
+        fixture.volumes.ensure_disk(vm(), Some(&fixture.base), Bytes::mib(64)).unwrap();
+        assert_eq!(fixture.names(), ["vm-1.qcow2"]);
     }
 
     #[test]
     fn overlay_on_missing_image_fails_without_leftovers() {
-        let bench = TestDirectory::new();
-        fs::remove_file(&bench.base.path).unwrap();
-        let error = bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(64)).unwrap_err();
+        let fixture = TestDirectory::new();
+        fs::remove_file(&fixture.base.path).unwrap();
+        let error = fixture.volumes.ensure_disk(vm(), Some(&fixture.base), Bytes::mib(64)).unwrap_err();
         assert!(matches!(error, StorageError::QemuImg { .. }) && error.to_string().contains("No such file"), "{error}");
-        assert_eq!(bench.names(), Vec::<String>::new());
+        assert_eq!(fixture.names(), Vec::<String>::new());
     }
 
     #[test]
     fn blank_volume_is_distinct_from_image_volume() {
-        let bench = TestDirectory::new();
+        let fixture = TestDirectory::new();
         let volume: VolumeUid = "vol-1".parse().unwrap();
-        let ensure = |base, size| bench.volumes.ensure_volume(volume, base, Bytes::mib(size));
+        let ensure = |base, size| fixture.volumes.ensure_volume(volume, base, Bytes::mib(size));
         assert_eq!(ensure(None, 8).unwrap().size, Bytes::mib(8));
         assert_eq!(ensure(None, 12).unwrap().size, Bytes::mib(12));
         assert_eq!(ensure(None, 4).unwrap().size, Bytes::mib(12), "it never shrinks");
-        assert!(matches!(ensure(Some(&bench.base), 16), Err(StorageError::DiskMismatch { .. })));
-        assert!(bench.volumes.remove(VmUid(volume.0)).unwrap());
-        ensure(Some(&bench.base), 16).unwrap();
+        assert!(matches!(ensure(Some(&fixture.base), 16), Err(StorageError::DiskMismatch { .. })));
+        assert!(fixture.volumes.remove(VmUid(volume.0)).unwrap());
+        ensure(Some(&fixture.base), 16).unwrap();
         assert!(matches!(ensure(None, 16), Err(StorageError::DiskMismatch { .. })));
-        let pool = bench.volumes.pool().unwrap();
+        let pool = fixture.volumes.pool().unwrap();
         assert!(pool.free <= pool.capacity && pool.capacity > Bytes(0));
     }
 
     #[test]
     fn disk_smaller_than_its_image_is_rejected() {
-        let bench = TestDirectory::new();
-        let error = bench.volumes.ensure_disk(vm(), Some(&bench.base), Bytes::mib(8)).unwrap_err();
+        let fixture = TestDirectory::new();
+        let error = fixture.volumes.ensure_disk(vm(), Some(&fixture.base), Bytes::mib(8)).unwrap_err();
         assert!(error.to_string().contains("cannot hold an image of 16MiB"), "{error}");
     }
 
     #[test]
     fn raw_image_has_raw_backing_format() {
-        let bench = TestDirectory::new();
-        let path = bench.dir.path().canonicalize().unwrap().join("raw-image");
+        let fixture = TestDirectory::new();
+        let path = fixture.dir.path().canonicalize().unwrap().join("raw-image");
         create_raw_disk(&path, 2048);
         let base = BaseImage { path, format: ImageFormat::Raw, virtual_size: Bytes::mib(1) };
-        let made = bench.volumes.ensure_disk(vm(), Some(&base), Bytes::mib(2)).unwrap();
+        let created = fixture.volumes.ensure_disk(vm(), Some(&base), Bytes::mib(2)).unwrap();
         assert_eq!(
-            format::read_disk_header(&open(&made.path)).unwrap().backing.unwrap().format.as_deref(),
+            format::read_disk_header(&open(&created.path)).unwrap().backing.unwrap().format.as_deref(),
             Some("raw")
         );
-        run_qemu_img(&["check", "-q", made.path.to_str().unwrap()]);
+        run_qemu_img(&["check", "-q", created.path.to_str().unwrap()]);
     }
 
     #[test]
     fn direct_io_probe_leaves_no_files() {
-        let bench = TestDirectory::new();
-        bench.volumes.can_use_direct_io().unwrap();
-        assert_eq!(bench.names(), Vec::<String>::new());
+        let fixture = TestDirectory::new();
+        fixture.volumes.can_use_direct_io().unwrap();
+        assert_eq!(fixture.names(), Vec::<String>::new());
         // A filesystem without direct I/O.
         let Ok(proc) = Directory::open(Path::new("/proc")) else { panic!("/proc exists") };
         assert!(can_use_direct_io(&proc).is_err(), "files cannot be created in /proc");

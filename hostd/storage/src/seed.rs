@@ -125,8 +125,8 @@ pub struct Seeds {
 
 impl Seeds {
     /// Opens the directory, which must exist.
-    pub fn open(folder: &Path) -> Result<Self, StorageError> {
-        Directory::open(folder).map(|folder| Self { dir: folder })
+    pub fn open(dir: &Path) -> Result<Self, StorageError> {
+        Directory::open(dir).map(|dir| Self { dir })
     }
 
     /// The path of a VM's seed, whether it exists or not.
@@ -239,9 +239,9 @@ mod tests {
 
     #[test]
     fn blkid_recognises_seed() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let name: Name = "web-1".parse().unwrap();
-        let path = Seeds::open(folder.path()).unwrap().write(&seed(&name, Some(b"#!/bin/sh\n"))).unwrap().unwrap();
+        let path = Seeds::open(dir.path()).unwrap().write(&seed(&name, Some(b"#!/bin/sh\n"))).unwrap().unwrap();
         let output =
             Command::new("blkid").args(["-p", "-o", "export"]).arg(&path).output().expect("blkid of util-linux");
         let text = String::from_utf8(output.stdout).unwrap();
@@ -251,8 +251,8 @@ mod tests {
     #[test]
     fn each_format_has_its_user_data_path() {
         let name: Name = "web-1".parse().unwrap();
-        let made = |format, user_data| render(&Seed { format, ..seed(&name, user_data) }).unwrap();
-        let drive = made(SeedFormat::ConfigDrive, Some(b"#cloud-config\n")).unwrap();
+        let created = |format, user_data| render(&Seed { format, ..seed(&name, user_data) }).unwrap();
+        let drive = created(SeedFormat::ConfigDrive, Some(b"#cloud-config\n")).unwrap();
         assert_eq!((volume_label(&drive, false), volume_label(&drive, true)), ("config-2".into(), "config-2".into()));
         let meta_data = r#"{"uuid": "0123456789abcdefghjk", "hostname": "web-1", "name": "web-1"}"#;
         let expected = [
@@ -274,21 +274,21 @@ mod tests {
         let vendor_data = ("openstack/latest/vendor_data.json".to_owned(), b"\"#cloud-config\\n\"".to_vec());
         assert_eq!(given, [meta_data, network_data, user_data, vendor_data]);
 
-        assert_eq!(made(SeedFormat::Ignition, Some(b"{}")), Some(b"{}".to_vec()));
-        let answers = files(&made(SeedFormat::Unattended, Some(b"<unattend/>")).unwrap(), false);
+        assert_eq!(created(SeedFormat::Ignition, Some(b"{}")), Some(b"{}".to_vec()));
+        let answers = files(&created(SeedFormat::Unattended, Some(b"<unattend/>")).unwrap(), false);
         let names: Vec<_> = answers.iter().map(|(name, bytes)| (&name[..], &bytes[..])).collect();
         assert_eq!(names, [("autounattend.xml", &b"<unattend/>"[..]), ("unattend.xml", b"<unattend/>")]);
         // A config drive also sets the hostname, so it exists without user data; the other formats do not.
-        assert!(made(SeedFormat::ConfigDrive, None).is_some());
-        assert_eq!([SeedFormat::Ignition, SeedFormat::Unattended].map(|format| made(format, None)), [None, None]);
+        assert!(created(SeedFormat::ConfigDrive, None).is_some());
+        assert_eq!([SeedFormat::Ignition, SeedFormat::Unattended].map(|format| created(format, None)), [None, None]);
     }
 
     #[test]
     fn blkid_recognises_config_drive() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let name: Name = "web-1".parse().unwrap();
         let drive = Seed { format: SeedFormat::ConfigDrive, ..seed(&name, Some(b"hello")) };
-        let path = Seeds::open(folder.path()).unwrap().write(&drive).unwrap().unwrap();
+        let path = Seeds::open(dir.path()).unwrap().write(&drive).unwrap().unwrap();
         let output =
             Command::new("blkid").args(["-p", "-o", "export"]).arg(&path).output().expect("blkid of util-linux");
         assert!(String::from_utf8(output.stdout).unwrap().contains("LABEL=config-2"));
@@ -304,27 +304,27 @@ mod tests {
 
     #[test]
     fn seed_is_private_replaced_and_removed_completely() {
-        let folder = tempfile::tempdir().unwrap();
-        let seeds = Seeds::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let seeds = Seeds::open(dir.path()).unwrap();
         let name: Name = "web-1".parse().unwrap();
         let first = seed(&name, Some(b"one"));
         let path = seeds.write(&first).unwrap().unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         seeds.write(&seed(&name, Some(b"two"))).unwrap();
         assert_eq!(files(&fs::read(&path).unwrap(), false)[2].1, b"two");
-        fs::write(folder.path().join(format!(".{}.seed.new", first.vm)), "half").unwrap();
+        fs::write(dir.path().join(format!(".{}.seed.new", first.vm)), "half").unwrap();
         assert!(seeds.exists(first.vm).unwrap());
         assert!(seeds.remove(first.vm).unwrap());
         assert!(!seeds.exists(first.vm).unwrap());
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 
     #[test]
     fn symlink_at_seed_path_is_replaced_not_followed() {
-        let folder = tempfile::tempdir().unwrap();
-        let victim = folder.path().join("victim");
+        let dir = tempfile::tempdir().unwrap();
+        let victim = dir.path().join("victim");
         fs::write(&victim, "kept").unwrap();
-        let seeds = Seeds::open(folder.path()).unwrap();
+        let seeds = Seeds::open(dir.path()).unwrap();
         let name: Name = "web-1".parse().unwrap();
         let seed = seed(&name, None);
         std::os::unix::fs::symlink(&victim, seeds.path(seed.vm)).unwrap();

@@ -125,9 +125,9 @@ impl Directory {
     /// The database for the measurements of a day, whether it exists or not.
     pub(crate) fn database_for(&self, day: Day) -> io::Result<Database> {
         let all = self.list()?;
-        let known = all.iter().find(|database| database.day == day).map(|database| database.number);
+        let existing = all.iter().find(|database| database.day == day).map(|database| database.number);
         let next = all.last().map_or(1, |last| last.number + 1);
-        Ok(Database { number: known.unwrap_or(next), day, detail: Detail::Full })
+        Ok(Database { number: existing.unwrap_or(next), day, detail: Detail::Full })
     }
 
     /// Renames a damaged database, so that it is not opened again. Only the last damaged one is kept.
@@ -137,17 +137,17 @@ impl Directory {
                 fs::remove_dir_all(self.0.join(name))?;
             }
         }
-        let aside = self.0.join(format!("{DAMAGED_PREFIX}{database}"));
-        fs::rename(self.path_of(database), &aside)?;
-        Ok(aside)
+        let damaged_path = self.0.join(format!("{DAMAGED_PREFIX}{database}"));
+        fs::rename(self.path_of(database), &damaged_path)?;
+        Ok(damaged_path)
     }
 
     /// Deletes the oldest databases if there are more than these numbers of days.
     pub(crate) fn delete_oldest(&self, full_days: usize, summary_days: usize) -> io::Result<()> {
         let all = self.list()?;
-        for (detail, most) in [(Detail::Full, full_days), (Detail::Summary, summary_days)] {
+        for (detail, max) in [(Detail::Full, full_days), (Detail::Summary, summary_days)] {
             let found: Vec<_> = all.iter().filter(|database| database.detail == detail).collect();
-            for database in &found[..found.len().saturating_sub(most)] {
+            for database in &found[..found.len().saturating_sub(max)] {
                 fs::remove_dir_all(self.path_of(**database))?;
             }
         }

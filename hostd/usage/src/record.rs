@@ -99,7 +99,7 @@ impl Block {
 
     /// The points of a subject, with the length of each slot.
     pub(crate) fn points<'a>(&'a self, subject: &str) -> impl Iterator<Item = (Point, Millis)> + use<'a> {
-        let at = self.subjects.binary_search_by(|known| known.as_str().cmp(subject));
+        let at = self.subjects.binary_search_by(|candidate| candidate.as_str().cmp(subject));
         at.ok().into_iter().flat_map(|at| self.points_at(at))
     }
 

@@ -116,8 +116,8 @@ impl Store {
             std::mem::forget(self.current.take());
         }
         match self.directory.set_aside(database) {
-            Ok(aside) => tracing::warn!(
-                database = %aside.display(),
+            Ok(damaged_path) => tracing::warn!(
+                database = %damaged_path.display(),
                 "the usage history of one day cannot be read and was set aside; new figures are stored in a new database; \
                  the VMs are not affected: {reason}"
             ),

@@ -68,8 +68,8 @@ pub enum FormatError {
     Refused(String),
 }
 
-fn refuse<T>(why: impl Into<String>) -> Result<T, FormatError> {
-    Err(FormatError::Refused(why.into()))
+fn refuse<T>(reason: impl Into<String>) -> Result<T, FormatError> {
+    Err(FormatError::Refused(reason.into()))
 }
 
 /// Reads the header of an image and rejects images with a backing file.
@@ -124,12 +124,12 @@ pub fn read_disk_header(file: &File) -> Result<Header, FormatError> {
 fn is_cd(file: &File, length: u64) -> io::Result<bool> {
     const DESCRIPTORS_OFFSET: u64 = 16 * 2048;
     let first = read_range(file, length, DESCRIPTORS_OFFSET, 6)?;
-    Ok(first.get(1..6).is_some_and(|mark| mark == b"CD001" || mark == b"BEA01"))
+    Ok(first.get(1..6).is_some_and(|signature| signature == b"CD001" || signature == b"BEA01"))
 }
 
-fn read_range(file: &File, length: u64, from: u64, wanted: usize) -> io::Result<Vec<u8>> {
-    let there = usize::try_from(length.saturating_sub(from)).unwrap_or(usize::MAX).min(wanted);
-    let mut bytes = vec![0; there];
+fn read_range(file: &File, length: u64, from: u64, desired: usize) -> io::Result<Vec<u8>> {
+    let available = usize::try_from(length.saturating_sub(from)).unwrap_or(usize::MAX).min(desired);
+    let mut bytes = vec![0; available];
     file.read_exact_at(&mut bytes, from)?;
     Ok(bytes)
 }
@@ -168,11 +168,12 @@ const FORMAT_SIGNATURES: [(usize, &[u8], &str); 22] = [
 const TAIL_SIGNATURES: [(&[u8], &str); 2] = [(b"conectix", "a VHD image"), (b"koly", "a DMG image")];
 
 fn unsupported_format_name(start: &[u8], tail: &[u8]) -> Option<&'static str> {
-    let at_start =
-        FORMAT_SIGNATURES.iter().find(|(at, mark, _)| start.get(*at..).is_some_and(|rest| rest.starts_with(mark)));
+    let at_start = FORMAT_SIGNATURES
+        .iter()
+        .find(|(at, signature, _)| start.get(*at..).is_some_and(|rest| rest.starts_with(signature)));
     at_start
         .map(|(_, _, name)| *name)
-        .or_else(|| TAIL_SIGNATURES.iter().find(|(mark, _)| tail.starts_with(mark)).map(|(_, name)| *name))
+        .or_else(|| TAIL_SIGNATURES.iter().find(|(signature, _)| tail.starts_with(signature)).map(|(_, name)| *name))
 }
 
 const QCOW_MAGIC: &[u8] = b"QFI\xfb";

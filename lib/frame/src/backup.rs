@@ -201,15 +201,15 @@ impl<R: Read> Reader<R> {
                 Ok(true)
             }
             kind::END => {
-                let told: EndRecord = decode_body(kind::END, &body).map_err(|error| invalid_data("its end", error))?;
+                let end: EndRecord = decode_body(kind::END, &body).map_err(|error| invalid_data("its end", error))?;
                 let found = EndRecord { pieces: self.pieces, bytes: self.bytes, crc32: self.hasher.clone().finalize() };
-                if told != found {
+                if end != found {
                     return Err(invalid_data(
                         "its end",
                         format!(
                             "the end record declares {} pieces, {} bytes and checksum {:08x}, but the file contains {} \
                              pieces, {} bytes and checksum {:08x}",
-                            told.pieces, told.bytes, told.crc32, found.pieces, found.bytes, found.crc32
+                            end.pieces, end.bytes, end.crc32, found.pieces, found.bytes, found.crc32
                         ),
                     ));
                 }
@@ -238,19 +238,19 @@ impl<R: Read> Read for Reader<R> {
     }
 }
 
-fn invalid_data(place: &str, why: impl std::fmt::Display) -> io::Error {
+fn invalid_data(place: &str, reason: impl std::fmt::Display) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("the backup is damaged, or the file is not a backup: at {place}: {why}"),
+        format!("the backup is damaged, or the file is not a backup: at {place}: {reason}"),
     )
 }
 
 /// Reads the kind and body of the next record.
 fn read_record(from: &mut impl Read, place: &str) -> io::Result<(u16, Vec<u8>)> {
     let mut bytes = Vec::new();
-    let mut wanted = HEADER_BYTES;
+    let mut desired = HEADER_BYTES;
     loop {
-        let missing = (wanted - bytes.len()) as u64;
+        let missing = (desired - bytes.len()) as u64;
         from.take(missing).read_to_end(&mut bytes)?;
         match decode(&bytes) {
             Ok(record)
@@ -268,7 +268,7 @@ fn read_record(from: &mut impl Read, place: &str) -> io::Result<(u16, Vec<u8>)> 
                 let found = record.header.kind;
                 return Ok((found, bytes.split_off(HEADER_BYTES)));
             }
-            Err(FrameError::Truncated { needed, .. }) if bytes.len() == wanted && needed > wanted => wanted = needed,
+            Err(FrameError::Truncated { needed, .. }) if bytes.len() == desired && needed > desired => desired = needed,
             Err(error) => return Err(invalid_data(place, error)),
         }
     }

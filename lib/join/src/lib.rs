@@ -112,18 +112,18 @@ impl std::fmt::Debug for Member {
 pub async fn join(
     controllers: &[String],
     token: &Token,
-    newcomer: &JoinIdentity<'_>,
+    new_member: &JoinIdentity<'_>,
     request: CertificateRequest,
 ) -> Result<JoinResult, JoinError> {
     let config = pinned_client_config(token.pin);
-    let question = v1::JoinRequest {
+    let query = v1::JoinRequest {
         token: token.reveal().to_string(),
-        who: Some(newcomer.to_wire()),
+        who: Some(new_member.to_wire()),
         request: request.der().to_vec(),
     };
     let answer = call_any_controller(controllers, &config, |mut client| {
-        let question = question.clone();
-        async move { client.join(question).await }
+        let query = query.clone();
+        async move { client.join(query).await }
     })
     .await?;
     let v1::JoinResponse { certificate, controllers, member } = answer;
@@ -149,12 +149,12 @@ pub async fn join(
 pub async fn check(
     controllers: &[String],
     token: &Token,
-    newcomer: &JoinIdentity<'_>,
+    new_member: &JoinIdentity<'_>,
 ) -> Result<v1::CheckJoinResponse, JoinError> {
-    let question = v1::CheckJoinRequest { token: token.reveal().to_string(), who: Some(newcomer.to_wire()) };
+    let request = v1::CheckJoinRequest { token: token.reveal().to_string(), who: Some(new_member.to_wire()) };
     call_any_controller(controllers, &pinned_client_config(token.pin), |mut client| {
-        let question = question.clone();
-        async move { client.check_join(question).await }
+        let request = request.clone();
+        async move { client.check_join(request).await }
     })
     .await
 }
@@ -181,11 +181,11 @@ pub async fn login(
     id_token: &str,
     request: CertificateRequest,
 ) -> Result<JoinResult, JoinError> {
-    let question = v1::LoginRequest { id_token: id_token.to_owned(), request: request.der().to_vec() };
+    let query = v1::LoginRequest { id_token: id_token.to_owned(), request: request.der().to_vec() };
     let v1::LoginResponse { certificate, controllers } =
         call_any_controller(controllers, &pinned_client_config(pin), |mut client| {
-            let question = question.clone();
-            async move { client.login(question).await }
+            let query = query.clone();
+            async move { client.login(query).await }
         })
         .await?;
     let v1::Certificate { ca, certificate } = certificate.unwrap_or_default();
@@ -199,10 +199,10 @@ pub async fn login(
 pub async fn renew(controllers: &[String], credentials: &Credentials) -> Result<(), JoinError> {
     let config = credentials.client_config(ExpectedPeer::any(Role::Controller));
     let request = CertificateRequest::generate()?;
-    let question = v1::RenewRequest { request: request.der().to_vec() };
+    let query = v1::RenewRequest { request: request.der().to_vec() };
     let v1::Certificate { ca, certificate } = call_any_controller(controllers, &config, |mut client| {
-        let question = question.clone();
-        async move { client.renew(question).await }
+        let query = query.clone();
+        async move { client.renew(query).await }
     })
     .await?;
     let issued = request.into_issued(ca, certificate).map_err(Box::new)?;
@@ -239,8 +239,12 @@ where
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
                 Ok(Err(status)) if is_transient(status.code()) => last = unreachable(status.message().to_owned()),
                 Ok(Err(status)) => {
-                    let said = from_status(&status);
-                    return Err(JoinError::Rejected { message: said.message, hint: said.hint, code: said.code });
+                    let details = from_status(&status);
+                    return Err(JoinError::Rejected {
+                        message: details.message,
+                        hint: details.hint,
+                        code: details.code,
+                    });
                 }
                 Err(_) => last = unreachable("no answer in time".to_owned()),
             }

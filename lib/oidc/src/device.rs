@@ -69,29 +69,30 @@ impl DeviceLogin {
         client_id: &str,
         scopes: &[String],
     ) -> Result<Self, ProviderError> {
-        let odd =
-            |why: String| ProviderError::UnexpectedAnswer { address: authorization_endpoint.to_owned(), reason: why };
+        let unexpected =
+            |reason: String| ProviderError::UnexpectedAnswer { address: authorization_endpoint.to_owned(), reason };
         let (status, body) =
             post(&http_client, authorization_endpoint, &[("client_id", client_id), ("scope", &scopes.join(" "))])
                 .await?;
         if status != StatusCode::OK {
-            return Err(odd(error_text(status, &body)));
+            return Err(unexpected(error_text(status, &body)));
         }
-        let begun: DeviceAuthorization = serde_json::from_slice(&body).map_err(|error| odd(error.to_string()))?;
-        let address = begun.verification_uri_complete.unwrap_or(begun.verification_uri);
+        let started: DeviceAuthorization =
+            serde_json::from_slice(&body).map_err(|error| unexpected(error.to_string()))?;
+        let address = started.verification_uri_complete.unwrap_or(started.verification_uri);
         // Both are shown on a terminal, which would interpret control characters.
-        if address.parse::<Uri>().is_err() || begun.user_code.contains(char::is_control) {
-            return Err(odd("its login address or its code is invalid".to_owned()));
+        if address.parse::<Uri>().is_err() || started.user_code.contains(char::is_control) {
+            return Err(unexpected("its login address or its code is invalid".to_owned()));
         }
         Ok(Self {
             http_client,
             token_endpoint,
             client_id: client_id.to_owned(),
-            device_code: Zeroizing::new(begun.device_code),
+            device_code: Zeroizing::new(started.device_code),
             login_url: address,
-            user_code: begun.user_code,
-            poll_interval: begun.interval.map_or(DEFAULT_POLL_INTERVAL, Duration::from_secs),
-            expires_at: Instant::now() + Duration::from_secs(begun.expires_in).min(MAX_LOGIN_DURATION),
+            user_code: started.user_code,
+            poll_interval: started.interval.map_or(DEFAULT_POLL_INTERVAL, Duration::from_secs),
+            expires_at: Instant::now() + Duration::from_secs(started.expires_in).min(MAX_LOGIN_DURATION),
         })
     }
 
@@ -165,7 +166,7 @@ fn parse_error_response(body: &[u8]) -> Option<ErrorResponse> {
 /// The error as a text for the user.
 fn error_text(status: StatusCode, body: &[u8]) -> String {
     let text = match parse_error_response(body) {
-        Some(ErrorResponse { error, error_description: Some(why) }) => format!("{status}, {error}: {why}"),
+        Some(ErrorResponse { error, error_description: Some(reason) }) => format!("{status}, {error}: {reason}"),
         Some(ErrorResponse { error, error_description: None }) => format!("{status}, {error}"),
         None => status.to_string(),
     };
@@ -202,6 +203,6 @@ mod tests {
             Err(LoginError::Rejected("401 Unauthorized, invalid_client: no  [2J".into()))
         );
         assert!(matches!(poll_result(403, "no"), Err(LoginError::Rejected(_))));
-        assert!(matches!(poll_result(200, "{}"), Err(LoginError::Rejected(why)) if why.contains("openid")));
+        assert!(matches!(poll_result(200, "{}"), Err(LoginError::Rejected(reason)) if reason.contains("openid")));
     }
 }

@@ -48,9 +48,9 @@ pub struct KeyCache {
 impl KeyCache {
     /// Verifies a token that the provider issued to this client within the last minutes.
     pub async fn verify_token(&self, client: &ClientRegistration, token: &str) -> Result<IdToken, IdTokenError> {
-        let known = self.last_read.borrow().clone();
-        if known.is_fresh() {
-            match client.verify_token(token, &known.keys, SystemTime::now()) {
+        let last_read = self.last_read.borrow().clone();
+        if last_read.is_fresh() {
+            match client.verify_token(token, &last_read.keys, SystemTime::now()) {
                 Err(IdTokenError::UnknownKey) => {}
                 done => return done,
             }
@@ -58,7 +58,7 @@ impl KeyCache {
         let mut read = self.last_read.clone();
         self.read_requested.notify_one();
         let later =
-            tokio::time::timeout(KEY_WAIT_TIMEOUT, read.wait_for(|now| now.read_count > known.read_count)).await;
+            tokio::time::timeout(KEY_WAIT_TIMEOUT, read.wait_for(|now| now.read_count > last_read.read_count)).await;
         let later = match later {
             Ok(Ok(later)) => later.clone(),
             Ok(Err(_)) | Err(_) => {
@@ -68,42 +68,42 @@ impl KeyCache {
             }
         };
         match later.error {
-            Some(trouble) => Err(IdTokenError::NoKeys(trouble.to_string())),
+            Some(error) => Err(IdTokenError::NoKeys(error.to_string())),
             None => client.verify_token(token, &later.keys, SystemTime::now()),
         }
     }
 }
 
 /// Returns the cache and the task that reads the keys for it. The task ends when all clones of the cache are dropped.
-pub fn create_key_cache<F, A>(ask: F) -> (KeyCache, impl Future<Output = ()> + Send)
+pub fn create_key_cache<F, A>(fetch_keys: F) -> (KeyCache, impl Future<Output = ()> + Send)
 where
     F: Fn() -> A + Send,
     A: Future<Output = Result<KeySet, ProviderError>> + Send,
 {
-    let (told, read) = watch::channel(LastRead::default());
-    let wanted = Arc::new(Notify::new());
-    let keys = KeyCache { last_read: read, read_requested: Arc::clone(&wanted) };
-    let keeping = async move {
+    let (sender, read) = watch::channel(LastRead::default());
+    let desired = Arc::new(Notify::new());
+    let keys = KeyCache { last_read: read, read_requested: Arc::clone(&desired) };
+    let refresh_task = async move {
         loop {
             tokio::select! {
-                () = told.closed() => return,
-                () = wanted.notified() => {}
+                () = sender.closed() => return,
+                () = desired.notified() => {}
             }
-            let answer = ask().await;
-            told.send_modify(|read| {
+            let answer = fetch_keys().await;
+            sender.send_modify(|read| {
                 read.read_count += 1;
                 match answer {
                     Ok(keys) => {
                         (read.keys, read.succeeded_at, read.error) = (Arc::new(keys), Some(Instant::now()), None);
                     }
                     // The older keys remain valid until their time is over.
-                    Err(trouble) => read.error = Some(trouble),
+                    Err(error) => read.error = Some(error),
                 }
             });
             tokio::time::sleep(MIN_READ_INTERVAL).await;
         }
     };
-    (keys, keeping)
+    (keys, refresh_task)
 }
 
 #[cfg(test)]

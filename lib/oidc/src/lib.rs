@@ -103,17 +103,18 @@ impl Provider {
 
     async fn fetch_metadata(&self) -> Result<ProviderMetadata, ProviderError> {
         let address = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
-        let odd = |why: String| ProviderError::UnexpectedAnswer { address: address.clone(), reason: why };
+        let unexpected = |reason: String| ProviderError::UnexpectedAnswer { address: address.clone(), reason };
         let text = endpoint::get(&self.http_client, &address).await?;
-        let described: ProviderMetadata = serde_json::from_slice(&text).map_err(|error| odd(error.to_string()))?;
+        let metadata: ProviderMetadata =
+            serde_json::from_slice(&text).map_err(|error| unexpected(error.to_string()))?;
         // Otherwise the keys of another issuer would be accepted for tokens of this one.
-        if described.issuer != self.issuer {
-            return Err(odd(format!(
+        if metadata.issuer != self.issuer {
+            return Err(unexpected(format!(
                 "it reports the issuer {:?}, but {:?} is configured",
-                described.issuer, self.issuer
+                metadata.issuer, self.issuer
             )));
         }
-        Ok(described)
+        Ok(metadata)
     }
 }
 

@@ -126,8 +126,8 @@ impl ClientRegistration {
             Audience::One(one) => (*one == self.client_id, false),
             Audience::Several(all) => (all.contains(&self.client_id), all.iter().any(|one| *one != self.client_id)),
         };
-        let is_ours = azp.as_ref().map_or(!is_for_others, |party| *party == self.client_id);
-        if !is_for_us || !is_ours {
+        let is_for_this_client = azp.as_ref().map_or(!is_for_others, |party| *party == self.client_id);
+        if !is_for_us || !is_for_this_client {
             return Err(IdTokenError::WrongAudience);
         }
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();

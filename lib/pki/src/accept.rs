@@ -66,8 +66,8 @@ impl Default for AcceptLimits {
     /// unauthenticated peers stays below a few megabytes. 16 anonymous clients may stay for 5 seconds each, enough to
     /// join a cluster.
     fn default() -> Self {
-        let patience = Duration::from_secs(5);
-        Self { handshake_timeout: patience, max_handshakes: 256, max_anonymous: 16, anonymous_timeout: patience }
+        let timeout = Duration::from_secs(5);
+        Self { handshake_timeout: timeout, max_handshakes: 256, max_anonymous: 16, anonymous_timeout: timeout }
     }
 }
 
@@ -167,8 +167,8 @@ impl<T> Drop for Incoming<T> {
 /// Accepts connections from `listener`, and rejects clients without a certificate in the handshake.
 ///
 /// Must be called within a tokio runtime: it spawns a task, so that handshakes continue while the server is busy.
-pub fn accept(listener: TcpListener, door: AcceptorConfig, limits: AcceptLimits) -> Incoming {
-    spawn_acceptor(listener, door, limits, |AcceptedAny { io, peer, peer_addr, .. }| {
+pub fn accept(listener: TcpListener, acceptor: AcceptorConfig, limits: AcceptLimits) -> Incoming {
+    spawn_acceptor(listener, acceptor, limits, |AcceptedAny { io, peer, peer_addr, .. }| {
         let peer = peer.map_err(|_| "no client certificate".to_owned())?;
         Ok(Accepted { io, peer, peer_addr })
     })
@@ -177,8 +177,8 @@ pub fn accept(listener: TcpListener, door: AcceptorConfig, limits: AcceptLimits)
 /// Like [`accept`], but with [`crate::Credentials::acceptor_config_with_anonymous`] it also yields clients without a
 /// certificate. Their time and data are limited until the server authorises them (see [`AnonymousHandle`]). Clients
 /// with an invalid certificate are still rejected.
-pub fn accept_any(listener: TcpListener, door: AcceptorConfig, limits: AcceptLimits) -> Incoming<AcceptedAny> {
-    spawn_acceptor(listener, door, limits, Ok)
+pub fn accept_any(listener: TcpListener, acceptor: AcceptorConfig, limits: AcceptLimits) -> Incoming<AcceptedAny> {
+    spawn_acceptor(listener, acceptor, limits, Ok)
 }
 
 /// Converts a connection to the item of the stream, or returns the reason to reject it.
@@ -186,18 +186,18 @@ type Convert<T> = fn(AcceptedAny) -> Result<T, String>;
 
 fn spawn_acceptor<T: Send + 'static>(
     listener: TcpListener,
-    door: AcceptorConfig,
+    acceptor: AcceptorConfig,
     limits: AcceptLimits,
     shape: Convert<T>,
 ) -> Incoming<T> {
     let (sender, ready) = mpsc::channel(ACCEPTED_QUEUE_LENGTH);
-    let acceptor = tokio::spawn(accept_connections(listener, door, limits, shape, sender)).abort_handle();
+    let acceptor = tokio::spawn(accept_connections(listener, acceptor, limits, shape, sender)).abort_handle();
     Incoming { connections: ready, accept_task: acceptor }
 }
 
 async fn accept_connections<T: Send + 'static>(
     listener: TcpListener,
-    door: AcceptorConfig,
+    acceptor: AcceptorConfig,
     limits: AcceptLimits,
     shape: Convert<T>,
     ready: mpsc::Sender<T>,
@@ -207,7 +207,7 @@ async fn accept_connections<T: Send + 'static>(
         limits.max_handshakes * MAX_CONNECTIONS_PER_SLOT,
         limits.max_handshakes * MAX_CONNECTIONS_PER_SLOT / 2,
     );
-    let strangers = Arc::new(AnonymousSlots::new(limits));
+    let anonymous_slots = Arc::new(AnonymousSlots::new(limits));
     let mut handshakes = JoinSet::new();
     loop {
         let (tcp, peer_addr) = match listener.accept().await {
@@ -228,13 +228,14 @@ async fn accept_connections<T: Send + 'static>(
                 tracing::error!(%error, "handshake task failed");
             }
         }
-        let (door, slots, strangers, ready) = (door.clone(), slots.clone(), strangers.clone(), ready.clone());
+        let (acceptor, slots, anonymous_slots, ready) =
+            (acceptor.clone(), slots.clone(), anonymous_slots.clone(), ready.clone());
         // The span also covers what the verifier of client certificates logs.
         let span = tracing::debug_span!("handshake", peer.addr = %peer_addr);
         let handshake = async move {
             let slot = slots.acquire(peer_addr.ip()).await;
-            match handshake(tcp, peer_addr, door, strangers, limits).await {
-                Ok(visitor) => match shape(visitor) {
+            match handshake(tcp, peer_addr, acceptor, anonymous_slots, limits).await {
+                Ok(anonymous) => match shape(anonymous) {
                     // The slot is held until the server takes the connection, so an overloaded server accepts no more.
                     Ok(accepted) => drop(ready.send(accepted).await),
                     Err(reason) => tracing::debug!(reason, "handshake failed"),
@@ -267,12 +268,12 @@ impl AnonymousSlots {
         }
     }
 
-    async fn acquire(&self, address: IpAddr, patience: Duration) -> Option<SlotPermit> {
+    async fn acquire(&self, address: IpAddr, timeout: Duration) -> Option<SlotPermit> {
         if let Some(place) = self.connected_slots.try_acquire(address) {
             return Some(place);
         }
         let _waiting = self.waiting_slots.try_acquire().ok()?;
-        tokio::time::timeout(patience, self.connected_slots.acquire(address)).await.ok()
+        tokio::time::timeout(timeout, self.connected_slots.acquire(address)).await.ok()
     }
 }
 
@@ -291,15 +292,17 @@ impl From<String> for HandshakeFailure {
 async fn handshake(
     tcp: TcpStream,
     peer_addr: SocketAddr,
-    door: AcceptorConfig,
-    strangers: Arc<AnonymousSlots>,
+    acceptor: AcceptorConfig,
+    anonymous_slots: Arc<AnonymousSlots>,
     limits: AcceptLimits,
 ) -> Result<AcceptedAny, HandshakeFailure> {
     let deadline = limits.handshake_timeout;
     tcp.set_nodelay(true).map_err(|error| error.to_string())?;
     let late = || format!("not finished within {} s", deadline.as_secs_f32());
     let tls =
-        match tokio::time::timeout(deadline, TlsAcceptor::from(door.server_config).accept(tcp).into_fallible()).await {
+        match tokio::time::timeout(deadline, TlsAcceptor::from(acceptor.server_config).accept(tcp).into_fallible())
+            .await
+        {
             Ok(Ok(tls)) => tls,
             Ok(Err((error, tcp))) => return Err(HandshakeFailure { reason: error.to_string(), tcp: Some(tcp) }),
             Err(_) => return Err(late().into()),
@@ -307,7 +310,7 @@ async fn handshake(
     match tls.get_ref().1.peer_certificates().and_then(|chain| Some((chain.first()?, chain))) {
         Some((first, chain)) => {
             let (peer, proof) =
-                PeerCertificate::from_chain(first, chain, door.trust).map_err(|error| error.to_string())?;
+                PeerCertificate::from_chain(first, chain, acceptor.trust).map_err(|error| error.to_string())?;
             Ok(AcceptedAny {
                 certificate_lifetime: proof.lifetime(),
                 io: TlsConnection::authenticated(tls, proof),
@@ -316,13 +319,13 @@ async fn handshake(
             })
         }
         None => {
-            let place = strangers
+            let place = anonymous_slots
                 .acquire(peer_addr.ip(), deadline)
                 .await
                 .ok_or_else(|| "too many anonymous clients are connected".to_owned())?;
-            let (guest, standing) = AnonymousLimits::new(place, limits.anonymous_timeout);
+            let (guest, anonymous_handle) = AnonymousLimits::new(place, limits.anonymous_timeout);
             let io = TlsConnection::anonymous(tls, guest);
-            Ok(AcceptedAny { io, peer: Err(standing), certificate_lifetime: Duration::ZERO, peer_addr })
+            Ok(AcceptedAny { io, peer: Err(anonymous_handle), certificate_lifetime: Duration::ZERO, peer_addr })
         }
     }
 }

@@ -85,9 +85,9 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// From five minutes before `now`, because clocks may differ a little, until `lasting` after it.
-    pub fn for_duration(now: SystemTime, lasting: Duration) -> Self {
-        Self { not_before: now - MAX_CLOCK_SKEW, not_after: now + lasting }
+    /// From five minutes before `now`, because clocks may differ a little, until `duration` after it.
+    pub fn for_duration(now: SystemTime, duration: Duration) -> Self {
+        Self { not_before: now - MAX_CLOCK_SKEW, not_after: now + duration }
     }
 
     /// Like [`Self::for_duration`], with the length in days.
@@ -143,12 +143,12 @@ pub struct IssuedCertificate {
 }
 
 impl IssuedCertificate {
-    /// Writes `ca.pem`, `cert.pem` and `key.pem` (mode 0600) into the existing directory `folder`.
+    /// Writes `ca.pem`, `cert.pem` and `key.pem` (mode 0600) into the existing directory `dir`.
     ///
     /// The key is written first: a program that reads the files in between finds a key that does not match, rejects it,
     /// and keeps its old credentials.
-    pub fn save(&self, folder: &Path) -> Result<(), FileError> {
-        self.save_as(&folder.join(CA_FILE), &folder.join(CERTIFICATE_FILE), &folder.join(KEY_FILE))
+    pub fn save(&self, dir: &Path) -> Result<(), FileError> {
+        self.save_as(&dir.join(CA_FILE), &dir.join(CERTIFICATE_FILE), &dir.join(KEY_FILE))
     }
 
     /// Like [`Self::save`], with other file names.
@@ -216,11 +216,11 @@ impl CertificateRequest {
 
 /// The public key in a certificate request.
 fn public_key_of(request: &[u8]) -> Result<PublicKey, AuthorityError> {
-    let odd = |why: &dyn fmt::Display| AuthorityError::InvalidRequest(why.to_string());
+    let invalid = |reason: &dyn fmt::Display| AuthorityError::InvalidRequest(reason.to_string());
     let request = CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(request))
-        .map_err(|error| odd(&error))?;
+        .map_err(|error| invalid(&error))?;
     if *request.public_key.algorithm() != PKCS_ECDSA_P256_SHA256 {
-        return Err(odd(&"its key is not an ECDSA P-256 key"));
+        return Err(invalid(&"its key is not an ECDSA P-256 key"));
     }
     Ok(request.public_key)
 }
@@ -259,18 +259,18 @@ impl Authority {
 
     /// Reads a CA from the text of its certificate and key.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, AuthorityError> {
-        let odd = |what: &dyn fmt::Display| AuthorityError::NotAnAuthority(what.to_string());
-        let der = CertificateDer::from_pem_slice(cert_pem.as_bytes()).map_err(|error| odd(&error))?;
-        let (_, parsed) = X509Certificate::from_der(&der).map_err(|error| odd(&error))?;
+        let invalid = |what: &dyn fmt::Display| AuthorityError::NotAnAuthority(what.to_string());
+        let der = CertificateDer::from_pem_slice(cert_pem.as_bytes()).map_err(|error| invalid(&error))?;
+        let (_, parsed) = X509Certificate::from_der(&der).map_err(|error| invalid(&error))?;
         if !parsed.is_ca() {
-            return Err(odd(&"it is not a CA certificate"));
+            return Err(invalid(&"it is not a CA certificate"));
         }
         let cluster = parsed
             .subject()
             .iter_organization()
             .next()
             .and_then(|organization| organization.as_str().ok())
-            .ok_or_else(|| odd(&"its subject does not name a cluster"))?
+            .ok_or_else(|| invalid(&"its subject does not name a cluster"))?
             .to_owned();
         validate_name(&cluster)?;
         let key = KeyPair::from_pem(key_pem)?;
@@ -285,16 +285,16 @@ impl Authority {
         AuthorityPem { cert_pem: self.cert_pem.clone(), key_pem: Zeroizing::new(self.issuer.key().serialize_pem()) }
     }
 
-    /// Writes `ca.pem` and `ca-key.pem` (mode 0600) into the existing directory `folder`.
-    pub fn save(&self, folder: &Path) -> Result<(), AuthorityError> {
-        write_private(&folder.join(CA_KEY_FILE), self.to_pem().key_pem.as_bytes())?;
-        Ok(write_public(&folder.join(CA_FILE), self.cert_pem.as_bytes())?)
+    /// Writes `ca.pem` and `ca-key.pem` (mode 0600) into the existing directory `dir`.
+    pub fn save(&self, dir: &Path) -> Result<(), AuthorityError> {
+        write_private(&dir.join(CA_KEY_FILE), self.to_pem().key_pem.as_bytes())?;
+        Ok(write_public(&dir.join(CA_FILE), self.cert_pem.as_bytes())?)
     }
 
     /// Reads the files that [`Self::save`] wrote.
-    pub fn load(folder: &Path) -> Result<Self, AuthorityError> {
-        let cert = read_public(&folder.join(CA_FILE))?;
-        let key = Zeroizing::new(read_private(&folder.join(CA_KEY_FILE))?);
+    pub fn load(dir: &Path) -> Result<Self, AuthorityError> {
+        let cert = read_public(&dir.join(CA_FILE))?;
+        let key = Zeroizing::new(read_private(&dir.join(CA_KEY_FILE))?);
         let text =
             |bytes| std::str::from_utf8(bytes).map_err(|error| AuthorityError::NotAnAuthority(error.to_string()));
         Self::from_pem(text(&cert)?, text(&key)?)
@@ -349,11 +349,11 @@ impl Authority {
         sans: &[San],
         validity: Validity,
     ) -> Result<IssuedCertificate, AuthorityError> {
-        let odd = |why: &dyn fmt::Display| AuthorityError::InvalidRequest(why.to_string());
-        let old = CertificateDer::from_pem_slice(cert_pem).map_err(|error| odd(&error))?;
-        let own = CertificateDer::from_pem_slice(self.cert_pem.as_bytes()).map_err(|error| odd(&error))?;
+        let invalid = |reason: &dyn fmt::Display| AuthorityError::InvalidRequest(reason.to_string());
+        let old = CertificateDer::from_pem_slice(cert_pem).map_err(|error| invalid(&error))?;
+        let own = CertificateDer::from_pem_slice(self.cert_pem.as_bytes()).map_err(|error| invalid(&error))?;
         if !has_signed(&own, &old) {
-            return Err(odd(&"this CA did not issue the certificate that is to be renewed"));
+            return Err(invalid(&"this CA did not issue the certificate that is to be renewed"));
         }
         let CertificateInfo { identity, epoch, .. } = CertificateInfo::read(&old)?;
         self.issue_with_epoch(&identity, sans, validity, epoch)

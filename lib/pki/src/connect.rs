@@ -80,7 +80,7 @@ impl ServerCertificate {
     /// Checks that the server's certificate is still trusted. Cheap as long as the trust settings have not changed.
     pub fn check(&mut self) -> Result<(), TrustError> {
         let trust = self.credentials.trust();
-        if self.last_checked_trust.as_ref().is_none_or(|seen| !Arc::ptr_eq(&trust, seen)) {
+        if self.last_checked_trust.as_ref().is_none_or(|last_seen| !Arc::ptr_eq(&trust, last_seen)) {
             trust.verify_server(&self.chain, SystemTime::now())?;
             self.last_checked_trust = Some(trust);
         }

@@ -55,15 +55,15 @@ impl PeerCertificate {
     }
 
     fn check(&mut self) -> io::Result<()> {
-        let refused = |why: String| Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        let refused = |reason: String| Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         let now = SystemTime::now();
         if now > self.info.not_after {
             return refused(format!("the certificate of {} has expired", self.info.identity));
         }
         let trust = self.trust.load();
-        if self.last_checked_trust.as_ref().is_none_or(|seen| !Arc::ptr_eq(&trust, seen)) {
-            if let Err(why) = trust.verify_client(&self.chain, now) {
-                return refused(format!("the certificate of {} is no longer trusted: {why}", self.info.identity));
+        if self.last_checked_trust.as_ref().is_none_or(|last_seen| !Arc::ptr_eq(&trust, last_seen)) {
+            if let Err(reason) = trust.verify_client(&self.chain, now) {
+                return refused(format!("the certificate of {} is no longer trusted: {reason}", self.info.identity));
             }
             self.last_checked_trust = Some(Arc::clone(&trust));
         }
@@ -119,11 +119,16 @@ pub(crate) struct AnonymousLimits {
 
 impl AnonymousLimits {
     pub(crate) fn new(place: SlotPermit, stay: Duration) -> (Self, AnonymousHandle) {
-        let standing = AnonymousHandle(Arc::new(AtomicU8::new(UNAUTHORISED)));
+        let anonymous_handle = AnonymousHandle(Arc::new(AtomicU8::new(UNAUTHORISED)));
         let until = Box::pin(tokio::time::sleep(stay));
         (
-            Self { deadline: until, remaining_bytes: MAX_ANONYMOUS_BYTES, handle: standing.clone(), _slot: place },
-            standing,
+            Self {
+                deadline: until,
+                remaining_bytes: MAX_ANONYMOUS_BYTES,
+                handle: anonymous_handle.clone(),
+                _slot: place,
+            },
+            anonymous_handle,
         )
     }
 }
@@ -180,7 +185,7 @@ impl TlsConnection {
                 }
                 Poll::Pending => Ok(()),
             },
-            Peer::Authorised(standing) if standing.0.load(Ordering::Acquire) == CLOSED => {
+            Peer::Authorised(anonymous_handle) if anonymous_handle.0.load(Ordering::Acquire) == CLOSED => {
                 Err(io::Error::new(io::ErrorKind::PermissionDenied, "the client's authorization was withdrawn"))
             }
             Peer::Authorised(_) => Ok(()),

@@ -67,12 +67,12 @@ pub fn write_public(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
 
 /// Locks the directory of this file, so that only one program at a time replaces files there. Waits for the lock and
 /// holds it until the returned value is dropped.
-pub(crate) fn lock_for_replace(beside: &Path) -> Result<File, FileError> {
-    let folder = beside.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-    let failed = |source| FileError::Io { action: "lock", path: folder.into(), source };
-    let folder = File::open(folder).map_err(failed)?;
-    folder.lock().map_err(failed)?;
-    Ok(folder)
+pub(crate) fn lock_for_replace(target: &Path) -> Result<File, FileError> {
+    let dir = target.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+    let failed = |source| FileError::Io { action: "lock", path: dir.into(), source };
+    let dir = File::open(dir).map_err(failed)?;
+    dir.lock().map_err(failed)?;
+    Ok(dir)
 }
 
 /// Removes a file; succeeds if it does not exist.
@@ -91,14 +91,14 @@ fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileErro
     let target = fs::read_link(path).ok().map(|target| path.parent().unwrap_or_else(|| Path::new(".")).join(target));
     let path = target.as_deref().unwrap_or(path);
     let name = path.file_name().ok_or_else(|| failed(io::Error::from(io::ErrorKind::InvalidInput)))?;
-    let folder = match path.parent() {
+    let dir = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
     let mut temporary_name = std::ffi::OsString::from(".");
     temporary_name.push(name);
     temporary_name.push(format!(".{}.new", std::process::id()));
-    let temporary = folder.join(temporary_name);
+    let temporary = dir.join(temporary_name);
     let result = (|| {
         // A crashed process with our PID may have left this file, with any mode.
         match fs::remove_file(&temporary) {
@@ -109,7 +109,7 @@ fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileErro
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;
-        File::open(folder)?.sync_all()
+        File::open(dir)?.sync_all()
     })();
     result.map_err(|source| {
         // The first error is reported; a leftover is removed at the next write.

@@ -58,13 +58,13 @@ impl fmt::Display for ConnectionProblem {
         match self {
             Self::Refused => f.write_str("connection refused; check the address and that the server runs"),
             Self::TimedOut => f.write_str("no answer in time; check the address, the network and the server's load"),
-            Self::Unreachable(why) => write!(f, "the address cannot be reached: {why}"),
+            Self::Unreachable(reason) => write!(f, "the address cannot be reached: {reason}"),
             Self::Closed => f.write_str("the server closed the connection; see its log"),
             Self::NotTls => f.write_str("the server does not speak TLS; check the port"),
             Self::ServerCaUnknown => f.write_str(
                 "the server's certificate was issued by another CA; check the address, and that ca.pem, the token or the CA's hash belongs to this cluster",
             ),
-            Self::ServerCertificateInvalid(why) => write!(f, "the server's certificate is invalid: {why}"),
+            Self::ServerCertificateInvalid(reason) => write!(f, "the server's certificate is invalid: {reason}"),
             Self::UnexpectedServer(refusal) => write!(f, "the wrong server answered: {refusal}"),
             Self::NoCertificate => {
                 f.write_str("the server requires a client certificate, and none was sent; configure one with its key")
@@ -87,11 +87,11 @@ impl fmt::Display for ConnectionProblem {
                 "our certificate was revoked: its holder was removed, has joined again, or lost access by \
                  'berth auth revoke'; join again with a new token",
             ),
-            Self::CertificateInvalid(why) => {
-                write!(f, "the server cannot use our certificate ({why}); join again with a new token")
+            Self::CertificateInvalid(reason) => {
+                write!(f, "the server cannot use our certificate ({reason}); join again with a new token")
             }
-            Self::Tls(why) => write!(f, "TLS failed: {why}"),
-            Self::Io(why) => write!(f, "the connection failed: {why}"),
+            Self::Tls(reason) => write!(f, "TLS failed: {reason}"),
+            Self::Io(reason) => write!(f, "the connection failed: {reason}"),
         }
     }
 }

@@ -24,28 +24,28 @@ pub(crate) struct SlotPermit {
 
 impl ConnectionSlots {
     /// Both limits are at least one.
-    pub(crate) fn new(all: usize, most_of_one: usize) -> Self {
+    pub(crate) fn new(all: usize, max_per_address: usize) -> Self {
         Self {
             total_slots: Arc::new(Semaphore::new(all.max(1))),
             slots_by_address: Mutex::default(),
-            max_per_address: most_of_one.max(1),
+            max_per_address: max_per_address.max(1),
         }
     }
 
     /// The slots of this address. An IPv6 /64 subnet counts as one address, because it usually belongs to one machine.
     fn address_slots(&self, address: IpAddr) -> Arc<Semaphore> {
         // A listener for both IP versions shows an IPv4 address as an IPv6 address.
-        let whose = match address.to_canonical() {
+        let owner = match address.to_canonical() {
             IpAddr::V4(address) => IpAddr::V4(address),
             IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
         };
-        let mut known = self.slots_by_address.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(places) = known.get(&whose).and_then(Weak::upgrade) {
+        let mut counts = self.slots_by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(places) = counts.get(&owner).and_then(Weak::upgrade) {
             return places;
         }
-        known.retain(|_, places| places.strong_count() > 0);
+        counts.retain(|_, places| places.strong_count() > 0);
         let places = Arc::new(Semaphore::new(self.max_per_address));
-        known.insert(whose, Arc::downgrade(&places));
+        counts.insert(owner, Arc::downgrade(&places));
         places
     }
 

@@ -414,10 +414,10 @@ impl TicketVerifier {
     pub fn redeem(&mut self, bytes: &[u8], bearer: &Identity, now_ms: u64) -> Result<Ticket, TicketError> {
         let trust: Arc<Trust> = self.credentials.trust();
         let ticket = verify(bytes, &trust, now_ms)?;
-        let held = bearer.cluster() == trust.cluster()
+        let is_valid_bearer = bearer.cluster() == trust.cluster()
             && bearer.role() == ticket.right.holder_role()
             && bearer.name() == ticket.holder;
-        if !held {
+        if !is_valid_bearer {
             return Err(TicketError::OtherHolder { holder: ticket.holder, bearer: bearer.clone() });
         }
         self.used_tickets.mark_used(&ticket, now_ms)?;

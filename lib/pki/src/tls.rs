@@ -94,8 +94,8 @@ struct OwnCertificate {
 
 impl Credentials {
     /// Loads `ca.pem`, `cert.pem` and `key.pem` from this directory; see [`Credentials::load_files`].
-    pub fn load(folder: &Path) -> Result<Self, CredentialsError> {
-        Self::load_files(&folder.join(CA_FILE), &folder.join(CERTIFICATE_FILE), &folder.join(KEY_FILE))
+    pub fn load(dir: &Path) -> Result<Self, CredentialsError> {
+        Self::load_files(&dir.join(CA_FILE), &dir.join(CERTIFICATE_FILE), &dir.join(KEY_FILE))
     }
 
     /// Loads the credentials from these files.
@@ -172,15 +172,16 @@ impl Credentials {
     /// Revokes certificates, for new and for existing connections. A revocation is never undone: if an identity already
     /// has one, the higher epoch is kept.
     pub fn add_revocations(&self, ended: &Revocations) {
-        let is_news =
-            |before: &Revocations| ended.iter().any(|(who, from)| before.get(who).is_none_or(|known| known < from));
-        if !is_news(self.trust.load().revocations()) {
+        let is_changed = |before: &Revocations| {
+            ended.iter().any(|(subject, from)| before.get(subject).is_none_or(|existing| existing < from))
+        };
+        if !is_changed(self.trust.load().revocations()) {
             return;
         }
         self.trust.rcu(|before| {
             let mut all = Revocations::clone(before.revocations());
-            for (who, from) in ended {
-                all.entry(who.clone()).and_modify(|known| *known = (*known).max(*from)).or_insert(*from);
+            for (subject, from) in ended {
+                all.entry(subject.clone()).and_modify(|existing| *existing = (*existing).max(*from)).or_insert(*from);
             }
             Trust::clone(before).with_revocations(Arc::new(all))
         });
@@ -214,9 +215,9 @@ impl Credentials {
         };
         let Ok(Some(names)) = certificate.subject_alternative_name() else { return false };
         names.value.general_names.iter().any(|name| match (name, San::from_address(address)) {
-            (GeneralName::DNSName(name), San::Dns(wanted)) => name.eq_ignore_ascii_case(&wanted),
-            (GeneralName::IPAddress(name), San::Ip(IpAddr::V4(wanted))) => *name == wanted.octets(),
-            (GeneralName::IPAddress(name), San::Ip(IpAddr::V6(wanted))) => *name == wanted.octets(),
+            (GeneralName::DNSName(name), San::Dns(desired)) => name.eq_ignore_ascii_case(&desired),
+            (GeneralName::IPAddress(name), San::Ip(IpAddr::V4(desired))) => *name == desired.octets(),
+            (GeneralName::IPAddress(name), San::Ip(IpAddr::V6(desired))) => *name == desired.octets(),
             _ => false,
         })
     }
@@ -366,7 +367,7 @@ impl CredentialFiles {
         loop {
             let (ca, certificate, key) = &found;
             let read = match parse_credentials(ca, certificate, key) {
-                Err(CredentialsError::KeyMismatch(why)) => self.parse_with_next_key(ca, certificate, why),
+                Err(CredentialsError::KeyMismatch(reason)) => self.parse_with_next_key(ca, certificate, reason),
                 read => read,
             };
             if read.is_ok() {
@@ -385,10 +386,10 @@ impl CredentialFiles {
         &self,
         ca: &[u8],
         certificate: &[u8],
-        why: rustls::Error,
+        reason: rustls::Error,
     ) -> Result<(Identity, Trust, OwnCertificate), CredentialsError> {
         let Ok(next) = read_private(&self.next_key_path()).map(Zeroizing::new) else {
-            return Err(CredentialsError::KeyMismatch(why));
+            return Err(CredentialsError::KeyMismatch(reason));
         };
         parse_credentials(ca, certificate, &next)
     }
@@ -418,13 +419,13 @@ fn parse_credentials(
     certificate: &[u8],
     key: &[u8],
 ) -> Result<(Identity, Trust, OwnCertificate), CredentialsError> {
-    let odd = |what, reason: String| CredentialsError::InvalidPem { item: what, reason };
+    let invalid = |what, reason: String| CredentialsError::InvalidPem { item: what, reason };
     let read = |what, pem: &[u8]| {
         let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<CertificateDer<'static>>, _>>();
-        all.map_err(|error| odd(what, error.to_string()))
+        all.map_err(|error| invalid(what, error.to_string()))
     };
     let chain = read("the certificate", certificate)?;
-    let first = chain.first().ok_or_else(|| odd("the certificate", "the text contains no certificate".into()))?;
+    let first = chain.first().ok_or_else(|| invalid("the certificate", "the text contains no certificate".into()))?;
     let identity = Identity::from_certificate(first)?;
     let trust =
         Trust::from_pem(identity.cluster(), ca).map_err(|error| CredentialsError::InvalidCa(Box::new(error)))?;
@@ -433,11 +434,12 @@ fn parse_credentials(
         source: Box::new(source),
     })?;
     let issuer = read("the CA's certificate", ca)?.into_iter().find(|ca| has_signed(ca, first));
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| odd("the key", error.to_string()))?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid("the key", error.to_string()))?;
     let with_ca = chain.iter().cloned().chain(issuer).collect();
-    let bare = Arc::new(CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(CredentialsError::KeyMismatch)?);
-    let with_ca = Arc::new(CertifiedKey::new(with_ca, Arc::clone(&bare.key)));
-    Ok((identity, trust, OwnCertificate { without_ca: bare, with_ca }))
+    let without_chain =
+        Arc::new(CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(CredentialsError::KeyMismatch)?);
+    let with_ca = Arc::new(CertifiedKey::new(with_ca, Arc::clone(&without_chain.key)));
+    Ok((identity, trust, OwnCertificate { without_ca: without_chain, with_ca }))
 }
 
 /// The current certificate, for servers and clients.

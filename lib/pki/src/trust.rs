@@ -409,20 +409,20 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let verdict = self
+        let result = self
             .trust
             .load()
             .verify_server_chain(end_entity, intermediates, now)
             .and_then(|presented| Ok(self.expected_peer.check(&presented)?));
-        to_rustls_result(verdict)
+        to_rustls_result(result)
     }
 
     verify_signatures!();
 }
 
 /// Converts the result for the library.
-fn to_rustls_result(verdict: Result<(), TrustError>) -> Result<ServerCertVerified, rustls::Error> {
-    match verdict {
+fn to_rustls_result(result: Result<(), TrustError>) -> Result<ServerCertVerified, rustls::Error> {
+    match result {
         Ok(()) => Ok(ServerCertVerified::assertion()),
         Err(TrustError::InvalidChain(error)) => Err(error),
         // Passed on as a whole, because our own user reads it (see `ConnectionProblem`).
@@ -460,9 +460,9 @@ pub fn pin_of(ca_pem: &[u8]) -> Result<[u8; 32], TrustError> {
 /// Fingerprint of the first certificate in this text (SHA-256 in hexadecimal digits) and its expiry time, to show to
 /// people.
 pub fn describe_ca(ca_pem: &[u8]) -> Result<(String, SystemTime), TrustError> {
-    let odd = |why: &dyn fmt::Display| TrustError::NoCaCertificates(why.to_string());
-    let first = CertificateDer::from_pem_slice(ca_pem).map_err(|error| odd(&error))?;
-    let (_, parsed) = X509Certificate::from_der(&first).map_err(|error| odd(&error))?;
+    let invalid = |reason: &dyn fmt::Display| TrustError::NoCaCertificates(reason.to_string());
+    let first = CertificateDer::from_pem_slice(ca_pem).map_err(|error| invalid(&error))?;
+    let (_, parsed) = X509Certificate::from_der(&first).map_err(|error| invalid(&error))?;
     let until = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or_default();
     Ok((crate::sealing::to_hex(&fingerprint(&first)), SystemTime::UNIX_EPOCH + Duration::from_secs(until)))
 }
@@ -514,14 +514,14 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verdict = self.trust.load().verify_client_chain(end_entity, intermediates, now).and_then(|presented| {
+        let result = self.trust.load().verify_client_chain(end_entity, intermediates, now).and_then(|presented| {
             if self.allowed_roles.admits(presented.role()) {
                 Ok(())
             } else {
                 Err(PeerRefusal::WrongRole { expected: self.allowed_roles.clone(), presented }.into())
             }
         });
-        let Err(error) = verdict else { return Ok(ClientCertVerified::assertion()) };
+        let Err(error) = result else { return Ok(ClientCertVerified::assertion()) };
         // The alert is all that the client gets, so each case has its own alert (see `ConnectionProblem`). The full reason is in
         // our log, in the span of the connection.
         tracing::debug!(reason = %error, "client certificate refused");

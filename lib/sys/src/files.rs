@@ -45,13 +45,13 @@ pub(crate) fn read_meminfo_value(path: &Path, key: &str) -> Result<u64, Error> {
 
 /// The directories of the online NUMA nodes, in ascending order; empty on a kernel built without NUMA.
 pub(crate) fn list_node_dirs(root: &Path) -> Result<Vec<(NodeId, PathBuf)>, Error> {
-    let folder = root.join("sys/devices/system/node");
-    let online = folder.join("online");
-    if !folder.exists() {
+    let dir = root.join("sys/devices/system/node");
+    let online = dir.join("online");
+    if !dir.exists() {
         return Ok(Vec::new());
     }
     // The list of nodes has the same format as a list of CPUs.
-    Ok(read_thread_set(&online)?.iter().map(|node| (NodeId(node.0), folder.join(format!("node{node}")))).collect())
+    Ok(read_thread_set(&online)?.iter().map(|node| (NodeId(node.0), dir.join(format!("node{node}")))).collect())
 }
 
 #[cfg(test)]

@@ -19,9 +19,9 @@ const GLOBAL_POOLS_DIR: &str = "sys/kernel/mm/hugepages";
 /// The pools of every node, in ascending order of node and size. Sizes that the processor lacks are left out.
 pub fn read(root: &Path) -> Result<Vec<HugepagePool>, Error> {
     let mut pools = Vec::new();
-    for (node, folder) in list_pool_dirs(root)? {
+    for (node, dir) in list_pool_dirs(root)? {
         for page in SIZES {
-            if let Some(pool) = pool_dir(&folder, page) {
+            if let Some(pool) = pool_dir(&dir, page) {
                 pools.push(HugepagePool { node, page, total: files::read_number(&pool.join("nr_hugepages"))? });
             }
         }
@@ -38,10 +38,10 @@ pub struct PageCounts {
 
 /// Total and free pages of each size.
 pub fn read_page_counts(root: &Path) -> Result<Vec<(PageSize, PageCounts)>, Error> {
-    let folders = list_pool_dirs(root)?;
+    let dirs = list_pool_dirs(root)?;
     let mut all = Vec::new();
     for page in SIZES {
-        let pools: Vec<_> = folders.iter().filter_map(|(_, folder)| pool_dir(folder, page)).collect();
+        let pools: Vec<_> = dirs.iter().filter_map(|(_, dir)| pool_dir(dir, page)).collect();
         let mut left = PageCounts::default();
         for pool in &pools {
             left.total += files::read_number::<u64>(&pool.join("nr_hugepages"))?;
@@ -61,21 +61,17 @@ pub fn read_page_counts(root: &Path) -> Result<Vec<(PageSize, PageCounts)>, Erro
 /// size are not written.
 pub fn request_pages(root: &Path, page: PageSize, total: u64) -> Result<Vec<HugepagePool>, Error> {
     let all = list_pool_dirs(root)?;
-    let offering: Vec<_> =
-        all.iter().filter_map(|(node, folder)| pool_dir(folder, page).map(|pool| (*node, pool))).collect();
+    let offering: Vec<_> = all.iter().filter_map(|(node, dir)| pool_dir(dir, page).map(|pool| (*node, pool))).collect();
     if offering.is_empty() && total > 0 {
-        let folder = all.first().map_or_else(|| root.join(GLOBAL_POOLS_DIR), |(_, folder)| folder.clone());
-        return Err(Error::UnsupportedHugepageSize {
-            size: page.bytes(),
-            missing_dir: folder.join(pool_dir_name(page)),
-        });
+        let dir = all.first().map_or_else(|| root.join(GLOBAL_POOLS_DIR), |(_, dir)| dir.clone());
+        return Err(Error::UnsupportedHugepageSize { size: page.bytes(), missing_dir: dir.join(pool_dir_name(page)) });
     }
     let mut given = Vec::with_capacity(offering.len());
-    for ((node, pool), wanted) in offering.iter().zip(split_evenly(total, offering.len())) {
+    for ((node, pool), desired) in offering.iter().zip(split_evenly(total, offering.len())) {
         let path = pool.join("nr_hugepages");
         let mut now: u64 = files::read_number(&path)?;
-        if now != wanted {
-            let text = wanted.to_string();
+        if now != desired {
+            let text = desired.to_string();
             fs::write(&path, &text).map_err(|source| Error::Write { path: path.clone(), text, source })?;
             now = files::read_number(&path)?;
         }
@@ -96,12 +92,12 @@ fn list_pool_dirs(root: &Path) -> Result<Vec<(NodeId, PathBuf)>, Error> {
     Ok(if nodes.is_empty() {
         vec![(NodeId(0), root.join(GLOBAL_POOLS_DIR))]
     } else {
-        nodes.into_iter().map(|(node, folder)| (node, folder.join("hugepages"))).collect()
+        nodes.into_iter().map(|(node, dir)| (node, dir.join("hugepages"))).collect()
     })
 }
 
-fn pool_dir(folder: &Path, page: PageSize) -> Option<PathBuf> {
-    Some(folder.join(pool_dir_name(page))).filter(|pool| pool.exists())
+fn pool_dir(dir: &Path, page: PageSize) -> Option<PathBuf> {
+    Some(dir.join(pool_dir_name(page))).filter(|pool| pool.exists())
 }
 
 fn pool_dir_name(page: PageSize) -> String {

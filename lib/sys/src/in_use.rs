@@ -21,29 +21,27 @@ impl DevicesInUse {
         let mut claims = Vec::new();
         let claimed = claimed_disks(root)?;
         let disks = list_entries(&root.join("sys/class/block"));
-        let is_used = |(name, folder): &(String, PathBuf)| {
-            let number = files::read_text(&folder.join("dev")).unwrap_or_default();
-            claimed.contains(name) || claimed.contains(&number) || !list_entries(&folder.join("holders")).is_empty()
+        let is_used = |(name, dir): &(String, PathBuf)| {
+            let number = files::read_text(&dir.join("dev")).unwrap_or_default();
+            claimed.contains(name) || claimed.contains(&number) || !list_entries(&dir.join("holders")).is_empty()
         };
         let used: Vec<_> = disks.iter().filter(|disk| is_used(disk)).collect();
-        for (name, folder) in &disks {
+        for (name, dir) in &disks {
             let head = multipath_disk_name(name);
             let is_it = |other: &str| {
                 other == name
                     || head.as_ref().is_some_and(|head| other.strip_prefix(head).is_some_and(is_partition_suffix))
             };
             if let Some((used, _)) = used.iter().find(|(other, _)| is_it(other)) {
-                let how = "is mounted, used for swap, or part of a volume group, RAID or btrfs filesystem";
-                claims.push((folder.clone(), format!("its disk {used} {how}")));
+                let usage = "is mounted, used for swap, or part of a volume group, RAID or btrfs filesystem";
+                claims.push((dir.clone(), format!("its disk {used} {usage}")));
             }
         }
         let routed = routed_interfaces(root);
-        for (name, folder) in list_entries(&root.join("sys/class/net")) {
-            let is_below =
-                list_entries(&folder).iter().any(|(entry, _)| entry == "master" || entry.starts_with("upper_"));
+        for (name, dir) in list_entries(&root.join("sys/class/net")) {
+            let is_below = list_entries(&dir).iter().any(|(entry, _)| entry == "master" || entry.starts_with("upper_"));
             if is_below || routed.contains(&name) {
-                claims
-                    .push((folder, format!("its network interface {name} has a route or is part of a bridge or bond")));
+                claims.push((dir, format!("its network interface {name} has a route or is part of a bridge or bond")));
             }
         }
         Ok(Self(claims))
@@ -53,7 +51,7 @@ impl DevicesInUse {
     pub fn usage_of(&self, address: PciAddress) -> Option<&str> {
         let name = address.to_string();
         // A device's path contains its function: /sys/devices/pci0000:3a/0000:3b:00.0/nvme/nvme0/nvme0n1.
-        let mut on_it = self.0.iter().filter(|(folder, _)| folder.iter().any(|part| part == name.as_str()));
+        let mut on_it = self.0.iter().filter(|(dir, _)| dir.iter().any(|part| part == name.as_str()));
         on_it.next().map(|(_, what)| what.as_str())
     }
 }
@@ -99,8 +97,8 @@ fn routed_interfaces(root: &Path) -> BTreeSet<String> {
 }
 
 /// The entries of a directory: their names, and their paths with links resolved.
-fn list_entries(folder: &Path) -> Vec<(String, PathBuf)> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn list_entries(dir: &Path) -> Vec<(String, PathBuf)> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let entry = |entry: fs::DirEntry| {
         Some((entry.file_name().into_string().ok()?, entry.path().canonicalize().unwrap_or_else(|_| entry.path())))
     };

@@ -21,12 +21,12 @@ pub struct KsmStats {
 
 /// State and savings of KSM; `None` on a kernel without it.
 pub fn read(root: &Path) -> Result<Option<KsmStats>, Error> {
-    let folder = root.join(KSM_DIR);
-    if !folder.exists() {
+    let dir = root.join(KSM_DIR);
+    if !dir.exists() {
         return Ok(None);
     }
-    let runs = files::read_number::<u64>(&folder.join("run"))? == 1;
-    let pages: u64 = files::read_number(&folder.join("pages_sharing"))?;
+    let runs = files::read_number::<u64>(&dir.join("run"))? == 1;
+    let pages: u64 = files::read_number(&dir.join("pages_sharing"))?;
     Ok(Some(KsmStats {
         is_running: runs,
         saved_memory: Bytes(pages.saturating_mul(berth_model::PageSize::Small.bytes().0)),
@@ -53,11 +53,11 @@ pub fn ksmd_cpu_time(root: &Path) -> Option<Duration> {
 /// Starts merging, or stops it and splits the merged pages. Writes nothing if the setting is right already.
 pub fn set_merging(root: &Path, run: bool) -> Result<(), Error> {
     let path = root.join(KSM_DIR).join("run");
-    let (held, wanted) = (files::read_number::<u64>(&path)?, if run { 1 } else { 2 });
-    if held == wanted || (!run && held == 0) {
+    let (current, desired) = (files::read_number::<u64>(&path)?, if run { 1 } else { 2 });
+    if current == desired || (!run && current == 0) {
         return Ok(());
     }
-    let text = wanted.to_string();
+    let text = desired.to_string();
     fs::write(&path, &text).map_err(|source| Error::Write { path, text, source })
 }
 

@@ -128,14 +128,14 @@ fn run(device: &str, program: &'static [u8], deadline: Duration) -> Preflight {
         Err(error) => return PassedSteps::default().into_failure(format!("cannot set a signal handler: {error}")),
     };
 
-    let (say, hear) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let overdue = Arc::new(AtomicBool::new(false));
     let device = device.to_owned();
     let thread = std::thread::Builder::new().name("kvm-preflight".to_owned()).spawn({
         let overdue = Arc::clone(&overdue);
         move || {
-            let ended = run_steps(&device, program, &overdue, &mut |step| drop(say.send(GuestEvent::Passed(step))));
-            drop(say.send(GuestEvent::Ended(ended)));
+            let ended = run_steps(&device, program, &overdue, &mut |step| drop(sender.send(GuestEvent::Passed(step))));
+            drop(sender.send(GuestEvent::Ended(ended)));
         }
     });
     let thread = match thread {
@@ -149,7 +149,7 @@ fn run(device: &str, program: &'static [u8], deadline: Duration) -> Preflight {
     let mut until = Instant::now() + deadline;
     let mut kicks_left = ABANDON_TIMEOUT.as_millis() / SIGNAL_INTERVAL.as_millis();
     loop {
-        match hear.recv_timeout(until.saturating_duration_since(Instant::now())) {
+        match receiver.recv_timeout(until.saturating_duration_since(Instant::now())) {
             Ok(GuestEvent::Passed(step)) => collected.passed.push(step),
             Ok(GuestEvent::Ended(Ok(()))) => return collected.into_result(),
             Ok(GuestEvent::Ended(Err(detail))) => return collected.into_failure(detail),

@@ -18,8 +18,8 @@ pub fn read(root: &Path) -> Result<Vec<(NodeId, Bytes)>, Error> {
         return Ok(vec![(node, Bytes(files::read_meminfo_value(&root.join("proc/meminfo"), "MemTotal")?))]);
     }
     let mut totals = Vec::with_capacity(nodes.len());
-    for (node, folder) in nodes {
-        let total = files::read_meminfo_value(&folder.join("meminfo"), "MemTotal")?;
+    for (node, dir) in nodes {
+        let total = files::read_meminfo_value(&dir.join("meminfo"), "MemTotal")?;
         if total > 0 {
             totals.push((node, Bytes(total)));
         }
@@ -41,12 +41,12 @@ pub fn ordinary_memory(totals: &[(NodeId, Bytes)], pools: &[HugepagePool], host_
         .collect();
     // Start with the smallest node, so that the others cover what it lacks.
     left.sort_by_key(|memory| memory.ordinary);
-    let mut wanted = host_memory.0;
+    let mut desired = host_memory.0;
     let mut nodes = left.len() as u64;
     for memory in &mut left {
-        let taken = wanted.div_ceil(nodes).min(memory.ordinary.0);
+        let taken = desired.div_ceil(nodes).min(memory.ordinary.0);
         memory.ordinary.0 -= taken;
-        wanted -= taken;
+        desired -= taken;
         nodes -= 1;
     }
     left.sort_by_key(|memory| memory.node);

@@ -22,11 +22,11 @@ const BRIDGES: [u32; 2] = [0x0600, 0x0604];
 
 /// Every PCI function, in ascending order of address; empty on a machine without PCI.
 pub fn read(root: &Path) -> Result<Vec<PciFunction>, Error> {
-    let folder = root.join("sys/bus/pci/devices");
-    let Ok(entries) = fs::read_dir(&folder) else { return Ok(Vec::new()) };
+    let dir = root.join("sys/bus/pci/devices");
+    let Ok(entries) = fs::read_dir(&dir) else { return Ok(Vec::new()) };
     let mut functions = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(|source| Error::Read { path: folder.clone(), source })?;
+        let entry = entry.map_err(|source| Error::Read { path: dir.clone(), source })?;
         let Some(address) = parse_address(&entry.path()) else { continue };
         functions.push(read_function(&entry.path(), address)?);
     }
@@ -34,12 +34,12 @@ pub fn read(root: &Path) -> Result<Vec<PciFunction>, Error> {
     Ok(functions)
 }
 
-fn read_function(folder: &Path, address: PciAddress) -> Result<PciFunction, Error> {
-    let (vendor, product) = (read_hex_number(&folder.join("vendor"))?, read_hex_number(&folder.join("device"))?);
-    let class = read_hex_number(&folder.join("class"))?;
+fn read_function(dir: &Path, address: PciAddress) -> Result<PciFunction, Error> {
+    let (vendor, product) = (read_hex_number(&dir.join("vendor"))?, read_hex_number(&dir.join("device"))?);
+    let class = read_hex_number(&dir.join("class"))?;
     // The value is -1 if the firmware does not report a node. The file does not exist on a kernel built without NUMA.
-    let node = files::read_number::<i64>(&folder.join("numa_node")).ok().and_then(|node| u32::try_from(node).ok());
-    let group = link_target_name(&folder.join("iommu_group")).and_then(|name| name.parse().ok());
+    let node = files::read_number::<i64>(&dir.join("numa_node")).ok().and_then(|node| u32::try_from(node).ok());
+    let group = link_target_name(&dir.join("iommu_group")).and_then(|name| name.parse().ok());
     let small = |number: u32| u16::try_from(number & 0xffff).unwrap_or(u16::MAX);
     Ok(PciFunction {
         device: PciDevice {
@@ -47,14 +47,14 @@ fn read_function(folder: &Path, address: PciAddress) -> Result<PciFunction, Erro
             kind: PciId { vendor: small(vendor), product: small(product) },
             node: node.map(NodeId),
             iommu_group: group,
-            physical: link_target_name(&folder.join("physfn")).and_then(|name| name.parse().ok()),
+            physical: link_target_name(&dir.join("physfn")).and_then(|name| name.parse().ok()),
         },
         is_bridge: BRIDGES.contains(&(class >> 8)),
     })
 }
 
-fn parse_address(folder: &Path) -> Option<PciAddress> {
-    folder.file_name()?.to_str()?.parse().ok()
+fn parse_address(dir: &Path) -> Option<PciAddress> {
+    dir.file_name()?.to_str()?.parse().ok()
 }
 
 /// The name of a link's target.

@@ -17,8 +17,8 @@ pub fn read(root: &Path) -> Result<Topology, Error> {
     let online = files::read_thread_set(&cpus.join("online"))?;
     let nodes = files::list_node_dirs(root)?;
     let mut node_of = BTreeMap::new();
-    for (node, folder) in &nodes {
-        node_of.extend(files::read_thread_set(&folder.join("cpulist"))?.iter().map(|thread| (thread, *node)));
+    for (node, dir) in &nodes {
+        node_of.extend(files::read_thread_set(&dir.join("cpulist"))?.iter().map(|thread| (thread, *node)));
     }
 
     let mut cache_of: BTreeMap<ThreadId, u32> = BTreeMap::new();
@@ -26,8 +26,8 @@ pub fn read(root: &Path) -> Result<Topology, Error> {
     let mut core_of: BTreeMap<ThreadId, CoreId> = BTreeMap::new();
     let mut threads = Vec::with_capacity(online.len());
     for id in online.iter() {
-        let folder = cpus.join(format!("cpu{id}/topology"));
-        let siblings = siblings(&folder)?;
+        let dir = cpus.join(format!("cpu{id}/topology"));
+        let siblings = siblings(&dir)?;
         let lowest = siblings.iter().find(|sibling| online.contains(*sibling)).unwrap_or(id);
         let next = CoreId(u32::try_from(core_of.len()).expect("a thread set holds far fewer than 2^32 threads"));
         let core = *core_of.entry(lowest).or_insert(next);
@@ -39,7 +39,7 @@ pub fn read(root: &Path) -> Result<Topology, Error> {
             }
         };
         // The kernel reports -1 if the machine has no packages.
-        let package: i32 = files::read_number(&folder.join("physical_package_id"))?;
+        let package: i32 = files::read_number(&dir.join("physical_package_id"))?;
         let sharers = last_level_cache(&cpus.join(format!("cpu{id}/cache")))?;
         let first = sharers.as_ref().and_then(|sharers| sharers.iter().find(|sharer| online.contains(*sharer)));
         let next = u32::try_from(cache_of.len()).expect("a thread set holds far fewer than 2^32 threads");
@@ -52,21 +52,21 @@ pub fn read(root: &Path) -> Result<Topology, Error> {
 }
 
 /// The threads of one core. Linux 5.3 introduced a new name for the file, and the old one will be removed.
-fn siblings(folder: &Path) -> Result<ThreadSet, Error> {
-    let path = folder.join("core_cpus_list");
+fn siblings(dir: &Path) -> Result<ThreadSet, Error> {
+    let path = dir.join("core_cpus_list");
     if path.exists() {
         files::read_thread_set(&path)
     } else {
-        files::read_thread_set(&folder.join("thread_siblings_list"))
+        files::read_thread_set(&dir.join("thread_siblings_list"))
     }
 }
 
 /// The threads that share the last-level cache; `None` if the kernel does not report it.
-fn last_level_cache(folder: &Path) -> Result<Option<ThreadSet>, Error> {
+fn last_level_cache(dir: &Path) -> Result<Option<ThreadSet>, Error> {
     let mut last: Option<(i32, ThreadSet)> = None;
     // The kernel numbers caches from 0 without gaps.
     for index in 0.. {
-        let cache = folder.join(format!("index{index}"));
+        let cache = dir.join(format!("index{index}"));
         if !cache.join("level").exists() || !cache.join("shared_cpu_list").exists() {
             break;
         }

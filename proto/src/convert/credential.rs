@@ -56,7 +56,7 @@ pub fn token_to_wire(token: &Token) -> v1::Token {
 
 /// The authority, without its key.
 pub fn authority_to_wire(authority: &Authority) -> v1::Authority {
-    let Authority { meta, issuer, former, sealing, revoked: ended } = authority;
+    let Authority { meta, issuer, former, sealing, revoked } = authority;
     let one = |RevokedIdentity { who, from, at }: &RevokedIdentity| v1::EndedIdentity {
         who: Some(identity_to_wire(who.role, &who.name)),
         from_revision: from.0,
@@ -65,7 +65,7 @@ pub fn authority_to_wire(authority: &Authority) -> v1::Authority {
     v1::Authority {
         meta: Some(meta.into()),
         certificate: issuer.as_ref().map(|issuer| issuer.certificate.clone()).unwrap_or_default(),
-        ended: ended.iter().map(one).collect(),
+        ended: revoked.iter().map(one).collect(),
         former_certificate: former.as_ref().map(|former| former.certificate.clone()).unwrap_or_default(),
         former_counts: former.as_ref().is_some_and(|former| former.is_trusted),
         sealing_key: sealing.as_ref().map(|sealing| sealing.id.clone()).unwrap_or_default(),

@@ -55,7 +55,7 @@ impl From<&Present> for v1::Present {
             run,
             resources,
             restart_count,
-            nics: cards,
+            nics,
             dns,
         } = placed;
         // A host does not need the reasons for the placement, so their fields stay empty.
@@ -89,7 +89,7 @@ impl From<&Present> for v1::Present {
             assignment: Some((&assignment).into()),
             restart_count: *restart_count,
             power: Some(power.into()),
-            cards: each_to_wire(cards),
+            cards: each_to_wire(nics),
             plug_count: *plug_count,
             user_data: to_bytes(user_data),
             vendor_data: to_bytes(vendor_data),

@@ -34,8 +34,8 @@ impl TryFrom<v1::Guest> for Guest {
 }
 
 impl From<&GuestOverrides> for v1::Guest {
-    fn from(wishes: &GuestOverrides) -> Self {
-        let GuestOverrides { system, firmware, tpm, seed } = *wishes;
+    fn from(overrides: &GuestOverrides) -> Self {
+        let GuestOverrides { system, firmware, tpm, seed } = *overrides;
         Self {
             system: system.map_or(0, |system| v1::GuestSystem::from(system).into()),
             firmware: firmware.map_or(0, |firmware| v1::Firmware::from(firmware).into()),
@@ -51,7 +51,7 @@ impl From<&GuestOverrides> for v1::Guest {
 pub fn guest_overrides_from_wire(wire: v1::Guest) -> Result<(GuestOverrides, Vec<String>), ConvertError> {
     let v1::Guest { system, firmware, tpm, seed, media } = wire;
     let given = |number: i32| (number != 0).then_some(number);
-    let wishes = GuestOverrides {
+    let overrides = GuestOverrides {
         system: given(system).map(|number| enums::guest_system(number, "system")).transpose()?,
         firmware: given(firmware).map(|number| enums::firmware(number, "firmware")).transpose()?,
         tpm,
@@ -64,7 +64,7 @@ pub fn guest_overrides_from_wire(wire: v1::Guest) -> Result<(GuestOverrides, Vec
         }
         Err(ConvertError::new(format!("media[{at}]"), "may contain only the name; the other fields are read-only"))
     };
-    Ok((wishes, media.into_iter().enumerate().map(name_of).collect::<Result<_, _>>()?))
+    Ok((overrides, media.into_iter().enumerate().map(name_of).collect::<Result<_, _>>()?))
 }
 
 impl From<&GuestSupport> for v1::GuestSupport {

@@ -316,8 +316,8 @@ impl TryFrom<v1::HostCopiedDisk> for CopiedDisk {
             CopyMethod::FullCopy,
             CopyMethod::Incremental,
         ];
-        let known = methods.into_iter().find(|known| known.name() == method);
-        let method = known.ok_or_else(|| ConvertError::new("method", "is unknown"))?;
+        let existing = methods.into_iter().find(|existing| existing.name() == method);
+        let method = existing.ok_or_else(|| ConvertError::new("method", "is unknown"))?;
         Ok(Self { provenance: Provenance { method, reason }, stored: Bytes(stored_bytes) })
     }
 }

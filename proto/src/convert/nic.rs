@@ -77,8 +77,8 @@ impl From<&Nic> for v1::Nic {
 }
 
 impl From<&DesiredNic> for v1::Card {
-    fn from(card: &DesiredNic) -> Self {
-        let DesiredNic { index, address, network } = card;
+    fn from(nic: &DesiredNic) -> Self {
+        let DesiredNic { index, address, network } = nic;
         Self { index: *index, address: Some(address.into()), network: Some(network.into()) }
     }
 }
@@ -122,8 +122,8 @@ fn source_to_wire(source: AddressSource) -> i32 {
 }
 
 impl From<&SeenAddress> for v1::SeenAddress {
-    fn from(seen: &SeenAddress) -> Self {
-        let SeenAddress { mac, address, source } = seen;
+    fn from(observed: &SeenAddress) -> Self {
+        let SeenAddress { mac, address, source } = observed;
         Self { mac: mac.to_string(), address: address_text(*address), source: source_to_wire(*source) }
     }
 }

@@ -100,8 +100,8 @@ fn state_to_wire(state: DomainState) -> (v1::DomainState, v1::StopReason) {
 }
 
 impl From<&RunEnd> for v1::Ended {
-    fn from(ended: &RunEnd) -> Self {
-        let RunEnd { reason, at } = ended;
+    fn from(revoked: &RunEnd) -> Self {
+        let RunEnd { reason, at } = revoked;
         Self { reason: v1::StopReason::from(*reason).into(), at_ms: at.as_millis() }
     }
 }

@@ -7,8 +7,8 @@ use crate::v1;
 
 impl From<&Orphan> for v1::Orphan {
     fn from(orphan: &Orphan) -> Self {
-        let Orphan { vm, name: called, running } = orphan;
-        Self { vm: vm.to_string(), called: called.clone(), running: *running }
+        let Orphan { vm, name, running } = orphan;
+        Self { vm: vm.to_string(), called: name.clone(), running: *running }
     }
 }
 

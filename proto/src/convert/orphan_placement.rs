@@ -9,7 +9,7 @@ use super::{ConvertError, convert_each, convert_required, each_to_wire, enums, p
 use crate::v1;
 
 impl From<&PlacedVm> for v1::Holding {
-    fn from(holding: &PlacedVm) -> Self {
+    fn from(placement: &PlacedVm) -> Self {
         let PlacedVm {
             vm,
             project,
@@ -38,9 +38,9 @@ impl From<&PlacedVm> for v1::Holding {
                     devices: given_devices,
                 },
             restart_count,
-            nics: cards,
+            nics,
             dns,
-        } = holding;
+        } = placement;
         Self {
             vm: vm.to_string(),
             project: project.to_string(),
@@ -72,7 +72,7 @@ impl From<&PlacedVm> for v1::Holding {
             idle: idle.to_string(),
             shared_cpu: *shared_cpu,
             given_devices: given_devices.iter().map(ToString::to_string).collect(),
-            cards: each_to_wire(cards),
+            cards: each_to_wire(nics),
             dns: Some(dns.into()),
             disks: each_to_wire(disks),
         }

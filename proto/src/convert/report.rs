@@ -10,7 +10,7 @@ use crate::v1::vm_report::Report as Word;
 
 impl From<&Report> for v1::Report {
     fn from(report: &Report) -> Self {
-        let Report { number, full, inventory, conditions, images, vms, orphans, orphan_placements: holdings } = report;
+        let Report { number, full, inventory, conditions, images, vms, orphans, orphan_placements } = report;
         Self {
             number: *number,
             full: *full,
@@ -25,7 +25,7 @@ impl From<&Report> for v1::Report {
                 .collect(),
             vms: vms.iter().map(|(vm, report)| vm_to_wire(*vm, report)).collect(),
             orphans: orphans.as_ref().map(|items| v1::Orphans { items: each_to_wire(items) }),
-            holdings: each_to_wire(holdings),
+            holdings: each_to_wire(orphan_placements),
         }
     }
 }

@@ -9,10 +9,10 @@ use crate::v1;
 
 impl From<&Rules> for v1::Rules {
     fn from(rules: &Rules) -> Self {
-        let Rules { hosts, preferred_hosts: host_wishes, host_group, tolerations, affinity, spread, priority } = rules;
+        let Rules { hosts, preferred_hosts, host_group, tolerations, affinity, spread, priority } = rules;
         Self {
             hosts: each_to_wire(hosts),
-            host_wishes: each_to_wire(host_wishes),
+            host_wishes: each_to_wire(preferred_hosts),
             host_group: host_group.as_ref().map(ToString::to_string).unwrap_or_default(),
             tolerations: each_to_wire(tolerations),
             affinity: each_to_wire(affinity),
@@ -76,8 +76,8 @@ impl TryFrom<v1::Requirement> for Requirement {
 }
 
 impl From<&TopologyKey> for v1::Domain {
-    fn from(domain: &TopologyKey) -> Self {
-        let (kind, label) = match domain {
+    fn from(topology_key: &TopologyKey) -> Self {
+        let (kind, label) = match topology_key {
             TopologyKey::Host => (v1::DomainKind::Host, String::new()),
             TopologyKey::Rack => (v1::DomainKind::Rack, String::new()),
             TopologyKey::Zone => (v1::DomainKind::Zone, String::new()),
@@ -109,8 +109,8 @@ impl TryFrom<v1::Domain> for TopologyKey {
 }
 
 impl From<&PreferredHosts> for v1::HostWish {
-    fn from(wish: &PreferredHosts) -> Self {
-        let PreferredHosts { weight, hosts } = wish;
+    fn from(preference: &PreferredHosts) -> Self {
+        let PreferredHosts { weight, hosts } = preference;
         Self { weight: *weight, hosts: Some(hosts.into()) }
     }
 }
@@ -126,12 +126,12 @@ impl TryFrom<v1::HostWish> for PreferredHosts {
 
 impl From<&VmAffinity> for v1::VmAffinity {
     fn from(affinity: &VmAffinity) -> Self {
-        let VmAffinity { anti, strength, topology_key: domain, vms } = affinity;
+        let VmAffinity { anti, strength, topology_key, vms } = affinity;
         let preferred_weight = match strength {
             RuleStrength::Required => None,
             RuleStrength::Preferred(weight) => Some(*weight),
         };
-        Self { anti: *anti, preferred_weight, domain: Some(domain.into()), vms: Some(vms.into()) }
+        Self { anti: *anti, preferred_weight, domain: Some(topology_key.into()), vms: Some(vms.into()) }
     }
 }
 
@@ -151,9 +151,9 @@ impl TryFrom<v1::VmAffinity> for VmAffinity {
 
 impl From<&Spread> for v1::Spread {
     fn from(spread: &Spread) -> Self {
-        let Spread { topology_key: domain, max_skew, when_unsatisfiable, vms } = spread;
+        let Spread { topology_key, max_skew, when_unsatisfiable, vms } = spread;
         Self {
-            domain: Some(domain.into()),
+            domain: Some(topology_key.into()),
             max_skew: *max_skew,
             when_unsatisfiable: v1::WhenUnsatisfiable::from(*when_unsatisfiable).into(),
             vms: Some(vms.into()),

@@ -28,10 +28,10 @@ impl From<&ToHost> for v1::ToHost {
             }
             ToHost::ReportAck { number } => Word::ReportAck(v1::ReportAck { number: *number }),
             ToHost::Controllers { addresses } => Word::Controllers(v1::Controllers { addresses: addresses.clone() }),
-            ToHost::Trust(Trust { authorities, revoked: ended }) => {
+            ToHost::Trust(Trust { authorities, revoked }) => {
                 let one =
                     |(name, from): &(String, Revision)| v1::EndedController { name: name.clone(), from_epoch: from.0 };
-                Word::Trust(v1::Trust { authorities: authorities.clone(), ended: ended.iter().map(one).collect() })
+                Word::Trust(v1::Trust { authorities: authorities.clone(), ended: revoked.iter().map(one).collect() })
             }
         };
         Self { word: Some(word) }

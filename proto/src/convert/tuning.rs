@@ -55,7 +55,7 @@ impl TryFrom<v1::Tuning> for Tuning {
 }
 
 impl From<&PreferenceSpec> for v1::Tuning {
-    fn from(wishes: &PreferenceSpec) -> Self {
+    fn from(overrides: &PreferenceSpec) -> Self {
         let PreferenceSpec {
             cpu_shape,
             pages,
@@ -66,7 +66,7 @@ impl From<&PreferenceSpec> for v1::Tuning {
             guest: _,
             max_cpus,
             max_memory,
-        } = *wishes;
+        } = *overrides;
         Self {
             pages: pages.map_or(0, |pages| v1::PageSize::from(pages).into()),
             smt: smt.map_or(0, |smt| v1::SmtPolicy::from(smt).into()),

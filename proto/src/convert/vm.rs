@@ -51,7 +51,7 @@ impl From<&Unplaced> for v1::Unplaced {
             hosts: *hosts,
             refusals: refusals
                 .iter()
-                .map(|(host, why)| v1::HostRefusal { host: host.to_string(), why: why.clone() })
+                .map(|(host, reason)| v1::HostRefusal { host: host.to_string(), why: reason.clone() })
                 .collect(),
         }
     }

@@ -13,9 +13,9 @@ async fn waiting_for_a_leader_does_not_spin() {
     let members: Vec<_> = (1..=3).map(|id| Member { id, name: format!("member-{id}"), ..Member::default() }).collect();
     let options = Options::new(1, root.path(), members, Arc::new(NoPeers));
     let (handle, _service) = open(options, RecordingMachine::default()).await.unwrap();
-    let looks = AtomicU32::new(0);
+    let checks = AtomicU32::new(0);
     let attempt = async |_, _| {
-        looks.fetch_add(1, Ordering::Relaxed);
+        checks.fetch_add(1, Ordering::Relaxed);
         Err(ProposeError::NoLeader)
     };
     let local = handle.slot.local_member();
@@ -25,7 +25,7 @@ async fn waiting_for_a_leader_does_not_spin() {
     let answer: Result<(), _> = retry_until_leader(&local, waited, attempt, is_leaderless, stopped).await;
     assert_eq!(answer, Err(ProposeError::NoLeader));
     // One attempt per pause, and one for each step of the failed elections of this member.
-    let looks = looks.into_inner();
-    assert!((2..60).contains(&looks), "{looks}");
+    let checks = checks.into_inner();
+    assert!((2..60).contains(&checks), "{checks}");
     handle.shutdown().await;
 }

@@ -4,7 +4,7 @@ use super::*;
 
 /// A cluster with the responsive voters 1 to `size`; member 1 is the leader at index 100.
 fn view(size: u64) -> LeaderView {
-    let seat = |id: u64| MemberState {
+    let member = |id: u64| MemberState {
         info: MemberInfo {
             name: format!("m{id}"),
             raft_addr: format!("raft-{id}"),
@@ -19,7 +19,7 @@ fn view(size: u64) -> LeaderView {
     LeaderView {
         leader: 1,
         last_log_index: 100,
-        members: (1..=size).map(|id| (id, seat(id))).collect(),
+        members: (1..=size).map(|id| (id, member(id))).collect(),
         voters: (1..=size).collect(),
         has_committed_entries: true,
         is_membership_committed: true,
@@ -202,17 +202,17 @@ fn replacement_becomes_voter_after_catching_up() {
     };
     assert_eq!(added[&member.id].replaces, Some(3));
     let mut during = before.clone();
-    let seat = MemberState {
+    let member_info = MemberState {
         info: added[&member.id].clone(),
         replicated_index: None,
         is_responsive: false,
         has_lost_data: false,
     };
-    during.members.insert(member.id, seat);
+    during.members.insert(member.id, member_info);
     assert_eq!(decide_change(&during, &change), Ok(ChangeDecision::Done(member.clone())), "asked twice");
     assert_eq!(next_maintenance(&during), None, "it has not responded yet");
-    let seat = during.members.get_mut(&member.id).unwrap();
-    (seat.is_responsive, seat.replicated_index, seat.info.has_joined) = (true, Some(100), true);
+    let member_info = during.members.get_mut(&member.id).unwrap();
+    (member_info.is_responsive, member_info.replicated_index, member_info.info.has_joined) = (true, Some(100), true);
     let Some(MaintenanceChange::Replace { changes: ChangeMembers::Batch(changes), .. }) = next_maintenance(&during)
     else {
         panic!()
@@ -240,8 +240,8 @@ fn invalid_replacement_is_rejected() {
 fn member_is_marked_as_joined_once() {
     let mut view = view(3);
     view.members.get_mut(&2).unwrap().info.has_joined = false;
-    let seat = view.members.get_mut(&3).unwrap();
-    (seat.info.has_joined, seat.replicated_index) = (false, None);
+    let member = view.members.get_mut(&3).unwrap();
+    (member.info.has_joined, member.replicated_index) = (false, None);
     let Some(MaintenanceChange::MarkJoined(seated)) = next_maintenance(&view) else { panic!() };
     assert_eq!(seated.keys().collect::<Vec<_>>(), [&2]);
     assert!(seated[&2].has_joined);

@@ -124,12 +124,12 @@ fn describe(status: &Status) -> String {
 async fn call_with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     option: &RPCOption,
-    learnt: &PeerObserver,
+    observer: &PeerObserver,
 ) -> Result<T, RpcError> {
     // openraft gives up at the hard limit, and would not learn the reason.
     match timeout(option.soft_ttl(), call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(learnt.record_failure(&status)),
+        Ok(Err(status)) => Err(observer.record_failure(&status)),
         Err(_) => Err(RPCError::Network(NetworkError::from_string("the member did not respond in time"))),
     }
 }
@@ -158,7 +158,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let mut client = self.client(ChannelKind::Control);
-        let (belief, learnt) = (self.belief(), self.observer());
+        let (belief, observer) = (self.belief(), self.observer());
         Box::pin(async move {
             // openraft pauses after an error before it produces the next request. So wait for the first request before
             // connecting: otherwise the pause would be skipped, and a dead member would be called in a busy loop.
@@ -183,32 +183,32 @@ impl RaftNetworkV2<Types> for PeerClient {
                 convert::append_to_wire(&request, belief)
             });
             let failure = Arc::new(Mutex::new(None));
-            let told = Arc::clone(&failure);
+            let task_failure = Arc::clone(&failure);
             let requests = requests.scan((), move |(), request| {
-                let request = request.map_err(|status| *lock(&told) = Some(status)).ok();
+                let request = request.map_err(|status| *lock(&task_failure) = Some(status)).ok();
                 async move { request }
             });
             let responses = match timeout(APPEND_TIMEOUT, client.append(requests)).await {
                 Ok(Ok(response)) => response.into_inner(),
-                Ok(Err(status)) => return Err(learnt.record_failure(&status)),
+                Ok(Err(status)) => return Err(observer.record_failure(&status)),
                 Err(_) => {
                     return Err(RPCError::Network(NetworkError::from_string("the member did not respond in time")));
                 }
             };
             let responses = stream::unfold(Some((responses, pending)), move |state| {
                 let failure = Arc::clone(&failure);
-                let learnt = learnt.clone();
+                let observer = observer.clone();
                 async move {
                     let (mut responses, pending) = state?;
-                    let answer = next_response(&mut responses, &pending, &learnt).await;
+                    let answer = next_response(&mut responses, &pending, &observer).await;
                     let answer = lock(&failure).take().map_or(answer, |status| Some(Err(rpc_error(&status))))?;
                     let answer = match answer {
-                        Ok(appended) => learnt.record_append_result(ballot, appended),
+                        Ok(appended) => observer.record_append_result(ballot, appended),
                         Err(error) => Err(error),
                     };
                     // Any result other than success ends the stream, because the requests after it are invalid.
-                    let goes_on = matches!(answer, Ok(Ok(_)));
-                    Some((answer, goes_on.then_some((responses, pending))))
+                    let continues = matches!(answer, Ok(Ok(_)));
+                    Some((answer, continues.then_some((responses, pending))))
                 }
             });
             Ok(responses.boxed())
@@ -311,20 +311,20 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 async fn next_response(
     responses: &mut tonic::Streaming<proto::AppendResponse>,
     pending: &PendingRequests,
-    learnt: &PeerObserver,
+    observer: &PeerObserver,
 ) -> Option<Result<StreamAppendResult<Types>, RpcError>> {
     loop {
         // Without pending requests there is no deadline: check again later.
-        let patience = pending.oldest().map_or(APPEND_TIMEOUT, |sent| (sent + APPEND_TIMEOUT) - Instant::now());
-        if patience.is_zero() {
+        let time_limit = pending.oldest().map_or(APPEND_TIMEOUT, |sent| (sent + APPEND_TIMEOUT) - Instant::now());
+        if time_limit.is_zero() {
             return Some(Err(RPCError::Network(NetworkError::from_string(
                 "an append request got no response in time",
             ))));
         }
-        return match timeout(patience, responses.message()).await {
+        return match timeout(time_limit, responses.message()).await {
             Err(_) => continue,
             Ok(Ok(None)) => None,
-            Ok(Err(status)) => Some(Err(learnt.record_failure(&status))),
+            Ok(Err(status)) => Some(Err(observer.record_failure(&status))),
             Ok(Ok(Some(response))) => {
                 pending.pop();
                 Some(convert::append_response_from_wire(response).map_err(|status| rpc_error(&status)))

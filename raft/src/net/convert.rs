@@ -141,8 +141,8 @@ pub(super) fn change_to_wire(change: &MembershipChange) -> proto::change_request
         MembershipChange::Add(member) => Wire::Add(new(member)),
         MembershipChange::Promote(id) => Wire::Promote(id),
         MembershipChange::Remove { id, force } => Wire::Remove(proto::Remove { id, force }),
-        MembershipChange::Replace { dead, new_member: with } => {
-            Wire::Replace(proto::Replace { dead, with: Some(new(with)) })
+        MembershipChange::Replace { dead, new_member } => {
+            Wire::Replace(proto::Replace { dead, with: Some(new(new_member)) })
         }
         MembershipChange::Update(member) => Wire::Update(member_to_wire(member)),
     }
@@ -166,8 +166,8 @@ pub(super) fn leader_request_from_wire(change: Option<proto::change_request::Cha
         Some(Wire::Add(member)) => MembershipChange::Add(new(member)),
         Some(Wire::Promote(id)) => MembershipChange::Promote(id),
         Some(Wire::Remove(proto::Remove { id, force })) => MembershipChange::Remove { id, force },
-        Some(Wire::Replace(proto::Replace { dead, with: Some(with) })) => {
-            MembershipChange::Replace { dead, new_member: new(with) }
+        Some(Wire::Replace(proto::Replace { dead, with: Some(new_member) })) => {
+            MembershipChange::Replace { dead, new_member: new(new_member) }
         }
         Some(Wire::Update(member)) => MembershipChange::Update(member_from_wire(member)),
         Some(Wire::MoveLead(proto::MoveLead { to })) => return Ok(LeaderRequest::TransferLeadership(to)),

@@ -18,8 +18,8 @@ use crate::status::millis;
 const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
 /// The timeout that is sent to the leader.
-fn leader_timeout_ms(patience: Duration) -> u64 {
-    millis(patience.saturating_sub(RESPONSE_MARGIN).max(patience / 2))
+fn leader_timeout_ms(timeout: Duration) -> u64 {
+    millis(timeout.saturating_sub(RESPONSE_MARGIN).max(timeout / 2))
 }
 
 impl LocalMember {
@@ -28,14 +28,14 @@ impl LocalMember {
         &self,
         leader: &Member,
         payload: Bytes,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Bytes, ProposeError> {
         use proto::propose_response::Outcome;
         let unknown = |reason: String| Err(ProposeError::OutcomeUnknown { reason });
         let mut client = self.peers.client(leader, ChannelKind::Control);
         let size = payload.len();
-        let request = proto::ProposeRequest { payload, timeout_ms: millis(patience) };
-        match timeout(patience, client.propose(request)).await {
+        let request = proto::ProposeRequest { payload, timeout_ms: millis(time_limit) };
+        match timeout(time_limit, client.propose(request)).await {
             Err(_) => unknown(format!("the leader {} did not respond in time", leader.name)),
             Ok(Err(status)) if was_never_sent(&status) || status.code() == tonic::Code::PermissionDenied => {
                 Err(ProposeError::NoLeader)
@@ -64,12 +64,12 @@ impl LocalMember {
         &self,
         leader: &Member,
         mode: ReadMode,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<u64, ReadError> {
         use proto::read_index_response::Outcome;
         let mut client = self.peers.client(leader, ChannelKind::Control);
-        let request = proto::ReadIndexRequest { timeout_ms: millis(patience), lease: mode == ReadMode::Lease };
-        let Ok(Ok(response)) = timeout(patience, client.read_index(request)).await else {
+        let request = proto::ReadIndexRequest { timeout_ms: millis(time_limit), lease: mode == ReadMode::Lease };
+        let Ok(Ok(response)) = timeout(time_limit, client.read_index(request)).await else {
             // This request can be repeated safely, so all failures are treated alike.
             return Err(ReadError::NoLeader);
         };
@@ -84,11 +84,11 @@ impl LocalMember {
         &self,
         leader: &Member,
         change: &MembershipChange,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Member, MembershipError> {
         use proto::change_response::Outcome;
         let unknown = |reason: String| Err(MembershipError::OutcomeUnknown { reason });
-        match self.send_change_request(leader, convert::change_to_wire(change), patience).await {
+        match self.send_change_request(leader, convert::change_to_wire(change), timeout).await {
             CallResult::NotSent => Err(MembershipError::NoLeader),
             CallResult::OutcomeUnknown(reason) => unknown(reason),
             CallResult::Answered(outcome) => match outcome {
@@ -108,11 +108,11 @@ impl LocalMember {
         &self,
         leader: &Member,
         to: Option<u64>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Member, TransferError> {
         use proto::change_response::Outcome;
         let request = proto::change_request::Change::MoveLead(proto::MoveLead { to });
-        match self.send_change_request(leader, request, patience).await {
+        match self.send_change_request(leader, request, timeout).await {
             CallResult::NotSent => Err(TransferError::NotLeader { leader: None }),
             CallResult::OutcomeUnknown(_) => Err(TransferError::TimedOut),
             CallResult::Answered(outcome) => match outcome {
@@ -131,12 +131,12 @@ impl LocalMember {
         &self,
         leader: &Member,
         change: proto::change_request::Change,
-        patience: Duration,
+        time_limit: Duration,
     ) -> CallResult {
         let mut client = self.peers.client(leader, ChannelKind::Control);
-        let request = proto::ChangeRequest { timeout_ms: leader_timeout_ms(patience), change: Some(change) };
+        let request = proto::ChangeRequest { timeout_ms: leader_timeout_ms(time_limit), change: Some(change) };
         let name = &leader.name;
-        match timeout(patience, client.change(request)).await {
+        match timeout(time_limit, client.change(request)).await {
             Err(_) => CallResult::OutcomeUnknown(format!("the leader {name} did not respond in time")),
             Ok(Err(status)) if was_never_sent(&status) || status.code() == tonic::Code::PermissionDenied => {
                 CallResult::NotSent

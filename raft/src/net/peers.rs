@@ -95,7 +95,7 @@ impl Peers {
         self.with_peer_state(member, |condition| {
             condition.has_lost_data = false;
             condition.acknowledged = match condition.acknowledged {
-                Some((known, before)) if known == ballot => Some((known, before.max(index))),
+                Some((existing, before)) if existing == ballot => Some((existing, before.max(index))),
                 Some(_) | None => Some((ballot, index)),
             };
         });
@@ -105,7 +105,9 @@ impl Peers {
     /// acknowledged this entry to the same leader: then it has lost data, because no member removes such an entry.
     pub(crate) fn record_conflict(&self, member: u64, ballot: Vote, index: u64) -> bool {
         self.with_peer_state(member, |condition| {
-            let has_lost = condition.acknowledged.is_some_and(|(known, before)| known == ballot && index <= before);
+            let has_lost = condition
+                .acknowledged
+                .is_some_and(|(acknowledged_ballot, before)| acknowledged_ballot == ballot && index <= before);
             condition.has_lost_data |= has_lost;
             has_lost
         })
@@ -132,11 +134,11 @@ impl Peers {
     }
 
     /// Records the end of a snapshot transfer, successful or not.
-    pub(crate) fn end_snapshot_transfer(&self, member: u64, is_there: bool) {
+    pub(crate) fn end_snapshot_transfer(&self, member: u64, is_running: bool) {
         self.with_peer_state(member, |condition| {
             // A transfer that never started, because the member is down, does not delay new snapshots.
             let had_begun = condition.snapshot_progress.take().is_some();
-            if is_there {
+            if is_running {
                 condition.interrupted_at = None;
             } else if had_begun {
                 condition.interrupted_at = Some(Instant::now());
@@ -148,7 +150,7 @@ impl Peers {
     pub(crate) fn is_sending_snapshot(&self) -> bool {
         let conditions = self.peer_states.lock().unwrap_or_else(PoisonError::into_inner);
         let may_go_on = |condition: &PeerState| {
-            condition.interrupted_at.is_some_and(|broke| broke.elapsed() < TRANSFER_RESUME_WINDOW)
+            condition.interrupted_at.is_some_and(|interrupted| interrupted.elapsed() < TRANSFER_RESUME_WINDOW)
         };
         conditions.values().any(|condition| condition.snapshot_progress.is_some() || may_go_on(condition))
     }
@@ -161,7 +163,7 @@ impl Peers {
             return client.clone();
         }
         // A member with a new address gets a new connection, and the old one is dropped.
-        channels.retain(|(known, _), _| known.id != member.id || known == member);
+        channels.retain(|(candidate, _), _| candidate.id != member.id || candidate == member);
         let _inside = self.runtime.enter();
         let client = create_client(Arc::clone(&self.connector), member.clone());
         channels.insert(key, client.clone());

@@ -31,9 +31,9 @@ pub enum MessageKind {
 ///
 /// # Errors
 /// If a member would reject the message.
-pub fn roundtrip(said: MessageKind, bytes: &[u8]) -> Result<Vec<u8>, Status> {
+pub fn roundtrip(kind: MessageKind, bytes: &[u8]) -> Result<Vec<u8>, Status> {
     let belief = proto::Belief::default();
-    Ok(match said {
+    Ok(match kind {
         MessageKind::Append => {
             convert::append_to_wire(&convert::append_from_wire(decode_message(bytes)?)?, belief)?.encode_to_vec()
         }

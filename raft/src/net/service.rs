@@ -411,16 +411,16 @@ impl RaftService for RpcHandler {
         let local = self.local_member();
         authorise_sender(&local, &authenticated_peer(&request)?, SenderClaim::NONE)?;
         let proto::ChangeRequest { timeout_ms, change } = request.into_inner();
-        let patience = Duration::from_millis(timeout_ms);
+        let timeout = Duration::from_millis(timeout_ms);
         let outcome = match convert::leader_request_from_wire(change)? {
-            LeaderRequest::Change(change) => match local.change_membership_as_leader(&change, patience).await {
+            LeaderRequest::Change(change) => match local.change_membership_as_leader(&change, timeout).await {
                 Ok(member) => Outcome::Done(convert::member_to_wire(member)),
                 Err(MembershipError::NoLeader) => Outcome::NotLeader(proto::NotLeader {}),
                 Err(MembershipError::Refused(refusal)) => Outcome::Refused(convert::refusal_to_wire(refusal)),
                 Err(MembershipError::OutcomeUnknown { reason }) => Outcome::Unknown(reason),
                 Err(MembershipError::Stopped { reason }) => Outcome::Stopped(reason),
             },
-            LeaderRequest::TransferLeadership(to) => match local.transfer_as_leader(to, patience).await {
+            LeaderRequest::TransferLeadership(to) => match local.transfer_as_leader(to, timeout).await {
                 Ok(member) => Outcome::Done(convert::member_to_wire(member)),
                 Err(TransferError::NotLeader { .. }) => Outcome::NotLeader(proto::NotLeader {}),
                 Err(TransferError::NoCandidate { .. }) => Outcome::NoCandidate(proto::NoCandidate {}),

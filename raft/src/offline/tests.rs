@@ -57,8 +57,8 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test]
 async fn recover_reads_whole_log_and_leaves_directory_usable() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let handle = run(&data, 1).await;
     for text in ["one", "two", "three"] {
         handle.propose(Bytes::from(text), TEST_TIMEOUT).await.unwrap();
@@ -78,8 +78,8 @@ async fn recover_reads_whole_log_and_leaves_directory_usable() {
 
 #[tokio::test]
 async fn seeded_directory_starts_as_single_member_cluster() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     create_from_state(&data, &member(1), (7, 1000), 5, |out| Ok(out.write_all(b"before\n")?)).unwrap();
     let handle = run(&data, 1).await;
     handle.propose(Bytes::from("after"), TEST_TIMEOUT).await.unwrap();
@@ -94,20 +94,20 @@ async fn seeded_directory_starts_as_single_member_cluster() {
 
 #[test]
 fn seed_needs_empty_directory_and_recover_a_used_one() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("precious"), "data").unwrap();
-    let refused = create_from_state(folder.path(), &member(1), (1, 1), 1, |_| Ok(())).unwrap_err();
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("precious"), "data").unwrap();
+    let refused = create_from_state(dir.path(), &member(1), (1, 1), 1, |_| Ok(())).unwrap_err();
     assert!(matches!(refused, OpenError::ForeignFiles { .. }), "{refused}");
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing was added");
-    let nowhere = folder.path().join("none");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing was added");
+    let nowhere = dir.path().join("none");
     assert!(matches!(recover_state(&nowhere, 1, Lines::default()), Err(OpenError::Io { .. })));
     assert!(!nowhere.exists());
 }
 
 #[test]
 fn failed_seed_cannot_start_an_empty_cluster() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let failed = create_from_state(&data, &member(1), (1, 1), 1, |_| Err("no state".into())).unwrap_err();
     assert!(failed.to_string().contains("no state"), "{failed}");
     // The vote was written, so the directory does not count as unused.

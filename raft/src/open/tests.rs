@@ -41,12 +41,12 @@ async fn disk_failure_stops_member_until_reopened() {
     let journal = RecordingMachine::default();
     let (handle, _service) = open(options, journal.clone()).await.unwrap();
     handle.propose(Bytes::from_static(b"again"), TEST_TIMEOUT).await.unwrap();
-    let seen = journal.0.lock().unwrap().clone();
+    let events = journal.0.lock().unwrap().clone();
     assert_eq!(
-        (seen.first().unwrap(), seen.last().unwrap()),
+        (events.first().unwrap(), events.last().unwrap()),
         (&Bytes::from_static(b"kept"), &Bytes::from_static(b"again"))
     );
-    assert!(!seen.contains(&Bytes::from_static(b"refused")));
+    assert!(!events.contains(&Bytes::from_static(b"refused")));
     handle.shutdown().await;
 }
 

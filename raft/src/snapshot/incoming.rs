@@ -122,8 +122,8 @@ impl IncomingSnapshot {
     pub(crate) fn finish(mut self) -> io::Result<Snapshot> {
         let PartialSnapshot { path, file, .. } = self.partial.take().expect("the partial file is taken only by finish");
         let finished = file.sync_all().and_then(|()| SnapshotFile::open(path.clone(), true)).and_then(|file| {
-            let meta = file.check().map_err(|flaw| {
-                io::Error::new(io::ErrorKind::InvalidData, format!("the received snapshot is damaged: {flaw}"))
+            let meta = file.check().map_err(|defect| {
+                io::Error::new(io::ErrorKind::InvalidData, format!("the received snapshot is damaged: {defect}"))
             })?;
             Ok(Snapshot { meta, snapshot: file })
         });
@@ -137,10 +137,10 @@ impl IncomingSnapshot {
 
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
-        let mut arriving = self.store.incoming_state();
-        arriving.progress = None;
+        let mut incoming = self.store.incoming_state();
+        incoming.progress = None;
         if let Some(partial) = self.partial.take()
-            && let Some(PartialSnapshot { path, .. }) = arriving.partial.replace(partial)
+            && let Some(PartialSnapshot { path, .. }) = incoming.partial.replace(partial)
         {
             // If this fails, the next opening removes the file.
             let _ = fs::remove_file(path);

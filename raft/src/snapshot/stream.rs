@@ -40,8 +40,8 @@ impl fmt::Display for SnapshotError {
 }
 
 impl From<SnapshotError> for BoxError {
-    fn from(flaw: SnapshotError) -> Self {
-        flaw.to_string().into()
+    fn from(defect: SnapshotError) -> Self {
+        defect.to_string().into()
     }
 }
 
@@ -185,7 +185,7 @@ impl Read for StateReader {
             if self.is_at_end {
                 return Ok(0);
             }
-            self.next_record().map_err(|flaw| io::Error::new(io::ErrorKind::InvalidData, flaw.to_string()))?;
+            self.next_record().map_err(|defect| io::Error::new(io::ErrorKind::InvalidData, defect.to_string()))?;
         }
         let taken = into.len().min(self.record.len() - self.returned_bytes);
         into[..taken].copy_from_slice(&self.record[self.returned_bytes..self.returned_bytes + taken]);
@@ -196,7 +196,7 @@ impl Read for StateReader {
 
 /// Reads one record into `buffer` and verifies it.
 fn read_record<'a>(from: &mut impl Read, buffer: &'a mut Vec<u8>, place: &str) -> Result<Record<'a>, SnapshotError> {
-    let flawed = |source| SnapshotError::DamagedRecord { record: place.to_owned(), source };
+    let damaged = |source| SnapshotError::DamagedRecord { record: place.to_owned(), source };
     buffer.clear();
     let mut needed = HEADER_BYTES;
     loop {
@@ -207,8 +207,8 @@ fn read_record<'a>(from: &mut impl Read, buffer: &'a mut Vec<u8>, place: &str) -
             // The header contains the length of the body, which is then read if the file is long enough.
             Err(FrameError::Truncated { needed: more, .. }) if available == needed && more > needed => needed = more,
             Ok(_) => break,
-            Err(error) => return Err(flawed(error)),
+            Err(error) => return Err(damaged(error)),
         }
     }
-    berth_frame::decode(buffer).map_err(flawed)
+    berth_frame::decode(buffer).map_err(damaged)
 }

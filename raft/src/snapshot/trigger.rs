@@ -59,13 +59,13 @@ impl SnapshotTrigger {
         let bytes = payload_bytes + entries * ENTRY_OVERHEAD_BYTES;
         self.entries_since_snapshot.fetch_add(entries, Ordering::Relaxed);
         self.bytes_since_snapshot.fetch_add(bytes, Ordering::Relaxed);
-        let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
-        marks.total += bytes;
-        let total = marks.total;
-        if marks.bytes_at_index.back().is_none_or(|(_, before)| total - before >= MARK_INTERVAL_BYTES) {
-            marks.bytes_at_index.push_back((index, total));
-            if marks.bytes_at_index.len() > MAX_MARKS {
-                marks.bytes_at_index.pop_front();
+        let mut labels = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        labels.total += bytes;
+        let total = labels.total;
+        if labels.bytes_at_index.back().is_none_or(|(_, before)| total - before >= MARK_INTERVAL_BYTES) {
+            labels.bytes_at_index.push_back((index, total));
+            if labels.bytes_at_index.len() > MAX_MARKS {
+                labels.bytes_at_index.pop_front();
             }
         }
     }
@@ -73,9 +73,10 @@ impl SnapshotTrigger {
     /// Index of the last entry that can be purged: it is in the snapshot, and at least [`MAX_KEPT_LOG_BYTES`] of entries follow
     /// it.
     pub(crate) fn purgeable_up_to(&self, snapshot: u64) -> Option<u64> {
-        let marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_surplus = |(index, total): &&(u64, u64)| *index <= snapshot && marks.total - total >= MAX_KEPT_LOG_BYTES;
-        marks.bytes_at_index.iter().rev().find(is_surplus).map(|(index, _)| *index)
+        let labels = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_surplus =
+            |(index, total): &&(u64, u64)| *index <= snapshot && labels.total - total >= MAX_KEPT_LOG_BYTES;
+        labels.bytes_at_index.iter().rev().find(is_surplus).map(|(index, _)| *index)
     }
 
     /// Records the start of a snapshot.

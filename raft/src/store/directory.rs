@@ -72,8 +72,8 @@ pub(crate) fn open_with_sizes(root: &Path, member: u64, sizes: LogFileSizes) -> 
         let reason = format!("it is missing, although {} refers to it", root.join(CURRENT_FILE_NAME).display());
         return Err(OpenError::Incomplete { file: log, reason });
     }
-    let wal::OpenedWal { wal, tail, is_new: is_pristine } = wal::open(&log, member, sizes)?;
-    Ok(DataDirectory { engine: Arc::new(wal), tail, snapshots_dir: snapshots, log_dir: log, is_new: is_pristine, lock })
+    let wal::OpenedWal { wal, tail, is_new } = wal::open(&log, member, sizes)?;
+    Ok(DataDirectory { engine: Arc::new(wal), tail, snapshots_dir: snapshots, log_dir: log, is_new, lock })
 }
 
 /// Whether a member has ever used this directory.
@@ -87,11 +87,11 @@ fn refuse_foreign_files(root: &Path) -> Result<(), OpenError> {
         let name = entry.map_err(io_error("list the directory", root))?.file_name();
         let name = name.to_string_lossy();
         let is_generation = |name: &str| name.strip_prefix("gen-").is_some_and(|number| number.parse::<u64>().is_ok());
-        let is_ours = [LOCK_FILE_NAME, CURRENT_FILE_NAME, "CURRENT.new", SNAPSHOT_DIR_NAME, EXTRA_DIR, "lost+found"]
+        let is_own = [LOCK_FILE_NAME, CURRENT_FILE_NAME, "CURRENT.new", SNAPSHOT_DIR_NAME, EXTRA_DIR, "lost+found"]
             .contains(&name.as_ref())
             || is_generation(&name)
             || name.strip_prefix("new-").is_some_and(is_generation);
-        if !is_ours {
+        if !is_own {
             return Err(OpenError::ForeignFiles { path: root.to_owned(), reason: format!("it contains {name:?}") });
         }
     }
@@ -145,14 +145,14 @@ fn create_first_generation(root: &Path, member: u64, sizes: LogFileSizes, snapsh
             return Err(missing(format!("it is missing, although {} contains records", directory.display())));
         }
     } else {
-        let aside = root.join(format!("new-gen-{generation}"));
-        if aside.exists() {
+        let temporary = root.join(format!("new-gen-{generation}"));
+        if temporary.exists() {
             // It was never used: it gets its final name only when it is complete.
-            fs::remove_dir_all(&aside).map_err(io_error("remove", &aside))?;
+            fs::remove_dir_all(&temporary).map_err(io_error("remove", &temporary))?;
         }
-        files::create_directory(&aside).map_err(io_error("create the directory", &aside))?;
-        wal::create(&aside, member, sizes).map_err(io_error("write", &aside))?;
-        fs::rename(&aside, &directory).map_err(io_error("rename", &aside))?;
+        files::create_directory(&temporary).map_err(io_error("create the directory", &temporary))?;
+        wal::create(&temporary, member, sizes).map_err(io_error("write", &temporary))?;
+        fs::rename(&temporary, &directory).map_err(io_error("rename", &temporary))?;
         sync_directory(root).map_err(io_error("sync", root))?;
     }
     write_current(root, &CurrentV1 { member, generation })?;
@@ -160,13 +160,13 @@ fn create_first_generation(root: &Path, member: u64, sizes: LogFileSizes, snapsh
 }
 
 fn write_current(root: &Path, current: &CurrentV1) -> Result<(), OpenError> {
-    let aside = root.join("CURRENT.new");
+    let temporary = root.join("CURRENT.new");
     let bytes = berth_frame::encode_value(kind::CURRENT, VERSION, current).expect("two numbers are always encodable");
     let write = || {
-        let mut file = files::create(&aside)?;
+        let mut file = files::create(&temporary)?;
         file.write_all(&bytes)?;
         file.sync_all()?;
-        fs::rename(&aside, root.join(CURRENT_FILE_NAME))?;
+        fs::rename(&temporary, root.join(CURRENT_FILE_NAME))?;
         sync_directory(root)?;
         let Some(parent) = root.parent() else { return Ok(()) };
         match sync_directory(if parent.as_os_str().is_empty() { Path::new(".") } else { parent }) {
@@ -175,7 +175,7 @@ fn write_current(root: &Path, current: &CurrentV1) -> Result<(), OpenError> {
             done => done,
         }
     };
-    write().map_err(io_error("write", &aside))
+    write().map_err(io_error("write", &temporary))
 }
 
 fn generation_directory(root: &Path, generation: u64) -> PathBuf {

@@ -78,9 +78,9 @@ impl SharedLog {
     }
 
     /// Reports the duration of a barrier.
-    pub(crate) fn report_barrier(&self, took: Duration) {
+    pub(crate) fn report_barrier(&self, elapsed: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        (self.barrier_observer)(took);
+        (self.barrier_observer)(elapsed);
     }
 
     /// Releases the log and the lock on the directory.

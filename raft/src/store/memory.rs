@@ -109,8 +109,8 @@ impl SimulatedDisk {
     }
 
     /// Injects a bug into the disk.
-    pub fn inject_bug(&self, flaw: DiskBug) {
-        self.lock().bug = flaw;
+    pub fn inject_bug(&self, bug: DiskBug) {
+        self.lock().bug = bug;
     }
 
     /// Number of batches that a crash could lose now.
@@ -212,10 +212,11 @@ impl Engine for SimulatedDisk {
         let mut state = self.lock();
         state.check_failure()?;
         let mut changes: Vec<PendingRecord> = Vec::new();
-        for Frame { bytes, records: made } in batch.frames {
-            let ends = made.iter().skip(1).map(|change| change.offset).chain([bytes.len()]);
-            changes
-                .extend(made.iter().zip(ends).map(|(change, end)| (change.action, bytes[change.offset..end].into())));
+        for Frame { bytes, records: created } in batch.frames {
+            let ends = created.iter().skip(1).map(|change| change.offset).chain([bytes.len()]);
+            changes.extend(
+                created.iter().zip(ends).map(|(change, end)| (change.action, bytes[change.offset..end].into())),
+            );
         }
         for write in &changes {
             state.visible.apply(write);

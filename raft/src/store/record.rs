@@ -94,7 +94,7 @@ struct AddressV2 {
     api_addr: String,
     domain: String,
     lineage: u64,
-    is_seated: bool,
+    has_joined: bool,
     replaces: Option<u64>,
 }
 
@@ -180,16 +180,9 @@ impl MembershipV1 {
 impl From<&Membership> for MembershipV2 {
     fn from(membership: &Membership) -> Self {
         let address = |(id, address): (&u64, &MemberInfo)| {
-            let MemberInfo {
-                name,
-                raft_addr,
-                api_addr,
-                failure_domain: domain,
-                lineage,
-                has_joined: is_seated,
-                replaces,
-            } = address.clone();
-            (*id, AddressV2 { name, raft_addr, api_addr, domain, lineage, is_seated, replaces })
+            let MemberInfo { name, raft_addr, api_addr, failure_domain: domain, lineage, has_joined, replaces } =
+                address.clone();
+            (*id, AddressV2 { name, raft_addr, api_addr, domain, lineage, has_joined, replaces })
         };
         Self { configs: membership.get_joint_config().clone(), members: membership.nodes().map(address).collect() }
     }
@@ -198,19 +191,8 @@ impl From<&Membership> for MembershipV2 {
 impl MembershipV2 {
     fn into_membership(self) -> Result<Membership, FrameError> {
         let Self { configs, members } = self;
-        let address = |(id, AddressV2 { name, raft_addr, api_addr, domain, lineage, is_seated, replaces })| {
-            (
-                id,
-                MemberInfo {
-                    name,
-                    raft_addr,
-                    api_addr,
-                    failure_domain: domain,
-                    lineage,
-                    has_joined: is_seated,
-                    replaces,
-                },
-            )
+        let address = |(id, AddressV2 { name, raft_addr, api_addr, domain, lineage, has_joined, replaces })| {
+            (id, MemberInfo { name, raft_addr, api_addr, failure_domain: domain, lineage, has_joined, replaces })
         };
         build_membership(configs, members.into_iter().map(address).collect())
     }

@@ -247,15 +247,15 @@ impl Engine for RecordingEngine {
 
 fn open_recording_store() -> (Arc<RecordingEngine>, std_mpsc::Sender<std::io::Result<()>>, LogStore, LogCloser) {
     let (allow, barriers) = std_mpsc::channel();
-    let diary = Arc::new(RecordingEngine { events: Mutex::default(), barriers: Mutex::new(barriers) });
-    let engine: Arc<dyn Engine> = Arc::clone(&diary) as _;
+    let recorder = Arc::new(RecordingEngine { events: Mutex::default(), barriers: Mutex::new(barriers) });
+    let engine: Arc<dyn Engine> = Arc::clone(&recorder) as _;
     let (store, closer) = LogStore::start(engine, Tail::new(None, None, None), Box::new(())).unwrap();
-    (diary, allow, store, closer)
+    (recorder, allow, store, closer)
 }
 
 #[tokio::test]
 async fn appends_are_acknowledged_after_a_shared_barrier() {
-    let (diary, allow, mut store, closer) = open_recording_store();
+    let (recorder, allow, mut store, closer) = open_recording_store();
     let mut flushed = Vec::new();
     for index in 0..50 {
         let (done, answer) = Types::oneshot();
@@ -273,7 +273,7 @@ async fn appends_are_acknowledged_after_a_shared_barrier() {
     for answer in flushed {
         answer.await.unwrap().unwrap();
     }
-    let events = diary.events.lock().unwrap().clone();
+    let events = recorder.events.lock().unwrap().clone();
     assert!(events.iter().filter(|event| *event == "barrier").count() <= 2, "{events:?}");
     assert_eq!(events.last().unwrap(), "barrier");
     drop(allow.send(Ok(())));
@@ -282,14 +282,14 @@ async fn appends_are_acknowledged_after_a_shared_barrier() {
 
 #[tokio::test]
 async fn vote_is_saved_only_after_barrier() {
-    let (diary, allow, mut store, closer) = open_recording_store();
+    let (recorder, allow, mut store, closer) = open_recording_store();
     let mut reader = store.get_log_reader().await;
     let vote = Vote::new(3, 1);
     let saving = tokio::spawn(async move {
         store.save_vote(&vote).await.unwrap();
         store
     });
-    while diary.events.lock().unwrap().is_empty() {
+    while recorder.events.lock().unwrap().is_empty() {
         tokio::task::yield_now().await;
     }
     assert!(!saving.is_finished());
@@ -297,7 +297,7 @@ async fn vote_is_saved_only_after_barrier() {
     allow.send(Ok(())).unwrap();
     drop(saving.await.unwrap());
     assert_eq!(reader.read_vote().await.unwrap(), Some(vote));
-    assert_eq!(*diary.events.lock().unwrap(), ["write 1", "barrier"]);
+    assert_eq!(*recorder.events.lock().unwrap(), ["write 1", "barrier"]);
     drop(allow.send(Ok(())));
     closer.close().await;
 }

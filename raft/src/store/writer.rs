@@ -272,10 +272,10 @@ fn sync_write(shared: &SharedLog, written: UnsyncedWrite) -> io::Result<()> {
         return Ok(());
     }
     catch_panic(|| {
-        let begun = Instant::now();
+        let started = Instant::now();
         delay_write_for_test();
         shared.engine()?.barrier()?;
-        shared.report_barrier(begun.elapsed());
+        shared.report_barrier(started.elapsed());
         if let Some(index) = written.last {
             shared.tail().mark_written(index);
         }
@@ -291,8 +291,8 @@ fn delay_write_for_test() {
 
     static DELAY_FILE: LazyLock<Option<std::ffi::OsString>> =
         LazyLock::new(|| std::env::var_os("BERTH_TEST_SLOW_DISK"));
-    let wanted = DELAY_FILE.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
-    let millis = wanted.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+    let desired = DELAY_FILE.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
+    let millis = desired.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
     if millis > 0 {
         std::thread::sleep(std::time::Duration::from_millis(millis));
     }

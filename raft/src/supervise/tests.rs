@@ -65,9 +65,10 @@ async fn member_reopens_after_disk_failure() {
         assert_eq!(handle.status().state, ServiceState::Running);
         propose(&handle, "again").await.unwrap();
         handle.read_barrier(ReadMode::Index, TEST_TIMEOUT).await.unwrap();
-        let seen = journal.0.lock().unwrap().clone();
-        let times = |text: &'static str| seen.iter().filter(|one| **one == Bytes::from_static(text.as_bytes())).count();
-        assert_eq!((times("kept"), times("again"), times("refused")), (round, round, 0), "{seen:?}");
+        let events = journal.0.lock().unwrap().clone();
+        let times =
+            |text: &'static str| events.iter().filter(|one| **one == Bytes::from_static(text.as_bytes())).count();
+        assert_eq!((times("kept"), times("again"), times("refused")), (round, round, 0), "{events:?}");
         assert_eq!(handle.metrics().reopen_count(), u64::try_from(round).unwrap());
     }
     handle.shutdown().await;

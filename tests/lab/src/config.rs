@@ -14,8 +14,8 @@ struct Tls {
 }
 
 impl Tls {
-    fn in_dir(folder: &Path) -> Self {
-        let file = |name| path_to_string(&folder.join("tls").join(name));
+    fn in_dir(dir: &Path) -> Self {
+        let file = |name| path_to_string(&dir.join("tls").join(name));
         Self { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") }
     }
 }
@@ -107,7 +107,7 @@ pub(crate) fn render_member_config(plan: &Plan, member: &Member) -> String {
 }
 
 fn controller_config(plan: &Plan, member: &Member) -> ControllerConfig {
-    let folder = plan.member_dir(member);
+    let dir = plan.member_dir(member);
     let members = plan.configured_controllers().map(|member| BootstrapMember {
         id: member.id,
         name: member.name.clone(),
@@ -116,36 +116,36 @@ fn controller_config(plan: &Plan, member: &Member) -> ControllerConfig {
     });
     ControllerConfig {
         name: member.name.clone(),
-        data_dir: path_to_string(&folder.join("data")),
+        data_dir: path_to_string(&dir.join("data")),
         api_listen: member.api_address().to_string(),
         raft_listen: member.raft_address().to_string(),
         metrics_listen: member.metrics_address().to_string(),
-        sealing_key: path_to_string(&folder.join("sealing.key")),
+        sealing_key: path_to_string(&dir.join("sealing.key")),
         authority: path_to_string(&plan.authority_dir()),
-        tls: Tls::in_dir(&folder),
+        tls: Tls::in_dir(&dir),
         bootstrap: Bootstrap { cluster: plan.cluster.clone(), members: members.collect() },
     }
 }
 
 fn hostd_config(plan: &Plan, member: &Member) -> HostdConfig {
-    let folder = plan.member_dir(member);
+    let dir = plan.member_dir(member);
     HostdConfig {
         name: member.name.clone(),
-        data_dir: path_to_string(&folder.join("data")),
+        data_dir: path_to_string(&dir.join("data")),
         listen: member.api_address().to_string(),
         address: member.api_address().to_string(),
         controllers: controller_addresses(plan),
-        images_dir: path_to_string(&folder.join("images")),
-        volumes_dir: path_to_string(&folder.join("volumes")),
+        images_dir: path_to_string(&dir.join("images")),
+        volumes_dir: path_to_string(&dir.join("volumes")),
         run_dir: "/run/berth",
-        console_log_dir: path_to_string(&folder.join("consoles")),
+        console_log_dir: path_to_string(&dir.join("consoles")),
         libvirt_uri: "qemu:///system",
         sysfs_root: "/",
         // All hosts share the CPUs of the machine, so cores reserved for one host would not stay free.
         host_cores: 0,
         hugepages_2m: plan.slice.hugepages_2m,
         host_memory: "256MiB",
-        tls: Tls::in_dir(&folder),
+        tls: Tls::in_dir(&dir),
         lab_slice: LabSlice {
             cpus: plan.slice.cpus.clone(),
             memory: format!("{}MiB", plan.slice.memory_mib),
@@ -154,9 +154,9 @@ fn hostd_config(plan: &Plan, member: &Member) -> HostdConfig {
     }
 }
 
-/// Content of `config.yaml` for a client whose certificate is in `folder`: JSON, which is also YAML.
-pub(crate) fn render_client_config(plan: &Plan, folder: &Path) -> String {
-    let file = |name| path_to_string(&folder.join(name));
+/// Content of `config.yaml` for a client whose certificate is in `dir`: JSON, which is also YAML.
+pub(crate) fn render_client_config(plan: &Plan, dir: &Path) -> String {
+    let file = |name| path_to_string(&dir.join(name));
     let (ca, cert, key) = (file("ca.pem"), file("cert.pem"), file("key.pem"));
     let cluster = ClientCluster { name: "lab", endpoints: controller_addresses(plan), ca, cert, key };
     let client = ClientConfig { current: "lab", clusters: [cluster] };

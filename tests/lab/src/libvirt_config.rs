@@ -90,7 +90,7 @@ fn copy_changed_files(from: &Path, to: &Path) -> Result<bool> {
         }
         any = true;
         let bytes = fs::read(&source).with_io_context("read", &source)?;
-        if fs::read(&target).is_ok_and(|there| there == bytes) {
+        if fs::read(&target).is_ok_and(|existing| existing == bytes) {
             continue;
         }
         fs::create_dir_all(to).with_io_context("create", to)?;
@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn copy_skips_partial_files_and_missing_caches() {
-        let folder = tempfile::tempdir().unwrap();
-        let (from, to) = (folder.path().join("from"), folder.path().join("to"));
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         assert!(!copy_changed_files(&from, &to).unwrap());
         fs::create_dir(&from).unwrap();
         fs::write(from.join("a.xml"), "found").unwrap();

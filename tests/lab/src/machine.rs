@@ -69,17 +69,17 @@ pub(crate) struct LabLock {
 fn lock_file(path: &Path, open: impl Fn() -> io::Result<File>, arg: FlockArg) -> Result<Option<Flock<File>>> {
     loop {
         let file = open().with_io_context("open", path)?;
-        let held = match Flock::lock(file, arg) {
-            Ok(held) => held,
+        let lock = match Flock::lock(file, arg) {
+            Ok(lock) => lock,
             Err((_, Errno::EWOULDBLOCK)) => return Ok(None),
             Err((_, Errno::EINTR)) => continue,
             Err((_, error)) => return Err(error).with_io_context("lock", path),
         };
         let same = |now: fs::Metadata, then: fs::Metadata| (now.dev(), now.ino()) == (then.dev(), then.ino());
-        if let (Ok(now), Ok(then)) = (fs::metadata(path), held.metadata())
+        if let (Ok(now), Ok(then)) = (fs::metadata(path), lock.metadata())
             && same(now, then)
         {
-            return Ok(Some(held));
+            return Ok(Some(lock));
         }
     }
 }
@@ -111,7 +111,7 @@ fn try_lock_lab(number: u8) -> Result<Option<LabLock>> {
         fs::create_dir_all(REGISTRY_DIR)?;
         OpenOptions::new().create(true).truncate(false).write(true).open(&path)
     };
-    Ok(lock_file(&path, open, FlockArg::LockExclusiveNonblock)?.map(|held| LabLock { number, _lock: held }))
+    Ok(lock_file(&path, open, FlockArg::LockExclusiveNonblock)?.map(|lock| LabLock { number, _lock: lock }))
 }
 
 impl LabLock {
@@ -200,8 +200,8 @@ impl MachineLock {
             fs::create_dir_all(path)?;
             File::open(path)
         };
-        let held = lock_file(path, open, FlockArg::LockExclusive)?.expect("a blocking lock is granted");
-        Ok(Self { _lock: held })
+        let lock = lock_file(path, open, FlockArg::LockExclusive)?.expect("a blocking lock is granted");
+        Ok(Self { _lock: lock })
     }
 
     /// Sets the number of hugepages for lab `number`, and the kernel's pool to the sum for all labs.
@@ -222,23 +222,23 @@ impl MachineLock {
         } else {
             pool.labs.insert(number, pages);
         }
-        let wanted = pool.total_pages();
+        let desired = pool.total_pages();
         if pages > 0 {
             store_json(&path, &pool)?;
         }
         // Check first: before the kernel provides fewer pages than requested, it would push everything else out of
         // memory.
         let now = nr_hugepages()?;
-        let possible = wanted.saturating_sub(now).saturating_mul(2 << 20) < available_memory()?;
-        let given = if possible { resize_hugepage_pool(wanted)? } else { now };
-        if given < wanted {
+        let possible = desired.saturating_sub(now).saturating_mul(2 << 20) < available_memory()?;
+        let given = if possible { resize_hugepage_pool(desired)? } else { now };
+        if given < desired {
             let back = before.as_ref().map_or(pool.before, HugepageReservations::total_pages);
             fs::write(NR_HUGEPAGES_PATH, back.to_string()).with_io_context("write", NR_HUGEPAGES_PATH)?;
             match &before {
                 Some(before) => store_json(&path, before)?,
                 None => remove_file(&path)?,
             }
-            return Err(Error::NotEnoughHugepages { required: wanted, provided: given });
+            return Err(Error::NotEnoughHugepages { required: desired, provided: given });
         }
         if pool.labs.is_empty() { remove_file(&path) } else { store_json(&path, &pool) }
     }
@@ -277,15 +277,15 @@ pub(crate) fn nr_hugepages() -> Result<u64> {
 
 /// Sets the size of the pool and returns what the kernel provided. If memory is fragmented, compacts it and tries
 /// again.
-fn resize_hugepage_pool(wanted: u64) -> Result<u64> {
+fn resize_hugepage_pool(desired: u64) -> Result<u64> {
     let mut given = nr_hugepages()?;
     for _ in 0..4 {
-        if given == wanted {
+        if given == desired {
             break;
         }
-        fs::write(NR_HUGEPAGES_PATH, wanted.to_string()).with_io_context("write", NR_HUGEPAGES_PATH)?;
+        fs::write(NR_HUGEPAGES_PATH, desired.to_string()).with_io_context("write", NR_HUGEPAGES_PATH)?;
         let now = nr_hugepages()?;
-        if now >= wanted {
+        if now >= desired {
             return Ok(now);
         }
         given = now;

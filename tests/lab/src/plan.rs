@@ -31,10 +31,10 @@ pub struct Binaries {
 
 impl Binaries {
     /// Berth's programs in this directory, and the machine's libvirtd.
-    pub fn in_dir(folder: &Path) -> Self {
+    pub fn in_dir(dir: &Path) -> Self {
         Self {
-            controller: folder.join("berth-controller"),
-            hostd: folder.join("berth-hostd"),
+            controller: dir.join("berth-controller"),
+            hostd: dir.join("berth-hostd"),
             libvirtd: crate::tool::find_program("libvirtd").unwrap_or_else(|| PathBuf::from("/usr/sbin/libvirtd")),
         }
     }
@@ -124,9 +124,9 @@ pub(crate) struct Plan {
 /// The members of lab `number`. The last `empty` controllers are empty machines.
 pub(crate) fn build_members(number: u8, formed: u8, empty: u8, hosts: u8) -> Result<Vec<Member>, Error> {
     let controllers = formed.saturating_add(empty);
-    for (what, limit, asked) in [("controllers", MAX_CONTROLLERS, controllers), ("hosts", MAX_HOSTS, hosts)] {
-        if asked > limit {
-            return Err(Error::TooManyMembers { member_kind: what, limit, requested: asked });
+    for (what, limit, requested) in [("controllers", MAX_CONTROLLERS, controllers), ("hosts", MAX_HOSTS, hosts)] {
+        if requested > limit {
+            return Err(Error::TooManyMembers { member_kind: what, limit, requested });
         }
     }
     let member = |kind, id, letter, first: u8| Member {

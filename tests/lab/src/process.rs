@@ -89,12 +89,12 @@ fn parse_stat(stat: &str) -> Option<(char, u64)> {
     Some((state, fields.nth(18)?.parse().ok()?))
 }
 
-/// Calls `ask` until it returns a value or the time is over. The pause grows from 2 ms to 200 ms.
-pub(crate) fn poll<T>(limit: Duration, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
+/// Calls `check` until it returns a value or the time is over. The pause grows from 2 ms to 200 ms.
+pub(crate) fn poll<T>(limit: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
     let until = Instant::now() + limit;
     let mut pause = Duration::from_millis(2);
     loop {
-        if let Some(answer) = ask() {
+        if let Some(answer) = check() {
             return Some(answer);
         }
         let left = until.saturating_duration_since(Instant::now());
@@ -139,10 +139,10 @@ fn scan_processes(number: u8) -> (Vec<ProcessIdentity>, bool) {
         network_namespaces(number).iter().filter_map(|name| namespace_id(format!("/run/netns/{name}"))).collect();
     let ours = [namespace_id("/proc/self/ns/net"), namespace_id("/proc/self/ns/mnt")].into_iter().flatten().collect();
     let now = uptime_ticks();
-    let unsure = candidates
+    let unconfirmed = candidates
         .iter()
         .any(|candidate| candidate.in_exec && candidate.identity.start_time.saturating_add(MAX_STARTUP_TICKS) > now);
-    (select_lab_processes(&candidates, theirs, &ours), unsure)
+    (select_lab_processes(&candidates, theirs, &ours), unconfirmed)
 }
 
 /// Ten seconds, because the kernel counts 100 ticks per second: longer than a process of a lab needs from its start to
@@ -185,7 +185,7 @@ fn select_lab_processes(
 
 fn inspect_process(pid: i32, number: u8) -> Option<ScannedProcess> {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-    let mark = format!("{LAB_NUMBER_VARIABLE}={number}");
+    let variable = format!("{LAB_NUMBER_VARIABLE}={number}");
     // Kernel threads have an empty environment too, but no executable.
     let in_exec = environment.is_empty() && fs::read_link(format!("/proc/{pid}/exe")).is_ok();
     Some(ScannedProcess {
@@ -193,7 +193,7 @@ fn inspect_process(pid: i32, number: u8) -> Option<ScannedProcess> {
         in_exec,
         network_namespace: namespace_id(format!("/proc/{pid}/ns/net")),
         mount_namespace: namespace_id(format!("/proc/{pid}/ns/mnt")),
-        has_lab_variable: environment.split(|byte| *byte == 0).any(|entry| entry == mark.as_bytes()),
+        has_lab_variable: environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes()),
     })
 }
 
@@ -219,13 +219,13 @@ pub(crate) fn kill_all(number: u8, limit: Duration) -> Result<Vec<ProcessIdentit
     let mut problem = None;
     let gone = poll(limit, || {
         // Searched again in each round, to find processes that were forked between the search and the signal.
-        let (left, unsure) = scan_processes(number);
+        let (left, unconfirmed) = scan_processes(number);
         for process in &left {
             if let Err(error) = process.signal(Signal::SIGKILL) {
                 problem.get_or_insert(error);
             }
         }
-        (left.is_empty() && !unsure).then_some(())
+        (left.is_empty() && !unconfirmed).then_some(())
     });
     match problem {
         Some(problem) => Err(problem),

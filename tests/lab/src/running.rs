@@ -40,15 +40,15 @@ impl Lab {
         }
         let mut child = command.spawn().with_io_context("run", command.get_program())?;
         let identity = ProcessIdentity::of(child.id().cast_signed());
-        let said = child.stdout.take();
+        let text = child.stdout.take();
         self.children.lock().unwrap_or_else(PoisonError::into_inner).push(child);
         let Some(identity) = identity else {
             return Err(self.not_running_error(&process.name));
         };
         machine::store_json(&self.plan.pid_file(&process.name), &identity)?;
-        if let Some(said) = said {
+        if let Some(text) = text {
             let mut line = String::new();
-            BufReader::new(said).read_line(&mut line).with_io_context("read from", &log_path)?;
+            BufReader::new(text).read_line(&mut line).with_io_context("read from", &log_path)?;
             if line.trim() != "ready" {
                 return Err(self.not_running_error(&process.name));
             }
@@ -194,9 +194,9 @@ impl Lab {
                 command
             }
             Program::Libvirtd | Program::Controller | Program::Hostd => {
-                let entering = self.nsenter_command(member)?;
+                let nsenter = self.nsenter_command(member)?;
                 let mut command = command_with_clean_env("setsid", plan.number);
-                command.arg(entering.get_program()).args(entering.get_args());
+                command.arg(nsenter.get_program()).args(nsenter.get_args());
                 command
             }
         };
@@ -253,10 +253,10 @@ fn is_listening(pid: i32, port: u16) -> bool {
 }
 
 fn has_listener(table: &str, port: u16) -> bool {
-    let wanted = format!(":{port:04X}");
+    let desired = format!(":{port:04X}");
     table.lines().skip(1).any(|line| {
         let mut fields = line.split_whitespace().skip(1);
-        let local = fields.next().is_some_and(|local| local.ends_with(&wanted));
+        let local = fields.next().is_some_and(|local| local.ends_with(&desired));
         // 0A is TCP_LISTEN.
         local && fields.nth(1) == Some("0A")
     })
@@ -265,8 +265,8 @@ fn has_listener(table: &str, port: u16) -> bool {
 /// The digest of a file in hexadecimal digits. coreutils is many times faster than a debug build.
 pub(crate) fn sha256(file: &Path) -> Result<String> {
     let output = tool::run(Command::new("sha256sum").arg("--zero").arg(file))?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    Ok(said.split_whitespace().next().unwrap_or_default().to_owned())
+    let text = String::from_utf8_lossy(&output.stdout);
+    Ok(text.split_whitespace().next().unwrap_or_default().to_owned())
 }
 
 pub(crate) fn link_or_copy(from: &Path, to: &Path) -> Result<()> {

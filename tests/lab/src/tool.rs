@@ -21,7 +21,7 @@ pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .chain(["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from))
-        .map(|folder| folder.join(name))
+        .map(|dir| dir.join(name))
         .find(|candidate| candidate.is_file())
 }
 
@@ -65,8 +65,8 @@ fn command_error(command: &Command, output: &Output) -> Error {
         .chain(command.get_args())
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
-    let said = String::from_utf8_lossy(&output.stderr);
-    Error::CommandFailed { command: words.join(" "), output: format!("{}: {}", output.status, said.trim()) }
+    let text = String::from_utf8_lossy(&output.stderr);
+    Error::CommandFailed { command: words.join(" "), output: format!("{}: {}", output.status, text.trim()) }
 }
 
 /// The last lines of a file; empty if it does not exist.

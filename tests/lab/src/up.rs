@@ -133,7 +133,7 @@ fn check_memory(options: &Options) -> Result<()> {
 fn prepare_state_dir(path: &Path) -> Result<PathBuf> {
     fs::create_dir_all(path).with_io_context("create", path)?;
     let path = fs::canonicalize(path).with_io_context("find", path)?;
-    let refuse = |why| Err(Error::InvalidStateDir { path: path.clone(), reason: why });
+    let refuse = |reason| Err(Error::InvalidStateDir { path: path.clone(), reason });
     if SHADOWED_PATHS.iter().any(|hidden| path.starts_with(hidden)) {
         return refuse(
             "hosts have their own files under this path; choose another directory, such as /var/tmp/lab".to_owned(),
@@ -164,9 +164,9 @@ fn remove_crashed_labs(shared: &MachineLock, state_dir: &Path) -> Result<()> {
             continue;
         };
         let record = claim.read_record()?;
-        let here = record.as_ref().is_some_and(|record| record.state_dir == state_dir);
+        let is_same_lab = record.as_ref().is_some_and(|record| record.state_dir == state_dir);
         let dead = match machine::has_crashed(&claim)? {
-            Some(false) if here => {
+            Some(false) if is_same_lab => {
                 let whole = match Lab::attach(state_dir) {
                     Ok(lab) => lab.is_up()?,
                     Err(Error::NoLab(_)) => false,
@@ -189,8 +189,8 @@ fn remove_crashed_labs(shared: &MachineLock, state_dir: &Path) -> Result<()> {
 }
 
 /// Locks the requested number, or the lowest free one.
-fn lock_free_number(shared: &MachineLock, asked: Option<u8>) -> Result<LabLock> {
-    for number in (0..MAX_LABS).filter(|number| asked.is_none_or(|asked| asked == *number)) {
+fn lock_free_number(shared: &MachineLock, requested: Option<u8>) -> Result<LabLock> {
+    for number in (0..MAX_LABS).filter(|number| requested.is_none_or(|requested| requested == *number)) {
         let Some(claim) = machine::lock_lab(number)? else { continue };
         if claim.read_record()?.is_some() {
             continue;
@@ -204,7 +204,7 @@ fn lock_free_number(shared: &MachineLock, asked: Option<u8>) -> Result<LabLock> 
             return Ok(claim);
         }
     }
-    Err(asked.map_or(Error::NoFreeNumber(MAX_LABS), Error::LabInUse))
+    Err(requested.map_or(Error::NoFreeNumber(MAX_LABS), Error::LabInUse))
 }
 
 /// Reads the description of the lab in a state directory; `None` if there is none.
@@ -230,20 +230,20 @@ fn prepare_files(plan: &Plan) -> Result<()> {
     }
     machine::store_json(&plan.state_dir.join(DESCRIPTION_FILE), plan)?;
     let authority = Authority::generate(&plan.cluster, validity())?;
-    for folder in [plan.authority_dir(), plan.logs_dir(), plan.state_dir.join("pids")] {
-        create_dir(&folder)?;
+    for dir in [plan.authority_dir(), plan.logs_dir(), plan.state_dir.join("pids")] {
+        create_dir(&dir)?;
     }
     authority.save(&plan.authority_dir())?;
     let sealing = SealingKey::generate()?;
     for member in &plan.members {
-        let folder = plan.member_dir(member);
+        let dir = plan.member_dir(member);
         if member.empty {
-            create_dir(&folder)?;
+            create_dir(&dir)?;
             continue;
         }
-        let tls = folder.join("tls");
+        let tls = dir.join("tls");
         create_dir(&tls)?;
-        create_dir(&folder.join("data"))?;
+        create_dir(&dir.join("data"))?;
         let role = match member.kind {
             MemberKind::Controller => Role::Controller,
             MemberKind::Host => Role::Host,
@@ -252,8 +252,8 @@ fn prepare_files(plan: &Plan) -> Result<()> {
         authority.issue(&identity, &subject_alt_names(member), validity())?.save(&tls)?;
         write_file(&plan.config_path(member), &config::render_member_config(plan, member))?;
         match member.kind {
-            MemberKind::Controller => sealing.save(&folder.join("sealing.key"))?,
-            MemberKind::Host => prepare_host_files(&folder)?,
+            MemberKind::Controller => sealing.save(&dir.join("sealing.key"))?,
+            MemberKind::Host => prepare_host_files(&dir)?,
         }
     }
     let operator = Identity::new(&plan.cluster, Role::Operator, "admin")?;
@@ -261,28 +261,28 @@ fn prepare_files(plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-fn prepare_host_files(folder: &Path) -> Result<()> {
+fn prepare_host_files(dir: &Path) -> Result<()> {
     for below in ["images", "volumes"].into_iter().chain(libvirt_config::BIND_MOUNTS.map(|(below, _)| below)) {
-        create_dir(&folder.join(below))?;
+        create_dir(&dir.join(below))?;
     }
     let path = "/proc/sys/kernel/random/uuid";
     let uuid = fs::read_to_string(path).with_io_context("read", path)?;
-    let settings = folder.join("etc-libvirt");
+    let settings = dir.join("etc-libvirt");
     write_file(&settings.join("libvirtd.conf"), &libvirt_config::libvirtd_conf(uuid.trim()))?;
     write_file(&settings.join("qemu.conf"), &libvirt_config::qemu_conf())
 }
 
 pub(crate) fn save_client(plan: &Plan, label: &str, issued: &IssuedCertificate) -> Result<ClientFiles> {
-    let folder = plan.state_dir.join("clients").join(label);
-    create_dir(&folder)?;
-    issued.save(&folder)?;
-    let config = folder.join("config.yaml");
-    write_file(&config, &config::render_client_config(plan, &folder))?;
-    Ok(ClientFiles { dir: folder, config_path: config })
+    let dir = plan.state_dir.join("clients").join(label);
+    create_dir(&dir)?;
+    issued.save(&dir)?;
+    let config = dir.join("config.yaml");
+    write_file(&config, &config::render_client_config(plan, &dir))?;
+    Ok(ClientFiles { dir, config_path: config })
 }
 
-fn create_dir(folder: &Path) -> Result<()> {
-    fs::create_dir_all(folder).with_io_context("create", folder)
+fn create_dir(dir: &Path) -> Result<()> {
+    fs::create_dir_all(dir).with_io_context("create", dir)
 }
 
 fn write_file(path: &Path, text: &str) -> Result<()> {
@@ -392,7 +392,7 @@ fn clear_state_dir(state_dir: &Path) -> Result<()> {
 }
 
 /// Mounts below a directory in the machine's own namespace, the deepest first.
-fn mounts_below(folder: &Path) -> Result<Vec<PathBuf>> {
+fn mounts_below(dir: &Path) -> Result<Vec<PathBuf>> {
     let path = "/proc/self/mountinfo";
     let text = fs::read_to_string(path).with_io_context("read", path)?;
     // The kernel writes the few characters that would break the line as octal numbers.
@@ -400,7 +400,7 @@ fn mounts_below(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut below: Vec<_> = text
         .lines()
         .filter_map(|line| Some(PathBuf::from(plain(line.split(' ').nth(4)?))))
-        .filter(|point| point.starts_with(folder))
+        .filter(|point| point.starts_with(dir))
         .collect();
     below.reverse();
     Ok(below)

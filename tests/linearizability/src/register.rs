@@ -63,7 +63,7 @@ pub type RegisterOperation = Operation<Input, Output>;
 
 impl RegisterState {
     fn may_have_version(&self, version: Version) -> bool {
-        self.version.map_or(version > self.last_known_version, |held| held == version)
+        self.version.map_or(version > self.last_known_version, |current| current == version)
     }
 }
 
@@ -77,22 +77,22 @@ impl Model for Register {
     }
 
     fn apply(&self, state: &RegisterState, input: &Input, output: Option<&Output>) -> Option<RegisterState> {
-        let held = |value, version: Version| {
+        let state_with = |value, version: Version| {
             Some(RegisterState { value, version: Some(version), last_known_version: version })
         };
         match (*input, output.copied()) {
             (Input::Read, Some(Output::Seen { value, version })) => {
-                if state.value == value && state.may_have_version(version) { held(value, version) } else { None }
+                if state.value == value && state.may_have_version(version) { state_with(value, version) } else { None }
             }
             (Input::Write(value), Some(Output::Changed { version })) => {
                 if version > state.last_known_version {
-                    held(value, version)
+                    state_with(value, version)
                 } else {
                     None
                 }
             }
             (Input::Swap { expected, value }, Some(Output::Changed { version })) => {
-                if state.may_have_version(expected) && version > expected { held(value, version) } else { None }
+                if state.may_have_version(expected) && version > expected { state_with(value, version) } else { None }
             }
             (Input::Swap { expected, .. }, Some(Output::Refused)) => {
                 (state.version != Some(expected)).then_some(*state)
@@ -135,10 +135,10 @@ impl Model for Register {
 /// The result is linearizable if and only if the original is, provided that no value is written twice.
 pub fn resolve_unknown_outcomes(history: &[RegisterOperation]) -> Vec<RegisterOperation> {
     // The first response that contains each value.
-    let mut seen: HashMap<Value, (Timestamp, Version)> = HashMap::new();
+    let mut observed: HashMap<Value, (Timestamp, Version)> = HashMap::new();
     for operation in history {
         if let Some((at, Output::Seen { value, version })) = operation.answer() {
-            let first = seen.entry(*value).or_insert((at, *version));
+            let first = observed.entry(*value).or_insert((at, *version));
             *first = (*first).min((at, *version));
         }
     }
@@ -151,7 +151,7 @@ pub fn resolve_unknown_outcomes(history: &[RegisterOperation]) -> Vec<RegisterOp
             // A read without a response gives no information.
             return None;
         };
-        match seen.get(value) {
+        match observed.get(value) {
             Some((at, version)) if operation.invoked_at <= *at => {
                 operation.outcome = Outcome::Answered { at: *at, output: Output::Changed { version: *version } };
             }

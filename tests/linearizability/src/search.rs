@@ -121,7 +121,7 @@ struct UnknownOperationClass {
     /// Index of one of them, which represents all.
     example: usize,
     /// Number of calls so far.
-    called: u32,
+    call_count: u32,
 }
 
 /// Checks the history of one object.
@@ -146,10 +146,10 @@ pub fn check<M: Model>(model: &M, history: &[Operation<M::Input, M::Output>], li
             Event::Called(operation) => search.add_call(operation),
             Event::Answered(operation) => {
                 match search.explain_answer(operation, limits.steps, until) {
-                    Some(ways) if ways.is_empty() => {
+                    Some(alternatives) if alternatives.is_empty() => {
                         return CheckResult::Violation(Box::new(search.violation(operation, explained)));
                     }
-                    Some(ways) => search.linearizations = ways,
+                    Some(alternatives) => search.linearizations = alternatives,
                     None => return CheckResult::Undecided { explained_responses: explained, steps: search.steps },
                 }
                 search.open_operations.retain(|open| *open != operation);
@@ -171,8 +171,8 @@ where
     M::Input: 'a,
     M::Output: 'a,
 {
-    let verdicts = histories.into_iter().map(|(key, history)| (key, check(model, history, limits)));
-    verdicts.filter(|(_, verdict)| !verdict.is_linearizable()).collect()
+    let results = histories.into_iter().map(|(key, history)| (key, check(model, history, limits)));
+    results.filter(|(_, result)| !result.is_linearizable()).collect()
 }
 
 struct Search<'a, M: Model> {
@@ -189,81 +189,83 @@ struct Search<'a, M: Model> {
 
 impl<M: Model> Search<'_, M> {
     fn add_call(&mut self, operation: usize) {
-        let called = &self.history[operation];
-        if called.answer().is_some() {
+        let invoked_at = &self.history[operation];
+        if invoked_at.answer().is_some() {
             self.open_operations.push(operation);
-            let ways = std::mem::take(&mut self.linearizations);
-            self.linearizations = ways.into_iter().map(|way| self.apply_unchanging_operations(way)).collect();
+            let alternatives = std::mem::take(&mut self.linearizations);
+            self.linearizations =
+                alternatives.into_iter().map(|alternative| self.apply_unchanging_operations(alternative)).collect();
             return;
         }
         let next = self.classes.len();
-        let class = match self.model.class(&called.input) {
+        let class = match self.model.class(&invoked_at.input) {
             Some(number) => *self.class_index_by_number.entry(number).or_insert(next),
             None => next,
         };
         if class == next {
-            self.classes.push(UnknownOperationClass { example: operation, called: 0 });
+            self.classes.push(UnknownOperationClass { example: operation, call_count: 0 });
         }
-        self.classes[class].called += 1;
+        self.classes[class].call_count += 1;
     }
 
     /// All orders in which this operation has happened; `None` if the limit is reached.
     fn explain_answer(&mut self, operation: usize, steps: u64, until: Instant) -> Option<Vec<Linearization<M::State>>> {
         let (mut kept, mut lost) = (Frontier::default(), Frontier::default());
-        let mut seen = HashSet::new();
-        let mut to_look_at = Vec::new();
-        for way in &self.linearizations {
-            if let Ok(at) = way.applied.binary_search(&operation) {
-                let mut way = way.clone();
-                way.applied.remove(at);
-                kept.insert(way);
+        let mut observed = HashSet::new();
+        let mut pending = Vec::new();
+        for alternative in &self.linearizations {
+            if let Ok(at) = alternative.applied.binary_search(&operation) {
+                let mut alternative = alternative.clone();
+                alternative.applied.remove(at);
+                kept.insert(alternative);
             } else {
-                to_look_at.push(way.clone());
+                pending.push(alternative.clone());
             }
         }
-        while let Some(way) = to_look_at.pop() {
+        while let Some(alternative) = pending.pop() {
             if self.steps >= steps || Instant::now() >= until {
                 return None;
             }
-            if let Some(state) = self.apply_operation(&way.state, operation) {
-                let mut next = self.apply_unchanging_operations(way.with_applied(state, operation));
+            if let Some(state) = self.apply_operation(&alternative.state, operation) {
+                let mut next = self.apply_unchanging_operations(alternative.with_applied(state, operation));
                 next.applied.retain(|done| *done != operation);
                 // This operation is complete, so it is excluded from the check.
                 let into = if self.has_lost_response(&next, Some(operation)) { &mut lost } else { &mut kept };
                 into.insert(next);
             }
             // Try other operations that may have happened before this one and made it possible.
-            let others = self.open_operations.iter().filter(|other| **other != operation && !way.has_applied(**other));
+            let others =
+                self.open_operations.iter().filter(|other| **other != operation && !alternative.has_applied(**other));
             let others: Vec<usize> = others.copied().collect();
             let by_others = others.into_iter().filter_map(|other| {
-                let state = self.apply_operation(&way.state, other)?;
-                Some(way.with_applied(state, other))
+                let state = self.apply_operation(&alternative.state, other)?;
+                Some(alternative.with_applied(state, other))
             });
             let mut next: Vec<_> = by_others.collect();
             for class in 0..self.classes.len() {
-                if way.applied_unknown(class) < self.classes[class].called
-                    && let Some(state) = self.apply_operation(&way.state, self.classes[class].example)
-                    && state != way.state
+                if alternative.applied_unknown(class) < self.classes[class].call_count
+                    && let Some(state) = self.apply_operation(&alternative.state, self.classes[class].example)
+                    && state != alternative.state
                 {
-                    next.push(way.with_applied_unknown(state, class));
+                    next.push(alternative.with_applied_unknown(state, class));
                 }
             }
-            for way in next {
-                let way = self.apply_unchanging_operations(way);
-                if !self.has_lost_response(&way, None) && seen.insert(way.clone()) {
-                    to_look_at.push(way);
+            for alternative in next {
+                let alternative = self.apply_unchanging_operations(alternative);
+                if !self.has_lost_response(&alternative, None) && observed.insert(alternative.clone()) {
+                    pending.push(alternative);
                 }
             }
         }
         // If every order makes some later response impossible, keep them anyway: the violation is found and reported at
         // that response.
-        let ways = if kept.unknown_counts_by_state.is_empty() {
+        let alternatives = if kept.unknown_counts_by_state.is_empty() {
             lost.into_linearizations()
         } else {
             kept.into_linearizations()
         };
-        self.drop_ineffective_classes(&ways);
-        Some(ways)
+        self.drop_ineffective_classes(&alternatives);
+        Some(alternatives)
     }
 
     fn apply_operation(&mut self, state: &M::State, operation: usize) -> Option<M::State> {
@@ -274,20 +276,21 @@ impl<M: Model> Search<'_, M> {
 
     /// Completes all open operations that are possible and do not change the state, because there is no better moment
     /// for them. Operations with unknown outcome that can no longer have an effect are not counted as used.
-    fn apply_unchanging_operations(&mut self, mut way: Linearization<M::State>) -> Linearization<M::State> {
+    fn apply_unchanging_operations(&mut self, mut alternative: Linearization<M::State>) -> Linearization<M::State> {
         for at in 0..self.open_operations.len() {
             let open = self.open_operations[at];
-            if !way.has_applied(open) && self.apply_operation(&way.state, open).is_some_and(|state| state == way.state)
+            if !alternative.has_applied(open)
+                && self.apply_operation(&alternative.state, open).is_some_and(|state| state == alternative.state)
             {
-                way = way.with_applied(way.state.clone(), open);
+                alternative = alternative.with_applied(alternative.state.clone(), open);
             }
         }
-        for class in 0..way.applied_unknown.len() {
-            if self.is_lost(&way.state, self.classes[class].example) {
-                way.applied_unknown[class] = 0;
+        for class in 0..alternative.applied_unknown.len() {
+            if self.is_lost(&alternative.state, self.classes[class].example) {
+                alternative.applied_unknown[class] = 0;
             }
         }
-        way
+        alternative
     }
 
     fn is_lost(&self, state: &M::State, operation: usize) -> bool {
@@ -296,18 +299,18 @@ impl<M: Model> Search<'_, M> {
     }
 
     /// Whether the response of some other open operation has become impossible.
-    fn has_lost_response(&self, way: &Linearization<M::State>, but: Option<usize>) -> bool {
-        self.open_operations
-            .iter()
-            .any(|open| Some(*open) != but && !way.has_applied(*open) && self.is_lost(&way.state, *open))
+    fn has_lost_response(&self, alternative: &Linearization<M::State>, but: Option<usize>) -> bool {
+        self.open_operations.iter().any(|open| {
+            Some(*open) != but && !alternative.has_applied(*open) && self.is_lost(&alternative.state, *open)
+        })
     }
 
     /// Drops operations with unknown outcome that can have no effect in any order.
-    fn drop_ineffective_classes(&mut self, ways: &[Linearization<M::State>]) {
+    fn drop_ineffective_classes(&mut self, alternatives: &[Linearization<M::State>]) {
         for class in 0..self.classes.len() {
-            let (example, called) = (self.classes[class].example, self.classes[class].called);
-            if called > 0 && ways.iter().all(|way| self.is_lost(&way.state, example)) {
-                self.classes[class].called = 0;
+            let (example, call_count) = (self.classes[class].example, self.classes[class].call_count);
+            if call_count > 0 && alternatives.iter().all(|alternative| self.is_lost(&alternative.state, example)) {
+                self.classes[class].call_count = 0;
             }
         }
     }
@@ -315,8 +318,11 @@ impl<M: Model> Search<'_, M> {
     fn violation(&self, operation: usize, explained: usize) -> Violation {
         // If the response of an open operation has become impossible, that operation is the violation, not the current
         // one.
-        let is_lost =
-            |at: usize| self.linearizations.iter().all(|way| !way.has_applied(at) && self.is_lost(&way.state, at));
+        let is_lost = |at: usize| {
+            self.linearizations
+                .iter()
+                .all(|alternative| !alternative.has_applied(at) && self.is_lost(&alternative.state, at))
+        };
         let operation = self.open_operations.iter().copied().find(|open| is_lost(*open)).unwrap_or(operation);
         let shown = |at: usize| {
             let operation = &self.history[at];
@@ -324,21 +330,22 @@ impl<M: Model> Search<'_, M> {
                 || "with unknown outcome".to_owned(),
                 |(moment, output)| format!("answered at {} ms with {output:?}", moment / 1_000_000),
             );
-            let Operation { client, invoked_at: called, input, .. } = operation;
-            format!("{input:?} of client {client}, called at {} ms, {answer}", called / 1_000_000)
+            let Operation { client, invoked_at, input, .. } = operation;
+            format!("{input:?} of client {client}, called at {} ms, {answer}", invoked_at / 1_000_000)
         };
-        let states: HashSet<_> = self.linearizations.iter().map(|way| format!("{:?}", way.state)).collect();
+        let states: HashSet<_> =
+            self.linearizations.iter().map(|alternative| format!("{:?}", alternative.state)).collect();
         let mut states: Vec<_> = states.into_iter().take(MAX_LISTED).collect();
         states.sort();
         let open = self.open_operations.iter().filter(|open| **open != operation).take(MAX_LISTED);
-        let unknown = self.classes.iter().filter(|class| class.called > 0).take(MAX_LISTED);
+        let unknown = self.classes.iter().filter(|class| class.call_count > 0).take(MAX_LISTED);
         Violation {
             operation,
             description: shown(operation),
             states,
             concurrent_operations: open
                 .map(|open| shown(*open))
-                .chain(unknown.map(|class| format!("{} operations like {}", class.called, shown(class.example))))
+                .chain(unknown.map(|class| format!("{} operations like {}", class.call_count, shown(class.example))))
                 .collect(),
             explained_responses: explained,
         }
@@ -360,13 +367,14 @@ impl<S> Default for Frontier<S> {
 }
 
 impl<S: Clone + Eq + Hash> Frontier<S> {
-    fn insert(&mut self, way: Linearization<S>) {
-        let best = self.unknown_counts_by_state.entry((way.state.clone(), way.applied.clone())).or_default();
-        if best.iter().any(|held| dominates(held, &way.applied_unknown)) {
+    fn insert(&mut self, alternative: Linearization<S>) {
+        let best =
+            self.unknown_counts_by_state.entry((alternative.state.clone(), alternative.applied.clone())).or_default();
+        if best.iter().any(|candidate| dominates(candidate, &alternative.applied_unknown)) {
             return;
         }
-        best.retain(|held| !dominates(&way.applied_unknown, held));
-        best.push(way.applied_unknown);
+        best.retain(|candidate| !dominates(&alternative.applied_unknown, candidate));
+        best.push(alternative.applied_unknown);
     }
 
     fn into_linearizations(self) -> Vec<Linearization<S>> {

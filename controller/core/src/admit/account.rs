@@ -34,23 +34,23 @@ pub struct UpdateAccount {
     pub remove_grants: Vec<GrantRequest>,
 }
 
-fn parse_grants(asked: &[GrantRequest]) -> Result<BTreeSet<Grant>, Error> {
+fn parse_grants(requested: &[GrantRequest]) -> Result<BTreeSet<Grant>, Error> {
     let one = |GrantRequest { role, project }: &GrantRequest| {
         let project = if project.is_empty() { None } else { Some(parse_name("project name", project)?) };
         Ok(Grant { role: parse_name("role name", role)?, project })
     };
-    asked.iter().map(one).collect()
+    requested.iter().map(one).collect()
 }
 
 pub fn create_account(view: &Cluster, request: &CreateAccount, random: u128) -> Result<Body, Error> {
-    let CreateAccount { name: called, labels: marks, grants: asked } = request;
-    let name = parse_name("account name", called)?;
-    check_labels("labels", marks, 63)?;
-    let grants = parse_grants(asked)?;
+    let CreateAccount { name, labels, grants: grant_requests } = request;
+    let name = parse_name("account name", name)?;
+    check_labels("labels", labels, 63)?;
+    let grants = parse_grants(grant_requests)?;
     if view.accounts.contains_key(&name) {
         return Err(Rejection::NameTaken { kind: "account".into(), name: name.to_string() }.into());
     }
-    Ok(Body::CreateAccount { uid: Uid::from_bits(random), name, labels: marks.clone(), grants })
+    Ok(Body::CreateAccount { uid: Uid::from_bits(random), name, labels: labels.clone(), grants })
 }
 
 /// Finds an account by name and checks the UID that the client expects.
@@ -73,18 +73,18 @@ fn check_expected_uid(kind: &str, name: &Name, uid: Uid, target: &Target) -> Res
 
 /// Validates a change of an account's roles. The account need not exist.
 pub fn update_account(target: &Target, request: &UpdateAccount) -> Result<Body, Error> {
-    let UpdateAccount { add_grants: give, remove_grants: take } = request;
-    if give.is_empty() && take.is_empty() {
+    let UpdateAccount { add_grants, remove_grants } = request;
+    if add_grants.is_empty() && remove_grants.is_empty() {
         return Err(Error::invalid("BE-1012", "the request neither grants nor revokes a role")
             .hint("use --give ROLE@PROJECT for one project, or --give ROLE for the whole cluster"));
     }
-    let (give, take) = (parse_grants(give)?, parse_grants(take)?);
-    if let Some(both) = give.intersection(&take).next() {
+    let (add_grants, remove_grants) = (parse_grants(add_grants)?, parse_grants(remove_grants)?);
+    if let Some(both) = add_grants.intersection(&remove_grants).next() {
         return Err(Error::invalid("BE-1055", format!("the role {both} is both granted and revoked"))
             .hint("request only one of the two"));
     }
     let name = parse_name("account name", &target.name)?;
-    Ok(Body::UpdateAccount { name, add_grants: give, remove_grants: take, expect: target.precondition() })
+    Ok(Body::UpdateAccount { name, add_grants, remove_grants, expect: target.precondition() })
 }
 
 pub fn delete_account(view: &Cluster, target: &Target) -> Result<Body, Error> {
@@ -125,8 +125,8 @@ fn parse_rights(view: &Cluster, words: &[String]) -> Result<BTreeSet<Right>, Err
     Ok(rights)
 }
 
-pub fn create_role(view: &Cluster, called: &str, words: &[String], random: u128) -> Result<Body, Error> {
-    let name = parse_name("role name", called)?;
+pub fn create_role(view: &Cluster, name: &str, words: &[String], random: u128) -> Result<Body, Error> {
+    let name = parse_name("role name", name)?;
     let rights = parse_rights(view, words)?;
     if view.role_rights(&name).is_some() {
         return Err(Rejection::NameTaken { kind: "role".into(), name: name.to_string() }.into());

@@ -12,8 +12,8 @@ use crate::error::{Error, ErrorKind};
 /// Cluster version from which on no controller copies the maximum size of a preference into a VM with the template `high`.
 const MAX_SIZE_VERSION: u32 = 2;
 
-pub fn create_instance_type(view: &Cluster, called: &str, cpus: u32, memory: u64, random: u128) -> Result<Body, Error> {
-    let name = parse_name("instance type name", called)?;
+pub fn create_instance_type(view: &Cluster, name: &str, cpus: u32, memory: u64, random: u128) -> Result<Body, Error> {
+    let name = parse_name("instance type name", name)?;
     let memory = Bytes(memory);
     spec::check_size_limits(cpus, memory)?;
     if !memory.0.is_multiple_of(Bytes::mib(2).0) {
@@ -27,27 +27,27 @@ pub fn create_instance_type(view: &Cluster, called: &str, cpus: u32, memory: u64
 }
 
 /// Apply checks whether the instance type is built in.
-pub fn delete_instance_type(view: &Cluster, called: &str) -> Result<Body, Error> {
-    match view.instance_types.get(called) {
-        Some(held) => Ok(Body::DeleteInstanceType { name: held.meta.name.clone() }),
-        None => Err(not_found_error("instance type", called, "instancetype")),
+pub fn delete_instance_type(view: &Cluster, name: &str) -> Result<Body, Error> {
+    match view.instance_types.get(name) {
+        Some(current) => Ok(Body::DeleteInstanceType { name: current.meta.name.clone() }),
+        None => Err(not_found_error("instance type", name, "instancetype")),
     }
 }
 
 /// Validates that at least one VM could use the preference.
-pub fn create_preference(view: &Cluster, called: &str, wishes: PreferenceSpec, random: u128) -> Result<Body, Error> {
-    let name = parse_name("preference name", called)?;
-    if wishes == PreferenceSpec::default() {
+pub fn create_preference(view: &Cluster, name: &str, overrides: PreferenceSpec, random: u128) -> Result<Body, Error> {
+    let name = parse_name("preference name", name)?;
+    if overrides == PreferenceSpec::default() {
         return Err(Error::invalid("BE-1012", "the preference has no settings")
             .hint("'berth preference create --help' lists the settings"));
     }
-    if (wishes.max_cpus, wishes.max_memory) == (None, None) {
-        spec::merge_tuning(Performance::High, None, &wishes)?;
+    if (overrides.max_cpus, overrides.max_memory) == (None, None) {
+        spec::merge_tuning(Performance::High, None, &overrides)?;
     } else {
-        spec::merge_tuning(Performance::Standard, None, &wishes).map_err(|error| {
+        spec::merge_tuning(Performance::Standard, None, &overrides).map_err(|error| {
             error.hint("a maximum size and the options of the template 'high' need separate preferences")
         })?;
-        spec::check_size_limits(wishes.max_cpus.unwrap_or(1), wishes.max_memory.unwrap_or(VmSpec::MIN_MEMORY))
+        spec::check_size_limits(overrides.max_cpus.unwrap_or(1), overrides.max_memory.unwrap_or(VmSpec::MIN_MEMORY))
             .map_err(|error| Error { message: format!("max_{}", error.message), ..error })?;
         let current_version = view.info.map_or(0, |info| info.version);
         if current_version < MAX_SIZE_VERSION {
@@ -63,18 +63,18 @@ pub fn create_preference(view: &Cluster, called: &str, wishes: PreferenceSpec, r
     if view.preferences.contains_key(&name) {
         return Err(Rejection::NameTaken { kind: "preference".into(), name: name.to_string() }.into());
     }
-    Ok(Body::CreatePreference { uid: Uid::from_bits(random), name, spec: wishes })
+    Ok(Body::CreatePreference { uid: Uid::from_bits(random), name, spec: overrides })
 }
 
 /// Apply checks whether the preference is built in.
-pub fn delete_preference(view: &Cluster, called: &str) -> Result<Body, Error> {
-    match view.preferences.get(called) {
-        Some(held) => Ok(Body::DeletePreference { name: held.meta.name.clone() }),
-        None => Err(not_found_error("preference", called, "preference")),
+pub fn delete_preference(view: &Cluster, name: &str) -> Result<Body, Error> {
+    match view.preferences.get(name) {
+        Some(current) => Ok(Body::DeletePreference { name: current.meta.name.clone() }),
+        None => Err(not_found_error("preference", name, "preference")),
     }
 }
 
-fn not_found_error(kind: &str, called: &str, command: &str) -> Error {
-    Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no {kind} {:?}", truncated(called)))
+fn not_found_error(kind: &str, name: &str, command: &str) -> Error {
+    Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no {kind} {:?}", truncated(name)))
         .hint(format!("'berth {command} list' shows the existing ones"))
 }

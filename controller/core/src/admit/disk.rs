@@ -20,7 +20,7 @@ pub struct DiskRequest {
 }
 
 /// Finds the volumes of a new VM. Apply checks whether other VMs use them.
-pub(super) fn resolve_disks(view: &Cluster, project: &Name, asked: &[DiskRequest]) -> Result<Vec<Disk>, Error> {
+pub(super) fn resolve_disks(view: &Cluster, project: &Name, requested: &[DiskRequest]) -> Result<Vec<Disk>, Error> {
     let disk = |(at, DiskRequest { volume_name: name, bus, read_only }): (usize, &DiskRequest)| {
         let volume = find_volume_by_name(view, project, &format!("spec.disks[{at}].name"), name)?;
         Ok(Disk {
@@ -31,15 +31,15 @@ pub(super) fn resolve_disks(view: &Cluster, project: &Name, asked: &[DiskRequest
             spec: volume.spec.clone(),
         })
     };
-    asked.iter().enumerate().map(disk).collect()
+    requested.iter().enumerate().map(disk).collect()
 }
 
-pub fn attach_disk(view: &Cluster, target: &Target, asked: &DiskRequest) -> Result<Body, Error> {
+pub fn attach_disk(view: &Cluster, target: &Target, requested: &DiskRequest) -> Result<Body, Error> {
     let vm = find_vm(view, target)?;
-    let DiskRequest { volume_name: name, bus, read_only } = asked;
+    let DiskRequest { volume_name: name, bus, read_only } = requested;
     let volume = find_volume_by_name(view, &vm.meta.project, "disk.name", name)?;
-    let is_there = vm.spec.disks.iter().any(|disk| disk.volume == volume.uid());
-    if !is_there && volume.holder.is_none_or(|holder| holder == vm.uid()) {
+    let is_present = vm.spec.disks.iter().any(|disk| disk.volume == volume.uid());
+    if !is_present && volume.holder.is_none_or(|holder| holder == vm.uid()) {
         let mut spec = vm.spec.clone();
         spec.disks.push(Disk {
             volume: volume.uid(),

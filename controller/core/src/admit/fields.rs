@@ -7,9 +7,9 @@ use berth_model::{Meta, Name};
 use crate::error::Error;
 
 pub fn parse_name(field: &str, text: &str) -> Result<Name, Error> {
-    text.parse().map_err(|why| {
+    text.parse().map_err(|reason| {
         let shown: String = text.chars().take(80).collect();
-        Error::invalid("BE-1001", format!("{field} {shown:?} is not a valid name: {why}"))
+        Error::invalid("BE-1001", format!("{field} {shown:?} is not a valid name: {reason}"))
             .hint("use 1 to 63 characters of a-z, 0-9 and '-', with a letter or digit at both ends, such as web-1")
     })
 }
@@ -21,10 +21,10 @@ pub fn parse_project(text: &str) -> Result<Name, Error> {
 
 /// Checks labels or annotations: the rules of Kubernetes, and a maximum number that keeps an object small in the log.
 pub(super) fn check_labels(field: &str, map: &BTreeMap<String, String>, value_limit: usize) -> Result<(), Error> {
-    let refuse = |why: String, hint: &str| Err(Error::invalid("BE-1013", format!("{field}: {why}")).hint(hint));
+    let refuse = |reason: String, hint: &str| Err(Error::invalid("BE-1013", format!("{field}: {reason}")).hint(hint));
     if map.len() > Meta::MAX_LABELS {
-        let why = format!("{} are given, at most {} are allowed", map.len(), Meta::MAX_LABELS);
-        return refuse(why, "remove those that are not needed");
+        let reason = format!("{} are given, at most {} are allowed", map.len(), Meta::MAX_LABELS);
+        return refuse(reason, "remove those that are not needed");
     }
     for (key, value) in map {
         let shown = truncated(key);
@@ -36,8 +36,8 @@ pub(super) fn check_labels(field: &str, map: &BTreeMap<String, String>, value_li
             );
         }
         if value.len() > value_limit {
-            let why = format!("the value of {shown:?} has {} bytes, at most {value_limit} are allowed", value.len());
-            return refuse(why, "shorten the value");
+            let reason = format!("the value of {shown:?} has {} bytes, at most {value_limit} are allowed", value.len());
+            return refuse(reason, "shorten the value");
         }
         if field == "labels" && !(value.is_empty() || is_label_word(value, value_limit)) {
             return refuse(

@@ -100,9 +100,9 @@ pub fn find_snapshot<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<S
 
 /// Finds a disk of a snapshot by its label; an empty text means its only disk.
 pub fn find_snapshot_disk<'a>(snapshot: &'a Snapshot, text: &str) -> Result<&'a SnapshotDisk, Error> {
-    let is_meant =
+    let is_selected =
         |disk: &&SnapshotDisk| text.is_empty() && snapshot.disks.len() == 1 || snapshot.label_of(disk) == text;
-    snapshot.disks.iter().find(is_meant).ok_or_else(|| {
+    snapshot.disks.iter().find(is_selected).ok_or_else(|| {
         let labels: Vec<String> = snapshot.disks.iter().map(|disk| snapshot.label_of(disk)).collect();
         let problem =
             if text.is_empty() { "several disks".to_owned() } else { format!("no disk {:?}", truncated(text)) };

@@ -29,14 +29,14 @@ impl HostTarget {
 
 /// Finds a host by name and checks the UID that the client expects.
 pub fn find_host<'a>(view: &'a Cluster, target: &HostTarget) -> Result<&'a Arc<Host>, Error> {
-    let called = parse_name("host name", &target.name)?;
-    let host = view.host_by_name(&called).ok_or_else(|| {
-        Error::new(ErrorKind::NotFound, "BE-3003", format!("there is no host {called:?}"))
+    let name = parse_name("host name", &target.name)?;
+    let host = view.host_by_name(&name).ok_or_else(|| {
+        Error::new(ErrorKind::NotFound, "BE-3003", format!("there is no host {name:?}"))
             .hint("'berth host list' shows the existing ones")
     })?;
     if !target.expected_uid.is_empty() && host.meta.uid.as_str() != target.expected_uid {
         let (expected, has) = (truncated(&target.expected_uid), host.meta.uid);
-        let message = format!("host {called:?} has another uid than requested: expected {expected}, found {has}");
+        let message = format!("host {name:?} has another uid than requested: expected {expected}, found {has}");
         return Err(Error::new(ErrorKind::Conflict, "BE-2003", message)
             .hint("it was probably deleted and created again; read it, then repeat the request if it still applies"));
     }
@@ -98,10 +98,10 @@ pub fn update_host(view: &Cluster, target: &HostTarget, request: &UpdateHost) ->
 fn check_removals(request: &UpdateHost) -> Result<(), Error> {
     let UpdateHost { set_labels, remove_labels, .. } = request;
     let refuse =
-        |why: String| Err(Error::invalid("BE-1013", why).hint("'berth host show' shows the labels of the host"));
+        |reason: String| Err(Error::invalid("BE-1013", reason).hint("'berth host show' shows the labels of the host"));
     if remove_labels.len() > Meta::MAX_LABELS {
-        let most = Meta::MAX_LABELS;
-        let message = format!("labels: {} keys to remove, at most {most} are allowed", remove_labels.len());
+        let max = Meta::MAX_LABELS;
+        let message = format!("labels: {} keys to remove, at most {max} are allowed", remove_labels.len());
         return Err(Error::invalid("BE-1013", message).hint("remove them in several requests"));
     }
     if let Some(key) = remove_labels.iter().find(|key| !is_label_key(key)) {
@@ -114,23 +114,23 @@ fn check_removals(request: &UpdateHost) -> Result<(), Error> {
     }
 }
 
-fn invalid_host_error(why: String, advice: &str) -> Error {
-    Error::invalid("BE-1020", why).hint(advice)
+fn invalid_host_error(reason: String, advice: &str) -> Error {
+    Error::invalid("BE-1020", reason).hint(advice)
 }
 
 fn validate_taints(request: &UpdateHost) -> Result<Vec<Taint>, Error> {
     let UpdateHost { set_taints, remove_taints, .. } = request;
     let form = "write a taint as KEY[=VALUE]:NoSchedule or KEY[=VALUE]:PreferNoSchedule, and KEY- to remove it";
-    let most = HostSpec::MAX;
+    let max = HostSpec::MAX;
     for (what, count) in [("set", set_taints.len()), ("remove", remove_taints.len())] {
-        if count > most {
-            let message = format!("taints: {count} to {what}, at most {most} are allowed");
-            return Err(invalid_host_error(message, &format!("a host can have at most {most} taints")));
+        if count > max {
+            let message = format!("taints: {count} to {what}, at most {max} are allowed");
+            return Err(invalid_host_error(message, &format!("a host can have at most {max} taints")));
         }
     }
     let keys = set_taints.iter().map(|taint| &taint.key).chain(remove_taints.iter().map(|(key, _)| key));
-    if let Some(odd) = keys.into_iter().find(|key| !is_label_key(key)) {
-        return Err(invalid_host_error(format!("taints: {:?} is not a valid key", truncated(odd)), form));
+    if let Some(invalid) = keys.into_iter().find(|key| !is_label_key(key)) {
+        return Err(invalid_host_error(format!("taints: {:?} is not a valid key", truncated(invalid)), form));
     }
     for Taint { key, value, effect } in set_taints {
         if !(value.is_empty() || is_label_word(value, 63)) {
@@ -151,16 +151,16 @@ fn validate_taints(request: &UpdateHost) -> Result<Vec<Taint>, Error> {
 }
 
 /// All groups of the host after the change; none if the groups do not change.
-fn resulting_groups(held: &HostSpec, request: &UpdateHost) -> Result<Option<BTreeSet<Name>>, Error> {
+fn resulting_groups(current: &HostSpec, request: &UpdateHost) -> Result<Option<BTreeSet<Name>>, Error> {
     let UpdateHost { add_groups, remove_groups, .. } = request;
     if add_groups.is_empty() && remove_groups.is_empty() {
         return Ok(None);
     }
-    let most = HostSpec::MAX;
-    if add_groups.len() > most || remove_groups.len() > most {
+    let max = HostSpec::MAX;
+    if add_groups.len() > max || remove_groups.len() > max {
         return Err(invalid_host_error(
             format!(
-                "groups: {} to add and {} to remove, at most {most} each are allowed",
+                "groups: {} to add and {} to remove, at most {max} each are allowed",
                 add_groups.len(),
                 remove_groups.len()
             ),
@@ -176,17 +176,17 @@ fn resulting_groups(held: &HostSpec, request: &UpdateHost) -> Result<Option<BTre
             "request only one of the two",
         ));
     }
-    let kept = held.groups.iter().filter(|group| !remove.contains(*group)).cloned();
+    let kept = current.groups.iter().filter(|group| !remove.contains(*group)).cloned();
     Ok(Some(kept.chain(add.iter().cloned()).collect()))
 }
 
-fn resulting_overcommit(held: Overcommit, request: &UpdateHost) -> Result<Option<Overcommit>, Error> {
+fn resulting_overcommit(current: Overcommit, request: &UpdateHost) -> Result<Option<Overcommit>, Error> {
     let UpdateHost { cpu_overcommit, memory_overcommit, .. } = request;
     if cpu_overcommit.is_none() && memory_overcommit.is_none() {
         return Ok(None);
     }
-    let checked = |what: &str, percent: Option<u32>, held: OvercommitPercent| match percent {
-        None => Ok(held),
+    let checked = |what: &str, percent: Option<u32>, current: OvercommitPercent| match percent {
+        None => Ok(current),
         Some(percent) => OvercommitPercent::try_new(percent).ok_or_else(|| {
             let message =
                 format!("{what} overcommit is {percent} %; it must be from 100 % to {} %", OvercommitPercent::MAX);
@@ -197,8 +197,8 @@ fn resulting_overcommit(held: Overcommit, request: &UpdateHost) -> Result<Option
         }),
     };
     Ok(Some(Overcommit {
-        cpu_percent: checked("CPU", *cpu_overcommit, held.cpu_percent)?,
-        memory_percent: checked("memory", *memory_overcommit, held.memory_percent)?,
+        cpu_percent: checked("CPU", *cpu_overcommit, current.cpu_percent)?,
+        memory_percent: checked("memory", *memory_overcommit, current.memory_percent)?,
     }))
 }
 

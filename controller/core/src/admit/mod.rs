@@ -106,7 +106,7 @@ pub fn create_image(view: &Cluster, request: &CreateImage, random: u128) -> Resu
     let sha256: Sha256Digest = request
         .sha256
         .parse()
-        .map_err(|why| Error::invalid("BE-1011", format!("sha256: {why}")).hint("'sha256sum FILE' prints it"))?;
+        .map_err(|reason| Error::invalid("BE-1011", format!("sha256: {reason}")).hint("'sha256sum FILE' prints it"))?;
     let virtual_size = Bytes(request.virtual_size);
     if virtual_size.0 == 0
         || !virtual_size.0.is_multiple_of(512)

@@ -68,7 +68,8 @@ pub fn check_controller_address(view: &Cluster, field: &str, address: &str) -> R
         network.spec.is_overlay() && subnets.iter().any(|subnet| subnet.contains(&address))
     });
     let mut objects = view.network_objects.values();
-    let object = objects.find(|object| object.assignment.as_ref().is_some_and(|held| held.address == address));
+    let object =
+        objects.find(|object| object.assignment.as_ref().is_some_and(|assignment| assignment.address == address));
     let (kind, Meta { project, name, .. }) = match (network, object) {
         (Some(network), _) => ("network", &network.meta),
         (None, Some(object)) => (object.spec.kind().name(), &object.meta),
@@ -136,7 +137,7 @@ mod tests {
         let mut world = World::with_address_pool();
         world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(balancer("web"))));
         let check =
-            |address| check_controller_address(&world.cluster, "api_address", address).map_err(|why| why.message);
+            |address| check_controller_address(&world.cluster, "api_address", address).map_err(|reason| reason.message);
         assert!(check("192.0.2.10:7440").unwrap_err().contains("the load balancer default/web"));
         assert!(check("10.128.0.77:7440").unwrap_err().contains("the network default/default"));
         assert_eq!((check("192.0.2.11:7440"), check("c4.example:7440")), (Ok(()), Ok(())));

@@ -39,9 +39,9 @@ pub struct CreateNetwork {
 /// Validates a network, including overlaps, with the same check as apply.
 pub fn create_network(view: &Cluster, request: &CreateNetwork, random: u128) -> Result<Body, Error> {
     let CreateNetwork {
-        project: whose,
-        name: called,
-        labels: marks,
+        project: project_text,
+        name: name_text,
+        labels,
         ipv4_subnet: v4,
         ipv6_subnet: v6,
         dns_upstreams: upstreams,
@@ -49,15 +49,15 @@ pub fn create_network(view: &Cluster, request: &CreateNetwork, random: u128) -> 
         mtu,
         transport,
     } = request;
-    let (project, name) = (parse_project(whose)?, parse_name("network name", called)?);
-    check_labels("labels", marks, 63)?;
+    let (project, name) = (parse_project(project_text)?, parse_name("network name", name_text)?);
+    check_labels("labels", labels, 63)?;
     check_dns_servers("dns.upstreams", upstreams)?;
     check_search_domains("dns.search", search)?;
     let new = NewNetwork {
         uid: NetworkUid(Uid::from_bits(random)),
         project,
         name,
-        labels: marks.clone(),
+        labels: labels.clone(),
         v4: parse_subnet("v4", v4, "10.20.0.0/16")?,
         v6: parse_subnet("v6", v6, "fd12:3456:789a:1::/64")?,
         dns: DnsConfig { upstreams: upstreams.clone(), search: search.clone() },
@@ -192,57 +192,57 @@ pub fn delete_network(view: &Cluster, target: &Target) -> Result<Body, Error> {
 }
 
 /// Validates the requested NICs; none means one in the default network of the project.
-pub(super) fn validate_nics(wanted: Option<&Vec<NicSpec>>) -> Result<Vec<NicSpec>, Error> {
-    let Some(wanted) = wanted else { return Ok(vec![NicSpec::in_default_network()]) };
-    if wanted.len() > VmSpec::MAX_NICS as usize {
-        let (count, most) = (wanted.len(), VmSpec::MAX_NICS);
-        return Err(Error::invalid("BE-1040", format!("nics: {count} requested, a VM can have at most {most}"))
+pub(super) fn validate_nics(requested: Option<&Vec<NicSpec>>) -> Result<Vec<NicSpec>, Error> {
+    let Some(requested) = requested else { return Ok(vec![NicSpec::in_default_network()]) };
+    if requested.len() > VmSpec::MAX_NICS as usize {
+        let (count, max) = (requested.len(), VmSpec::MAX_NICS);
+        return Err(Error::invalid("BE-1040", format!("nics: {count} requested, a VM can have at most {max}"))
             .hint("request fewer NICs"));
     }
-    for (at, nic) in wanted.iter().enumerate() {
+    for (at, nic) in requested.iter().enumerate() {
         let Some(mac) = nic.mac else { continue };
         if !mac.is_unicast() {
             return Err(Error::invalid("BE-1040", format!("nics[{at}].mac: {mac} is not a unicast address"))
                 .hint("use an address such as 52:54:00:12:34:56, or omit it to get one from the cluster"));
         }
-        if wanted[..at].iter().any(|other| other.mac == nic.mac) {
+        if requested[..at].iter().any(|other| other.mac == nic.mac) {
             return Err(Error::invalid("BE-1040", format!("nics[{at}].mac: {mac} is given twice"))
                 .hint("give each NIC its own address, or omit it to get one from the cluster"));
         }
     }
-    Ok(wanted.clone())
+    Ok(requested.clone())
 }
 
-pub fn attach_nic(view: &Cluster, target: &Target, asked: &NicSpec) -> Result<Body, Error> {
+pub fn attach_nic(view: &Cluster, target: &Target, requested: &NicSpec) -> Result<Body, Error> {
     let vm = find_vm(view, target)?;
     let mut spec = vm.spec.clone();
-    spec.nics.push(asked.clone());
+    spec.nics.push(requested.clone());
     validate_nics(Some(&spec.nics))?;
     spec::check_device_budget(&spec)?;
     check_nics_available(view, vm, &spec.nics)?;
-    Ok(Body::AttachNic { vm: vm.uid(), nic: asked.clone(), expect: target.precondition() })
+    Ok(Body::AttachNic { vm: vm.uid(), nic: requested.clone(), expect: target.precondition() })
 }
 
 pub fn detach_nic(view: &Cluster, target: &Target, mac: &str) -> Result<Body, Error> {
     let vm = find_vm(view, target)?;
-    let mac = mac.parse().map_err(|why: MacError| {
-        Error::invalid("BE-1040", format!("mac: {why}")).hint("'berth vm show' shows the NICs of a VM")
+    let mac = mac.parse().map_err(|reason: MacError| {
+        Error::invalid("BE-1040", format!("mac: {reason}")).hint("'berth vm show' shows the NICs of a VM")
     })?;
     Ok(Body::DetachNic { vm: vm.uid(), mac, expect: target.precondition() })
 }
 
 /// Whether the cluster can currently provide these NICs to the VM.
-pub(super) fn check_nics_available(view: &Cluster, vm: &Vm, wanted: &[NicSpec]) -> Result<(), Error> {
-    apply::preview_nics(view, vm, wanted)?;
+pub(super) fn check_nics_available(view: &Cluster, vm: &Vm, requested: &[NicSpec]) -> Result<(), Error> {
+    apply::preview_nics(view, vm, requested)?;
     Ok(())
 }
 
 /// Whether the DNS settings of a guest are usable.
 pub(super) fn check_guest_dns(dns: &GuestDns) -> Result<(), Error> {
-    let GuestDns { policy, servers: asked, search } = dns;
-    check_dns_servers("dns.servers", asked)?;
+    let GuestDns { policy, servers: requested, search } = dns;
+    check_dns_servers("dns.servers", requested)?;
     check_search_domains("dns.search", search)?;
-    if *policy == DnsPolicy::Own && asked.is_empty() {
+    if *policy == DnsPolicy::Own && requested.is_empty() {
         return Err(Error::invalid("BE-1042", "dns.servers is empty, but dns.policy allows only those servers")
             .hint("name a server, or omit the policy to use the network's gateway"));
     }
@@ -250,16 +250,16 @@ pub(super) fn check_guest_dns(dns: &GuestDns) -> Result<(), Error> {
 }
 
 fn check_dns_servers(field: &str, servers: &[IpAddr]) -> Result<(), Error> {
-    let most = GuestDns::MAX_SERVERS;
-    if servers.len() > most {
+    let max = GuestDns::MAX_SERVERS;
+    if servers.len() > max {
         return Err(Error::invalid(
             "BE-1042",
-            format!("{field}: {} servers are given, at most {most} are allowed", servers.len()),
+            format!("{field}: {} servers are given, at most {max} are allowed", servers.len()),
         )
         .hint("keep the nearest ones"));
     }
-    let odd = |server: &IpAddr| server.is_unspecified() || server.is_multicast() || server.is_loopback();
-    match servers.iter().position(odd) {
+    let is_invalid = |server: &IpAddr| server.is_unspecified() || server.is_multicast() || server.is_loopback();
+    match servers.iter().position(is_invalid) {
         Some(at) => Err(Error::invalid("BE-1042", format!("{field}[{at}]: {} is not a server address", servers[at]))
             .hint("use an address that other machines can reach")),
         None => Ok(()),
@@ -267,11 +267,11 @@ fn check_dns_servers(field: &str, servers: &[IpAddr]) -> Result<(), Error> {
 }
 
 fn check_search_domains(field: &str, search: &[String]) -> Result<(), Error> {
-    let most = GuestDns::MAX_SEARCH_DOMAINS;
-    if search.len() > most {
+    let max = GuestDns::MAX_SEARCH_DOMAINS;
+    if search.len() > max {
         return Err(Error::invalid(
             "BE-1042",
-            format!("{field}: {} domains are given, at most {most} are allowed", search.len()),
+            format!("{field}: {} domains are given, at most {max} are allowed", search.len()),
         )
         .hint("keep only those that are used"));
     }
@@ -372,7 +372,7 @@ mod tests {
     #[test]
     fn invalid_nics_are_rejected_with_their_field() {
         let mut world = world();
-        let card = |mac: &str| NicSpec { mac: Some(mac.parse().unwrap()), ..NicSpec::in_default_network() };
+        let nic = |mac: &str| NicSpec { mac: Some(mac.parse().unwrap()), ..NicSpec::in_default_network() };
         let create = |world: &World, nics: Vec<NicSpec>| {
             let request = crate::admit::CreateVm { nics: Some(nics), ..create_vm_request("web") };
             create_vm(&world.cluster, &request, 7, &ReversingSeal)
@@ -382,12 +382,12 @@ mod tests {
             (error.code, error.message)
         };
         let mac = "52:54:00:00:00:07";
-        assert!(refused(&world, vec![card("01:00:5e:00:00:01")]).1.contains("nics[0].mac"));
-        assert!(refused(&world, vec![card(mac), card(mac)]).1.contains("nics[1].mac"));
+        assert!(refused(&world, vec![nic("01:00:5e:00:00:01")]).1.contains("nics[0].mac"));
+        assert!(refused(&world, vec![nic(mac), nic(mac)]).1.contains("nics[1].mac"));
         assert_eq!(refused(&world, vec![NicSpec::in_default_network(); 29]).0, "BE-1040");
         let elsewhere = NicSpec { network: "lan".parse().unwrap(), mac: None, v4: None };
         assert_eq!(refused(&world, vec![elsewhere]).0, "BE-2002");
-        let nics = vec![card(mac)];
+        let nics = vec![nic(mac)];
         world.add_vm(1, VmSpec { nics: nics.clone(), ..vm_spec(1, Bytes::mib(64)) });
         let (code, message) = refused(&world, nics);
         assert_eq!(code, "BE-2041");
@@ -400,10 +400,10 @@ mod tests {
         let refused = |dns: GuestDns| check_guest_dns(&dns).unwrap_err().message;
         let own = GuestDns { policy: DnsPolicy::Own, ..GuestDns::default() };
         assert!(refused(own).contains("dns.servers is empty"));
-        let everybody = GuestDns { servers: vec!["0.0.0.0".parse().unwrap()], ..GuestDns::default() };
-        assert!(refused(everybody).contains("dns.servers[0]"));
-        let crooked = GuestDns { search: vec!["a.b".into(), "../etc".into()], ..GuestDns::default() };
-        assert!(refused(crooked).contains("dns.search[1]"));
+        let unspecified = GuestDns { servers: vec!["0.0.0.0".parse().unwrap()], ..GuestDns::default() };
+        assert!(refused(unspecified).contains("dns.servers[0]"));
+        let malformed = GuestDns { search: vec!["a.b".into(), "../etc".into()], ..GuestDns::default() };
+        assert!(refused(malformed).contains("dns.search[1]"));
         assert!(check_guest_dns(&GuestDns::default()).is_ok());
     }
 }

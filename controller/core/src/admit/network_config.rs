@@ -6,8 +6,9 @@ use crate::error::Error;
 
 /// The configuration in the form that cloud-init reads from this kind of seed.
 pub(super) fn normalize(text: &str, format: SeedFormat) -> Result<String, Error> {
-    let rejected =
-        |why: &str, hint: &str| Err(Error::invalid("BE-1008", format!("network configuration: {why}")).hint(hint));
+    let rejected = |reason: &str, hint: &str| {
+        Err(Error::invalid("BE-1008", format!("network configuration: {reason}")).hint(hint))
+    };
     match format {
         SeedFormat::ConfigDrive if text.trim_start().starts_with('{') => Ok(text.to_owned()),
         SeedFormat::ConfigDrive => rejected(

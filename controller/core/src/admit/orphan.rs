@@ -30,8 +30,8 @@ pub fn resolve_orphan_target(view: &Cluster, target: &OrphanTarget) -> Result<(H
     let OrphanTarget { host, expected_host_uid: host_uid, expected_host_revision: revision, vm_uid: _ } =
         target.clone();
     let host = find_host(view, &HostTarget { name: host, expected_uid: host_uid, expected_revision: revision })?;
-    let vm = target.vm_uid.parse().map_err(|why| {
-        Error::invalid("BE-1001", format!("the orphan's uid is not valid: {why}"))
+    let vm = target.vm_uid.parse().map_err(|reason| {
+        Error::invalid("BE-1001", format!("the orphan's uid is not valid: {reason}"))
             .hint("'berth host orphans' shows the uids")
     })?;
     Ok((host.uid(), vm))

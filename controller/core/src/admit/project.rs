@@ -30,25 +30,25 @@ pub struct UpdateProject {
     pub labels: LabelChanges,
 }
 
-fn parse_quota_resource(called: &str) -> Result<QuotaResource, Error> {
-    called.parse().map_err(|why: UnknownQuotaResource| {
-        let shown = UnknownQuotaResource { name: truncated(&why.name) };
+fn parse_quota_resource(name: &str) -> Result<QuotaResource, Error> {
+    name.parse().map_err(|reason: UnknownQuotaResource| {
+        let shown = UnknownQuotaResource { name: truncated(&reason.name) };
         Error::invalid("BE-1050", format!("quota: {shown}")).hint("write a quota as vms=10,cpus=64,memory=256GiB")
     })
 }
 
 pub fn create_project(view: &Cluster, request: &CreateProject, random: u128) -> Result<Body, Error> {
-    let CreateProject { name: called, labels: marks, quota } = request;
-    let name = parse_name("project name", called)?;
-    check_labels("labels", marks, 63)?;
+    let CreateProject { name: name_text, labels, quota } = request;
+    let name = parse_name("project name", name_text)?;
+    check_labels("labels", labels, 63)?;
     let quota = quota
         .iter()
-        .map(|(called, bound)| Ok((parse_quota_resource(called)?, *bound)))
+        .map(|(name_text, bound)| Ok((parse_quota_resource(name_text)?, *bound)))
         .collect::<Result<Quota, Error>>()?;
     if view.projects.contains_key(&name) {
         return Err(Rejection::NameTaken { kind: "project".into(), name: name.to_string() }.into());
     }
-    Ok(Body::CreateProject { uid: Uid::from_bits(random), name, labels: marks.clone(), quota })
+    Ok(Body::CreateProject { uid: Uid::from_bits(random), name, labels: labels.clone(), quota })
 }
 
 /// Finds a project by name and checks the UID that the client expects.
@@ -71,12 +71,12 @@ pub fn update_project(view: &Cluster, target: &Target, request: &UpdateProject) 
     }
     check_label_changes("project", &labels.set, &labels.remove)?;
     let mut quota = BTreeMap::new();
-    for called in remove {
-        quota.insert(parse_quota_resource(called)?, None);
+    for name in remove {
+        quota.insert(parse_quota_resource(name)?, None);
     }
-    for (called, bound) in set {
-        if quota.insert(parse_quota_resource(called)?, Some(*bound)).is_some() {
-            return Err(Error::invalid("BE-1050", format!("quota: {called} is both set and removed"))
+    for (name, bound) in set {
+        if quota.insert(parse_quota_resource(name)?, Some(*bound)).is_some() {
+            return Err(Error::invalid("BE-1050", format!("quota: {name} is both set and removed"))
                 .hint("request only one of the two"));
         }
     }
@@ -107,12 +107,12 @@ mod tests {
     fn unknown_quota_resource_is_rejected() {
         let view = World::new().cluster;
         let bounds = |pairs: &[(&str, u64)]| pairs.iter().map(|(key, bound)| ((*key).to_owned(), *bound)).collect();
-        let asked = |quota| CreateProject { name: "shop".into(), quota, ..CreateProject::default() };
-        let Ok(Body::CreateProject { quota, .. }) = create_project(&view, &asked(bounds(&[("vms", 3)])), 1) else {
+        let requested = |quota| CreateProject { name: "shop".into(), quota, ..CreateProject::default() };
+        let Ok(Body::CreateProject { quota, .. }) = create_project(&view, &requested(bounds(&[("vms", 3)])), 1) else {
             panic!("a valid request was rejected")
         };
         assert_eq!(quota, Quota::from([(QuotaResource::Vms, 3)]));
-        let refused = create_project(&view, &asked(bounds(&[("pods", 3)])), 1).unwrap_err();
+        let refused = create_project(&view, &requested(bounds(&[("pods", 3)])), 1).unwrap_err();
         assert_eq!(refused.code, "BE-1050");
         assert!(refused.message.contains("\"pods\" has no quota"), "{refused}");
 

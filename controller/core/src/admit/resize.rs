@@ -38,7 +38,7 @@ pub(super) fn differs_only_in_live_settings(from: &VmSpec, to: &VmSpec) -> bool 
 pub(super) fn resize_stopped(
     view: &Cluster,
     vm: &Vm,
-    held: &Assignment,
+    current: &Assignment,
     spec: VmSpec,
     expect: Precondition,
 ) -> Result<Body, Error> {
@@ -57,7 +57,7 @@ pub(super) fn resize_stopped(
     }
     let host = view
         .hosts
-        .get(&held.host)
+        .get(&current.host)
         .ok_or_else(|| Error::new(ErrorKind::Internal, "BE-9001", format!("the host of VM {name:?} is unknown")))?;
     let resources = berth_planner::allocate_on_host(view, host, vm, &spec).map_err(|refusal| {
         let message = format!("VM {name:?} keeps its disk on host {}, which {refusal}", host.meta.name);

@@ -18,22 +18,21 @@ use crate::error::{Error, ErrorKind};
 /// length.
 const MAX_RULES_BYTES: usize = 16 * 1024;
 
-fn invalid_rule_error(field: &str, why: impl std::fmt::Display) -> Error {
-    Error::invalid("BE-1018", format!("{field}: {why}"))
+fn invalid_rule_error(field: &str, reason: impl std::fmt::Display) -> Error {
+    Error::invalid("BE-1018", format!("{field}: {reason}"))
         .hint("see 'berth vm create --help' and docs/operations/placement.md")
 }
 
-fn contradiction_error(field: &str, why: impl std::fmt::Display) -> Error {
-    Error::invalid("BE-1019", format!("{field}: {why}")).hint("remove one of the contradicting conditions")
+fn contradiction_error(field: &str, reason: impl std::fmt::Display) -> Error {
+    Error::invalid("BE-1019", format!("{field}: {reason}")).hint("remove one of the contradicting conditions")
 }
 
 /// Validates the rules without looking at the cluster.
 pub(super) fn validate_rules(rules: &Rules) -> Result<(), Error> {
-    let Rules { hosts, preferred_hosts: host_wishes, host_group: _, tolerations, affinity, spread, priority: _ } =
-        rules;
+    let Rules { hosts, preferred_hosts, host_group: _, tolerations, affinity, spread, priority: _ } = rules;
     let counts = [
         ("hosts", hosts.len()),
-        ("host_wishes", host_wishes.len()),
+        ("host_wishes", preferred_hosts.len()),
         ("tolerations", tolerations.len()),
         ("affinity", affinity.len()),
         ("spread", spread.len()),
@@ -49,10 +48,10 @@ pub(super) fn validate_rules(rules: &Rules) -> Result<(), Error> {
     for (at, hosts) in hosts.iter().enumerate() {
         check_host_selector(&format!("rules.hosts[{at}]"), hosts)?;
     }
-    for (at, wish) in host_wishes.iter().enumerate() {
+    for (at, preference) in preferred_hosts.iter().enumerate() {
         let field = format!("rules.host_wishes[{at}]");
-        check_weight(&format!("{field}.weight"), wish.weight)?;
-        check_host_selector(&format!("{field}.hosts"), &wish.hosts)?;
+        check_weight(&format!("{field}.weight"), preference.weight)?;
+        check_host_selector(&format!("{field}.hosts"), &preference.hosts)?;
     }
     for (at, toleration) in tolerations.iter().enumerate() {
         let field = format!("rules.tolerations[{at}]");
@@ -87,8 +86,8 @@ pub(super) fn validate_rules(rules: &Rules) -> Result<(), Error> {
     check_affinity_contradictions(affinity)?;
     let bytes = total_bytes(rules);
     if bytes > MAX_RULES_BYTES {
-        let why = format!("the keys and values take {bytes} bytes, at most {MAX_RULES_BYTES} are allowed");
-        return Err(invalid_rule_error("rules", why));
+        let reason = format!("the keys and values take {bytes} bytes, at most {MAX_RULES_BYTES} are allowed");
+        return Err(invalid_rule_error("rules", reason));
     }
     Ok(())
 }
@@ -101,14 +100,14 @@ pub(super) fn check_against_hosts(view: &Cluster, rules: &Rules) -> Result<(), E
     }
     let exists = |domain: &TopologyKey| view.hosts.values().any(|host| host.topology_domain(domain).is_some());
     let absent = |field: String, domain: &TopologyKey, consequence: &str| {
-        let (what, how) = match domain {
+        let (what, remedy) = match domain {
             TopologyKey::Label(key) => (format!("the label {key:?}"), format!("--label {key}=VALUE")),
             TopologyKey::Host | TopologyKey::Rack | TopologyKey::Zone => {
                 (format!("a {domain}"), format!("--{domain} NAME"))
             }
         };
         Error::new(ErrorKind::Precondition, "BE-3004", format!("{field}: no host has {what}, so {consequence}"))
-            .hint(format!("set it on the hosts first with 'berth host update HOST {how}'"))
+            .hint(format!("set it on the hosts first with 'berth host update HOST {remedy}'"))
     };
     for (at, spread) in rules.spread.iter().enumerate() {
         if spread.when_unsatisfiable == WhenUnsatisfiable::DoNotSchedule && !exists(&spread.topology_key) {
@@ -170,9 +169,9 @@ fn check_host_selector(field: &str, hosts: &Selector) -> Result<(), Error> {
 
 pub(super) fn check_selector(field: &str, selector: &Selector) -> Result<(), Error> {
     let Selector(requirements) = selector;
-    let (count, most) = (requirements.len(), Rules::MAX_REQUIREMENTS);
-    if count > most {
-        return Err(invalid_rule_error(field, format!("{count} conditions are given, at most {most} are allowed")));
+    let (count, max) = (requirements.len(), Rules::MAX_REQUIREMENTS);
+    if count > max {
+        return Err(invalid_rule_error(field, format!("{count} conditions are given, at most {max} are allowed")));
     }
     for (at, requirement) in requirements.iter().enumerate() {
         check_requirement(&format!("{field}[{at}]"), requirement)?;
@@ -195,9 +194,9 @@ fn check_requirement(field: &str, requirement: &Requirement) -> Result<(), Error
     if !is_label_key(key) {
         return Err(invalid_rule_error(&format!("{field}.key"), format!("{:?} is not a valid key", truncated(key))));
     }
-    let (field, most) = (format!("{field}.values"), Rules::MAX_VALUES);
-    if values.len() > most {
-        return Err(invalid_rule_error(&field, format!("{} are given, at most {most} are allowed", values.len())));
+    let (field, max) = (format!("{field}.values"), Rules::MAX_VALUES);
+    if values.len() > max {
+        return Err(invalid_rule_error(&field, format!("{} are given, at most {max} are allowed", values.len())));
     }
     for value in values {
         check_value(&field, value)?;
@@ -221,13 +220,13 @@ fn is_satisfiable(requirements: &[&Requirement]) -> bool {
     if requirements.iter().all(|requirement| requirement.is_met_by(&absent)) {
         return true;
     }
-    let meets = |value: &str| {
+    let satisfies = |value: &str| {
         let labels = BTreeMap::from([(requirements[0].key.clone(), value.to_owned())]);
         requirements.iter().all(|requirement| requirement.is_met_by(&labels))
     };
     let named = requirements.iter().find(|one| one.operator == Operator::In && !one.values.is_empty());
     if let Some(named) = named {
-        return named.values.iter().any(|value| meets(value));
+        return named.values.iter().any(|value| satisfies(value));
     }
     if requirements.iter().any(|one| one.operator == Operator::DoesNotExist) {
         return false;
@@ -253,10 +252,10 @@ fn check_affinity_contradictions(affinity: &[VmAffinity]) -> Result<(), Error> {
         let same = |other: &VmAffinity| {
             other.topology_key == near.topology_key && requirement_set(&other.vms) == requirement_set(&near.vms)
         };
-        if let Some((other, _)) = required(true).find(|(_, away)| same(away)) {
-            let why =
+        if let Some((other, _)) = required(true).find(|(_, anti_affinity)| same(anti_affinity)) {
+            let reason =
                 format!("conflicts with rules.affinity[{other}], which forbids these VMs in one {}", near.topology_key);
-            return Err(contradiction_error(&format!("rules.affinity[{at}]"), why));
+            return Err(contradiction_error(&format!("rules.affinity[{at}]"), reason));
         }
     }
     Ok(())
@@ -267,7 +266,7 @@ fn requirement_set(selector: &Selector) -> BTreeSet<&Requirement> {
 }
 
 fn total_bytes(rules: &Rules) -> usize {
-    let selectors = rules.hosts.iter().chain(rules.preferred_hosts.iter().map(|wish| &wish.hosts));
+    let selectors = rules.hosts.iter().chain(rules.preferred_hosts.iter().map(|preference| &preference.hosts));
     let selectors =
         selectors.chain(rules.affinity.iter().map(|one| &one.vms)).chain(rules.spread.iter().map(|one| &one.vms));
     let of_selectors: usize = selectors

@@ -44,26 +44,26 @@ fn seal_secret(plain: &[u8], uid: Uid, seal: &dyn Seal) -> Result<(Bytes, Sealed
     }
     let data = seal
         .seal(plain, uid.as_str().as_bytes())
-        .map_err(|why| sealing_error("the secret could not be encrypted", why))?;
+        .map_err(|reason| sealing_error("the secret could not be encrypted", reason))?;
     Ok((size, data))
 }
 
-fn sealing_error(message: &str, why: String) -> Error {
+fn sealing_error(message: &str, reason: String) -> Error {
     let mut error = Error::new(ErrorKind::Internal, "BE-9001", message);
-    error.context = Some(why);
+    error.context = Some(reason);
     error
 }
 
 pub fn create_secret(view: &Cluster, request: &CreateSecret, random: u128, seal: &dyn Seal) -> Result<Body, Error> {
-    let CreateSecret { project: whose, name: called, labels: marks, data } = request;
-    let (project, name) = (parse_project(whose)?, parse_name("secret name", called)?);
-    check_labels("labels", marks, 63)?;
+    let CreateSecret { project: project_text, name: name_text, labels, data } = request;
+    let (project, name) = (parse_project(project_text)?, parse_name("secret name", name_text)?);
+    check_labels("labels", labels, 63)?;
     if view.secret(&project, &name).is_some() {
         return Err(Rejection::NameTaken { kind: "secret".into(), name: name.to_string() }.into());
     }
     let uid = Uid::from_bits(random);
     let (size, data) = seal_secret(data, uid, seal)?;
-    Ok(Body::CreateSecret { uid, project, name, labels: marks.clone(), size, data })
+    Ok(Body::CreateSecret { uid, project, name, labels: labels.clone(), size, data })
 }
 
 pub fn update_secret(view: &Cluster, target: &Target, data: &[u8], seal: &dyn Seal) -> Result<Body, Error> {
@@ -79,10 +79,10 @@ pub fn delete_secret(view: &Cluster, target: &Target) -> Result<Body, Error> {
 }
 
 /// Decrypts a secret for a VM that uses it.
-pub(crate) fn decrypt_secret(view: &Cluster, project: &Name, called: &str, seal: &dyn Seal) -> Result<UserData, Error> {
-    let secret = find_secret_by_name(view, project, &parse_name("secret name", called)?)?;
+pub(crate) fn decrypt_secret(view: &Cluster, project: &Name, name: &str, seal: &dyn Seal) -> Result<UserData, Error> {
+    let secret = find_secret_by_name(view, project, &parse_name("secret name", name)?)?;
     let opened = seal.open(&secret.data, secret.meta.uid.as_str().as_bytes());
-    opened.map_err(|why| sealing_error("the secret could not be decrypted", why))
+    opened.map_err(|reason| sealing_error("the secret could not be decrypted", reason))
 }
 
 #[cfg(test)]
@@ -107,15 +107,15 @@ mod tests {
         assert!(!format!("{body:?}").contains("hunter2"));
         world.apply_ok(body);
         let target = Target { name: "seed".into(), ..Target::default() };
-        let held = Arc::clone(find_secret(&world.cluster, &target).unwrap());
-        assert_eq!(held.size, Bytes(17));
+        let secret = Arc::clone(find_secret(&world.cluster, &target).unwrap());
+        assert_eq!(secret.size, Bytes(17));
 
         let vm = CreateVm { user_data_secret: "seed".into(), ..create_vm_request("web") };
         let Ok(Body::CreateVm { uid, spec, .. }) = create_vm(&world.cluster, &vm, 8, &ReversingSeal) else { panic!() };
         let given = spec.user_data.unwrap();
         assert_eq!(ReversingSeal.open(&given, uid.0.as_str().as_bytes()).unwrap().0, b"password: hunter2");
         assert!(
-            ReversingSeal.open(&given, held.meta.uid.as_str().as_bytes()).is_err(),
+            ReversingSeal.open(&given, secret.meta.uid.as_str().as_bytes()).is_err(),
             "the secret's uid must not decrypt the user data of the VM"
         );
 
@@ -131,10 +131,10 @@ mod tests {
         let long = vec![0; (1 << 20) + 1];
         world.apply_ok(create_secret(&world.cluster, &create_request(b"a"), 7, &ReversingSeal).unwrap());
         let target = Target { name: "seed".into(), ..Target::default() };
-        for odd in [&[][..], &long] {
-            let other = CreateSecret { name: "other".into(), ..create_request(odd) };
+        for invalid in [&[][..], &long] {
+            let other = CreateSecret { name: "other".into(), ..create_request(invalid) };
             assert_eq!(create_secret(&world.cluster, &other, 8, &ReversingSeal).unwrap_err().code, "BE-1057");
-            assert_eq!(update_secret(&world.cluster, &target, odd, &ReversingSeal).unwrap_err().code, "BE-1057");
+            assert_eq!(update_secret(&world.cluster, &target, invalid, &ReversingSeal).unwrap_err().code, "BE-1057");
         }
         assert_eq!(
             create_secret(&world.cluster, &create_request(b"b"), 8, &ReversingSeal).unwrap_err().code,

@@ -93,8 +93,8 @@ fn check_size(what: &str, bytes: usize) -> Result<(), Error> {
         .hint("let the guest download large data"))
 }
 
-pub(super) fn sealing_error(why: String) -> Error {
+pub(super) fn sealing_error(reason: String) -> Error {
     let mut error = Error::new(ErrorKind::Internal, "BE-9001", "the data for the guest could not be encrypted");
-    error.context = Some(why);
+    error.context = Some(reason);
     error
 }

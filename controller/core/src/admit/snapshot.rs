@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::storage::{Job, Snapshot};
+use berth_model::storage::Job;
 use berth_model::{Millis, Name, Uid};
 use berth_state::storage::{NewObject, SnapshotSource, StorageCommand};
 use berth_state::{Body, Cluster};
 
 use super::fields::{check_labels, parse_name, parse_project, truncated};
 use super::find::{Target, find_vm, find_volume};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 
 /// Request for a snapshot or backup of either a VM or a volume; not validated.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

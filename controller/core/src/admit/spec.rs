@@ -20,12 +20,12 @@ pub(super) fn resolve_size(
     memory: Option<u64>,
 ) -> Result<(Option<Name>, u32, Bytes), Error> {
     let (instance_type, cpus, memory) = match instance_type.filter(|name| !name.is_empty()) {
-        Some(wanted) => {
-            let found = view.instance_types.get(wanted).ok_or_else(|| {
-                let known: Vec<_> = view.instance_types.keys().take(20).map(Name::as_str).collect();
-                let shown = truncated(wanted);
+        Some(requested) => {
+            let found = view.instance_types.get(requested).ok_or_else(|| {
+                let names: Vec<_> = view.instance_types.keys().take(20).map(Name::as_str).collect();
+                let shown = truncated(requested);
                 Error::invalid("BE-1002", format!("unknown instance type {shown:?}"))
-                    .hint(format!("available types are {}", known.join(", ")))
+                    .hint(format!("available types are {}", names.join(", ")))
             })?;
             let (name, has) = (&found.meta.name, &found.spec);
             // Exported VMs have both.
@@ -79,10 +79,13 @@ pub(super) fn resolve_grace_period(millis: Option<u64>) -> Result<Millis, Error>
 }
 
 /// Finds a preference by name.
-pub(super) fn find_preference(view: &Cluster, wanted: Option<&str>) -> Result<Option<(Name, PreferenceSpec)>, Error> {
-    let Some(wanted) = wanted.filter(|name| !name.is_empty()) else { return Ok(None) };
-    let found = view.preferences.get(wanted).ok_or_else(|| {
-        Error::invalid("BE-1014", format!("unknown preference {:?}", truncated(wanted)))
+pub(super) fn find_preference(
+    view: &Cluster,
+    requested: Option<&str>,
+) -> Result<Option<(Name, PreferenceSpec)>, Error> {
+    let Some(requested) = requested.filter(|name| !name.is_empty()) else { return Ok(None) };
+    let found = view.preferences.get(requested).ok_or_else(|| {
+        Error::invalid("BE-1014", format!("unknown preference {:?}", truncated(requested)))
             .hint("'berth preference list' shows the existing ones, 'berth preference create' creates one")
     })?;
     Ok(Some((found.meta.name.clone(), found.spec)))
@@ -92,79 +95,82 @@ pub(super) fn find_preference(view: &Cluster, wanted: Option<&str>) -> Result<Op
 pub(super) fn merge_tuning(
     performance: Performance,
     preference: Option<&(Name, PreferenceSpec)>,
-    wishes: &PreferenceSpec,
+    overrides: &PreferenceSpec,
 ) -> Result<Tuning, Error> {
     let base = Tuning::of(performance);
-    let theirs = preference.map(|(_, spec)| *spec).unwrap_or_default();
-    let asked = Tuning {
-        pages: wishes.pages.or(theirs.pages).unwrap_or(base.pages),
-        smt: wishes.smt.or(theirs.smt).unwrap_or(base.smt),
-        numa: wishes.numa.or(theirs.numa).unwrap_or(base.numa),
-        dedicated_emulator: wishes.dedicated_emulator.or(theirs.dedicated_emulator).unwrap_or(base.dedicated_emulator),
-        dedicated_iothreads: wishes
+    let preferred = preference.map(|(_, spec)| *spec).unwrap_or_default();
+    let requested = Tuning {
+        pages: overrides.pages.or(preferred.pages).unwrap_or(base.pages),
+        smt: overrides.smt.or(preferred.smt).unwrap_or(base.smt),
+        numa: overrides.numa.or(preferred.numa).unwrap_or(base.numa),
+        dedicated_emulator: overrides
+            .dedicated_emulator
+            .or(preferred.dedicated_emulator)
+            .unwrap_or(base.dedicated_emulator),
+        dedicated_iothreads: overrides
             .dedicated_iothreads
-            .or(theirs.dedicated_iothreads)
+            .or(preferred.dedicated_iothreads)
             .unwrap_or(base.dedicated_iothreads),
-        cpu_shape: wishes.cpu_shape.or(theirs.cpu_shape).unwrap_or(base.cpu_shape),
-        max_cpus: wishes.max_cpus.or(theirs.max_cpus).unwrap_or(base.max_cpus),
-        max_memory: wishes.max_memory.or(theirs.max_memory).unwrap_or(base.max_memory),
+        cpu_shape: overrides.cpu_shape.or(preferred.cpu_shape).unwrap_or(base.cpu_shape),
+        max_cpus: overrides.max_cpus.or(preferred.max_cpus).unwrap_or(base.max_cpus),
+        max_memory: overrides.max_memory.or(preferred.max_memory).unwrap_or(base.max_memory),
     };
     let has_max_size = |settings: &PreferenceSpec| settings.max_cpus.is_some() || settings.max_memory.is_some();
-    if performance.is_pinned() && (has_max_size(wishes) || has_max_size(&theirs)) {
-        let whose = preference.filter(|_| !has_max_size(wishes)).map(|(name, _)| format!(" (preference {name})"));
-        let whose = whose.unwrap_or_default();
+    if performance.is_pinned() && (has_max_size(overrides) || has_max_size(&preferred)) {
+        let origin = preference.filter(|_| !has_max_size(overrides)).map(|(name, _)| format!(" (preference {name})"));
+        let origin = origin.unwrap_or_default();
         return Err(Error::invalid(
             "BE-1015",
             format!(
-                "tuning.max_cpus and tuning.max_memory{whose} do not work with the template '{performance}': its CPU threads and \
+                "tuning.max_cpus and tuning.max_memory{origin} do not work with the template '{performance}': its CPU threads and \
                  memory are assigned once, when the VM is placed"
             ),
         )
         .hint("use the template 'standard' for a VM that must grow while it runs, or omit them"));
     }
-    if asked.dedicated_iothreads > Tuning::MAX_IOTHREADS {
-        let (count, most) = (asked.dedicated_iothreads, Tuning::MAX_IOTHREADS);
+    if requested.dedicated_iothreads > Tuning::MAX_IOTHREADS {
+        let (count, max) = (requested.dedicated_iothreads, Tuning::MAX_IOTHREADS);
         return Err(Error::invalid(
             "BE-1015",
-            format!("tuning.dedicated_iothreads is {count}; at most {most} are allowed"),
+            format!("tuning.dedicated_iothreads is {count}; at most {max} are allowed"),
         )
         .hint("one for each busy disk is enough"));
     }
-    if let Some((field, value)) = pinned_only_setting(&asked).filter(|_| !performance.is_pinned()) {
-        let whose =
-            preference.filter(|_| !has_override(field, wishes)).map(|(name, _)| format!(" (preference {name})"));
-        let whose = whose.unwrap_or_default();
+    if let Some((field, value)) = pinned_only_setting(&requested).filter(|_| !performance.is_pinned()) {
+        let origin =
+            preference.filter(|_| !has_override(field, overrides)).map(|(name, _)| format!(" (preference {name})"));
+        let origin = origin.unwrap_or_default();
         return Err(Error::invalid(
             "BE-1015",
             format!(
-                "tuning.{field} is {value}{whose}, which the template '{performance}' does not support: its VMs share CPU \
+                "tuning.{field} is {value}{origin}, which the template '{performance}' does not support: its VMs share CPU \
                  threads and use no hugepages"
             ),
         )
         .hint("use the template 'high', or omit the setting, also in the preference"));
     }
-    Ok(asked)
+    Ok(requested)
 }
 
 /// Merges the guest settings of the VM and the preference, with these images as CDs.
 pub(super) fn merge_guest_settings(
     view: &Cluster,
     preference: Option<&(Name, PreferenceSpec)>,
-    wishes: &PreferenceSpec,
+    overrides: &PreferenceSpec,
     media: &[String],
 ) -> Result<Guest, Error> {
-    let (count, most) = (media.len(), Guest::MAX_MEDIA);
-    if count > most {
+    let (count, max) = (media.len(), Guest::MAX_MEDIA);
+    if count > max {
         return Err(Error::invalid(
             "BE-1045",
-            format!("guest.media: {count} CDs are given, a VM can have at most {most}"),
+            format!("guest.media: {count} CDs are given, a VM can have at most {max}"),
         )
         .hint("combine several CDs in one image"));
     }
     let media = media.iter().map(|name| find_image(view, name)).collect::<Result<Vec<_>, _>>()?;
-    let theirs = preference.map(|(_, spec)| spec.guest).unwrap_or_default();
-    let guest = wishes.guest.or(theirs).resolve(media);
-    let refuse = |why: &str, hint: &str| Err(Error::invalid("BE-1045", why).hint(hint));
+    let preferred = preference.map(|(_, spec)| spec.guest).unwrap_or_default();
+    let guest = overrides.guest.or(preferred).resolve(media);
+    let refuse = |reason: &str, hint: &str| Err(Error::invalid("BE-1045", reason).hint(hint));
     match (guest.system, guest.seed) {
         (GuestSystem::Linux, SeedFormat::Unattended) => refuse(
             "guest.seed is unattended, an answer file for Windows, but guest.system is linux",
@@ -198,40 +204,40 @@ fn pinned_only_setting(tuning: &Tuning) -> Option<(&'static str, String)> {
     (dedicated_iothreads > 0).then(|| ("dedicated_iothreads", dedicated_iothreads.to_string()))
 }
 
-fn has_override(field: &str, wishes: &PreferenceSpec) -> bool {
+fn has_override(field: &str, overrides: &PreferenceSpec) -> bool {
     match field {
-        "pages" => wishes.pages.is_some(),
-        "smt" => wishes.smt.is_some(),
-        "numa" => wishes.numa.is_some(),
-        "dedicated_emulator" => wishes.dedicated_emulator.is_some(),
-        _ => wishes.dedicated_iothreads.is_some(),
+        "pages" => overrides.pages.is_some(),
+        "smt" => overrides.smt.is_some(),
+        "numa" => overrides.numa.is_some(),
+        "dedicated_emulator" => overrides.dedicated_emulator.is_some(),
+        _ => overrides.dedicated_iothreads.is_some(),
     }
 }
 
 /// Validates the requested devices for this template.
 pub(super) fn check_devices(devices: &[DeviceDemand], performance: Performance) -> Result<(), Error> {
-    let refuse = |why: String, advice: &str| Err(Error::invalid("BE-1016", why).hint(advice));
-    let most = VmSpec::MAX_DEVICES;
-    if devices.len() > most as usize {
+    let refuse = |reason: String, advice: &str| Err(Error::invalid("BE-1016", reason).hint(advice));
+    let max = VmSpec::MAX_DEVICES;
+    if devices.len() > max as usize {
         return refuse(
-            format!("devices: {} kinds are given, at most {most} are allowed", devices.len()),
+            format!("devices: {} kinds are given, at most {max} are allowed", devices.len()),
             "request fewer devices",
         );
     }
     let mut sum = 0_u32;
     for (at, demand) in devices.iter().enumerate() {
-        if demand.count == 0 || demand.count > most {
-            let why = format!("devices[{at}].count is {}; it must be from 1 to {most}", demand.count);
-            return refuse(why, "omit devices that are not needed");
+        if demand.count == 0 || demand.count > max {
+            let reason = format!("devices[{at}].count is {}; it must be from 1 to {max}", demand.count);
+            return refuse(reason, "omit devices that are not needed");
         }
         sum = sum.saturating_add(demand.count);
         if devices[..at].iter().any(|other| other.kind == demand.kind) {
-            let why = format!("devices[{at}].kind {} is given twice", demand.kind);
-            return refuse(why, "give each kind once, with its count");
+            let reason = format!("devices[{at}].kind {} is given twice", demand.kind);
+            return refuse(reason, "give each kind once, with its count");
         }
     }
-    if sum > most {
-        return refuse(format!("devices: {sum} are requested, at most {most} are allowed"), "request fewer devices");
+    if sum > max {
+        return refuse(format!("devices: {sum} are requested, at most {max} are allowed"), "request fewer devices");
     }
     if performance == Performance::Density && !devices.is_empty() {
         return refuse(
@@ -290,13 +296,13 @@ pub(super) fn check_whole_pages(spec: &VmSpec) -> Result<(), Error> {
         .hint(format!("use a multiple of {page}")))
 }
 
-pub(super) fn find_image(view: &Cluster, wanted: &str) -> Result<ImageRef, Error> {
-    if wanted.is_empty() {
+pub(super) fn find_image(view: &Cluster, requested: &str) -> Result<ImageRef, Error> {
+    if requested.is_empty() {
         return Err(Error::invalid("BE-1012", "image is missing").hint("'berth image list' shows the existing ones"));
     }
-    let found = view.images.get(wanted).ok_or_else(|| {
-        let shown = truncated(wanted);
-        if let Some(import) = view.import_of_image(wanted) {
+    let found = view.images.get(requested).ok_or_else(|| {
+        let shown = truncated(requested);
+        if let Some(import) = view.import_of_image(requested) {
             let state = if import.is_running() { "has not ended yet" } else { "has failed" };
             return Error::invalid("BE-1005", format!("the import of image {shown:?} {state}"))
                 .hint(format!("see 'berth image show {shown}'"));
@@ -307,8 +313,8 @@ pub(super) fn find_image(view: &Cluster, wanted: &str) -> Result<ImageRef, Error
     Ok(ImageRef { name: found.meta.name.clone(), sha256: found.spec.sha256, virtual_size: found.spec.virtual_size })
 }
 
-pub(super) fn resolve_disk_size(wanted: Option<u64>, image: &ImageRef) -> Result<Bytes, Error> {
-    let size = wanted.map_or(image.virtual_size, Bytes);
+pub(super) fn resolve_disk_size(requested: Option<u64>, image: &ImageRef) -> Result<Bytes, Error> {
+    let size = requested.map_or(image.virtual_size, Bytes);
     if size < image.virtual_size {
         return Err(Error::invalid(
             "BE-1006",
@@ -333,7 +339,7 @@ pub(super) fn check_fits_some_host(view: &Cluster, spec: &VmSpec) -> Result<(), 
     for host in view.hosts.values() {
         match berth_planner::permanent_refusal(host, spec) {
             None => return Ok(()),
-            Some(why) => refusals.push(format!("{} {why}", host.meta.name)),
+            Some(reason) => refusals.push(format!("{} {reason}", host.meta.name)),
         }
     }
     if refusals.is_empty() {

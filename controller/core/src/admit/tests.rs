@@ -58,8 +58,8 @@ fn defaults_are_expanded_into_the_spec() {
         user_data: None,
     };
     let body = create_vm(&view(), &request, 7, &ReversingSeal).unwrap();
-    let Body::CreateVm { uid, project, name: called, labels, annotations, spec } = body else { panic!("{body:?}") };
-    assert_eq!((uid, project, called), (vm_uid(7), name("default"), name("web")));
+    let Body::CreateVm { uid, project, name: name_text, labels, annotations, spec } = body else { panic!("{body:?}") };
+    assert_eq!((uid, project, name_text), (vm_uid(7), name("default"), name("web")));
     assert_eq!((*spec, labels, annotations), (expected, BTreeMap::new(), BTreeMap::new()));
 }
 
@@ -299,8 +299,8 @@ fn long_input_is_truncated_in_errors() {
 fn find_vm_checks_name_and_uid() {
     let view = view();
     assert_eq!(find_vm(&view, &target("vm-1")).unwrap().uid(), vm_uid(1));
-    let seen = Target { expected_uid: vm_uid(1).to_string(), ..target("vm-1") };
-    assert!(find_vm(&view, &seen).is_ok());
+    let expected = Target { expected_uid: vm_uid(1).to_string(), ..target("vm-1") };
+    assert!(find_vm(&view, &expected).is_ok());
     let replaced = find_vm(&view, &Target { expected_uid: vm_uid(2).to_string(), ..target("vm-1") }).unwrap_err();
     assert_eq!((replaced.kind, replaced.code), (ErrorKind::Conflict, "BE-2003"));
     let nowhere = find_vm(&view, &target("vm-2")).unwrap_err();
@@ -340,8 +340,8 @@ fn labels<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> 
 #[test]
 fn label_update_carries_expected_revision() {
     let request = UpdateLabels { set: labels([("app", "web")]), remove: vec!["example.org/tier".into()] };
-    let seen = Target { expected_revision: Some(7), ..target("vm-1") };
-    let body = update_labels(&view(), &seen, &request).unwrap();
+    let expected = Target { expected_revision: Some(7), ..target("vm-1") };
+    let body = update_labels(&view(), &expected, &request).unwrap();
     let expect = berth_state::Precondition { revision: Some(berth_model::Revision(7)) };
     assert_eq!(body, Body::SetLabels { vm: vm_uid(1), set: request.set, remove: request.remove, expect });
     let error = update_labels(&view(), &target("nobody"), &UpdateLabels { set: labels([("a", "b")]), remove: vec![] });

@@ -1,11 +1,11 @@
 //! Admission of new VMs and of changes to their specs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use berth_model::image::ImageRef;
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::placement::Rules;
-use berth_model::vm::{DeviceDemand, GuestDns, NicSpec, Performance, RunStrategy, Vm, VmSpec};
+use berth_model::vm::{Performance, RunStrategy, Vm, VmSpec};
 use berth_model::volume::VolumeSource;
 use berth_model::{Bytes, Meta, Name, Uid, VmUid};
 use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
@@ -194,57 +194,58 @@ pub fn rename_vm(view: &Cluster, target: &Target, new_name: &str) -> Result<Body
 
 /// Validates a change of a VM's spec. Apply checks which fields a placed VM may still change.
 pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<Body, Error> {
-    let UpdateVm { fields, new_values: to } = request;
-    let asked: BTreeSet<&str> = fields.iter().map(String::as_str).collect();
-    if asked.is_empty() {
+    let UpdateVm { fields, new_values } = request;
+    let requested_fields: BTreeSet<&str> = fields.iter().map(String::as_str).collect();
+    if requested_fields.is_empty() {
         return Err(Error::invalid("BE-1012", "the request names no field to change")
             .hint(format!("name one or more of {}", UPDATABLE_FIELDS.join(", "))));
     }
-    if let Some((at, odd)) = fields.iter().enumerate().find(|(_, field)| !UPDATABLE_FIELDS.contains(&field.as_str())) {
-        return Err(Error::invalid("BE-1007", format!("fields[{at}]: {:?} cannot be changed", truncated(odd))).hint(
-            format!(
+    if let Some((at, invalid)) =
+        fields.iter().enumerate().find(|(_, field)| !UPDATABLE_FIELDS.contains(&field.as_str()))
+    {
+        return Err(Error::invalid("BE-1007", format!("fields[{at}]: {:?} cannot be changed", truncated(invalid)))
+            .hint(format!(
                 "these can: {}; to start or stop the VM, use 'berth vm start' or 'berth vm stop'",
                 UPDATABLE_FIELDS.join(", ")
-            ),
-        ));
+            )));
     }
     let vm = find_vm(view, target)?;
-    let held = &vm.spec;
+    let current = &vm.spec;
     if fields == &["run_strategy"] {
         // Only the run strategy is written, so the rest of the spec may have changed since it was read.
         return Ok(Body::SetRun {
             vm: vm.uid(),
-            run: to.run_strategy.unwrap_or(RunStrategy::Always),
+            run: new_values.run_strategy.unwrap_or(RunStrategy::Always),
             expect: target.precondition(),
         });
     }
-    let mut spec = held.clone();
-    if asked.contains("run_strategy") {
-        spec.run = to.run_strategy.unwrap_or(RunStrategy::Always);
+    let mut spec = current.clone();
+    if requested_fields.contains("run_strategy") {
+        spec.run = new_values.run_strategy.unwrap_or(RunStrategy::Always);
     }
-    if asked.contains("grace_ms") {
-        spec.grace = spec::resolve_grace_period(to.grace_period_ms)?;
+    if requested_fields.contains("grace_ms") {
+        spec.grace = spec::resolve_grace_period(new_values.grace_period_ms)?;
     }
-    update_size(view, &asked, to, &mut spec)?;
-    if ["performance", "preference", "tuning"].iter().any(|field| asked.contains(field)) {
-        update_tuning(view, &asked, to, &mut spec)?;
+    update_size(view, &requested_fields, new_values, &mut spec)?;
+    if ["performance", "preference", "tuning"].iter().any(|field| requested_fields.contains(field)) {
+        update_tuning(view, &requested_fields, new_values, &mut spec)?;
     }
-    if asked.contains("guest") || asked.contains("preference") {
-        let known = spec.preference.as_ref().map(Name::as_str).filter(|name| view.preferences.contains_key(*name));
-        let preference = spec::find_preference(view, known)?;
-        let (wishes, media) = if asked.contains("guest") {
-            (to.tuning, to.media.clone())
+    if requested_fields.contains("guest") || requested_fields.contains("preference") {
+        let existing = spec.preference.as_ref().map(Name::as_str).filter(|name| view.preferences.contains_key(*name));
+        let preference = spec::find_preference(view, existing)?;
+        let (overrides, media) = if requested_fields.contains("guest") {
+            (new_values.tuning, new_values.media.clone())
         } else {
             (PreferenceSpec::default(), spec.guest.media.iter().map(|image| image.name.to_string()).collect())
         };
-        spec.guest = spec::merge_guest_settings(view, preference.as_ref(), &wishes, &media)?;
+        spec.guest = spec::merge_guest_settings(view, preference.as_ref(), &overrides, &media)?;
     }
-    if asked.contains("devices") {
-        spec.devices.clone_from(&to.devices);
+    if requested_fields.contains("devices") {
+        spec.devices.clone_from(&new_values.devices);
     }
-    if asked.contains("nics") {
-        spec.nics = network::validate_nics(to.nics.as_ref())?;
-        for (nic, (of, assigned)) in spec.nics.iter_mut().zip(held.nics.iter().zip(&vm.nics)) {
+    if requested_fields.contains("nics") {
+        spec.nics = network::validate_nics(new_values.nics.as_ref())?;
+        for (nic, (of, assigned)) in spec.nics.iter_mut().zip(current.nics.iter().zip(&vm.nics)) {
             // A request for the address that the NIC has changes nothing.
             if nic.is_met_by(of, assigned) {
                 nic.v4 = None;
@@ -252,31 +253,31 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
         }
         network::check_nics_available(view, vm, &spec.nics)?;
     }
-    if asked.contains("dns") {
-        spec.dns.clone_from(&to.dns);
+    if requested_fields.contains("dns") {
+        spec.dns.clone_from(&new_values.dns);
     }
-    if asked.contains("image") {
-        spec.image = spec::find_image(view, &to.image)?;
+    if requested_fields.contains("image") {
+        spec.image = spec::find_image(view, &new_values.image)?;
     }
-    if asked.contains("image") || asked.contains("disk_size_bytes") {
-        let wanted = if asked.contains("disk_size_bytes") {
-            to.disk_size
-        } else if held.disk_size == held.image.virtual_size {
+    if requested_fields.contains("image") || requested_fields.contains("disk_size_bytes") {
+        let requested_size = if requested_fields.contains("disk_size_bytes") {
+            new_values.disk_size
+        } else if current.disk_size == current.image.virtual_size {
             // A size that came from the image follows it, but a disk does not shrink unasked.
-            Some(held.disk_size.max(spec.image.virtual_size).0)
+            Some(current.disk_size.max(spec.image.virtual_size).0)
         } else {
-            Some(held.disk_size.0)
+            Some(current.disk_size.0)
         };
-        spec.disk_size = spec::resolve_disk_size(wanted, &spec.image)?;
+        spec.disk_size = spec::resolve_disk_size(requested_size, &spec.image)?;
     }
-    replace_rules(&asked, &to.rules, &mut spec.rules);
+    replace_rules(&requested_fields, &new_values.rules, &mut spec.rules);
     validate_spec(view, &spec)?;
     // The full spec is written, so it must still be the one that was read here.
     let expect = Precondition { revision: Some(target.precondition().revision.unwrap_or(vm.meta.revision)) };
     match &vm.assignment {
         None => spec::check_fits_some_host(view, &spec)?,
-        Some(held) if !applies_in_place(&vm.spec, &spec) => {
-            return resize::resize_stopped(view, vm, held, spec.clone(), expect)
+        Some(current) if !applies_in_place(&vm.spec, &spec) => {
+            return resize::resize_stopped(view, vm, current, spec.clone(), expect)
                 .map_err(|error| resize::name_earlier_code(error, &vm.spec, &spec));
         }
         // Whether the host has enough free is decided by apply.
@@ -296,24 +297,29 @@ fn applies_in_place(from: &VmSpec, to: &VmSpec) -> bool {
     resize::differs_only_in_live_settings(from, to) && ((cpus, memory) == (from.cpus, from.memory) || grows)
 }
 
-fn update_size(view: &Cluster, asked: &BTreeSet<&str>, to: &CreateVm, spec: &mut VmSpec) -> Result<(), Error> {
-    let (cpus, memory) = (asked.contains("cpus"), asked.contains("memory_bytes"));
-    if asked.contains("instance_type") && (cpus || memory || to.instance_type.is_some()) {
-        let (cpus, memory) = (to.cpus.filter(|_| cpus), to.memory.filter(|_| memory));
-        let (name, cpus, memory) = spec::resolve_size(view, to.instance_type.as_deref(), cpus, memory)?;
+fn update_size(
+    view: &Cluster,
+    requested_fields: &BTreeSet<&str>,
+    new_values: &CreateVm,
+    spec: &mut VmSpec,
+) -> Result<(), Error> {
+    let (cpus, memory) = (requested_fields.contains("cpus"), requested_fields.contains("memory_bytes"));
+    if requested_fields.contains("instance_type") && (cpus || memory || new_values.instance_type.is_some()) {
+        let (cpus, memory) = (new_values.cpus.filter(|_| cpus), new_values.memory.filter(|_| memory));
+        let (name, cpus, memory) = spec::resolve_size(view, new_values.instance_type.as_deref(), cpus, memory)?;
         (spec.instance_type, spec.cpus, spec.memory) = (name, cpus, memory);
         return Ok(());
     }
-    if asked.contains("instance_type") {
+    if requested_fields.contains("instance_type") {
         spec.instance_type = None;
     }
     let missing =
         |field| Error::invalid("BE-1012", format!("{field} is missing")).hint("give each named field a value");
     if cpus {
-        spec.cpus = to.cpus.ok_or_else(|| missing("cpus"))?;
+        spec.cpus = new_values.cpus.ok_or_else(|| missing("cpus"))?;
     }
     if memory {
-        spec.memory = Bytes(to.memory.ok_or_else(|| missing("memory_bytes"))?);
+        spec.memory = Bytes(new_values.memory.ok_or_else(|| missing("memory_bytes"))?);
     }
     if cpus || memory {
         spec.instance_type = None;
@@ -323,31 +329,36 @@ fn update_size(view: &Cluster, asked: &BTreeSet<&str>, to: &CreateVm, spec: &mut
 
 /// Recomputes template, preference and overrides together. Of earlier overrides only the result is stored, so a
 /// change of one of these starts again from the template. The current preference is applied again if it still exists.
-fn update_tuning(view: &Cluster, asked: &BTreeSet<&str>, to: &CreateVm, spec: &mut VmSpec) -> Result<(), Error> {
-    if asked.contains("performance") {
-        spec.performance = to.performance.unwrap_or(Performance::High);
+fn update_tuning(
+    view: &Cluster,
+    requested_fields: &BTreeSet<&str>,
+    new_values: &CreateVm,
+    spec: &mut VmSpec,
+) -> Result<(), Error> {
+    if requested_fields.contains("performance") {
+        spec.performance = new_values.performance.unwrap_or(Performance::High);
     }
-    let wanted = if asked.contains("preference") {
-        to.preference.as_deref()
+    let preference_name = if requested_fields.contains("preference") {
+        new_values.preference.as_deref()
     } else {
         spec.preference.as_ref().map(Name::as_str).filter(|name| view.preferences.contains_key(*name))
     };
-    let preference = spec::find_preference(view, wanted)?;
-    let wishes = if asked.contains("tuning") { to.tuning } else { PreferenceSpec::default() };
-    spec.tuning = spec::merge_tuning(spec.performance, preference.as_ref(), &wishes)?;
+    let preference = spec::find_preference(view, preference_name)?;
+    let overrides = if requested_fields.contains("tuning") { new_values.tuning } else { PreferenceSpec::default() };
+    spec.tuning = spec::merge_tuning(spec.performance, preference.as_ref(), &overrides)?;
     spec.preference = preference.map(|(name, _)| name);
     Ok(())
 }
 
-fn replace_rules(asked: &BTreeSet<&str>, to: &Rules, rules: &mut Rules) {
-    let all = asked.contains("rules");
-    let named = |field: &str| all || asked.contains(field);
-    let Rules { hosts, preferred_hosts: host_wishes, host_group, tolerations, affinity, spread, priority } = to.clone();
+fn replace_rules(requested_fields: &BTreeSet<&str>, to: &Rules, rules: &mut Rules) {
+    let all = requested_fields.contains("rules");
+    let named = |field: &str| all || requested_fields.contains(field);
+    let Rules { hosts, preferred_hosts, host_group, tolerations, affinity, spread, priority } = to.clone();
     if named("rules.hosts") {
         rules.hosts = hosts;
     }
     if named("rules.host_wishes") {
-        rules.preferred_hosts = host_wishes;
+        rules.preferred_hosts = preferred_hosts;
     }
     if named("rules.host_group") {
         rules.host_group = host_group;

@@ -108,10 +108,10 @@ fn check_size(view: &Cluster, size: Bytes, is_in_built_in_pool: bool) -> Result<
         || size > VmSpec::MAX_DISK_SIZE
         || !size.0.is_multiple_of(VolumeSpec::SIZE_ALIGNMENT.0)
     {
-        let (least, most, step) = (VolumeSpec::MIN_SIZE, VmSpec::MAX_DISK_SIZE, VolumeSpec::SIZE_ALIGNMENT);
+        let (min, max, step) = (VolumeSpec::MIN_SIZE, VmSpec::MAX_DISK_SIZE, VolumeSpec::SIZE_ALIGNMENT);
         return Err(Error::invalid(
             "BE-1006",
-            format!("spec.size_bytes: {size} is not a multiple of {step} from {least} to {most}"),
+            format!("spec.size_bytes: {size} is not a multiple of {step} from {min} to {max}"),
         )
         .hint("a number without a unit is in bytes; write 20GiB, for example"));
     }
@@ -136,8 +136,8 @@ pub(super) fn check_limits(limits: &IoLimits) -> Result<(), Error> {
     const MIN_BANDWIDTH: Bytes = Bytes(64 << 10);
     /// Maximum that libvirt accepts.
     const MAX_LIMIT: u64 = 1_000_000_000_000_000;
-    let refuse = |field: &str, given: String, least: String| {
-        Err(Error::invalid("BE-1007", format!("{field}: {given} per second is out of range; the minimum is {least}"))
+    let refuse = |field: &str, given: String, min: String| {
+        Err(Error::invalid("BE-1007", format!("{field}: {given} per second is out of range; the minimum is {min}"))
             .hint("0 removes the limit"))
     };
     if let Some(iops) = limits.iops.filter(|iops| !(MIN_IOPS..=MAX_LIMIT).contains(iops)) {
@@ -155,8 +155,8 @@ pub fn update_volume(view: &Cluster, target: &Target, request: &UpdateVolume) ->
         return Err(Error::invalid("BE-1012", "the request changes nothing")
             .hint("give size_bytes, iops_limit or bandwidth_limit_bytes"));
     }
-    let held = find_volume(view, target)?;
-    if let Some(vm) = held.holder.filter(|_| held.is_boot_disk()).and_then(|vm| view.vms.get(&vm)) {
+    let volume = find_volume(view, target)?;
+    if let Some(vm) = volume.holder.filter(|_| volume.is_boot_disk()).and_then(|vm| view.vms.get(&vm)) {
         if iops.or(bandwidth).is_some() {
             return Err(Error::invalid("BE-1007", "a boot disk cannot have I/O limits"));
         }
@@ -166,19 +166,20 @@ pub fn update_volume(view: &Cluster, target: &Target, request: &UpdateVolume) ->
     }
     let size = size.map(Bytes);
     if let Some(size) = size {
-        check_size(view, size, held.storage.pool.is_none())?;
+        check_size(view, size, volume.storage.pool.is_none())?;
     }
-    let limit =
-        |asked: Option<u64>, held: Option<u64>| asked.map_or(held, |asked| Some(asked).filter(|asked| *asked > 0));
-    let IoLimits { iops: held_iops, bandwidth: held_bandwidth } = held.spec.limits;
+    let limit = |requested: Option<u64>, volume: Option<u64>| {
+        requested.map_or(volume, |requested| Some(requested).filter(|requested| *requested > 0))
+    };
+    let IoLimits { iops: current_iops, bandwidth: current_bandwidth } = volume.spec.limits;
     let limits = IoLimits {
-        iops: limit(iops, held_iops),
-        bandwidth: limit(bandwidth, held_bandwidth.map(|bytes| bytes.0)).map(Bytes),
+        iops: limit(iops, current_iops),
+        bandwidth: limit(bandwidth, current_bandwidth.map(|bytes| bytes.0)).map(Bytes),
     };
     check_limits(&limits)?;
     // Both limits are written, so both must still be the ones that were read here.
-    let expect = Precondition { revision: Some(target.precondition().revision.unwrap_or(held.meta.revision)) };
-    Ok(Body::UpdateVolume { volume: held.uid(), size, limits: Some(limits), expect })
+    let expect = Precondition { revision: Some(target.precondition().revision.unwrap_or(volume.meta.revision)) };
+    Ok(Body::UpdateVolume { volume: volume.uid(), size, limits: Some(limits), expect })
 }
 
 /// Apply checks whether a VM uses the volume.

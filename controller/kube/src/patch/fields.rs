@@ -102,7 +102,7 @@ impl Fields {
 
     /// Removes these fields from a value, except those in `owned` and their parents.
     pub(super) fn prune(&self, schema: Schema, value: &mut Value, owned: &Self) {
-        let nobody = Self::default();
+        let empty = Self::default();
         let stays = |step: String, schema: Schema, part: &mut Value, key: Option<&str>| {
             let Some(child) = self.children.get(&step) else { return true };
             let owned = owned.children.get(&step);
@@ -110,7 +110,7 @@ impl Fields {
                 return false;
             }
             let key = key.map(|key| (key, part[key].clone()));
-            child.prune(schema, part, owned.unwrap_or(&nobody));
+            child.prune(schema, part, owned.unwrap_or(&empty));
             if let Some((key, identity)) = key.filter(|_| part.is_object()) {
                 part[key] = identity;
             }

@@ -40,7 +40,7 @@ impl Patch {
     }
 
     pub(crate) fn decode(resource: Resource, media_type: &str, bytes: &[u8]) -> Result<(Self, Decoded)> {
-        match Self::supported(resource).find(|(known, _)| *known == media_type) {
+        match Self::supported(resource).find(|(candidate, _)| *candidate == media_type) {
             Some((_, Self::Apply)) => Ok((Self::Apply, body::decode_yaml(bytes)?)),
             Some((_, patch)) => Ok((patch, body::decode_json(bytes)?)),
             None => Err(body::unsupported(&Self::media_types(resource).collect::<Vec<_>>().join(", "))),

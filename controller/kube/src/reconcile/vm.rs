@@ -169,16 +169,16 @@ fn apply_pending(draft: &mut Draft, stored: &KubeObject, object: &Value, vm: &Vm
     disks_result
 }
 
-fn replace_disks(draft: &mut Draft, stored: &KubeObject, vm: &Vm, wanted: &[DiskRequest]) -> Step {
+fn replace_disks(draft: &mut Draft, stored: &KubeObject, vm: &Vm, requested: &[DiskRequest]) -> Step {
     let target = admit::Target::named(stored.meta.project.as_str(), &stored.name);
     let is_same = |disk: &Disk, request: &DiskRequest| {
         disk.name.as_str() == request.volume_name && (disk.bus, disk.read_only) == (request.bus, request.read_only)
     };
-    for disk in vm.spec.disks.iter().filter(|disk| !wanted.iter().any(|request| is_same(disk, request))) {
+    for disk in vm.spec.disks.iter().filter(|disk| !requested.iter().any(|request| is_same(disk, request))) {
         draft.push(&stored.author, admit::detach_disk(draft.view(), &target, disk.name.as_str())?)?;
     }
     // One volume that is not ready must not hold up the others.
-    let missing = wanted.iter().filter(|request| !vm.spec.disks.iter().any(|disk| is_same(disk, request)));
+    let missing = requested.iter().filter(|request| !vm.spec.disks.iter().any(|disk| is_same(disk, request)));
     let attach = |request: &DiskRequest| -> Step {
         volume::ready(draft.view(), &stored.meta.project, &request.volume_name)?;
         Ok(draft.push(&stored.author, admit::attach_disk(draft.view(), &target, request)?)?)

@@ -52,7 +52,10 @@ pub(super) fn unchanged_image(view: &Cluster, volume: &Volume) -> Option<String>
 /// The name of the image that a volume was made from, if it still exists.
 pub(super) fn image_of(view: &Cluster, volume: &Volume) -> Option<String> {
     let VolumeSource::Image(image) = &volume.spec.source else { return None };
-    view.images.get(&image.name).filter(|known| known.spec.sha256 == image.sha256).map(|_| image.name.to_string())
+    view.images
+        .get(&image.name)
+        .filter(|candidate| candidate.spec.sha256 == image.sha256)
+        .map(|_| image.name.to_string())
 }
 
 pub(super) fn create(draft: &mut Draft, stored: &KubeObject, object: &Value) -> Step {
@@ -97,10 +100,10 @@ fn request(draft: &mut Draft, stored: &KubeObject, object: &Value) -> Step<Creat
         Content::Image(source) => request.image = image::ensure(draft, stored, &source)?,
         Content::Copy { namespace: Some(other), name } if other != *project => {
             draft.view().authorise(&stored.author, Right::VolumeUse, Some(&other))?;
-            let why = "a volume of another namespace can be copied only while it is an unused copy of an image, in a pool that is not shared";
+            let reason = "a volume of another namespace can be copied only while it is an unused copy of an image, in a pool that is not shared";
             let original = ready(draft.view(), &other, name.as_str())?;
             request.image =
-                unchanged_image(draft.view(), &original).ok_or_else(|| Status::invalid("spec.source.pvc", why))?;
+                unchanged_image(draft.view(), &original).ok_or_else(|| Status::invalid("spec.source.pvc", reason))?;
         }
         Content::Copy { name, .. } => {
             request.from_volume = ready(draft.view(), project, name.as_str())?.meta.name.to_string();

@@ -52,7 +52,7 @@ pub(super) fn default_interface_name(index: usize) -> String {
 }
 
 fn last_change(vm: &Vm) -> Timestamp {
-    vm.observed.as_ref().map_or(vm.meta.created_at, |seen| seen.since)
+    vm.observed.as_ref().map_or(vm.meta.created_at, |observed| observed.since)
 }
 
 /// The conditions that a VM and its instance share.
@@ -78,10 +78,9 @@ pub(super) fn conditions(vm: &Vm, status: &VmStatus) -> Vec<Value> {
 }
 
 pub(crate) fn phase(vm: &Vm, status: &VmStatus) -> &'static str {
-    let has_guest = vm
-        .observed
-        .as_ref()
-        .is_some_and(|seen| matches!(seen.state, DomainState::Running | DomainState::Paused | DomainState::Stopping));
+    let has_guest = vm.observed.as_ref().is_some_and(|observed| {
+        matches!(observed.state, DomainState::Running | DomainState::Paused | DomainState::Stopping)
+    });
     match status.phase {
         _ if !is_active(vm) => final_phase(vm).unwrap_or("Succeeded"),
         VmPhase::Unknown => "Unknown",
@@ -131,12 +130,12 @@ pub(super) fn instance(source: &VmSource, seal: &dyn Seal) -> Option<Value> {
 fn interfaces(spec: &Value, vm: &Vm, status: &VmStatus) -> Value {
     let interface = |(index, nic): (usize, &berth_model::vm::Nic)| {
         let named = spec["domain"]["devices"]["interfaces"][index]["name"].as_str();
-        let addresses = status.addresses.iter().filter(|known| known.mac == nic.address.mac);
+        let addresses = status.addresses.iter().filter(|candidate| candidate.mac == nic.address.mac);
         json!({
             "name": named.map_or_else(|| default_interface_name(index), str::to_owned),
             "mac": nic.address.mac.to_string(),
             "ipAddress": addresses.clone().next().map(|first| first.address.to_string()).unwrap_or_default(),
-            "ipAddresses": addresses.map(|known| known.address.to_string()).collect::<Value>(),
+            "ipAddresses": addresses.map(|candidate| candidate.address.to_string()).collect::<Value>(),
             "infoSource": "domain",
         })
     };
@@ -150,7 +149,7 @@ fn volume_status(spec: &Value, vm: &Vm) -> Value {
         let claim = attached.iter().find(|(name, _)| volume["name"] == name.as_str()).map(|(_, claim)| claim);
         if let Some(disk) = claim.and_then(|claim| vm.spec.disks.iter().find(|disk| disk.name.as_str() == claim)) {
             let is_plugged =
-                vm.observed.as_ref().is_some_and(|seen| seen.plugged.contains(&DeviceKey::Disk(disk.volume)));
+                vm.observed.as_ref().is_some_and(|observed| observed.plugged.contains(&DeviceKey::Disk(disk.volume)));
             status["phase"] = if is_plugged { "Ready" } else { "Bound" }.into();
             status["persistentVolumeClaimInfo"] =
                 json!({"claimName": disk.name, "capacity": {"storage": crate::quantity::format(disk.spec.size)}});

@@ -104,7 +104,7 @@ pub(super) fn authorise(
     new: &Value,
 ) -> Result<Actor> {
     let (view, project, writer, vm) = (draft.view(), &stored.meta.project, change.actor, native(change));
-    let forbidden = |why: &str| Status::forbidden(change.target.resource, &stored.name, why);
+    let forbidden = |reason: &str| Status::forbidden(change.target.resource, &stored.name, reason);
     let previous = change.current.and_then(|current| current.source.stored(change.target.resource));
     let open_before = previous.map(|previous| open_actions(draft, previous, old, vm)).unwrap_or_default();
     let (inherited, mut own): (Vec<_>, Vec<_>) =
@@ -112,8 +112,8 @@ pub(super) fn authorise(
     if stored.kind == KubeKind::VirtualMachine {
         own.extend(implied_actions(draft, change, stored, old, new));
     }
-    if let Some(why) = refusal(view, writer, project, &own) {
-        return Err(forbidden(&why));
+    if let Some(reason) = refusal(view, writer, project, &own) {
+        return Err(forbidden(&reason));
     }
     if inherited.is_empty() {
         return Ok(writer.clone());
@@ -124,8 +124,8 @@ pub(super) fn authorise(
     // Only the writer can do what it has added. It may take over the rest if nobody gains a right by that.
     match [&stored.author, writer].into_iter().find_map(|actor| refusal(view, actor, project, &inherited)) {
         None => Ok(writer.clone()),
-        Some(why) => Err(forbidden(&format!(
-            "it still waits for what {:?} has asked for, and {why}; remove that first, or create the object again",
+        Some(reason) => Err(forbidden(&format!(
+            "it still waits for what {:?} has asked for, and {reason}; remove that first, or create the object again",
             stored.author.name
         ))),
     }
@@ -271,8 +271,9 @@ pub(super) fn check_instancetype_devices(draft: &Draft, change: Change<'_>, old:
         if !view.is_allowed(change.actor, Right::DeviceUse, Some(&key.project))
             && view.kube.get(key).is_some_and(|vm| uses_it(vm))
         {
-            let why = format!("a VM that waits would get its devices, which requires the right {}", Right::DeviceUse);
-            return Err(Status::forbidden(target.resource, &target.name, &why));
+            let reason =
+                format!("a VM that waits would get its devices, which requires the right {}", Right::DeviceUse);
+            return Err(Status::forbidden(target.resource, &target.name, &reason));
         }
     }
     Ok(())

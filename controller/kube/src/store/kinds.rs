@@ -166,8 +166,9 @@ pub(super) fn check_rbac_size(view: &Cluster, stored: &KubeObject) -> Result<()>
     let all = [KubeKind::Role, KubeKind::RoleBinding].map(|kind| view.kube.in_project(kind, &stored.meta.project));
     let total = all.into_iter().flatten().map(|object| size(object)).sum::<usize>() - replaced + size(stored);
     if total > MAX_RBAC_BYTES && size(stored) > replaced {
-        let why = format!("the Roles and RoleBindings of a namespace can have at most {MAX_RBAC_BYTES} bytes together");
-        return Err(Status::new(403, why));
+        let reason =
+            format!("the Roles and RoleBindings of a namespace can have at most {MAX_RBAC_BYTES} bytes together");
+        return Err(Status::new(403, reason));
     }
     Ok(())
 }

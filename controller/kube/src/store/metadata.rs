@@ -54,7 +54,7 @@ pub(super) fn check(resource: Resource, old: &Value, new: &Value) -> Result<()> 
 }
 
 pub(super) fn check_name(resource: Resource, name: &str, field: &str) -> Result<()> {
-    let why = match resource {
+    let reason = match resource {
         _ if name.is_empty() => return Err(Status::required(field)),
         _ if name.len() > MAX_NAME_BYTES => Some(format!("a name has at most {MAX_NAME_BYTES} characters")),
         // These are also names of Berth's own objects.
@@ -74,7 +74,7 @@ pub(super) fn check_name(resource: Resource, name: &str, field: &str) -> Result<
                 .then(|| "a name has only a-z, 0-9, '-' and '.', with a letter or digit at both ends".to_owned())
         }
     };
-    why.map_or(Ok(()), |why| Err(Status::invalid(field, format!("{:?}: {why}", shortened(name)))))
+    reason.map_or(Ok(()), |reason| Err(Status::invalid(field, format!("{:?}: {reason}", shortened(name)))))
 }
 
 /// Checks labels and annotations.
@@ -86,9 +86,9 @@ pub(super) fn check_labels(metadata: &Value, field: &str) -> Result<()> {
                 .into_iter()
                 .find(|(is_valid, _)| !is_valid)
             {
-                let why =
+                let reason =
                     "it must have at most 63 letters, digits, '-', '_' and '.', with a letter or digit at both ends";
-                return Err(Status::invalid(&format!("{field}.{map}"), format!("{:?}: {why}", shortened(wrong.1))));
+                return Err(Status::invalid(&format!("{field}.{map}"), format!("{:?}: {reason}", shortened(wrong.1))));
             }
         }
     }

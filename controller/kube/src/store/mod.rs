@@ -79,7 +79,7 @@ pub(crate) fn check_preconditions(draft: &Draft, target: &Target, current: &Foun
     match expected["resourceVersion"].text() {
         "" => Ok(()),
         version => match version.parse().map(Revision) {
-            Ok(seen) if (current.source.write_revision()..=draft.view().revision).contains(&seen) => Ok(()),
+            Ok(last_seen) if (current.source.write_revision()..=draft.view().revision).contains(&last_seen) => Ok(()),
             Ok(_) => Err(Status::modified(target.resource, &target.name)),
             Err(_) => Err(Status::invalid("metadata.resourceVersion", "must be a number")),
         },
@@ -162,12 +162,12 @@ impl Change<'_> {
                 .find(KubeKind::Namespace, namespace, namespace.as_str())
                 .is_some_and(|stored| stored.meta.is_deleting())
             {
-                let why =
+                let reason =
                     format!("unable to create new content in namespace {namespace} because it is being terminated");
-                return Err(Status::forbidden(*resource, name, &why).with_cause(
+                return Err(Status::forbidden(*resource, name, &reason).with_cause(
                     "NamespaceTerminating",
                     "metadata.namespace",
-                    &why,
+                    &reason,
                 ));
             }
         }

@@ -31,7 +31,7 @@ pub(crate) fn seal(draft: &Draft, uid: Uid, body: &Body) -> Result<Sealed> {
     draft
         .seal()
         .seal(&plain, &kube_context(uid))
-        .map_err(|why| Status::new(500, format!("the object cannot be encrypted: {why}")))
+        .map_err(|reason| Status::new(500, format!("the object cannot be encrypted: {reason}")))
 }
 
 /// The state has them outside of the sealed body, so that the dependents of an object are found without decrypting any.

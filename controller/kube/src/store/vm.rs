@@ -40,20 +40,20 @@ pub(super) fn check(
     let project = change.target.namespace.clone().unwrap_or_else(Name::default_project);
     let name = (&project, change.target.name.as_str());
     let keeps_instancetype = old["spec"]["instancetype"] == new["spec"]["instancetype"];
-    let mut wanted = machine(view, seal, name, new, existing.filter(|_| keeps_instancetype))?;
+    let mut requested = machine(view, seal, name, new, existing.filter(|_| keeps_instancetype))?;
     if existing.is_none() {
-        admit::check_vm(view, &wanted.request, seal)?;
-        return Ok(wanted.warnings);
+        admit::check_vm(view, &requested.request, seal)?;
+        return Ok(requested.warnings);
     }
     if old["spec"]["preference"] != new["spec"]["preference"] {
         return Err(Status::immutable("spec.preference"));
     }
     let previous = machine(view, seal, name, old, existing)?;
-    progress.pending_fields.append(&mut wanted.changes_from(&previous)?);
-    if !wanted.has_same_seed(&previous) {
-        wanted.warnings.push("the new user data has no effect: a guest gets it only at its first boot".to_owned());
+    progress.pending_fields.append(&mut requested.changes_from(&previous)?);
+    if !requested.has_same_seed(&previous) {
+        requested.warnings.push("the new user data has no effect: a guest gets it only at its first boot".to_owned());
     }
-    Ok(wanted.warnings)
+    Ok(requested.warnings)
 }
 
 fn check_templates(templates: &Value) -> Result<()> {

@@ -20,8 +20,8 @@ use crate::translate::vm::{run_strategy, set_run_strategy};
 const ANY: Precondition = Precondition { revision: None };
 
 impl Subject {
-    fn refuse<T>(&self, why: &str) -> Result<T> {
-        Err(self.target.conflict(why))
+    fn refuse<T>(&self, reason: &str) -> Result<T> {
+        Err(self.target.conflict(reason))
     }
 
     /// For a VM that waits for its disks or Secrets, only the object can change.
@@ -35,14 +35,16 @@ impl Subject {
     /// The VM, if its guest runs or is paused.
     pub(super) fn running(&self) -> Result<&Vm> {
         let has_guest = |vm: &&Vm| {
-            vm.observed.as_ref().is_some_and(|seen| matches!(seen.state, DomainState::Running | DomainState::Paused))
+            vm.observed
+                .as_ref()
+                .is_some_and(|observed| matches!(observed.state, DomainState::Running | DomainState::Paused))
         };
         self.source.vm.as_deref().filter(has_guest).map_or_else(|| self.refuse("VMI is not running"), Ok)
     }
 }
 
 pub(super) fn is_paused(vm: &Vm) -> bool {
-    vm.power.paused || vm.observed.as_ref().is_some_and(|seen| seen.state == DomainState::Paused)
+    vm.power.paused || vm.observed.as_ref().is_some_and(|observed| observed.state == DomainState::Paused)
 }
 
 pub(super) fn start(draft: &mut Draft, actor: &Actor, subject: &Subject, options: &Value) -> Result<()> {

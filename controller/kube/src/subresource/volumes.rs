@@ -53,7 +53,7 @@ pub(super) fn add(draft: &mut Draft, actor: &Actor, subject: &Subject, options: 
 pub(super) fn remove(draft: &mut Draft, actor: &Actor, subject: &Subject, options: &Value) -> Result<()> {
     let name = options["name"].as_str().ok_or_else(|| Status::bad_request("RemoveVolumeOptions requires name"))?;
     change_template(draft, actor, subject, |spec| {
-        let why = match spec["volumes"].items().iter().find(|volume| volume["name"] == name).map(is_hotpluggable) {
+        let reason = match spec["volumes"].items().iter().find(|volume| volume["name"] == name).map(is_hotpluggable) {
             Some(true) => {
                 disks::remove(spec, name);
                 return Ok(());
@@ -61,6 +61,6 @@ pub(super) fn remove(draft: &mut Draft, actor: &Actor, subject: &Subject, option
             Some(false) => "it is not hotpluggable",
             None => "it does not exist",
         };
-        Err(subject.target.conflict(&format!("Unable to remove volume [{name}] because {why}")))
+        Err(subject.target.conflict(&format!("Unable to remove volume [{name}] because {reason}")))
     })
 }

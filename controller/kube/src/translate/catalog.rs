@@ -42,7 +42,7 @@ pub(crate) fn expand(
         }
         let resource = if is_namespaced(matcher) { namespaced } else { cluster };
         let kind = matcher["kind"].text();
-        if ![resource.kind(), resource.plural(), ""].iter().any(|known| known.eq_ignore_ascii_case(kind)) {
+        if ![resource.kind(), resource.plural(), ""].iter().any(|candidate| candidate.eq_ignore_ascii_case(kind)) {
             return Err(unsupported(
                 &format!("spec.{field}.kind"),
                 &matcher["kind"],

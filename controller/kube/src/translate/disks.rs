@@ -111,8 +111,9 @@ fn check_names(spec: &Value) -> Result<()> {
     }
     match disks.iter().position(|disk| !names.remove(disk["name"].text())) {
         Some(index) => {
-            let why = format!("{:?} needs a volume with this name, for itself", shortened(disks[index]["name"].text()));
-            Err(Status::invalid(&format!("{TEMPLATE}.domain.devices.disks[{index}].name"), why))
+            let reason =
+                format!("{:?} needs a volume with this name, for itself", shortened(disks[index]["name"].text()));
+            Err(Status::invalid(&format!("{TEMPLATE}.domain.devices.disks[{index}].name"), reason))
         }
         None => Ok(()),
     }

@@ -50,7 +50,7 @@ pub(crate) fn root(call: &Call, is_core: bool) -> Result<Response> {
     // A client that gets another version of this form than it asked for finds no resources.
     let aggregated = call.accepted()?.into_iter().find_map(|parameters| {
         let version = parameters.get("v").filter(|_| parameters.get("as") == Some(&"APIGroupDiscoveryList"))?;
-        AGGREGATED.into_iter().find(|(known, _)| known == version)
+        AGGREGATED.into_iter().find(|(candidate, _)| candidate == version)
     });
     Ok(match aggregated {
         Some((version, media_type)) => {

@@ -49,7 +49,7 @@ impl Filter {
                 Status::bad_request(format!("invalid fieldSelector: {:?} is not FIELD=VALUE", shortened(term)))
             })?;
             let (name, is_equal) = field.strip_suffix('!').map_or((field, true), |name| (name, false));
-            let field = fields_of(target.resource).find(|known| *known == name.trim());
+            let field = fields_of(target.resource).find(|candidate| *candidate == name.trim());
             let field =
                 field.ok_or_else(|| Status::bad_request(format!("field label not supported: {}", shortened(name))))?;
             fields.push((field, is_equal, value.strip_prefix('=').unwrap_or(value).to_owned()));
@@ -61,11 +61,8 @@ impl Filter {
     }
 
     /// The value that this field must have, if there is one.
-    pub(crate) fn required(&self, wanted: &str) -> Option<&str> {
-        self.fields
-            .iter()
-            .find(|(field, is_equal, _)| *field == wanted && *is_equal)
-            .map(|(_, _, value)| value.as_str())
+    pub(crate) fn required(&self, name: &str) -> Option<&str> {
+        self.fields.iter().find(|(field, is_equal, _)| *field == name && *is_equal).map(|(_, _, value)| value.as_str())
     }
 
     pub(crate) fn name(&self) -> Option<&str> {
@@ -74,7 +71,7 @@ impl Filter {
 
     pub(crate) fn matches(&self, attributes: &Attributes) -> bool {
         let holds = |(field, is_equal, value): &(&str, bool, String)| {
-            attributes.fields.iter().any(|(known, actual)| known == field && actual == value) == *is_equal
+            attributes.fields.iter().any(|(candidate, actual)| candidate == field && actual == value) == *is_equal
         };
         self.fields.iter().all(holds) && self.labels.matches(&attributes.labels)
     }

@@ -57,8 +57,8 @@ fn fields(mut bytes: &[u8]) -> Option<Vec<(u32, Raw<'_>)>> {
 }
 
 /// The last field with this number, if there is one.
-fn last<'a>(fields: &[(u32, Raw<'a>)], wanted: u32) -> Option<Raw<'a>> {
-    fields.iter().rev().find(|(number, _)| *number == wanted).map(|(_, raw)| *raw)
+fn last<'a>(fields: &[(u32, Raw<'a>)], requested: u32) -> Option<Raw<'a>> {
+    fields.iter().rev().find(|(number, _)| *number == requested).map(|(_, raw)| *raw)
 }
 
 /// The bytes of one field of a message; empty if it is absent.
@@ -107,7 +107,7 @@ fn value(raw: Raw<'_>, kind: &Type) -> Option<Value> {
         (Type::Time | Type::MicroTime | Type::Fields, Raw::Bytes([])) => Value::Null,
         (Type::Time | Type::MicroTime, Raw::Bytes(bytes)) => {
             let fields = fields(bytes)?;
-            let number = |wanted| if let Some(Raw::Number(number)) = last(&fields, wanted) { number } else { 0 };
+            let number = |requested| if let Some(Raw::Number(number)) = last(&fields, requested) { number } else { 0 };
             let seconds = json::time(Timestamp::from_millis(number(1).checked_mul(1000)?));
             let micros = || format!("{}.{:06}Z", seconds.trim_end_matches('Z'), number(2) / 1000 % 1_000_000);
             if *kind == Type::Time { seconds.as_str().into() } else { micros().into() }

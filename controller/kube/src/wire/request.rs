@@ -70,8 +70,8 @@ impl Target {
         Status::not_found(self.resource, &self.name)
     }
 
-    pub(crate) fn conflict(&self, why: &str) -> Status {
-        Status::conflict(self.resource, &self.name, why)
+    pub(crate) fn conflict(&self, reason: &str) -> Status {
+        Status::conflict(self.resource, &self.name, reason)
     }
 }
 

@@ -111,7 +111,7 @@ impl Walk {
 
 impl Strictness {
     /// Refuses unknown and duplicate fields, or returns the warnings about them.
-    pub(crate) fn judge<'a>(
+    pub(crate) fn enforce<'a>(
         self,
         resource: Resource,
         unknown: impl Iterator<Item = &'a String>,

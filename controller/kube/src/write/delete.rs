@@ -121,7 +121,7 @@ fn delete_found(draft: &mut Draft, call: &Call, target: &Target, current: &Found
     if let (Resource::Instance, Source::Vm(source)) = (target.resource, &current.source) {
         return power::end_run(draft, actor, source, options.is_forced);
     }
-    let refuse = |why: &str| Err(Status::forbidden(target.resource, &target.name, why));
+    let refuse = |reason: &str| Err(Status::forbidden(target.resource, &target.name, reason));
     if target.resource == Resource::Namespace && target.name == Name::default_project().as_str() {
         return refuse("this namespace may not be deleted");
     }

@@ -208,12 +208,12 @@ fn prepare(
     let mut unknown = validate::check(resource, object).map_err(|status| status.about(resource, &target.name))?;
     // Whoever only adds a label is not to blame for the fields of others.
     if let Some(current) = current.filter(|_| !unknown.is_empty()) {
-        let known = validate::check(resource, &mut current.object.clone()).unwrap_or_default();
-        unknown.retain(|path| !known.contains(path));
+        let existing = validate::check(resource, &mut current.object.clone()).unwrap_or_default();
+        unknown.retain(|path| !existing.contains(path));
     }
     object["metadata"]["name"] = target.name.clone().into();
     kinds::convert(resource, object);
-    call.strictness()?.judge(resource, unknown.iter(), duplicates)
+    call.strictness()?.enforce(resource, unknown.iter(), duplicates)
 }
 
 /// `is_applied`: the object has its managed fields already.

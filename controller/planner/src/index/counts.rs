@@ -118,10 +118,10 @@ impl VmCounts {
         part: impl Fn(usize, usize) -> usize,
     ) {
         // Many VMs have the same labels.
-        let mut alike: HashMap<(&Name, &BTreeMap<String, String>), Vec<usize>> = HashMap::new();
+        let mut groups: HashMap<(&Name, &BTreeMap<String, String>), Vec<usize>> = HashMap::new();
         for (vm, row) in placed {
             let (project, labels) = (&vm.meta.project, &vm.meta.labels);
-            let selecting = alike.entry((project, labels)).or_insert_with(|| {
+            let selecting = groups.entry((project, labels)).or_insert_with(|| {
                 let selects = |number: &usize| {
                     numbers.binary_search(number).is_ok() && self.counters[*number].key.vms.matches(labels)
                 };
@@ -185,13 +185,13 @@ impl VmCounts {
                     number
                 }
             };
-            let by_part = &mut self.anti_affinity_terms[number].count_by_domain;
+            let count_by_domain = &mut self.anti_affinity_terms[number].count_by_domain;
             if more {
-                *by_part.entry(at).or_default() += 1;
-            } else if let Some(count) = by_part.get_mut(&at) {
+                *count_by_domain.entry(at).or_default() += 1;
+            } else if let Some(count) = count_by_domain.get_mut(&at) {
                 *count -= 1;
                 if *count == 0 {
-                    by_part.remove(&at);
+                    count_by_domain.remove(&at);
                 }
             }
         }

@@ -79,10 +79,10 @@ pub(crate) struct EquivalenceClass {
 }
 
 /// The fewest taints, and the least weight of unmet preferences, among all open hosts.
-fn compute_min_cost(standings: &[HostFit]) -> (u32, u32) {
-    let open = || standings.iter().filter(|standing| standing.is_schedulable);
-    let taints = open().map(|standing| standing.untolerated_taints).min();
-    (taints.unwrap_or(0), open().map(|standing| standing.unmet_preferences).min().unwrap_or(0))
+fn compute_min_cost(fits: &[HostFit]) -> (u32, u32) {
+    let open = || fits.iter().filter(|fit| fit.is_schedulable);
+    let taints = open().map(|fit| fit.untolerated_taints).min();
+    (taints.unwrap_or(0), open().map(|fit| fit.unmet_preferences).min().unwrap_or(0))
 }
 
 impl EquivalenceClass {
@@ -115,20 +115,20 @@ impl EquivalenceCache {
         hosts: impl Iterator<Item = &'a Host>,
     ) -> usize {
         let hash = HostConstraints::hash_of(spec);
-        let known = self
+        let existing = self
             .classes_by_hash
             .get(&hash)
             .into_iter()
             .flatten()
             .find(|at| self.classes[**at].constraints.matches_spec(spec));
-        if let Some(at) = known.copied() {
+        if let Some(at) = existing.copied() {
             let shape = &mut self.classes[at];
             shape.last_used_call = call;
             shape.min_cost.get_or_insert_with(|| compute_min_cost(&shape.host_fits));
             return at;
         }
         let rules = &spec.rules;
-        let asked = HostConstraints {
+        let constraints = HostConstraints {
             images: required_images(spec).collect(),
             guest: GuestSupport::required_by(&spec.guest),
             hosts: rules.hosts.clone(),
@@ -136,14 +136,9 @@ impl EquivalenceCache {
             tolerations: rules.tolerations.clone(),
             preferred_hosts: rules.preferred_hosts.clone(),
         };
-        let standings: Vec<HostFit> = hosts.map(|host| host_fit(host, &asked)).collect();
-        let least = Some(compute_min_cost(&standings));
-        self.classes.push(EquivalenceClass {
-            constraints: asked,
-            host_fits: standings,
-            min_cost: least,
-            last_used_call: call,
-        });
+        let fits: Vec<HostFit> = hosts.map(|host| host_fit(host, &constraints)).collect();
+        let min = Some(compute_min_cost(&fits));
+        self.classes.push(EquivalenceClass { constraints, host_fits: fits, min_cost: min, last_used_call: call });
         self.classes_by_hash.entry(hash).or_default().push(self.classes.len() - 1);
         self.classes.len() - 1
     }
@@ -153,8 +148,8 @@ impl EquivalenceCache {
         for shape in &mut self.classes {
             let now = host_fit(host, &shape.constraints);
             match shape.host_fits.get_mut(row) {
-                Some(held) if *held == now => continue,
-                Some(held) => *held = now,
+                Some(current) if *current == now => continue,
+                Some(current) => *current = now,
                 None => shape.host_fits.push(now),
             }
             // Computed again at the next use.
@@ -173,7 +168,7 @@ impl EquivalenceCache {
         let mut kept = Vec::new();
         let mut numbers: HashMap<u64, Vec<usize>> = HashMap::new();
         let hashes: HashMap<usize, u64> =
-            self.classes_by_hash.iter().flat_map(|(hash, held)| held.iter().map(|at| (*at, *hash))).collect();
+            self.classes_by_hash.iter().flat_map(|(hash, positions)| positions.iter().map(|at| (*at, *hash))).collect();
         for (at, shape) in std::mem::take(&mut self.classes).into_iter().enumerate() {
             if shape.last_used_call >= kept_from && kept.len() < Self::MAX_CLASSES {
                 numbers.entry(hashes[&at]).or_default().push(kept.len());
@@ -196,7 +191,7 @@ const HOST_TOPOLOGY_LABELS: [(&str, TopologyKey); 5] = [
 
 /// Whether a selector matches a host.
 fn selects(selector: &Selector, host: &Host) -> bool {
-    let is_topology_label = |asked: &str| HOST_TOPOLOGY_LABELS.iter().any(|(key, _)| *key == asked);
+    let is_topology_label = |constraints: &str| HOST_TOPOLOGY_LABELS.iter().any(|(key, _)| *key == constraints);
     if !selector.0.iter().any(|requirement| is_topology_label(&requirement.key)) {
         return selector.matches(&host.meta.labels);
     }
@@ -209,17 +204,21 @@ fn selects(selector: &Selector, host: &Host) -> bool {
     selector.matches(&labels)
 }
 
-fn host_fit(host: &Host, asked: &HostConstraints) -> HostFit {
+fn host_fit(host: &Host, constraints: &HostConstraints) -> HostFit {
     let counts = check_schedulable(host).is_ok()
-        && check_constraints(host, &asked.hosts, asked.group.as_ref(), &asked.tolerations).is_ok();
-    let disliked = |effect| untolerated_taints(host, &asked.tolerations, effect).count();
-    let unmet = asked.preferred_hosts.iter().filter(|wish| !selects(&wish.hosts, host)).map(|wish| wish.weight);
+        && check_constraints(host, &constraints.hosts, constraints.group.as_ref(), &constraints.tolerations).is_ok();
+    let untolerated = |effect| untolerated_taints(host, &constraints.tolerations, effect).count();
+    let unmet = constraints
+        .preferred_hosts
+        .iter()
+        .filter(|preference| !selects(&preference.hosts, host))
+        .map(|preference| preference.weight);
     HostFit {
         is_eligible: counts,
         is_schedulable: counts
-            && check_guest_support(host, asked.guest).is_ok()
-            && asked.images.iter().all(|image| check_image(host, *image).is_ok()),
-        untolerated_taints: u32::try_from(disliked(TaintEffect::PreferNoSchedule)).unwrap_or(u32::MAX),
+            && check_guest_support(host, constraints.guest).is_ok()
+            && constraints.images.iter().all(|image| check_image(host, *image).is_ok()),
+        untolerated_taints: u32::try_from(untolerated(TaintEffect::PreferNoSchedule)).unwrap_or(u32::MAX),
         unmet_preferences: unmet.fold(0, u32::saturating_add),
     }
 }
@@ -284,8 +283,8 @@ fn check_constraints(
 /// Checks everything but capacity and rules about other VMs.
 pub(crate) fn filter_host(host: &Host, overbooked: Option<&String>, spec: &VmSpec) -> Result<(), Refusal> {
     check_schedulable(host)?;
-    if let Some(why) = overbooked {
-        return Err(Refusal::Overbooked(why.clone()));
+    if let Some(reason) = overbooked {
+        return Err(Refusal::Overbooked(reason.clone()));
     }
     required_images(spec).try_for_each(|image| check_image(host, image))?;
     check_guest_support(host, GuestSupport::required_by(&spec.guest))?;

@@ -54,9 +54,9 @@ impl LabelIndex {
     ) -> Option<impl Iterator<Item = VmUid> + 'a> {
         let by_key = self.projects.get(project);
         let sets = |at: usize| {
-            let asked = &selector.0[at];
-            let by_value = by_key.and_then(|by_key| by_key.get(&asked.key));
-            by_value.into_iter().flat_map(|by_value| asked.values.iter().filter_map(|value| by_value.get(value)))
+            let requirement = &selector.0[at];
+            let by_value = by_key.and_then(|by_key| by_key.get(&requirement.key));
+            by_value.into_iter().flat_map(|by_value| requirement.values.iter().filter_map(|value| by_value.get(value)))
         };
         let is_of_values = |at: &usize| selector.0[*at].operator == Operator::In && !selector.0[*at].values.is_empty();
         let counts =

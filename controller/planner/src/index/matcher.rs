@@ -22,11 +22,14 @@ pub(crate) struct SelectorIndex {
 
 impl SelectorIndex {
     pub(crate) fn insert(&mut self, number: usize, project: &Name, selector: &Selector) {
-        let filed = self.projects.entry(project.clone()).or_default();
-        let equal = selector.0.iter().find(|asked| asked.operator == Operator::In && !asked.values.is_empty());
-        let Some(asked) = equal else { return filed.without_required_label.push(number) };
-        let by_value = filed.by_label.entry(asked.key.clone()).or_default();
-        for value in &asked.values {
+        let project_entries = self.projects.entry(project.clone()).or_default();
+        let equal = selector
+            .0
+            .iter()
+            .find(|requirement| requirement.operator == Operator::In && !requirement.values.is_empty());
+        let Some(requirement) = equal else { return project_entries.without_required_label.push(number) };
+        let by_value = project_entries.by_label.entry(requirement.key.clone()).or_default();
+        for value in &requirement.values {
             by_value.entry(value.clone()).or_default().push(number);
         }
     }
@@ -37,10 +40,14 @@ impl SelectorIndex {
         project: &Name,
         labels: &'a BTreeMap<String, String>,
     ) -> impl Iterator<Item = usize> + 'a {
-        let filed = self.projects.get(project);
-        let of_labels = filed.into_iter().flat_map(move |filed| {
-            labels.iter().filter_map(|(key, value)| filed.by_label.get(key)?.get(value)).flatten().copied()
+        let project_entries = self.projects.get(project);
+        let of_labels = project_entries.into_iter().flat_map(move |project_entries| {
+            labels.iter().filter_map(|(key, value)| project_entries.by_label.get(key)?.get(value)).flatten().copied()
         });
-        of_labels.chain(filed.into_iter().flat_map(|filed| filed.without_required_label.iter().copied()))
+        of_labels.chain(
+            project_entries
+                .into_iter()
+                .flat_map(|project_entries| project_entries.without_required_label.iter().copied()),
+        )
     }
 }

@@ -52,10 +52,10 @@ impl HostRow {
         HostSummary::of(&self.host, &self.layout, &self.free, self.overbooked_reason.is_some())
     }
 
-    fn new(host: Arc<Host>, layout: Arc<Layout>, held: Arc<HostBookings>) -> Self {
-        let free = FreeResources::of(&host, &layout, &held);
-        let overbooked = held.overbooked_reason(&host.inventory);
-        Self { host, layout, bookings: held, free, overbooked_reason: overbooked }
+    fn new(host: Arc<Host>, layout: Arc<Layout>, bookings: Arc<HostBookings>) -> Self {
+        let free = FreeResources::of(&host, &layout, &bookings);
+        let overbooked = bookings.overbooked_reason(&host.inventory);
+        Self { host, layout, bookings, free, overbooked_reason: overbooked }
     }
 }
 
@@ -107,7 +107,8 @@ pub struct PlannerIndex {
 
 /// Whether a change of a VM leaves its counts as they are.
 fn has_same_counts(before: &Vm, after: &Vm) -> bool {
-    before.assignment.as_ref().map(|held| held.host) == after.assignment.as_ref().map(|held| held.host)
+    before.assignment.as_ref().map(|assignment| assignment.host)
+        == after.assignment.as_ref().map(|assignment| assignment.host)
         && before.meta.labels == after.meta.labels
         && before.spec.rules.affinity == after.spec.rules.affinity
 }
@@ -126,8 +127,8 @@ impl PlannerIndex {
         self.call_number += 1;
         self.counts.trim();
         self.equivalence_classes.trim();
-        let seen = std::mem::replace(&mut self.view, view.clone());
-        let hosts: Vec<HostChange<'_>> = seen
+        let previous = std::mem::replace(&mut self.view, view.clone());
+        let hosts: Vec<HostChange<'_>> = previous
             .hosts
             .diff(&view.hosts)
             .map(|item| match item {
@@ -165,11 +166,11 @@ impl PlannerIndex {
                 }
             }
         }
-        let holdings = seen.orphan_placements.diff(&view.orphan_placements).map(|item| match item {
+        let orphan_placements = previous.orphan_placements.diff(&view.orphan_placements).map(|item| match item {
             DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } | DiffItem::Remove(key, _) => key.0,
         });
-        dirty.extend(holdings.filter_map(|host| self.row_by_host.get(&host).copied()));
-        for item in seen.vms.diff(&view.vms) {
+        dirty.extend(orphan_placements.filter_map(|host| self.row_by_host.get(&host).copied()));
+        for item in previous.vms.diff(&view.vms) {
             let (before, after) = match item {
                 DiffItem::Add(_, vm) => (None, Some(vm)),
                 DiffItem::Update { old, new } => (Some(old.1), Some(new.1)),
@@ -178,8 +179,8 @@ impl PlannerIndex {
             self.apply_vm_change(before, after, recount, &mut dirty);
         }
         for row in dirty {
-            let held = view.occupied_resources(self.rows[row].host.uid());
-            self.replace_bookings(row, held);
+            let bookings = view.occupied_resources(self.rows[row].host.uid());
+            self.replace_bookings(row, bookings);
         }
         if self.name_ranks.len() != self.rows.len() {
             self.rows_by_name = (0..self.rows.len()).collect();
@@ -206,13 +207,13 @@ impl PlannerIndex {
     fn add_host(&mut self, host: &Arc<Host>) {
         let row = self.rows.len();
         self.row_by_host.insert(host.uid(), row);
-        let held = self.view.occupied_resources(host.uid());
+        let resources = self.view.occupied_resources(host.uid());
         // Many hosts have the same hardware.
         let layout = match self.rows.last() {
             Some(last) if Layout::has_same_layout(&last.host.inventory, &host.inventory) => Arc::clone(&last.layout),
             Some(_) | None => Arc::new(Layout::of(&host.inventory)),
         };
-        self.rows.push(HostRow::new(Arc::clone(host), layout, held));
+        self.rows.push(HostRow::new(Arc::clone(host), layout, resources));
         self.summaries.push(self.rows[row].summary());
         self.equivalence_classes.update_host(row, host);
         for parts in &mut self.topology_domains {
@@ -237,7 +238,7 @@ impl PlannerIndex {
         }
         let (from, to) = (before.and_then(|vm| vm.assignment.as_ref()), after.and_then(|vm| vm.assignment.as_ref()));
         if from != to {
-            let rows = from.into_iter().chain(to).filter_map(|held| self.row_by_host.get(&held.host));
+            let rows = from.into_iter().chain(to).filter_map(|assignment| self.row_by_host.get(&assignment.host));
             dirty.extend(rows);
         }
         if before.zip(after).is_some_and(|(before, after)| has_same_counts(before, after)) {
@@ -253,16 +254,17 @@ impl PlannerIndex {
         if counted_later {
             return;
         }
-        for (vm, came) in [(before, false), (after, true)] {
-            let row =
-                vm.and_then(|vm| vm.assignment.as_ref()).and_then(|held| self.row_by_host.get(&held.host).copied());
+        for (vm, was_added) in [(before, false), (after, true)] {
+            let row = vm
+                .and_then(|vm| vm.assignment.as_ref())
+                .and_then(|assignment| self.row_by_host.get(&assignment.host).copied());
             if let Some((vm, row)) = vm.zip(row) {
-                self.update_counts(vm, row, came);
+                self.update_counts(vm, row, was_added);
             }
         }
     }
 
-    fn update_counts(&mut self, vm: &Vm, row: usize, came: bool) {
+    fn update_counts(&mut self, vm: &Vm, row: usize, was_added: bool) {
         // Topology keys of guards are added first, because counting looks up the domains of the row.
         let kinds: Vec<TopologyKey> = counts::anti_affinity_terms(vm).map(|rule| rule.topology_key.clone()).collect();
         for domain in &kinds {
@@ -270,34 +272,41 @@ impl PlannerIndex {
         }
         let parts = &self.topology_domains;
         let kind_of = |domain: &TopologyKey| {
-            parts.iter().position(|held| held.topology_key == *domain).expect("the kind was made just before")
+            parts.iter().position(|candidate| candidate.topology_key == *domain).expect("the kind was made just before")
         };
-        self.counts.update_counts(vm, came, |kind| parts[kind].domain_by_row[row], |rule| kind_of(&rule.topology_key));
+        self.counts.update_counts(
+            vm,
+            was_added,
+            |kind| parts[kind].domain_by_row[row],
+            |rule| kind_of(&rule.topology_key),
+        );
     }
 
     fn recount_all(&mut self) {
         self.counts.reset();
         let view = self.view.clone();
         for vm in view.vms.values() {
-            if let Some(row) = vm.assignment.as_ref().and_then(|held| self.row_by_host.get(&held.host).copied()) {
+            if let Some(row) =
+                vm.assignment.as_ref().and_then(|assignment| self.row_by_host.get(&assignment.host).copied())
+            {
                 self.update_counts(vm, row, true);
             }
         }
     }
 
     /// Replaces the bookings of a host and returns its previous state.
-    fn replace_bookings(&mut self, row: usize, held: Arc<HostBookings>) -> (HostRow, HostSummary) {
+    fn replace_bookings(&mut self, row: usize, bookings: Arc<HostBookings>) -> (HostRow, HostSummary) {
         let HostRow { host, layout, .. } = &self.rows[row];
-        let now = HostRow::new(Arc::clone(host), Arc::clone(layout), held);
-        let brief = now.summary();
-        (std::mem::replace(&mut self.rows[row], now), self.replace_summary(row, brief))
+        let now = HostRow::new(Arc::clone(host), Arc::clone(layout), bookings);
+        let summary = now.summary();
+        (std::mem::replace(&mut self.rows[row], now), self.replace_summary(row, summary))
     }
 
-    fn replace_summary(&mut self, row: usize, brief: HostSummary) -> HostSummary {
-        let before = std::mem::replace(&mut self.summaries[row], brief);
+    fn replace_summary(&mut self, row: usize, summary: HostSummary) -> HostSummary {
+        let before = std::mem::replace(&mut self.summaries[row], summary);
         // While hosts are being added their ranks are unknown; the full order is built afterwards.
         if self.name_ranks.len() == self.rows.len() {
-            self.host_order.update_host(&before, &brief, self.name_ranks[row], row);
+            self.host_order.update_host(&before, &summary, self.name_ranks[row], row);
         }
         before
     }
@@ -335,10 +344,11 @@ impl PlannerIndex {
     /// The counters of all of these VMs; missing ones are created in one pass.
     pub(crate) fn counter_indexes<'a>(
         &mut self,
-        wanted: impl Iterator<Item = (&'a Name, &'a TopologyKey, &'a Selector)>,
+        requested: impl Iterator<Item = (&'a Name, &'a TopologyKey, &'a Selector)>,
     ) -> Vec<usize> {
         let from = self.counts.counters.len();
-        let numbers = wanted.map(|(project, domain, vms)| self.find_or_add_counter(project, domain, vms).0).collect();
+        let numbers =
+            requested.map(|(project, domain, vms)| self.find_or_add_counter(project, domain, vms).0).collect();
         self.count_placed(from);
         numbers
     }
@@ -361,8 +371,8 @@ impl PlannerIndex {
         // Placements that are only tried are in the journal and not in the view.
         let mut tried: BTreeMap<_, Option<(&Vm, usize)>> = BTreeMap::new();
         for undo in &self.journal {
-            if let Undo::Count { vm, row, was_added: came } = undo {
-                tried.insert(vm.uid(), came.then_some((&**vm, *row)));
+            if let Undo::Count { vm, row, was_added } = undo {
+                tried.insert(vm.uid(), was_added.then_some((&**vm, *row)));
             }
         }
         let placed = |vm: &'_ Arc<Vm>| {
@@ -407,8 +417,9 @@ impl PlannerIndex {
             let shapes = self.equivalence_classes.classes.len();
             self.equivalence_class_index(&vm.spec);
             if self.equivalence_classes.classes.len() > shapes {
-                let wishes = rules.preferred_hosts.iter().map(|wish| &wish.hosts);
-                let conditions: usize = rules.hosts.iter().chain(wishes).map(|hosts| 1 + hosts.0.len()).sum();
+                let preferred_selectors = rules.preferred_hosts.iter().map(|preference| &preference.hosts);
+                let conditions: usize =
+                    rules.hosts.iter().chain(preferred_selectors).map(|hosts| 1 + hosts.0.len()).sum();
                 comparisons += conditions.saturating_mul(self.rows.len());
             }
             prepared += 1;
@@ -448,14 +459,14 @@ impl PlannerIndex {
 
     /// Tries to place a VM on a host.
     pub(crate) fn try_placing(&mut self, vm: &Arc<Vm>, row: usize, resources: &Resources) {
-        self.try_booking(row, |held| held.book(vm.uid(), resources));
+        self.try_booking(row, |bookings| bookings.book(vm.uid(), resources));
         self.update_counts(vm, row, true);
         self.journal.push(Undo::Count { vm: Arc::clone(vm), row, was_added: true });
     }
 
     /// Tries to remove a VM and its bookings from a host.
     pub(crate) fn try_removing(&mut self, vm: &Arc<Vm>, row: usize, resources: &Resources) {
-        self.try_booking(row, |held| held.release(vm.uid(), resources));
+        self.try_booking(row, |bookings| bookings.release(vm.uid(), resources));
         self.update_counts(vm, row, false);
         self.journal.push(Undo::Count { vm: Arc::clone(vm), row, was_added: false });
     }
@@ -476,22 +487,22 @@ impl PlannerIndex {
     }
 
     fn try_booking(&mut self, row: usize, change: impl FnOnce(&mut HostBookings)) {
-        let mut held = HostBookings::clone(&self.rows[row].bookings);
-        change(&mut held);
-        let before = self.replace_bookings(row, Arc::new(held));
+        let mut bookings = HostBookings::clone(&self.rows[row].bookings);
+        change(&mut bookings);
+        let before = self.replace_bookings(row, Arc::new(bookings));
         self.journal.push(Undo::Row { row, before: Box::new(before) });
     }
 
     /// Rolls back every change since the savepoint.
-    pub(crate) fn rollback_to(&mut self, mark: usize) {
-        while self.journal.len() > mark {
+    pub(crate) fn rollback_to(&mut self, savepoint: usize) {
+        while self.journal.len() > savepoint {
             match self.journal.pop() {
                 Some(Undo::Row { row, before }) => {
-                    let (standing, brief) = *before;
-                    self.rows[row] = standing;
-                    self.replace_summary(row, brief);
+                    let (fit, summary) = *before;
+                    self.rows[row] = fit;
+                    self.replace_summary(row, summary);
                 }
-                Some(Undo::Count { vm, row, was_added: came }) => self.update_counts(&vm, row, !came),
+                Some(Undo::Count { vm, row, was_added }) => self.update_counts(&vm, row, !was_added),
                 None => {}
             }
         }
@@ -515,8 +526,8 @@ impl PlannerIndex {
         if self.host_order != HostOrder::of(&self.summaries, &self.name_ranks) {
             differences.push("the order of hosts differs".to_owned());
         }
-        for (mine, other) in self.rows_by_name.iter().zip(rebuilt.rows_by_name.clone()) {
-            let (row, right) = (&self.rows[*mine], &rebuilt.rows[other]);
+        for (own, other) in self.rows_by_name.iter().zip(rebuilt.rows_by_name.clone()) {
+            let (row, right) = (&self.rows[*own], &rebuilt.rows[other]);
             let name = &right.host.meta.name;
             if row.host != right.host
                 || row.bookings != right.bookings
@@ -524,16 +535,16 @@ impl PlannerIndex {
             {
                 differences.push(format!("host {name} or its bookings differ"));
             }
-            if row.layout != right.layout || row.free != right.free || self.summaries[*mine] != rebuilt.summaries[other]
+            if row.layout != right.layout || row.free != right.free || self.summaries[*own] != rebuilt.summaries[other]
             {
                 differences.push(format!("the free capacity of host {name} differs"));
             }
         }
         for kind in &self.topology_domains {
             let number = rebuilt.topology_key_index(&kind.topology_key);
-            for (mine, other) in self.rows_by_name.iter().zip(&rebuilt.rows_by_name) {
+            for (own, other) in self.rows_by_name.iter().zip(&rebuilt.rows_by_name) {
                 let named = |parts: &TopologyDomains, row: usize| parts.names[parts.domain_by_row[row]].clone();
-                if named(kind, *mine) != named(&rebuilt.topology_domains[number], *other) {
+                if named(kind, *own) != named(&rebuilt.topology_domains[number], *other) {
                     differences.push(format!("the {} of a host differs", kind.topology_key));
                 }
             }
@@ -571,23 +582,25 @@ impl PlannerIndex {
                 .map(|((domain, what), counts)| format!("{domain} {} {} {counts:?}", what.project, what.vms))
                 .collect()
         };
-        let (mut mine, mut other) = (guards(self), guards(&rebuilt));
-        mine.sort();
+        let (mut own, mut other) = (guards(self), guards(&rebuilt));
+        own.sort();
         other.sort();
-        if mine != other {
-            differences.push(format!("the anti-affinity rules differ: {mine:?} instead of {other:?}"));
+        if own != other {
+            differences.push(format!("the anti-affinity rules differ: {own:?} instead of {other:?}"));
         }
         for shape in &self.equivalence_classes.classes {
             let (taints, unmet) = shape.min_cost();
-            if shape.host_fits.iter().any(|standing| {
-                standing.is_schedulable && (standing.untolerated_taints < taints || standing.unmet_preferences < unmet)
-            }) {
+            if shape
+                .host_fits
+                .iter()
+                .any(|fit| fit.is_schedulable && (fit.untolerated_taints < taints || fit.unmet_preferences < unmet))
+            {
                 differences.push("a host is better for some VMs than the recorded minimum".to_owned());
             }
-            let standings: Vec<&HostFit> = self.rows_by_name.iter().map(|row| &shape.host_fits[*row]).collect();
+            let fits: Vec<&HostFit> = self.rows_by_name.iter().map(|row| &shape.host_fits[*row]).collect();
             let right: Vec<HostFit> =
                 rebuilt.rows_by_name.iter().map(|row| shape.fit_of(&rebuilt.rows[*row].host)).collect();
-            if standings.into_iter().ne(&right) {
+            if fits.into_iter().ne(&right) {
                 differences.push("the fit of a host differs for some VMs".to_owned());
             }
         }

@@ -20,8 +20,8 @@ pub(crate) struct OrderKey {
 }
 
 impl OrderKey {
-    fn of(brief: &HostSummary, rank: usize, row: usize) -> Self {
-        Self { vm_count: brief.vm_count, free_shared_cpu: brief.free_shared_cpu, name_rank: rank, row }
+    fn of(summary: &HostSummary, rank: usize, row: usize) -> Self {
+        Self { vm_count: summary.vm_count, free_shared_cpu: summary.free_shared_cpu, name_rank: rank, row }
     }
 }
 
@@ -52,18 +52,18 @@ pub(super) struct HostOrder {
 
 impl HostOrder {
     /// Builds the order from the summaries of all hosts, by row.
-    pub(super) fn of(briefs: &[HostSummary], rank: &[usize]) -> Self {
+    pub(super) fn of(summaries: &[HostSummary], rank: &[usize]) -> Self {
         let mut order = Self::default();
-        for (row, brief) in briefs.iter().enumerate() {
-            order.add_host(brief, rank[row], row);
+        for (row, summary) in summaries.iter().enumerate() {
+            order.add_host(summary, rank[row], row);
         }
         order
     }
 
-    fn add_host(&mut self, brief: &HostSummary, rank: usize, row: usize) {
-        self.hosts.insert(OrderKey::of(brief, rank, row));
-        increment(&mut self.host_class_counts, brief.host_class);
-        for (tally, threads) in self.cache_thread_counts.iter_mut().zip(brief.max_cache_threads) {
+    fn add_host(&mut self, summary: &HostSummary, rank: usize, row: usize) {
+        self.hosts.insert(OrderKey::of(summary, rank, row));
+        increment(&mut self.host_class_counts, summary.host_class);
+        for (tally, threads) in self.cache_thread_counts.iter_mut().zip(summary.max_cache_threads) {
             increment(tally, threads);
         }
     }

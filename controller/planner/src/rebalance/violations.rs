@@ -44,20 +44,24 @@ impl Rule {
     /// The required affinity rules and the spreads of a VM.
     fn rules_of_vm(vm: &Vm, shape: usize) -> Vec<Self> {
         let (project, rules) = (&vm.meta.project, &vm.spec.rules);
-        let rule = |domain: &TopologyKey, vms: &Selector, wish| Self {
+        let rule = |domain: &TopologyKey, vms: &Selector, kind| Self {
             project: project.clone(),
             topology_key: domain.clone(),
             vms: vms.clone(),
-            kind: wish,
+            kind,
             equivalence_class: shape,
         };
-        let required = rules.affinity.iter().filter(|held| held.strength == RuleStrength::Required);
-        let near = required.map(|held| {
-            rule(&held.topology_key, &held.vms, if held.anti { RuleKind::AntiAffinity } else { RuleKind::Affinity })
+        let required = rules.affinity.iter().filter(|candidate| candidate.strength == RuleStrength::Required);
+        let near = required.map(|candidate| {
+            rule(
+                &candidate.topology_key,
+                &candidate.vms,
+                if candidate.anti { RuleKind::AntiAffinity } else { RuleKind::Affinity },
+            )
         });
-        let even = rules.spread.iter().map(|held| {
-            let strict = held.when_unsatisfiable == WhenUnsatisfiable::DoNotSchedule;
-            rule(&held.topology_key, &held.vms, RuleKind::Spread { max_skew: held.max_skew, strict })
+        let even = rules.spread.iter().map(|candidate| {
+            let strict = candidate.when_unsatisfiable == WhenUnsatisfiable::DoNotSchedule;
+            rule(&candidate.topology_key, &candidate.vms, RuleKind::Spread { max_skew: candidate.max_skew, strict })
         });
         near.chain(even).collect()
     }
@@ -84,12 +88,14 @@ pub(super) struct ViolationTracker {
 
 impl ViolationTracker {
     pub(super) fn of(view: &Cluster, index: &mut PlannerIndex) -> Self {
-        let mut strains = Self::default();
+        let mut violations = Self::default();
         let has_rules = |vm: &Vm| !vm.spec.rules.affinity.is_empty() || !vm.spec.rules.spread.is_empty();
         let placed = || view.vms.values().filter(|vm| has_rules(vm) && !vm.meta.is_deleting());
         let mut all = Vec::new();
         for vm in placed() {
-            let Some(row) = vm.assignment.as_ref().and_then(|held| index.row(held.host)) else { continue };
+            let Some(row) = vm.assignment.as_ref().and_then(|rules| index.row(rules.host)) else {
+                continue;
+            };
             let shape = index.equivalence_class_index(&vm.spec);
             all.extend(Rule::rules_of_vm(vm, shape).into_iter().map(|rule| (vm, row, rule)));
         }
@@ -97,22 +103,22 @@ impl ViolationTracker {
             index.counter_indexes(all.iter().map(|(_, _, rule)| (&rule.project, &rule.topology_key, &rule.vms)));
         for ((vm, row, rule), counter) in all.into_iter().zip(counters) {
             let kind = index.counter_at(counter).key.topology_key_index;
-            let Self { rules: held, rule_numbers: numbers, rule_selectors: matcher } = &mut strains;
+            let Self { rules, rule_numbers: numbers, rule_selectors } = &mut violations;
             let number = *numbers.entry(rule).or_insert_with_key(|rule| {
-                matcher.insert(held.len(), &rule.project, &rule.vms);
+                rule_selectors.insert(rules.len(), &rule.project, &rule.vms);
                 let (counted, others) = (BTreeMap::new(), BTreeMap::new());
-                held.push(RuleVms {
+                rules.push(RuleVms {
                     counter,
                     topology_key_index: kind,
                     rule: rule.clone(),
                     matching_by_domain: counted,
                     other_by_domain: others,
                 });
-                held.len() - 1
+                rules.len() - 1
             });
-            held[number].update_count(vm, index.topology_domains[kind].domain_by_row[row], true);
+            rules[number].update_count(vm, index.topology_domains[kind].domain_by_row[row], true);
         }
-        strains
+        violations
     }
 
     /// The rules that a move of this VM affects.
@@ -134,10 +140,10 @@ impl ViolationTracker {
     /// Updates the domains after a VM was moved to another row.
     pub(super) fn apply_move(&mut self, index: &mut PlannerIndex, vm: &Vm, from: usize, to: usize) {
         for at in self.rule_indexes_of(index, vm) {
-            let held = &mut self.rules[at];
-            let parts = &index.topology_domains[held.topology_key_index].domain_by_row;
-            held.update_count(vm, parts[from], false);
-            held.update_count(vm, parts[to], true);
+            let rule = &mut self.rules[at];
+            let parts = &index.topology_domains[rule.topology_key_index].domain_by_row;
+            rule.update_count(vm, parts[from], false);
+            rule.update_count(vm, parts[to], true);
         }
     }
 
@@ -145,31 +151,31 @@ impl ViolationTracker {
     pub(super) fn score(&self, index: &PlannerIndex, rules: &[usize]) -> ViolationScore {
         let mut sum = ViolationScore::default();
         for at in rules {
-            let ViolationScore { violated_rules: broken, skew } = self.rules[*at].score(index);
-            (sum.violated_rules, sum.skew) = (sum.violated_rules + broken, sum.skew + skew);
+            let ViolationScore { violated_rules, skew } = self.rules[*at].score(index);
+            (sum.violated_rules, sum.skew) = (sum.violated_rules + violated_rules, sum.skew + skew);
         }
         sum
     }
 }
 
 impl RuleVms {
-    fn update_count(&mut self, vm: &Vm, part: usize, came: bool) {
+    fn update_count(&mut self, vm: &Vm, part: usize, was_added: bool) {
         let is_counted = self.rule.vms.matches(&vm.meta.labels);
-        let by_part = if is_counted { &mut self.matching_by_domain } else { &mut self.other_by_domain };
-        let count = by_part.entry(part).or_default();
-        *count = if came { *count + 1 } else { count.saturating_sub(1) };
+        let count_by_domain = if is_counted { &mut self.matching_by_domain } else { &mut self.other_by_domain };
+        let count = count_by_domain.entry(part).or_default();
+        *count = if was_added { *count + 1 } else { count.saturating_sub(1) };
     }
 
     fn score(&self, index: &PlannerIndex) -> ViolationScore {
         let counter = index.counter_at(self.counter);
-        let sum = |by_part: &BTreeMap<usize, u64>, of_one: &dyn Fn(usize) -> u64| -> u64 {
-            by_part.iter().map(|(part, vms)| vms * of_one(*part)).sum()
+        let sum = |by_domain: &BTreeMap<usize, u64>, of_one: &dyn Fn(usize) -> u64| -> u64 {
+            by_domain.iter().map(|(part, vms)| vms * of_one(*part)).sum()
         };
         let both = |counted: &dyn Fn(usize) -> u64, other: &dyn Fn(usize) -> u64| {
             sum(&self.matching_by_domain, counted) + sum(&self.other_by_domain, other)
         };
-        let is = |broken: bool| u64::from(broken);
-        let broken = match self.rule.kind {
+        let is = |violated_rules: bool| u64::from(violated_rules);
+        let violated_rules = match self.rule.kind {
             // A VM that matches its own affinity is near itself; it may be alone only while there are no others.
             RuleKind::Affinity => both(
                 &|part| is(part == NO_DOMAIN || (counter.count_in_domain(part) <= 1 && counter.total > 1)),
@@ -186,14 +192,14 @@ impl RuleVms {
                 both(&|part| is(excess(part) > 0), &|part| is(excess(part) > 0))
             }
         };
-        ViolationScore { violated_rules: broken, skew: 0 }
+        ViolationScore { violated_rules, skew: 0 }
     }
 
     /// Excess over the maximum skew in a domain; without a domain it is higher than in any domain.
     fn excess<'a>(&self, index: &PlannerIndex, counter: &'a Counter, max_skew: u32) -> impl Fn(usize) -> u64 + 'a {
-        let least = crate::rules::min_count(index, self.counter, self.rule.equivalence_class);
-        let of = move |count: u32| u64::from(count.saturating_sub(least).saturating_sub(max_skew));
-        let most = counter.count_by_domain.iter().copied().max().unwrap_or(0);
-        move |part| if part == NO_DOMAIN { of(most) + 1 } else { of(counter.count_in_domain(part)) }
+        let min = crate::rules::min_count(index, self.counter, self.rule.equivalence_class);
+        let of = move |count: u32| u64::from(count.saturating_sub(min).saturating_sub(max_skew));
+        let max = counter.count_by_domain.iter().copied().max().unwrap_or(0);
+        move |part| if part == NO_DOMAIN { of(max) + 1 } else { of(counter.count_in_domain(part)) }
     }
 }

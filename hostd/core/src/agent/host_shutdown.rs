@@ -44,8 +44,8 @@ impl Agent {
     pub(super) fn finish_host_shutdown(&mut self, now: Now, outputs: &mut Vec<Output>) -> Option<BootTime> {
         let HostShutdown { deadline, is_done: false } = self.host_shutdown? else { return None };
         let is_down = self.ledger.entries().keys().all(|vm| self.is_certainly_down(*vm));
-        let is_told = !self.session.is_open() || (self.pending_report.is_none() && !self.has_changes);
-        if now.boot < deadline && !(is_down && is_told && self.is_idle()) {
+        let is_reported = !self.session.is_open() || (self.pending_report.is_none() && !self.has_changes);
+        if now.boot < deadline && !(is_down && is_reported && self.is_idle()) {
             return Some(deadline);
         }
         self.host_shutdown = Some(HostShutdown { deadline, is_done: true });

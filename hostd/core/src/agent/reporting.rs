@@ -31,40 +31,48 @@ impl Agent {
         if self.acked_report.is_none() && !self.session.start_lease().desired_set_confirmed {
             return None;
         }
-        let holdings = self.orphan_placements();
-        let held_back = self.delayed_reports(now);
-        let again = held_back.values().min().copied();
+        let orphan_placements = self.orphan_placements();
+        let delayed = self.delayed_reports(now);
+        let again = delayed.values().min().copied();
         self.has_changes |= self.report_at.is_some_and(|due| due <= now.boot);
         // Most events change nothing in the report.
-        let is_told =
-            || self.acked_report.as_ref().is_some_and(|told| self.matches_snapshot(told, &holdings, &held_back));
-        debug_assert!(self.has_changes || is_told(), "no change was recorded, but the acknowledged report is outdated");
-        if !self.has_changes || is_told() {
+        let is_reported = || {
+            self.acked_report
+                .as_ref()
+                .is_some_and(|reported| self.matches_snapshot(reported, &orphan_placements, &delayed))
+        };
+        debug_assert!(
+            self.has_changes || is_reported(),
+            "no change was recorded, but the acknowledged report is outdated"
+        );
+        if !self.has_changes || is_reported() {
             (self.has_changes, self.report_at) = (false, again);
             return again;
         }
-        let told_before = |vm| self.acked_report.as_ref()?.vms.as_ref()?.get(vm).cloned();
+        let reported_before = |vm| self.acked_report.as_ref()?.vms.as_ref()?.get(vm).cloned();
         let vms = self.vm_reports.clone().map(|mut vms| {
-            for vm in held_back.keys() {
-                match told_before(vm) {
+            for vm in delayed.keys() {
+                match reported_before(vm) {
                     Some(before) => vms.insert(*vm, before),
                     None => vms.remove(vm),
                 };
             }
             vms
         });
-        let picture = HostSnapshot {
+        let snapshot = HostSnapshot {
             inventory: self.inventory.clone(),
             conditions: self.conditions.clone(),
             images: self.images.clone(),
             vms,
             orphans: self.orphans.clone(),
-            orphan_placements: holdings,
+            orphan_placements,
         };
-        let blind = self.scans.has_finished_any && self.vm_reports.is_none();
-        if let Some(report) = picture.build_report(self.last_report_number + 1, self.acked_report.as_ref(), blind) {
+        let is_scan_missing = self.scans.has_finished_any && self.vm_reports.is_none();
+        if let Some(report) =
+            snapshot.build_report(self.last_report_number + 1, self.acked_report.as_ref(), is_scan_missing)
+        {
             self.last_report_number += 1;
-            self.pending_report = Some((self.last_report_number, picture));
+            self.pending_report = Some((self.last_report_number, snapshot));
             let mut effects = Vec::new();
             self.session.send_report(report, &mut effects);
             self.apply_effects(effects, outputs);
@@ -82,22 +90,22 @@ impl Agent {
         due.filter(|(_, due)| now.boot < *due).collect()
     }
 
-    /// Whether a new report would say the same as `picture`.
+    /// Whether a new report would say the same as `snapshot`.
     fn matches_snapshot(
         &self,
-        picture: &HostSnapshot,
-        held: &[PlacedVm],
-        held_back: &BTreeMap<VmUid, BootTime>,
+        snapshot: &HostSnapshot,
+        placements: &[PlacedVm],
+        delayed: &BTreeMap<VmUid, BootTime>,
     ) -> bool {
-        let HostSnapshot { inventory, conditions, images, vms, orphans, orphan_placements: holdings } = picture;
-        let is_told = |(vm, _): &(&VmUid, &Arc<VmReport>)| !held_back.contains_key(vm);
+        let HostSnapshot { inventory, conditions, images, vms, orphans, orphan_placements } = snapshot;
+        let is_reported = |(vm, _): &(&VmUid, &Arc<VmReport>)| !delayed.contains_key(vm);
         self.vm_reports.is_some() == vms.is_some()
-            && self.vm_reports.iter().flatten().filter(is_told).eq(vms.iter().flatten().filter(is_told))
+            && self.vm_reports.iter().flatten().filter(is_reported).eq(vms.iter().flatten().filter(is_reported))
             && self.orphans == *orphans
             && self.conditions == *conditions
             && self.inventory == *inventory
             && self.images == *images
-            && *holdings == held
+            && *orphan_placements == placements
     }
 
     /// The remembered placements of the reported orphans.
@@ -129,38 +137,38 @@ impl Agent {
         }
         if cfg!(debug_assertions) {
             for (vm, entry) in self.ledger.entries() {
-                let told = vms.get(vm).map(|report| &**report);
+                let reported = vms.get(vm).map(|report| &**report);
                 assert_eq!(
-                    told,
-                    Some(&self.build_vm_report(*vm, entry, told, notes, now)),
+                    reported,
+                    Some(&self.build_vm_report(*vm, entry, reported, notes, now)),
                     "{vm} is settled, but its report changed"
                 );
             }
             assert_eq!(vms.len(), self.ledger.entries().len(), "a VM without an entry is still reported");
         }
         if let Some(scan) = scan.filter(|_| self.desired_set_received) {
-            let strays = self.unlisted_domains.take().unwrap_or_else(|| plan::find_orphans(&self.desired(), scan));
+            let unlisted = self.unlisted_domains.take().unwrap_or_else(|| plan::find_orphans(&self.desired(), scan));
             debug_assert_eq!(
-                strays,
+                unlisted,
                 plan::find_orphans(&self.desired(), scan),
                 "the orphans changed, but were not searched again"
             );
-            let orphans = strays.iter().filter_map(|vm| scan.domains.get(vm)).map(|seen| Orphan {
-                vm: seen.metadata.vm,
-                name: format!("{}/{}", seen.metadata.project, seen.metadata.name),
-                running: seen.state.is_active(),
+            let orphans = unlisted.iter().filter_map(|vm| scan.domains.get(vm)).map(|observed| Orphan {
+                vm: observed.metadata.vm,
+                name: format!("{}/{}", observed.metadata.project, observed.metadata.name),
+                running: observed.state.is_active(),
             });
             let mut orphans: Vec<_> = orphans.collect();
-            self.unlisted_domains = Some(strays);
+            self.unlisted_domains = Some(unlisted);
             // A start that was in progress when its VM left the desired set may still succeed. Until a later scan shows the
             // result, the VM counts as present, so that it is started nowhere else.
             let may_come = |vm: &VmUid| {
                 let scanned_too_early = |progress: &VmProgress| scan.number <= progress.last_stale_scan;
                 self.in_flight_steps.contains_key(vm) || self.progress.get(vm).is_some_and(scanned_too_early)
             };
-            let coming = self.ledger.orphaned().values().filter(|desired_vm| may_come(&desired_vm.placed.vm));
+            let returning = self.ledger.orphaned().values().filter(|desired_vm| may_come(&desired_vm.placed.vm));
             orphans.extend(
-                coming.filter(|desired_vm| !scan.domains.contains_key(&desired_vm.placed.vm)).map(build_orphan),
+                returning.filter(|desired_vm| !scan.domains.contains_key(&desired_vm.placed.vm)).map(build_orphan),
             );
             orphans.sort_by_key(|orphan| orphan.vm);
             // A scan that began before an entry was removed may not show its domain; a later one does.
@@ -174,13 +182,13 @@ impl Agent {
                 self.tap_changes.add(gone);
                 self.invalidate_shared_cpus();
             }
-        } else if let Some(seen) = self.orphans.as_mut().filter(|_| self.desired_set_received) {
+        } else if let Some(observed) = self.orphans.as_mut().filter(|_| self.desired_set_received) {
             // Without a current scan, the known orphans are kept, and VMs that have left the desired set since then may be
             // running.
-            seen.retain(|orphan| !self.ledger.entries().contains_key(&orphan.vm));
+            observed.retain(|orphan| !self.ledger.entries().contains_key(&orphan.vm));
             for desired_vm in self.ledger.orphaned().values() {
-                if let Err(at) = seen.binary_search_by_key(&desired_vm.placed.vm, |orphan| orphan.vm) {
-                    seen.insert(at, build_orphan(desired_vm));
+                if let Err(at) = observed.binary_search_by_key(&desired_vm.placed.vm, |orphan| orphan.vm) {
+                    observed.insert(at, build_orphan(desired_vm));
                 }
             }
         }
@@ -199,14 +207,14 @@ impl Agent {
         let nothing = VmProgress::default();
         let progress = self.progress.get(&vm).unwrap_or(&nothing);
         let fresh = scan.is_some_and(|scan| scan.number > progress.last_stale_scan);
-        let hindrance = notes.iter().find(|note| note.vm == vm);
+        let blocker = notes.iter().find(|note| note.vm == vm);
         report::build_vm_report(VmEvidence {
             entry,
             observed_domain: scan.and_then(|scan| scan.domains.get(&vm)).filter(|_| fresh),
             scan_is_fresh: fresh,
             journal: &self.ledger.journal(vm),
             progress,
-            blocker: hindrance.map(|note| (note.reason.to_owned(), note.message.clone())),
+            blocker: blocker.map(|note| (note.reason.to_owned(), note.message.clone())),
             previous_report: before,
             addresses: self.guest_addresses.get(&vm).map_or(&[], Vec::as_slice),
             now: now.wall,
@@ -217,8 +225,8 @@ impl Agent {
 /// Whether the state of a VM will soon change if all goes well.
 fn is_transient(report: &VmReport) -> bool {
     match report {
-        VmReport::Seen(seen) => {
-            matches!(seen.state, DomainState::Starting | DomainState::Stopping) && seen.trouble.is_none()
+        VmReport::Seen(observed) => {
+            matches!(observed.state, DomainState::Starting | DomainState::Stopping) && observed.trouble.is_none()
         }
         VmReport::Gone(_) => false,
     }

@@ -32,8 +32,8 @@ impl Agent {
         }
         self.scans.in_progress = false;
         self.scans.has_finished_any = true;
-        let seen = match result {
-            Ok(seen) => seen,
+        let observed = match result {
+            Ok(observed) => observed,
             Err(error) => {
                 self.scans.latest = None;
                 self.replan_all();
@@ -52,7 +52,7 @@ impl Agent {
         );
         let (cluster, is_first) = (self.ledger.cluster().map(|(cluster, ..)| cluster), self.scans.latest.is_none());
         let mut scan = self.scans.latest.take().unwrap_or_else(|| Scan::new(number, cluster, Vec::new()));
-        let changed = scan.update(number, cluster, seen);
+        let changed = scan.update(number, cluster, observed);
         // A scan tells nothing new about other VMs, and a host has hundreds. Failures are forgotten as time passes.
         let failed = self.ledger.journals().iter().filter(|(_, journal)| journal.failures > 0).map(|(vm, _)| vm);
         let mut vms: BTreeSet<VmUid> = changed.keys().chain(self.vms_to_plan.keys()).chain(failed).copied().collect();
@@ -77,7 +77,8 @@ impl Agent {
         if is_first || pairs().any(|(before, after)| has_released_nic(before, after)) {
             self.tap_changes.add([]);
         }
-        let is_pinned = |domain: Option<&ObservedDomain>| domain.is_some_and(|seen| !seen.pinned_threads.is_empty());
+        let is_pinned =
+            |domain: Option<&ObservedDomain>| domain.is_some_and(|observed| !observed.pinned_threads.is_empty());
         if is_first || pairs().any(|(before, after)| is_pinned(before) || is_pinned(after)) {
             self.invalidate_shared_cpus();
         }
@@ -109,7 +110,9 @@ impl Agent {
     /// `None` if the scan may be outdated, because it began before the last step of the VM ended.
     fn journal_after_scan(&self, vm: VmUid, scan: &Scan, now: Now) -> Option<VmJournal> {
         let (progress, domain) = (self.progress.get(&vm), scan.domains.get(&vm));
-        if progress.is_some_and(|known| known.step_in_progress.is_some() || scan.number <= known.last_stale_scan) {
+        if progress.is_some_and(|progress_entry| {
+            progress_entry.step_in_progress.is_some() || scan.number <= progress_entry.last_stale_scan
+        }) {
             return None;
         }
         let stop_requested = progress.is_some_and(|progress| progress.stop_requested);

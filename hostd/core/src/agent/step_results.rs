@@ -26,11 +26,11 @@ impl Agent {
             self.vms_to_plan.insert(vm, false);
         }
         let progress = self.progress.entry(vm).or_default();
-        if let (Step::Shutdown(_), Some(asked)) = (&step, &mut progress.shutdown_request) {
+        if let (Step::Shutdown(_), Some(shutdown)) = (&step, &mut progress.shutdown_request) {
             // The grace period counts from when the guest could first receive the request, not from when the step was
             // queued.
-            let first = if asked.first == asked.last { now.boot } else { asked.first };
-            *asked = RepeatedRequest { first, last: now.boot };
+            let first = if shutdown.first == shutdown.last { now.boot } else { shutdown.first };
+            *shutdown = RepeatedRequest { first, last: now.boot };
         }
         progress.step_in_progress = None;
         progress.has_leftovers = None;

@@ -23,7 +23,7 @@ impl TapChanges {
     pub(super) fn add(&mut self, vms: impl IntoIterator<Item = VmUid>) {
         match self {
             Self::All => {}
-            Self::Of(known) => known.extend(vms),
+            Self::Of(existing) => existing.extend(vms),
             Self::None => *self = Self::Of(vms.into_iter().collect()),
         }
     }

@@ -30,13 +30,13 @@ impl VmContext<'_> {
     pub(super) fn postpone_disk_changes(
         &self,
         vm: VmUid,
-        wanted: &mut Vec<Device>,
+        desired: &mut Vec<Device>,
         attached: &mut Vec<ObservedDevice>,
         plan: &mut HostPlan,
     ) -> Option<&DiskLocations> {
         match self.disk_locations(vm, "its volumes will be attached and detached") {
             Ok(locations) => {
-                wanted.retain(|device| {
+                desired.retain(|device| {
                     let Device::Disk(disk) = device else { return true };
                     let is_new = !attached.contains(&device.as_observed());
                     let error = is_new.then(|| self.volume_image_error(disk, locations)).flatten();
@@ -47,7 +47,7 @@ impl VmContext<'_> {
                 Some(locations)
             }
             Err((reason, message)) => {
-                let disks = wanted.extract_if(.., |device| device.key().volume().is_some());
+                let disks = desired.extract_if(.., |device| device.key().volume().is_some());
                 let mut disks: Vec<_> = disks.map(|device| device.as_observed()).collect();
                 disks.sort_unstable();
                 let attached: Vec<_> = attached.extract_if(.., |device| device.key().volume().is_some()).collect();

@@ -147,7 +147,7 @@ fn compress(compression: Compression, data: &[u8]) -> Vec<u8> {
 /// Serves a file with ranges, but ends the connection after `limit` bytes of the body.
 fn serve(request: &Request, stream: impl Write, file: &[u8], limit: usize) {
     let tag = format!("\"{}\"", sha256(file));
-    let range = request.header("range").filter(|_| request.header("if-range").is_none_or(|known| known == tag));
+    let range = request.header("range").filter(|_| request.header("if-range").is_none_or(|existing| existing == tag));
     let start = range.map_or(0, |range| range["bytes=".len()..range.len() - 1].parse().unwrap());
     let body = &file[start..];
     let headers = [

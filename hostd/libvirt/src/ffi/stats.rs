@@ -73,30 +73,30 @@ unsafe fn copy_record(record: &sys::virDomainStatsRecord) -> RawStats {
     // SAFETY: the record's domain is valid, and its name lives as long as it does.
     let name = unsafe { read_c_string(sys::virDomainGetName(record.dom)) };
     let length = usize::try_from(record.nparams).unwrap_or(0);
-    let figures = if record.params.is_null() || length == 0 {
+    let stats = if record.params.is_null() || length == 0 {
         &[][..]
     } else {
         // SAFETY: the length is the record's own number of parameters.
         unsafe { std::slice::from_raw_parts(record.params, length) }
     };
-    let figure = |figure: &sys::virTypedParameter| {
+    let stat = |stat: &sys::virTypedParameter| {
         // SAFETY: the name of every parameter from libvirt is a C string.
-        let name = unsafe { CStr::from_ptr(figure.field.as_ptr()) };
+        let name = unsafe { CStr::from_ptr(stat.field.as_ptr()) };
         // SAFETY: the type of every parameter from libvirt says which value is set.
-        let value = unsafe { read_value(figure) }?;
+        let value = unsafe { read_value(stat) }?;
         Some((name.to_string_lossy().into_owned(), value))
     };
-    (name, figures.iter().filter_map(figure).collect())
+    (name, stats.iter().filter_map(stat).collect())
 }
 
 /// # Safety
 ///
 /// The parameter's type must say which of its values is set.
-unsafe fn read_value(figure: &sys::virTypedParameter) -> Option<RawValue> {
+unsafe fn read_value(stat: &sys::virTypedParameter) -> Option<RawValue> {
     // SAFETY: guaranteed by the caller; each arm reads the value that belongs to the type.
     unsafe {
-        let value = &figure.value;
-        let number = match u32::try_from(figure.type_).ok()? {
+        let value = &stat.value;
+        let number = match u32::try_from(stat.type_).ok()? {
             sys::VIR_TYPED_PARAM_INT => u64::try_from(value.i).ok()?,
             sys::VIR_TYPED_PARAM_UINT => value.ui.into(),
             sys::VIR_TYPED_PARAM_LLONG => u64::try_from(value.l).ok()?,

@@ -234,9 +234,9 @@ pub(super) fn main_disk(
     let features = capabilities.disk;
     let HostIoSupport { direct_io, native_aio, .. } = files.io_support;
     if !direct_io {
-        let folder = files.disk.parent().unwrap_or(&files.disk).display();
+        let dir = files.disk.parent().unwrap_or(&files.disk).display();
         degraded.push(format!(
-            "The disk goes through the host's page cache (cache=writeback): direct I/O does not work in {folder}."
+            "The disk goes through the host's page cache (cache=writeback): direct I/O does not work in {dir}."
         ));
     }
     let io_mode = files.io_support.io_mode(capabilities);
@@ -246,12 +246,12 @@ pub(super) fn main_disk(
              sysctl."
         ));
     } else if io_mode == "threads" {
-        let why = if features.io_uring { "the kernel refuses io_uring" } else { "this host's QEMU has no io_uring" };
+        let reason = if features.io_uring { "the kernel refuses io_uring" } else { "this host's QEMU has no io_uring" };
         let native = match (direct_io, features.native_aio) {
             (false, _) => "native AIO needs direct I/O",
             (true, _) => "this host's QEMU was built without native AIO",
         };
-        degraded.push(format!("Disk I/O runs on helper threads: {native}, and {why}."));
+        degraded.push(format!("Disk I/O runs on helper threads: {native}, and {reason}."));
     }
     if !features.queues && spec.queues > 1 {
         degraded.push(format!("The disk has one queue instead of {}: QEMU does not support more.", spec.queues));

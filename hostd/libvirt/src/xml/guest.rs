@@ -46,7 +46,7 @@ const HYPERV_ENLIGHTENMENTS: [&str; 11] = [
 
 /// Whether the host supports an enlightenment. If libvirt does not report them, the kernel is new enough to support all.
 fn supports_enlightenment(capabilities: &Capabilities, name: &str) -> bool {
-    capabilities.hyperv.as_ref().is_none_or(|known| known.contains(name))
+    capabilities.hyperv.as_ref().is_none_or(|supported| supported.contains(name))
 }
 
 fn needs_enlightenments(spec: &DomainSpec) -> bool {
@@ -58,7 +58,7 @@ pub(super) fn hyperv(spec: &DomainSpec, capabilities: &Capabilities) -> Option<E
     if !needs_enlightenments(spec) {
         return None;
     }
-    let there =
+    let supported =
         HYPERV_ENLIGHTENMENTS.into_iter().filter(|name| supports_enlightenment(capabilities, name)).map(|name| {
             let element = Element::new(name).attr("state", "on");
             match name {
@@ -68,7 +68,7 @@ pub(super) fn hyperv(spec: &DomainSpec, capabilities: &Capabilities) -> Option<E
                 _ => element,
             }
         });
-    Some(Element::new("hyperv").attr("mode", "custom").children(there))
+    Some(Element::new("hyperv").attr("mode", "custom").children(supported))
 }
 
 pub(super) fn clock(spec: &DomainSpec, capabilities: &Capabilities) -> Element {

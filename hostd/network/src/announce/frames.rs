@@ -45,7 +45,7 @@ pub struct NeighbourFrame {
     /// The address that the sender says it has; unspecified while it tests whether another has it.
     pub(super) sender: IpAddr,
     /// The address that it asks for.
-    pub(super) wanted: Option<IpAddr>,
+    pub(super) requested: Option<IpAddr>,
     /// Only in an announcement of Berth.
     pub(super) epoch: Option<Epoch>,
 }
@@ -63,8 +63,8 @@ pub fn parse_neighbour_frame(frame: &[u8]) -> Option<NeighbourFrame> {
     };
     if field(frame, 12) == Some(ARP_HEADER) {
         let [sender, target] = [field::<4>(frame, 28)?, field(frame, 38)?].map(IpAddr::from);
-        let is_question = field(frame, 20) == Some([0, 1]) && sender != target;
-        return Some(NeighbourFrame { mac, sender, wanted: is_question.then_some(target), epoch: epoch(42) });
+        let is_request = field(frame, 20) == Some([0, 1]) && sender != target;
+        return Some(NeighbourFrame { mac, sender, requested: is_request.then_some(target), epoch: epoch(42) });
     }
     // The hop limit proves that no router has forwarded it.
     if field(frame, 12) != Some([0x86, 0xdd]) || field(frame, 20) != Some([58, 255]) {
@@ -72,8 +72,8 @@ pub fn parse_neighbour_frame(frame: &[u8]) -> Option<NeighbourFrame> {
     }
     let [source, target] = [field::<16>(frame, 22)?, field(frame, 62)?].map(IpAddr::from);
     match *frame.get(54)? {
-        SOLICITATION => Some(NeighbourFrame { mac, sender: source, wanted: Some(target), epoch: None }),
-        ADVERTISEMENT => Some(NeighbourFrame { mac, sender: target, wanted: None, epoch: epoch(86) }),
+        SOLICITATION => Some(NeighbourFrame { mac, sender: source, requested: Some(target), epoch: None }),
+        ADVERTISEMENT => Some(NeighbourFrame { mac, sender: target, requested: None, epoch: epoch(86) }),
         _ => None,
     }
 }
@@ -87,12 +87,12 @@ pub(super) fn announcement(mac: MacAddress, address: IpAddr, epoch: Option<Epoch
     }
 }
 
-pub(super) fn answer(mac: MacAddress, question: NeighbourFrame) -> Option<Vec<u8>> {
-    match (question.wanted?, question.sender) {
-        (IpAddr::V4(address), IpAddr::V4(asker)) => Some(arp(2, (mac, address), (question.mac, asker))),
-        (IpAddr::V6(address), IpAddr::V6(asker)) => Some(advertisement(
+pub(super) fn answer(mac: MacAddress, request: NeighbourFrame) -> Option<Vec<u8>> {
+    match (request.requested?, request.sender) {
+        (IpAddr::V4(address), IpAddr::V4(requester)) => Some(arp(2, (mac, address), (request.mac, requester))),
+        (IpAddr::V6(address), IpAddr::V6(requester)) => Some(advertisement(
             (mac, address),
-            if asker.is_unspecified() { ALL_NODES } else { (question.mac, asker) },
+            if requester.is_unspecified() { ALL_NODES } else { (request.mac, requester) },
             &[],
         )),
         _ => None,

@@ -60,7 +60,7 @@ pub(crate) struct Announcer {
     findings: watch::Sender<Findings>,
     /// By index of the device.
     ports: BTreeMap<u32, Port>,
-    heard: mpsc::Sender<(u32, NeighbourFrame)>,
+    frame_sender: mpsc::Sender<(u32, NeighbourFrame)>,
     addresses: BTreeMap<Uid, OwnAddress>,
     /// Why the others cannot be announced.
     problems: BTreeMap<Uid, String>,
@@ -71,9 +71,9 @@ pub(crate) struct Announcer {
 impl Announcer {
     /// Runs until it is aborted.
     pub(crate) async fn run(host: Name, networks: watch::Receiver<Networks>, findings: watch::Sender<Findings>) {
-        let (heard, mut frames) = mpsc::channel(MAX_WAITING_FRAMES);
+        let (frame_sender, mut frames) = mpsc::channel(MAX_WAITING_FRAMES);
         let (ports, addresses, problems, holders) = Default::default();
-        let mut this = Self { host, networks, findings, ports, heard, addresses, problems, holders };
+        let mut this = Self { host, networks, findings, ports, frame_sender, addresses, problems, holders };
         let [mut ticks, mut refreshes] = [TICK_INTERVAL, REFRESH_INTERVAL].map(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -146,7 +146,7 @@ impl Announcer {
         }
         // A `UdpSocket` works for any socket that uses `recv` and `send`.
         let socket = Arc::new(UdpSocket::from_std(frame_socket(link, &frames::FILTER)?.into())?);
-        let (reading, heard) = (Arc::clone(&socket), self.heard.clone());
+        let (reading, frame_sender) = (Arc::clone(&socket), self.frame_sender.clone());
         let reader = tokio::spawn(async move {
             let mut frame = [0; 256];
             loop {
@@ -154,7 +154,7 @@ impl Announcer {
                 let parsed =
                     reading.recv(&mut frame).await.ok().and_then(|length| parse_neighbour_frame(&frame[..length]));
                 if let Some(parsed) = parsed {
-                    _ = heard.send((link, parsed)).await;
+                    _ = frame_sender.send((link, parsed)).await;
                 }
             }
         });

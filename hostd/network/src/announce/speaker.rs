@@ -57,7 +57,7 @@ impl Speaker {
             _ if self.is_silent(now) => None,
             // Everybody has just heard the wrong MAC address.
             Some(epoch) if epoch < self.epoch => Some(announcement(self.mac, self.address, Some(self.epoch))),
-            _ if frame.wanted == Some(self.address) => answer(self.mac, frame),
+            _ if frame.requested == Some(self.address) => answer(self.mac, frame),
             _ => None,
         }
     }
@@ -75,19 +75,19 @@ mod tests {
             let at = |seconds| start + Duration::from_secs(seconds);
             let parse = |frame: Option<Vec<u8>>| parse_neighbour_frame(&frame.unwrap()).unwrap();
             let sender = client.parse().unwrap();
-            let question = NeighbourFrame { mac: MacAddress([2; 6]), sender, wanted: Some(address), epoch: None };
+            let request = NeighbourFrame { mac: MacAddress([2; 6]), sender, requested: Some(address), epoch: None };
             let [mut old, mut new] =
                 [4, 6].map(|byte| Speaker::new(address, Epoch(byte.into()), MacAddress([byte; 6]), start));
 
             // Cut off, it goes on for any length of time.
-            assert_eq!(parse(old.hear(question, at(3600))).mac, old.mac);
+            assert_eq!(parse(old.hear(request, at(3600))).mac, old.mac);
             // Back again, its first announcement is corrected at once, and it hears that.
             let correction = parse(new.hear(parse(old.tick(at(3600))), at(3600)));
             assert_eq!((correction.sender, correction.mac), (address, new.mac));
             assert_eq!(old.hear(correction, at(3600)), None);
             for second in 3601..3700 {
-                assert_eq!((old.tick(at(second)), old.hear(question, at(second))), (None, None));
-                assert!(new.hear(question, at(second)).is_some());
+                assert_eq!((old.tick(at(second)), old.hear(request, at(second))), (None, None));
+                assert!(new.hear(request, at(second)).is_some());
                 if let Some(frame) = new.tick(at(second)) {
                     old.hear(parse(Some(frame)), at(second));
                 }

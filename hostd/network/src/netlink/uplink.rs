@@ -90,27 +90,27 @@ impl Netlink {
         self.set_link_info(bridge, vec![LinkInfo::Kind(InfoKind::Bridge), LinkInfo::Data(InfoData::Bridge(settings))])
     }
 
-    /// Changes the entries of a tunnel and of its bridge. `known`: those that they have; none to ask the kernel.
+    /// Changes the entries of a tunnel and of its bridge. `existing`: those that they have; none to ask the kernel.
     pub(crate) fn set_tunnel_entries(
         &mut self,
         index: u32,
-        known: Option<TunnelEntries>,
-        wanted: &TunnelEntries,
+        existing: Option<TunnelEntries>,
+        desired: &TunnelEntries,
     ) -> io::Result<()> {
-        let known = known.map_or_else(|| self.tunnel_entries(index), Ok)?;
-        for (mac, host) in wanted.hosts.iter().filter(|(mac, host)| known.hosts.get(mac) != Some(host)) {
+        let existing = existing.map_or_else(|| self.tunnel_entries(index), Ok)?;
+        for (mac, host) in desired.hosts.iter().filter(|(mac, host)| existing.hosts.get(mac) != Some(host)) {
             let flags = NeighbourFlags::Own | NeighbourFlags::Controller;
             self.put_entry(entry(index, AddressFamily::Bridge, flags, Some(*host), Some(*mac)))?;
         }
         for (address, mac) in
-            wanted.neighbours.iter().filter(|(address, mac)| known.neighbours.get(address) != Some(mac))
+            desired.neighbours.iter().filter(|(address, mac)| existing.neighbours.get(address) != Some(mac))
         {
             self.put_entry(entry(index, family_of(*address), NeighbourFlags::empty(), Some(*address), Some(*mac)))?;
         }
-        for address in known.neighbours.keys().filter(|address| !wanted.neighbours.contains_key(address)) {
+        for address in existing.neighbours.keys().filter(|address| !desired.neighbours.contains_key(address)) {
             self.remove_entry(entry(index, family_of(*address), NeighbourFlags::empty(), Some(*address), None))?;
         }
-        for mac in known.hosts.keys().filter(|mac| !wanted.hosts.contains_key(mac)) {
+        for mac in existing.hosts.keys().filter(|mac| !desired.hosts.contains_key(mac)) {
             // One by one: the bridge has moved its entry already if the VM has come to this host.
             for flags in [NeighbourFlags::Own, NeighbourFlags::Controller] {
                 self.remove_entry(entry(index, AddressFamily::Bridge, flags, None, Some(*mac)))?;

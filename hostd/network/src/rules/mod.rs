@@ -85,8 +85,8 @@ fn list(values: impl IntoIterator<Item = impl fmt::Display>) -> String {
 
 /// `has_br_netfilter`: the kernel passes bridged packets to the table `inet` too. Without that module, the table `bridge`
 /// enforces the policies among guests, with a connection tracking of its own that not all kernels have.
-pub(crate) fn build_ruleset(values: &DesiredNetworks, has_br_netfilter: bool, closed: &[IpNet]) -> Ruleset {
-    Ruleset(vec![bridge_table(values, has_br_netfilter), inet_table(values, closed)])
+pub(crate) fn build_ruleset(values: &DesiredNetworks, has_br_netfilter: bool, blocked: &[IpNet]) -> Ruleset {
+    Ruleset(vec![bridge_table(values, has_br_netfilter), inet_table(values, blocked)])
 }
 
 /// The table that checks frames.
@@ -128,9 +128,9 @@ fn bridge_table(values: &DesiredNetworks, has_br_netfilter: bool) -> Table {
 }
 
 /// The table that checks where packets go.
-fn inet_table(values: &DesiredNetworks, closed: &[IpNet]) -> Table {
+fn inet_table(values: &DesiredNetworks, blocked: &[IpNet]) -> Table {
     let mut table = Table::new("inet");
-    add_network_sets(&mut table, values, closed);
+    add_network_sets(&mut table, values, blocked);
     tunnel::add_packet_checks(&mut table, values);
     policy::add_policies(&mut table, values);
     translation::add_address_translation(&mut table, values);
@@ -221,14 +221,14 @@ fn inet_table(values: &DesiredNetworks, closed: &[IpNet]) -> Table {
     table
 }
 
-fn add_network_sets(table: &mut Table, values: &DesiredNetworks, closed: &[IpNet]) {
+fn add_network_sets(table: &mut Table, values: &DesiredNetworks, blocked: &[IpNet]) {
     let overlays = || values.networks.values().filter(|network| network.spec.is_overlay());
     let bridge = |network: &HostNetwork| format!("\"{}\"", bridge_name(network.number));
     table.add_set("bridges", "type ifname;", values.networks.values().map(bridge));
     table.add_set("overlays", "type ifname;", overlays().map(bridge));
     let within = values.networks.values().map(|network| format!("{0} . {0}", bridge(network)));
     table.add_set("within", "type ifname . ifname;", within);
-    let closed = IpNet::aggregate(&closed.iter().copied().chain(ALWAYS_BLOCKED_SUBNETS).collect());
+    let blocked = IpNet::aggregate(&blocked.iter().copied().chain(ALWAYS_BLOCKED_SUBNETS).collect());
     for family in Family::BOTH {
         let gateways = overlays().flat_map(|network| {
             let all = [network.spec.gateway_v4().into(), network.spec.gateway_v6().into(), GATEWAY_LINK_LOCAL.into()];
@@ -244,8 +244,8 @@ fn add_network_sets(table: &mut Table, values: &DesiredNetworks, closed: &[IpNet
             &ranges,
             overlays().map(|network| family.subnet(&network.spec).to_string()),
         );
-        let closed = closed.iter().filter(|subnet| family.has(subnet.addr())).map(ToString::to_string);
-        table.add_set(&family.name("closed"), &ranges, closed);
+        let blocked = blocked.iter().filter(|subnet| family.has(subnet.addr())).map(ToString::to_string);
+        table.add_set(&family.name("closed"), &ranges, blocked);
     }
 }
 

@@ -18,21 +18,21 @@ fn own_announcements(values: &DesiredNetworks) -> impl Iterator<Item = (&Overlay
 /// Adds the chain `host_to_tunnel` to the table `bridge`. Nothing else of the gateway leaves this host.
 pub(super) fn add_frame_rewriting(table: &mut Table, values: &DesiredNetworks) {
     let mut outwards = vec!["ether type arp accept".to_owned(), "icmpv6 type nd-neighbor-solicit accept".to_owned()];
-    let mut inwards = Vec::new();
+    let mut inbound = Vec::new();
     for (overlay, announcement) in own_announcements(values) {
         let AnnouncedTarget::Balancer(balancer) = &announcement.target else { continue };
         let (inner, mac, gateway) =
             (overlay.inner_address(announcement, balancer), balancer.mac(), gateway_mac(overlay.number()));
         let family = Family::of(inner);
         outwards.push(format!("{family} saddr {inner} ether saddr set {mac} accept"));
-        inwards
+        inbound
             .push(format!("ether daddr {mac} {family} daddr {inner} ether daddr set {gateway} meta pkttype set host"));
     }
     table.add_chain("host_to_tunnel", None, outwards.into_iter().chain(["counter drop".to_owned()]));
-    if !inwards.is_empty() {
+    if !inbound.is_empty() {
         let hook = Some("type filter hook prerouting priority -299; policy accept;");
         table.add_chain("replies", hook, ["ether daddr & ff:ff:00:00:00:00 == 02:bf:00:00:00:00 jump to_balancers"]);
-        table.add_chain("to_balancers", None, inwards);
+        table.add_chain("to_balancers", None, inbound);
     }
 }
 

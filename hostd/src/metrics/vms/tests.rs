@@ -38,20 +38,20 @@ pub(in crate::metrics) fn sample() -> (VmUid, Placement, VmStats) {
     (vm(7), placement(), stats)
 }
 
-fn metrics_text(figures: &VmStatsCache) -> String {
+fn metrics_text(cache: &VmStatsCache) -> String {
     let placements = Arc::new(Placements::from([(vm(7), placement())]));
     let metrics = Metrics::new("berth-test");
-    let vms = VmCollector::new(figures.clone(), move || Arc::clone(&placements));
+    let vms = VmCollector::new(cache.clone(), move || Arc::clone(&placements));
     metrics.register(|registry| registry.register_collector(Box::new(vms)));
     metrics.text()
 }
 
 fn stats(of: VmUid) -> BTreeMap<VmUid, VmStats> {
-    let figures = |all: &[(&str, u64)]| all.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect();
-    let part = |name: &str, all| BTreeMap::from([(name.to_owned(), figures(all))]);
+    let values = |all: &[(&str, u64)]| all.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect();
+    let part = |name: &str, all| BTreeMap::from([(name.to_owned(), values(all))]);
     let latency = LatencyHistogram { bins: vec![(1_000_000, 3), (u64::MAX, 1)], total_ns: 2_000_000_000 };
     let stats = VmStats {
-        totals: figures(&[("cpu.time", 1_500_000_000), ("balloon.current", 1024)]),
+        totals: values(&[("cpu.time", 1_500_000_000), ("balloon.current", 1024)]),
         vcpus: part("0", &[("state", 1), ("time", 2_000_000_000), ("delay", 500_000_000)]),
         disks: part("vda", &[("rd.reqs", 12)]),
         nics: BTreeMap::new(),
@@ -66,23 +66,23 @@ fn query_error() -> BackendError {
 
 #[tokio::test]
 async fn metrics_have_labels_and_base_units() {
-    let figures = VmStatsCache::new("h1");
-    figures.refresh(|_| Ok(stats(vm(7)))).await;
-    let text = metrics_text(&figures);
-    let who = "node=\"h1\",namespace=\"shop\",name=\"web\"";
+    let cache = VmStatsCache::new("h1");
+    cache.refresh(|_| Ok(stats(vm(7)))).await;
+    let text = metrics_text(&cache);
+    let labels = "node=\"h1\",namespace=\"shop\",name=\"web\"";
     for line in [
-        format!("kubevirt_vmi_cpu_usage_seconds_total{{{who}}} 1.5\n"),
-        format!("kubevirt_vmi_memory_actual_balloon_bytes{{{who}}} 1048576\n"),
-        format!("kubevirt_vmi_vcpu_seconds_total{{{who},id=\"0\",state=\"running\"}} 2.0\n"),
-        format!("kubevirt_vmi_vcpu_delay_seconds_total{{{who},id=\"0\"}} 0.5\n"),
-        format!("kubevirt_vmi_storage_io_latency_seconds_sum{{{who},drive=\"vda\",operation=\"read\"}} 2.0\n"),
+        format!("kubevirt_vmi_cpu_usage_seconds_total{{{labels}}} 1.5\n"),
+        format!("kubevirt_vmi_memory_actual_balloon_bytes{{{labels}}} 1048576\n"),
+        format!("kubevirt_vmi_vcpu_seconds_total{{{labels},id=\"0\",state=\"running\"}} 2.0\n"),
+        format!("kubevirt_vmi_vcpu_delay_seconds_total{{{labels},id=\"0\"}} 0.5\n"),
+        format!("kubevirt_vmi_storage_io_latency_seconds_sum{{{labels},drive=\"vda\",operation=\"read\"}} 2.0\n"),
         format!(
-            "kubevirt_vmi_storage_io_latency_seconds_bucket{{le=\"0.001\",{who},drive=\"vda\",operation=\"read\"}} 3\n"
+            "kubevirt_vmi_storage_io_latency_seconds_bucket{{le=\"0.001\",{labels},drive=\"vda\",operation=\"read\"}} 3\n"
         ),
         format!(
-            "kubevirt_vmi_storage_io_latency_seconds_bucket{{le=\"+Inf\",{who},drive=\"vda\",operation=\"read\"}} 4\n"
+            "kubevirt_vmi_storage_io_latency_seconds_bucket{{le=\"+Inf\",{labels},drive=\"vda\",operation=\"read\"}} 4\n"
         ),
-        format!("kubevirt_vmi_storage_iops_read_total{{{who},drive=\"vda\"}} 12\n"),
+        format!("kubevirt_vmi_storage_iops_read_total{{{labels},drive=\"vda\"}} 12\n"),
     ] {
         assert!(text.contains(&line), "{line} is not in\n{text}");
     }
@@ -90,21 +90,21 @@ async fn metrics_have_labels_and_base_units() {
 
 #[tokio::test]
 async fn unknown_domain_has_no_metrics() {
-    let figures = VmStatsCache::new("h1");
-    figures.refresh(|_| Ok(stats(vm(8)))).await;
-    assert!(!metrics_text(&figures).contains("node="));
+    let cache = VmStatsCache::new("h1");
+    cache.refresh(|_| Ok(stats(vm(8)))).await;
+    assert!(!metrics_text(&cache).contains("node="));
 }
 
 #[tokio::test(start_paused = true)]
 async fn stale_metrics_expire_after_a_minute() {
-    let figures = VmStatsCache::new("h1");
-    figures.refresh(|_| Ok(stats(vm(7)))).await;
-    figures.refresh(|_| panic!("the statistics are new enough")).await;
+    let cache = VmStatsCache::new("h1");
+    cache.refresh(|_| Ok(stats(vm(7)))).await;
+    cache.refresh(|_| panic!("the statistics are new enough")).await;
     tokio::time::advance(Duration::from_secs(30)).await;
-    figures.refresh(|_| Err(query_error())).await;
-    let text = metrics_text(&figures);
+    cache.refresh(|_| Err(query_error())).await;
+    let text = metrics_text(&cache);
     assert!(text.contains("name=\"web\"") && text.contains("figures_failures_total 1\n"), "{text}");
     assert!(text.contains("berth_host_vm_figures_age_seconds 30."), "{text}");
     tokio::time::advance(MAX_STATS_AGE).await;
-    assert!(!metrics_text(&figures).contains("name=\"web\""));
+    assert!(!metrics_text(&cache).contains("name=\"web\""));
 }

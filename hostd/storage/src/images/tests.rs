@@ -53,32 +53,32 @@ fn reason(found: &BTreeMap<Sha256Digest, ImageOnHost>, digest: Sha256Digest) -> 
 
 #[test]
 fn images_are_verified_and_other_files_ignored() {
-    let bench = TestDirectory::new();
-    let qcow = bench.add(|path| create_qcow2(path, "1G", &[]));
-    let plain = bench.add(|path| create_raw_disk(path, 64));
-    fs::write(bench.path_of("README"), "ours").unwrap();
-    fs::write(bench.path_of(&"A".repeat(64)), "not the spelling of a digest").unwrap();
-    let found = bench.images().scan(&NOT_CANCELLED).unwrap();
+    let fixture = TestDirectory::new();
+    let qcow = fixture.add(|path| create_qcow2(path, "1G", &[]));
+    let plain = fixture.add(|path| create_raw_disk(path, 64));
+    fs::write(fixture.path_of("README"), "ours").unwrap();
+    fs::write(fixture.path_of(&"A".repeat(64)), "not the spelling of a digest").unwrap();
+    let found = fixture.images().scan(&NOT_CANCELLED).unwrap();
     assert_eq!(found.len(), 2);
     assert_eq!(found[&qcow], ImageOnHost::Verified { virtual_size: Bytes::gib(1) });
     assert_eq!(found[&plain], ImageOnHost::Verified { virtual_size: Bytes(64 * 512) });
-    let base = bench.images().verified_image(plain, &NOT_CANCELLED).unwrap();
+    let base = fixture.images().verified_image(plain, &NOT_CANCELLED).unwrap();
     assert_eq!(base.format, ImageFormat::Raw);
     assert!(base.path.is_absolute() && base.path.ends_with(plain.to_string()));
 }
 
 #[test]
 fn unusable_files_are_rejected_with_a_reason() {
-    let bench = TestDirectory::new();
-    let good = bench.add(|path| create_raw_disk(path, 64));
+    let fixture = TestDirectory::new();
+    let good = fixture.add(|path| create_raw_disk(path, 64));
     let digest = |byte| Sha256Digest([byte; 32]);
-    symlink(bench.path_of(&good.to_string()), bench.path_of(&digest(1).to_string())).unwrap();
-    nix::unistd::mkfifo(&bench.path_of(&digest(2).to_string()), nix::sys::stat::Mode::S_IRWXU).unwrap();
-    fs::create_dir(bench.path_of(&digest(3).to_string())).unwrap();
-    create_raw_disk(&bench.path_of(&digest(4).to_string()), 8);
-    let base = bench.path_of(&good.to_string()).to_str().unwrap().to_owned();
-    let leading = bench.add(|path| create_qcow2(path, "1M", &["-F", "raw", "-b", &base]));
-    let images = bench.images();
+    symlink(fixture.path_of(&good.to_string()), fixture.path_of(&digest(1).to_string())).unwrap();
+    nix::unistd::mkfifo(&fixture.path_of(&digest(2).to_string()), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    fs::create_dir(fixture.path_of(&digest(3).to_string())).unwrap();
+    create_raw_disk(&fixture.path_of(&digest(4).to_string()), 8);
+    let base = fixture.path_of(&good.to_string()).to_str().unwrap().to_owned();
+    let leading = fixture.add(|path| create_qcow2(path, "1M", &["-F", "raw", "-b", &base]));
+    let images = fixture.images();
     let found = images.scan(&NOT_CANCELLED).unwrap();
     assert_eq!(found.len(), 6);
     assert!(matches!(found[&good], ImageOnHost::Verified { .. }));
@@ -93,18 +93,18 @@ fn unusable_files_are_rejected_with_a_reason() {
 
 #[test]
 fn cached_result_survives_restart_until_file_changes() {
-    let bench = TestDirectory::new();
-    let digest = bench.add(|path| create_raw_disk(path, 64));
-    bench.images().scan(&NOT_CANCELLED).unwrap();
+    let fixture = TestDirectory::new();
+    let digest = fixture.add(|path| create_raw_disk(path, 64));
+    fixture.images().scan(&NOT_CANCELLED).unwrap();
 
     // A cancelled scan cannot hash, so a result must come from the cache.
     let stop = AtomicBool::new(true);
-    let again = bench.images();
+    let again = fixture.images();
     assert!(matches!(again.scan(&stop).unwrap()[&digest], ImageOnHost::Verified { .. }));
 
-    let mut bytes = fs::read(bench.path_of(&digest.to_string())).unwrap();
+    let mut bytes = fs::read(fixture.path_of(&digest.to_string())).unwrap();
     bytes[0] ^= 1;
-    fs::write(bench.path_of(&digest.to_string()), bytes).unwrap();
+    fs::write(fixture.path_of(&digest.to_string()), bytes).unwrap();
     assert!(matches!(again.scan(&stop), Err(StorageError::Cancelled)));
     let found = again.scan(&NOT_CANCELLED).unwrap();
     assert!(reason(&found, digest).contains("altered"), "{found:?}");
@@ -113,30 +113,30 @@ fn cached_result_survives_restart_until_file_changes() {
 
 #[test]
 fn removed_image_is_dropped_from_cache() {
-    let bench = TestDirectory::new();
-    let digest = bench.add(|path| create_raw_disk(path, 64));
-    let images = bench.images();
+    let fixture = TestDirectory::new();
+    let digest = fixture.add(|path| create_raw_disk(path, 64));
+    let images = fixture.images();
     assert_eq!(images.scan(&NOT_CANCELLED).unwrap().len(), 1);
-    fs::remove_file(bench.path_of(&digest.to_string())).unwrap();
+    fs::remove_file(fixture.path_of(&digest.to_string())).unwrap();
     assert_eq!(images.scan(&NOT_CANCELLED).unwrap().len(), 0);
     assert!(images.lock_cached_results().is_empty());
 }
 
 #[test]
 fn damaged_cache_is_ignored() {
-    let bench = TestDirectory::new();
-    let digest = bench.add(|path| create_raw_disk(path, 64));
+    let fixture = TestDirectory::new();
+    let digest = fixture.add(|path| create_raw_disk(path, 64));
     for damage in ["{", r#"{"version":9,"images":{}}"#, ""] {
-        fs::write(bench.root.path().join("images.json"), damage).unwrap();
-        assert!(matches!(bench.images().scan(&NOT_CANCELLED).unwrap()[&digest], ImageOnHost::Verified { .. }));
+        fs::write(fixture.root.path().join("images.json"), damage).unwrap();
+        assert!(matches!(fixture.images().scan(&NOT_CANCELLED).unwrap()[&digest], ImageOnHost::Verified { .. }));
     }
 }
 
 #[test]
 fn recently_changed_file_is_not_cached() {
-    let bench = TestDirectory::new();
-    let digest = bench.add(|path| create_raw_disk(path, 64));
-    let images = bench.images_with_min_age(i128::MAX);
+    let fixture = TestDirectory::new();
+    let digest = fixture.add(|path| create_raw_disk(path, 64));
+    let images = fixture.images_with_min_age(i128::MAX);
     assert!(matches!(images.scan(&NOT_CANCELLED).unwrap()[&digest], ImageOnHost::Verified { .. }));
     assert!(images.lock_cached_results().is_empty());
 }

@@ -21,11 +21,11 @@ pub(crate) fn files(image: &[u8], joliet: bool) -> Vec<(String, Vec<u8>)> {
 }
 
 fn read_directory(image: &[u8], joliet: bool, at: &[u8], path: &str) -> Vec<(String, Vec<u8>)> {
-    let mut folder = &contents(image, at)[..];
+    let mut dir = &contents(image, at)[..];
     let mut files = Vec::new();
-    while let Some(&length) = folder.first().filter(|length| **length > 0) {
-        let (record, rest) = folder.split_at(usize::from(length));
-        folder = rest;
+    while let Some(&length) = dir.first().filter(|length| **length > 0) {
+        let (record, rest) = dir.split_at(usize::from(length));
+        dir = rest;
         let identifier = &record[33..33 + usize::from(record[32])];
         if !matches!(identifier, [0 | 1]) {
             let name: String = if joliet {

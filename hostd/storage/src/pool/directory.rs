@@ -115,8 +115,8 @@ impl Pool for DirectoryPool {
         let (dir, file_system) = (self.directory(), file_system_name(self.directory()));
         let key = (dir.path().to_owned(), device_of(dir)?, file_system);
         let cache = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = cache().get(&key) {
-            return Ok(known.clone());
+        if let Some(cached) = cache().get(&key) {
+            return Ok(cached.clone());
         }
         match self.try_capabilities(file_system) {
             Ok(found) => Ok(cache().entry(key).or_insert(found).clone()),

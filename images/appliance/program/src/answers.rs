@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn wrong_answers_are_named() {
         let token = "berth.h.0123456789abcdef0123456789abcdef01234567.".to_owned() + &"00".repeat(32);
-        for (text, said) in [
+        for (text, expected) in [
             ("dsik = \"/dev/sda\"", "unknown field `dsik`"),
             ("role = \"master\"", "unknown variant `master`"),
             ("name = \"Rack 1\"", "name"),
@@ -326,7 +326,7 @@ mod tests {
             ("ssh_keys = [\"x\"]", "not a public key"),
         ] {
             let error = format!("{:#}", Answers::parse(text.as_bytes(), &[]).unwrap_err());
-            assert!(error.contains(said), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -111,10 +111,10 @@ impl Device {
 ///
 /// # Errors
 /// If there is none, or `auto` is not clear.
-pub(crate) fn choose<'a>(disks: &'a [Device], wanted: &str) -> Result<&'a Device> {
+pub(crate) fn choose<'a>(disks: &'a [Device], desired: &str) -> Result<&'a Device> {
     let listed = || disks.iter().map(Device::description).collect::<Vec<_>>().join("\n  ");
     ensure!(!disks.is_empty(), "this machine has no disk besides the installation medium");
-    if wanted == "auto" {
+    if desired == "auto" {
         let mut large = disks.iter().filter(|disk| disk.size >= MIN_SIZE && !disk.ro);
         return match (large.next(), large.next()) {
             (Some(disk), None) => Ok(disk),
@@ -123,11 +123,11 @@ pub(crate) fn choose<'a>(disks: &'a [Device], wanted: &str) -> Result<&'a Device
         };
     }
     // A link such as /dev/disk/by-id/… is resolved; lsblk knows only the device itself.
-    let path = std::fs::canonicalize(wanted).map_or_else(|_| wanted.to_owned(), |path| path.display().to_string());
+    let path = std::fs::canonicalize(desired).map_or_else(|_| desired.to_owned(), |path| path.display().to_string());
     disks
         .iter()
         .find(|disk| disk.path == path)
-        .with_context(|| format!("there is no disk {wanted:?} to install on; this machine has:\n  {}", listed()))
+        .with_context(|| format!("there is no disk {desired:?} to install on; this machine has:\n  {}", listed()))
 }
 
 #[cfg(test)]
@@ -167,7 +167,7 @@ mod tests {
         };
         let with = |children: &[Device]| Device { children: children.to_vec(), ..disk.clone() };
         with(&[part("", None), part(UNFINISHED_LABEL, None)]).check(false).unwrap();
-        for (disk, erase, said) in [
+        for (disk, erase, expected) in [
             (Device { size: MIN_SIZE - 1, ..disk.clone() }, true, "too small"),
             (Device { ro: true, ..disk.clone() }, true, "read-only"),
             (Device { fstype: Some("LVM2_member".into()), ..disk.clone() }, false, "contains LVM2_member data"),
@@ -176,7 +176,7 @@ mod tests {
             (with(&[part("", Some("/"))]), true, "in use"),
         ] {
             let refused = disk.check(erase).unwrap_err().to_string();
-            assert!(refused.contains(said), "{refused}");
+            assert!(refused.contains(expected), "{refused}");
         }
         with(&[part("", None)]).check(true).unwrap();
     }

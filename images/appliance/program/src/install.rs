@@ -67,7 +67,7 @@ fn install(dialogue: &mut dyn Dialogue) -> Result<()> {
 fn prepare(dialogue: &mut dyn Dialogue) -> Result<Plan> {
     // Disks and network interfaces appear some time after the start.
     command::output("udevadm", &["settle"])?;
-    let (file, folder) = read_answers()?;
+    let (file, dir) = read_answers()?;
     let interfaces = network::interfaces(Path::new("/sys"))?;
     let macs: Vec<_> = interfaces.iter().map(|interface| interface.mac).collect();
     let mut answers = match &file {
@@ -76,8 +76,8 @@ fn prepare(dialogue: &mut dyn Dialogue) -> Result<Plan> {
     };
     let disks = disks::list()?;
     // What the file says is checked before anybody has to answer questions.
-    if let Some(wanted) = &answers.disk {
-        disks::choose(&disks, wanted)?.check(answers.erase.unwrap_or_default())?;
+    if let Some(desired) = &answers.disk {
+        disks::choose(&disks, desired)?.check(answers.erase.unwrap_or_default())?;
     }
     questions::complete(&mut answers, &disks, &interfaces, dialogue)?;
     answers.check()?;
@@ -86,9 +86,9 @@ fn prepare(dialogue: &mut dyn Dialogue) -> Result<Plan> {
     let network = network::files(&answers.network, &interfaces)?;
     let cluster_files = match answers.cluster.membership() {
         Some(Membership::Files(files)) => {
-            let folder = folder.context("cluster.files needs an answer file on a medium")?.join(files);
-            check_cluster_files(&folder, &answers)?;
-            Some(folder)
+            let dir = dir.context("cluster.files needs an answer file on a medium")?.join(files);
+            check_cluster_files(&dir, &answers)?;
+            Some(dir)
         }
         Some(Membership::Token { token, controllers }) => {
             connect(&network, &interfaces)?;
@@ -136,16 +136,16 @@ fn read_answers() -> Result<(Option<AnswerFile>, Option<PathBuf>)> {
 }
 
 /// Checks that the files of the new cluster include this machine.
-fn check_cluster_files(folder: &Path, answers: &Answers) -> Result<()> {
+fn check_cluster_files(dir: &Path, answers: &Answers) -> Result<()> {
     let (role, name) =
         (answers.role.unwrap_or(MachineRole::Host), answers.name.as_ref().map_or("", |name| name.as_str()));
     if role.is_controller() {
-        let bundle = folder.join("bundles").join(format!("{name}.bundle"));
+        let bundle = dir.join("bundles").join(format!("{name}.bundle"));
         Bundle::load(&bundle).with_context(|| {
             format!("the cluster was not created with a controller named {name}: cannot read {}", bundle.display())
         })?;
     }
-    let config = folder.join("operator/config.yaml");
+    let config = dir.join("operator/config.yaml");
     ensure!(config.exists(), "{} is missing; copy the whole directory", config.display());
     Ok(())
 }

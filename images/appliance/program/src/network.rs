@@ -86,18 +86,18 @@ pub(crate) fn files(network: &Network, interfaces: &[Interface]) -> Result<Vec<(
 }
 
 /// Writes the files for systemd-networkd.
-pub(crate) fn write(folder: &Path, files: &[(String, String)]) -> Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+pub(crate) fn write(dir: &Path, files: &[(String, String)]) -> Result<()> {
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     for (name, text) in files {
-        fs::write(folder.join(name), text).with_context(|| format!("cannot write {name}"))?;
+        fs::write(dir.join(name), text).with_context(|| format!("cannot write {name}"))?;
     }
     Ok(())
 }
 
-fn find<'a>(interfaces: &'a [Interface], wanted: &str) -> Result<&'a Interface> {
-    let mac = parse_mac(wanted).ok();
-    let found = interfaces.iter().find(|interface| interface.name == wanted || Some(interface.mac) == mac);
-    found.with_context(|| format!("there is no interface {wanted:?}; this machine has {}", listed(interfaces)))
+fn find<'a>(interfaces: &'a [Interface], desired: &str) -> Result<&'a Interface> {
+    let mac = parse_mac(desired).ok();
+    let found = interfaces.iter().find(|interface| interface.name == desired || Some(interface.mac) == mac);
+    found.with_context(|| format!("there is no interface {desired:?}; this machine has {}", listed(interfaces)))
 }
 
 fn only_connected(interfaces: &[Interface]) -> Result<&Interface> {
@@ -159,8 +159,8 @@ mod tests {
         Gateway=10.0.0.254
         DNS=10.0.0.53
         ");
-        let unclear = files(&network, &machine([true, true])).unwrap_err().to_string();
-        assert!(unclear.contains("eno1 (52:54:00:00:00:00, connected)"), "{unclear}");
+        let ambiguous = files(&network, &machine([true, true])).unwrap_err().to_string();
+        assert!(ambiguous.contains("eno1 (52:54:00:00:00:00, connected)"), "{ambiguous}");
     }
 
     #[test]

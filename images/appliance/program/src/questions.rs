@@ -8,9 +8,9 @@ use crate::disks::Device;
 use crate::network::{self, Interface};
 
 /// Asks one question until `accept` takes the answer.
-fn ask<T>(dialogue: &mut dyn Dialogue, question: &str, mut accept: impl FnMut(&str) -> Result<T>) -> Result<T> {
+fn ask<T>(dialogue: &mut dyn Dialogue, prompt: &str, mut accept: impl FnMut(&str) -> Result<T>) -> Result<T> {
     loop {
-        dialogue.print(&format!("{question}: "));
+        dialogue.print(&format!("{prompt}: "));
         let line = dialogue.read_line()?;
         match accept(&line) {
             Ok(value) => return Ok(value),
@@ -42,8 +42,8 @@ pub(crate) fn complete(
         }
         let disk = ask(dialogue, "Disk to install on", |line| Ok(crate::disks::choose(disks, line)?.clone()))?;
         if let (Some(content), None) = (disk.content(), answers.erase) {
-            let question = format!("{} contains {content}, which will be lost. Type 'erase' to continue", disk.path);
-            answers.erase = Some(ask(dialogue, &question, |line| Ok(line == "erase"))?);
+            let prompt = format!("{} contains {content}, which will be lost. Type 'erase' to continue", disk.path);
+            answers.erase = Some(ask(dialogue, &prompt, |line| Ok(line == "erase"))?);
         }
         answers.disk = Some(disk.path);
     }
@@ -113,15 +113,15 @@ fn split_list(line: &str) -> Vec<String> {
 
 fn ask_optional<T: std::str::FromStr<Err: std::error::Error + Send + Sync + 'static>>(
     dialogue: &mut dyn Dialogue,
-    question: &str,
+    prompt: &str,
 ) -> Result<Option<T>> {
-    ask(dialogue, question, |line| if line.is_empty() { Ok(None) } else { Ok(Some(line.parse()?)) })
+    ask(dialogue, prompt, |line| if line.is_empty() { Ok(None) } else { Ok(Some(line.parse()?)) })
 }
 
 fn ask_for_cluster(answers: &mut Answers, dialogue: &mut dyn Dialogue) -> Result<()> {
     let may_be_first = answers.role.is_some_and(MachineRole::is_controller);
-    let question = if may_be_first { "Join token (empty to create a cluster)" } else { "Join token" };
-    let token = ask(dialogue, question, |line| {
+    let prompt = if may_be_first { "Join token (empty to create a cluster)" } else { "Join token" };
+    let token = ask(dialogue, prompt, |line| {
         if line.is_empty() && may_be_first {
             return Ok(None);
         }

@@ -33,30 +33,30 @@ pub fn run() -> Result<()> {
 }
 
 fn set_up() -> Result<()> {
-    let folder = Path::new(SETUP_DIR);
-    let answers = folder.join(ANSWERS_FILE);
+    let dir = Path::new(SETUP_DIR);
+    let answers = dir.join(ANSWERS_FILE);
     if answers.exists() {
-        join_cluster(folder)?;
+        join_cluster(dir)?;
         command::output("sync", &[])?;
         fs::remove_file(answers).context("cannot remove the answers")?;
     }
-    fs::remove_dir_all(folder).context("cannot remove the files of the installer")
+    fs::remove_dir_all(dir).context("cannot remove the files of the installer")
 }
 
-fn join_cluster(folder: &Path) -> Result<()> {
-    let answers = Answers::parse(&fs::read(folder.join(ANSWERS_FILE)).context("cannot read the answers")?, &[])?;
+fn join_cluster(dir: &Path) -> Result<()> {
+    let answers = Answers::parse(&fs::read(dir.join(ANSWERS_FILE)).context("cannot read the answers")?, &[])?;
     let (Some(role), Some(name), Some(membership)) = (answers.role, &answers.name, answers.cluster.membership()) else {
         bail!("the answers are incomplete");
     };
     if role.is_controller() {
-        set_up_controller(folder, name.as_str(), &answers, &membership)?;
+        set_up_controller(dir, name.as_str(), &answers, &membership)?;
     }
     if role.is_host() && !Path::new(HOST_CONFIG).exists() {
         let (token, controllers) = match &membership {
             Membership::Token { token, controllers } => ((*token).to_owned(), controllers.to_vec()),
             Membership::New => create_host_token(OPERATOR_CONFIG, name.as_str())?,
             Membership::Files(_) => {
-                create_host_token(&folder.join("operator/config.yaml").to_string_lossy(), name.as_str())?
+                create_host_token(&dir.join("operator/config.yaml").to_string_lossy(), name.as_str())?
             }
         };
         join("berth-hostd", name.as_str(), &token, &controllers)?;
@@ -67,7 +67,7 @@ fn join_cluster(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn set_up_controller(folder: &Path, name: &str, answers: &Answers, membership: &Membership<'_>) -> Result<()> {
+fn set_up_controller(dir: &Path, name: &str, answers: &Answers, membership: &Membership<'_>) -> Result<()> {
     if Path::new(CONTROLLER_CONFIG).exists() {
         // The last step of `join`, which may not have reached the disk.
         let files = CONTROLLER_FILES.iter().filter(|path| Path::new(path).exists());
@@ -76,24 +76,24 @@ fn set_up_controller(folder: &Path, name: &str, answers: &Answers, membership: &
     }
     match membership {
         Membership::New => {
-            let files = create_cluster_files(folder, name, answers)?;
+            let files = create_cluster_files(dir, name, answers)?;
             for client in ["operator", "scraper"] {
                 move_if_exists(&files.join(client), &Path::new("/etc/berth").join(client))?;
             }
             join_with_bundle(&files.join(format!("bundles/{name}.bundle")), &files.join("authority"))
         }
-        Membership::Files(_) => join_with_bundle(&folder.join(format!("{name}.bundle")), &folder.join("authority")),
+        Membership::Files(_) => join_with_bundle(&dir.join(format!("{name}.bundle")), &dir.join("authority")),
         Membership::Token { token, controllers } => join("berth-controller", name, token, controllers),
     }
 }
 
 /// Creates the keys of a new cluster, and returns their directory. It appears only when it is complete, because `init` cannot
 /// continue with a part of them.
-fn create_cluster_files(folder: &Path, name: &str, answers: &Answers) -> Result<PathBuf> {
-    let files = folder.join("cluster");
+fn create_cluster_files(dir: &Path, name: &str, answers: &Answers) -> Result<PathBuf> {
+    let files = dir.join("cluster");
     if !files.exists() {
         let address = answers.network.static_address()?.map_or_else(own_address, |address| Ok(address.addr()))?;
-        let unfinished = tempfile::tempdir_in(folder)?;
+        let unfinished = tempfile::tempdir_in(dir)?;
         let words = ["init", "--name", name, "--address", &address.to_string(), "--out"];
         command::run(Command::new("berth-controller").args(words).arg(unfinished.path()))?;
         command::output("sync", &[])?;

@@ -112,13 +112,13 @@ mod tests {
             ..Facts::default()
         };
         let page = page(&facts);
-        for said in [
+        for expected in [
             "Machine           h1",
             "Address           10.0.0.1",
             "cannot join; trying again",
             "\nthe token is expired",
         ] {
-            assert!(page.contains(said), "{page}");
+            assert!(page.contains(expected), "{page}");
         }
         let done = super::page(&Facts { is_set_up: true, invitation: "berth login".into(), ..Facts::default() });
         assert!(done.contains("none; check the cable") && done.ends_with("\n\nberth login\n"), "{done}");

@@ -15,36 +15,36 @@ fn token(signer: &Signer) -> String {
 
 /// A provider that returns the keys in `shown`, and the number of requests to it.
 fn start_key_cache(shown: &Arc<Mutex<Result<KeySet, ProviderError>>>) -> (KeyCache, Arc<AtomicU32>) {
-    let asked = Arc::<AtomicU32>::default();
-    let (shown, counted) = (Arc::clone(shown), Arc::clone(&asked));
-    let (keys, keeping) = create_key_cache(move || {
+    let fetches = Arc::<AtomicU32>::default();
+    let (shown, counted) = (Arc::clone(shown), Arc::clone(&fetches));
+    let (keys, refresh_task) = create_key_cache(move || {
         counted.fetch_add(1, Ordering::Relaxed);
         std::future::ready(shown.lock().unwrap().clone())
     });
-    tokio::spawn(keeping);
-    (keys, asked)
+    tokio::spawn(refresh_task);
+    (keys, fetches)
 }
 
 #[tokio::test(start_paused = true)]
 async fn key_reads_are_rate_limited() {
     let (old, new) = (Signer::new("k1"), Signer::new("k2"));
     let shown = Arc::new(Mutex::new(Ok(old.keys())));
-    let (keys, asked) = start_key_cache(&shown);
+    let (keys, fetches) = start_key_cache(&shown);
     for _ in 0..3 {
         assert!(keys.verify_token(&client(), &token(&old)).await.is_ok());
     }
-    assert_eq!(asked.load(Ordering::Relaxed), 1);
+    assert_eq!(fetches.load(Ordering::Relaxed), 1);
 
     tokio::time::sleep(MIN_READ_INTERVAL).await;
     *shown.lock().unwrap() = Ok(new.keys());
     assert!(keys.verify_token(&client(), &token(&new)).await.is_ok());
-    assert_eq!(asked.load(Ordering::Relaxed), 2);
+    assert_eq!(fetches.load(Ordering::Relaxed), 2);
     // Anonymous clients present tokens with an unknown key.
     for _ in 0..100 {
         assert!(keys.verify_token(&client(), &token(&old)).await.is_err());
     }
-    let most = 3 + 100 * KEY_WAIT_TIMEOUT.as_secs() / MIN_READ_INTERVAL.as_secs();
-    assert!(u64::from(asked.load(Ordering::Relaxed)) <= most, "{asked:?}");
+    let max = 3 + 100 * KEY_WAIT_TIMEOUT.as_secs() / MIN_READ_INTERVAL.as_secs();
+    assert!(u64::from(fetches.load(Ordering::Relaxed)) <= max, "{fetches:?}");
     assert!(keys.verify_token(&client(), &token(&new)).await.is_ok());
 }
 

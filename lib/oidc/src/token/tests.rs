@@ -72,7 +72,7 @@ fn claims_are_read_from_a_valid_token() {
 fn issuer_audience_and_times_are_checked() {
     let signer = Signer::new("k1");
     let keys = signer.keys();
-    for (other, verdict) in [
+    for (other, expected) in [
         (json!({}), None),
         (json!({ "aud": ["berth"] }), None),
         (json!({ "aud": ["berth", "wiki"], "azp": "berth" }), None),
@@ -91,7 +91,7 @@ fn issuer_audience_and_times_are_checked() {
         (json!({ "iat": "now" }), Some(IdTokenError::InvalidFormat)),
     ] {
         let read = client().verify_token(&signer.token(NOW, &other), &keys, unix_seconds_to_time(NOW));
-        assert_eq!(read.err(), verdict, "{other}");
+        assert_eq!(read.err(), expected, "{other}");
     }
 }
 
@@ -135,11 +135,11 @@ fn other_signed_tokens_are_rejected() {
     assert_eq!(read(json!({ "alg": "ES256" })), None, "the key need not be named");
     assert_eq!(read(json!({ "alg": "ES256", "typ": "at+jwt" })), Some(IdTokenError::InvalidFormat), "an access token");
     assert_eq!(read(json!({ "alg": "ES256", "crit": ["exp"], "exp": 1 })), Some(IdTokenError::InvalidFormat));
-    for odd in ["", "a.b", "a.b.c", "....", "é.é.é"] {
+    for malformed in ["", "a.b", "a.b.c", "....", "é.é.é"] {
         assert_eq!(
-            client().verify_token(odd, &signer.keys(), unix_seconds_to_time(NOW)).err(),
+            client().verify_token(malformed, &signer.keys(), unix_seconds_to_time(NOW)).err(),
             Some(IdTokenError::InvalidFormat),
-            "{odd:?}"
+            "{malformed:?}"
         );
     }
 }

@@ -272,7 +272,7 @@ fn test_corruption(scratch: &Path, victim: &Path, seed: u64, contents: &[Content
     let before = files(victim);
     let panics = PANICS.load(Ordering::SeqCst);
     let found = std::panic::catch_unwind(|| read_store(victim));
-    let verdict = match found {
+    let result = match found {
         Err(_) => "bad panicked".to_owned(),
         Ok(_) if PANICS.load(Ordering::SeqCst) != panics => "bad panicked inside".to_owned(),
         Ok(Ok(content)) if content == contents[usize::try_from(number).unwrap()] => "ok identical".to_owned(),
@@ -302,7 +302,7 @@ fn test_corruption(scratch: &Path, victim: &Path, seed: u64, contents: &[Content
             }
         }
     };
-    format!("{verdict} | {state} store {number}, {}: {what}", file.display())
+    format!("{result} | {state} store {number}, {}: {what}", file.display())
 }
 
 /// Not a real test: the child process of the test below, which opens the corrupted stores.
@@ -328,7 +328,7 @@ fn corruption_child_process() {
 
 /// Runs seeds in child processes; returns the result of each.
 fn run(scratch: &Path, mut next: u64, end: u64) -> Vec<(u64, String)> {
-    let mut verdicts = Vec::new();
+    let mut results = Vec::new();
     while next < end {
         let upto = end.min(next + CORRUPTIONS_PER_CHILD);
         let program = std::env::current_exe().unwrap();
@@ -357,14 +357,14 @@ fn run(scratch: &Path, mut next: u64, end: u64) -> Vec<(u64, String)> {
                 Ok(line) => {
                     // The test harness may have printed the beginning of this line.
                     let Some((_, line)) = line.split_once("corruption ") else { continue };
-                    let Some((seed, verdict)) = line.split_once(' ') else { continue };
+                    let Some((seed, result)) = line.split_once(' ') else { continue };
                     let Ok(seed) = seed.parse() else { continue };
-                    if verdict == "begins" {
+                    if result == "begins" {
                         current = Some(seed);
                     } else {
                         current = None;
                         next = seed + 1;
-                        verdicts.push((seed, verdict.to_owned()));
+                        results.push((seed, result.to_owned()));
                     }
                 }
                 Err(mpsc::RecvTimeoutError::Timeout) => break "bad hung",
@@ -376,41 +376,42 @@ fn run(scratch: &Path, mut next: u64, end: u64) -> Vec<(u64, String)> {
         let status = child.wait().unwrap();
         reader.join().unwrap();
         if let Some(seed) = current {
-            verdicts.push((seed, format!("{ending} ({status})")));
+            results.push((seed, format!("{ending} ({status})")));
             next = seed + 1;
         } else {
             assert!(next == upto, "the process ended before seed {next}: {status}");
         }
     }
-    verdicts
+    results
 }
 
 #[test]
 fn corrupted_stores_are_intact_or_rejected() {
     let scratch = tempfile::tempdir().unwrap();
-    let told = |key| std::env::var(key).ok().map(|number| number.parse::<u64>().unwrap());
-    let only = told("BERTH_CORRUPTION_SEED");
-    let (from, count) = (told("BERTH_CORRUPTIONS_FROM").unwrap_or(0), told("BERTH_CORRUPTIONS").unwrap_or(CORRUPTIONS));
+    let from_env = |key| std::env::var(key).ok().map(|number| number.parse::<u64>().unwrap());
+    let only = from_env("BERTH_CORRUPTION_SEED");
+    let (from, count) =
+        (from_env("BERTH_CORRUPTIONS_FROM").unwrap_or(0), from_env("BERTH_CORRUPTIONS").unwrap_or(CORRUPTIONS));
     let (first, end) = only.map_or((from, from + count), |seed| (seed, seed + 1));
     let path = scratch.path();
-    let verdicts = std::thread::scope(|scope| {
+    let results = std::thread::scope(|scope| {
         let middle = first.midpoint(end);
         let halves = [(first, middle), (middle, end)].map(|(from, to)| scope.spawn(move || run(path, from, to)));
         halves.into_iter().flat_map(|half| half.join().unwrap()).collect::<Vec<_>>()
     });
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for (seed, verdict) in &verdicts {
-        let kind = verdict.split([':', '|', '(']).next().unwrap().trim().to_owned();
+    for (seed, result) in &results {
+        let kind = result.split([':', '|', '(']).next().unwrap().trim().to_owned();
         let state = if (seed % STORE_COUNT).is_multiple_of(2) { "closed" } else { "killed" };
         *counts.entry(format!("{state} {kind}")).or_default() += 1;
         if only.is_some() || std::env::var_os("BERTH_CORRUPTION_LIST").is_some() {
-            println!("seed {seed}: {verdict}");
+            println!("seed {seed}: {result}");
         }
     }
     println!("{counts:#?}");
-    let bad: Vec<_> = verdicts.iter().filter(|(_, verdict)| verdict.starts_with("bad")).collect();
-    assert!(bad.is_empty(), "{} of {}: {:#?}", bad.len(), verdicts.len(), bad.iter().take(20).collect::<Vec<_>>());
-    assert_eq!(u64::try_from(verdicts.len()).unwrap(), end - first);
+    let bad: Vec<_> = results.iter().filter(|(_, result)| result.starts_with("bad")).collect();
+    assert!(bad.is_empty(), "{} of {}: {:#?}", bad.len(), results.len(), bad.iter().take(20).collect::<Vec<_>>());
+    assert_eq!(u64::try_from(results.len()).unwrap(), end - first);
     if only.is_none() {
         assert!(counts.len() == 4, "each outcome occurs for both closed and killed stores");
     }

@@ -157,7 +157,7 @@ async fn missing_log_files_are_detected() {
         root
     };
     let file = |number: u64| format!("{number:016}.wal");
-    for (number, complaint) in [
+    for (number, expected) in [
         (1, "the files before it are missing, and with them the log entries from 0 on"),
         (3, "the files before it are missing, and with them the log entries from 0 on"),
         (5, "was written"),
@@ -165,7 +165,7 @@ async fn missing_log_files_are_detected() {
         let root = build().await;
         fs::remove_file(root.path().join("gen-1").join(file(number))).unwrap();
         let error = open_error(root.path());
-        assert!(error.to_string().contains(complaint), "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
     }
     let root = build().await;
     fs::remove_file(root.path().join("gen-1/MARK")).unwrap();
@@ -180,7 +180,7 @@ async fn missing_log_files_are_detected() {
 async fn purged_entries_free_disk_space() {
     let root = tempfile::tempdir().unwrap();
     let (mut store, closer, _) = open(root.path());
-    let gauge = store.stats_reader();
+    let log_stats = store.stats_reader();
     store.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
     let mut largest = 0;
     for round in 0..100_u64 {
@@ -188,7 +188,7 @@ async fn purged_entries_free_disk_space() {
         if round >= 10 {
             store.purge(log_id(1, (round - 10) * 10)).await.unwrap();
         }
-        largest = largest.max(gauge.bytes());
+        largest = largest.max(log_stats.bytes());
     }
     assert!(largest <= 7 * u64::from(SMALL_FILE_SIZES.max), "a log with 100 KB of entries used {largest} bytes");
     let on_disk: u64 = fs::read_dir(root.path().join("gen-1"))
@@ -197,7 +197,7 @@ async fn purged_entries_free_disk_space() {
         .filter(|item| item.file_name() != "MARK")
         .map(|item| item.metadata().unwrap().len())
         .sum();
-    assert!(on_disk <= gauge.bytes(), "{on_disk} bytes instead of {}", gauge.bytes());
+    assert!(on_disk <= log_stats.bytes(), "{on_disk} bytes instead of {}", log_stats.bytes());
     closer.close().await;
     let (mut store, closer, _) = open(root.path());
     assert_eq!(indexes(&read(&mut store).await), (891..1000).collect::<Vec<_>>());
@@ -212,7 +212,7 @@ async fn files_are_accessible_only_by_owner() {
     store.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
     append(&mut store, (0..100).map(|index| entry(1, index, vec![7; 1000]))).await;
     closer.close().await;
-    let mut seen = 0;
+    let mut observed = 0;
     let mut directories = vec![root.path().to_owned()];
     while let Some(directory) = directories.pop() {
         assert_eq!(fs::metadata(&directory).unwrap().mode() & 0o777, 0o700, "{}", directory.display());
@@ -222,11 +222,11 @@ async fn files_are_accessible_only_by_owner() {
                 directories.push(path);
             } else {
                 assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600, "{}", path.display());
-                seen += 1;
+                observed += 1;
             }
         }
     }
-    assert!(seen >= 5, "LOCK, CURRENT, MARK and files of the log");
+    assert!(observed >= 5, "LOCK, CURRENT, MARK and files of the log");
 }
 
 /// A small file system, unmounted on drop.

@@ -43,7 +43,7 @@ struct MarkV1 {
     turn: u64,
     sequence: u64,
     chain: u64,
-    is_sealed: bool,
+    is_closed: bool,
     vote: Option<VoteV1>,
     last: Option<LogIdV1>,
     committed: Option<LogIdV1>,
@@ -94,9 +94,8 @@ impl MarkFile {
             (Ok(only), Err(_)) | (Err(_), Ok(only)) => only,
             (Err(source), Err(_)) => return Err(damaged(&path, "both of its slots", source)),
         };
-        let MarkV1 { turn, sequence, chain, is_sealed, vote, last, committed, purged } = newest;
-        let mark =
-            DurableMark { sequence, chain, state: WalState { vote, last, committed, purged }, is_closed: is_sealed };
+        let MarkV1 { turn, sequence, chain, is_closed, vote, last, committed, purged } = newest;
+        let mark = DurableMark { sequence, chain, state: WalState { vote, last, committed, purged }, is_closed };
         Ok((Self { file, write_count: turn, sequence }, mark))
     }
 
@@ -107,10 +106,9 @@ impl MarkFile {
 
     /// Overwrites the older slot, without a sync.
     pub(super) fn write(&mut self, mark: DurableMark) -> io::Result<()> {
-        let DurableMark { sequence, chain, state: WalState { vote, last, committed, purged }, is_closed: is_sealed } =
-            mark;
+        let DurableMark { sequence, chain, state: WalState { vote, last, committed, purged }, is_closed } = mark;
         self.write_count += 1;
-        let stored = MarkV1 { turn: self.write_count, sequence, chain, is_sealed, vote, last, committed, purged };
+        let stored = MarkV1 { turn: self.write_count, sequence, chain, is_closed, vote, last, committed, purged };
         let bytes = berth_frame::encode_value(kind::MARK, VERSION, &stored).map_err(io::Error::other)?;
         let slot = if self.write_count.is_multiple_of(2) { 0 } else { SLOT_BYTES as u64 };
         self.file.write_all_at(&bytes, slot)?;
@@ -141,8 +139,8 @@ fn parse(slot: &[u8]) -> Result<MarkV1, FrameError> {
 mod tests {
     use super::*;
 
-    fn mark(sequence: u64, is_sealed: bool) -> DurableMark {
-        DurableMark { sequence, chain: sequence * 3, state: WalState::default(), is_closed: is_sealed }
+    fn mark(sequence: u64, is_closed: bool) -> DurableMark {
+        DurableMark { sequence, chain: sequence * 3, state: WalState::default(), is_closed }
     }
 
     #[test]

@@ -352,13 +352,13 @@ impl Replay {
     /// Verifies that the log extends at least to the mark, and that anything invalid after its end can be explained by
     /// a crash.
     fn check_end(&self, path: &Path, bytes: &[u8], stop: &FramesEnd) -> Result<(), OpenError> {
-        let DurableMark { sequence: marked, chain: _, state: _, is_closed: is_sealed } = self.mark;
+        let DurableMark { sequence: marked, chain: _, state: _, is_closed } = self.mark;
         let next = self.sequence + 1;
         if let Some(problem) = &stop.problem {
             let is_lost = next <= marked;
             let rest = &bytes[stop.position..];
             let was_durable = || is_proven_durable(&rest[..used_length(rest)], next);
-            if is_lost || is_sealed || was_durable() {
+            if is_lost || is_closed || was_durable() {
                 return Err(damaged(path, &format!("frame {next}"), problem.clone()));
             }
         }
@@ -366,7 +366,7 @@ impl Replay {
         if self.sequence < marked {
             return incomplete(format!("it ends with frame {}, although frame {marked} was written", self.sequence));
         }
-        if is_sealed && self.sequence > marked {
+        if is_closed && self.sequence > marked {
             return incomplete(format!("it was closed after frame {marked}, but continues to frame {}", self.sequence));
         }
         if self.marked_chain != Some(self.mark.chain) {

@@ -6,31 +6,31 @@ use proptest::prelude::*;
 use super::*;
 use crate::search::{CheckResult, Limits, check};
 
-fn answered(called: Timestamp, at: Timestamp, input: Input, output: Output) -> RegisterOperation {
-    Operation { client: 0, invoked_at: called, input, outcome: Outcome::Answered { at, output } }
+fn answered(invoked_at: Timestamp, at: Timestamp, input: Input, output: Output) -> RegisterOperation {
+    Operation { client: 0, invoked_at, input, outcome: Outcome::Answered { at, output } }
 }
 
-fn unknown(called: Timestamp, input: Input) -> RegisterOperation {
-    Operation { client: 0, invoked_at: called, input, outcome: Outcome::Unknown }
+fn unknown(invoked_at: Timestamp, input: Input) -> RegisterOperation {
+    Operation { client: 0, invoked_at, input, outcome: Outcome::Unknown }
 }
 
-fn write(called: Timestamp, at: Timestamp, value: Value, version: Version) -> RegisterOperation {
-    answered(called, at, Input::Write(value), Output::Changed { version })
+fn write(invoked_at: Timestamp, at: Timestamp, value: Value, version: Version) -> RegisterOperation {
+    answered(invoked_at, at, Input::Write(value), Output::Changed { version })
 }
 
-fn read(called: Timestamp, at: Timestamp, value: Value, version: Version) -> RegisterOperation {
-    answered(called, at, Input::Read, Output::Seen { value, version })
+fn read(invoked_at: Timestamp, at: Timestamp, value: Value, version: Version) -> RegisterOperation {
+    answered(invoked_at, at, Input::Read, Output::Seen { value, version })
 }
 
 fn swap(
-    called: Timestamp,
+    invoked_at: Timestamp,
     at: Timestamp,
     expected: Version,
     value: Value,
     version: Option<Version>,
 ) -> RegisterOperation {
     let output = version.map_or(Output::Refused, |version| Output::Changed { version });
-    answered(called, at, Input::Swap { expected, value }, output)
+    answered(invoked_at, at, Input::Swap { expected, value }, output)
 }
 
 fn check_history(history: &[RegisterOperation]) -> CheckResult {
@@ -53,8 +53,8 @@ fn sequential_history_is_linearizable() {
 
 #[test]
 fn concurrent_read_may_see_old_or_new_value() {
-    for seen in [read(2, 3, 0, 0), read(2, 3, 7, 10)] {
-        assert!(is_linearizable(&[write(0, 10, 7, 10), seen]));
+    for observed in [read(2, 3, 0, 0), read(2, 3, 7, 10)] {
+        assert!(is_linearizable(&[write(0, 10, 7, 10), observed]));
     }
 }
 
@@ -189,15 +189,15 @@ fn random_histories() -> impl Strategy<Value = Vec<RegisterOperation>> {
     ];
     prop::collection::vec((kind, 0..8_u64, 0..8_u64), 1..7).prop_map(|all| {
         let mut next = 0;
-        let operation = |((mut input, output), called, took): ((Input, Option<Output>), u64, u64)| {
+        let operation = |((mut input, output), invoked_at, elapsed): ((Input, Option<Output>), u64, u64)| {
             // The n-th write writes n, so that no value is written twice.
             if let Input::Write(value) | Input::Swap { value, .. } = &mut input {
                 next += 1;
                 *value = next;
             }
             match output {
-                Some(output) => answered(called, called + took, input, output),
-                None => unknown(called, input),
+                Some(output) => answered(invoked_at, invoked_at + elapsed, input, output),
+                None => unknown(invoked_at, input),
             }
         };
         all.into_iter().map(operation).collect()
@@ -212,16 +212,16 @@ fn valid_histories(longest: usize) -> impl Strategy<Value = Vec<RegisterOperatio
         let mut state = (0, 0);
         let mut versions = vec![0];
         let mut history = Vec::new();
-        for (turn, (kind, which, early, late, unheard, happened)) in (1..).zip(steps) {
+        for (turn, (kind, index, early, late, is_unanswered, was_applied)) in (1..).zip(steps) {
             let moment = 100 + turn * 10;
             let (value, version) = (turn, turn * 3);
             let input = match kind {
                 0..5 => Input::Read,
                 5..8 => Input::Write(value),
                 // Usually the newest version, so that some swaps succeed.
-                _ => Input::Swap { expected: versions[versions.len() - 1 - which.index(versions.len().min(2))], value },
+                _ => Input::Swap { expected: versions[versions.len() - 1 - index.index(versions.len().min(2))], value },
             };
-            let takes_effect = !unheard || happened;
+            let takes_effect = !is_unanswered || was_applied;
             let output = match input {
                 Input::Read => Output::Seen { value: state.0, version: state.1 },
                 Input::Swap { expected, .. } if expected != state.1 => Output::Refused,
@@ -233,7 +233,7 @@ fn valid_histories(longest: usize) -> impl Strategy<Value = Vec<RegisterOperatio
                     Output::Changed { version }
                 }
             };
-            history.push(if unheard {
+            history.push(if is_unanswered {
                 unknown(moment - early, input)
             } else {
                 answered(moment - early, moment + late, input, output)
@@ -246,7 +246,7 @@ fn valid_histories(longest: usize) -> impl Strategy<Value = Vec<RegisterOperatio
 /// Changes a read so that it returns a value that was certainly overwritten before the read was called.
 fn with_a_stale_read(
     mut history: Vec<RegisterOperation>,
-    which: prop::sample::Index,
+    index: prop::sample::Index,
 ) -> Option<Vec<RegisterOperation>> {
     let changes: Vec<_> = history
         .iter()
@@ -269,7 +269,7 @@ fn with_a_stale_read(
             Some((at, *value, *version))
         })
         .collect();
-    let (at, value, version) = *stale.get(which.index(stale.len().max(1)))?;
+    let (at, value, version) = *stale.get(index.index(stale.len().max(1)))?;
     let Outcome::Answered { output, .. } = &mut history[at].outcome else { return None };
     *output = Output::Seen { value, version };
     Some(history)
@@ -281,19 +281,19 @@ proptest! {
     #[test]
     fn search_matches_brute_force(history in random_histories()) {
         let history = resolve_unknown_outcomes(&history);
-        let verdict = check(&Register, &history, Limits::default());
-        prop_assert_eq!(verdict.is_linearizable(), has_any_valid_order(&history), "{:?}", verdict);
+        let result = check(&Register, &history, Limits::default());
+        prop_assert_eq!(result.is_linearizable(), has_any_valid_order(&history), "{:?}", result);
     }
 
     #[test]
     fn search_matches_brute_force_on_realistic_histories(
         history in valid_histories(9),
-        which in any::<prop::sample::Index>(),
+        index in any::<prop::sample::Index>(),
     ) {
-        let history = with_a_stale_read(history.clone(), which).unwrap_or(history);
+        let history = with_a_stale_read(history.clone(), index).unwrap_or(history);
         let history = resolve_unknown_outcomes(&history);
-        let verdict = check(&Register, &history, Limits::default());
-        prop_assert_eq!(verdict.is_linearizable(), has_any_valid_order(&history), "{:?}", verdict);
+        let result = check(&Register, &history, Limits::default());
+        prop_assert_eq!(result.is_linearizable(), has_any_valid_order(&history), "{:?}", result);
     }
 }
 
@@ -303,10 +303,10 @@ proptest! {
     #[test]
     fn real_history_passes_and_stale_read_is_detected(
         history in valid_histories(200),
-        which in any::<prop::sample::Index>(),
+        index in any::<prop::sample::Index>(),
     ) {
         prop_assert_eq!(check_history(&history), CheckResult::Linearizable);
-        if let Some(stale) = with_a_stale_read(history, which) {
+        if let Some(stale) = with_a_stale_read(history, index) {
             prop_assert!(matches!(check_history(&stale), CheckResult::Violation(_)));
         }
     }
@@ -319,7 +319,7 @@ fn concurrent_history(operations: u64, seed: u64) -> Vec<RegisterOperation> {
     let mut history = Vec::new();
     for turn in 1..=operations {
         let moment = 1000 + turn * 10;
-        let (called, at) = (moment - rng.within(0..80), moment + rng.within(0..80));
+        let (invoked_at, at) = (moment - rng.within(0..80), moment + rng.within(0..80));
         let kind = rng.within(0..10);
         let gave_up = rng.within(0..50) == 0;
         let input = match kind {
@@ -337,7 +337,7 @@ fn concurrent_history(operations: u64, seed: u64) -> Vec<RegisterOperation> {
                 Output::Changed { version: turn }
             }
         };
-        history.push(if gave_up { unknown(called, input) } else { answered(called, at, input, output) });
+        history.push(if gave_up { unknown(invoked_at, input) } else { answered(invoked_at, at, input, output) });
     }
     history
 }

@@ -63,49 +63,53 @@ fn invalid_host_updates_are_rejected() {
     let table: [(Change, &str, &str); 13] = [
         (|_| {}, "BE-1012", "the request changes nothing"),
         (
-            |ask| drop(ask.set_labels.insert("a b".into(), String::new())),
+            |request| drop(request.set_labels.insert("a b".into(), String::new())),
             "BE-1013",
             "labels: \"a b\" is not a valid key",
         ),
-        (|ask| ask.remove_labels = vec!["?".into()], "BE-1013", "labels: \"?\" is not a valid key"),
+        (|request| request.remove_labels = vec!["?".into()], "BE-1013", "labels: \"?\" is not a valid key"),
         (
-            |ask| {
-                ask.set_labels.insert("a".into(), "b".into());
-                ask.remove_labels = vec!["a".into()];
+            |request| {
+                request.set_labels.insert("a".into(), "b".into());
+                request.remove_labels = vec!["a".into()];
             },
             "BE-1013",
             "labels: \"a\" is both set and removed",
         ),
         (
-            |ask| ask.zone = Some("Zone A".into()),
+            |request| request.zone = Some("Zone A".into()),
             "BE-1001",
             "zone \"Zone A\" is not a valid name: a name holds only a-z, 0-9 and '-', not 'Z'",
         ),
         (
-            |ask| (ask.add_groups, ask.remove_groups) = (vec!["a".into()], vec!["a".into()]),
+            |request| (request.add_groups, request.remove_groups) = (vec!["a".into()], vec!["a".into()]),
             "BE-1020",
             "groups: \"a\" is both added and removed",
         ),
-        (|ask| ask.set_taints = vec![taint("a b", "")], "BE-1020", "taints: \"a b\" is not a valid key"),
+        (|request| request.set_taints = vec![taint("a b", "")], "BE-1020", "taints: \"a b\" is not a valid key"),
         (
-            |ask| ask.set_taints = vec![taint("a", "b c")],
+            |request| request.set_taints = vec![taint("a", "b c")],
             "BE-1020",
             "taints: the value of \"a\" is not a valid label value",
         ),
-        (|ask| ask.set_taints = vec![taint("a", ""), taint("a", "b")], "BE-1020", "taints: \"a\" is set twice"),
+        (|request| request.set_taints = vec![taint("a", ""), taint("a", "b")], "BE-1020", "taints: \"a\" is set twice"),
         (
-            |ask| (ask.set_taints, ask.remove_taints) = (vec![taint("a", "")], vec![("a".into(), None)]),
+            |request| (request.set_taints, request.remove_taints) = (vec![taint("a", "")], vec![("a".into(), None)]),
             "BE-1020",
             "taints: \"a\" is both set and removed",
         ),
         (
-            |ask| ask.set_taints = (0..17).map(|number| taint(&format!("k{number}"), "")).collect(),
+            |request| request.set_taints = (0..17).map(|number| taint(&format!("k{number}"), "")).collect(),
             "BE-1020",
             "taints: 17 to set, at most 16 are allowed",
         ),
-        (|ask| ask.cpu_overcommit = Some(99), "BE-1020", "CPU overcommit is 99 %; it must be from 100 % to 2000 %"),
         (
-            |ask| ask.memory_overcommit = Some(u32::MAX),
+            |request| request.cpu_overcommit = Some(99),
+            "BE-1020",
+            "CPU overcommit is 99 %; it must be from 100 % to 2000 %",
+        ),
+        (
+            |request| request.memory_overcommit = Some(u32::MAX),
             "BE-1020",
             "memory overcommit is 4294967295 %; it must be from 100 % to 2000 %",
         ),
@@ -134,8 +138,8 @@ fn confirm_dead_requires_repeated_name() {
 
 #[test]
 fn find_host_checks_name_and_uid() {
-    let nobody = HostTarget { name: "h9".into(), ..HostTarget::default() };
-    assert_eq!(remove_host(&view(), &nobody, false).unwrap_err().code, "BE-3003");
+    let unknown = HostTarget { name: "h9".into(), ..HostTarget::default() };
+    assert_eq!(remove_host(&view(), &unknown, false).unwrap_err().code, "BE-3003");
     let other = HostTarget { expected_uid: host_uid(2).to_string(), ..target_h1() };
     let error = confirm_dead(&view(), &other, "h1").unwrap_err();
     assert_eq!((error.kind, error.code), (ErrorKind::Conflict, "BE-2003"));

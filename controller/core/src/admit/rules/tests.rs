@@ -178,9 +178,9 @@ fn topology_key_without_hosts_cannot_be_required() {
     let label = Rules { affinity: vec![vm_affinity(false, TopologyKey::Label("row".into()), "")], ..Rules::default() };
     let error = check_against_hosts(&world.cluster, &label).unwrap_err();
     assert_eq!(error.hint.unwrap(), "set it on the hosts first with 'berth host update HOST --label row=VALUE'");
-    let away = |key| Rules { affinity: vec![vm_affinity(true, key, "")], ..Rules::default() };
-    assert_eq!(check_against_hosts(&world.cluster, &away(TopologyKey::Zone)).unwrap_err().code, "BE-3004");
-    check_against_hosts(&world.cluster, &away(TopologyKey::Host)).unwrap();
+    let anti_affinity = |key| Rules { affinity: vec![vm_affinity(true, key, "")], ..Rules::default() };
+    assert_eq!(check_against_hosts(&world.cluster, &anti_affinity(TopologyKey::Zone)).unwrap_err().code, "BE-3004");
+    check_against_hosts(&world.cluster, &anti_affinity(TopologyKey::Host)).unwrap();
     let group = Rules { host_group: Some(name("prod")), ..Rules::default() };
     assert_eq!(check_against_hosts(&world.cluster, &group).unwrap_err().code, "BE-3004");
 }
@@ -194,8 +194,8 @@ proptest! {
     ) {
         let operators =
             [Operator::In, Operator::NotIn, Operator::Exists, Operator::DoesNotExist, Operator::Gt, Operator::Lt];
-        let requirements = terms.into_iter().map(|(which, values)| {
-            let operator = operators[which];
+        let requirements = terms.into_iter().map(|(operator_index, values)| {
+            let operator = operators[operator_index];
             let count = match operator {
                 Operator::Exists | Operator::DoesNotExist => 0,
                 Operator::Gt | Operator::Lt => 1,

@@ -52,13 +52,13 @@ fn performance_defaults_to_high() {
 #[test]
 fn vm_overrides_take_precedence_over_preference() {
     let mut world = world();
-    let theirs = PreferenceSpec {
+    let preferred = PreferenceSpec {
         pages: Some(PageSize::Huge1G),
         smt: Some(SmtPolicy::Isolate),
         cpu_shape: Some(CpuShape::Sockets),
         ..PreferenceSpec::default()
     };
-    let body = create_preference(&world.cluster, "fast", theirs, 3).unwrap();
+    let body = create_preference(&world.cluster, "fast", preferred, 3).unwrap();
     world.apply_ok(body);
     let own =
         PreferenceSpec { pages: Some(PageSize::Small), numa: Some(NumaPolicy::Single), ..PreferenceSpec::default() };
@@ -95,21 +95,21 @@ fn preference_sets_maximum_size() {
 #[test]
 fn pinned_only_tuning_is_rejected_for_other_templates() {
     type Wish = fn(&mut PreferenceSpec);
-    let wishes: [(Wish, &str); 5] = [
-        (|wish| wish.pages = Some(PageSize::Huge2M), "tuning.pages is 2MiB"),
-        (|wish| wish.smt = Some(SmtPolicy::Isolate), "tuning.smt is isolate"),
-        (|wish| wish.numa = Some(NumaPolicy::Single), "tuning.numa is single"),
-        (|wish| wish.dedicated_emulator = Some(true), "tuning.dedicated_emulator is true"),
-        (|wish| wish.dedicated_iothreads = Some(1), "tuning.dedicated_iothreads is 1"),
+    let cases: [(Wish, &str); 5] = [
+        (|change| change.pages = Some(PageSize::Huge2M), "tuning.pages is 2MiB"),
+        (|change| change.smt = Some(SmtPolicy::Isolate), "tuning.smt is isolate"),
+        (|change| change.numa = Some(NumaPolicy::Single), "tuning.numa is single"),
+        (|change| change.dedicated_emulator = Some(true), "tuning.dedicated_emulator is true"),
+        (|change| change.dedicated_iothreads = Some(1), "tuning.dedicated_iothreads is 1"),
     ];
-    for (wish, said) in wishes {
+    for (change, expected) in cases {
         let mut tuning = PreferenceSpec::default();
-        wish(&mut tuning);
+        change(&mut tuning);
         for performance in [Performance::Standard, Performance::Density] {
             let (code, message) =
                 rejection(&CreateVm { performance: Some(performance), tuning, ..create_vm_request("web") });
             assert_eq!(code, "BE-1015");
-            let expected = format!("{said}, which the template '{performance}' does not support");
+            let expected = format!("{expected}, which the template '{performance}' does not support");
             assert!(message.starts_with(&expected), "{message}");
         }
         admitted_spec(&CreateVm { tuning, ..create_vm_request("web") });
@@ -129,8 +129,8 @@ fn pinned_only_tuning_is_rejected_for_other_templates() {
 #[test]
 fn incompatible_preference_is_named_in_the_error() {
     let mut world = world();
-    let wishes = PreferenceSpec { smt: Some(SmtPolicy::WholeCores), ..PreferenceSpec::default() };
-    let body = create_preference(&world.cluster, "cores", wishes, 3).unwrap();
+    let cases = PreferenceSpec { smt: Some(SmtPolicy::WholeCores), ..PreferenceSpec::default() };
+    let body = create_preference(&world.cluster, "cores", cases, 3).unwrap();
     world.apply_ok(body);
     let request = CreateVm {
         performance: Some(Performance::Standard),
@@ -164,13 +164,13 @@ fn guest_overrides_replace_preference_settings() {
 
 #[test]
 fn invalid_guest_settings_are_rejected() {
-    let wish = |system, seed| {
+    let overrides = |system, seed| {
         let guest = GuestOverrides { system, seed, ..GuestOverrides::default() };
         CreateVm { tuning: PreferenceSpec { guest, ..PreferenceSpec::default() }, ..create_vm_request("web") }
     };
-    let (code, message) = rejection(&wish(None, Some(SeedFormat::Unattended)));
+    let (code, message) = rejection(&overrides(None, Some(SeedFormat::Unattended)));
     assert_eq!((code, message.contains("an answer file for Windows")), ("BE-1045", true), "{message}");
-    let (code, _) = rejection(&wish(Some(GuestSystem::Windows), Some(SeedFormat::Ignition)));
+    let (code, _) = rejection(&overrides(Some(GuestSystem::Windows), Some(SeedFormat::Ignition)));
     assert_eq!(code, "BE-1045");
     assert_eq!(rejection(&CreateVm { media: vec!["nobody".into()], ..create_vm_request("web") }).0, "BE-1005");
     let (code, message) = rejection(&CreateVm { media: vec!["tiny".into(); 5], ..create_vm_request("web") });
@@ -243,7 +243,7 @@ fn updated_spec(world: &World, fields: &[&str], to: CreateVm) -> Result<(VmSpec,
 #[test]
 fn update_changes_only_named_fields_at_read_revision() {
     let world = world();
-    let held = &world.cluster.vms[&vm_uid(1)];
+    let vm = &world.cluster.vms[&vm_uid(1)];
     let to = CreateVm {
         cpus: Some(4),
         memory: Some(1 << 30),
@@ -252,15 +252,15 @@ fn update_changes_only_named_fields_at_read_revision() {
         ..CreateVm::default()
     };
     let (spec, expect) = updated_spec(&world, &["cpus", "rules.priority"], to.clone()).unwrap();
-    let rules = Rules { priority: 9, ..held.spec.rules.clone() };
-    assert_eq!(spec, VmSpec { cpus: 4, rules, ..held.spec.clone() });
-    assert_eq!(expect.revision, Some(held.meta.revision));
+    let rules = Rules { priority: 9, ..vm.spec.rules.clone() };
+    assert_eq!(spec, VmSpec { cpus: 4, rules, ..vm.spec.clone() });
+    assert_eq!(expect.revision, Some(vm.meta.revision));
     let (spec, _) = updated_spec(&world, &["performance"], to).unwrap();
     let tuning = Tuning::of(Performance::Density);
-    assert_eq!(spec, VmSpec { performance: Performance::Density, tuning, ..held.spec.clone() });
-    let seen = Target { expected_revision: Some(5), ..target("vm-1") };
+    assert_eq!(spec, VmSpec { performance: Performance::Density, tuning, ..vm.spec.clone() });
+    let at_revision = Target { expected_revision: Some(5), ..target("vm-1") };
     let request = UpdateVm { fields: vec!["rules".into()], new_values: CreateVm::default() };
-    let body = update_vm(&world.cluster, &seen, &request).unwrap();
+    let body = update_vm(&world.cluster, &at_revision, &request).unwrap();
     assert!(matches!(body, Body::SetSpec { expect, .. } if expect.revision == Some(Revision(5))));
 }
 
@@ -273,8 +273,8 @@ fn resize_accepts_instance_type_or_numbers() {
     let both = CreateVm { cpus: Some(3), ..by_name };
     assert_eq!(updated_spec(&world, &["instance_type", "cpus"], both).unwrap_err().code, "BE-1007");
     assert_eq!(updated_spec(&world, &["cpus"], CreateVm::default()).unwrap_err().code, "BE-1012");
-    let absurd = CreateVm { cpus: Some(1000), ..CreateVm::default() };
-    assert_eq!(updated_spec(&world, &["cpus"], absurd).unwrap_err().code, "BE-1003");
+    let oversized = CreateVm { cpus: Some(1000), ..CreateVm::default() };
+    assert_eq!(updated_spec(&world, &["cpus"], oversized).unwrap_err().code, "BE-1003");
 }
 
 #[test]
@@ -311,12 +311,12 @@ fn instance_types_and_preferences_respect_vm_limits() {
     assert_eq!(code(create_instance_type(view, "big", 0, 64 << 30, 3)), "BE-1003");
     assert_eq!(code(create_instance_type(view, "big", 1, (64 << 20) + 4096, 3)), "BE-1004");
     assert_eq!(code(create_instance_type(view, "standard-2", 1, 64 << 20, 3)), "BE-2001");
-    let wish = PreferenceSpec { dedicated_emulator: Some(true), ..PreferenceSpec::default() };
-    assert!(create_preference(view, "own", wish, 3).is_ok());
+    let overrides = PreferenceSpec { dedicated_emulator: Some(true), ..PreferenceSpec::default() };
+    assert!(create_preference(view, "own", overrides, 3).is_ok());
     assert_eq!(code(create_preference(view, "own", PreferenceSpec::default(), 3)), "BE-1012");
     let many = PreferenceSpec { dedicated_iothreads: Some(99), ..PreferenceSpec::default() };
     assert_eq!(code(create_preference(view, "own", many, 3)), "BE-1015");
-    assert_eq!(code(create_preference(view, "sockets-advantage", wish, 3)), "BE-2001");
+    assert_eq!(code(create_preference(view, "sockets-advantage", overrides, 3)), "BE-2001");
     let missing = delete_instance_type(view, &"x".repeat(100_000)).unwrap_err();
     assert_eq!((missing.kind, missing.code), (ErrorKind::NotFound, "BE-2002"));
     assert!(missing.message.len() < 200);
