@@ -1,4 +1,7 @@
 //! Gets and lists objects. All pages of a list show the same revision.
+//!
+//! The state is a persistent structure, so a list keeps the version at which it began instead of copying objects. Only
+//! the controller that served the first page has that version; another one answers as for an expired token.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -222,6 +225,7 @@ impl Api {
             None => requested.filter(|_| call.parameter("resourceVersionMatch") == "Exact"),
         };
         let newest = self.view_since(requested.or(exact)).await?;
+        // With the newest rights, so that an old continue token does not outlive a revocation.
         self.authorise(&newest, call, target, "list")?;
         let view = match exact.filter(|exact| *exact != newest.revision) {
             Some(exact) => self

@@ -1,4 +1,7 @@
 //! Finds the handler of a request.
+//!
+//! Each handler checks rights itself, against the same state from which it computes its answer. Checking them here
+//! would use another state, in which the client may still have had them.
 
 use http::Method;
 use hyper::upgrade::OnUpgrade;

@@ -1,4 +1,7 @@
 //! Copies a disk into a repository.
+//!
+//! The manifest lists every chunk, also those taken over from the parent. So a parent only saves reading: whenever it
+//! or its bitmap is in doubt, all data is read, and the result is as good.
 
 use std::collections::HashSet;
 use std::sync::Mutex;

@@ -1,4 +1,7 @@
 //! Stores and loads chunks: one zstd frame each, named after the SHA-256 of the uncompressed data.
+//!
+//! Equal data has the same name, so the backups of a series share it without counting references, and each load can be
+//! verified.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,7 @@
 //! Objects as files below a directory.
+//!
+//! Each is written under a temporary name, synced and renamed. A later backup takes a chunk that exists for complete,
+//! so a crash must not leave half of one.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};

@@ -1,4 +1,6 @@
 //! The stored list of a backup's chunks.
+//!
+//! It names its own series and backup, so a file that was copied to another name is not restored as that backup.
 
 use berth_frame::FrameError;
 use berth_model::Uid;

@@ -1,4 +1,7 @@
 //! A repository: its marker, its manifests, and the deletion of backups.
+//!
+//! Chunks have no reference counts, which a crash could leave wrong. A deletion removes the manifest first, and then
+//! whatever the remaining manifests do not name; if it is interrupted, the next one removes the rest.
 
 use std::collections::HashSet;
 use std::path::PathBuf;

@@ -1,4 +1,6 @@
 //! Writes a backup to a disk.
+//!
+//! Only chunks with data in the backup or in the target are written, so a thin disk stays thin.
 
 use std::sync::Mutex;
 

@@ -1,4 +1,6 @@
 //! Objects in an S3-compatible store, addressed in path style and signed with Signature Version 4.
+//!
+//! Each request is a plain read, write or deletion of one key, so it can be repeated after any transient failure.
 
 use std::sync::atomic::AtomicBool;
 

@@ -1,4 +1,7 @@
 //! Serves a disk that no VM uses, with `qemu-nbd`.
+//!
+//! A running guest serves its disks over NBD too, so backups read both in the same way, and QEMU alone interprets qcow2
+//! files and their bitmaps.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,6 @@
 //! Expected checksums, and the hashing of a source.
+//!
+//! SHA-256 is computed even if a SHA-512 is expected, because the result records it as the digest of the source.
 
 use std::fmt::{self, Write as _};
 use std::str::FromStr;

@@ -1,4 +1,7 @@
 //! Pulls a container disk from an OCI registry: the file in `/disk` of the topmost layer that has one.
+//!
+//! Layers are tried from the top, so those below the disk are never downloaded. They are downloaded like any URL, with
+//! their digest as the checksum, so they resume and pass the address guard too.
 
 use std::cell::RefCell;
 

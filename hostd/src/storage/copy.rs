@@ -38,6 +38,7 @@ impl Tasks {
         let guest_lock = vm.map(|vm| self.guest_lock(vm));
         let _guard = guest_lock.as_deref().map(lock);
         if let Some(vm) = vm {
+            // An earlier attempt may have left a mirror or a pause, and undoing it may write the record of a move.
             self.release_guest(vm);
         }
         if copies.iter().any(|copy| copy.target.pool.kind.is_for_backups()) {
@@ -50,6 +51,7 @@ impl Tasks {
             return Ok(result);
         }
         let attached = self.attached_disks(entry, vm)?;
+        // The records count, not this result: a guest may have switched to its target before an error.
         let written = self.write_targets(entry, vm, mode, copies, &attached);
         if let Some(result) = self.recorded_result(mode, copies)? {
             return Ok(result);
@@ -132,6 +134,7 @@ impl Tasks {
         let monitor = &entry.monitor;
         let mut targets =
             copies.iter().map(|copy| self.storage.disk_with_image(&copy.target)).collect::<Result<Vec<_>, _>>()?;
+        // What an earlier attempt wrote is incomplete or of another moment, or its records would have been the result.
         targets.iter().try_for_each(Disk::remove)?;
         reached("copy: begun");
         let (mut provenances, mut live) = (Vec::new(), Vec::new());
@@ -210,6 +213,8 @@ impl Tasks {
 
     /// Returns the firmware state of the source.
     fn copy_from_peer(&self, entry: &Entry, source: &DiskLocation, target: &Disk) -> Result<Option<Vec<u8>>> {
+        // An overlay on the same image can be taken byte for byte. Anything else must be converted, which needs a
+        // file.
         if source.pool.kind.has_overlays() && !target.is_device() && source.file.image == target.location.file.image {
             let end = self.receive_disk(entry, source, &target.create_file()?)?;
             if end.size == 0 {

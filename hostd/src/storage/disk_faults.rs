@@ -1,4 +1,7 @@
 //! Tells the agent which guests QEMU has paused because a request to a disk failed, and when another try may succeed.
+//!
+//! The daemon only looks at the disk; the agent decides whether to resume the guest. A guest that is resumed too early
+//! is paused again at once, so the free space is checked first.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Writes a disk into one qcow2 file in the built-in pool, for a client to download.
+//!
+//! The file is written completely before the download begins, so that the client gets its size and digest with the
+//! first piece, and can continue at any offset.
 
 use std::fs::File;
 

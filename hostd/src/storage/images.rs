@@ -1,4 +1,8 @@
 //! Tasks that add and remove images.
+//!
+//! An image is written in a work directory and added under its digest only when it is complete, so no VM can get half
+//! of one. A host decides itself whether it can remove an image, because only it knows which files and running guests
+//! still read it.
 
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
@@ -218,6 +222,7 @@ impl Tasks {
             used.extend(disks.map(|disk| disk.image.unwrap_or(disk.path)));
         }
         for digest in digests {
+            // A copy that runs may have no disk yet whose header names the image.
             let is_needed = |entry: &Entry| entry.result.borrow().is_none() && needs_image(&entry.task().work, *digest);
             if !used.iter().any(|path| path.ends_with(digest.to_string()))
                 && !lock(&self.entries).values().any(|entry| is_needed(entry))

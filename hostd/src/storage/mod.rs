@@ -1,4 +1,8 @@
 //! The storage of this host: the disks of its VMs, and the [`tasks`] that controllers send.
+//!
+//! Tasks do not come with the desired set, because they carry secrets and tickets that must not reach the ledger
+//! (decision 13). So they run beside the agent, and what both must know is here: the open pools and images, and which
+//! guests a job has paused.
 
 mod backup;
 mod copy;

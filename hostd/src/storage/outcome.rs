@@ -1,8 +1,8 @@
 //! How an attempt at a task ends.
 //!
-//! The difference between waiting and failing matters: after a failure the leader deletes the targets of the job, while a
-//! task that waits keeps them and is repeated. So each error is sorted into one of the two where it enters this module, by
-//! its type. There is no conversion from `anyhow::Error`, which would hide that type.
+//! A failure is final, and promises that no guest has switched to a target, so the leader deletes the targets. A task that
+//! waits is repeated. Each error becomes one of the two when it occurs, by its type. There is no conversion from
+//! `anyhow::Error`, which would hide that type.
 
 use std::io;
 

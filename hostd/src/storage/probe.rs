@@ -1,4 +1,7 @@
 //! Checks pools within a time limit. A pool that hangs blocks one thread, however often it is asked for.
+//!
+//! A call into a lost NFS mount may never return, and a thread cannot be cancelled. So a probe holds the lock of its
+//! pool until it ends, and later ones wait for that lock within the limit instead of starting another thread.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,7 @@
 //! The record beside a disk that says that a job has written it completely.
+//!
+//! A disk has its final name from the start, so its existence proves nothing. The record is written after the disk is
+//! synced, and is what a repeated task and a search for disks rely on (decision 13).
 
 use berth_hoststorage::disk::Disk;
 use berth_hoststorage::sidecar::Sidecar;

@@ -82,7 +82,7 @@ impl fmt::Debug for Tasks {
     }
 }
 
-/// Tasks wait only for others of their kind.
+/// Tasks wait only for others of their kind, so that a long import or backup does not delay the creation of an overlay.
 enum Queue {
     Imports,
     Fetches,

@@ -1,4 +1,7 @@
 //! Sends images and disks to other hosts, and receives them: the stored bytes without zeros, and then their checksum.
+//!
+//! The receiver connects to the host with the source and shows a ticket from the leader, so the data never passes a
+//! controller. The checksum comes last because it is computed while sending, which saves reading the file twice.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

@@ -1,4 +1,7 @@
 //! Progress and cancellation of a long operation.
+//!
+//! Work on disks blocks its thread, which nobody can interrupt. So it looks at a flag between blocks, and leaves its
+//! progress where a request can read it without waiting for the work.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};

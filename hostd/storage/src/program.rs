@@ -1,4 +1,7 @@
 //! Runs other programs.
+//!
+//! Output and errors are read by two threads, so that a program never blocks on a full pipe, and the caller can still
+//! cancel one that prints nothing.
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead as _, BufReader, Read as _};

@@ -1,4 +1,7 @@
 //! Reads files and devices without their zeros, and locks them as QEMU does.
+//!
+//! Disks are mostly zeros, so skipping those saves most of a copy and keeps its target thin. The locks are QEMU's own,
+//! so they also work against a guest or tool that Berth does not know of.
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};

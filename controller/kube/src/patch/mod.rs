@@ -1,4 +1,7 @@
 //! The four kinds of patches.
+//!
+//! A patch is applied to the object as its client would read it, not to the stored body. So it sees what was changed
+//! through other APIs, and does not undo that.
 
 pub(crate) mod apply;
 mod fields;

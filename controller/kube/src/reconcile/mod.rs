@@ -51,6 +51,8 @@ impl From<Status> for Blocked {
 
 impl From<Error> for Blocked {
     fn from(error: Error) -> Self {
+        // These depend on the state, which may change. Any other error is in the object itself, so waiting would not
+        // help.
         match error.kind {
             _ if error.code == "BE-3001" => Self::Waiting(UNSCHEDULABLE, error.message),
             ErrorKind::Precondition | ErrorKind::NotFound | ErrorKind::Conflict | ErrorKind::Unavailable => {

@@ -1,4 +1,7 @@
 //! Reads Secrets for VMs and imports, and puts tokens into those of ServiceAccounts.
+//!
+//! A missing Secret is a reason to wait, not an error: some clients create a VM first and the Secret with its user data
+//! afterwards (decision 14).
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use berth_control::Draft;

@@ -1,4 +1,7 @@
 //! Creates the VM of a VirtualMachine once its disks and Secrets exist, and gives it later changes when it can take them.
+//!
+//! Commands are pushed in the name of the author of the object, not of the leader, so that `apply` checks rights and
+//! quotas as if the client had sent them then (invariant: No borrowed rights).
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! Creates the volumes of DataVolumes and claims.
+//!
+//! A volume and the job that fills it get the UID of their object. So a later step finds both without remembering
+//! anything, also on a new leader.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! Objects without a namespace.
+//!
+//! Nodes and storage classes are views of Berth's hosts and classes, and have no record. A Namespace gets one only when
+//! a client writes it, so a project that was created with `berth` is shown too.
 
 use berth_control::Seal;
 use berth_model::host::{Host, Liveness};

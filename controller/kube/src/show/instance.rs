@@ -1,4 +1,7 @@
 //! VirtualMachineInstances: one for each run of a VM.
+//!
+//! An instance has no record. It is computed from the VM, and its UID from the run, so every controller shows the same
+//! one and a client can tell a restart by the new UID.
 
 use berth_control::Seal;
 use berth_control::status::vm_status_on;

@@ -1,4 +1,7 @@
 //! The rules of Kubernetes for names, labels, annotations, finalizers and owners.
+//!
+//! They are checked here and not only by Berth's admission, because most kinds have no object of Berth, and because
+//! clients expect the error to name the field.
 
 use berth_control::admit::{is_label_key, is_label_word};
 use berth_model::Name;

@@ -79,6 +79,8 @@ pub(crate) fn check_preconditions(draft: &Draft, target: &Target, current: &Foun
     match expected["resourceVersion"].text() {
         "" => Ok(()),
         version => match version.parse().map(Revision) {
+            // A range, because the version that clients see also grows with the status. Only a write that the client
+            // has not seen is a conflict.
             Ok(last_seen) if (current.source.write_revision()..=draft.view().revision).contains(&last_seen) => Ok(()),
             Ok(_) => Err(Status::modified(target.resource, &target.name)),
             Err(_) => Err(Status::invalid("metadata.resourceVersion", "must be a number")),
@@ -123,6 +125,7 @@ impl Change<'_> {
             Resource::VirtualMachine => vm::check(draft, self, old, object, &mut stored.progress)?,
             _ => kinds::check(draft, self, old, object)?,
         };
+        // A change of metadata asks for nothing new, so it neither needs these rights nor makes its writer the author.
         if is_spec_changed {
             stored.author = deferred::authorise(draft, self, &stored, old, object)?;
         }

@@ -1,4 +1,7 @@
 //! Checks a VirtualMachine, and changes Berth's VM where that needs no waiting.
+//!
+//! Other changes are only noted as pending fields: a running VM cannot take all of them, and KubeVirt accepts such a
+//! write and applies it at the next restart.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! The group `subresources.kubevirt.io`, through which virtctl acts on VMs.
+//!
+//! An action runs in a transaction like any write, so its refusal, such as "VM is already running", is decided on the
+//! same state that it would change.
 
 pub(crate) mod guest;
 pub(crate) mod power;

@@ -1,4 +1,6 @@
 //! Consoles, screens and ports over websockets, with the subprotocol `plain.kubevirt.io`: bytes in binary messages.
+//!
+//! A connection can last for days, so the right to it is checked again at intervals, not only when it is opened.
 
 use bytes::Bytes;
 use futures::channel::mpsc;

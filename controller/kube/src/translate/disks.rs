@@ -1,4 +1,8 @@
 //! The disks and volumes of a VM: which one it boots from, which are attached, and which are CDs or its seed.
+//!
+//! KubeVirt has one list of disks, while a VM of Berth has one boot disk, attached volumes, CDs and a seed, each with
+//! its own rules. So each volume first gets a role; the boot disk is the one with the lowest `bootOrder`, or else the
+//! first.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,8 @@
-//! VirtualMachines.
+//! Translates a VirtualMachine into the request to create a VM.
+//!
+//! The translation needs no volumes and Secrets, so an object can be checked when it is written, before those exist. An
+//! update translates the old and the new object and compares the requests: only differences that Berth can see become
+//! changes of the VM.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,6 +130,7 @@ fn set_size(request: &mut CreateVm, domain: &Value, annotations: &Value) -> Resu
         Some(_) => sockets.unwrap_or(1).saturating_mul(per_socket),
         None => resource(["limits", "requests"], "cpu").map_or(1, |cpus| u32::try_from(cpus).unwrap_or(u32::MAX)),
     });
+    // Rounded up, because a quantity such as `2048M` is no whole number of MiB.
     let whole_mib = |bytes: u64| bytes.next_multiple_of(Bytes::mib(1).0);
     let guest = quantity::parse(&memory["guest"]).or_else(|| resource(["requests", "limits"], "memory"));
     request.memory = Some(whole_mib(guest.ok_or_else(|| Status::required(&format!("{field}.memory.guest")))?));

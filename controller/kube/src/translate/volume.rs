@@ -1,4 +1,4 @@
-//! DataVolumes and PersistentVolumeClaims.
+//! Translates DataVolumes and PersistentVolumeClaims, which both stand for one volume of Berth.
 
 use berth_control::admit::{self, ImportImage};
 use berth_model::volume::VolumeSpec;
@@ -63,6 +63,8 @@ impl ImageSource {
     }
 
     fn download(request: ImportImage, headers: Vec<String>, secret: &str, field: &str) -> Result<Self> {
+        // The import starts later. Admitting it against an empty cluster tells the client now if its source is
+        // invalid.
         let named = ImportImage { name: "image".into(), ..request.clone() };
         admit::import_image(&Cluster::default(), &named, 0).map_err(|error| Status::invalid(field, error))?;
         Ok(Self::Download(Box::new(Download { request, headers, secret: secret.into() })))

@@ -1,4 +1,7 @@
 //! Decodes the body of a request: JSON, YAML or protobuf.
+//!
+//! All three become the same JSON value, so validation and patches exist once. JSON and YAML are built by a visitor of
+//! our own, because `serde_json` drops a duplicate key silently, and field validation must report it.
 
 use std::cell::RefCell;
 use std::fmt;

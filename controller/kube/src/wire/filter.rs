@@ -1,4 +1,7 @@
 //! The label and field selectors of a list or watch.
+//!
+//! Selectors work on the [`Attributes`] of an object, not on its JSON. The journal keeps those for each event, so many
+//! watches with different selectors share one encoded object.
 
 use std::collections::BTreeMap;
 

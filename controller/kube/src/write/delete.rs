@@ -1,4 +1,6 @@
 //! Deletes objects. What cannot go at once gets a deletion time, and the leader goes on with it.
+//!
+//! A deletion of a collection is one transaction for each object, because all together might not fit into a log entry.
 
 use std::sync::Arc;
 
@@ -84,6 +86,7 @@ impl Api {
         while let Some(objects) = cursor.next_objects(self.control.seal()) {
             for object in objects {
                 let target = Target { name: object["metadata"]["name"].text().to_owned(), ..collection.clone() };
+                // The list is of an earlier state: an object that has the name by now may be another one.
                 let delete = |draft: &mut Draft| match show::find(draft.view(), draft.seal(), &target) {
                     Some(current)
                         if current.object["metadata"]["uid"] == object["metadata"]["uid"]

@@ -1,5 +1,8 @@
 //! Creates, replaces and patches objects. A request becomes one transaction, which stores the object and makes the
 //! changes that follow from it at once.
+//!
+//! Nothing is locked meanwhile. The transaction names the revisions that it has read, and is computed again if the log
+//! rejects it. So each closure here may run several times, and must have no effect outside its draft.
 
 mod delete;
 

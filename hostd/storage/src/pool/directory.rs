@@ -1,4 +1,7 @@
 //! Pools of qcow2 files in a directory, local or shared.
+//!
+//! Capabilities are tried out rather than derived from the type of the file system, because they depend on how it was
+//! created and mounted. Trying writes files, so the result is cached.
 
 use std::collections::HashMap;
 use std::io::{self, Write as _};

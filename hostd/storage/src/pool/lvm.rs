@@ -1,4 +1,7 @@
 //! Pools of raw disks in a thin pool of LVM. The marker is a tag of the thin pool.
+//!
+//! A volume is filled under a temporary name and then renamed, so one with its final name has its whole image, also
+//! after a crash. A thin pool has no directory, so the sidecars of its disks are in the built-in pool.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
