@@ -17,6 +17,6 @@ pub(crate) struct Change<'a> {
 }
 
 /// Berth's VM before the change.
-pub(super) fn native(change: Change<'_>) -> Option<&Vm> {
+pub(super) fn native_vm(change: Change<'_>) -> Option<&Vm> {
     if let Source::Vm(VmSource { vm, .. }) = &change.current?.source { vm.as_deref() } else { None }
 }

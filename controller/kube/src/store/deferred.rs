@@ -13,7 +13,7 @@ use berth_model::{Actor, Name};
 use berth_state::Cluster;
 use serde_json::Value;
 
-use super::change::{Change, native};
+use super::change::{Change, native_vm};
 use crate::json::{Json as _, shortened};
 use crate::resource::Resource;
 use crate::source::{Body, Family, Key};
@@ -103,7 +103,7 @@ pub(super) fn authorise(
     old: &Value,
     new: &Value,
 ) -> Result<Actor> {
-    let (view, project, writer, vm) = (draft.view(), &stored.meta.project, change.actor, native(change));
+    let (view, project, writer, vm) = (draft.view(), &stored.meta.project, change.actor, native_vm(change));
     let forbidden = |reason: &str| Status::forbidden(change.target.resource, &stored.name, reason);
     let previous = change.current.and_then(|current| current.source.stored(change.target.resource));
     let open_before = previous.map(|previous| open_actions(draft, previous, old, vm)).unwrap_or_default();
@@ -151,7 +151,7 @@ fn open_actions(draft: &Draft, stored: &KubeObject, object: &Value, vm: Option<&
 
 /// What the writer of a VM asks for, although it is not new among the open actions.
 fn implied_actions(draft: &Draft, change: Change<'_>, stored: &KubeObject, old: &Value, new: &Value) -> Vec<Action> {
-    let (project, vm) = (&stored.meta.project, native(change));
+    let (project, vm) = (&stored.meta.project, native_vm(change));
     // A template whose volume exists is used as soon as that is deleted.
     let old_copies = foreign_copies(project, old);
     let mut actions = foreign_copies(project, new);

@@ -28,7 +28,7 @@ use crate::source::{Body, Family, Key, Source};
 use crate::status::{Result, Status};
 use crate::token;
 use crate::wire::request::Target;
-use change::native;
+use change::native_vm;
 use record::{owner_uids, put, seal};
 
 /// Metadata that clients cannot set.
@@ -79,7 +79,7 @@ pub(crate) fn check_preconditions(draft: &Draft, target: &Target, current: &Foun
     match expected["resourceVersion"].text() {
         "" => Ok(()),
         version => match version.parse().map(Revision) {
-            // A range, because the version that clients see also grows with the status. Only a write that the client
+            // A range, because the version that clients see also grows with the host of a VM. Only a write that it
             // has not seen is a conflict.
             Ok(last_seen) if (current.source.write_revision()..=draft.view().revision).contains(&last_seen) => Ok(()),
             Ok(_) => Err(Status::modified(target.resource, &target.name)),
@@ -202,7 +202,7 @@ impl Change<'_> {
                 && let Some((native, uid)) =
                     source.native_meta().zip(object["metadata"]["uid"].text().parse().ok()) =>
             {
-                let applied_size = native(self).map(|vm| (vm.spec.cpus, vm.spec.memory));
+                let applied_size = native_vm(self).map(|vm| (vm.spec.cpus, vm.spec.memory));
                 let meta = Meta { generation: native.generation, ..new_meta(uid, native.created_at) };
                 (meta, KubeProgress { is_created: true, applied_size, ..KubeProgress::default() })
             }

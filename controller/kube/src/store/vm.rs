@@ -12,7 +12,7 @@ use berth_model::kube::KubeProgress;
 use berth_state::{Body, Precondition};
 use serde_json::Value;
 
-use super::change::{Change, native};
+use super::change::{Change, native_vm};
 use super::metadata;
 use crate::json::Json as _;
 use crate::resource::Resource;
@@ -31,7 +31,7 @@ pub(super) fn check(
     new: &Value,
     progress: &mut KubeProgress,
 ) -> Result<Vec<String>> {
-    let (view, seal, existing) = (draft.view(), draft.seal(), native(change));
+    let (view, seal, existing) = (draft.view(), draft.seal(), native_vm(change));
     // What the client has read, and sent again, includes changes through other APIs.
     progress.applied_size = existing.map(|vm| (vm.spec.cpus, vm.spec.memory));
     if old["spec"] == new["spec"] && !old.is_null() {
@@ -78,7 +78,7 @@ fn check_templates(templates: &Value) -> Result<()> {
 
 /// Changes the labels and the run strategy.
 pub(super) fn follow(draft: &mut Draft, change: Change<'_>, old: &Value, new: &Value) -> Result<()> {
-    let Some(vm) = native(change).filter(|vm| !vm.meta.is_deleting()) else { return Ok(()) };
+    let Some(vm) = native_vm(change).filter(|vm| !vm.meta.is_deleting()) else { return Ok(()) };
     let (labels, current) = (labels_of(new), &vm.meta.labels);
     let remove: Vec<_> = current.keys().filter(|key| !labels.contains_key(*key)).cloned().collect();
     let set: BTreeMap<_, _> = labels.into_iter().filter(|(key, value)| current.get(key) != Some(value)).collect();
