@@ -87,6 +87,8 @@ pub(crate) fn decrypt_secret(view: &Cluster, project: &Name, name: &str, seal: &
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use berth_state::testing::World;
 
     use super::*;

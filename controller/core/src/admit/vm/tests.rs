@@ -5,8 +5,8 @@ use berth_model::instancetype::InstanceTypeSpec;
 use berth_model::placement::{Spread, TopologyKey, WhenUnsatisfiable};
 use berth_model::testing::{IMAGE_SIZE, MachineShape, host_uid, name, vm_spec, vm_uid};
 use berth_model::vm::{
-    CpuShape, DomainState, Firmware, GuestOverrides, GuestSystem, NumaPolicy, Performance, SeedFormat, SmtPolicy,
-    StopReason, Tuning,
+    CpuShape, DeviceDemand, DomainState, Firmware, GuestOverrides, GuestSystem, NumaPolicy, Performance, SeedFormat,
+    SmtPolicy, StopReason, Tuning,
 };
 use berth_model::{PageSize, Revision};
 use berth_state::testing::World;
