@@ -113,7 +113,7 @@ impl DesiredNetworks {
     /// Whether a NIC may reach only its gateway, because the policies for it are not known yet.
     pub(crate) fn is_waiting_for_policies(&self, nic: &HostNic) -> bool {
         match self.overlays.get(&nic.network) {
-            Some(overlay) => !overlay.directory.rules.policies.is_empty() && !overlay.lists(nic),
+            Some(overlay) => overlay.directory.holds_back(nic.address),
             None => self.unknown.contains(&nic.network),
         }
     }

@@ -127,7 +127,7 @@ impl Overlay {
 
     /// Whether the directory knows a NIC of this host yet.
     pub(crate) fn lists(&self, nic: &HostNic) -> bool {
-        self.directory.members.get(&nic.address.v4).is_some_and(|member| member.mac == nic.address.mac)
+        self.directory.lists(nic.address)
     }
 
     /// The members that the tunnel leads to, with their hosts' addresses. A NIC that is here already may still be listed

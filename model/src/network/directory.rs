@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{AddressRange, BalancedPort, HealthCheck, HostNetwork, InterfaceName, MacAddress, PortRange, Protocol};
+use super::{
+    AddressRange, BalancedPort, HealthCheck, HostNetwork, InterfaceName, MacAddress, NicAddress, PortRange, Protocol,
+};
 use crate::{Epoch, Name, Uid};
 
 /// The members that one selector matches.
@@ -200,6 +202,17 @@ impl Directory {
         let rules =
             NetworkRules { network, policies: Vec::new(), shared_addresses: Vec::new(), announcements: Vec::new() };
         Self { rules, hosts: BTreeMap::new(), members: BTreeMap::new() }
+    }
+
+    /// Whether a NIC is a member. Its address may still be listed for the NIC that had it before.
+    pub fn lists(&self, nic: NicAddress) -> bool {
+        self.members.get(&nic.v4).is_some_and(|member| member.mac == nic.mac)
+    }
+
+    /// Whether a NIC may reach only its gateway, because policies may select it that do not know it yet (invariant: No
+    /// traffic before policies).
+    pub fn holds_back(&self, nic: NicAddress) -> bool {
+        !self.rules.policies.is_empty() && !self.lists(nic)
     }
 
     /// The change that makes this directory from nothing.
