@@ -28,19 +28,10 @@ pub enum InjectedBug {
     StaleSet,
     /// If a host returns with less capacity, bookings that no longer fit are removed
     BookingDropped,
-}
-
-impl InjectedBug {
-    pub const ALL: [Self; 10] = [
-        Self::CapacityUnchecked,
-        Self::EpochUncompared,
-        Self::UnknownIsAbsent,
-        Self::ReleasedEarly,
-        Self::StartFromLedger,
-        Self::AbsenceIsDelete,
-        Self::LateReport,
-        Self::RequestForgotten,
-        Self::StaleSet,
-        Self::BookingDropped,
-    ];
+    /// A host reports a volume as detached while its guest still has the file open
+    DetachedButOpen,
+    /// The leader takes a lost answer for the failure of the task
+    NoAnswerIsFailure,
+    /// A host lets a NIC send before it has a directory that lists it
+    NicOpenEarly,
 }

@@ -14,6 +14,10 @@
 //! | reports are applied in order | every applied report |
 //! | desired sets never go back | the revision of every desired set and change that a host receives |
 //! | one writer per volume | every attachment of a volume and every start, against the VMs that run on the machine |
+//! | one writer for each disk | every file that a guest or a task opens for writing, on all machines (`world/storage/data.rs`) |
+//! | no acknowledged data is lost | every disk that is opened, removed or written by a job, and all at the end (the same file) |
+//! | no traffic before policies | packets of guests, against the policies that are ready (`world/directories.rs`) |
+//! | hosts have the directories of the leader | every change that a host gets, and all directories at the end |
 //! | NIC addresses are unique | every attachment of a NIC and every start, against the VMs that run on all machines |
 //! | strategy Once starts a VM at most once | every start of a VM that never had another strategy |
 //! | strategy RerunOnFailure ends with a clean shutdown | every start after a clean shutdown, against the requested runs |
@@ -21,6 +25,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use berth_model::storage::JobAction;
 use berth_model::vm::RunStrategy;
 use berth_model::{HostUid, Incarnation, RequestId, Revision, Stamp, VmUid};
 use berth_state::{Batch, Body, Change, CommandAnswer, Digest, ObjectVersions, Rejection};
@@ -77,6 +82,9 @@ pub(crate) struct Checker {
     requested_deletions: BTreeSet<VmUid>,
     /// Hosts that an operator confirmed dead in the current entry.
     confirmed_dead: BTreeSet<HostUid>,
+    /// VMs that follow their disks to another host in the current entry.
+    moved_vms: BTreeSet<VmUid>,
+    has_removed_host: bool,
     first_answers: BTreeMap<RequestKey, (u64, CommandAnswer)>,
     state_digests: BTreeMap<u64, Digest>,
     last_applied_reports: BTreeMap<usize, (u64, u64)>,
@@ -180,6 +188,10 @@ impl Checker {
         }
     }
 
+    pub(crate) const fn has_removed_host(&self) -> bool {
+        self.has_removed_host
+    }
+
     /// Number of VMs that run on any machine.
     pub(crate) const fn running_vm_count(&self) -> usize {
         self.running_vm_count
@@ -247,13 +259,21 @@ impl Checker {
                     }
                 }
                 Body::ConfirmDead { host, .. } if answer.result.is_ok() => drop(self.confirmed_dead.insert(*host)),
+                Body::RemoveHost { .. } => self.has_removed_host |= answer.result.is_ok(),
                 _ => {}
             }
             if let Some(key) = command.request {
                 self.check_repeated_answer(index, key, answer);
             }
         }
+        self.moved_vms = changes.iter().filter_map(moved_vm).collect();
         for change in changes {
+            // A clone disappears with the job that fails to write its disks.
+            if let ObjectVersions::Job { after: Some(job), .. } = &change.object
+                && let JobAction::Fill { new_vm: Some(vm) } = job.action
+            {
+                self.requested_deletions.insert(vm);
+            }
             if let ObjectVersions::Volume { before: Some(volume), after: None } = &change.object
                 && let Some(host) = volume.host
             {
@@ -343,7 +363,7 @@ impl Checker {
             }
         }
         let Some(old) = old.filter(|old| new.is_none_or(|new| new.host != old.host)) else { return };
-        if self.confirmed_dead.contains(&old.host) {
+        if self.confirmed_dead.contains(&old.host) || self.moved_vms.contains(&vm) {
             self.vm_commands.entry(vm).or_default().deleted_on.insert(old.host);
         } else if let Some(what) = is_there(old.host, vm) {
             self.record_violation(
@@ -394,4 +414,11 @@ const fn is_transient_rejection(answer: &CommandAnswer) -> bool {
             | Rejection::RequestExpired { .. }
             | Rejection::RequestFromFuture { .. })
     )
+}
+
+/// The VM that this change of its boot disk sends to another host.
+pub(crate) fn moved_vm(change: &Change) -> Option<VmUid> {
+    let ObjectVersions::Volume { before, after: Some(after) } = &change.object else { return None };
+    let old_target = before.as_ref().and_then(|volume| volume.storage.next_host);
+    (after.storage.next_host.is_some() && after.storage.next_host != old_target).then_some(VmUid(after.meta.uid))
 }

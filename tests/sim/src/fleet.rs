@@ -5,8 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::bugs::InjectedBug;
-use crate::history::{self, Outcome};
+use crate::history::{self, Outcome, Scope, Variant};
 use crate::tally::{EventCounts, EventGroup};
 
 /// Number of failures after which no further history is started. With an injected bug, one is enough.
@@ -20,7 +19,7 @@ pub struct RunArgs {
     pub first_seed: u64,
     pub histories: u64,
     pub jobs: usize,
-    pub injected_bug: Option<InjectedBug>,
+    pub variant: Variant,
 }
 
 /// Results of all histories.
@@ -53,17 +52,20 @@ impl Summary {
     }
 
     /// Everything that makes the run fail: failed histories, and expected events that never occurred.
-    pub fn problems(&self, plant: Option<InjectedBug>) -> Vec<String> {
+    pub fn problems(&self, variant: Variant) -> Vec<String> {
         let mut problems: Vec<_> = self
             .failures
             .iter()
             .map(|outcome| {
                 let failure = outcome.failure.as_deref().unwrap_or("unknown reason");
-                format!("seed {} FAILED: {failure}\nreplay: {}", outcome.seed, replay_command(outcome.seed, plant))
+                format!("seed {} FAILED: {failure}\nreplay: {}", outcome.seed, replay_command(outcome.seed, variant))
             })
             .collect();
-        let missing = self.event_counts.missing();
-        if problems.is_empty() && plant.is_none() && self.histories >= MIN_HISTORIES_FOR_COVERAGE && !missing.is_empty()
+        let missing = self.event_counts.missing(variant.scope);
+        if problems.is_empty()
+            && variant.injected_bug.is_none()
+            && self.histories >= MIN_HISTORIES_FOR_COVERAGE
+            && !missing.is_empty()
         {
             problems
                 .push(format!("these events never occurred, so this run does not test them: {}", missing.join(", ")));
@@ -98,15 +100,17 @@ impl fmt::Display for Summary {
 }
 
 /// The command that replays a seed.
-pub fn replay_command(seed: u64, plant: Option<InjectedBug>) -> String {
+pub fn replay_command(seed: u64, variant: Variant) -> String {
     use clap::ValueEnum;
-    let plant = plant.and_then(|plant| plant.to_possible_value()).map(|plant| format!(" --plant {}", plant.get_name()));
-    format!("./x sim replay --seed {seed}{} -v", plant.unwrap_or_default())
+    let bug = variant.injected_bug.and_then(|bug| bug.to_possible_value());
+    let plant = bug.map(|bug| format!(" --plant {}", bug.get_name())).unwrap_or_default();
+    let scope = if variant.scope == Scope::Vms { " --scope vms" } else { "" };
+    format!("./x sim replay --seed {seed}{scope}{plant} -v")
 }
 
 /// Runs one history. A panic counts as its failure.
-pub fn run_history(seed: u64, plant: Option<InjectedBug>, is_verbose: bool) -> Outcome {
-    catch_unwind(AssertUnwindSafe(|| history::run(seed, plant, is_verbose))).unwrap_or_else(|_| Outcome {
+pub fn run_history(seed: u64, variant: Variant, is_verbose: bool) -> Outcome {
+    catch_unwind(AssertUnwindSafe(|| history::run(seed, variant, is_verbose))).unwrap_or_else(|_| Outcome {
         seed,
         events: 0,
         lasted: 0,
@@ -119,7 +123,7 @@ pub fn run_history(seed: u64, plant: Option<InjectedBug>, is_verbose: bool) -> O
 
 pub fn run(order: RunArgs) -> Summary {
     let began = Instant::now();
-    let enough = if order.injected_bug.is_some() { 1 } else { MAX_FAILURES };
+    let enough = if order.variant.injected_bug.is_some() { 1 } else { MAX_FAILURES };
     let work = Mutex::new((order.first_seed, Summary::default()));
     let until = order.first_seed.saturating_add(order.histories);
     std::thread::scope(|scope| {
@@ -135,7 +139,7 @@ pub fn run(order: RunArgs) -> Summary {
                         *next += 1;
                         *next - 1
                     };
-                    let outcome = run_history(seed, order.injected_bug, false);
+                    let outcome = run_history(seed, order.variant, false);
                     work.lock().unwrap_or_else(PoisonError::into_inner).1.add(outcome);
                 }
             });

@@ -1,11 +1,29 @@
 //! Runs one history and checks its result.
 
 use berth_state::invariants::check_invariants;
+use clap::ValueEnum;
 
 use crate::bugs::InjectedBug;
 use crate::plan::Plan;
 use crate::tally::EventCounts;
 use crate::world::{Clients, Event, Settings, World, specs};
+
+/// What occurs in a history. The comments are the help of `--scope`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
+pub enum Scope {
+    /// VMs, with pools, jobs and network policies
+    #[default]
+    Everything,
+    /// Only VMs, on hosts that run no tasks and get no directories
+    Vms,
+}
+
+/// What determines a history, apart from its seed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Variant {
+    pub scope: Scope,
+    pub injected_bug: Option<InjectedBug>,
+}
 
 /// Result of a history.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,8 +55,8 @@ const MAX_RELAPSES: u32 = 4;
 /// Interval of the convergence check, in milliseconds of virtual time.
 const CONVERGENCE_CHECK_INTERVAL: u64 = 1000;
 
-/// Runs the history of a seed, with an injected bug if one is given.
-pub fn run(seed: u64, plant: Option<InjectedBug>, is_verbose: bool) -> Outcome {
+/// Runs the history of a seed.
+pub fn run(seed: u64, Variant { scope, injected_bug }: Variant, is_verbose: bool) -> Outcome {
     let mut plan = Plan::new(seed);
     let machines = (0..plan.hosts).map(|_| specs::small_machine(&mut plan.rng)).collect();
     let settings = Settings {
@@ -46,14 +64,21 @@ pub fn run(seed: u64, plant: Option<InjectedBug>, is_verbose: bool) -> Outcome {
         network_latency: plan.network_latency.clone(),
         commit_latency: plan.commit_latency.clone(),
         disk_latency: plan.disk_latency.clone(),
-        injected_bug: plant,
+        scope,
+        injected_bug,
         is_verbose,
         is_thorough: true,
     };
     let clients = Clients::new(plan.rng.fork(), plan.vms);
-    let mut world = World::new(settings, plan.rng.fork(), clients, plan.faults.clone());
+    let mut world = World::new(settings, (plan.rng.fork(), plan.side_rng.fork()), clients, plan.faults.clone());
     for at in &plan.request_times {
         world.schedule_at(*at, Event::SubmitRandomOperation);
+    }
+    if scope == Scope::Everything {
+        world.schedule_at(0, Event::Activity);
+        for at in &plan.storage_request_times {
+            world.schedule_at(*at, Event::SubmitStorageOperation);
+        }
     }
     world.schedule_at(CONVERGENCE_CHECK_INTERVAL, Event::CheckConvergence);
     let mut verdict =
@@ -73,6 +98,9 @@ pub fn run(seed: u64, plant: Option<InjectedBug>, is_verbose: bool) -> Outcome {
         }
     }
     check_cluster_state(&mut world);
+    if scope == Scope::Everything {
+        world.check_disks_and_directories();
+    }
     Outcome {
         seed,
         events: world.checker.events,
@@ -111,7 +139,7 @@ impl ConvergenceCheck {
         }
         world.are_faults_over = true;
         if (now / CONVERGENCE_CHECK_INTERVAL).is_multiple_of(3) {
-            world.act_as_operator();
+            world.act_as_operator(self.faults_end_at);
         }
         let still = world.progress_mark();
         match (self.stable_since, world.unconverged_reason()) {

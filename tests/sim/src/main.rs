@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use berth_sim::scale::{self, Faults};
-use berth_sim::{InjectedBug, fleet, outage};
+use berth_sim::{InjectedBug, Scope, Variant, fleet, outage};
 use clap::{Parser, Subcommand};
 
 /// The same allocator as in the controller; histories take 14 % less time with it.
@@ -44,6 +44,22 @@ struct ScaleOptions {
     json: bool,
 }
 
+#[derive(Debug, clap::Args)]
+struct VariantOptions {
+    /// What occurs in a history
+    #[arg(long, value_enum, default_value_t)]
+    scope: Scope,
+    /// Inject a bug, to test that the checks find it
+    #[arg(long)]
+    plant: Option<InjectedBug>,
+}
+
+impl From<VariantOptions> for Variant {
+    fn from(VariantOptions { scope, plant }: VariantOptions) -> Self {
+        Self { scope, injected_bug: plant }
+    }
+}
+
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run many histories with random faults, check the invariants in each, and count what occurred
@@ -57,18 +73,16 @@ enum Command {
         /// Number of threads
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Inject a bug, to test that the checks find it
-        #[arg(long)]
-        plant: Option<InjectedBug>,
+        #[command(flatten)]
+        variant: VariantOptions,
     },
     /// Repeat the history of one seed
     Replay {
         /// Seed of the history
         #[arg(long)]
         seed: u64,
-        /// Inject a bug, to test that the checks find it
-        #[arg(long)]
-        plant: Option<InjectedBug>,
+        #[command(flatten)]
+        variant: VariantOptions,
         /// Print each event
         #[arg(short, long)]
         verbose: bool,
@@ -88,13 +102,14 @@ fn main() -> Result<ExitCode> {
     let mut out = std::io::stdout();
     let problems = match command {
         None => run_large_simulation(&large)?,
-        Some(Command::Histories { histories, first, jobs, plant }) => {
-            let summary = fleet::run(fleet::RunArgs { first_seed: first, histories, jobs, injected_bug: plant });
+        Some(Command::Histories { histories, first, jobs, variant }) => {
+            let variant = variant.into();
+            let summary = fleet::run(fleet::RunArgs { first_seed: first, histories, jobs, variant });
             write!(out, "{summary}")?;
-            summary.problems(plant)
+            summary.problems(variant)
         }
-        Some(Command::Replay { seed, plant, verbose }) => {
-            let outcome = fleet::run_history(seed, plant, verbose);
+        Some(Command::Replay { seed, variant, verbose }) => {
+            let outcome = fleet::run_history(seed, variant.into(), verbose);
             let convergence = outcome.converged_after.map_or_else(
                 || "not converged".to_owned(),
                 |pause| format!("converged {pause} virtual ms after the last fault"),

@@ -18,12 +18,16 @@ pub(crate) struct Plan {
     pub(crate) disk_latency: Range<u64>,
     /// Times of client requests.
     pub(crate) request_times: Vec<u64>,
+    /// Times of further requests, about storage and policies.
+    pub(crate) storage_request_times: Vec<u64>,
     /// Faults, sorted by time.
     pub(crate) faults: Vec<Fault>,
     /// Time at which all faults end.
     pub(crate) faults_end_at: u64,
     /// Random numbers for all decisions during the run.
     pub(crate) rng: Rng,
+    /// Random numbers for storage, networks and the duties of leaders.
+    pub(crate) side_rng: Rng,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -210,6 +214,9 @@ impl FaultKind {
 /// Minimum number of events (client requests and faults) of a history.
 pub(crate) const MIN_EVENTS: usize = 300;
 
+/// Many of these are rejected; some twenty jobs remain.
+const STORAGE_REQUESTS: usize = 120;
+
 impl Plan {
     /// Derives the history of a seed.
     pub(crate) fn new(seed: u64) -> Self {
@@ -260,6 +267,7 @@ impl Plan {
         let network = rng.try_pick(&[(1, 3), (1, 10), (5, 30), (1, 60)]).copied().expect("the list is not empty");
         let commit = rng.try_pick(&[(1, 8), (5, 30), (5, 120)]).copied().expect("the list is not empty");
         let disk = rng.try_pick(&[(1, 5), (2, 20), (5, 100)]).copied().expect("the list is not empty");
+        let mut side_rng = Rng::for_purpose(seed, 1);
         Self {
             hosts: 3 + rng.index(3),
             vms: 20 + rng.index(10),
@@ -267,9 +275,11 @@ impl Plan {
             commit_latency: commit.0..commit.1,
             disk_latency: disk.0..disk.1,
             request_times: operations,
+            storage_request_times: (0..STORAGE_REQUESTS).map(|_| side_rng.within(2000..heal)).collect(),
             faults,
             faults_end_at: heal,
             rng: rng.fork(),
+            side_rng,
         }
     }
 }

@@ -16,6 +16,7 @@ use berth_state::HostBookings;
 use berth_state::invariants::check_invariants;
 use serde::Serialize;
 
+use crate::history::Scope;
 use crate::plan::{Fault, FaultKind};
 use crate::tally::EventGroup;
 use crate::world::{Clients, Event, Operation, Settings, World, specs};
@@ -81,6 +82,7 @@ pub fn run(order: ScaleArgs, mut progress: impl FnMut(usize, u64)) -> Result<Rep
         network_latency: 1..5,
         commit_latency: 2..6,
         disk_latency: 1..5,
+        scope: Scope::Vms,
         injected_bug: None,
         is_verbose: false,
         is_thorough: false,
@@ -91,7 +93,8 @@ pub fn run(order: ScaleArgs, mut progress: impl FnMut(usize, u64)) -> Result<Rep
         Faults::Default => default_faults(&mut rng, asked_within + 30_000),
     };
     let healed = faults.iter().map(|fault| fault.starts_at + fault.duration).max().unwrap_or(0).max(asked_within);
-    let mut world = World::new(settings, rng.fork(), Clients::new(rng.fork(), vms), faults);
+    let mut world =
+        World::new(settings, (rng.fork(), Rng::for_purpose(seed, 1)), Clients::new(rng.fork(), vms), faults);
     // The slowest operation is the start of a guest (50 to 1500 ms), so the first hosts are ready before the first VM is created.
     world.schedule_at(CONVERGENCE_CHECK_INTERVAL, Event::CheckConvergence);
     let (mut asked, mut next_audit, mut steps) = (0_usize, INVARIANT_CHECK_INTERVAL, 0_u64);

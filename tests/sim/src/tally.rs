@@ -7,6 +7,7 @@ use berth_host::step::Step;
 use berth_model::session::{ToController, ToHost};
 use berth_state::Rejection;
 
+use crate::history::Scope;
 use crate::plan::FaultKind;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -21,6 +22,10 @@ pub enum EventGroup {
     MessageToController,
     /// Rejections by admission, by error code.
     Admission,
+    /// Jobs, tasks and pools.
+    Storage,
+    /// Directories, and the packets of guests.
+    Network,
     /// Other events of interest.
     Other,
 }
@@ -35,6 +40,8 @@ impl EventGroup {
             Self::MessageToHost => "to host",
             Self::MessageToController => "to controller",
             Self::Admission => "admission",
+            Self::Storage => "storage",
+            Self::Network => "network",
             Self::Other => "other",
         }
     }
@@ -173,6 +180,57 @@ const EXPECTED_MESSAGES_TO_HOST: [&str; 8] =
     ["Redirect", "Refuse", "Welcome", "DesiredSet", "DesiredDelta", "HeartbeatAck", "ReportAck", "Controllers"];
 const EXPECTED_MESSAGES_TO_CONTROLLER: [&str; 3] = ["Hello", "Heartbeat", "Report"];
 
+/// These and the following must occur with [`Scope::Everything`].
+const EXPECTED_JOB_AND_POLICY_COMMANDS: [&str; 15] = [
+    "CreatePool",
+    "NotePools",
+    "MoveVolume",
+    "MoveVm",
+    "CreateSnapshot",
+    "RestoreSnapshot",
+    "DeleteSnapshot",
+    "CancelJob",
+    "FinishJob",
+    "NoteDamage",
+    "AdoptDisks",
+    "CreateNetworkObject",
+    "UpdateNetworkObject",
+    "DeleteNetworkObject",
+    "ObserveNetworkObject",
+];
+const EXPECTED_STORAGE_EVENTS: [&str; 22] = [
+    "backup written",
+    "backup restored",
+    "snapshot written",
+    "snapshot restored",
+    "VM cloned",
+    "VM moved",
+    "volume copied",
+    "volume moved",
+    "job failed",
+    "live copy",
+    "live move",
+    "read from other host",
+    "shared disk opened",
+    "task waits for VM",
+    "copy interrupted",
+    "result found on disk",
+    "result repeated",
+    "removal failed",
+    "call lost",
+    "answer of host lost",
+    "share unmounted",
+    "pool unavailable",
+];
+const EXPECTED_NETWORK_EVENTS: [&str; 6] = [
+    "whole directory",
+    "directory changed",
+    "directory removed",
+    "packet held back",
+    "packet under policy",
+    "packet without policy",
+];
+
 impl EventCounts {
     pub(crate) fn count_event(&mut self, group: EventGroup, name: &'static str) {
         *self.0.entry((group, name)).or_default() += 1;
@@ -196,13 +254,16 @@ impl EventCounts {
     }
 
     /// Expected events that never occurred.
-    pub fn missing(&self) -> Vec<String> {
-        let expected = Self::expected().filter(|(group, name)| self.get(*group, name) == 0);
+    pub fn missing(&self, scope: Scope) -> Vec<String> {
+        let expected = Self::expected(scope).filter(|(group, name)| self.get(*group, name) == 0);
         expected.map(|(group, name)| format!("{} {name}", group.name())).collect()
     }
 
-    fn expected() -> impl Iterator<Item = (EventGroup, &'static str)> {
+    fn expected(scope: Scope) -> impl Iterator<Item = (EventGroup, &'static str)> {
         let of = |group: EventGroup, names: &'static [&'static str]| names.iter().map(move |name| (group, *name));
+        let beyond_vms = of(EventGroup::Command, &EXPECTED_JOB_AND_POLICY_COMMANDS)
+            .chain(of(EventGroup::Storage, &EXPECTED_STORAGE_EVENTS))
+            .chain(of(EventGroup::Network, &EXPECTED_NETWORK_EVENTS));
         FaultKind::ALL
             .into_iter()
             .map(|(kind, _)| (EventGroup::Fault, kind.name()))
@@ -211,13 +272,14 @@ impl EventCounts {
             .chain(of(EventGroup::Step, &EXPECTED_STEPS))
             .chain(of(EventGroup::MessageToHost, &EXPECTED_MESSAGES_TO_HOST))
             .chain(of(EventGroup::MessageToController, &EXPECTED_MESSAGES_TO_CONTROLLER))
+            .chain(beyond_vms.filter(move |_| scope == Scope::Everything))
     }
 }
 
 impl fmt::Display for EventCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut all: BTreeMap<EventGroup, Vec<(&str, u64)>> = BTreeMap::new();
-        for (group, name) in Self::expected() {
+        for (group, name) in Self::expected(Scope::Everything) {
             if self.get(group, name) == 0 {
                 all.entry(group).or_default().push((name, 0));
             }

@@ -5,7 +5,8 @@
 
 #![expect(clippy::print_stdout, reason = "the counts of events are a result of the run")]
 
-use berth_sim::{InjectedBug, fleet};
+use berth_sim::{InjectedBug, Scope, Variant, fleet};
+use clap::ValueEnum as _;
 
 /// The same allocator as in the controller; histories take 14 % less time with it.
 #[global_allocator]
@@ -15,44 +16,48 @@ const KEPT_SEEDS: &str = include_str!("../seeds/kept.txt");
 
 #[test]
 fn kept_seeds_pass() {
-    let seeds = KEPT_SEEDS.lines().filter(|line| !line.starts_with('#'));
-    for line in seeds {
-        let seed = line.split(' ').next().unwrap().parse().unwrap();
-        let outcome = fleet::run_history(seed, None, false);
-        assert_eq!(outcome.failure, None, "{line}; replay: {}", fleet::replay_command(seed, None));
+    for line in KEPT_SEEDS.lines().filter(|line| !line.starts_with('#')) {
+        let mut words = line.split(' ');
+        let seed = words.next().unwrap().parse().unwrap();
+        let variant = Variant { scope: Scope::from_str(words.next().unwrap(), false).unwrap(), injected_bug: None };
+        let outcome = fleet::run_history(seed, variant, false);
+        assert_eq!(outcome.failure, None, "{line}; replay: {}", fleet::replay_command(seed, variant));
     }
 }
 
 #[test]
 fn seed_determines_the_history() {
     for seed in [3, 1_000_003] {
-        assert_eq!(fleet::run_history(seed, None, false), fleet::run_history(seed, None, false));
+        let run = || fleet::run_history(seed, Variant::default(), false);
+        assert_eq!(run(), run());
     }
 }
 
 #[test]
 fn new_histories_keep_invariants_and_converge() {
     const HISTORIES: u64 = 300;
-    let first = std::env::var("BERTH_HISTORIES_FROM").map_or(1, |seed| seed.parse().expect("a seed is a number"));
-    let summary = fleet::run(fleet::RunArgs { first_seed: first, histories: HISTORIES, jobs: 2, injected_bug: None });
-    println!("from seed {first}: {summary}");
-    let problems = summary.problems(None);
+    let first_seed = std::env::var("BERTH_HISTORIES_FROM").map_or(1, |seed| seed.parse().expect("a seed is a number"));
+    let variant = Variant::default();
+    let summary = fleet::run(fleet::RunArgs { first_seed, histories: HISTORIES, jobs: 2, variant });
+    println!("from seed {first_seed}: {summary}");
+    let problems = summary.problems(variant);
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
-/// Checks that one of a thousand histories finds the bug, by a violation of one of these invariants.
-fn assert_bug_found(plant: InjectedBug, laws: &[&str]) {
-    assert_bug_found_from(1, plant, laws);
+/// Checks that one of a thousand histories with only VMs finds the bug, by a violation of one of these invariants.
+fn assert_bug_found(bug: InjectedBug, invariants: &[&str]) {
+    assert_bug_found_from(1, Scope::Vms, bug, invariants);
 }
 
-/// The same, with a later first seed, for a bug that few histories find.
-fn assert_bug_found_from(first: u64, plant: InjectedBug, laws: &[&str]) {
-    let order = fleet::RunArgs { first_seed: first, histories: 1000, jobs: 2, injected_bug: Some(plant) };
-    let summary = fleet::run(order);
-    let found = summary.failures.first().unwrap_or_else(|| panic!("{plant:?} was not found"));
+/// The same in any scope. A bug that few histories find gets a later first seed.
+fn assert_bug_found_from(first_seed: u64, scope: Scope, bug: InjectedBug, invariants: &[&str]) {
+    let variant = Variant { scope, injected_bug: Some(bug) };
+    let summary = fleet::run(fleet::RunArgs { first_seed, histories: 1000, jobs: 2, variant });
+    let found = summary.failures.first().unwrap_or_else(|| panic!("{bug:?} was not found"));
     let failure = found.failure.as_deref().expect("a failed history has a reason");
-    println!("{plant:?} was found after {} histories: {failure}", summary.histories);
-    assert!(laws.iter().any(|law| failure.starts_with(law)), "{plant:?} was found by another invariant: {failure}");
+    println!("{bug:?} was found after {} histories: {failure}", summary.histories);
+    let is_expected = invariants.iter().any(|invariant| failure.starts_with(invariant));
+    assert!(is_expected, "{bug:?} was found by another invariant: {failure}");
 }
 
 #[test]
@@ -98,10 +103,25 @@ fn forgotten_request_is_found() {
 
 #[test]
 fn stale_desired_set_is_found() {
-    assert_bug_found_from(245, InjectedBug::StaleSet, &["desired sets never go back"]);
+    assert_bug_found_from(245, Scope::Vms, InjectedBug::StaleSet, &["desired sets never go back"]);
 }
 
 #[test]
 fn booking_dropped_by_smaller_host_is_found() {
     assert_bug_found(InjectedBug::BookingDropped, &["bookings stay until the host reports the VM gone"]);
+}
+
+#[test]
+fn file_kept_open_after_detach_is_found() {
+    assert_bug_found_from(1, Scope::Everything, InjectedBug::DetachedButOpen, &["one writer for each disk"]);
+}
+
+#[test]
+fn lost_answer_taken_as_failure_is_found() {
+    assert_bug_found_from(1, Scope::Everything, InjectedBug::NoAnswerIsFailure, &["no acknowledged data is lost"]);
+}
+
+#[test]
+fn nic_that_sends_before_its_directory_is_found() {
+    assert_bug_found_from(1, Scope::Everything, InjectedBug::NicOpenEarly, &["no traffic before policies"]);
 }

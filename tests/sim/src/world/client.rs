@@ -5,6 +5,8 @@
 //! as from another version of the program, because apply must also reject what admission rejects.
 
 mod admin;
+mod raw;
+mod storage;
 
 use std::collections::BTreeMap;
 
@@ -16,14 +18,14 @@ use berth_control::admit::{
 use berth_control::error::Error;
 use berth_model::host::{Host, Liveness};
 use berth_model::instancetype::PreferenceSpec;
-use berth_model::network::DnsConfig;
 use berth_model::testing::{IMAGE_SIZE, digest, operator_actor};
-use berth_model::vm::{NicSpec, RunStrategy, SmtPolicy, VmSpec};
-use berth_model::{Actor, Bytes, HostUid, Millis, Name, NetworkUid, RequestId, Revision, Timestamp, VmUid};
+use berth_model::vm::{NicSpec, RunStrategy, SmtPolicy};
+use berth_model::{Actor, Bytes, HostUid, Millis, RequestId, Timestamp, VmUid};
 use berth_rng::Rng;
 use berth_state::requests::Lookup;
-use berth_state::{Batch, Body, Cluster, Command, CommandAnswer, HostPatch, NewNetwork, Precondition};
+use berth_state::{Batch, Body, Cluster, Command, CommandAnswer, Precondition};
 
+use self::raw::random_raw_command;
 use super::member::{self, Waiter};
 use super::specs::{self, IMAGE_NAME, MemberSealingKey};
 use super::{Event, MEMBER_COUNT, World};
@@ -80,6 +82,7 @@ pub(crate) enum Operation {
     AttachNic(Target, NicSpec),
     /// Detaches the NIC with this MAC address.
     DetachNic(Target, String),
+    Storage(storage::StorageOperation),
     /// A command that bypasses admission.
     RawCommand(Body),
 }
@@ -138,6 +141,14 @@ impl World {
         let member = self.clients.rng.index(MEMBER_COUNT);
         let wish = self.random_operation(member);
         self.submit(wish);
+    }
+
+    /// A client sends a random request about storage or policies.
+    pub(super) fn submit_storage_operation(&mut self) {
+        let view = &self.members[self.side_rng.index(MEMBER_COUNT)].cluster;
+        if let Some(operation) = storage::random_operation(&mut self.side_rng, view, self.clients.vms) {
+            self.submit(operation);
+        }
     }
 
     /// Submits a request with a new request ID.
@@ -544,108 +555,7 @@ fn admit_operation(view: &Cluster, wish: &Operation, random: u128) -> Result<Bod
         Operation::DetachDisk(target, volume) => admit::detach_disk(view, target, volume)?,
         Operation::AttachNic(target, nic) => admit::attach_nic(view, target, nic)?,
         Operation::DetachNic(target, mac) => admit::detach_nic(view, target, mac)?,
+        Operation::Storage(operation) => operation.admit(view, random)?,
         Operation::RawCommand(body) | Operation::WithoutAccount(body) => body.clone(),
-    })
-}
-
-/// A VM with these NICs; everything else is copied from an existing VM.
-fn create_vm_with_nics(view: &Cluster, uid: VmUid, nics: Vec<NicSpec>) -> Body {
-    let Some(other) = view.vms.values().next() else {
-        return Body::DeleteImage { name: IMAGE_NAME.parse().expect("the name is valid") };
-    };
-    Body::CreateVm {
-        uid,
-        project: Name::default_project(),
-        name: "crowd".parse().expect("the name is valid"),
-        labels: BTreeMap::new(),
-        annotations: BTreeMap::new(),
-        spec: Box::new(VmSpec { nics, user_data: None, ..other.spec.clone() }),
-    }
-}
-
-/// A random command that admission would usually reject.
-fn random_raw_command(rng: &mut Rng, view: &Cluster, known: u64) -> Operation {
-    let vms: Vec<_> = view.vms.keys().copied().collect();
-    let hosts: Vec<_> = view.hosts.keys().copied().collect();
-    let nobody = VmUid(berth_model::Uid::from_bits(rng.next_u128()));
-    let vm = rng.try_pick(&vms).copied().unwrap_or(nobody);
-    let host = rng.try_pick(&hosts).copied().unwrap_or(HostUid(nobody.0));
-    let name = |text: &str| text.parse::<Name>().expect("the name is valid");
-    let expect = Precondition { revision: Some(Revision(1)) };
-    Operation::RawCommand(match rng.within(0..19) {
-        0 => Body::SetRun { vm, run: RunStrategy::Always, expect },
-        1 => Body::RestartVm { vm, force: false, expect: Precondition::default() },
-        2 => Body::SetLabels {
-            vm,
-            set: (0..65).map(|number| (format!("key-{number}"), String::new())).collect(),
-            remove: Vec::new(),
-            expect: Precondition::default(),
-        },
-        3 => Body::DeleteImage { name: name(IMAGE_NAME) },
-        4 => Body::AdoptOrphan { host, vm: nobody, expect: Precondition::default() },
-        5 => Body::RemoveOrphan { host, vm: nobody, expect: Precondition::default() },
-        6 => Body::RestartVm { vm: nobody, force: false, expect: Precondition::default() },
-        7 => Body::DeleteVm { vm, expect },
-        8 => match view.vms.get(&vm) {
-            Some(held) => Body::CreateVm {
-                uid: nobody,
-                project: Name::default_project(),
-                name: held.meta.name.clone(),
-                labels: BTreeMap::new(),
-                annotations: BTreeMap::new(),
-                // User data is sealed for one VM and cannot be decrypted for another.
-                spec: Box::new(VmSpec { user_data: None, ..held.spec.clone() }),
-            },
-            None => Body::DeleteImage { name: name(&format!("image-{known}")) },
-        },
-        9 => Body::SetLabels {
-            vm,
-            set: BTreeMap::new(),
-            remove: vec!["colour".to_owned()],
-            expect: Precondition::default(),
-        },
-        10 => Body::DeleteInstanceType { name: name("standard-2") },
-        11 => Body::RemoveHost { host, never_returns: false, expect: Precondition::default() },
-        12 => Body::Bootstrap { cluster: berth_model::testing::cluster_id(), version: Cluster::NEWEST_VERSION },
-        13 => match view.vms.get(&vm) {
-            Some(held) => {
-                let spec = Box::new(VmSpec { cpus: held.spec.cpus % 3 + 1, ..held.spec.clone() });
-                Body::SetSpec { vm, spec, expect: Precondition::default() }
-            }
-            None => Body::DeleteImage { name: name(&format!("image-{known}")) },
-        },
-        14 => Body::ConfirmDead { host, expect },
-        15 => Body::CreateNetwork {
-            network: Box::new(NewNetwork {
-                uid: NetworkUid(nobody.0),
-                project: Name::default_project(),
-                name: name("loop"),
-                labels: BTreeMap::new(),
-                v4: "127.0.0.0/8".parse().ok(),
-                v6: None,
-                dns: DnsConfig::default(),
-                mtu: None,
-                transport: berth_model::network::Transport::Overlay,
-            }),
-        },
-        // The network has too few addresses for six NICs, and the MAC address of an existing NIC is rejected.
-        16 => create_vm_with_nics(view, nobody, vec![specs::small_network_nic(); 6]),
-        17 => {
-            let held = view.vms.get(&vm).and_then(|held| held.spec.nics.first().zip(held.nics.first()));
-            let twin = held.map(|(asked, nic)| NicSpec { mac: Some(nic.address.mac), ..asked.clone() });
-            create_vm_with_nics(
-                view,
-                nobody,
-                twin.map_or_else(|| vec![specs::small_network_nic(); 6], |twin| vec![twin]),
-            )
-        }
-        _ => Body::UpdateHost {
-            host,
-            patch: Box::new(HostPatch {
-                set_labels: (0..65).map(|number| (format!("key-{number}"), String::new())).collect(),
-                ..HostPatch::default()
-            }),
-            expect: Precondition::default(),
-        },
     })
 }

@@ -6,11 +6,16 @@ use berth_control::admit::{HostTarget, OrphanTarget, Target, UpdateHost};
 use berth_control::status;
 use berth_host::agent::Agent;
 use berth_host::device::Device;
+use berth_model::VolumeUid;
 use berth_model::host::Liveness;
 use berth_model::vm::{DeviceKey, DomainState, RunStrategy, StopReason, Vm, VmPhase};
 
 use super::client::Operation;
 use super::{MEMBER_COUNT, World};
+use crate::history::Scope;
+
+/// How long after the last fault an operator waits for a VM to get the host of its boot disk, in milliseconds.
+const OPERATOR_TIMEOUT: u64 = 60_000;
 
 /// Counters that must not change in a converged cluster without requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,6 +81,12 @@ impl World {
                 }
             }
         }
+        if let Some(job) = front.running_jobs().next() {
+            return Some(format!("the job {} to {} is running", job.meta.uid, job.description));
+        }
+        if let Some(object) = front.network_objects.values().find(|object| !object.is_ready()) {
+            return Some(format!("policy {} is not ready: {}", object.meta.name, object.observed.message));
+        }
         if let Some(unplugged) = self.find_device_mismatch() {
             return Some(unplugged);
         }
@@ -114,6 +125,17 @@ impl World {
         })
     }
 
+    /// Checks what is too costly to check every second, in a cluster that has been stable for long.
+    pub(crate) fn check_disks_and_directories(&mut self) {
+        self.check_all_data();
+        if let Some(leftover) = self.find_leftover_file() {
+            self.checker.record_violation("the cluster converges", format_args!("{leftover}"));
+        }
+        if let Some(difference) = self.find_wrong_directory() {
+            self.checker.record_violation("hosts have the directories of the leader", format_args!("{difference}"));
+        }
+    }
+
     /// Finds a running guest with the wrong volumes or NICs or with too few CPUs, a host with the wrong tap devices, or the
     /// file of a deleted volume.
     fn find_device_mismatch(&self) -> Option<String> {
@@ -150,9 +172,10 @@ impl World {
             let odd =
                 (wanted != *taps).then(|| format!("host {} has the taps {taps:?}; expected {wanted:?}", host.name));
             // After a restore, volumes that were created after the backup are unknown, so their files may remain.
+            // The machine knows nothing of tasks, so with jobs, `find_leftover_file` checks this instead.
             let left = host.machine.volumes().iter().find(|volume| !front.volumes.contains_key(*volume));
             wrong.or(odd).or_else(|| {
-                let left = left.filter(|_| self.restored_at == 0)?;
+                let left = left.filter(|_| self.restored_at == 0 && self.settings.scope == Scope::Vms)?;
                 Some(format!("the file of the deleted volume {left} is still on host {}", host.name))
             })
         })
@@ -174,7 +197,7 @@ impl World {
     }
 
     /// Does what only operators may decide: adopts or removes orphans, and uncordons hosts.
-    pub(crate) fn act_as_operator(&mut self) {
+    pub(crate) fn act_as_operator(&mut self, faults_ended_at: u64) {
         let front = self.latest_state().clone();
         // The VM was paused when it was adopted; the cluster does not resume it by itself.
         let is_held = |vm: &&std::sync::Arc<Vm>| {
@@ -188,6 +211,14 @@ impl World {
             for disk in &vm.spec.disks {
                 let target = Target { name: vm.meta.name.to_string(), ..Target::default() };
                 self.submit(Operation::DetachDisk(target, disk.name.to_string()));
+            }
+            // A boot disk cannot be detached, so the operator gives up a VM that has long waited for the host of its disk.
+            let is_bound = front
+                .volumes
+                .get(&VolumeUid(vm.meta.uid))
+                .is_some_and(|boot_disk| boot_disk.host.or(boot_disk.storage.next_host).is_some());
+            if is_bound && vm.unplaced.is_some() && self.now > faults_ended_at + OPERATOR_TIMEOUT {
+                self.submit(Operation::DeleteVm(Target { name: vm.meta.name.to_string(), ..Target::default() }));
             }
         }
         for host in front.hosts.values() {

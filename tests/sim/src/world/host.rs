@@ -13,14 +13,18 @@ use berth_host::step::Step;
 use berth_model::condition::{Condition, ConditionStatus};
 use berth_model::image::ImageOnHost;
 use berth_model::testing::{IMAGE_SIZE, MachineShape as Shape, digest};
-use berth_model::{BootId, HostUid, Name, Uid, VmUid};
+use berth_model::{BootId, HostUid, Name, NetworkUid, Uid, VmUid};
 use berth_simhost::SimMachine;
 
+use super::directories::Programmed;
 use super::ledger::{complete_records_len, encode_records, read_ledger};
 use super::network::SimConnectionId;
+use super::storage::SimTask;
 use super::{Event, MEMBER_COUNT, World, member};
 use crate::bugs::InjectedBug;
+use crate::history::Scope;
 use crate::tally::EventGroup;
+use berth_model::host::Inventory;
 
 /// An event on a host.
 #[derive(Debug)]
@@ -41,6 +45,10 @@ pub(crate) enum HostEvent {
     TapsSynced,
     /// The images are verified.
     ImagesVerified,
+    /// The task with this ID makes its next attempt, or completes its copies.
+    TaskContinues(Uid),
+    /// A call for this task has waited long enough for its end.
+    TaskAnswerDue(Uid),
 }
 
 /// Number of concurrent steps, as in the real daemon.
@@ -94,6 +102,8 @@ pub(crate) struct Host {
     start_counts: BTreeMap<VmUid, u64>,
     /// Guests that are shutting down on request.
     shutting_down: BTreeSet<VmUid>,
+    pub(super) tasks: BTreeMap<Uid, SimTask>,
+    pub(super) directories: BTreeMap<NetworkUid, Programmed>,
     pub(crate) uplink_faults: u32,
     pub(crate) downlink_faults: u32,
     pub(crate) slow_network_faults: u32,
@@ -138,6 +148,8 @@ impl World {
             waiting_steps: VecDeque::new(),
             start_counts: BTreeMap::new(),
             shutting_down: BTreeSet::new(),
+            tasks: BTreeMap::new(),
+            directories: BTreeMap::new(),
             uplink_faults: 0,
             downlink_faults: 0,
             slow_network_faults: 0,
@@ -188,7 +200,10 @@ impl World {
         let options = Options::new((0..MEMBER_COUNT).map(member::api_address).collect());
         let held = Some(ledger.clone()).filter(|_| self.settings.injected_bug == Some(InjectedBug::StartFromLedger));
         host.agent = Some(Agent::new(me, ledger, options, now, entropy));
-        let inventory = host.machine.inventory().clone();
+        let mut inventory = host.machine.inventory().clone();
+        if self.settings.scope == Scope::Everything {
+            inventory.versions.push(Inventory::daemon_version("simulated"));
+        }
         let current = host.daemon_start_count;
         self.checker.record_event(format_args!("daemon of host {number} starts, boot {boots}"));
         self.feed_agent(number, Input::Inventory(Box::new(inventory)));
@@ -243,6 +258,7 @@ impl World {
         let whole = complete_records_len(&host.ledger);
         host.ledger.truncate(whole);
         self.checker.record_event(format_args!("daemon of host {number} is killed"));
+        self.forget_tasks(number);
         let open: Vec<_> = self.hosts[number].connections.keys().copied().collect();
         for connection in open {
             self.close_host_end(number, connection);
@@ -259,9 +275,11 @@ impl World {
         let all: Vec<_> = host.machine.domains().keys().copied().collect();
         let active: Vec<_> = all.into_iter().filter(|vm| host.machine.is_active(*vm)).collect();
         host.machine.lose_power();
+        host.directories.clear();
         self.checker.clear_clean_shutdowns(Some(number));
         for vm in active {
             self.checker.guest_stopped(number, vm);
+            self.close_released_disks(number, vm);
         }
         self.checker.record_event(format_args!("host {number} loses power"));
     }
@@ -391,6 +409,8 @@ impl World {
                 let left = host.machine.has_leftovers(vm);
                 self.feed_agent(number, Input::LeftoversChecked(vm, left));
             }
+            HostEvent::TaskContinues(id) => self.continue_task(number, id),
+            HostEvent::TaskAnswerDue(id) => self.task_answer_due(number, id),
             HostEvent::TapsSynced => host.machine.sync_taps(),
             HostEvent::DomainEvent => self.feed_agent(number, Input::DomainEvent),
             HostEvent::ImagesVerified => {

@@ -15,7 +15,7 @@ use berth_state::{Batch, Body, Command, CommandAnswer, apply, record};
 use super::member::Waiter;
 use super::{Event, MEMBER_COUNT, World};
 use crate::bugs::InjectedBug;
-use crate::checker::ReportPosition;
+use crate::checker::{ReportPosition, moved_vm};
 use crate::tally::EventGroup;
 
 #[derive(Clone, Debug)]
@@ -192,14 +192,18 @@ impl World {
                 &changes,
                 is_there,
             );
+            self.check_data_after_entry(number, (&batch, &answers), &changes);
             if let Some(said) = said {
                 self.checker.check_report_order(said);
             }
-            // Backups from before a host was confirmed dead must not be restored, because its VMs run elsewhere since.
+            // Backups from before a host was confirmed dead or a VM was moved must not be restored, because VMs run
+            // elsewhere since.
             let gives_up = |(command, answer): (&Command, &CommandAnswer)| {
                 matches!(command.body, Body::ConfirmDead { .. }) && answer.result.is_ok()
             };
-            if batch.commands.iter().zip(&answers).any(gives_up) {
+            if batch.commands.iter().zip(&answers).any(gives_up)
+                || changes.iter().any(|change| moved_vm(change).is_some())
+            {
                 self.backups.clear();
             }
         }

@@ -1,19 +1,20 @@
-//! A controller: its replica, its sessions with hosts, and its reconciler while it is the leader.
+//! A controller: its replica, its sessions with hosts, and its reads.
 //!
 //! All decisions are made by `berth_control`; this file passes messages between its parts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use berth_control::desired::{self, ChangedVms};
 use berth_control::error::Error;
 use berth_control::handshake::{self, MAX_PENDING_REPORTS, PendingSession};
-use berth_control::reconcile::{self, HeartbeatCheck, RECONCILE_INTERVAL, Reconciler};
 use berth_control::session::{self, HostSession, SessionAction};
 use berth_control::{ConsensusError, Leadership};
 use berth_model::session::{ToController, ToHost};
 use berth_model::{HostUid, Millis, Name, Timestamp};
 use berth_state::{Body, Change, Cluster};
 
+use super::leader::LeaderTerm;
 use super::log::{ProposalResult, is_injected};
 use super::network::SimConnectionId;
 use super::specs::MemberSealingKey;
@@ -37,8 +38,8 @@ pub(crate) fn member_at_address(address: &str) -> Option<usize> {
 pub(crate) enum Waiter {
     /// Nothing waits any more.
     Nobody,
-    /// The leader in this term.
-    Leader(u64),
+    /// A duty of the leader, with the ID of its request.
+    Duty(u64),
     /// The session on this connection, with the sequence number of the report.
     Session(SimConnectionId, u64),
     /// The client of this request.
@@ -48,8 +49,10 @@ pub(crate) enum Waiter {
 /// Purpose of a linearizable read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ReadPurpose {
-    /// A new leader starts its reconciler.
+    /// A new leader starts its duties.
     Leader,
+    /// A duty has asked for it, in the request with this ID.
+    Duty(u64),
     /// A host sent a Hello on this connection.
     Session(SimConnectionId),
 }
@@ -70,22 +73,8 @@ pub(crate) struct SessionState {
     stage: Stage,
     pending_reports: VecDeque<(u64, Vec<Body>)>,
     is_applying_report: bool,
-}
-
-/// Planning time of a slow leader, in milliseconds. The state may change meanwhile, so apply must check the plan again. Used for
-/// the injected bug that is hard to find otherwise.
-const SLOW_PLANNING_MS: u64 = 4000;
-
-/// State of the leader during its term.
-#[derive(Debug)]
-struct LeaderTerm {
-    term: u64,
-    reconciler: Reconciler,
-    /// Commands of the last step that are not proposed yet.
-    unproposed_commands: Vec<Body>,
-    is_proposing: bool,
-    is_heartbeat_check_due: bool,
-    timer_id: u64,
+    /// Lets the stream of directories see the end of the session.
+    pub(super) alive: Arc<()>,
 }
 
 #[derive(Debug)]
@@ -107,14 +96,12 @@ pub(crate) struct Member {
     pub(crate) unanswered: Vec<Waiter>,
     lost_reads: Vec<ReadPurpose>,
     waiting_reads: Vec<(u64, ReadPurpose)>,
-    leader_term: Option<LeaderTerm>,
-    is_reconcile_scheduled: bool,
+    pub(super) leader_term: Option<LeaderTerm>,
     pub(crate) sessions: BTreeMap<SimConnectionId, SessionState>,
     newest_session_by_host: BTreeMap<HostUid, SimConnectionId>,
     newest_session_by_name: BTreeMap<Name, SimConnectionId>,
-    last_heartbeats: BTreeMap<HostUid, Millis>,
+    pub(super) last_heartbeats: BTreeMap<HostUid, Millis>,
     changed_vms: BTreeMap<HostUid, ChangedVms>,
-    last_timer_id: u64,
 }
 
 impl Member {
@@ -132,13 +119,11 @@ impl Member {
             lost_reads: Vec::new(),
             waiting_reads: Vec::new(),
             leader_term: None,
-            is_reconcile_scheduled: false,
             sessions: BTreeMap::new(),
             newest_session_by_host: BTreeMap::new(),
             newest_session_by_name: BTreeMap::new(),
             last_heartbeats: BTreeMap::new(),
             changed_vms: BTreeMap::new(),
-            last_timer_id: 0,
         }
     }
 
@@ -163,7 +148,7 @@ impl Member {
         self.newest_session_by_name.retain(|_, newest| *newest != line);
     }
 
-    const fn sealing_key(&self) -> MemberSealingKey {
+    pub(super) const fn sealing_key(&self) -> MemberSealingKey {
         MemberSealingKey { is_present: self.missing_key_faults == 0 }
     }
 }
@@ -271,7 +256,7 @@ impl World {
 
     // --- linearizable reads
 
-    fn start_linearizable_read(&mut self, number: usize, purpose: ReadPurpose) {
+    pub(super) fn start_linearizable_read(&mut self, number: usize, purpose: ReadPurpose) {
         let term = self.members[number].leadership.term.0;
         let skips = is_injected(self.settings.injected_bug, InjectedBug::StaleSet)
             && matches!(purpose, ReadPurpose::Session(_));
@@ -283,7 +268,8 @@ impl World {
             return;
         }
         let network = self.settings.network_latency.clone();
-        let pause = self.random_between(&network) + self.random_between(&network);
+        let rng = if matches!(purpose, ReadPurpose::Duty(_)) { &mut self.side_rng } else { &mut self.rng };
+        let pause = rng.within(network.clone()) + rng.within(network);
         let need = self.log.committed_index();
         self.schedule_after(pause, Event::ReadConfirmed { member: number, term, required_index: need, purpose });
     }
@@ -321,94 +307,15 @@ impl World {
     fn read_completed(&mut self, number: usize, purpose: ReadPurpose) {
         match purpose {
             ReadPurpose::Leader => self.start_leading(number),
+            ReadPurpose::Duty(id) => self.duty_read_completed(number, id),
             ReadPurpose::Session(line) => self.establish_session(number, line),
         }
     }
 
     fn read_failed(&mut self, number: usize, purpose: ReadPurpose) {
         match purpose {
-            ReadPurpose::Leader => {}
+            ReadPurpose::Leader | ReadPurpose::Duty(_) => {}
             ReadPurpose::Session(line) => self.end_session(number, line, Some(ToHost::Redirect { leader: None })),
-        }
-    }
-
-    // --- leader
-
-    fn start_leading(&mut self, number: usize) {
-        let (cluster, now) = (self.cluster_id, Millis(self.now));
-        let member = &mut self.members[number];
-        if !member.leadership.is_leader {
-            return;
-        }
-        member.last_heartbeats.clear();
-        member.last_timer_id += 1;
-        member.leader_term = Some(LeaderTerm {
-            term: member.leadership.term.0,
-            reconciler: Reconciler::new(cluster, Vec::new(), now),
-            unproposed_commands: Vec::new(),
-            is_proposing: false,
-            is_heartbeat_check_due: false,
-            timer_id: member.last_timer_id,
-        });
-        let tick = member.last_timer_id;
-        self.schedule_after(0, Event::Tick { member: number, timer_id: tick });
-    }
-
-    pub(super) fn leader_ticks(&mut self, number: usize, tick: u64) {
-        let Some(member) = self.members.get_mut(number) else { return };
-        let Some(office) = member.leader_term.as_mut().filter(|office| office.timer_id == tick) else { return };
-        office.is_heartbeat_check_due = true;
-        self.schedule_after(RECONCILE_INTERVAL.0, Event::Tick { member: number, timer_id: tick });
-        self.run_reconciler(number);
-    }
-
-    /// Runs the leader's reconciler before its next tick: after a change of the state, or if VMs are left to plan.
-    pub(super) fn reconcile_now(&mut self, number: usize) {
-        if let Some(member) = self.members.get_mut(number) {
-            member.is_reconcile_scheduled = false;
-            self.run_reconciler(number);
-        }
-    }
-
-    fn run_reconciler(&mut self, number: usize) {
-        let now = Millis(self.now);
-        let plans_slowly = is_injected(self.settings.injected_bug, InjectedBug::CapacityUnchecked);
-        let member = &mut self.members[number];
-        let Some(office) = member.leader_term.as_mut().filter(|office| !office.is_proposing) else { return };
-        let look = std::mem::take(&mut office.is_heartbeat_check_due)
-            .then(|| HeartbeatCheck { last_heartbeats: std::mem::take(&mut member.last_heartbeats), now });
-        office.unproposed_commands = office.reconciler.reconcile(&member.cluster, look);
-        if plans_slowly && !office.unproposed_commands.is_empty() {
-            office.is_proposing = true;
-            self.schedule_after(SLOW_PLANNING_MS, Event::Planned(number));
-        } else {
-            self.leader_proposes(number);
-        }
-    }
-
-    pub(super) fn leader_proposes(&mut self, number: usize) {
-        let now = self.now;
-        let Some(member) = self.members.get_mut(number) else { return };
-        let Some(office) = member.leader_term.as_mut() else { return };
-        let term = office.term;
-        let next = reconcile::next_proposal(&mut office.unproposed_commands);
-        office.is_proposing = next.is_some();
-        let goes_on = office.is_heartbeat_check_due || office.reconciler.has_unplanned_vms();
-        match next {
-            Some(bodies) => {
-                let at = member.wall_clock_time(now);
-                self.propose(number, &reconcile::build_leader_batch(bodies, at), None, Waiter::Leader(term));
-            }
-            None if goes_on => self.schedule_leader(number),
-            None => {}
-        }
-    }
-
-    fn schedule_leader(&mut self, number: usize) {
-        let member = &mut self.members[number];
-        if member.leader_term.is_some() && !member.is_reconcile_scheduled {
-            member.is_reconcile_scheduled = true;
-            self.schedule_after(0, Event::Reconcile(number));
         }
     }
 
@@ -421,33 +328,10 @@ impl World {
         }
         match waiter {
             Waiter::Nobody => {}
-            Waiter::Leader(term) => self.on_leader_proposal_result(member, term, result.is_ok()),
+            Waiter::Duty(id) => self.duty_receives_result(member, id, result),
             Waiter::Session(line, number) => self.session_receives_result(member, line, number, result),
             Waiter::Client(request) => self.client_receives_result(request, result),
         }
-    }
-
-    fn on_leader_proposal_result(&mut self, number: usize, term: u64, has_succeeded: bool) {
-        let member = &mut self.members[number];
-        let Some(office) = member.leader_term.as_mut().filter(|office| office.term == term && office.is_proposing)
-        else {
-            return;
-        };
-        office.is_proposing = false;
-        if has_succeeded {
-            self.leader_proposes(number);
-            // The state may have changed meanwhile.
-            if self.members[number].leader_term.as_ref().is_some_and(|office| !office.is_proposing) {
-                self.schedule_leader(number);
-            }
-            return;
-        }
-        office.unproposed_commands.clear();
-        office.reconciler.retry_all();
-        member.last_timer_id += 1;
-        office.timer_id = member.last_timer_id;
-        let tick = office.timer_id;
-        self.schedule_after(RECONCILE_INTERVAL.0, Event::Tick { member: number, timer_id: tick });
     }
 
     /// Notifies the readers of this controller after entries were applied.
@@ -462,9 +346,8 @@ impl World {
         if was_silent && !member.changed_vms.is_empty() {
             self.schedule_after(0, Event::NotifySessions(number));
         }
-        if !changes.is_empty() {
-            self.schedule_leader(number);
-        }
+        // Also without changes of objects: what a host has found in its pools is none.
+        self.notify_leader_of_change(number);
     }
 
     pub(super) fn notify_sessions(&mut self, number: usize) {
@@ -480,7 +363,12 @@ impl World {
 
     /// A connection is established.
     pub(super) fn accept_connection(&mut self, number: usize, line: SimConnectionId) {
-        let serving = SessionState { stage: Stage::New, pending_reports: VecDeque::new(), is_applying_report: false };
+        let serving = SessionState {
+            stage: Stage::New,
+            pending_reports: VecDeque::new(),
+            is_applying_report: false,
+            alive: Arc::new(()),
+        };
         self.members[number].sessions.insert(line, serving);
     }
 

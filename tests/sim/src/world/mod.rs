@@ -1,19 +1,23 @@
 //! A simulated cluster: controllers, hosts, clients and the network between them, driven by a queue of events in virtual time.
 //!
-//! Real code: the replicated state, the planner, the leader's reconciler, both ends of the host sessions, and the host
-//! agents with their ledgers. Simulated: the log's consensus ([`log`]), the network ([`network_latency`]), and the machines
-//! with their disks ([`host`]). There is only one thread and one seed, so that every run can be repeated.
+//! Real code: the replicated state, the planner, the leader's duties, both ends of the host sessions, and the host agents
+//! with their ledgers. Simulated: the log's consensus ([`log`]), the network ([`network`]), the machines ([`host`]), their
+//! pools and tasks ([`storage`]), and their packet filters ([`directories`]). There is only one thread and one seed, so that
+//! every run can be repeated.
 
 mod bugs;
 mod client;
 mod convergence;
+mod directories;
 mod faults;
 mod host;
+mod leader;
 mod ledger;
 mod log;
 mod member;
 mod network;
 pub(crate) mod specs;
+mod storage;
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
@@ -26,11 +30,13 @@ use berth_state::Cluster;
 
 use crate::bugs::InjectedBug;
 use crate::checker::Checker;
+use crate::history::Scope;
 use crate::plan::Fault;
 
 pub(crate) use client::{Clients, Operation};
 pub(crate) use convergence::ProgressMark;
 use host::{Host, HostEvent};
+use leader::{Delivery, Requester};
 use log::{Log, ProposalResult};
 use member::{Member, ReadPurpose};
 use network::{SimConnection, SimConnectionId};
@@ -72,15 +78,23 @@ pub(crate) enum Event {
         required_index: u64,
         purpose: ReadPurpose,
     },
-    /// A leader checks the liveness of its hosts.
-    Tick {
-        member: usize,
-        timer_id: u64,
-    },
-    /// The reconciler of a leader runs before its next tick.
-    Reconcile(usize),
+    /// A duty of a leader may have its turn.
+    Turn(Requester),
     /// A slow leader has completed its plan.
-    Planned(usize),
+    SlowRequest(Requester, Box<berth_control::leader::Request>),
+    /// A call of a leader reaches its host.
+    CallArrives(Box<storage::Call>),
+    /// The answer to a call reaches the leader.
+    Deliver(Delivery),
+    /// A host opens a stream for directories, if it still has this connection.
+    OpenDirectoryStream {
+        host: usize,
+        connection: SimConnectionId,
+    },
+    /// Guests write to their disks and send packets.
+    Activity,
+    /// A client creates a request about storage or policies.
+    SubmitStorageOperation,
     /// A controller sends its hosts the changes of their desired sets.
     NotifySessions(usize),
     /// An event on a host; ignored if its daemon was restarted meanwhile.
@@ -157,6 +171,7 @@ pub(crate) struct Settings {
     pub(crate) network_latency: Range<u64>,
     pub(crate) commit_latency: Range<u64>,
     pub(crate) disk_latency: Range<u64>,
+    pub(crate) scope: Scope,
     pub(crate) injected_bug: Option<InjectedBug>,
     pub(crate) is_verbose: bool,
     /// Whether restarting controllers decode their state from a snapshot, and scans of hosts may show an older state.
@@ -169,7 +184,10 @@ pub(crate) struct World {
     pub(crate) now: u64,
     event_queue: BinaryHeap<Reverse<ScheduledEvent>>,
     last_sequence: u64,
+    last_id: u64,
     pub(crate) rng: Rng,
+    /// For storage, networks and the leader's duties. It keeps them from changing the histories of [`Scope::Vms`].
+    side_rng: Rng,
     pub(crate) settings: Settings,
     pub(crate) cluster_id: ClusterId,
     pub(crate) log: Log,
@@ -199,16 +217,19 @@ pub(crate) struct World {
     pub(crate) steps: u64,
     /// Host of each UID, including UIDs that are no longer used.
     host_by_uid: BTreeMap<HostUid, usize>,
+    storage: storage::Storage,
 }
 
 impl World {
-    pub(crate) fn new(settings: Settings, rng: Rng, clients: Clients, faults: Vec<Fault>) -> Self {
+    pub(crate) fn new(settings: Settings, (rng, side_rng): (Rng, Rng), clients: Clients, faults: Vec<Fault>) -> Self {
         let witness = Checker::new(settings.is_verbose);
         let mut world = Self {
             now: 0,
             event_queue: BinaryHeap::new(),
             last_sequence: 0,
+            last_id: 0,
             rng,
+            side_rng,
             cluster_id: berth_model::testing::cluster_id(),
             log: Log::default(),
             members: (0..MEMBER_COUNT).map(Member::new).collect(),
@@ -227,6 +248,7 @@ impl World {
             are_faults_over: false,
             steps: 0,
             host_by_uid: BTreeMap::new(),
+            storage: storage::Storage::default(),
             settings,
         };
         world.schedule_after(1, Event::Election);
@@ -251,6 +273,12 @@ impl World {
 
     pub(crate) fn schedule_after(&mut self, pause: u64, event: Event) {
         self.schedule_at(self.now + pause, event);
+    }
+
+    /// A number that no other term or request has.
+    const fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
     /// Processes the next event. Returns false if there is none.
@@ -281,9 +309,13 @@ impl World {
             Event::ReadConfirmed { member, term, required_index: need, purpose } => {
                 self.read_confirmed(member, term, need, purpose);
             }
-            Event::Tick { member, timer_id: number } => self.leader_ticks(member, number),
-            Event::Reconcile(member) => self.reconcile_now(member),
-            Event::Planned(member) => self.leader_proposes(member),
+            Event::Turn(requester) => self.run_turn(requester),
+            Event::SlowRequest(requester, request) => self.execute_request(requester, *request),
+            Event::CallArrives(call) => self.call_arrives(*call),
+            Event::Deliver(delivery) => self.deliver(delivery),
+            Event::OpenDirectoryStream { host, connection } => self.open_directory_stream(host, connection),
+            Event::Activity => self.simulate_activity(),
+            Event::SubmitStorageOperation => self.submit_storage_operation(),
             Event::NotifySessions(member) => self.notify_sessions(member),
             Event::Host { host, daemon_start: start, event: what } => self.handle_host_event(host, start, what),
             Event::GuestDetaches { host, vm } => self.guest_detaches(host, vm),

@@ -8,7 +8,9 @@ use berth_host::session::ConnectionId;
 use berth_model::Incarnation;
 use berth_model::session::{ToController, ToHost};
 
+use super::directories::{StreamItem, StreamReport};
 use super::{Event, MEMBER_COUNT, World, member};
+use crate::history::Scope;
 use crate::tally::{self, EventGroup};
 
 /// Number of a connection, in the order of connection attempts.
@@ -19,6 +21,7 @@ pub(crate) struct SimConnectionId(pub(crate) u64);
 #[derive(Debug)]
 enum ToControllerItem {
     Message(Box<ToController>),
+    Directories(Box<StreamReport>),
     End,
 }
 
@@ -27,6 +30,7 @@ enum ToControllerItem {
 enum ToHostItem {
     /// A message, with the time at which it was sent.
     Message(u64, Box<ToHost>),
+    Directories(StreamItem),
     End,
 }
 
@@ -127,7 +131,7 @@ impl World {
         self.schedule_after(pause, Event::ConnectAttempt(id));
     }
 
-    fn latency(&mut self, host: usize) -> u64 {
+    pub(super) fn latency(&mut self, host: usize) -> u64 {
         let network = self.settings.network_latency.clone();
         let usual = self.random_between(&network);
         if self.hosts[host].slow_network_faults > 0 { usual + self.rng.within(100..2500) } else { usual }
@@ -173,6 +177,16 @@ impl World {
         self.schedule_at(at, Event::MessageToController(id));
     }
 
+    pub(super) fn send_directory_report(&mut self, id: SimConnectionId, report: StreamReport) {
+        let Some(host) = self.connections.get(&id).filter(|line| line.is_host_end_open).map(|line| line.host) else {
+            return;
+        };
+        let at = self.now + self.latency(host);
+        let line = self.connections.get_mut(&id).expect("the connection exists");
+        let at = line.to_controller.push(at, ToControllerItem::Directories(Box::new(report)));
+        self.schedule_at(at, Event::MessageToController(id));
+    }
+
     /// The host closes its end normally.
     pub(super) fn close_host_end(&mut self, host: usize, connection: ConnectionId) {
         let Some(id) = self.hosts[host].connections.remove(&connection) else { return };
@@ -206,7 +220,10 @@ impl World {
             let is_gone = self.members.get(member).is_none_or(|member| !member.is_up());
             match word {
                 ToControllerItem::Message(word) if !is_gone => self.receive_from_host(member, id, host, *word),
-                ToControllerItem::Message(_) => {}
+                ToControllerItem::Directories(report) if !is_gone => {
+                    self.receive_directory_report(member, id, host, *report);
+                }
+                ToControllerItem::Message(_) | ToControllerItem::Directories(_) => {}
                 ToControllerItem::End => {
                     if !is_gone {
                         self.host_disconnected(member, id);
@@ -221,13 +238,20 @@ impl World {
     // --- from controller to host
 
     pub(super) fn send_to_host(&mut self, id: SimConnectionId, word: ToHost) {
+        self.queue_for_host(id, ToHostItem::Message(self.now, Box::new(word)));
+    }
+
+    pub(super) fn send_directories(&mut self, id: SimConnectionId, item: StreamItem) {
+        self.queue_for_host(id, ToHostItem::Directories(item));
+    }
+
+    fn queue_for_host(&mut self, id: SimConnectionId, item: ToHostItem) {
         let Some(host) = self.connections.get(&id).map(|line| line.host) else { return };
         let at = self.now + self.latency(host);
-        let now = self.now;
         let Some(line) = self.connections.get_mut(&id).filter(|line| line.controller_end == ControllerEnd::Open) else {
             return;
         };
-        let at = line.to_host.push(at, ToHostItem::Message(now, Box::new(word)));
+        let at = line.to_host.push(at, item);
         self.schedule_at(at, Event::MessageToHost(id));
     }
 
@@ -274,9 +298,16 @@ impl World {
                         self.checker
                             .record_event(format_args!("host {host} receives {name} on connection {}: {word:?}", id.0));
                         let word = self.process_message_to_host(id, said, *word);
+                        let is_welcome = matches!(word, ToHost::Welcome(_));
                         self.feed_agent_if_current(host, start, Input::Received(connection, word));
+                        // A host that rejects the session has closed the connection by now.
+                        if is_welcome && self.settings.scope == Scope::Everything {
+                            self.open_directory_stream(host, id);
+                        }
                     }
                 }
+                ToHostItem::Directories(item) if open => self.receive_directories(host, id, item),
+                ToHostItem::Directories(_) => {}
                 ToHostItem::End => return self.notify_host_of_close(id, "the controller closed the connection"),
             }
         }

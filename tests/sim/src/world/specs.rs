@@ -20,6 +20,11 @@ use berth_rng::Rng;
 /// Image of all VMs, which every host has.
 pub(crate) const IMAGE_NAME: &str = "tiny";
 
+pub(crate) const BACKUP_POOL: &str = "vault";
+/// Names and kinds of the pools that clients create.
+pub(crate) const POOLS: [(&str, &str); 3] =
+    [("nfs", "shared-directory"), ("fast", "directory"), (BACKUP_POOL, "backup-directory")];
+
 /// A host of a history. Two of three hosts have capacity for all VMs that clients create.
 pub(crate) fn small_machine(rng: &mut Rng) -> MachineShape {
     let nodes = 1 + u32::from(rng.chance(50));

@@ -12,6 +12,7 @@ use berth_model::{NetworkUid, VmUid};
 use berth_simhost::{Obstacle, SimMachine};
 
 use super::{HostEvent, MAX_CONCURRENT_STEPS, PendingStep};
+use crate::history::Scope;
 use crate::tally::{self, EventGroup};
 use crate::world::ledger::read_ledger;
 use crate::world::{Event, World};
@@ -168,6 +169,9 @@ impl World {
         if let (Step::Start(spec), true) = (step, result.is_ok()) {
             self.checker.check_start(number, vm, spec.metadata.stamp, spec.metadata.restart_count);
         }
+        if result.is_ok() && self.settings.scope == Scope::Everything {
+            self.apply_step_to_files(number, step);
+        }
         if result.is_ok() && matches!(step, Step::Shutdown(_)) {
             self.request_guest_shutdown(number, vm);
         }
@@ -193,8 +197,10 @@ impl World {
     }
 
     pub(in crate::world) fn guest_detaches(&mut self, number: usize, vm: VmUid) {
-        let host = &mut self.hosts[number];
-        if host.machine.finish_detach(vm) && host.lost_event_faults == 0 && host.machine.is_reachable() {
+        let has_detached = self.hosts[number].machine.finish_detach(vm);
+        self.close_released_disks(number, vm);
+        let host = &self.hosts[number];
+        if has_detached && host.lost_event_faults == 0 && host.machine.is_reachable() {
             let start = host.daemon_start_count;
             let pause = self.rng.within(1..40);
             self.schedule_after(
@@ -272,6 +278,7 @@ impl World {
                 host.shutting_down.remove(&vm);
                 self.checker.guest_stopped(number, vm);
             }
+            self.close_released_disks(number, vm);
             let host = &self.hosts[number];
             if host.lost_event_faults == 0 && host.machine.is_reachable() {
                 let start = host.daemon_start_count;
