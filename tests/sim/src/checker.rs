@@ -84,7 +84,6 @@ pub(crate) struct Checker {
     confirmed_dead: BTreeSet<HostUid>,
     /// VMs that follow their disks to another host in the current entry.
     moved_vms: BTreeSet<VmUid>,
-    has_removed_host: bool,
     first_answers: BTreeMap<RequestKey, (u64, CommandAnswer)>,
     state_digests: BTreeMap<u64, Digest>,
     last_applied_reports: BTreeMap<usize, (u64, u64)>,
@@ -98,11 +97,11 @@ impl Checker {
 
     /// Adds an event to the trace, and prints it if the run is verbose.
     #[expect(clippy::print_stdout, reason = "showing the trace is what the option is for")]
-    pub(crate) fn record_event(&mut self, what: fmt::Arguments<'_>) {
+    pub(crate) fn record_event(&mut self, description: fmt::Arguments<'_>) {
         self.events += 1;
         self.add_to_trace(self.now);
         if self.is_verbose {
-            println!("{:>8} ms  {what}", self.now);
+            println!("{:>8} ms  {description}", self.now);
         }
     }
 
@@ -117,10 +116,10 @@ impl Checker {
     }
 
     /// Records a violation of an invariant; only the first one is kept.
-    pub(crate) fn record_violation(&mut self, law: &str, how: fmt::Arguments<'_>) {
-        self.record_event(format_args!("VIOLATION of \"{law}\": {how}"));
+    pub(crate) fn record_violation(&mut self, invariant: &str, details: fmt::Arguments<'_>) {
+        self.record_event(format_args!("VIOLATION of \"{invariant}\": {details}"));
         let now = self.now;
-        self.violation.get_or_insert_with(|| format!("{law}: violated at {now} ms: {how}"));
+        self.violation.get_or_insert_with(|| format!("{invariant}: violated at {now} ms: {details}"));
     }
 
     pub(crate) fn count_event(&mut self, group: EventGroup, name: &'static str) {
@@ -140,24 +139,28 @@ impl Checker {
 
     /// Checks the start of a VM on a machine; `run` is the number of the run.
     pub(crate) fn check_start(&mut self, host: usize, vm: VmUid, stamp: Stamp, run: u64) {
-        let Some(words) = self.vm_commands.get_mut(&vm) else { return };
-        words.starts += 1;
-        let (starts, clean) = (words.starts, words.clean_shutdown.take());
-        let is_always = |only| words.run_strategies.iter().all(|run| *run == only);
+        let Some(commands) = self.vm_commands.get_mut(&vm) else { return };
+        commands.starts += 1;
+        let (starts, clean) = (commands.starts, commands.clean_shutdown.take());
+        let is_always = |only| commands.run_strategies.iter().all(|run| *run == only);
         let (is_once, is_rerun) = (is_always(RunStrategy::Once), is_always(RunStrategy::RerunOnFailure));
         if is_once && starts > 1 {
-            let law = "strategy Once starts a VM at most once";
-            self.record_violation(law, format_args!("{vm} is started on host {host}; start number {starts}"));
+            let invariant = "strategy Once starts a VM at most once";
+            self.record_violation(invariant, format_args!("{vm} is started on host {host}; start number {starts}"));
         }
-        if is_rerun && clean.is_some_and(|(on, by, which)| on == host && by == stamp && run <= which) {
-            let law = "strategy RerunOnFailure ends with a clean shutdown";
-            self.record_violation(law, format_args!("{vm} is started again on host {host} for run {run}"));
+        if is_rerun
+            && clean.is_some_and(|(on, shutdown_stamp, shutdown_run)| {
+                on == host && shutdown_stamp == stamp && run <= shutdown_run
+            })
+        {
+            let invariant = "strategy RerunOnFailure ends with a clean shutdown";
+            self.record_violation(invariant, format_args!("{vm} is started again on host {host} for run {run}"));
         }
     }
 
     /// Whether it ever had to be paused.
     pub(crate) fn was_paused(&self, vm: VmUid) -> bool {
-        self.vm_commands.get(&vm).is_some_and(|words| words.was_paused)
+        self.vm_commands.get(&vm).is_some_and(|commands| commands.was_paused)
     }
 
     /// A guest shut itself down in this run, and its host will notice.
@@ -167,12 +170,12 @@ impl Checker {
 
     /// This machine, or with `None` every machine, no longer knows how the runs of its VMs ended.
     pub(crate) fn clear_clean_shutdowns(&mut self, host: Option<usize>) {
-        for words in self.vm_commands.values_mut() {
+        for commands in self.vm_commands.values_mut() {
             if host.is_none() {
-                words.starts = 0;
+                commands.starts = 0;
             }
-            if words.clean_shutdown.is_some_and(|(on, ..)| host.is_none_or(|host| host == on)) {
-                words.clean_shutdown = None;
+            if commands.clean_shutdown.is_some_and(|(on, ..)| host.is_none_or(|host| host == on)) {
+                commands.clean_shutdown = None;
             }
         }
     }
@@ -188,10 +191,6 @@ impl Checker {
         }
     }
 
-    pub(crate) const fn has_removed_host(&self) -> bool {
-        self.has_removed_host
-    }
-
     /// Number of VMs that run on any machine.
     pub(crate) const fn running_vm_count(&self) -> usize {
         self.running_vm_count
@@ -199,15 +198,15 @@ impl Checker {
 
     /// Checks that a committed command allows this host to stop a running guest, or to remove anything of the VM.
     pub(crate) fn check_stop(&mut self, host: HostUid, vm: VmUid, restart_count: u64, is_removal: bool) {
-        let nothing = VmCommands::default();
-        let words = self.vm_commands.get(&vm).unwrap_or(&nothing);
-        let may_end = words.deleted_on.contains(&host)
-            || (!is_removal && (words.was_halted || words.requested_restarts > restart_count));
-        if !may_end {
-            let what = if is_removal { "removed" } else { "stopped" };
+        let no_commands = VmCommands::default();
+        let commands = self.vm_commands.get(&vm).unwrap_or(&no_commands);
+        let is_allowed = commands.deleted_on.contains(&host)
+            || (!is_removal && (commands.was_halted || commands.requested_restarts > restart_count));
+        if !is_allowed {
+            let description = if is_removal { "removed" } else { "stopped" };
             self.record_violation(
                 "absence is not a command",
-                format_args!("{vm} is {what} on {host} without a committed command"),
+                format_args!("{vm} is {description} on {host} without a committed command"),
             );
         }
     }
@@ -243,12 +242,12 @@ impl Checker {
         batch: &Batch,
         answers: &[CommandAnswer],
         changes: &[Change],
-        is_there: impl Fn(HostUid, VmUid) -> Option<&'static str>,
+        leftover_on: impl Fn(HostUid, VmUid) -> Option<&'static str>,
     ) {
         for (command, answer) in batch.commands.iter().zip(answers) {
             self.count_event(EventGroup::Command, command.body.name());
-            if let Err(why) = &answer.result {
-                self.count_event(EventGroup::Rejection, tally::rejection_name(why));
+            if let Err(reason) = &answer.result {
+                self.count_event(EventGroup::Rejection, tally::rejection_name(reason));
             }
             match &command.body {
                 Body::DeleteVm { vm, .. } => drop(self.requested_deletions.insert(*vm)),
@@ -259,7 +258,6 @@ impl Checker {
                     }
                 }
                 Body::ConfirmDead { host, .. } if answer.result.is_ok() => drop(self.confirmed_dead.insert(*host)),
-                Body::RemoveHost { .. } => self.has_removed_host |= answer.result.is_ok(),
                 _ => {}
             }
             if let Some(key) = command.request {
@@ -281,7 +279,7 @@ impl Checker {
                 self.vm_commands.entry(VmUid(volume.meta.uid)).or_default().deleted_on.insert(host);
             }
             if let ObjectVersions::Vm { before, after } = &change.object {
-                self.check_vm_change(change, incarnation, before.as_deref(), after.as_deref(), &is_there);
+                self.check_vm_change(change, incarnation, before.as_deref(), after.as_deref(), &leftover_on);
             }
         }
         self.confirmed_dead.clear();
@@ -311,9 +309,9 @@ impl Checker {
         if is_transient_rejection(answer) {
             return;
         }
-        let is_true = self.first_answers.get(&key).is_none_or(|(_, first)| first == answer);
+        let is_same = self.first_answers.get(&key).is_none_or(|(_, first)| first == answer);
         let is_known = self.first_answers.contains_key(&key) || answer.result.is_err();
-        if !is_true || !is_known {
+        if !is_same || !is_known {
             self.record_violation(
                 "acknowledged changes are kept",
                 format_args!("a client received {answer:?} to {}, which differs from the committed result", key.0),
@@ -334,19 +332,19 @@ impl Checker {
         incarnation: Incarnation,
         before: Option<&berth_model::vm::Vm>,
         after: Option<&berth_model::vm::Vm>,
-        is_there: &impl Fn(HostUid, VmUid) -> Option<&'static str>,
+        leftover_on: &impl Fn(HostUid, VmUid) -> Option<&'static str>,
     ) {
         let Some(vm) = after.or(before).map(berth_model::vm::Vm::uid) else { return };
         if let Some(after) = after {
-            let words = self.vm_commands.entry(vm).or_default();
-            words.was_halted |= after.effective_run_strategy() == RunStrategy::Halted;
-            words.was_paused |= after.power.paused;
-            if !words.run_strategies.contains(&after.spec.run) {
-                words.run_strategies.push(after.spec.run);
+            let commands = self.vm_commands.entry(vm).or_default();
+            commands.was_halted |= after.effective_run_strategy() == RunStrategy::Halted;
+            commands.was_paused |= after.power.paused;
+            if !commands.run_strategies.contains(&after.spec.run) {
+                commands.run_strategies.push(after.spec.run);
             }
-            words.requested_restarts = words.requested_restarts.max(after.restart_count);
-            if let Some(held) = after.assignment.as_ref().filter(|_| after.meta.is_deleting()) {
-                words.deleted_on.insert(held.host);
+            commands.requested_restarts = commands.requested_restarts.max(after.restart_count);
+            if let Some(assignment) = after.assignment.as_ref().filter(|_| after.meta.is_deleting()) {
+                commands.deleted_on.insert(assignment.host);
             }
         } else if !self.requested_deletions.contains(&vm) {
             self.record_violation("acknowledged changes are kept", format_args!("{vm} disappeared without a request"));
@@ -365,10 +363,10 @@ impl Checker {
         let Some(old) = old.filter(|old| new.is_none_or(|new| new.host != old.host)) else { return };
         if self.confirmed_dead.contains(&old.host) || self.moved_vms.contains(&vm) {
             self.vm_commands.entry(vm).or_default().deleted_on.insert(old.host);
-        } else if let Some(what) = is_there(old.host, vm) {
+        } else if let Some(description) = leftover_on(old.host, vm) {
             self.record_violation(
                 "bookings stay until the host reports the VM gone",
-                format_args!("{vm} lost its placement on {}, where {what}", old.host),
+                format_args!("{vm} lost its placement on {}, where {description}", old.host),
             );
         }
     }
@@ -388,14 +386,14 @@ impl Checker {
         }
     }
 
-    pub(crate) fn check_report_order(&mut self, said: ReportPosition) {
-        let now = (said.connection, said.number);
-        let last = self.last_applied_reports.entry(said.host).or_default();
+    pub(crate) fn check_report_order(&mut self, position: ReportPosition) {
+        let now = (position.connection, position.number);
+        let last = self.last_applied_reports.entry(position.host).or_default();
         if *last >= now {
             let last = *last;
             self.record_violation(
                 "reports are applied in order",
-                format_args!("host {}: report {now:?} is applied after {last:?} (connection, number)", said.host),
+                format_args!("host {}: report {now:?} is applied after {last:?} (connection, number)", position.host),
             );
         } else {
             *last = now;

@@ -76,15 +76,7 @@ impl Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            histories,
-            events,
-            virtual_millis,
-            max_convergence_ms: slowest,
-            event_counts: tally,
-            failures,
-            took,
-        } = self;
+        let Self { histories, events, virtual_millis, max_convergence_ms, event_counts, failures, took } = self;
         let hours = virtual_millis / 3_600_000;
         writeln!(
             f,
@@ -92,10 +84,10 @@ impl fmt::Display for Summary {
              converged at most {} virtual s after the last fault",
             took.as_secs_f64(),
             failures.len(),
-            tally.sum(EventGroup::Fault),
-            slowest.div_ceil(1000)
+            event_counts.sum(EventGroup::Fault),
+            max_convergence_ms.div_ceil(1000)
         )?;
-        tally.fmt(f)
+        event_counts.fmt(f)
     }
 }
 
@@ -103,9 +95,9 @@ impl fmt::Display for Summary {
 pub fn replay_command(seed: u64, variant: Variant) -> String {
     use clap::ValueEnum;
     let bug = variant.injected_bug.and_then(|bug| bug.to_possible_value());
-    let plant = bug.map(|bug| format!(" --plant {}", bug.get_name())).unwrap_or_default();
+    let injected_bug = bug.map(|bug| format!(" --plant {}", bug.get_name())).unwrap_or_default();
     let scope = if variant.scope == Scope::Vms { " --scope vms" } else { "" };
-    format!("./x sim replay --seed {seed}{scope}{plant} -v")
+    format!("./x sim replay --seed {seed}{scope}{injected_bug} -v")
 }
 
 /// Runs one history. A panic counts as its failure.
@@ -121,25 +113,25 @@ pub fn run_history(seed: u64, variant: Variant, is_verbose: bool) -> Outcome {
     })
 }
 
-pub fn run(order: RunArgs) -> Summary {
-    let began = Instant::now();
-    let enough = if order.variant.injected_bug.is_some() { 1 } else { MAX_FAILURES };
-    let work = Mutex::new((order.first_seed, Summary::default()));
-    let until = order.first_seed.saturating_add(order.histories);
+pub fn run(args: RunArgs) -> Summary {
+    let started = Instant::now();
+    let max_failures = if args.variant.injected_bug.is_some() { 1 } else { MAX_FAILURES };
+    let work = Mutex::new((args.first_seed, Summary::default()));
+    let until = args.first_seed.saturating_add(args.histories);
     std::thread::scope(|scope| {
-        for _ in 0..order.jobs.max(1) {
+        for _ in 0..args.jobs.max(1) {
             scope.spawn(|| {
                 loop {
                     let seed = {
                         let mut work = work.lock().unwrap_or_else(PoisonError::into_inner);
                         let (next, summary) = &mut *work;
-                        if *next >= until || summary.failures.len() >= enough {
+                        if *next >= until || summary.failures.len() >= max_failures {
                             return;
                         }
                         *next += 1;
                         *next - 1
                     };
-                    let outcome = run_history(seed, order.variant, false);
+                    let outcome = run_history(seed, args.variant, false);
                     work.lock().unwrap_or_else(PoisonError::into_inner).1.add(outcome);
                 }
             });
@@ -147,6 +139,6 @@ pub fn run(order: RunArgs) -> Summary {
     });
     let (_, mut summary) = work.into_inner().unwrap_or_else(PoisonError::into_inner);
     summary.failures.sort_by_key(|outcome| outcome.seed);
-    summary.took = began.elapsed();
+    summary.took = started.elapsed();
     summary
 }

@@ -81,11 +81,11 @@ pub fn run(seed: u64, Variant { scope, injected_bug }: Variant, is_verbose: bool
         }
     }
     world.schedule_at(CONVERGENCE_CHECK_INTERVAL, Event::CheckConvergence);
-    let mut verdict =
+    let mut convergence =
         ConvergenceCheck { faults_end_at: plan.faults_end_at, stable_since: None, relapses: 0, converged_after: None };
     let mut steps = 0_u64;
     loop {
-        let is_look = world.is_convergence_check_next();
+        let is_check = world.is_convergence_check_next();
         if !world.advance() {
             break;
         }
@@ -93,7 +93,7 @@ pub fn run(seed: u64, Variant { scope, injected_bug }: Variant, is_verbose: bool
         if steps.is_multiple_of(EVENTS_PER_INVARIANT_CHECK) {
             check_cluster_state(&mut world);
         }
-        if world.checker.violation.is_some() || is_look && verdict.check_whether_finished(&mut world) {
+        if world.checker.violation.is_some() || is_check && convergence.check_whether_finished(&mut world) {
             break;
         }
     }
@@ -105,7 +105,7 @@ pub fn run(seed: u64, Variant { scope, injected_bug }: Variant, is_verbose: bool
         seed,
         events: world.checker.events,
         lasted: world.now,
-        converged_after: verdict.converged_after,
+        converged_after: convergence.converged_after,
         trace_digest: world.checker.trace_digest(),
         failure: world.checker.violation.take(),
         event_counts: std::mem::take(&mut world.checker.event_counts),
@@ -141,12 +141,12 @@ impl ConvergenceCheck {
         if (now / CONVERGENCE_CHECK_INTERVAL).is_multiple_of(3) {
             world.act_as_operator(self.faults_end_at);
         }
-        let still = world.progress_mark();
+        let mark = world.progress_mark();
         match (self.stable_since, world.unconverged_reason()) {
-            (Some((since, before)), None) if before == still => return now - since >= MIN_STABLE_TIME,
-            (Some(_), unsettled) => {
+            (Some((since, before)), None) if before == mark => return now - since >= MIN_STABLE_TIME,
+            (Some(_), unconverged_reason) => {
                 self.relapses += 1;
-                self.stable_since = unsettled.is_none().then_some((now, still));
+                self.stable_since = unconverged_reason.is_none().then_some((now, mark));
                 if self.relapses > MAX_RELAPSES {
                     world.checker.record_violation(
                         "the cluster becomes stable",
@@ -156,11 +156,11 @@ impl ConvergenceCheck {
             }
             (None, None) => {
                 self.converged_after.get_or_insert(now - self.faults_end_at);
-                self.stable_since = Some((now, still));
+                self.stable_since = Some((now, mark));
             }
-            (None, Some(why)) => {
+            (None, Some(reason)) => {
                 if now > self.faults_end_at + CONVERGENCE_TIMEOUT {
-                    world.checker.record_violation("the cluster converges", format_args!("{why}"));
+                    world.checker.record_violation("the cluster converges", format_args!("{reason}"));
                 }
             }
         }

@@ -55,8 +55,8 @@ struct VariantOptions {
 }
 
 impl From<VariantOptions> for Variant {
-    fn from(VariantOptions { scope, plant }: VariantOptions) -> Self {
-        Self { scope, injected_bug: plant }
+    fn from(options: VariantOptions) -> Self {
+        Self { scope: options.scope, injected_bug: options.plant }
     }
 }
 
@@ -124,8 +124,8 @@ fn main() -> Result<ExitCode> {
             write!(out, "{}", outcome.event_counts)?;
             outcome.failure.into_iter().collect()
         }
-        Some(Command::Outage { order, json }) => {
-            let report = outage::run(&order)?;
+        Some(Command::Outage { order: args, json }) => {
+            let report = outage::run(&args)?;
             if json {
                 writeln!(out, "{}", serde_json::to_string(&report)?)?;
             } else {
@@ -142,11 +142,11 @@ fn main() -> Result<ExitCode> {
 
 fn run_large_simulation(large: &ScaleOptions) -> Result<Vec<String>> {
     let &ScaleOptions { hosts, vms, seed, faults, json } = large;
-    let mut talk = std::io::stderr();
+    let mut stderr = std::io::stderr();
     let report = scale::run(scale::ScaleArgs { hosts, vms, seed, faults }, |running, second| {
         if second.is_multiple_of(10) {
             // Continue if standard error is closed.
-            let _ = writeln!(talk, "{second:>5} virtual s: {running} of {vms} VMs run");
+            let _ = writeln!(stderr, "{second:>5} virtual s: {running} of {vms} VMs run");
         }
     })?;
     let mut out = std::io::stdout();

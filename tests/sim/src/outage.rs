@@ -69,13 +69,13 @@ pub struct Report {
 }
 
 /// Loads the backup and computes the effects of the outage.
-pub fn run(order: &OutageArgs) -> Result<Report> {
-    let path = order.backup.display();
-    let file = File::open(&order.backup).with_context(|| format!("cannot open the backup {path}"))?;
+pub fn run(args: &OutageArgs) -> Result<Report> {
+    let path = args.backup.display();
+    let file = File::open(&args.backup).with_context(|| format!("cannot open the backup {path}"))?;
     let (head, view) = backup::read(BufReader::new(file)).with_context(|| {
         format!("cannot read the backup {path}; create a new one, or, if a newer release wrote it, use that release")
     })?;
-    Ok(Report { cluster: head.cluster, ..report_outage(&view, &find_failed_hosts(&view, &order.failing)?) })
+    Ok(Report { cluster: head.cluster, ..report_outage(&view, &find_failed_hosts(&view, &args.failing)?) })
 }
 
 /// Finds the failed hosts. An unknown name is an error, because an outage of no host would look harmless.
@@ -86,11 +86,11 @@ fn find_failed_hosts(view: &Cluster, FailedHosts { host, rack, zone }: &FailedHo
             let mut found = view.hosts.values().filter(|host| host.topology_domain(&domain) == Some(name)).peekable();
             let is_known = found.peek().is_some();
             lost.extend(found.map(|host| host.uid()));
-            let there: BTreeSet<_> = view.hosts.values().filter_map(|host| host.topology_domain(&domain)).collect();
-            let more = if there.len() > MAX_LISTED { " and others" } else { "" };
-            let there = there.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
-            let there = if there.is_empty() { "none".to_owned() } else { there };
-            ensure!(is_known, "the cluster has no {domain} {name:?}; known: {there}{more}");
+            let existing: BTreeSet<_> = view.hosts.values().filter_map(|host| host.topology_domain(&domain)).collect();
+            let more = if existing.len() > MAX_LISTED { " and others" } else { "" };
+            let existing = existing.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
+            let existing = if existing.is_empty() { "none".to_owned() } else { existing };
+            ensure!(is_known, "the cluster has no {domain} {name:?}; known: {existing}{more}");
         }
     }
     Ok(lost)
@@ -112,11 +112,12 @@ fn report_outage(view: &Cluster, lost: &BTreeSet<HostUid>) -> Report {
         for (_, refusal) in refusals {
             *counts.entry(refusal.to_string()).or_default() += 1;
         }
-        let mut why: Vec<_> = counts.into_iter().collect();
-        why.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        let mut reason: Vec<_> = counts.into_iter().collect();
+        reason.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         let checked = refusals.len();
-        let why = why.into_iter().map(|(why, count)| format!("{count} of {checked} hosts checked: {why}")).collect();
-        UnplacedVm { vm: vm(uid), why }
+        let reason =
+            reason.into_iter().map(|(reason, count)| format!("{count} of {checked} hosts checked: {reason}")).collect();
+        UnplacedVm { vm: vm(uid), why: reason }
     });
     Report {
         cluster: String::new(),
@@ -147,15 +148,15 @@ impl fmt::Display for Report {
         if !homeless.is_empty() {
             writeln!(f, "{} VMs cannot be placed:", homeless.len())?;
         }
-        for UnplacedVm { vm, why } in homeless.iter().take(MAX_LISTED) {
-            writeln!(f, "  {vm}: {}", why.first().map_or("no host remains", String::as_str))?;
+        for UnplacedVm { vm, why: reason } in homeless.iter().take(MAX_LISTED) {
+            writeln!(f, "  {vm}: {}", reason.first().map_or("no host remains", String::as_str))?;
         }
         write_omitted_count(f, homeless.len(), "VMs")
     }
 }
 
-fn write_omitted_count(f: &mut fmt::Formatter<'_>, all: usize, what: &str) -> fmt::Result {
-    if all > MAX_LISTED { writeln!(f, "  and {} more {what}; --json lists all", all - MAX_LISTED) } else { Ok(()) }
+fn write_omitted_count(f: &mut fmt::Formatter<'_>, all: usize, noun: &str) -> fmt::Result {
+    if all > MAX_LISTED { writeln!(f, "  and {} more {noun}; --json lists all", all - MAX_LISTED) } else { Ok(()) }
 }
 
 #[cfg(test)]

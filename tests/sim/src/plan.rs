@@ -221,7 +221,7 @@ impl Plan {
     /// Derives the history of a seed.
     pub(crate) fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let heal = rng.within(50_000..90_000);
+        let faults_end_at = rng.within(50_000..90_000);
         let mut faults = Vec::new();
         // In 4 % of the histories, two hosts with the same name start together.
         if rng.chance(4) {
@@ -238,29 +238,29 @@ impl Plan {
         }
         // One history in four begins with a fault, before the cluster has an ID and knows any host.
         let mut at = if rng.chance(25) { rng.within(0..1500) } else { rng.within(4000..12_000) };
-        while at < heal - 2000 {
+        while at < faults_end_at - 2000 {
             let kind = rng.pick_weighted(&FaultKind::ALL);
-            let lasts = rng.within(kind.duration_range()).min(heal - at);
-            faults.push(Fault { starts_at: at, duration: lasts, kind, target_selector: rng.next_u64() });
+            let duration = rng.within(kind.duration_range()).min(faults_end_at - at);
+            faults.push(Fault { starts_at: at, duration, kind, target_selector: rng.next_u64() });
             at += rng.within(300..9000);
         }
         // In most histories with a restore, an old controller is started again later.
         let restored = faults.iter().find(|fault| fault.kind == FaultKind::Restore).map(|fault| fault.starts_at);
-        if let Some(restored) = restored.filter(|restored| restored + 32_000 < heal)
+        if let Some(restored) = restored.filter(|restored| restored + 32_000 < faults_end_at)
             && rng.chance(70)
         {
-            let (kind, whom) = (FaultKind::ZombieController, rng.next_u64());
-            let at = rng.within(restored + 12_000..heal - 15_000);
+            let (kind, target_selector) = (FaultKind::ZombieController, rng.next_u64());
+            let at = rng.within(restored + 12_000..faults_end_at - 15_000);
             faults.push(Fault {
                 starts_at: at,
-                duration: rng.within(kind.duration_range()).min(heal - at),
+                duration: rng.within(kind.duration_range()).min(faults_end_at - at),
                 kind,
-                target_selector: whom,
+                target_selector,
             });
         }
         faults.sort_by_key(|fault| fault.starts_at);
         let operations = MIN_EVENTS + rng.index(60);
-        let mut operations: Vec<_> = (0..operations).map(|_| rng.within(50..heal)).collect();
+        let mut operations: Vec<_> = (0..operations).map(|_| rng.within(50..faults_end_at)).collect();
         // Some requests come before the cluster has its ID.
         operations.extend((0..3).map(|_| rng.within(2..40)));
         operations.sort_unstable();
@@ -275,9 +275,9 @@ impl Plan {
             commit_latency: commit.0..commit.1,
             disk_latency: disk.0..disk.1,
             request_times: operations,
-            storage_request_times: (0..STORAGE_REQUESTS).map(|_| side_rng.within(2000..heal)).collect(),
+            storage_request_times: (0..STORAGE_REQUESTS).map(|_| side_rng.within(2000..faults_end_at)).collect(),
             faults,
-            faults_end_at: heal,
+            faults_end_at,
             rng: rng.fork(),
             side_rng,
         }

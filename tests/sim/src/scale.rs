@@ -73,9 +73,9 @@ const INVARIANT_CHECK_INTERVAL: u64 = 60_000;
 const CONVERGENCE_CHECK_INTERVAL: u64 = 1000;
 
 /// Runs a large simulation. Calls `progress` from time to time with the number of running VMs and the virtual time in seconds.
-pub fn run(order: ScaleArgs, mut progress: impl FnMut(usize, u64)) -> Result<Report> {
-    let began = Instant::now();
-    let ScaleArgs { hosts, vms, seed, faults } = order;
+pub fn run(args: ScaleArgs, mut progress: impl FnMut(usize, u64)) -> Result<Report> {
+    let started = Instant::now();
+    let ScaleArgs { hosts, vms, seed, faults } = args;
     let mut rng = Rng::new(seed);
     let settings = Settings {
         machines: vec![specs::large_machine(); hosts],
@@ -87,25 +87,26 @@ pub fn run(order: ScaleArgs, mut progress: impl FnMut(usize, u64)) -> Result<Rep
         is_verbose: false,
         is_thorough: false,
     };
-    let asked_within = 2000 + vms as u64 * 1000 / CREATED_VMS_PER_SECOND;
+    let requests_end_at = 2000 + vms as u64 * 1000 / CREATED_VMS_PER_SECOND;
     let faults = match faults {
         Faults::None => Vec::new(),
-        Faults::Default => default_faults(&mut rng, asked_within + 30_000),
+        Faults::Default => default_faults(&mut rng, requests_end_at + 30_000),
     };
-    let healed = faults.iter().map(|fault| fault.starts_at + fault.duration).max().unwrap_or(0).max(asked_within);
+    let faults_end_at =
+        faults.iter().map(|fault| fault.starts_at + fault.duration).max().unwrap_or(0).max(requests_end_at);
     let mut world =
         World::new(settings, (rng.fork(), Rng::for_purpose(seed, 1)), Clients::new(rng.fork(), vms), faults);
     // The slowest operation is the start of a guest (50 to 1500 ms), so the first hosts are ready before the first VM is created.
     world.schedule_at(CONVERGENCE_CHECK_INTERVAL, Event::CheckConvergence);
-    let (mut asked, mut next_audit, mut steps) = (0_usize, INVARIANT_CHECK_INTERVAL, 0_u64);
-    let mut is_settled = false;
-    while world.checker.violation.is_none() && !is_settled {
-        let is_look = world.is_convergence_check_next();
+    let (mut requested_vms, mut next_audit, mut steps) = (0_usize, INVARIANT_CHECK_INTERVAL, 0_u64);
+    let mut has_converged = false;
+    while world.checker.violation.is_none() && !has_converged {
+        let is_check = world.is_convergence_check_next();
         if !world.advance() {
             break;
         }
         steps += 1;
-        if !is_look {
+        if !is_check {
             continue;
         }
         world.schedule_after(CONVERGENCE_CHECK_INTERVAL, Event::CheckConvergence);
@@ -119,29 +120,31 @@ pub fn run(order: ScaleArgs, mut progress: impl FnMut(usize, u64)) -> Result<Rep
         }
         let due =
             usize::try_from(world.now.saturating_sub(2000) * CREATED_VMS_PER_SECOND / 1000).unwrap_or(vms).min(vms);
-        while asked < due {
-            let request = specs::large_vm(&mut rng, asked);
+        while requested_vms < due {
+            let request = specs::large_vm(&mut rng, requested_vms);
             // Distribute the requests over the second.
             world.submit_later(rng.within(0..CONVERGENCE_CHECK_INTERVAL), Operation::CreateVm(Box::new(request)));
-            asked += 1;
+            requested_vms += 1;
         }
         progress(world.checker.running_vm_count(), world.now / 1000);
         if world.now >= next_audit {
             next_audit += INVARIANT_CHECK_INTERVAL;
             check_cluster_state(&mut world);
         }
-        if world.now > healed && asked == vms && world.checker.running_vm_count() == vms {
+        if world.now > faults_end_at && requested_vms == vms && world.checker.running_vm_count() == vms {
             world.are_faults_over = true;
-            is_settled = world.unconverged_reason().is_none();
+            has_converged = world.unconverged_reason().is_none();
         }
-        if world.now > healed + CONVERGENCE_TIMEOUT {
-            let why = world.unconverged_reason().unwrap_or_default();
+        if world.now > faults_end_at + CONVERGENCE_TIMEOUT {
+            let reason = world.unconverged_reason().unwrap_or_default();
             let running = world.checker.running_vm_count();
-            world.checker.record_violation("the cluster converges", format_args!("{running} of {vms} VMs run; {why}"));
+            world
+                .checker
+                .record_violation("the cluster converges", format_args!("{running} of {vms} VMs run; {reason}"));
         }
     }
     check_cluster_state(&mut world);
-    let took = began.elapsed().as_secs_f64();
+    let took = started.elapsed().as_secs_f64();
     let mut metrics = simulation_metrics(&world, steps, took)?;
     metrics.extend(workload_metrics(&world));
     Ok(Report { metrics, failure: world.checker.violation.take() })
@@ -171,11 +174,11 @@ fn metric(name: impl Into<String>, value: f64, unit: &'static str, better: &'sta
 
 #[expect(clippy::cast_precision_loss, reason = "metrics for display; none comes near 2^52")]
 fn simulation_metrics(world: &World, steps: u64, took: f64) -> Result<Vec<Metric>> {
-    let front = world.latest_state();
-    let vms = front.vms.len().max(1) as f64;
+    let state = world.latest_state();
+    let vms = state.vms.len().max(1) as f64;
     Ok(vec![
-        metric("hosts", front.hosts.len() as f64, "hosts", "higher"),
-        metric("vms", front.vms.len() as f64, "VMs", "higher"),
+        metric("hosts", state.hosts.len() as f64, "hosts", "higher"),
+        metric("vms", state.vms.len() as f64, "VMs", "higher"),
         metric("vms_running", world.checker.running_vm_count() as f64, "VMs", "higher"),
         metric("wall", took, "s", "lower"),
         metric("virtual", world.now as f64 / 1000.0, "s", "lower"),
@@ -190,37 +193,37 @@ fn simulation_metrics(world: &World, steps: u64, took: f64) -> Result<Vec<Metric
 /// Metrics about the kinds of VMs and the utilisation of the hosts.
 #[expect(clippy::cast_precision_loss, reason = "metrics for display; none comes near 2^52")]
 fn workload_metrics(world: &World) -> Vec<Metric> {
-    let front = world.latest_state();
+    let state = world.latest_state();
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
-    let (mut most, mut ruled) = (0, 0_usize);
-    for vm in front.vms.values() {
+    let (mut max_vms, mut with_rules) = (0, 0_usize);
+    for vm in state.vms.values() {
         *kinds.entry(specs::vm_kind_name(&vm.spec)).or_default() += 1;
-        ruled += usize::from(!vm.spec.rules.is_empty());
+        with_rules += usize::from(!vm.spec.rules.is_empty());
     }
     let (mut cpu, mut cpu_free, mut memory, mut memory_free) = (0_u64, 0_u64, Bytes(0), Bytes(0));
     let empty = Arc::new(HostBookings::default());
-    for host in front.hosts.values() {
+    for host in state.hosts.values() {
         let inventory = &host.inventory;
-        let held = front.bookings(host.uid()).unwrap_or(&empty);
-        most = most.max(held.vm_count());
+        let bookings = state.bookings(host.uid()).unwrap_or(&empty);
+        max_vms = max_vms.max(bookings.vm_count());
         cpu += empty.free_shared_cpu(inventory);
-        cpu_free += held.free_shared_cpu(inventory);
+        cpu_free += bookings.free_shared_cpu(inventory);
         memory = memory.saturating_add(empty.free_ordinary_memory(inventory));
-        memory_free = memory_free.saturating_add(held.free_ordinary_memory(inventory));
+        memory_free = memory_free.saturating_add(bookings.free_ordinary_memory(inventory));
         for pool in &inventory.hugepages {
             let page = pool.page.bytes().0;
             memory = memory.saturating_add(Bytes(pool.total * page));
-            let free = held.free_pages(inventory, pool.node, pool.page) * page;
+            let free = bookings.free_pages(inventory, pool.node, pool.page) * page;
             memory_free = memory_free.saturating_add(Bytes(free));
         }
     }
     let share = |part: f64, whole: f64| 100.0 * part / whole.max(1.0);
-    let all = front.vms.len() as f64;
+    let all = state.vms.len() as f64;
     let mut metrics = vec![
         metric("memory_booked", 100.0 - share(memory_free.0 as f64, memory.0 as f64), "%", "higher"),
         metric("cpu_booked", 100.0 - share(cpu_free as f64, cpu as f64), "%", "higher"),
-        metric("vms_on_the_fullest_host", most as f64, "VMs", "higher"),
-        metric("vms_with_rules", share(ruled as f64, all), "%", "higher"),
+        metric("vms_on_the_fullest_host", max_vms as f64, "VMs", "higher"),
+        metric("vms_with_rules", share(with_rules as f64, all), "%", "higher"),
     ];
     metrics.extend(
         kinds.into_iter().map(|(kind, count)| metric(format!("mix_{kind}"), share(count as f64, all), "%", "higher")),

@@ -243,7 +243,7 @@ impl EventCounts {
 
     /// Total number of events of this group.
     pub fn sum(&self, group: EventGroup) -> u64 {
-        self.0.iter().filter(|((held, _), _)| *held == group).map(|(_, count)| count).sum()
+        self.0.iter().filter(|((other_group, _), _)| *other_group == group).map(|(_, count)| count).sum()
     }
 
     /// Adds the counts of another run.
@@ -297,8 +297,8 @@ impl fmt::Display for EventCounts {
     }
 }
 
-pub(crate) const fn rejection_name(why: &Rejection) -> &'static str {
-    match why {
+pub(crate) const fn rejection_name(rejection: &Rejection) -> &'static str {
+    match rejection {
         Rejection::AlreadyBootstrapped => "AlreadyBootstrapped",
         Rejection::NotBootstrapped => "NotBootstrapped",
         Rejection::NeedsClusterVersion { .. } => "NeedsClusterVersion",
@@ -353,8 +353,8 @@ pub(crate) const fn step_name(step: &Step) -> &'static str {
     step.name()
 }
 
-pub(crate) const fn to_host_message_name(word: &ToHost) -> &'static str {
-    match word {
+pub(crate) const fn to_host_message_name(message: &ToHost) -> &'static str {
+    match message {
         ToHost::Redirect { .. } => "Redirect",
         ToHost::Refuse { .. } => "Refuse",
         ToHost::Welcome(_) => "Welcome",
@@ -367,8 +367,8 @@ pub(crate) const fn to_host_message_name(word: &ToHost) -> &'static str {
     }
 }
 
-pub(crate) const fn to_controller_message_name(word: &ToController) -> &'static str {
-    match word {
+pub(crate) const fn to_controller_message_name(message: &ToController) -> &'static str {
+    match message {
         ToController::Hello(_) => "Hello",
         ToController::Heartbeat { .. } => "Heartbeat",
         ToController::Report(_) => "Report",

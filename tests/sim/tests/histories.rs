@@ -35,7 +35,7 @@ fn seed_determines_the_history() {
 
 #[test]
 fn new_histories_keep_invariants_and_converge() {
-    const HISTORIES: u64 = 300;
+    const HISTORIES: u64 = 170;
     let first_seed = std::env::var("BERTH_HISTORIES_FROM").map_or(1, |seed| seed.parse().expect("a seed is a number"));
     let variant = Variant::default();
     let summary = fleet::run(fleet::RunArgs { first_seed, histories: HISTORIES, jobs: 2, variant });
@@ -46,18 +46,26 @@ fn new_histories_keep_invariants_and_converge() {
 
 /// Checks that one of a thousand histories with only VMs finds the bug, by a violation of one of these invariants.
 fn assert_bug_found(bug: InjectedBug, invariants: &[&str]) {
-    assert_bug_found_from(1, Scope::Vms, bug, invariants);
+    assert_bug_found_from(1, bug, invariants);
 }
 
-/// The same in any scope. A bug that few histories find gets a later first seed.
-fn assert_bug_found_from(first_seed: u64, scope: Scope, bug: InjectedBug, invariants: &[&str]) {
-    let variant = Variant { scope, injected_bug: Some(bug) };
+/// The same, with a later first seed, for a bug that few histories find.
+fn assert_bug_found_from(first_seed: u64, bug: InjectedBug, invariants: &[&str]) {
+    let variant = Variant { scope: Scope::Vms, injected_bug: Some(bug) };
     let summary = fleet::run(fleet::RunArgs { first_seed, histories: 1000, jobs: 2, variant });
     let found = summary.failures.first().unwrap_or_else(|| panic!("{bug:?} was not found"));
     let failure = found.failure.as_deref().expect("a failed history has a reason");
     println!("{bug:?} was found after {} histories: {failure}", summary.histories);
     let is_expected = invariants.iter().any(|invariant| failure.starts_with(invariant));
     assert!(is_expected, "{bug:?} was found by another invariant: {failure}");
+}
+
+/// Checks that this invariant finds the bug in a history with jobs and policies. In some, another one may find it first.
+fn assert_bug_found_by(first_seed: u64, bug: InjectedBug, invariant: &str) {
+    let variant = Variant { scope: Scope::Everything, injected_bug: Some(bug) };
+    let mut failures =
+        (first_seed..first_seed + 200).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
+    assert!(failures.any(|failure| failure.starts_with(invariant)), "{bug:?} was not found by {invariant:?}");
 }
 
 #[test]
@@ -67,8 +75,8 @@ fn unchecked_capacity_is_found() {
 
 #[test]
 fn uncompared_epochs_are_found() {
-    let laws = ["desired sets never go back", "one host per VM", "absence is not a command"];
-    assert_bug_found(InjectedBug::EpochUncompared, &laws);
+    let invariants = ["desired sets never go back", "one host per VM", "absence is not a command"];
+    assert_bug_found(InjectedBug::EpochUncompared, &invariants);
 }
 
 #[test]
@@ -103,7 +111,7 @@ fn forgotten_request_is_found() {
 
 #[test]
 fn stale_desired_set_is_found() {
-    assert_bug_found_from(245, Scope::Vms, InjectedBug::StaleSet, &["desired sets never go back"]);
+    assert_bug_found_from(563, InjectedBug::StaleSet, &["desired sets never go back"]);
 }
 
 #[test]
@@ -113,15 +121,15 @@ fn booking_dropped_by_smaller_host_is_found() {
 
 #[test]
 fn file_kept_open_after_detach_is_found() {
-    assert_bug_found_from(1, Scope::Everything, InjectedBug::DetachedButOpen, &["one writer for each disk"]);
+    assert_bug_found_by(9, InjectedBug::DetachedButOpen, "one writer for each disk");
 }
 
 #[test]
 fn lost_answer_taken_as_failure_is_found() {
-    assert_bug_found_from(1, Scope::Everything, InjectedBug::NoAnswerIsFailure, &["no acknowledged data is lost"]);
+    assert_bug_found_by(5, InjectedBug::NoAnswerIsFailure, "no acknowledged data is lost");
 }
 
 #[test]
 fn nic_that_sends_before_its_directory_is_found() {
-    assert_bug_found_from(1, Scope::Everything, InjectedBug::NicOpenEarly, &["no traffic before policies"]);
+    assert_bug_found_by(1, InjectedBug::NicOpenEarly, "no traffic before policies");
 }

@@ -21,45 +21,47 @@ use berth_state::{Batch, Body, Change, Cluster, Command, CommandAnswer, Outcome,
 use crate::bugs::InjectedBug;
 
 pub(super) fn apply_with_bug(
-    plant: InjectedBug,
+    bug: InjectedBug,
     index: u64,
     cluster: &mut Cluster,
     batch: &Batch,
 ) -> (Vec<CommandAnswer>, Vec<Change>) {
-    if plant == InjectedBug::RequestForgotten && index.is_multiple_of(7) {
+    if bug == InjectedBug::RequestForgotten && index.is_multiple_of(7) {
         cluster.idempotency_cache = IdempotencyCache::default();
     }
     let (mut answers, mut changes) = apply::apply(cluster, batch);
     for (command, answer) in batch.commands.iter().zip(&mut answers) {
-        match (plant, &command.body) {
+        match (bug, &command.body) {
             (InjectedBug::CapacityUnchecked, Body::Assign { vm, host, resources, .. }) => {
-                let refused = matches!(answer.result, Err(Rejection::DoesNotFit(_)));
-                let held = cluster.vms.get(vm).filter(|vm| refused && vm.assignment.is_none()).cloned();
-                if let Some(held) = held {
+                let is_refused = matches!(answer.result, Err(Rejection::DoesNotFit(_)));
+                let existing = cluster.vms.get(vm).filter(|vm| is_refused && vm.assignment.is_none()).cloned();
+                if let Some(existing) = existing {
                     let (host, resources, at) = (*host, resources.clone(), cluster.last_entry_time);
                     changes.extend(testing::inject_vm(cluster, command, |revision| Vm {
                         assignment: Some(Assignment { host, epoch: Epoch(revision.0), resources, at }),
                         unplaced: None,
-                        ..Vm::clone(&held)
+                        ..Vm::clone(&existing)
                     }));
                     *answer = CommandAnswer { revision: cluster.revision, result: Ok(Outcome::Vm(*vm)) };
                 }
             }
             (InjectedBug::ReleasedEarly, Body::DeleteVm { vm, .. }) => {
-                let held = cluster.vms.get(vm).filter(|vm| vm.meta.is_deleting()).cloned();
-                if let Some(gone) = held.as_deref().and_then(|held| vm_gone_report(cluster, held)) {
+                let existing = cluster.vms.get(vm).filter(|vm| vm.meta.is_deleting()).cloned();
+                if let Some(gone_report) = existing.as_deref().and_then(|existing| vm_gone_report(cluster, existing)) {
                     // Apply accepts this report only from a controller.
                     let actor = Actor { role: ActorRole::Controller, name: "leader".to_owned() };
-                    let commands = vec![Command { request: None, actor, body: gone }];
+                    let commands = vec![Command { request: None, actor, body: gone_report }];
                     changes.extend(apply::apply(cluster, &Batch { proposed_at: batch.proposed_at, commands }).1);
                 }
             }
             (InjectedBug::BookingDropped, Body::ReportHost { facts, report }) if report.inventory.is_some() => {
                 let Some(host) = cluster.hosts.get(&facts.uid).cloned() else { continue };
-                while cluster.bookings(facts.uid).is_some_and(|held| held.overbooked_reason(&host.inventory).is_some())
+                while cluster
+                    .bookings(facts.uid)
+                    .is_some_and(|existing| existing.overbooked_reason(&host.inventory).is_some())
                 {
-                    let Some(held) = cluster.vms_on(facts.uid).next().cloned() else { break };
-                    let freed = |_| Vm { assignment: None, observed: None, ..Vm::clone(&held) };
+                    let Some(existing) = cluster.vms_on(facts.uid).next().cloned() else { break };
+                    let freed = |_| Vm { assignment: None, observed: None, ..Vm::clone(&existing) };
                     changes.extend(testing::inject_vm(cluster, command, freed));
                 }
             }
@@ -71,10 +73,10 @@ pub(super) fn apply_with_bug(
 
 /// The report with which a VM's host says that the VM is gone.
 fn vm_gone_report(cluster: &Cluster, vm: &Vm) -> Option<Body> {
-    let held = vm.assignment.as_ref()?;
-    let host = cluster.hosts.get(&held.host)?;
+    let existing = vm.assignment.as_ref()?;
+    let host = cluster.hosts.get(&existing.host)?;
     let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
-    let stamp = Stamp { incarnation, epoch: held.epoch };
+    let stamp = Stamp { incarnation, epoch: existing.epoch };
     let facts = berth_state::HostFacts {
         uid: host.uid(),
         name: host.meta.name.clone(),
@@ -86,22 +88,24 @@ fn vm_gone_report(cluster: &Cluster, vm: &Vm) -> Option<Body> {
 }
 
 /// Changes a Hello so that the controller finds nothing newer in it, as if it did not compare.
-pub(super) fn clear_hello_incarnation(word: &mut ToController) {
-    if let ToController::Hello(hello) = word {
+pub(super) fn clear_hello_incarnation(message: &mut ToController) {
+    if let ToController::Hello(hello) = message {
         (hello.incarnation, hello.term) = (Incarnation(0), Term(0));
     }
 }
 
 /// Changes a message to a host so that the host acts as if it had the bug.
-pub(super) fn alter_message_to_host(plant: InjectedBug, mut word: ToHost, agent: Option<&Agent>) -> ToHost {
-    let Some(ledger) = agent.map(Agent::ledger) else { return word };
-    match (plant, &mut word) {
+pub(super) fn alter_message_to_host(bug: InjectedBug, mut message: ToHost, agent: Option<&Agent>) -> ToHost {
+    let Some(ledger) = agent.map(Agent::ledger) else { return message };
+    match (bug, &mut message) {
         (InjectedBug::AbsenceIsDelete, ToHost::DesiredSet { entries, .. }) => {
             let unmentioned: Vec<_> = ledger
                 .entries()
                 .values()
-                .filter(|held| !entries.iter().any(|entry| entry.vm() == held.vm()))
-                .map(|held| DesiredEntry::Absent(Absent { vm: held.vm(), stamp: held.stamp(), with_disk: true }))
+                .filter(|existing| !entries.iter().any(|entry| entry.vm() == existing.vm()))
+                .map(|existing| {
+                    DesiredEntry::Absent(Absent { vm: existing.vm(), stamp: existing.stamp(), with_disk: true })
+                })
                 .collect();
             entries.extend(unmentioned);
         }
@@ -113,18 +117,18 @@ pub(super) fn alter_message_to_host(plant: InjectedBug, mut word: ToHost, agent:
         }
         (InjectedBug::EpochUncompared, ToHost::DesiredSet { entries, .. } | ToHost::DesiredDelta { entries, .. }) => {
             for entry in entries {
-                let held = ledger.entries().get(&entry.vm()).map(LedgerEntry::stamp).unwrap_or_default();
+                let existing = ledger.entries().get(&entry.vm()).map(LedgerEntry::stamp).unwrap_or_default();
                 match entry {
                     DesiredEntry::Present(present) => {
-                        present.desired.stamp = present.desired.stamp.max(held);
+                        present.desired.stamp = present.desired.stamp.max(existing);
                     }
-                    DesiredEntry::Absent(absent) => absent.stamp = absent.stamp.max(held),
+                    DesiredEntry::Absent(absent) => absent.stamp = absent.stamp.max(existing),
                 }
             }
         }
         _ => {}
     }
-    word
+    message
 }
 
 /// The steps that a daemon would start from its ledger if it did not wait for a start lease.

@@ -139,8 +139,8 @@ impl World {
     /// A client sends a random request.
     pub(super) fn submit_random_operation(&mut self) {
         let member = self.clients.rng.index(MEMBER_COUNT);
-        let wish = self.random_operation(member);
-        self.submit(wish);
+        let operation = self.random_operation(member);
+        self.submit(operation);
     }
 
     /// A client sends a random request about storage or policies.
@@ -152,26 +152,26 @@ impl World {
     }
 
     /// Submits a request with a new request ID.
-    pub(crate) fn submit(&mut self, wish: Operation) {
-        self.submit_later(0, wish);
+    pub(crate) fn submit(&mut self, operation: Operation) {
+        self.submit_later(0, operation);
     }
 
     /// Submits a request after a pause in milliseconds.
-    pub(crate) fn submit_later(&mut self, pause: u64, wish: Operation) {
+    pub(crate) fn submit_later(&mut self, pause: u64, operation: Operation) {
         let now = self.wall_clock_time();
         let rng = &mut self.clients.rng;
         // Only histories have requests with unusual IDs, and only during the faults: all other requests must succeed.
         let kind = if self.settings.is_thorough && !self.are_faults_over { rng.within(0..200) } else { 200 };
-        let made = match kind {
+        let created_at = match kind {
             0 => now.plus(Millis::seconds(3600)),
             1 => Timestamp::from_millis(now.as_millis() - 25 * 3600 * 1000),
             _ => now,
         };
         let mut body = [0; 32];
         body[..8].copy_from_slice(&rng.next_u64().to_le_bytes());
-        let mut key = (kind > 3).then(|| (RequestId::from_parts(made, rng.next_u128()), body));
+        let mut key = (kind > 3).then(|| (RequestId::from_parts(created_at, rng.next_u128()), body));
         if kind < 2 {
-            key = Some((RequestId::from_parts(made, rng.next_u128()), body));
+            key = Some((RequestId::from_parts(created_at, rng.next_u128()), body));
         }
         if kind == 10
             && let Some(at) = (!self.clients.requests.is_empty()).then(|| rng.index(self.clients.requests.len()))
@@ -182,7 +182,7 @@ impl World {
         }
         let again = (kind == 11 || kind == 12).then(|| rng.within(1..3000));
         let number = self.clients.requests.len();
-        self.clients.requests.push(Request { operation: wish, key, attempts: 0, is_done: false });
+        self.clients.requests.push(Request { operation, key, attempts: 0, is_done: false });
         self.clients.pending_requests += 1;
         self.schedule_after(pause, Event::SendRequest(number));
         if let (Some(later), Some(_)) = (again, key) {
@@ -193,10 +193,10 @@ impl World {
 
     fn random_operation(&mut self, member: usize) -> Operation {
         let view = self.members[member].cluster.clone();
-        let known = self.clients.vm_name_counter;
+        let vm_count = self.clients.vm_name_counter;
         let rng = &mut self.clients.rng;
         if view.info.is_none() && rng.chance(50) {
-            return random_raw_command(rng, &view, known);
+            return random_raw_command(rng, &view, vm_count);
         }
         if !self.clients.has_requested_image && view.images.is_empty() {
             self.clients.has_requested_image = true;
@@ -205,21 +205,21 @@ impl World {
         if view.images.is_empty() && rng.chance(50) {
             return Operation::create_vm_image();
         }
-        if let Some(wish) = self.random_admin_operation(&view) {
-            return wish;
+        if let Some(operation) = self.random_admin_operation(&view) {
+            return operation;
         }
-        if let Some(wish) = self.random_volume_operation(&view).or_else(|| self.random_nic_operation(&view)) {
-            return wish;
+        if let Some(operation) = self.random_volume_operation(&view).or_else(|| self.random_nic_operation(&view)) {
+            return operation;
         }
         let rng = &mut self.clients.rng;
-        let living: Vec<_> = view.vms.values().filter(|vm| !vm.meta.is_deleting()).cloned().collect();
-        if living.len() < self.clients.vms && rng.chance(55) {
+        let existing: Vec<_> = view.vms.values().filter(|vm| !vm.meta.is_deleting()).cloned().collect();
+        if existing.len() < self.clients.vms && rng.chance(55) {
             self.clients.vm_name_counter += 1;
-            let wanted = specs::small_vm(rng, known);
-            return Operation::CreateVm(Box::new(wanted));
+            let request = specs::small_vm(rng, vm_count);
+            return Operation::CreateVm(Box::new(request));
         }
         if rng.chance(12) {
-            return random_raw_command(rng, &view, known);
+            return random_raw_command(rng, &view, vm_count);
         }
         let orphans: Vec<_> =
             view.hosts.values().flat_map(|host| host.orphans.iter().map(|orphan| (host.uid(), orphan.vm))).collect();
@@ -229,10 +229,10 @@ impl World {
             let target = orphan_target(host, vm, &view);
             return if rng.chance(50) { Operation::AdoptOrphan(target) } else { Operation::RemoveOrphan(target) };
         }
-        if living.is_empty() {
+        if existing.is_empty() {
             return Operation::create_vm_image();
         }
-        let vm = &living[rng.index(living.len())];
+        let vm = &existing[rng.index(existing.len())];
         let target = vm_target(vm);
         match rng.within(0..100) {
             0..12 => Operation::Restart(target, rng.chance(25)),
@@ -286,8 +286,8 @@ impl World {
             }
             // Some VMs that have a volume are chosen, so that volumes can be detached.
             4..11 => {
-                let having = vms.iter().find(|vm| !vm.spec.disks.is_empty());
-                let (vm, disk) = having.and_then(|vm| Some((vm, vm.spec.disks.first()?)))?;
+                let with_disk = vms.iter().find(|vm| !vm.spec.disks.is_empty());
+                let (vm, disk) = with_disk.and_then(|vm| Some((vm, vm.spec.disks.first()?)))?;
                 Operation::DetachDisk(target(vm.meta.name.to_string()), disk.name.to_string())
             }
             _ => {
@@ -304,8 +304,8 @@ impl World {
             return None;
         }
         let vm = view.vms.values().nth(rng.index(view.vms.len()))?;
-        let held: Vec<_> = vm.all_nics().map(|nic| nic.address.mac).collect();
-        let mac = rng.try_pick(&held).copied();
+        let macs: Vec<_> = vm.all_nics().map(|nic| nic.address.mac).collect();
+        let mac = rng.try_pick(&macs).copied();
         Some(match mac.filter(|_| rng.chance(50)) {
             Some(mac) => Operation::DetachNic(vm_target(vm), mac.to_string()),
             // Attaches the NIC that was just detached; this is rejected if it was not detached.
@@ -319,7 +319,7 @@ impl World {
 
     /// A request about hosts, instance types and similar objects; these are rare.
     fn random_admin_operation(&mut self, view: &Cluster) -> Option<Operation> {
-        let dark: Vec<_> = view
+        let powered_off: Vec<_> = view
             .hosts
             .values()
             .filter(|host| host.liveness != Liveness::Alive)
@@ -328,9 +328,13 @@ impl World {
             .collect();
         let all: Vec<_> = view.hosts.values().map(|host| host_target(host)).collect();
         let rng = &mut self.clients.rng;
-        if !dark.is_empty() && rng.chance(12) {
-            let dark = dark[rng.index(dark.len())].clone();
-            return Some(if rng.chance(60) { Operation::ConfirmDead(dark) } else { Operation::RemoveHost(dark) });
+        if !powered_off.is_empty() && rng.chance(12) {
+            let powered_off = powered_off[rng.index(powered_off.len())].clone();
+            return Some(if rng.chance(60) {
+                Operation::ConfirmDead(powered_off)
+            } else {
+                Operation::RemoveHost(powered_off)
+            });
         }
         if all.is_empty() || !rng.chance(6) {
             return None;
@@ -338,15 +342,15 @@ impl World {
         let host = all[rng.index(all.len())].clone();
         let number = rng.within(0..3);
         Some(match rng.within(0..14) {
-            about @ 6..10 if number == 2 => admin::project_operation(view, about),
+            kind @ 6..10 if number == 2 => admin::project_operation(view, kind),
             0..6 if number == 1 => admin::account_operation(view, rng.within(0..8)),
             0..2 if number == 2 => admin::credential_operation(view, rng.within(0..12)),
             0..6 => Operation::UpdateHost(host, Box::new(specs::random_host_change(rng))),
             6 => Operation::CreateInstanceType(format!("size-{number}"), 1 + u32::from(rng.chance(50))),
             7 => Operation::DeleteInstanceType(format!("size-{number}")),
             8 => {
-                let wishes = PreferenceSpec { smt: Some(SmtPolicy::WholeCores), ..PreferenceSpec::default() };
-                Operation::CreatePreference(format!("taste-{number}"), wishes)
+                let preference = PreferenceSpec { smt: Some(SmtPolicy::WholeCores), ..PreferenceSpec::default() };
+                Operation::CreatePreference(format!("taste-{number}"), preference)
             }
             9 => Operation::DeletePreference(format!("taste-{number}")),
             10..13 => Operation::CreateNetwork(specs::small_network()),
@@ -387,8 +391,8 @@ impl World {
                     self.checker.count_event(EventGroup::Other, "stored answer used");
                     return self.handle_answer(number, &answer);
                 }
-                Lookup::Rejected(why) => {
-                    self.checker.count_event(EventGroup::Admission, Error::from(why).code);
+                Lookup::Rejected(error) => {
+                    self.checker.count_event(EventGroup::Admission, Error::from(error).code);
                     return self.finish_request(number);
                 }
             }
@@ -397,7 +401,7 @@ impl World {
         let admitted = match (&member.cluster.info, &request.operation) {
             (_, Operation::RawCommand(body) | Operation::WithoutAccount(body)) => Ok(body.clone()),
             (None, _) => Err(Error::from(ConsensusError::NoLeader)),
-            (Some(_), wish) => admit_operation(&member.cluster, wish, random),
+            (Some(_), operation) => admit_operation(&member.cluster, operation, random),
         };
         let leader = member.leadership.leader_api.as_deref().and_then(member::member_at_address);
         match (admitted, leader) {
@@ -407,8 +411,8 @@ impl World {
                 self.schedule_after(pause, Event::RequestArrives { request: number, member: leader, body });
             }
             (Ok(_), None) => self.retry_request(number),
-            (Err(why), _) => {
-                self.checker.count_event(EventGroup::Admission, why.code);
+            (Err(error), _) => {
+                self.checker.count_event(EventGroup::Admission, error.code);
                 // The reason may be that this controller lags behind.
                 let again = !self.settings.is_thorough || self.clients.rng.chance(30);
                 if again { self.retry_request(number) } else { self.finish_request(number) }
@@ -460,11 +464,11 @@ impl World {
     fn retry_request(&mut self, number: usize) {
         let request = &self.clients.requests[number];
         // Without a request ID it must not be repeated.
-        let may = request.key.is_some()
+        let may_repeat = request.key.is_some()
             || request.attempts == 1
                 && matches!(request.operation, Operation::RawCommand(_) | Operation::WithoutAccount(_));
-        let most = if self.settings.is_thorough { MAX_ATTEMPTS } else { u32::MAX };
-        if !may || request.attempts >= most {
+        let max_attempts = if self.settings.is_thorough { MAX_ATTEMPTS } else { u32::MAX };
+        if !may_repeat || request.attempts >= max_attempts {
             return self.finish_request(number);
         }
         let pause = self.clients.rng.within(100..4000);
@@ -501,10 +505,10 @@ impl Operation {
     }
 }
 
-fn admit_operation(view: &Cluster, wish: &Operation, random: u128) -> Result<Body, Error> {
+fn admit_operation(view: &Cluster, requested: &Operation, random: u128) -> Result<Body, Error> {
     let expect = Precondition::default();
     let vm = |target: &Target| admit::find_vm(view, target).map(|vm| vm.uid());
-    Ok(match wish {
+    Ok(match requested {
         Operation::CreateVm(request) => {
             admit::create_vm(view, request, random, &MemberSealingKey { is_present: true })?
         }
@@ -535,7 +539,7 @@ fn admit_operation(view: &Cluster, wish: &Operation, random: u128) -> Result<Bod
             admit::create_instance_type(view, name, *cpus, Bytes::mib(64).0, random)?
         }
         Operation::DeleteInstanceType(name) => admit::delete_instance_type(view, name)?,
-        Operation::CreatePreference(name, wishes) => admit::create_preference(view, name, *wishes, random)?,
+        Operation::CreatePreference(name, preference) => admit::create_preference(view, name, *preference, random)?,
         Operation::DeletePreference(name) => admit::delete_preference(view, name)?,
         Operation::CreateProject(request) => admit::create_project(view, request, random)?,
         Operation::UpdateProject(target, request) => admit::update_project(view, target, request)?,

@@ -27,12 +27,12 @@ pub(crate) struct ProgressMark {
 
 /// Whether the VM's run strategy allows it to stay stopped. Written independently of the code that decides this.
 fn may_stay_stopped(vm: &Vm) -> bool {
-    let Some(seen) = &vm.observed else { return false };
+    let Some(observed) = &vm.observed else { return false };
     match vm.effective_run_strategy() {
         RunStrategy::Always => false,
         RunStrategy::Halted | RunStrategy::Once => true,
-        RunStrategy::RerunOnFailure => seen.state == DomainState::Stopped(StopReason::GuestShutdown),
-        RunStrategy::Manual => seen.restart_count >= vm.restart_count,
+        RunStrategy::RerunOnFailure => observed.state == DomainState::Stopped(StopReason::GuestShutdown),
+        RunStrategy::Manual => observed.restart_count >= vm.restart_count,
     }
 }
 
@@ -57,47 +57,51 @@ impl World {
                 self.members[late].applied_index
             ));
         }
-        let front = self.latest_state();
+        let state = self.latest_state();
         for (number, host) in self.hosts.iter().enumerate().filter(|(_, host)| !host.is_duplicate) {
             if !host.agent.as_ref().is_some_and(Agent::has_session) {
                 return Some(format!("host {number} has no session"));
             }
-            let Some(known) = front.hosts.get(&host.uid) else {
+            let Some(registered) = state.hosts.get(&host.uid) else {
                 return Some(format!("host {number} is not registered"));
             };
-            let (orphans, evictions) = (known.orphans.len(), known.evictions.len());
-            if known.liveness != Liveness::Alive || orphans + evictions > 0 {
-                let liveness = known.liveness;
+            let (orphans, evictions) = (registered.orphans.len(), registered.evictions.len());
+            if registered.liveness != Liveness::Alive || orphans + evictions > 0 {
+                let liveness = registered.liveness;
                 return Some(format!("host {number} is {liveness} with {orphans} orphans and {evictions} evictions"));
             }
             for (vm, domain) in host.machine.domains() {
-                let held = front.vms.get(vm).and_then(|vm| vm.assignment.as_ref());
-                if held.is_none_or(|held| held.host != host.uid || held.epoch != domain.spec.metadata.stamp.epoch) {
-                    let is_older = held.is_some_and(|held| held.host == host.uid);
+                let assignment = state.vms.get(vm).and_then(|vm| vm.assignment.as_ref());
+                if assignment.is_none_or(|assignment| {
+                    assignment.host != host.uid || assignment.epoch != domain.spec.metadata.stamp.epoch
+                }) {
+                    let is_older = assignment.is_some_and(|assignment| assignment.host == host.uid);
                     // An adopted guest keeps the stamp with which it was started.
                     if !is_older {
-                        return Some(format!("{vm} has a domain on host {number}, but its assignment is {held:?}"));
+                        return Some(format!(
+                            "{vm} has a domain on host {number}, but its assignment is {assignment:?}"
+                        ));
                     }
                 }
             }
         }
-        if let Some(job) = front.running_jobs().next() {
+        if let Some(job) = state.running_jobs().next() {
             return Some(format!("the job {} to {} is running", job.meta.uid, job.description));
         }
-        if let Some(object) = front.network_objects.values().find(|object| !object.is_ready()) {
+        if let Some(object) = state.network_objects.values().find(|object| !object.is_ready()) {
             return Some(format!("policy {} is not ready: {}", object.meta.name, object.observed.message));
         }
-        if let Some(unplugged) = self.find_device_mismatch() {
-            return Some(unplugged);
+        if let Some(mismatch) = self.find_device_mismatch() {
+            return Some(mismatch);
         }
-        if let Some(misplaced) = self.find_pinning_conflict() {
-            return Some(misplaced);
+        if let Some(conflict) = self.find_pinning_conflict() {
+            return Some(conflict);
         }
-        front.vms.values().find_map(|vm| {
+        state.vms.values().find_map(|vm| {
             let uid = vm.uid();
-            let phase = status::derive_vm_status(front, vm);
+            let phase = status::derive_vm_status(state, vm);
             let run = vm.effective_run_strategy();
-            let is_fine = match phase.phase {
+            let is_expected = match phase.phase {
                 VmPhase::Running => run != RunStrategy::Halted && !vm.power.paused,
                 VmPhase::Paused => run != RunStrategy::Halted && vm.power.paused,
                 VmPhase::Pending => vm.assignment.is_none() && matches!(run, RunStrategy::Halted | RunStrategy::Manual),
@@ -109,19 +113,19 @@ impl World {
                 | VmPhase::Deleting
                 | VmPhase::Unknown => false,
             };
-            if !is_fine {
-                let (said, why) = (phase.phase, phase.message);
-                return Some(format!("{uid} is {said} with strategy {run} ({:?}): {why}", vm.power));
+            if !is_expected {
+                let (shown_phase, reason) = (phase.phase, phase.message);
+                return Some(format!("{uid} is {shown_phase} with strategy {run} ({:?}): {reason}", vm.power));
             }
-            let held = vm.assignment.as_ref()?;
-            let host = self.hosts.iter().find(|host| host.uid == held.host)?;
+            let assignment = vm.assignment.as_ref()?;
+            let host = self.hosts.iter().find(|host| host.uid == assignment.host)?;
             let domain = host.machine.domains().get(&uid).map(|domain| domain.state);
-            let is_true = match phase.phase {
+            let matches_domain = match phase.phase {
                 VmPhase::Running => domain == Some(DomainState::Running),
                 VmPhase::Paused => domain != Some(DomainState::Running) && domain != Some(DomainState::Panicked),
                 _ => !host.machine.is_active(uid),
             };
-            (!is_true).then(|| format!("{uid} has the status {}, but its domain is {domain:?}", phase.phase))
+            (!matches_domain).then(|| format!("{uid} has the status {}, but its domain is {domain:?}", phase.phase))
         })
     }
 
@@ -139,42 +143,42 @@ impl World {
     /// Finds a running guest with the wrong volumes or NICs or with too few CPUs, a host with the wrong tap devices, or the
     /// file of a deleted volume.
     fn find_device_mismatch(&self) -> Option<String> {
-        let front = self.latest_state();
+        let state = self.latest_state();
         self.hosts.iter().filter(|host| !host.is_duplicate).find_map(|host| {
             let running = host.machine.domains().iter().filter(|(_, domain)| domain.state == DomainState::Running);
             let wrong =
-                running.filter_map(|(vm, domain)| Some((front.vms.get(vm)?, domain))).find_map(|(vm, domain)| {
+                running.filter_map(|(vm, domain)| Some((state.vms.get(vm)?, domain))).find_map(|(vm, domain)| {
                     let disks = vm.spec.disks.iter().map(|disk| DeviceKey::Disk(disk.volume));
                     let nics = vm.nics.iter().map(|nic| DeviceKey::Nic(nic.address.mac));
-                    let wanted: BTreeSet<_> = disks.chain(nics).collect();
+                    let expected: BTreeSet<_> = disks.chain(nics).collect();
                     let has: BTreeSet<_> = domain.spec.devices.iter().map(Device::key).collect();
                     let is_grown = domain.spec.cpus >= vm.spec.cpus && domain.spec.memory >= vm.spec.memory;
-                    let is_fine = wanted == has && vm.detaching.is_empty() && is_grown;
-                    (!is_fine).then(|| {
+                    let is_expected = expected == has && vm.detaching.is_empty() && is_grown;
+                    (!is_expected).then(|| {
                         format!(
-                            "{} has {has:?} and {} CPUs; expected {wanted:?} and {}",
+                            "{} has {has:?} and {} CPUs; expected {expected:?} and {}",
                             vm.uid(),
                             domain.spec.cpus,
                             vm.spec.cpus
                         )
                     })
                 });
-            let wanted = front.vms_on(host.uid).flat_map(|vm| vm.nics.iter().map(|nic| (vm.uid(), nic.index)));
+            let expected = state.vms_on(host.uid).flat_map(|vm| vm.nics.iter().map(|nic| (vm.uid(), nic.index)));
             // A paused guest releases a NIC only after it is resumed.
-            let held = host.machine.domains().iter().filter(|(_, domain)| domain.state == DomainState::Paused);
-            let kept = held.flat_map(|(vm, domain)| {
+            let assignment = host.machine.domains().iter().filter(|(_, domain)| domain.state == DomainState::Paused);
+            let kept = assignment.flat_map(|(vm, domain)| {
                 domain.spec.devices.iter().filter_map(|device| match device {
                     Device::Nic(_, nic) => Some((*vm, nic.index)),
                     Device::Disk(_) => None,
                 })
             });
-            let (wanted, taps): (BTreeSet<_>, _) = (wanted.chain(kept).collect(), host.machine.taps());
-            let odd =
-                (wanted != *taps).then(|| format!("host {} has the taps {taps:?}; expected {wanted:?}", host.name));
+            let (expected, taps): (BTreeSet<_>, _) = (expected.chain(kept).collect(), host.machine.taps());
+            let wrong_taps =
+                (expected != *taps).then(|| format!("host {} has the taps {taps:?}; expected {expected:?}", host.name));
             // After a restore, volumes that were created after the backup are unknown, so their files may remain.
             // The machine knows nothing of tasks, so with jobs, `find_leftover_file` checks this instead.
-            let left = host.machine.volumes().iter().find(|volume| !front.volumes.contains_key(*volume));
-            wrong.or(odd).or_else(|| {
+            let left = host.machine.volumes().iter().find(|volume| !state.volumes.contains_key(*volume));
+            wrong.or(wrong_taps).or_else(|| {
                 let left = left.filter(|_| self.restored_at == 0 && self.settings.scope == Scope::Vms)?;
                 Some(format!("the file of the deleted volume {left} is still on host {}", host.name))
             })
@@ -189,31 +193,31 @@ impl World {
                 .clone()
                 .flat_map(|(vm, domain)| domain.spec.resources.exclusive_threads().map(move |thread| (thread, *vm)))
                 .collect();
-            running.filter_map(|(vm, domain)| Some((vm, domain.spec.affinity.as_ref()?))).find_map(|(vm, floats)| {
-                let shared = floats.vcpus.iter().find_map(|thread| exclusive.get(&thread))?;
-                Some(format!("{vm} may run on the threads {}, of which some are reserved for {shared}", floats.vcpus))
+            running.filter_map(|(vm, domain)| Some((vm, domain.spec.affinity.as_ref()?))).find_map(|(vm, affinity)| {
+                let shared = affinity.vcpus.iter().find_map(|thread| exclusive.get(&thread))?;
+                Some(format!("{vm} may run on the threads {}, of which some are reserved for {shared}", affinity.vcpus))
             })
         })
     }
 
     /// Does what only operators may decide: adopts or removes orphans, and uncordons hosts.
     pub(crate) fn act_as_operator(&mut self, faults_ended_at: u64) {
-        let front = self.latest_state().clone();
+        let state = self.latest_state().clone();
         // The VM was paused when it was adopted; the cluster does not resume it by itself.
-        let is_held = |vm: &&std::sync::Arc<Vm>| {
-            !vm.power.paused && vm.observed.as_ref().is_some_and(|seen| seen.state == DomainState::Paused)
+        let is_paused_without_request = |vm: &&std::sync::Arc<Vm>| {
+            !vm.power.paused && vm.observed.as_ref().is_some_and(|observed| observed.state == DomainState::Paused)
         };
-        for vm in front.vms.values().filter(is_held) {
+        for vm in state.vms.values().filter(is_paused_without_request) {
             self.submit(Operation::Resume(Target { name: vm.meta.name.to_string(), ..Target::default() }));
         }
         // An unplaced VM may wait for the host of its volumes, which may be full or have another identity now.
-        for vm in front.vms.values().filter(|vm| vm.assignment.is_none()) {
+        for vm in state.vms.values().filter(|vm| vm.assignment.is_none()) {
             for disk in &vm.spec.disks {
                 let target = Target { name: vm.meta.name.to_string(), ..Target::default() };
                 self.submit(Operation::DetachDisk(target, disk.name.to_string()));
             }
             // A boot disk cannot be detached, so the operator gives up a VM that has long waited for the host of its disk.
-            let is_bound = front
+            let is_bound = state
                 .volumes
                 .get(&VolumeUid(vm.meta.uid))
                 .is_some_and(|boot_disk| boot_disk.host.or(boot_disk.storage.next_host).is_some());
@@ -221,7 +225,7 @@ impl World {
                 self.submit(Operation::DeleteVm(Target { name: vm.meta.name.to_string(), ..Target::default() }));
             }
         }
-        for host in front.hosts.values() {
+        for host in state.hosts.values() {
             if host.spec.cordoned || !host.spec.taints.is_empty() {
                 let target = HostTarget { name: host.meta.name.to_string(), ..HostTarget::default() };
                 let remove_taints = host.spec.taints.iter().map(|taint| (taint.key.clone(), None)).collect();
@@ -229,22 +233,22 @@ impl World {
                 self.submit(Operation::UpdateHost(target, Box::new(open)));
             }
             for orphan in &host.orphans {
-                let known = front.vms.get(&orphan.vm);
-                let berth = known.and_then(|vm| vm.assignment.as_ref()).map(|held| held.host);
-                if berth == Some(host.uid()) {
+                let registered = state.vms.get(&orphan.vm);
+                let assigned_host = registered.and_then(|vm| vm.assignment.as_ref()).map(|assignment| assignment.host);
+                if assigned_host == Some(host.uid()) {
                     continue;
                 }
                 let (name, vm) = (host.meta.name.to_string(), orphan.vm.to_string());
                 let target = OrphanTarget { host: name, vm_uid: vm, ..OrphanTarget::default() };
-                let wish = match (known, self.rng.within(0..10)) {
-                    _ if berth.is_some() => Operation::RemoveOrphan(target),
+                let operation = match (registered, self.rng.within(0..10)) {
+                    _ if assigned_host.is_some() => Operation::RemoveOrphan(target),
                     (None, 0..5) | (Some(_), 0..8) => Operation::AdoptOrphan(target),
                     (None, _) => Operation::RemoveOrphan(target),
-                    (Some(known), _) => {
-                        Operation::DeleteVm(Target { name: known.meta.name.to_string(), ..Target::default() })
+                    (Some(registered), _) => {
+                        Operation::DeleteVm(Target { name: registered.meta.name.to_string(), ..Target::default() })
                     }
                 };
-                self.submit(wish);
+                self.submit(operation);
             }
         }
     }

@@ -33,9 +33,9 @@ impl World {
     /// Stores a backup for a later restore. Skipped while a host is not registered yet: after a restore, the cluster could not
     /// wait for that host's report.
     pub(crate) fn back_up(&mut self) {
-        let front = self.latest_state();
-        let knows_all = self.hosts.iter().all(|host| host.is_duplicate || front.hosts.contains_key(&host.uid));
-        if front.info.is_some() && knows_all {
+        let state = self.latest_state();
+        let knows_all = self.hosts.iter().all(|host| host.is_duplicate || state.hosts.contains_key(&host.uid));
+        if state.info.is_some() && knows_all {
             let cluster = self.latest_state().clone();
             let applied = self.members[..MEMBER_COUNT].iter().map(|member| member.applied_index).max().unwrap_or(0);
             self.backups.push((applied, cluster));
@@ -47,10 +47,10 @@ impl World {
 
     pub(super) fn start_fault(&mut self, number: usize) {
         let fault = self.faults[number];
-        let Some(struck) = self.inject(fault) else { return };
+        let Some(active) = self.inject(fault) else { return };
         self.checker.count_event(EventGroup::Fault, fault.kind.name());
-        self.checker.record_event(format_args!("FAULT {} for {} ms: {struck:?}", fault.kind.name(), fault.duration));
-        self.active_faults.insert(number, struck);
+        self.checker.record_event(format_args!("FAULT {} for {} ms: {active:?}", fault.kind.name(), fault.duration));
+        self.active_faults.insert(number, active);
         self.schedule_after(fault.duration, Event::EndFault(number));
     }
 
@@ -118,9 +118,9 @@ impl World {
             }
             FaultKind::ClockStep => {
                 let hour = 3_600_000;
-                let by = self.rng.try_pick(&[-26 * hour, -hour, -20_000, 20_000, hour / 4, 30 * hour]).copied()?;
-                self.members[some_member].skew += by;
-                ActiveFault::Clock(some_member, by)
+                let offset = self.rng.try_pick(&[-26 * hour, -hour, -20_000, 20_000, hour / 4, 30 * hour]).copied()?;
+                self.members[some_member].skew += offset;
+                ActiveFault::Clock(some_member, offset)
             }
             FaultKind::DuplicateHost => {
                 let host = self.victim(fault)?;
@@ -128,8 +128,8 @@ impl World {
                     return None;
                 }
                 let (name, shape): (Name, _) = (self.hosts[host].name.clone(), self.hosts[host].hardware);
-                let twin = self.install_host(name, shape, true);
-                ActiveFault::Duplicate(host, twin)
+                let duplicate = self.install_host(name, shape, true);
+                ActiveFault::Duplicate(host, duplicate)
             }
             FaultKind::Restore => self.restore()?,
             FaultKind::ZombieController => self.start_zombie(some_member)?,
@@ -182,7 +182,7 @@ impl World {
                     || self
                         .active_faults
                         .values()
-                        .any(|struck| matches!(struck, ActiveFault::Data(held, ..) if *held == number))
+                        .any(|other| matches!(other, ActiveFault::Data(affected, ..) if *affected == number))
                 {
                     return None;
                 }
@@ -206,8 +206,8 @@ impl World {
                 self.power_up(number);
             }
             FaultKind::DomainsLost => {
-                let known: Vec<_> = host.machine.domains().keys().copied().collect();
-                for vm in known {
+                let defined: Vec<_> = host.machine.domains().keys().copied().collect();
+                for vm in defined {
                     if self.rng.chance(40) {
                         self.change_domain(number, vm, |machine| machine.lose_domain(vm));
                     }
@@ -215,13 +215,13 @@ impl World {
                 self.checker.clear_clean_shutdowns(Some(number));
             }
             FaultKind::GuestCrash | FaultKind::GuestShutdown | FaultKind::GuestPanic => {
-                let known: Vec<_> = host.machine.domains().keys().copied().collect();
-                let active: Vec<_> = known.into_iter().filter(|vm| host.machine.is_active(*vm)).collect();
+                let defined: Vec<_> = host.machine.domains().keys().copied().collect();
+                let active: Vec<_> = defined.into_iter().filter(|vm| host.machine.is_active(*vm)).collect();
                 let vm = self.rng.try_pick(&active).copied()?;
                 let domain = &self.hosts[number].machine.domains()[&vm];
                 let (state, stamp, run) =
                     (domain.state, domain.spec.metadata.stamp, domain.spec.metadata.restart_count);
-                let is_noted = self.has_recorded_run(number, vm);
+                let is_recorded = self.has_recorded_run(number, vm);
                 match fault.kind {
                     FaultKind::GuestPanic => {
                         self.change_domain(number, vm, |machine| machine.guest_panics(vm, Some(wall)));
@@ -234,7 +234,7 @@ impl World {
                         });
                         // If the host has not stored yet that the guest runs, it may mistake the shutdown for that of an
                         // earlier run.
-                        if is_noted {
+                        if is_recorded {
                             self.checker.record_clean_shutdown(number, vm, stamp, run);
                         }
                     }
@@ -262,10 +262,10 @@ impl World {
     }
 
     pub(super) fn end_fault(&mut self, number: usize) {
-        let Some(struck) = self.active_faults.remove(&number) else { return };
-        let Fault { kind, duration: lasts, .. } = self.faults[number];
+        let Some(active) = self.active_faults.remove(&number) else { return };
+        let Fault { kind, duration, .. } = self.faults[number];
         self.checker.record_event(format_args!("end of fault {}", kind.name()));
-        match struck {
+        match active {
             ActiveFault::Untargeted => {
                 if kind == FaultKind::LostAnswers {
                     self.lost_answer_faults -= 1;
@@ -273,8 +273,8 @@ impl World {
             }
             ActiveFault::Member(member) => self.end_member_fault(kind, member),
             ActiveFault::AllMembers => (0..MEMBER_COUNT).for_each(|member| self.restart_member(member)),
-            ActiveFault::Clock(member, by) => self.members[member].skew -= by,
-            ActiveFault::Host(host) => self.end_host_fault(kind, host, lasts),
+            ActiveFault::Clock(member, offset) => self.members[member].skew -= offset,
+            ActiveFault::Host(host) => self.end_host_fault(kind, host, duration),
             // Without its data it joined as a new host, before the old one was registered: it remains the new host.
             ActiveFault::Data(host, ..) if self.latest_state().hosts.contains_key(&self.hosts[host].uid) => {}
             ActiveFault::Data(host, uid, mut data) => {
@@ -288,14 +288,16 @@ impl World {
                 (self.hosts[host].uid, self.hosts[host].ledger) = (uid, data);
                 self.start_daemon_soon(host);
             }
-            ActiveFault::Duplicate(host, twin) => {
+            ActiveFault::Duplicate(host, duplicate) => {
                 // Switch off the host that the cluster does not know.
-                let known = self.latest_state().host_by_name(&self.hosts[twin].name).map(|known| known.uid());
-                let goes = if known == Some(self.hosts[twin].uid) { host } else { twin };
-                if self.hosts[goes].is_on {
-                    self.lose_power(goes);
+                let defined =
+                    self.latest_state().host_by_name(&self.hosts[duplicate].name).map(|defined| defined.uid());
+                let switched_off = if defined == Some(self.hosts[duplicate].uid) { host } else { duplicate };
+                if self.hosts[switched_off].is_on {
+                    self.lose_power(switched_off);
                 }
-                (self.hosts[host].is_duplicate, self.hosts[twin].is_duplicate) = (goes == host, goes == twin);
+                (self.hosts[host].is_duplicate, self.hosts[duplicate].is_duplicate) =
+                    (switched_off == host, switched_off == duplicate);
             }
         }
     }
@@ -319,8 +321,8 @@ impl World {
             }
             FaultKind::ZombieController => {
                 let open: Vec<_> = self.members[MEMBER_COUNT].sessions.keys().copied().collect();
-                for line in open {
-                    self.end_session(MEMBER_COUNT, line, None);
+                for connection in open {
+                    self.end_session(MEMBER_COUNT, connection, None);
                 }
                 self.members.truncate(MEMBER_COUNT);
                 self.member_replaced_by_zombie = None;
@@ -402,22 +404,25 @@ impl World {
 
     /// Starts a controller from before a restore, once all hosts know the new incarnation: before that,
     /// hosts cannot recognise that it is outdated.
-    fn start_zombie(&mut self, seat: usize) -> Option<ActiveFault> {
+    fn start_zombie(&mut self, replaced_member: usize) -> Option<ActiveFault> {
         let incarnation = self.latest_state().info?.incarnation;
-        let has_heard = |agent: &Agent| agent.ledger().cluster().is_some_and(|(_, heard, _)| heard == incarnation);
-        let all_have = self.hosts.iter().all(|host| host.is_duplicate || host.agent.as_ref().is_some_and(has_heard));
-        let (past, term) =
-            self.state_before_restore.clone().filter(|_| all_have && self.members.len() == MEMBER_COUNT)?;
-        self.crash_member(seat);
-        self.members.push(Member::zombie(past, term + 1));
-        self.member_replaced_by_zombie = Some(seat);
+        let knows_incarnation = |agent: &Agent| {
+            agent.ledger().cluster().is_some_and(|(_, known_incarnation, _)| known_incarnation == incarnation)
+        };
+        let all_know =
+            self.hosts.iter().all(|host| host.is_duplicate || host.agent.as_ref().is_some_and(knows_incarnation));
+        let (old_state, term) =
+            self.state_before_restore.clone().filter(|_| all_know && self.members.len() == MEMBER_COUNT)?;
+        self.crash_member(replaced_member);
+        self.members.push(Member::zombie(old_state, term + 1));
+        self.member_replaced_by_zombie = Some(replaced_member);
         // All connections break, and all hosts reconnect.
         for member in 0..MEMBER_COUNT {
             let open: Vec<_> = self.members[member].sessions.keys().copied().collect();
-            for line in open {
-                self.end_session(member, line, None);
+            for connection in open {
+                self.end_session(member, connection, None);
             }
         }
-        Some(ActiveFault::Member(seat))
+        Some(ActiveFault::Member(replaced_member))
     }
 }

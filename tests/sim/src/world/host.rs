@@ -125,7 +125,7 @@ impl World {
         self.install_host(name, shape, false)
     }
 
-    pub(super) fn install_host(&mut self, name: Name, shape: Shape, is_twin: bool) -> usize {
+    pub(super) fn install_host(&mut self, name: Name, shape: Shape, is_duplicate: bool) -> usize {
         let number = self.hosts.len();
         let uid = HostUid(Uid::from_bits(self.rng.next_u128()));
         self.hosts.push(Host {
@@ -135,7 +135,7 @@ impl World {
             machine: SimMachine::new(shape.inventory()),
             hardware: shape,
             is_on: true,
-            is_duplicate: is_twin,
+            is_duplicate,
             boots: 0,
             booted_at: self.now,
             daemon_start_count: 0,
@@ -174,7 +174,7 @@ impl World {
     /// Starts the daemon, unless the host was rebooted since or the daemon runs already.
     pub(super) fn daemon_starts(&mut self, number: usize, boots: u64) {
         let now = self.clocks(number);
-        let (start, entropy) = (self.rng.next_u64(), self.rng.next_u64());
+        let (daemon_start, entropy) = (self.rng.next_u64(), self.rng.next_u64());
         let host = &mut self.hosts[number];
         if !host.is_on || host.boots != boots || host.agent.is_some() {
             return;
@@ -190,16 +190,17 @@ impl World {
             }
             None => Ledger::new(host.uid),
         };
-        let me = Identity {
+        let identity = Identity {
             name: host.name.clone(),
             address: host.address.clone(),
             boot_id: BootId(format!("boot-{}", host.boots)),
-            start_id: start,
+            start_id: daemon_start,
             version: "simulated".into(),
         };
         let options = Options::new((0..MEMBER_COUNT).map(member::api_address).collect());
-        let held = Some(ledger.clone()).filter(|_| self.settings.injected_bug == Some(InjectedBug::StartFromLedger));
-        host.agent = Some(Agent::new(me, ledger, options, now, entropy));
+        let ledger_for_bug =
+            Some(ledger.clone()).filter(|_| self.settings.injected_bug == Some(InjectedBug::StartFromLedger));
+        host.agent = Some(Agent::new(identity, ledger, options, now, entropy));
         let mut inventory = host.machine.inventory().clone();
         if self.settings.scope == Scope::Everything {
             inventory.versions.push(Inventory::daemon_version("simulated"));
@@ -220,7 +221,7 @@ impl World {
             pause,
             Event::Host { host: number, daemon_start: current, event: HostEvent::ImagesVerified },
         );
-        if let Some(ledger) = held {
+        if let Some(ledger) = ledger_for_bug {
             self.start_vms_from_ledger(number, &ledger);
         }
     }
@@ -255,8 +256,8 @@ impl World {
         }
         // The store removes the incomplete record when it is opened again.
         let host = &mut self.hosts[number];
-        let whole = complete_records_len(&host.ledger);
-        host.ledger.truncate(whole);
+        let complete_len = complete_records_len(&host.ledger);
+        host.ledger.truncate(complete_len);
         self.checker.record_event(format_args!("daemon of host {number} is killed"));
         self.forget_tasks(number);
         let open: Vec<_> = self.hosts[number].connections.keys().copied().collect();
@@ -291,8 +292,8 @@ impl World {
         host.is_on = true;
         host.boots += 1;
         host.booted_at = now;
-        let (boots, away) = (host.boots, host.libvirt_down_faults);
-        host.machine.set_reachable(away == 0);
+        let (boots, libvirt_faults) = (host.boots, host.libvirt_down_faults);
+        host.machine.set_reachable(libvirt_faults == 0);
         let pause = self.rng.within(100..4000);
         self.schedule_after(pause, Event::DaemonStarts { host: number, boots });
         self.checker.record_event(format_args!("host {number} has power again"));
@@ -306,8 +307,8 @@ impl World {
     }
 
     /// Passes an input to the agent, unless the daemon was restarted since.
-    pub(super) fn feed_agent_if_current(&mut self, number: usize, start: u64, input: Input) {
-        if self.hosts[number].daemon_start_count == start && self.hosts[number].agent.is_some() {
+    pub(super) fn feed_agent_if_current(&mut self, number: usize, daemon_start: u64, input: Input) {
+        if self.hosts[number].daemon_start_count == daemon_start && self.hosts[number].agent.is_some() {
             self.feed_agent(number, input);
         }
     }
@@ -322,7 +323,7 @@ impl World {
     }
 
     fn execute_output(&mut self, number: usize, output: Output) {
-        let start = self.hosts[number].daemon_start_count;
+        let daemon_start = self.hosts[number].daemon_start_count;
         match output {
             Output::Connect { connection, address } => self.connect(number, connection, &address),
             Output::Send { connection, message } => self.send_to_controller(number, connection, message),
@@ -340,52 +341,46 @@ impl World {
                         format_args!("host {number} started a second write"),
                     );
                 }
-                self.schedule_after(
-                    pause,
-                    Event::Host { host: number, daemon_start: start, event: HostEvent::Persisted },
-                );
+                self.schedule_after(pause, Event::Host { host: number, daemon_start, event: HostEvent::Persisted });
             }
-            Output::Execute { step, start_deadline: before } => self.start_or_queue_step(number, step, before),
+            Output::Execute { step, start_deadline } => self.start_or_queue_step(number, step, start_deadline),
             Output::Scan { number: scan } => {
                 let pause = self.rng.within(1..60);
-                let past = self.settings.is_thorough && self.rng.chance(50);
-                let seen = past.then(|| self.hosts[number].machine.scan());
+                let early_result = self.settings.is_thorough && self.rng.chance(50);
+                let scanned = early_result.then(|| self.hosts[number].machine.scan());
                 self.schedule_after(
                     pause,
-                    Event::Host { host: number, daemon_start: start, event: HostEvent::Scanned(scan, seen) },
+                    Event::Host { host: number, daemon_start, event: HostEvent::Scanned(scan, scanned) },
                 );
             }
             Output::CheckLeftovers { vm } => {
                 let pause = self.rng.within(1..60);
                 self.schedule_after(
                     pause,
-                    Event::Host { host: number, daemon_start: start, event: HostEvent::LeftoversChecked(vm) },
+                    Event::Host { host: number, daemon_start, event: HostEvent::LeftoversChecked(vm) },
                 );
             }
             Output::WakeAt(moment) => {
                 let host = &mut self.hosts[number];
                 host.last_wake_request += 1;
                 let (wake, at) = (host.last_wake_request, host.booted_at.saturating_add(moment.as_millis()));
-                self.schedule_at(at, Event::Host { host: number, daemon_start: start, event: HostEvent::Wake(wake) });
+                self.schedule_at(at, Event::Host { host: number, daemon_start, event: HostEvent::Wake(wake) });
             }
             Output::SyncTaps(changes) => {
                 self.hosts[number].machine.update_expected_nics(changes);
                 let pause = self.rng.within(1..300);
-                self.schedule_after(
-                    pause,
-                    Event::Host { host: number, daemon_start: start, event: HostEvent::TapsSynced },
-                );
+                self.schedule_after(pause, Event::Host { host: number, daemon_start, event: HostEvent::TapsSynced });
             }
             Output::SaveControllers { .. } | Output::SetTrust(_) | Output::VmsShutDown | Output::Log(_) => {}
         }
     }
 
-    pub(super) fn handle_host_event(&mut self, number: usize, start: u64, what: HostEvent) {
+    pub(super) fn handle_host_event(&mut self, number: usize, daemon_start: u64, event: HostEvent) {
         let host = &mut self.hosts[number];
-        if host.daemon_start_count != start || host.agent.is_none() {
+        if host.daemon_start_count != daemon_start || host.agent.is_none() {
             return;
         }
-        match what {
+        match event {
             HostEvent::Wake(wake) => {
                 if host.last_wake_request == wake {
                     self.feed_agent(number, Input::Tick);
@@ -398,12 +393,12 @@ impl World {
                 }
             }
             HostEvent::StepEnds(vm) => self.step_ends(number, vm),
-            HostEvent::Scanned(scan, past) => {
-                let mut seen = past.unwrap_or_else(|| host.machine.scan());
+            HostEvent::Scanned(scan, early_result) => {
+                let mut scanned = early_result.unwrap_or_else(|| host.machine.scan());
                 if self.settings.injected_bug == Some(InjectedBug::UnknownIsAbsent) {
-                    seen = seen.or_else(|_| Ok(Vec::new()));
+                    scanned = scanned.or_else(|_| Ok(Vec::new()));
                 }
-                self.feed_agent(number, Input::Scanned(scan, seen));
+                self.feed_agent(number, Input::Scanned(scan, scanned));
             }
             HostEvent::LeftoversChecked(vm) => {
                 let left = host.machine.has_leftovers(vm);

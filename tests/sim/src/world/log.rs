@@ -71,14 +71,20 @@ fn unknown_result_error() -> ConsensusError {
 
 impl World {
     /// A member that believes that it is the leader proposes a batch.
-    pub(super) fn propose(&mut self, member: usize, batch: &Batch, said: Option<ReportPosition>, waiter: Waiter) {
+    pub(super) fn propose(
+        &mut self,
+        member: usize,
+        batch: &Batch,
+        report_position: Option<ReportPosition>,
+        waiter: Waiter,
+    ) {
         if super::member::is_zombie(member) {
             return self.zombie_applies(member, batch, waiter);
         }
         let is_up = self.members[member].is_up();
         if !is_up || !self.members[member].leadership.is_leader {
-            let told = ProposalResult { member, waiter, result: Err(ConsensusError::NoLeader) };
-            return self.schedule_after(1, Event::DeliverResult(Box::new(told)));
+            let proposal_result = ProposalResult { member, waiter, result: Err(ConsensusError::NoLeader) };
+            return self.schedule_after(1, Event::DeliverResult(Box::new(proposal_result)));
         }
         if self.log.leader != Some(member) {
             // The other members no longer follow it.
@@ -104,7 +110,7 @@ impl World {
         }
         self.log.last_commit_due = due;
         self.log.pending_proposals.push_back(PendingProposal {
-            entry: Entry { bytes: bytes.into(), report_position: said },
+            entry: Entry { bytes: bytes.into(), report_position },
             waiter,
             due_at: due,
         });
@@ -160,23 +166,23 @@ impl World {
         let index = self.members[number].applied_index + 1;
         let at =
             usize::try_from(index - self.log.base_index - 1).expect("the number of stored entries fits into usize");
-        let Entry { bytes, report_position: said } = self.log.entries[at].clone();
+        let Entry { bytes, report_position } = self.log.entries[at].clone();
         let batch = record::decode_batch(&bytes).expect("an encoded value can be decoded");
         let is_first = self.members[..MEMBER_COUNT].iter().all(|member| member.applied_index < index);
-        let plant = self.settings.injected_bug;
+        let bug = self.settings.injected_bug;
         let member = &mut self.members[number];
-        let (answers, changes) = match plant {
+        let (answers, changes) = match bug {
             None => apply::apply(&mut member.cluster, &batch),
-            Some(plant) => super::bugs::apply_with_bug(plant, index, &mut member.cluster, &batch),
+            Some(bug) => super::bugs::apply_with_bug(bug, index, &mut member.cluster, &batch),
         };
         member.applied_index = index;
         let (digest, incarnation) = (member.cluster.digest(), member.cluster.info.map(|info| info.incarnation));
         self.checker.check_replica_digest(number, index, digest);
         if is_first {
             self.log.commands += batch.commands.len() as u64;
-            let (hosts, homes) = (&self.hosts, &self.host_by_uid);
-            let is_there = |uid, vm| {
-                let machine = &hosts[*homes.get(&uid)?].machine;
+            let (hosts, host_by_uid) = (&self.hosts, &self.host_by_uid);
+            let leftover_on = |uid, vm| {
+                let machine = &hosts[*host_by_uid.get(&uid)?].machine;
                 if machine.domains().contains_key(&vm) {
                     Some("its domain still exists")
                 } else {
@@ -190,18 +196,18 @@ impl World {
                 &batch,
                 &answers,
                 &changes,
-                is_there,
+                leftover_on,
             );
             self.check_data_after_entry(number, (&batch, &answers), &changes);
-            if let Some(said) = said {
-                self.checker.check_report_order(said);
+            if let Some(report_position) = report_position {
+                self.checker.check_report_order(report_position);
             }
             // Backups from before a host was confirmed dead or a VM was moved must not be restored, because VMs run
             // elsewhere since.
-            let gives_up = |(command, answer): (&Command, &CommandAnswer)| {
+            let confirms_dead = |(command, answer): (&Command, &CommandAnswer)| {
                 matches!(command.body, Body::ConfirmDead { .. }) && answer.result.is_ok()
             };
-            if batch.commands.iter().zip(&answers).any(gives_up)
+            if batch.commands.iter().zip(&answers).any(confirms_dead)
                 || changes.iter().any(|change| moved_vm(change).is_some())
             {
                 self.backups.clear();
@@ -218,12 +224,13 @@ impl World {
     }
 
     fn drop_applied_entries(&mut self) {
-        let everywhere = self.members[..MEMBER_COUNT].iter().map(|member| member.applied_index).min().unwrap_or(0);
-        while self.log.base_index < everywhere && self.log.entries.len() > 64 {
+        let applied_everywhere =
+            self.members[..MEMBER_COUNT].iter().map(|member| member.applied_index).min().unwrap_or(0);
+        while self.log.base_index < applied_everywhere && self.log.entries.len() > 64 {
             self.log.entries.pop_front();
             self.log.base_index += 1;
         }
-        self.checker.prune_digests(everywhere);
+        self.checker.prune_digests(applied_everywhere);
     }
 
     fn connected_members(&self) -> Vec<usize> {
@@ -303,8 +310,8 @@ impl World {
 
     pub(super) fn step_down(&mut self, member: usize, term: u64) {
         if self.log.leader != Some(member) && self.members[member].leadership.term == Term(term) {
-            let nobody = Leadership { term: Term(term), is_leader: false, leader_api: None };
-            self.set_leadership(member, nobody);
+            let no_leader = Leadership { term: Term(term), is_leader: false, leader_api: None };
+            self.set_leadership(member, no_leader);
         }
     }
 
@@ -314,8 +321,8 @@ impl World {
             return;
         }
         let leader_api = self.log.leader.map(super::member::api_address);
-        let here = self.log.leader == Some(member);
-        self.set_leadership(member, Leadership { term: Term(self.log.term), is_leader: here, leader_api });
+        let is_leader = self.log.leader == Some(member);
+        self.set_leadership(member, Leadership { term: Term(self.log.term), is_leader, leader_api });
     }
 
     /// Transfers leadership to another member.
@@ -359,6 +366,6 @@ fn command_names(batch: &Batch) -> String {
 }
 
 /// Whether this bug is injected.
-pub(super) fn is_injected(plant: Option<InjectedBug>, which: InjectedBug) -> bool {
-    plant == Some(which)
+pub(super) fn is_injected(bug: Option<InjectedBug>, expected: InjectedBug) -> bool {
+    bug == Some(expected)
 }

@@ -143,9 +143,9 @@ impl Member {
     }
 
     /// Removes an ended session from the newest sessions of the hosts.
-    fn remove_newest_session(&mut self, line: SimConnectionId) {
-        self.newest_session_by_host.retain(|_, newest| *newest != line);
-        self.newest_session_by_name.retain(|_, newest| *newest != line);
+    fn remove_newest_session(&mut self, connection: SimConnectionId) {
+        self.newest_session_by_host.retain(|_, newest| *newest != connection);
+        self.newest_session_by_name.retain(|_, newest| *newest != connection);
     }
 
     pub(super) const fn sealing_key(&self) -> MemberSealingKey {
@@ -169,19 +169,20 @@ impl World {
         }
         if before.is_leader {
             member.leader_term = None;
-            let (limbo, hopeless) = (std::mem::take(&mut member.unanswered), std::mem::take(&mut member.lost_reads));
+            let (unanswered, lost_reads) =
+                (std::mem::take(&mut member.unanswered), std::mem::take(&mut member.lost_reads));
             let unconfirmed = std::mem::take(&mut member.waiting_reads);
-            for waiter in limbo {
-                let why = ConsensusError::OutcomeUnknown("this controller is no longer the leader".into());
-                self.deliver_result(ProposalResult { member: number, waiter, result: Err(why) });
+            for waiter in unanswered {
+                let error = ConsensusError::OutcomeUnknown("this controller is no longer the leader".into());
+                self.deliver_result(ProposalResult { member: number, waiter, result: Err(error) });
             }
-            for purpose in hopeless.into_iter().chain(unconfirmed.into_iter().map(|(_, purpose)| purpose)) {
+            for purpose in lost_reads.into_iter().chain(unconfirmed.into_iter().map(|(_, purpose)| purpose)) {
                 self.read_failed(number, purpose);
             }
             let open: Vec<_> = self.members[number].sessions.keys().copied().collect();
-            for line in open {
+            for connection in open {
                 let leader = now.leader_api.clone();
-                self.end_session(number, line, Some(ToHost::Redirect { leader }));
+                self.end_session(number, connection, Some(ToHost::Redirect { leader }));
             }
         }
         if now.is_leader {
@@ -213,8 +214,8 @@ impl World {
         self.checker.record_event(format_args!("controller {number} crashes"));
         for waiter in waiters {
             if let Waiter::Client(_) = waiter {
-                let why = ConsensusError::OutcomeUnknown("the connection to the leader broke".into());
-                self.deliver_result(ProposalResult { member: number, waiter, result: Err(why) });
+                let error = ConsensusError::OutcomeUnknown("the connection to the leader broke".into());
+                self.deliver_result(ProposalResult { member: number, waiter, result: Err(error) });
             }
         }
         self.reset_member_connections(number);
@@ -270,11 +271,11 @@ impl World {
         let network = self.settings.network_latency.clone();
         let rng = if matches!(purpose, ReadPurpose::Duty(_)) { &mut self.side_rng } else { &mut self.rng };
         let pause = rng.within(network.clone()) + rng.within(network);
-        let need = self.log.committed_index();
-        self.schedule_after(pause, Event::ReadConfirmed { member: number, term, required_index: need, purpose });
+        let required_index = self.log.committed_index();
+        self.schedule_after(pause, Event::ReadConfirmed { member: number, term, required_index, purpose });
     }
 
-    pub(super) fn read_confirmed(&mut self, number: usize, term: u64, need: u64, purpose: ReadPurpose) {
+    pub(super) fn read_confirmed(&mut self, number: usize, term: u64, required_index: u64, purpose: ReadPurpose) {
         let member = &self.members[number];
         if !member.is_up() || !member.leadership.is_leader || member.leadership.term.0 != term {
             // The failure was already reported when the leader term ended.
@@ -282,10 +283,10 @@ impl World {
         }
         if self.log.leader != Some(number) {
             self.members[number].lost_reads.push(purpose);
-        } else if member.applied_index >= need {
+        } else if member.applied_index >= required_index {
             self.read_completed(number, purpose);
         } else {
-            self.members[number].waiting_reads.push((need, purpose));
+            self.members[number].waiting_reads.push((required_index, purpose));
         }
     }
 
@@ -296,8 +297,9 @@ impl World {
             return;
         }
         let applied = member.applied_index;
-        let (ready, rest) =
-            std::mem::take(&mut member.waiting_reads).into_iter().partition(|(need, _)| *need <= applied);
+        let (ready, rest) = std::mem::take(&mut member.waiting_reads)
+            .into_iter()
+            .partition(|(required_index, _)| *required_index <= applied);
         member.waiting_reads = rest;
         for (_, purpose) in ready {
             self.read_completed(number, purpose);
@@ -308,28 +310,30 @@ impl World {
         match purpose {
             ReadPurpose::Leader => self.start_leading(number),
             ReadPurpose::Duty(id) => self.duty_read_completed(number, id),
-            ReadPurpose::Session(line) => self.establish_session(number, line),
+            ReadPurpose::Session(connection) => self.establish_session(number, connection),
         }
     }
 
     fn read_failed(&mut self, number: usize, purpose: ReadPurpose) {
         match purpose {
             ReadPurpose::Leader | ReadPurpose::Duty(_) => {}
-            ReadPurpose::Session(line) => self.end_session(number, line, Some(ToHost::Redirect { leader: None })),
+            ReadPurpose::Session(connection) => {
+                self.end_session(number, connection, Some(ToHost::Redirect { leader: None }));
+            }
         }
     }
 
     // --- results of proposals
 
-    pub(super) fn deliver_result(&mut self, told: ProposalResult) {
-        let ProposalResult { member, waiter, result } = told;
+    pub(super) fn deliver_result(&mut self, proposal_result: ProposalResult) {
+        let ProposalResult { member, waiter, result } = proposal_result;
         if member >= self.members.len() {
             return;
         }
         match waiter {
             Waiter::Nobody => {}
             Waiter::Duty(id) => self.duty_receives_result(member, id, result),
-            Waiter::Session(line, number) => self.session_receives_result(member, line, number, result),
+            Waiter::Session(connection, number) => self.session_receives_result(member, connection, number, result),
             Waiter::Client(request) => self.client_receives_result(request, result),
         }
     }
@@ -337,13 +341,13 @@ impl World {
     /// Notifies the readers of this controller after entries were applied.
     pub(super) fn notify_changes(&mut self, number: usize, changes: &[Change]) {
         let member = &mut self.members[number];
-        let was_silent = member.changed_vms.is_empty();
-        for (host, concern) in changes.iter().flat_map(|change| desired::affected_hosts(&member.cluster, change)) {
+        let had_no_changes = member.changed_vms.is_empty();
+        for (host, changed_vms) in changes.iter().flat_map(|change| desired::affected_hosts(&member.cluster, change)) {
             if member.newest_session_by_host.contains_key(&host) {
-                member.changed_vms.entry(host).or_default().merge(concern);
+                member.changed_vms.entry(host).or_default().merge(changed_vms);
             }
         }
-        if was_silent && !member.changed_vms.is_empty() {
+        if had_no_changes && !member.changed_vms.is_empty() {
             self.schedule_after(0, Event::NotifySessions(number));
         }
         // Also without changes of objects: what a host has found in its pools is none.
@@ -352,9 +356,9 @@ impl World {
 
     pub(super) fn notify_sessions(&mut self, number: usize) {
         let Some(member) = self.members.get_mut(number) else { return };
-        for (host, concern) in std::mem::take(&mut member.changed_vms) {
-            if let Some(line) = self.members[number].newest_session_by_host.get(&host).copied() {
-                self.send_desired_update(number, line, &concern);
+        for (host, changed_vms) in std::mem::take(&mut member.changed_vms) {
+            if let Some(connection) = self.members[number].newest_session_by_host.get(&host).copied() {
+                self.send_desired_update(number, connection, &changed_vms);
             }
         }
     }
@@ -362,87 +366,90 @@ impl World {
     // --- sessions
 
     /// A connection is established.
-    pub(super) fn accept_connection(&mut self, number: usize, line: SimConnectionId) {
-        let serving = SessionState {
+    pub(super) fn accept_connection(&mut self, number: usize, connection: SimConnectionId) {
+        let session_state = SessionState {
             stage: Stage::New,
             pending_reports: VecDeque::new(),
             is_applying_report: false,
             alive: Arc::new(()),
         };
-        self.members[number].sessions.insert(line, serving);
+        self.members[number].sessions.insert(connection, session_state);
     }
 
     /// Receives a message from a host.
     pub(super) fn receive_from_host(
         &mut self,
         number: usize,
-        line: SimConnectionId,
+        connection: SimConnectionId,
         host: usize,
-        mut word: ToController,
+        mut message: ToController,
     ) {
-        let name = tally::to_controller_message_name(&word);
+        let name = tally::to_controller_message_name(&message);
         self.checker.count_event(EventGroup::MessageToController, name);
         self.checker.record_event(format_args!(
-            "controller {number} receives {name} from host {host} on connection {}: {word:?}",
-            line.0
+            "controller {number} receives {name} from host {host} on connection {}: {message:?}",
+            connection.0
         ));
         if is_injected(self.settings.injected_bug, InjectedBug::LateReport)
-            && !self.members[number].sessions.contains_key(&line)
+            && !self.members[number].sessions.contains_key(&connection)
         {
-            return self.apply_late_report(number, line, host, word);
+            return self.apply_late_report(number, connection, host, message);
         }
         if is_injected(self.settings.injected_bug, InjectedBug::EpochUncompared) {
-            super::bugs::clear_hello_incarnation(&mut word);
+            super::bugs::clear_hello_incarnation(&mut message);
         }
         let name = self.hosts[host].name.to_string();
         let now = Millis(self.now);
         let member = &mut self.members[number];
-        let Some(serving) = member.sessions.get_mut(&line) else { return };
-        match (&mut serving.stage, word) {
+        let Some(session_state) = member.sessions.get_mut(&connection) else { return };
+        match (&mut session_state.stage, message) {
             (Stage::New, ToController::Hello(hello)) => {
                 match handshake::accept_hello(&hello, &name, &member.leadership, member.cluster.info) {
-                    Ok(arrival) => {
-                        serving.stage = Stage::Handshake(Box::new(arrival));
-                        self.start_linearizable_read(number, ReadPurpose::Session(line));
+                    Ok(pending_session) => {
+                        session_state.stage = Stage::Handshake(Box::new(pending_session));
+                        self.start_linearizable_read(number, ReadPurpose::Session(connection));
                     }
-                    Err(away) => self.end_session(number, line, Some(away.to_message())),
+                    Err(rejection) => self.end_session(number, connection, Some(rejection.to_message())),
                 }
             }
-            (Stage::New | Stage::Handshake(_), _) => self.end_session(number, line, None),
-            (Stage::Open(session), word) => {
+            (Stage::New | Stage::Handshake(_), _) => self.end_session(number, connection, None),
+            (Stage::Open(session), message) => {
                 member.last_heartbeats.insert(session.host(), now);
-                match session.handle(word) {
-                    Ok(SessionAction::Reply(word)) => self.send_to_host(line, word),
+                match session.handle(message) {
+                    Ok(SessionAction::Reply(message)) => self.send_to_host(connection, message),
                     Ok(SessionAction::Propose { report_number: report, bodies }) => {
-                        serving.pending_reports.push_back((report, bodies));
-                        if serving.pending_reports.len() > MAX_PENDING_REPORTS {
+                        session_state.pending_reports.push_back((report, bodies));
+                        if session_state.pending_reports.len() > MAX_PENDING_REPORTS {
                             let error = Error::invalid("BE-1009", "too many unacknowledged reports");
-                            return self.end_session(number, line, Some(handshake::closing_message(&error)));
+                            return self.end_session(number, connection, Some(handshake::closing_message(&error)));
                         }
-                        self.propose_next_report(number, line);
+                        self.propose_next_report(number, connection);
                     }
-                    Err(error) => return self.end_session(number, line, Some(handshake::closing_message(&error))),
+                    Err(error) => {
+                        return self.end_session(number, connection, Some(handshake::closing_message(&error)));
+                    }
                 }
-                self.send_controller_addresses(number, line);
+                self.send_controller_addresses(number, connection);
             }
         }
     }
 
     /// The injected bug: applies a report of a connection whose session has ended.
-    fn apply_late_report(&mut self, number: usize, line: SimConnectionId, host: usize, word: ToController) {
-        let ToController::Report(report) = word else { return };
-        let said = ReportPosition { host, connection: line.0, number: report.number };
+    fn apply_late_report(&mut self, number: usize, connection: SimConnectionId, host: usize, message: ToController) {
+        let ToController::Report(report) = message else { return };
+        let position = ReportPosition { host, connection: connection.0, number: report.number };
         let member = &self.members[number];
         let uid = self.hosts[host].uid;
-        let (Some(known), true) = (member.cluster.hosts.get(&uid), member.newest_session_by_host.contains_key(&uid))
+        let (Some(registered), true) =
+            (member.cluster.hosts.get(&uid), member.newest_session_by_host.contains_key(&uid))
         else {
             return;
         };
         let facts = berth_state::HostFacts {
             uid,
-            name: known.meta.name.clone(),
-            address: known.address.clone(),
-            boot_id: known.boot.clone(),
+            name: registered.meta.name.clone(),
+            address: registered.address.clone(),
+            boot_id: registered.boot.clone(),
         };
         let name = facts.name.clone();
         let batch = session::build_host_batch(
@@ -450,109 +457,113 @@ impl World {
             vec![Body::ReportHost { facts, report }],
             member.wall_clock_time(self.now),
         );
-        self.propose(number, &batch, Some(said), Waiter::Nobody);
+        self.propose(number, &batch, Some(position), Waiter::Nobody);
     }
 
     /// Establishes a session after the linearizable read for a host's Hello.
-    fn establish_session(&mut self, number: usize, line: SimConnectionId) {
+    fn establish_session(&mut self, number: usize, connection: SimConnectionId) {
         let member = &mut self.members[number];
-        let Some(serving) = member.sessions.get_mut(&line) else { return };
-        let Stage::Handshake(arrival) = std::mem::replace(&mut serving.stage, Stage::New) else { return };
-        match arrival.establish(&member.leadership, &member.cluster) {
-            Err(away) => self.end_session(number, line, Some(away.to_message())),
+        let Some(session_state) = member.sessions.get_mut(&connection) else { return };
+        let Stage::Handshake(pending_session) = std::mem::replace(&mut session_state.stage, Stage::New) else { return };
+        match pending_session.establish(&member.leadership, &member.cluster) {
+            Err(rejection) => self.end_session(number, connection, Some(rejection.to_message())),
             Ok((session, welcome)) => {
                 let host = session.host();
-                let namesake = member.newest_session_by_name.insert(session.name().clone(), line);
-                serving.stage = Stage::Open(Box::new(session));
-                let same = member.newest_session_by_host.insert(host, line);
+                let namesake = member.newest_session_by_name.insert(session.name().clone(), connection);
+                session_state.stage = Stage::Open(Box::new(session));
+                let same = member.newest_session_by_host.insert(host, connection);
                 member.last_heartbeats.insert(host, Millis(self.now));
                 for older in same.into_iter().chain(namesake).collect::<BTreeSet<_>>() {
                     self.checker.count_event(EventGroup::Other, "session superseded");
                     self.end_session(number, older, None);
                 }
-                self.send_to_host(line, welcome);
-                self.send_desired_update(number, line, &ChangedVms::All);
-                self.send_controller_addresses(number, line);
+                self.send_to_host(connection, welcome);
+                self.send_desired_update(number, connection, &ChangedVms::All);
+                self.send_controller_addresses(number, connection);
             }
         }
     }
 
     /// Ends a session on the controller's side, with or without a last message.
-    pub(super) fn end_session(&mut self, number: usize, line: SimConnectionId, last: Option<ToHost>) {
+    pub(super) fn end_session(&mut self, number: usize, connection: SimConnectionId, last: Option<ToHost>) {
         let member = &mut self.members[number];
-        if member.sessions.remove(&line).is_none() {
+        if member.sessions.remove(&connection).is_none() {
             return;
         }
-        member.remove_newest_session(line);
+        member.remove_newest_session(connection);
         if let Some(last) = last {
-            self.send_to_host(line, last);
+            self.send_to_host(connection, last);
         }
-        self.close_controller_end(line);
+        self.close_controller_end(connection);
     }
 
-    pub(super) fn host_disconnected(&mut self, number: usize, line: SimConnectionId) {
+    pub(super) fn host_disconnected(&mut self, number: usize, connection: SimConnectionId) {
         let member = &mut self.members[number];
-        member.sessions.remove(&line);
-        member.remove_newest_session(line);
+        member.sessions.remove(&connection);
+        member.remove_newest_session(connection);
     }
 
-    fn send_desired_update(&mut self, number: usize, line: SimConnectionId, concern: &ChangedVms) {
+    fn send_desired_update(&mut self, number: usize, connection: SimConnectionId, changed_vms: &ChangedVms) {
         let member = &mut self.members[number];
         let key = member.sealing_key();
-        let Some(SessionState { stage: Stage::Open(session), .. }) = member.sessions.get_mut(&line) else { return };
-        let (word, unopened) = session.desired_update(&member.cluster, concern, &key);
+        let Some(SessionState { stage: Stage::Open(session), .. }) = member.sessions.get_mut(&connection) else {
+            return;
+        };
+        let (message, unopened) = session.desired_update(&member.cluster, changed_vms, &key);
         if !unopened.is_empty() {
             self.checker.count_event(EventGroup::Other, "secret not decrypted");
         }
-        if let Some(word) = word {
-            self.send_to_host(line, word);
+        if let Some(message) = message {
+            self.send_to_host(connection, message);
         }
     }
 
-    fn send_controller_addresses(&mut self, number: usize, line: SimConnectionId) {
+    fn send_controller_addresses(&mut self, number: usize, connection: SimConnectionId) {
         if is_zombie(number) {
             return;
         }
-        let Some(SessionState { stage: Stage::Open(session), .. }) = self.members[number].sessions.get_mut(&line)
+        let Some(SessionState { stage: Stage::Open(session), .. }) = self.members[number].sessions.get_mut(&connection)
         else {
             return;
         };
-        if let Some(word) = session.controllers_update((0..MEMBER_COUNT).map(api_address).collect()) {
-            self.send_to_host(line, word);
+        if let Some(message) = session.controllers_update((0..MEMBER_COUNT).map(api_address).collect()) {
+            self.send_to_host(connection, message);
         }
     }
 
-    fn propose_next_report(&mut self, number: usize, line: SimConnectionId) {
-        let Some(host) = self.connections.get(&line).map(|line| line.host) else { return };
+    fn propose_next_report(&mut self, number: usize, connection: SimConnectionId) {
+        let Some(host) = self.connections.get(&connection).map(|connection| connection.host) else { return };
         let member = &mut self.members[number];
-        let Some(serving) = member.sessions.get_mut(&line).filter(|serving| !serving.is_applying_report) else {
+        let Some(session_state) =
+            member.sessions.get_mut(&connection).filter(|session_state| !session_state.is_applying_report)
+        else {
             return;
         };
-        let Some((report, bodies)) = serving.pending_reports.pop_front() else { return };
-        serving.is_applying_report = true;
+        let Some((report, bodies)) = session_state.pending_reports.pop_front() else { return };
+        session_state.is_applying_report = true;
         let batch = session::build_host_batch(&self.hosts[host].name, bodies, member.wall_clock_time(self.now));
-        let said = ReportPosition { host, connection: line.0, number: report };
-        self.propose(number, &batch, Some(said), Waiter::Session(line, report));
+        let position = ReportPosition { host, connection: connection.0, number: report };
+        self.propose(number, &batch, Some(position), Waiter::Session(connection, report));
     }
 
     fn session_receives_result(
         &mut self,
         number: usize,
-        line: SimConnectionId,
+        connection: SimConnectionId,
         report: u64,
         result: Result<Vec<berth_state::CommandAnswer>, ConsensusError>,
     ) {
-        let Some(serving) = self.members[number].sessions.get_mut(&line) else { return };
-        serving.is_applying_report = false;
+        let Some(session_state) = self.members[number].sessions.get_mut(&connection) else { return };
+        session_state.is_applying_report = false;
         let rejected = result.map(|answers| answers.into_iter().find_map(|answer| answer.result.err()));
         let error = match rejected {
             Ok(None) => {
-                self.send_to_host(line, ToHost::ReportAck { number: report });
-                return self.propose_next_report(number, line);
+                self.send_to_host(connection, ToHost::ReportAck { number: report });
+                return self.propose_next_report(number, connection);
             }
             Ok(Some(rejection)) => Error::from(rejection),
             Err(error) => Error::from(error),
         };
-        self.end_session(number, line, Some(handshake::closing_message(&error)));
+        self.end_session(number, connection, Some(handshake::closing_message(&error)));
     }
 }

@@ -83,7 +83,7 @@ pub(crate) enum Event {
     /// A slow leader has completed its plan.
     SlowRequest(Requester, Box<berth_control::leader::Request>),
     /// A call of a leader reaches its host.
-    CallArrives(Box<storage::Call>),
+    CallArrives(Box<storage::Transmission>),
     /// The answer to a call reaches the leader.
     Deliver(Delivery),
     /// A host opens a stream for directories, if it still has this connection.
@@ -222,7 +222,7 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(settings: Settings, (rng, side_rng): (Rng, Rng), clients: Clients, faults: Vec<Fault>) -> Self {
-        let witness = Checker::new(settings.is_verbose);
+        let checker = Checker::new(settings.is_verbose);
         let mut world = Self {
             now: 0,
             event_queue: BinaryHeap::new(),
@@ -238,7 +238,7 @@ impl World {
             connections: BTreeMap::new(),
             last_connection: 0,
             clients,
-            checker: witness,
+            checker,
             faults,
             active_faults: BTreeMap::new(),
             lost_answer_faults: 0,
@@ -297,17 +297,17 @@ impl World {
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::ConnectAttempt(line) => self.handle_connect_attempt(line),
-            Event::MessageToController(line) => self.deliver_to_controller(line),
-            Event::MessageToHost(line) => self.deliver_to_host(line),
+            Event::ConnectAttempt(id) => self.handle_connect_attempt(id),
+            Event::MessageToController(id) => self.deliver_to_controller(id),
+            Event::MessageToHost(id) => self.deliver_to_host(id),
             Event::Commit => self.commit_due_proposals(),
             Event::CatchUp { member, upto } => self.catch_up(member, upto),
             Event::Election => self.elect(),
             Event::StepDown { member, term } => self.step_down(member, term),
             Event::LearnLeader(member) => self.learn_leader(member),
-            Event::DeliverResult(told) => self.deliver_result(*told),
-            Event::ReadConfirmed { member, term, required_index: need, purpose } => {
-                self.read_confirmed(member, term, need, purpose);
+            Event::DeliverResult(result) => self.deliver_result(*result),
+            Event::ReadConfirmed { member, term, required_index, purpose } => {
+                self.read_confirmed(member, term, required_index, purpose);
             }
             Event::Turn(requester) => self.run_turn(requester),
             Event::SlowRequest(requester, request) => self.execute_request(requester, *request),
@@ -317,7 +317,9 @@ impl World {
             Event::Activity => self.simulate_activity(),
             Event::SubmitStorageOperation => self.submit_storage_operation(),
             Event::NotifySessions(member) => self.notify_sessions(member),
-            Event::Host { host, daemon_start: start, event: what } => self.handle_host_event(host, start, what),
+            Event::Host { host, daemon_start, event: host_event } => {
+                self.handle_host_event(host, daemon_start, host_event);
+            }
             Event::GuestDetaches { host, vm } => self.guest_detaches(host, vm),
             Event::GuestShutsDown { host, vm, run } => self.guest_shuts_down(host, vm, run),
             Event::SubmitRandomOperation => self.submit_random_operation(),
@@ -333,11 +335,11 @@ impl World {
 
     /// State of the controller that has applied the most entries.
     pub(crate) fn latest_state(&self) -> &Cluster {
-        let front = self.members[..MEMBER_COUNT]
+        let state = self.members[..MEMBER_COUNT]
             .iter()
             .max_by_key(|member| member.applied_index)
             .expect("there are controllers");
-        &front.cluster
+        &state.cluster
     }
 
     /// The true wall-clock time, unaffected by clock faults.

@@ -49,15 +49,15 @@ impl<T> Default for Queue<T> {
 
 impl<T> Queue<T> {
     /// Appends a message and returns its arrival time.
-    fn push(&mut self, at: u64, word: T) -> u64 {
+    fn push(&mut self, at: u64, message: T) -> u64 {
         self.last_arrival = self.last_arrival.max(at);
-        self.messages.push_back((self.last_arrival, word));
+        self.messages.push_back((self.last_arrival, message));
         self.last_arrival
     }
 
     fn pop(&mut self, now: u64) -> Option<T> {
         self.messages.front().filter(|(at, _)| *at <= now)?;
-        self.messages.pop_front().map(|(_, word)| word)
+        self.messages.pop_front().map(|(_, message)| message)
     }
 
     /// Delays all messages until this time.
@@ -108,12 +108,12 @@ impl World {
     pub(super) fn connect(&mut self, host: usize, connection: ConnectionId, address: &str) {
         self.last_connection += 1;
         let id = SimConnectionId(self.last_connection);
-        let start = self.hosts[host].daemon_start_count;
+        let daemon_start = self.hosts[host].daemon_start_count;
         let member = member::member_at_address(address).unwrap_or(0);
         let member = if self.member_replaced_by_zombie == Some(member) { MEMBER_COUNT } else { member };
-        let line = SimConnection {
+        let sim_connection = SimConnection {
             host,
-            daemon_start: start,
+            daemon_start,
             host_connection_id: connection,
             member,
             to_controller: Queue::default(),
@@ -125,7 +125,7 @@ impl World {
             has_desired_set: false,
             start_lease: None,
         };
-        self.connections.insert(id, line);
+        self.connections.insert(id, sim_connection);
         self.hosts[host].connections.insert(connection, id);
         let pause = self.latency(host) + self.latency(host);
         self.schedule_after(pause, Event::ConnectAttempt(id));
@@ -138,11 +138,12 @@ impl World {
     }
 
     pub(super) fn handle_connect_attempt(&mut self, id: SimConnectionId) {
-        let Some(line) = self.connections.get(&id).filter(|line| line.is_host_end_open) else {
+        let Some(sim_connection) = self.connections.get(&id).filter(|sim_connection| sim_connection.is_host_end_open)
+        else {
             self.connections.remove(&id);
             return;
         };
-        let (host, member) = (line.host, line.member);
+        let (host, member) = (sim_connection.host, sim_connection.member);
         if self.hosts[host].uplink_faults > 0 || self.hosts[host].downlink_faults > 0 {
             // No answer: TCP tries again.
             return self.schedule_after(1000, Event::ConnectAttempt(id));
@@ -150,40 +151,43 @@ impl World {
         if self.members.get(member).is_none_or(|member| !member.is_up()) {
             return self.notify_host_of_close(id, "connection refused");
         }
-        let line = self.connections.get_mut(&id).expect("the connection exists");
-        line.controller_end = ControllerEnd::Open;
-        let (start, connection) = (line.daemon_start, line.host_connection_id);
+        let sim_connection = self.connections.get_mut(&id).expect("the connection exists");
+        sim_connection.controller_end = ControllerEnd::Open;
+        let (daemon_start, connection) = (sim_connection.daemon_start, sim_connection.host_connection_id);
         self.accept_connection(member, id);
-        self.feed_agent_if_current(host, start, Input::Connected(connection));
+        self.feed_agent_if_current(host, daemon_start, Input::Connected(connection));
     }
 
     // --- from host to controller
 
-    pub(super) fn send_to_controller(&mut self, host: usize, connection: ConnectionId, word: ToController) {
+    pub(super) fn send_to_controller(&mut self, host: usize, connection: ConnectionId, message: ToController) {
         let Some(id) = self.hosts[host].connections.get(&connection).copied() else { return };
         let at = self.now + self.latency(host);
         let now = self.now;
-        let Some(line) = self
-            .connections
-            .get_mut(&id)
-            .filter(|line| line.controller_end != ControllerEnd::Connecting && line.is_host_end_open)
-        else {
+        let Some(sim_connection) = self.connections.get_mut(&id).filter(|sim_connection| {
+            sim_connection.controller_end != ControllerEnd::Connecting && sim_connection.is_host_end_open
+        }) else {
             return;
         };
-        if let ToController::Heartbeat { number } = &word {
-            line.heartbeats.insert(*number, now);
+        if let ToController::Heartbeat { number } = &message {
+            sim_connection.heartbeats.insert(*number, now);
         }
-        let at = line.to_controller.push(at, ToControllerItem::Message(Box::new(word)));
+        let at = sim_connection.to_controller.push(at, ToControllerItem::Message(Box::new(message)));
         self.schedule_at(at, Event::MessageToController(id));
     }
 
     pub(super) fn send_directory_report(&mut self, id: SimConnectionId, report: StreamReport) {
-        let Some(host) = self.connections.get(&id).filter(|line| line.is_host_end_open).map(|line| line.host) else {
+        let Some(host) = self
+            .connections
+            .get(&id)
+            .filter(|sim_connection| sim_connection.is_host_end_open)
+            .map(|sim_connection| sim_connection.host)
+        else {
             return;
         };
         let at = self.now + self.latency(host);
-        let line = self.connections.get_mut(&id).expect("the connection exists");
-        let at = line.to_controller.push(at, ToControllerItem::Directories(Box::new(report)));
+        let sim_connection = self.connections.get_mut(&id).expect("the connection exists");
+        let at = sim_connection.to_controller.push(at, ToControllerItem::Directories(Box::new(report)));
         self.schedule_at(at, Event::MessageToController(id));
     }
 
@@ -191,10 +195,10 @@ impl World {
     pub(super) fn close_host_end(&mut self, host: usize, connection: ConnectionId) {
         let Some(id) = self.hosts[host].connections.remove(&connection) else { return };
         let at = self.now + self.latency(host);
-        let Some(line) = self.connections.get_mut(&id) else { return };
-        line.is_host_end_open = false;
-        if line.controller_end != ControllerEnd::Connecting {
-            let at = line.to_controller.push(at, ToControllerItem::End);
+        let Some(sim_connection) = self.connections.get_mut(&id) else { return };
+        sim_connection.is_host_end_open = false;
+        if sim_connection.controller_end != ControllerEnd::Connecting {
+            let at = sim_connection.to_controller.push(at, ToControllerItem::End);
             self.schedule_at(at, Event::MessageToController(id));
         }
     }
@@ -202,8 +206,8 @@ impl World {
     /// The host disappears without closing its connections, as after a power cut.
     pub(super) fn drop_host_connections(&mut self, host: usize) {
         for id in std::mem::take(&mut self.hosts[host].connections).into_values() {
-            if let Some(line) = self.connections.get_mut(&id) {
-                line.is_host_end_open = false;
+            if let Some(sim_connection) = self.connections.get_mut(&id) {
+                sim_connection.is_host_end_open = false;
             }
         }
     }
@@ -211,15 +215,15 @@ impl World {
     pub(super) fn deliver_to_controller(&mut self, id: SimConnectionId) {
         loop {
             let now = self.now;
-            let Some(line) = self.connections.get_mut(&id) else { return };
-            if self.hosts[line.host].uplink_faults > 0 {
+            let Some(sim_connection) = self.connections.get_mut(&id) else { return };
+            if self.hosts[sim_connection.host].uplink_faults > 0 {
                 return;
             }
-            let (host, member) = (line.host, line.member);
-            let Some(word) = line.to_controller.pop(now) else { return };
+            let (host, member) = (sim_connection.host, sim_connection.member);
+            let Some(message) = sim_connection.to_controller.pop(now) else { return };
             let is_gone = self.members.get(member).is_none_or(|member| !member.is_up());
-            match word {
-                ToControllerItem::Message(word) if !is_gone => self.receive_from_host(member, id, host, *word),
+            match message {
+                ToControllerItem::Message(message) if !is_gone => self.receive_from_host(member, id, host, *message),
                 ToControllerItem::Directories(report) if !is_gone => {
                     self.receive_directory_report(member, id, host, *report);
                 }
@@ -237,8 +241,8 @@ impl World {
 
     // --- from controller to host
 
-    pub(super) fn send_to_host(&mut self, id: SimConnectionId, word: ToHost) {
-        self.queue_for_host(id, ToHostItem::Message(self.now, Box::new(word)));
+    pub(super) fn send_to_host(&mut self, id: SimConnectionId, message: ToHost) {
+        self.queue_for_host(id, ToHostItem::Message(self.now, Box::new(message)));
     }
 
     pub(super) fn send_directories(&mut self, id: SimConnectionId, item: StreamItem) {
@@ -246,24 +250,28 @@ impl World {
     }
 
     fn queue_for_host(&mut self, id: SimConnectionId, item: ToHostItem) {
-        let Some(host) = self.connections.get(&id).map(|line| line.host) else { return };
+        let Some(host) = self.connections.get(&id).map(|sim_connection| sim_connection.host) else { return };
         let at = self.now + self.latency(host);
-        let Some(line) = self.connections.get_mut(&id).filter(|line| line.controller_end == ControllerEnd::Open) else {
+        let Some(sim_connection) =
+            self.connections.get_mut(&id).filter(|sim_connection| sim_connection.controller_end == ControllerEnd::Open)
+        else {
             return;
         };
-        let at = line.to_host.push(at, item);
+        let at = sim_connection.to_host.push(at, item);
         self.schedule_at(at, Event::MessageToHost(id));
     }
 
     /// The controller closes its end normally.
     pub(super) fn close_controller_end(&mut self, id: SimConnectionId) {
-        let Some(host) = self.connections.get(&id).map(|line| line.host) else { return };
+        let Some(host) = self.connections.get(&id).map(|sim_connection| sim_connection.host) else { return };
         let at = self.now + self.latency(host);
-        let Some(line) = self.connections.get_mut(&id).filter(|line| line.controller_end == ControllerEnd::Open) else {
+        let Some(sim_connection) =
+            self.connections.get_mut(&id).filter(|sim_connection| sim_connection.controller_end == ControllerEnd::Open)
+        else {
             return;
         };
-        line.controller_end = ControllerEnd::Closed;
-        let at = line.to_host.push(at, ToHostItem::End);
+        sim_connection.controller_end = ControllerEnd::Closed;
+        let at = sim_connection.to_host.push(at, ToHostItem::End);
         self.schedule_at(at, Event::MessageToHost(id));
     }
 
@@ -272,7 +280,9 @@ impl World {
         let open: Vec<_> = self
             .connections
             .iter()
-            .filter(|(_, line)| line.member == member && line.controller_end == ControllerEnd::Open)
+            .filter(|(_, sim_connection)| {
+                sim_connection.member == member && sim_connection.controller_end == ControllerEnd::Open
+            })
             .map(|(id, _)| *id)
             .collect();
         for id in open {
@@ -283,23 +293,29 @@ impl World {
     pub(super) fn deliver_to_host(&mut self, id: SimConnectionId) {
         loop {
             let now = self.now;
-            let Some(line) = self.connections.get_mut(&id) else { return };
-            if self.hosts[line.host].downlink_faults > 0 {
+            let Some(sim_connection) = self.connections.get_mut(&id) else { return };
+            if self.hosts[sim_connection.host].downlink_faults > 0 {
                 return;
             }
-            let Some(word) = line.to_host.pop(now) else { return };
-            let (host, start, connection, open) =
-                (line.host, line.daemon_start, line.host_connection_id, line.is_host_end_open);
-            match word {
-                ToHostItem::Message(said, word) => {
+            let Some(message) = sim_connection.to_host.pop(now) else { return };
+            let (host, daemon_start, connection, open) = (
+                sim_connection.host,
+                sim_connection.daemon_start,
+                sim_connection.host_connection_id,
+                sim_connection.is_host_end_open,
+            );
+            match message {
+                ToHostItem::Message(sent_at, message) => {
                     if open {
-                        let name = tally::to_host_message_name(&word);
+                        let name = tally::to_host_message_name(&message);
                         self.checker.count_event(EventGroup::MessageToHost, name);
-                        self.checker
-                            .record_event(format_args!("host {host} receives {name} on connection {}: {word:?}", id.0));
-                        let word = self.process_message_to_host(id, said, *word);
-                        let is_welcome = matches!(word, ToHost::Welcome(_));
-                        self.feed_agent_if_current(host, start, Input::Received(connection, word));
+                        self.checker.record_event(format_args!(
+                            "host {host} receives {name} on connection {}: {message:?}",
+                            id.0
+                        ));
+                        let message = self.process_message_to_host(id, sent_at, *message);
+                        let is_welcome = matches!(message, ToHost::Welcome(_));
+                        self.feed_agent_if_current(host, daemon_start, Input::Received(connection, message));
                         // A host that rejects the session has closed the connection by now.
                         if is_welcome && self.settings.scope == Scope::Everything {
                             self.open_directory_stream(host, id);
@@ -314,31 +330,31 @@ impl World {
     }
 
     /// Records the start lease in a message that reaches a host.
-    fn process_message_to_host(&mut self, id: SimConnectionId, said: u64, word: ToHost) -> ToHost {
-        let word = match self.settings.injected_bug {
-            Some(plant) => {
-                let line = &self.connections[&id];
-                super::bugs::alter_message_to_host(plant, word, self.hosts[line.host].agent.as_ref())
+    fn process_message_to_host(&mut self, id: SimConnectionId, sent_at: u64, message: ToHost) -> ToHost {
+        let message = match self.settings.injected_bug {
+            Some(bug) => {
+                let sim_connection = &self.connections[&id];
+                super::bugs::alter_message_to_host(bug, message, self.hosts[sim_connection.host].agent.as_ref())
             }
-            None => word,
+            None => message,
         };
-        let line = self.connections.get_mut(&id).expect("the connection exists");
-        match &word {
-            ToHost::Welcome(welcome) => line.incarnation = Some(welcome.incarnation),
+        let sim_connection = self.connections.get_mut(&id).expect("the connection exists");
+        match &message {
+            ToHost::Welcome(welcome) => sim_connection.incarnation = Some(welcome.incarnation),
             ToHost::DesiredSet { revision, .. } => {
-                line.has_desired_set = true;
-                let told = (line.incarnation.unwrap_or_default(), *revision);
-                self.checker.desired_set_received(line.host, told);
+                sim_connection.has_desired_set = true;
+                let version = (sim_connection.incarnation.unwrap_or_default(), *revision);
+                self.checker.desired_set_received(sim_connection.host, version);
             }
             ToHost::DesiredDelta { revision, .. } => {
-                let told = (line.incarnation.unwrap_or_default(), *revision);
-                self.checker.desired_set_received(line.host, told);
+                let version = (sim_connection.incarnation.unwrap_or_default(), *revision);
+                self.checker.desired_set_received(sim_connection.host, version);
             }
             ToHost::HeartbeatAck { number, may_start_for } => {
-                if let Some(sent) = line.heartbeats.get(number) {
-                    line.start_lease = Some((sent + may_start_for.0, said));
+                if let Some(sent) = sim_connection.heartbeats.get(number) {
+                    sim_connection.start_lease = Some((sent + may_start_for.0, sent_at));
                     let number = *number;
-                    line.heartbeats.retain(|held, _| *held >= number);
+                    sim_connection.heartbeats.retain(|pending, _| *pending >= number);
                 }
             }
             ToHost::Redirect { .. }
@@ -347,14 +363,14 @@ impl World {
             | ToHost::Controllers { .. }
             | ToHost::Trust(_) => {}
         }
-        word
+        message
     }
 
     /// Breaks all connections of a host; both ends notice.
     pub(super) fn reset_connections(&mut self, host: usize) {
         let open: Vec<_> = self.hosts[host].connections.values().copied().collect();
         for id in open {
-            let Some(member) = self.connections.get(&id).map(|line| line.member) else { continue };
+            let Some(member) = self.connections.get(&id).map(|sim_connection| sim_connection.member) else { continue };
             if self.members.get(member).is_some_and(super::member::Member::is_up) {
                 self.host_disconnected(member, id);
             }
@@ -362,31 +378,44 @@ impl World {
         }
     }
 
-    fn notify_host_of_close(&mut self, id: SimConnectionId, why: &str) {
-        let Some(line) = self.connections.get_mut(&id) else { return };
-        let (host, start, connection, open) =
-            (line.host, line.daemon_start, line.host_connection_id, line.is_host_end_open);
-        self.checker.record_event(format_args!("connection {} of host {host} ends: {why}", id.0));
+    fn notify_host_of_close(&mut self, id: SimConnectionId, reason: &str) {
+        let Some(sim_connection) = self.connections.get_mut(&id) else { return };
+        let (host, daemon_start, connection, open) = (
+            sim_connection.host,
+            sim_connection.daemon_start,
+            sim_connection.host_connection_id,
+            sim_connection.is_host_end_open,
+        );
+        self.checker.record_event(format_args!("connection {} of host {host} ends: {reason}", id.0));
         self.connections.remove(&id);
         if open {
             self.hosts[host].connections.remove(&connection);
-            self.feed_agent_if_current(host, start, Input::Disconnected(connection, why.to_owned()));
+            self.feed_agent_if_current(host, daemon_start, Input::Disconnected(connection, reason.to_owned()));
         }
     }
 
     /// End of the latest start lease that was sent to a host, and the time at which it was sent.
     pub(super) fn latest_start_lease(&self, host: usize) -> Option<(u64, u64)> {
         let lines = self.hosts[host].connections.values().filter_map(|id| self.connections.get(id));
-        lines.filter(|line| line.has_desired_set).filter_map(|line| line.start_lease).max()
+        lines
+            .filter(|sim_connection| sim_connection.has_desired_set)
+            .filter_map(|sim_connection| sim_connection.start_lease)
+            .max()
     }
 
     /// Ends a partition of this duration for a host: the messages that were held back arrive with TCP's next retransmission.
-    pub(super) fn end_partition(&mut self, host: usize, cut_for: u64) {
-        let held: Vec<_> = self.connections.iter().filter(|(_, line)| line.host == host).map(|(id, _)| *id).collect();
-        for id in held {
-            let until = self.now + self.rng.within(0..cut_for.clamp(1, 20_000));
-            let line = self.connections.get_mut(&id).expect("the connection exists");
-            let (up, down) = (line.to_controller.delay_until(until), line.to_host.delay_until(until));
+    pub(super) fn end_partition(&mut self, host: usize, duration: u64) {
+        let pending: Vec<_> = self
+            .connections
+            .iter()
+            .filter(|(_, sim_connection)| sim_connection.host == host)
+            .map(|(id, _)| *id)
+            .collect();
+        for id in pending {
+            let until = self.now + self.rng.within(0..duration.clamp(1, 20_000));
+            let sim_connection = self.connections.get_mut(&id).expect("the connection exists");
+            let (up, down) =
+                (sim_connection.to_controller.delay_until(until), sim_connection.to_host.delay_until(until));
             if up {
                 self.schedule_at(until, Event::MessageToController(id));
             }

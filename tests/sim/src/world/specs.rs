@@ -42,11 +42,11 @@ pub(crate) fn small_machine(rng: &mut Rng) -> MachineShape {
 }
 
 /// The same host with half of its cores and pages.
-pub(crate) fn half_inventory(whole: MachineShape) -> Inventory {
+pub(crate) fn half_inventory(shape: MachineShape) -> Inventory {
     MachineShape {
-        cores_per_node: (whole.cores_per_node / 2).max(2),
-        hugepages_per_node: whole.hugepages_per_node / 2,
-        ..whole
+        cores_per_node: (shape.cores_per_node / 2).max(2),
+        hugepages_per_node: shape.hugepages_per_node / 2,
+        ..shape
     }
     .inventory()
 }
@@ -108,8 +108,8 @@ fn small_rules(rng: &mut Rng, number: u64) -> Rules {
         },
         3 => Rules { tolerations: vec![Toleration::default()], ..Rules::default() },
         4 => {
-            let wish = PreferredHosts { weight: 30, hosts: Selector(vec![requirement("disk", &["ssd"])]) };
-            Rules { preferred_hosts: vec![wish], ..Rules::default() }
+            let preference = PreferredHosts { weight: 30, hosts: Selector(vec![requirement("disk", &["ssd"])]) };
+            Rules { preferred_hosts: vec![preference], ..Rules::default() }
         }
         _ => Rules { priority: if rng.chance(50) { 10 } else { -10 }, ..Rules::default() },
     }
@@ -188,7 +188,7 @@ const DENSE_VM_INTERVAL: usize = 160;
 /// A VM of a large simulation. Of ten VMs, one is pinned with hugepages, three have guaranteed resources, and six are
 /// oversubscribed; two have rules. Fifty such VMs fill a host as intended.
 pub(crate) fn large_vm(rng: &mut Rng, number: usize) -> CreateVm {
-    let asked = CreateVm {
+    let base = CreateVm {
         name: format!("vm-{number}"),
         labels: BTreeMap::from([("unit".to_owned(), group_label_value(number))]),
         image: IMAGE_NAME.into(),
@@ -198,7 +198,7 @@ pub(crate) fn large_vm(rng: &mut Rng, number: usize) -> CreateVm {
     let gib = |gib| Some(Bytes::gib(gib).0);
     if number.is_multiple_of(DENSE_VM_INTERVAL) {
         let rules = Rules { hosts: vec![Selector(vec![requirement(DENSE_HOST_LABEL, &[])])], ..Rules::default() };
-        return CreateVm { performance: Some(Performance::Density), cpus: Some(1), memory: gib(1), rules, ..asked };
+        return CreateVm { performance: Some(Performance::Density), cpus: Some(1), memory: gib(1), rules, ..base };
     }
     let (performance, cpus, memory) = match number % 10 {
         1 => (
@@ -218,7 +218,7 @@ pub(crate) fn large_vm(rng: &mut Rng, number: usize) -> CreateVm {
         ),
     };
     let rules = if number % 100 < 20 { large_rules(number) } else { Rules::default() };
-    CreateVm { performance: Some(performance), cpus: Some(cpus), memory: gib(memory), rules, ..asked }
+    CreateVm { performance: Some(performance), cpus: Some(cpus), memory: gib(memory), rules, ..base }
 }
 
 /// Label value that four consecutive VMs share.

@@ -13,7 +13,7 @@ use berth_model::storage::{DiskLocation, DiskOwner, Pool};
 use berth_model::vm::DomainState;
 use berth_model::{Name, Uid, VmUid, VolumeUid};
 
-pub(crate) use calls::Call;
+pub(crate) use calls::Transmission;
 use data::{Content, Expectations};
 pub(super) use tasks::SimTask;
 

@@ -14,12 +14,12 @@ use berth_state::{Body, Cluster, Precondition};
 use super::Operation;
 
 /// A request about projects: one is created and deleted, and the quota of the default project sometimes allows no more networks.
-pub(super) fn project_operation(view: &Cluster, which: u64) -> Operation {
+pub(super) fn project_operation(view: &Cluster, kind: u64) -> Operation {
     let team = "team".to_owned();
     let target = |name: String| Target { name, ..Target::default() };
     let has_team = view.projects.contains_key(team.as_str());
     let default = Name::default_project();
-    match which {
+    match kind {
         6 => Operation::CreateProject(CreateProject { name: team, ..CreateProject::default() }),
         7 => Operation::DeleteProject(target(if has_team { team } else { default.to_string() })),
         8 => {
@@ -45,42 +45,44 @@ pub(super) fn project_operation(view: &Cluster, which: u64) -> Operation {
 }
 
 /// A request about accounts. The account that all operators use must remain, because all later requests need it.
-pub(super) fn account_operation(view: &Cluster, which: u64) -> Operation {
+pub(super) fn account_operation(view: &Cluster, kind: u64) -> Operation {
     let target = |name: &str| Target { name: name.to_owned(), ..Target::default() };
     let role = |name: &str| GrantRequest { role: name.to_owned(), project: String::new() };
-    let (own, guest, made) = (operator_actor().name, "guest", "watcher");
+    let (own, guest, custom_role) = (operator_actor().name, "guest", "watcher");
     let new = |name: &str, grants| {
         Operation::CreateAccount(CreateAccount { name: name.to_owned(), grants, ..CreateAccount::default() })
     };
-    match which {
+    match kind {
         0 => Operation::WithoutAccount(Body::DeleteImage { name: Name::default_project() }),
         1 => Operation::DeleteAccount(target(&own)),
         2 => new(guest, vec![role("viewer")]),
         _ if !view.accounts.contains_key(own.as_str()) => new(&own, vec![role("cluster-admin")]),
-        _ if !view.roles.contains_key(made) => Operation::CreateRole(made.to_owned(), "vm.read".to_owned()),
-        _ if !view.accounts.contains_key(guest) => new(guest, vec![role(made)]),
-        3 => Operation::UpdateRole(target(made), "volume.read".to_owned()),
+        _ if !view.roles.contains_key(custom_role) => {
+            Operation::CreateRole(custom_role.to_owned(), "vm.read".to_owned())
+        }
+        _ if !view.accounts.contains_key(guest) => new(guest, vec![role(custom_role)]),
+        3 => Operation::UpdateRole(target(custom_role), "volume.read".to_owned()),
         4 => Operation::UpdateAccount(
             target(guest),
-            UpdateAccount { add_grants: vec![role("viewer")], remove_grants: vec![role(made)] },
+            UpdateAccount { add_grants: vec![role("viewer")], remove_grants: vec![role(custom_role)] },
         ),
         5 => Operation::DeleteAccount(target(guest)),
-        6 => Operation::DeleteRole(target(made)),
+        6 => Operation::DeleteRole(target(custom_role)),
         _ => Operation::UpdateAccount(
             target(guest),
-            UpdateAccount { remove_grants: vec![role(made)], ..UpdateAccount::default() },
+            UpdateAccount { remove_grants: vec![role(custom_role)], ..UpdateAccount::default() },
         ),
     }
 }
 
 /// A request about tokens, certificates, keys and secrets. All use the same few names, whether these objects exist or not.
-pub(super) fn credential_operation(view: &Cluster, which: u64) -> Operation {
-    let word = |text: &str| text.parse::<Name>().expect("the name is valid");
+pub(super) fn credential_operation(view: &Cluster, kind: u64) -> Operation {
+    let parse_name = |text: &str| text.parse::<Name>().expect("the name is valid");
     let (name, secret, project, expect) =
-        (word("ticket"), word("seed"), Name::default_project(), Precondition::default());
+        (parse_name("ticket"), parse_name("seed"), Name::default_project(), Precondition::default());
     let data = Sealed { key_id: "k1".to_owned(), nonce: Vec::new(), ciphertext: vec![1, 2, 3] };
     let (uid, size) = (Uid::from_bits(8), Bytes(3));
-    Operation::RawCommand(match which {
+    Operation::RawCommand(match kind {
         0 => Body::CreateToken {
             uid: Uid::from_bits(7),
             name,

@@ -27,12 +27,12 @@ fn create_vm_with_nics(view: &Cluster, uid: VmUid, nics: Vec<NicSpec>) -> Body {
 }
 
 /// A random command that admission would usually reject.
-pub(super) fn random_raw_command(rng: &mut Rng, view: &Cluster, known: u64) -> Operation {
+pub(super) fn random_raw_command(rng: &mut Rng, view: &Cluster, vm_count: u64) -> Operation {
     let vms: Vec<_> = view.vms.keys().copied().collect();
     let hosts: Vec<_> = view.hosts.keys().copied().collect();
-    let nobody = VmUid(berth_model::Uid::from_bits(rng.next_u128()));
-    let vm = rng.try_pick(&vms).copied().unwrap_or(nobody);
-    let host = rng.try_pick(&hosts).copied().unwrap_or(HostUid(nobody.0));
+    let unknown_vm = VmUid(berth_model::Uid::from_bits(rng.next_u128()));
+    let vm = rng.try_pick(&vms).copied().unwrap_or(unknown_vm);
+    let host = rng.try_pick(&hosts).copied().unwrap_or(HostUid(unknown_vm.0));
     let name = |text: &str| text.parse::<Name>().expect("the name is valid");
     let expect = Precondition { revision: Some(Revision(1)) };
     Operation::RawCommand(match rng.within(0..19) {
@@ -45,21 +45,21 @@ pub(super) fn random_raw_command(rng: &mut Rng, view: &Cluster, known: u64) -> O
             expect: Precondition::default(),
         },
         3 => Body::DeleteImage { name: name(IMAGE_NAME) },
-        4 => Body::AdoptOrphan { host, vm: nobody, expect: Precondition::default() },
-        5 => Body::RemoveOrphan { host, vm: nobody, expect: Precondition::default() },
-        6 => Body::RestartVm { vm: nobody, force: false, expect: Precondition::default() },
+        4 => Body::AdoptOrphan { host, vm: unknown_vm, expect: Precondition::default() },
+        5 => Body::RemoveOrphan { host, vm: unknown_vm, expect: Precondition::default() },
+        6 => Body::RestartVm { vm: unknown_vm, force: false, expect: Precondition::default() },
         7 => Body::DeleteVm { vm, expect },
         8 => match view.vms.get(&vm) {
-            Some(held) => Body::CreateVm {
-                uid: nobody,
+            Some(existing) => Body::CreateVm {
+                uid: unknown_vm,
                 project: Name::default_project(),
-                name: held.meta.name.clone(),
+                name: existing.meta.name.clone(),
                 labels: BTreeMap::new(),
                 annotations: BTreeMap::new(),
                 // User data is sealed for one VM and cannot be decrypted for another.
-                spec: Box::new(VmSpec { user_data: None, ..held.spec.clone() }),
+                spec: Box::new(VmSpec { user_data: None, ..existing.spec.clone() }),
             },
-            None => Body::DeleteImage { name: name(&format!("image-{known}")) },
+            None => Body::DeleteImage { name: name(&format!("image-{vm_count}")) },
         },
         9 => Body::SetLabels {
             vm,
@@ -71,16 +71,16 @@ pub(super) fn random_raw_command(rng: &mut Rng, view: &Cluster, known: u64) -> O
         11 => Body::RemoveHost { host, never_returns: false, expect: Precondition::default() },
         12 => Body::Bootstrap { cluster: berth_model::testing::cluster_id(), version: Cluster::NEWEST_VERSION },
         13 => match view.vms.get(&vm) {
-            Some(held) => {
-                let spec = Box::new(VmSpec { cpus: held.spec.cpus % 3 + 1, ..held.spec.clone() });
+            Some(existing) => {
+                let spec = Box::new(VmSpec { cpus: existing.spec.cpus % 3 + 1, ..existing.spec.clone() });
                 Body::SetSpec { vm, spec, expect: Precondition::default() }
             }
-            None => Body::DeleteImage { name: name(&format!("image-{known}")) },
+            None => Body::DeleteImage { name: name(&format!("image-{vm_count}")) },
         },
         14 => Body::ConfirmDead { host, expect },
         15 => Body::CreateNetwork {
             network: Box::new(NewNetwork {
-                uid: NetworkUid(nobody.0),
+                uid: NetworkUid(unknown_vm.0),
                 project: Name::default_project(),
                 name: name("loop"),
                 labels: BTreeMap::new(),
@@ -92,14 +92,14 @@ pub(super) fn random_raw_command(rng: &mut Rng, view: &Cluster, known: u64) -> O
             }),
         },
         // The network has too few addresses for six NICs, and the MAC address of an existing NIC is rejected.
-        16 => create_vm_with_nics(view, nobody, vec![specs::small_network_nic(); 6]),
+        16 => create_vm_with_nics(view, unknown_vm, vec![specs::small_network_nic(); 6]),
         17 => {
-            let held = view.vms.get(&vm).and_then(|held| held.spec.nics.first().zip(held.nics.first()));
-            let twin = held.map(|(asked, nic)| NicSpec { mac: Some(nic.address.mac), ..asked.clone() });
+            let existing = view.vms.get(&vm).and_then(|existing| existing.spec.nics.first().zip(existing.nics.first()));
+            let duplicate = existing.map(|(nic_spec, nic)| NicSpec { mac: Some(nic.address.mac), ..nic_spec.clone() });
             create_vm_with_nics(
                 view,
-                nobody,
-                twin.map_or_else(|| vec![specs::small_network_nic(); 6], |twin| vec![twin]),
+                unknown_vm,
+                duplicate.map_or_else(|| vec![specs::small_network_nic(); 6], |duplicate| vec![duplicate]),
             )
         }
         _ => Body::UpdateHost {

@@ -18,10 +18,10 @@ use crate::world::ledger::read_ledger;
 use crate::world::{Event, World};
 
 impl World {
-    pub(super) fn start_or_queue_step(&mut self, number: usize, step: Step, before: Option<BootTime>) {
-        self.check_start_lease(number, &step, before);
-        let given = self.latest_start_lease(number).map_or(0, |(_, given)| given);
-        let task = PendingStep { step, start_deadline: before, lease_sent_at: given };
+    pub(super) fn start_or_queue_step(&mut self, number: usize, step: Step, start_deadline: Option<BootTime>) {
+        self.check_start_lease(number, &step, start_deadline);
+        let lease_sent_at = self.latest_start_lease(number).map_or(0, |(_, lease_sent_at)| lease_sent_at);
+        let task = PendingStep { step, start_deadline, lease_sent_at };
         let host = &mut self.hosts[number];
         if host.running_steps.len() < MAX_CONCURRENT_STEPS && !host.running_steps.contains_key(&task.step.vm()) {
             self.start_step(number, task);
@@ -31,18 +31,19 @@ impl World {
     }
 
     /// Checks a step against the start leases that were sent to the host (invariant: No start without a lease).
-    fn check_start_lease(&mut self, number: usize, step: &Step, before: Option<BootTime>) {
+    fn check_start_lease(&mut self, number: usize, step: &Step, start_deadline: Option<BootTime>) {
         if !matches!(step, Step::Prepare(_) | Step::Start(_)) {
             return;
         }
-        let grant = self.latest_start_lease(number).map_or(0, |(until, _)| until);
-        let latest = before.map_or(u64::MAX, |before| self.hosts[number].booted_at + before.as_millis());
-        if self.now >= grant || latest > grant {
+        let lease_end = self.latest_start_lease(number).map_or(0, |(until, _)| until);
+        let latest =
+            start_deadline.map_or(u64::MAX, |start_deadline| self.hosts[number].booted_at + start_deadline.as_millis());
+        if self.now >= lease_end || latest > lease_end {
             let name = step.name();
             self.checker.record_violation(
                 "no start without a lease",
                 format_args!(
-                    "host {number} allows itself to {name} {} until {latest}, but its lease ends at {grant}",
+                    "host {number} allows itself to {name} {} until {latest}, but its lease ends at {lease_end}",
                     step.vm()
                 ),
             );
@@ -51,10 +52,10 @@ impl World {
 
     fn start_step(&mut self, number: usize, task: PendingStep) {
         let (step, vm, now) = (&task.step, task.step.vm(), self.clocks(number).boot);
-        let start = self.hosts[number].daemon_start_count;
+        let daemon_start = self.hosts[number].daemon_start_count;
         if step::has_lease_expired(task.start_deadline, now) {
             self.checker.count_event(EventGroup::Other, "step expired");
-            return self.feed_agent_if_current(number, start, Input::Executed(vm, StepResult::Expired));
+            return self.feed_agent_if_current(number, daemon_start, Input::Executed(vm, StepResult::Expired));
         }
         self.steps += 1;
         self.checker.count_event(EventGroup::Step, tally::step_name(step));
@@ -79,15 +80,15 @@ impl World {
             pause *= 8;
         }
         self.hosts[number].running_steps.insert(vm, task);
-        self.schedule_after(pause, Event::Host { host: number, daemon_start: start, event: HostEvent::StepEnds(vm) });
+        self.schedule_after(pause, Event::Host { host: number, daemon_start, event: HostEvent::StepEnds(vm) });
     }
 
     pub(super) fn step_ends(&mut self, number: usize, vm: VmUid) {
-        let start = self.hosts[number].daemon_start_count;
+        let daemon_start = self.hosts[number].daemon_start_count;
         let Some(task) = self.hosts[number].running_steps.remove(&vm) else { return };
-        let is_bad = self.hosts[number].failing_step_faults > 0 && self.rng.chance(40);
-        let outcome = if is_bad { self.fail_step(number, &task) } else { self.execute_step(number, &task) };
-        self.feed_agent_if_current(number, start, Input::Executed(vm, outcome));
+        let fails = self.hosts[number].failing_step_faults > 0 && self.rng.chance(40);
+        let outcome = if fails { self.fail_step(number, &task) } else { self.execute_step(number, &task) };
+        self.feed_agent_if_current(number, daemon_start, Input::Executed(vm, outcome));
         while self.hosts[number].running_steps.len() < MAX_CONCURRENT_STEPS {
             let host = &mut self.hosts[number];
             let next = host.waiting_steps.iter().position(|task| !host.running_steps.contains_key(&task.step.vm()));
@@ -97,17 +98,17 @@ impl World {
     }
 
     fn fail_step(&mut self, number: usize, task: &PendingStep) -> StepResult {
-        let why = "injected by the simulation".to_owned();
-        let what = format!("the step {}", task.step.name());
+        let message = "injected by the simulation".to_owned();
+        let operation = format!("the step {}", task.step.name());
         if self.rng.chance(50) {
             self.checker.count_event(EventGroup::Other, "step failed");
-            return StepResult::Failed(BackendError::Failed { reason: "StartFailed", operation: what, message: why });
+            return StepResult::Failed(BackendError::Failed { reason: "StartFailed", operation, message });
         }
         if self.rng.chance(50) {
             self.execute_step_without_result(number, task);
         }
         self.checker.count_event(EventGroup::Other, "step without result");
-        StepResult::Failed(BackendError::Unreachable { target: what, message: why })
+        StepResult::Failed(BackendError::Unreachable { target: operation, message })
     }
 
     /// Executes a step whose result the daemon does not receive.
@@ -201,24 +202,21 @@ impl World {
         self.close_released_disks(number, vm);
         let host = &self.hosts[number];
         if has_detached && host.lost_event_faults == 0 && host.machine.is_reachable() {
-            let start = host.daemon_start_count;
+            let daemon_start = host.daemon_start_count;
             let pause = self.rng.within(1..40);
-            self.schedule_after(
-                pause,
-                Event::Host { host: number, daemon_start: start, event: HostEvent::DomainEvent },
-            );
+            self.schedule_after(pause, Event::Host { host: number, daemon_start, event: HostEvent::DomainEvent });
         }
     }
 
     /// Checks that a volume is attached only to its one writer, against the committed state and the VMs that run on the machine.
     fn check_volume_attachment(&mut self, number: usize, vm: VmUid, device: &Device) {
-        let held = self.hosts[number].machine.volume_conflict(vm, std::slice::from_ref(device));
-        if let Some(Obstacle::VolumeInUse { volume, used_by: by }) = held
-            && !self.is_unknown_guest(number, by)
+        let existing = self.hosts[number].machine.volume_conflict(vm, std::slice::from_ref(device));
+        if let Some(Obstacle::VolumeInUse { volume, used_by }) = existing
+            && !self.is_unknown_guest(number, used_by)
         {
             self.checker.record_violation(
                 "one writer per volume",
-                format_args!("{volume} is attached to {vm} on host {number}, where {by} uses it"),
+                format_args!("{volume} is attached to {vm} on host {number}, where {used_by} uses it"),
             );
         }
     }
@@ -233,15 +231,17 @@ impl World {
             Device::Disk(_) => None,
             Device::Nic(_, nic) => Some((nic.network, nic.address)),
         };
-        let running = self.hosts.iter().flat_map(|host| host.machine.domains().iter().map(move |held| (host, held)));
+        let running =
+            self.hosts.iter().flat_map(|host| host.machine.domains().iter().map(move |existing| (host, existing)));
         let others = running.filter(|(host, (other, _))| **other != vm && host.machine.is_active(**other));
-        let held: Vec<_> =
+        let existing: Vec<_> =
             others.flat_map(|(_, (other, domain))| domain.spec.nics().map(move |(_, nic)| (*other, nic))).collect();
         let is_same = |(network, address): (NetworkUid, NicAddress), nic: &HostNic| {
             nic.network == network && (nic.address.v4 == address.v4 || nic.address.mac == address.mac)
         };
-        let twice = devices.iter().filter_map(new).find_map(|new| held.iter().find(|(_, nic)| is_same(new, nic)));
-        if let Some((other, nic)) = twice {
+        let conflict =
+            devices.iter().filter_map(new).find_map(|new| existing.iter().find(|(_, nic)| is_same(new, nic)));
+        if let Some((other, nic)) = conflict {
             let (other, address) = (*other, nic.address);
             self.checker.record_violation(
                 "NIC addresses are unique",
@@ -253,8 +253,8 @@ impl World {
     pub(in crate::world) fn guest_shuts_down(&mut self, number: usize, vm: VmUid, run: u64) {
         let wall = self.wall_clock_time();
         let host = &mut self.hosts[number];
-        let hears = host.machine.domains().get(&vm).is_some_and(|domain| domain.state == DomainState::Running);
-        if host.shutting_down.remove(&vm) && hears && host.start_counts.get(&vm).copied().unwrap_or(0) == run {
+        let is_running = host.machine.domains().get(&vm).is_some_and(|domain| domain.state == DomainState::Running);
+        if host.shutting_down.remove(&vm) && is_running && host.start_counts.get(&vm).copied().unwrap_or(0) == run {
             self.change_domain(number, vm, |machine| machine.guest_ends(vm, StopReason::GuestShutdown, Some(wall)));
         }
     }
@@ -264,13 +264,13 @@ impl World {
         &mut self,
         number: usize,
         vm: VmUid,
-        deed: impl FnOnce(&mut SimMachine) -> T,
+        change: impl FnOnce(&mut SimMachine) -> T,
     ) -> T {
         let host = &mut self.hosts[number];
-        let before = host.machine.is_active(vm);
-        let result = deed(&mut host.machine);
+        let start_deadline = host.machine.is_active(vm);
+        let result = change(&mut host.machine);
         let after = host.machine.is_active(vm);
-        if before != after {
+        if start_deadline != after {
             if after {
                 *host.start_counts.entry(vm).or_default() += 1;
                 self.checker.guest_started(number, vm);
@@ -281,12 +281,9 @@ impl World {
             self.close_released_disks(number, vm);
             let host = &self.hosts[number];
             if host.lost_event_faults == 0 && host.machine.is_reachable() {
-                let start = host.daemon_start_count;
+                let daemon_start = host.daemon_start_count;
                 let pause = self.rng.within(1..40);
-                self.schedule_after(
-                    pause,
-                    Event::Host { host: number, daemon_start: start, event: HostEvent::DomainEvent },
-                );
+                self.schedule_after(pause, Event::Host { host: number, daemon_start, event: HostEvent::DomainEvent });
             }
         }
         result
@@ -309,18 +306,22 @@ impl World {
     }
 
     /// Checks a start against the committed state, and that the machine has the resources that were assigned.
-    fn check_vm_start(&mut self, number: usize, spec: &DomainSpec, given: u64) {
-        let (vm, uid, mark) = (spec.metadata.vm, self.hosts[number].uid, &spec.metadata);
-        let front = self.latest_state();
-        let incarnation = front.info.map(|info| info.incarnation).unwrap_or_default();
-        let held = front.vms.get(&vm).and_then(|vm| vm.assignment.clone());
-        let is_placed = held.as_ref().is_some_and(|held| held.host == uid && held.epoch == mark.stamp.epoch);
+    fn check_vm_start(&mut self, number: usize, spec: &DomainSpec, lease_sent_at: u64) {
+        let (vm, uid, metadata) = (spec.metadata.vm, self.hosts[number].uid, &spec.metadata);
+        let state = self.latest_state();
+        let incarnation = state.info.map(|info| info.incarnation).unwrap_or_default();
+        let existing = state.vms.get(&vm).and_then(|vm| vm.assignment.clone());
+        let is_placed =
+            existing.as_ref().is_some_and(|existing| existing.host == uid && existing.epoch == metadata.stamp.epoch);
         // A lease from before a restore remains valid until it expires.
-        let is_past = mark.stamp.incarnation < incarnation && given <= self.restored_at;
-        if !is_past && (!is_placed || mark.stamp.incarnation != incarnation) {
+        let is_from_before_restore = metadata.stamp.incarnation < incarnation && lease_sent_at <= self.restored_at;
+        if !is_from_before_restore && (!is_placed || metadata.stamp.incarnation != incarnation) {
             self.checker.record_violation(
                 "one host per VM",
-                format_args!("{vm} is started on host {number} with {}, but its assignment is {held:?}", mark.stamp),
+                format_args!(
+                    "{vm} is started on host {number} with {}, but its assignment is {existing:?}",
+                    metadata.stamp
+                ),
             );
         }
         let Some(obstacle) = self.hosts[number].machine.obstacle(spec) else { return };
@@ -334,26 +335,27 @@ impl World {
             | Obstacle::NotEnoughSharedCpu { .. } => {
                 self.hosts[number].has_reduced_capacity || self.has_unknown_guests(number)
             }
-            Obstacle::ThreadInUse { used_by: by, .. }
-            | Obstacle::DeviceInUse { used_by: by, .. }
-            | Obstacle::VolumeInUse { used_by: by, .. } => self.is_unknown_guest(number, *by),
+            Obstacle::ThreadInUse { used_by, .. }
+            | Obstacle::DeviceInUse { used_by, .. }
+            | Obstacle::VolumeInUse { used_by, .. } => self.is_unknown_guest(number, *used_by),
         };
         if is_explained {
             self.checker.count_event(EventGroup::Other, "start blocked");
         } else {
-            let law =
+            let invariant =
                 if obstacle == Obstacle::AlreadyRunning { "unknown is not absent" } else { "an assigned VM can start" };
-            self.checker.record_violation(law, format_args!("{vm} on host {number}: {obstacle}"));
+            self.checker.record_violation(invariant, format_args!("{vm} on host {number}: {obstacle}"));
         }
     }
 
     /// Whether a guest runs with a placement that the controllers do not know. After a restore, it may use resources that the
     /// restored state assigns to another VM.
     fn is_unknown_guest(&self, number: usize, vm: VmUid) -> bool {
-        let (front, host) = (self.latest_state(), &self.hosts[number]);
-        let placed = front.vms.get(&vm).and_then(|vm| vm.assignment.as_ref()).filter(|held| held.host == host.uid);
+        let (state, host) = (self.latest_state(), &self.hosts[number]);
+        let placed =
+            state.vms.get(&vm).and_then(|vm| vm.assignment.as_ref()).filter(|existing| existing.host == host.uid);
         let runs_on = host.machine.domains().get(&vm).map(|domain| &domain.spec.resources);
-        self.restored_at > 0 && placed.map(|held| &held.resources) != runs_on
+        self.restored_at > 0 && placed.map(|existing| &existing.resources) != runs_on
     }
 
     fn has_unknown_guests(&self, number: usize) -> bool {

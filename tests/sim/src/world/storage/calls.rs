@@ -24,7 +24,7 @@ const CALL_TIMEOUT: u64 = 15_000;
 
 /// A call on its way to the host with this number.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct Transmission {
     requester: Requester,
     host: usize,
     call: HostCall,
@@ -37,10 +37,10 @@ impl World {
         }
         let host = self.host_by_uid[&host.uid()];
         let pause = self.latency(host);
-        self.schedule_after(pause, Event::CallArrives(Box::new(Call { requester, host, call })));
+        self.schedule_after(pause, Event::CallArrives(Box::new(Transmission { requester, host, call })));
     }
 
-    pub(in crate::world) fn call_arrives(&mut self, Call { requester, host: number, call }: Call) {
+    pub(in crate::world) fn call_arrives(&mut self, Transmission { requester, host: number, call }: Transmission) {
         let host = &self.hosts[number];
         if !host.is_on || host.downlink_faults > 0 {
             self.checker.count_event(EventGroup::Storage, "call lost");

@@ -3,7 +3,7 @@
 //! What is expected follows only from the writes of guests and from committed commands, never from the files. After a
 //! restore of the controllers nothing is expected any more: the operator has given up what happened since the backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use berth_model::storage::{DiskCopy, DiskFile, Job, JobAction, JobResult};
@@ -34,6 +34,8 @@ pub(super) struct Expectations {
     snapshots: BTreeMap<Uid, Content>,
     /// For each running job: the last write before it, and what was expected of its sources then.
     job_starts: BTreeMap<Uid, (u64, Vec<Option<Content>>)>,
+    /// Hosts that were confirmed dead or removed. They keep the disks that they had then.
+    given_up_hosts: BTreeSet<usize>,
 }
 
 impl Expectations {
@@ -58,7 +60,7 @@ impl World {
         let guest = self.storage.users_of(file).find(|(.., may_write)| *may_write);
         let guest = guest.map(|(host, vm, _)| format!("{vm} on host {host}"));
         let task = self.hosts.iter().position(|host| host.tasks.values().any(|task| task.writes(file)));
-        let other = guest.or(task.map(|host| format!("a task on host {host}")));
+        let other = guest.or_else(|| task.map(|host| format!("a task on host {host}")));
         if let Some(other) = other.filter(|_| self.restored_at == 0) {
             self.checker.record_violation(ONE_WRITER, format_args!("{writer} opens {file:?}, which {other} writes"));
         }
@@ -111,16 +113,16 @@ impl World {
                     let sources = job.copies.iter().map(|copy| expectations.of_source(copy)).collect();
                     expectations.job_starts.insert(job.meta.uid, (expectations.last_write, sources));
                 }
-                None => {}
                 Some((_, JobResult::Copied { .. })) => self.check_copies(job),
                 Some((_, JobResult::Failed { .. })) => self.checker.count_event(EventGroup::Storage, "job failed"),
-                Some((_, JobResult::Done | JobResult::Imported(_))) => {}
+                None | Some((_, JobResult::Done | JobResult::Imported(_))) => {}
             }
         }
         for (command, _) in batch.commands.iter().zip(answers).filter(|(_, answer)| answer.result.is_ok()) {
             if let Body::ConfirmDead { host, .. } | Body::RemoveHost { host, .. } = &command.body {
                 // The operator gives up the disks that the state no longer looks for on this host.
                 let (state, number) = (&self.members[member].cluster, self.host_by_uid.get(host).copied());
+                self.storage.expectations.given_up_hosts.extend(number);
                 self.storage.expectations.volumes.retain(|volume, (_, on)| {
                     *on != number || state.volume(*volume).is_some_and(|volume| volume.host == Some(*host))
                 });
@@ -171,12 +173,13 @@ impl World {
         }
     }
 
-    /// Finds a file that nothing refers to. A restore forgets files, and so does the removal of their host.
+    /// Finds a file that nothing refers to. A restore forgets files, and so does giving up their host.
     pub(in crate::world) fn find_leftover_file(&self) -> Option<String> {
         let state = self.latest_state();
         let boot_disks = state.vms.values().filter_map(|vm| state.volume_file(&state.boot_disk(vm)));
         let used: Vec<_> = state.all_files().chain(boot_disks).filter_map(|file| self.key_of(&file)).collect();
-        let is_forgotten = |file: &FileKey| file.host.is_some() && self.checker.has_removed_host();
+        let is_forgotten =
+            |file: &FileKey| file.host.is_some_and(|host| self.storage.expectations.given_up_hosts.contains(&host));
         let leftover = self.storage.files.keys().find(|file| !used.contains(file) && !is_forgotten(file));
         leftover.filter(|_| self.restored_at == 0).map(|file| format!("nothing refers to {file:?}"))
     }

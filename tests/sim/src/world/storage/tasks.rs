@@ -5,6 +5,7 @@
 
 use berth_control::leader::Reply;
 use berth_control::ports::CallError;
+use berth_host::agent::Agent;
 use berth_model::storage::{
     CopiedDisk, CopyMethod, CopyMode, CopyTask, JobResult, Progress, Provenance, SnapshotConsistency, Task, TaskStatus,
     Work,
@@ -76,18 +77,18 @@ impl World {
     pub(super) fn receive_task(&mut self, host: usize, task: Task, requester: Requester, reply: TaskReply) {
         let id = task.id;
         self.checker.record_event(format_args!("host {host} receives from controller {}: {task:?}", requester.member));
-        let Some(known) = self.hosts[host].tasks.get_mut(&id) else {
+        let Some(entry) = self.hosts[host].tasks.get_mut(&id) else {
             let new = SimTask { task, copies: Vec::new(), result: None, calls: vec![(requester, reply)] };
             self.hosts[host].tasks.insert(id, new);
             self.schedule_on_host(host, 0, HostEvent::TaskContinues(id));
             return self.schedule_on_host(host, ANSWER_TIMEOUT, HostEvent::TaskAnswerDue(id));
         };
-        known.task = Task { is_cancelled: known.task.is_cancelled || task.is_cancelled, ..task };
-        if let Some(result) = known.result.clone() {
+        entry.task = Task { is_cancelled: entry.task.is_cancelled || task.is_cancelled, ..task };
+        if let Some(result) = entry.result.clone() {
             self.checker.count_event(EventGroup::Storage, "result repeated");
             return self.answer_task(host, requester, reply, TaskStatus::Ended(result));
         }
-        known.calls.push((requester, reply));
+        entry.calls.push((requester, reply));
         self.schedule_on_host(host, ANSWER_TIMEOUT, HostEvent::TaskAnswerDue(id));
     }
 
@@ -187,7 +188,7 @@ impl World {
             return failed("it was cancelled");
         }
         let has_vm = |vm| {
-            let jobs = self.hosts[host].agent.as_ref().map(|agent| agent.storage_jobs()).unwrap_or_default();
+            let jobs = self.hosts[host].agent.as_ref().map(Agent::storage_jobs).unwrap_or_default();
             jobs.get(&vm) == Some(&task.id) && self.hosts[host].machine.is_reachable()
         };
         if !vm.is_none_or(has_vm) {
@@ -255,7 +256,9 @@ impl World {
         let is_target_gone = running.iter().any(|copy| !self.storage.files.contains_key(&copy.target));
         let has_failed = task.is_cancelled || is_target_gone || self.is_unlucky(host);
         if has_failed || has_guest_stopped {
-            running.iter().for_each(|copy| self.remove_file(&copy.target));
+            for copy in running {
+                self.remove_file(&copy.target);
+            }
             return if has_failed { failed("it was cancelled, or the pool is full") } else { Attempt::Continues(1) };
         }
         for RunningCopy { source, target, content } in running {
