@@ -48,16 +48,16 @@ pub(crate) async fn attach_with_retry(
 ) -> Result<AttachedStream, Failure> {
     let end = Instant::now() + client.timeout();
     loop {
-        let trouble = match attach(client, target.clone()).await {
+        let error = match attach(client, target.clone()).await {
             Ok(joined) => return Ok(joined),
-            Err(trouble) => trouble,
+            Err(error) => error,
         };
-        if let RetryDecision::Final(failure) = classify(client.current_address(), &trouble) {
+        if let RetryDecision::Final(failure) = classify(client.current_address(), &error) {
             return Err(failure);
         }
         client.use_next_controller();
         if Instant::now() + RETRY_DELAY > end {
-            let what = format!("no controller could connect to the VM: {}", trouble.summary());
+            let what = format!("no controller could connect to the VM: {}", error.summary());
             return Err(Failure::new(ExitStatus::Unavailable, what).code("BE-5008").hint("see 'berth cluster status'"));
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -125,7 +125,7 @@ async fn write_output(
     }
 }
 
-fn connection_lost_failure(why: &str) -> Failure {
-    let what = format!("the connection through the controller was lost: {why}");
+fn connection_lost_failure(reason: &str) -> Failure {
+    let what = format!("the connection through the controller was lost: {reason}");
     Failure::new(ExitStatus::Unavailable, what).code("BE-5008").hint("connect again; another controller will be used")
 }

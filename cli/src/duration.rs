@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Parses a duration. Zero is rejected, because no command can finish in no time.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    let refuse = || format!("{text:?} is not a duration; use a whole number and a unit: 500ms, 30s, 5m, 1h, 7d");
+    let invalid = || format!("{text:?} is not a duration; use a whole number and a unit: 500ms, 30s, 5m, 1h, 7d");
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = match &text[digits.len()..] {
         "ms" => 1,
@@ -12,9 +12,9 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         "m" => 60_000,
         "h" => 3_600_000,
         "d" => 86_400_000,
-        _ => return Err(refuse()),
+        _ => return Err(invalid()),
     };
-    let millis = digits.parse::<u64>().ok().and_then(|count| count.checked_mul(unit)).ok_or_else(refuse)?;
+    let millis = digits.parse::<u64>().ok().and_then(|count| count.checked_mul(unit)).ok_or_else(invalid)?;
     if millis == 0 { Err("the duration must be longer than zero".into()) } else { Ok(Duration::from_millis(millis)) }
 }
 

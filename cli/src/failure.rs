@@ -58,8 +58,8 @@ impl Failure {
     }
 
     /// An error from a server, with its code and hint.
-    pub(crate) fn from_server(carried: ApiError) -> Self {
-        let ApiError { grpc_code: grpc, code, message, hint } = carried;
+    pub(crate) fn from_server(error: ApiError) -> Self {
+        let ApiError { grpc_code: grpc, code, message, hint } = error;
         let what = if message.is_empty() { format!("the server answered {grpc:?} without a message") } else { message };
         Self {
             status: code.as_deref().map_or(ExitStatus::Failed, exit_status_for),

@@ -57,14 +57,14 @@ pub(crate) struct GuestSettings {
 impl From<&GuestSettings> for v1::Guest {
     fn from(text: &GuestSettings) -> Self {
         let GuestSettings { system, firmware, tpm, seed, media } = text;
-        let wishes = GuestOverrides {
+        let overrides = GuestOverrides {
             system: system.map(Into::into),
             firmware: firmware.map(Into::into),
             tpm: *tpm,
             seed: seed.map(Into::into),
         };
         let media = media.iter().map(|name| v1::ImageRef { name: name.clone(), ..v1::ImageRef::default() });
-        Self { media: media.collect(), ..Self::from(&wishes) }
+        Self { media: media.collect(), ..Self::from(&overrides) }
     }
 }
 
@@ -76,8 +76,8 @@ impl GuestSettings {
     /// Converts settings from the API; unknown values are omitted.
     pub(crate) fn from_wire(mut wire: v1::Guest) -> Self {
         let media = std::mem::take(&mut wire.media).into_iter().map(|image| image.name).collect();
-        let (wishes, _) = berth_proto::convert::guest_overrides_from_wire(wire).unwrap_or_default();
-        let GuestOverrides { system, firmware, tpm, seed } = wishes;
+        let (overrides, _) = berth_proto::convert::guest_overrides_from_wire(wire).unwrap_or_default();
+        let GuestOverrides { system, firmware, tpm, seed } = overrides;
         Self {
             system: system.map(Into::into),
             firmware: firmware.map(Into::into),

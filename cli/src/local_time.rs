@@ -10,24 +10,24 @@ pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
 }
 
 fn parse_in_zone(text: &str, zone: &TimeZone, now: jiff::Timestamp) -> Result<Timestamp, String> {
-    let refuse =
+    let invalid =
         || format!("{text:?} is not a time; use \"2026-12-21 14:00\" or 14:00 in local time, or 2026-12-21T14:00:00Z");
     let time = match text.parse::<jiff::Timestamp>() {
         Ok(time) => time,
         Err(_) => {
             let local = if text.contains('-') {
-                text.parse::<civil::DateTime>().map_err(|_| refuse())?
+                text.parse::<civil::DateTime>().map_err(|_| invalid())?
             } else if text.contains(':') {
-                zone.to_datetime(now).date().to_datetime(text.parse::<civil::Time>().map_err(|_| refuse())?)
+                zone.to_datetime(now).date().to_datetime(text.parse::<civil::Time>().map_err(|_| invalid())?)
             } else {
-                return Err(refuse());
+                return Err(invalid());
             };
             zone.to_ambiguous_timestamp(local).unambiguous().map_err(|_| {
                 format!("{text:?} occurs twice or never, because the clocks change; add the offset from UTC, such as {local}+01:00")
             })?
         }
     };
-    u64::try_from(time.as_millisecond()).map(Timestamp::from_millis).map_err(|_| refuse())
+    u64::try_from(time.as_millisecond()).map(Timestamp::from_millis).map_err(|_| invalid())
 }
 
 /// Date and time of the clock on the wall.

@@ -41,8 +41,9 @@ impl ManagedConfig {
 
     /// Updates the controller addresses of a cluster; returns whether they changed.
     pub(crate) fn update_endpoints(&mut self, cluster: Option<&str>, endpoints: Vec<String>) -> bool {
-        let wanted = cluster.or(self.file.current.as_deref()).map(str::to_owned);
-        let known = self.file.clusters.iter_mut().find(|known| wanted.as_ref().is_none_or(|name| known.name == *name));
+        let requested = cluster.or(self.file.current.as_deref()).map(str::to_owned);
+        let known =
+            self.file.clusters.iter_mut().find(|known| requested.as_ref().is_none_or(|name| known.name == *name));
         let Some(known) = known.filter(|known| !endpoints.is_empty() && known.endpoints != endpoints) else {
             return false;
         };
@@ -72,8 +73,8 @@ mod tests {
 
     #[test]
     fn managed_file_tracks_clusters_and_endpoints() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("config.yaml");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("config.yaml");
         let mut contexts = ManagedConfig::open(&path).unwrap().unwrap();
         contexts.set_current(cluster("lab", "a:1"));
         contexts.set_current(cluster("prod", "b:1"));
@@ -91,8 +92,8 @@ mod tests {
 
     #[test]
     fn handwritten_file_is_not_managed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("config.yaml");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("config.yaml");
         std::fs::write(&path, "# mine\nclusters: []\n").unwrap();
         assert!(ManagedConfig::open(&path).unwrap().is_none());
     }

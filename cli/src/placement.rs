@@ -133,7 +133,7 @@ macro_rules! as_text {
         impl<'de> Deserialize<'de> for AsText<$model> {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let text = String::deserialize(deserializer)?;
-                text.parse().map(Self).map_err(|why| D::Error::custom(format!("{text:?}: {why}")))
+                text.parse().map(Self).map_err(|reason| D::Error::custom(format!("{text:?}: {reason}")))
             }
         }
     )*};
@@ -316,7 +316,7 @@ const fn default_unsatisfiable() -> Unsatisfiable {
 impl From<RulesSpec> for Rules {
     fn from(text: RulesSpec) -> Self {
         let RulesSpec { hosts, host_wishes, host_group, tolerations, affinity, spread, priority } = text;
-        let wish = |PreferredHostsSpec { weight, hosts }| PreferredHosts { weight, hosts: hosts.0 };
+        let preference = |PreferredHostsSpec { weight, hosts }| PreferredHosts { weight, hosts: hosts.0 };
         let toleration =
             |TolerationSpec { key, value, effect }| Toleration { key, value, effect: effect.map(Into::into) };
         let near = |AffinitySpec { anti, domain, vms, preferred_weight }| {
@@ -329,7 +329,7 @@ impl From<RulesSpec> for Rules {
         };
         Self {
             hosts: hosts.into_iter().map(|AsText(selector)| selector).collect(),
-            preferred_hosts: host_wishes.into_iter().map(wish).collect(),
+            preferred_hosts: host_wishes.into_iter().map(preference).collect(),
             host_group,
             tolerations: tolerations.into_iter().map(toleration).collect(),
             affinity: affinity.into_iter().map(near).collect(),
@@ -342,7 +342,7 @@ impl From<RulesSpec> for Rules {
 impl From<Rules> for RulesSpec {
     fn from(rules: Rules) -> Self {
         let Rules { hosts, preferred_hosts: host_wishes, host_group, tolerations, affinity, spread, priority } = rules;
-        let wish = |PreferredHosts { weight, hosts }| PreferredHostsSpec { weight, hosts: AsText(hosts) };
+        let preference = |PreferredHosts { weight, hosts }| PreferredHostsSpec { weight, hosts: AsText(hosts) };
         let toleration =
             |Toleration { key, value, effect }| TolerationSpec { key, value, effect: effect.map(Into::into) };
         let near = |VmAffinity { anti, strength, topology_key: domain, vms }| AffinitySpec {
@@ -362,7 +362,7 @@ impl From<Rules> for RulesSpec {
         };
         Self {
             hosts: hosts.into_iter().map(AsText).collect(),
-            host_wishes: host_wishes.into_iter().map(wish).collect(),
+            host_wishes: host_wishes.into_iter().map(preference).collect(),
             host_group,
             tolerations: tolerations.into_iter().map(toleration).collect(),
             affinity: affinity.into_iter().map(near).collect(),
@@ -423,9 +423,9 @@ pub(crate) fn rule_lines(rules: &RulesSpec) -> Vec<String> {
         lines.push(format!("tolerates {key}{value}{effect}"));
     }
     for AffinitySpec { anti, domain, vms, preferred_weight } in affinity {
-        let how = if *anti { "not in the same" } else { "in the same" };
+        let relation = if *anti { "not in the same" } else { "in the same" };
         let soft = preferred_weight.map(|weight| format!(", preferred (weight {weight})")).unwrap_or_default();
-        lines.push(format!("{how} {} as VMs with {}{soft}", domain.0, vms.0));
+        lines.push(format!("{relation} {} as VMs with {}{soft}", domain.0, vms.0));
     }
     for SpreadSpec { domain, max_skew, when_unsatisfiable, vms } in spread {
         let soft = if *when_unsatisfiable == Unsatisfiable::ScheduleAnyway { ", preferred" } else { "" };

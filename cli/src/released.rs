@@ -225,7 +225,7 @@ async fn collect_documents(commands: &[(&str, &'static str)]) -> Vec<(String, Va
     write_config(dir.path(), &authority, &address);
     let mut documents: Vec<(String, Value)> = Vec::new();
     let mut known_kinds = BTreeSet::new();
-    for (command, wanted) in commands {
+    for (command, requested) in commands {
         let command = command.replace("{dir}", &dir.path().display().to_string());
         let matches = parse_command(&command, dir.path());
         let name = command_key(&command, &matches);
@@ -236,7 +236,7 @@ async fn collect_documents(commands: &[(&str, &'static str)]) -> Vec<(String, Va
                 if run_number > 0 && fill == FillMode::All && run_number >= filler.max_alternatives {
                     continue;
                 }
-                (filler.run_index, filler.fill, filler.required_alternative) = (run_number, fill, *wanted);
+                (filler.run_index, filler.fill, filler.required_alternative) = (run_number, fill, *requested);
             }
             let (text, outcome) = Box::pin(run(&command, &matches)).await;
             assert!(fill != FillMode::All || !text.is_empty(), "berth {command} printed nothing: {outcome:?}");
@@ -245,7 +245,7 @@ async fn collect_documents(commands: &[(&str, &'static str)]) -> Vec<(String, Va
                 documents.push((name.clone(), document));
             }
             // Each kind of document is filled in all ways once.
-            if wanted.is_empty() && last_kind(&documents).is_some_and(|kind| known_kinds.contains(&kind)) {
+            if requested.is_empty() && last_kind(&documents).is_some_and(|kind| known_kinds.contains(&kind)) {
                 break;
             }
         }
@@ -361,7 +361,7 @@ impl Decoder for RawCodec {
 #[derive(Default)]
 struct JsonKeys {
     /// By kind or command, and path.
-    seen: BTreeMap<(String, String), KeyStats>,
+    stats: BTreeMap<(String, String), KeyStats>,
 }
 
 #[derive(Default)]
@@ -388,23 +388,23 @@ impl JsonKeys {
             Value::Array(_) => "array",
             Value::Object(_) => kind.unwrap_or("object"),
         };
-        let seen = self.seen.entry((shape.to_owned(), path.to_owned())).or_default();
-        seen.count += 1;
+        let stats = self.stats.entry((shape.to_owned(), path.to_owned())).or_default();
+        stats.count += 1;
         match value {
-            Value::Null => seen.was_null = true,
-            Value::String(text) if is_program_value(text) => drop(seen.program_values.insert(text.clone())),
-            Value::Object(_) if kind.is_none() => seen.objects += 1,
+            Value::Null => stats.was_null = true,
+            Value::String(text) if is_program_value(text) => drop(stats.program_values.insert(text.clone())),
+            Value::Object(_) if kind.is_none() => stats.objects += 1,
             _ => {}
         }
         if !value.is_null() {
-            seen.types.insert(what.to_owned());
+            stats.types.insert(what.to_owned());
         }
         let (shape, path) = kind.map_or((shape, path), |kind| (kind, ""));
         match value {
             Value::Array(items) => items.iter().for_each(|item| self.add(shape, &format!("{path}[]"), item)),
             Value::Object(fields) => {
                 if kind.is_some() {
-                    self.seen.entry((shape.to_owned(), String::new())).or_default().objects += 1;
+                    self.stats.entry((shape.to_owned(), String::new())).or_default().objects += 1;
                 }
                 for (key, value) in fields {
                     // Keys that users choose, such as labels.
@@ -418,17 +418,17 @@ impl JsonKeys {
 
     fn to_lines(&self) -> BTreeSet<String> {
         let mut lines = BTreeSet::new();
-        for ((shape, path), seen) in &self.seen {
+        for ((shape, path), stats) in &self.stats {
             let name = if path.is_empty() { shape.clone() } else { format!("{shape} {path}") };
-            if !seen.types.is_empty() {
-                let types: Vec<_> = seen.types.iter().map(String::as_str).collect();
+            if !stats.types.is_empty() {
+                let types: Vec<_> = stats.types.iter().map(String::as_str).collect();
                 lines.insert(format!("{name}: {}", types.join(" or ")));
             }
-            lines.extend(seen.program_values.iter().map(|value| format!("{name} can be {value}")));
+            lines.extend(stats.program_values.iter().map(|value| format!("{name} can be {value}")));
             let parent = path.rsplit_once('.').map_or("", |(parent, _)| parent);
-            let parent = self.seen.get(&(shape.clone(), parent.to_owned()));
+            let parent = self.stats.get(&(shape.clone(), parent.to_owned()));
             let is_key = !path.is_empty() && !path.ends_with("[]") && !path.ends_with('*');
-            if is_key && !seen.was_null && parent.is_some_and(|parent| parent.objects == seen.count) {
+            if is_key && !stats.was_null && parent.is_some_and(|parent| parent.objects == stats.count) {
                 lines.insert(format!("{name} is always there"));
             }
         }

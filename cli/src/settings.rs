@@ -75,8 +75,8 @@ impl Settings {
             Failure::usage(problem.message).hint(problem.hint.unwrap_or_else(|| CONFIG_FORMAT_HINT.into()))
         })?;
         let known = clusters.iter().map(|cluster| cluster.name.as_str()).collect::<Vec<_>>().join(", ");
-        let wanted = global.cluster.as_ref().or(current.as_ref());
-        let cluster = match (wanted, clusters.as_slice()) {
+        let requested = global.cluster.as_ref().or(current.as_ref());
+        let cluster = match (requested, clusters.as_slice()) {
             (Some(name), _) => clusters.iter().find(|cluster| cluster.name == *name).ok_or_else(|| {
                 Failure::usage(format!("{} has no cluster {name:?}", path.display()))
                     .hint(format!("defined clusters: {known}"))
@@ -96,9 +96,9 @@ impl Settings {
                 .hint("add the addresses of the controllers, `endpoints: [\"10.0.0.1:7440\"]`, or use --endpoint"));
         }
         validate_endpoints(endpoints)?;
-        let folder = path.parent().unwrap_or_else(|| Path::new("."));
+        let dir = path.parent().unwrap_or_else(|| Path::new("."));
         let file = |given: &Option<PathBuf>, field: &str| {
-            given.as_ref().map(|given| folder.join(given)).ok_or_else(|| {
+            given.as_ref().map(|given| dir.join(given)).ok_or_else(|| {
                 Failure::failed(format!("cluster {:?} has no `{field}` in {}", cluster.name, path.display()))
                     .denied("BE-4001")
                     .hint("set `ca`, `cert` and `key` to the files of an operator certificate")
@@ -136,9 +136,10 @@ impl Settings {
         if let Some(token) = &self.token {
             return Ok(token.pin);
         }
-        let odd = |why: String| Failure::failed(format!("cannot use the CA certificate {}: {why}", self.ca.display()));
-        let text = std::fs::read(&self.ca).map_err(|error| odd(error.to_string()))?;
-        berth_pki::pin_of(&text).map_err(|error| odd(error.to_string()))
+        let invalid =
+            |reason: String| Failure::failed(format!("cannot use the CA certificate {}: {reason}", self.ca.display()));
+        let text = std::fs::read(&self.ca).map_err(|error| invalid(error.to_string()))?;
+        berth_pki::pin_of(&text).map_err(|error| invalid(error.to_string()))
     }
 
     /// Loads the certificate and its key.
@@ -199,7 +200,7 @@ fn missing_config_failure(what: &str) -> Failure {
 }
 
 pub(crate) fn parse_token(global: &Global) -> Result<Option<Token>, Failure> {
-    let read = |why: TokenError| Failure::usage(why.to_string()).denied("BE-4006");
+    let read = |reason: TokenError| Failure::usage(reason.to_string()).denied("BE-4006");
     global.token.as_ref().map(|text| text.parse().map_err(read)).transpose()
 }
 
@@ -290,13 +291,12 @@ clusters:
 
     #[test]
     fn certificate_is_readable_during_renewal() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let authority = crate::client::testing::new_authority();
         let identity = berth_pki::Identity::new("lab", berth_pki::Role::Operator, "admin").unwrap();
         let day = berth_pki::Validity::for_days(std::time::SystemTime::now(), 1);
         let [old, new] = [(); 2].map(|()| authority.issue(&identity, &[], day).unwrap());
-        let [ca, cert, key, next] =
-            ["ca.pem", "cert.pem", "key.pem", "key.pem.next"].map(|name| folder.path().join(name));
+        let [ca, cert, key, next] = ["ca.pem", "cert.pem", "key.pem", "key.pem.next"].map(|name| dir.path().join(name));
         // The certificate is already the new one, and its key is still in a separate file.
         new.save_as(&ca, &cert, &next).unwrap();
         berth_pki::write_private(&key, old.key_pem.as_bytes()).unwrap();

@@ -56,19 +56,19 @@ pub(crate) async fn wait(
     printer: &mut Printer,
     target: &Target,
     goal: Goal,
-    at_most: Duration,
+    timeout: Duration,
 ) -> Result<Option<VmView>, Failure> {
     let mut progress = Progress::new(printer);
     let mut last = None;
     let watching = watch(client, &mut progress, target, goal, &mut last);
     tokio::select! {
-        outcome = tokio::time::timeout(at_most, watching) => match outcome {
+        outcome = tokio::time::timeout(timeout, watching) => match outcome {
             Ok(Ok(())) => {
                 drop(progress);
                 Ok(last)
             }
             Ok(Err(failure)) => Err(failure),
-            Err(_) => Err(timeout_failure(target, goal, last.as_ref(), progress.last_message(), at_most)),
+            Err(_) => Err(timeout_failure(target, goal, last.as_ref(), progress.last_message(), timeout)),
         },
         _ = tokio::signal::ctrl_c() => Err(interrupted_failure(target, goal)),
     }
@@ -82,37 +82,37 @@ async fn watch(
     last: &mut Option<VmView>,
 ) -> Result<(), Failure> {
     loop {
-        let question = v1::WatchVmsRequest {
+        let request = v1::WatchVmsRequest {
             project: target.project.clone(),
             name: target.name.clone(),
             consistency: v1::Consistency::Linearizable.into(),
             ..v1::WatchVmsRequest::default()
         };
         let mut stream = client
-            .call(&RequestKind::Read, question, |channel, question| async move {
-                VmServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES).watch_vms(question).await
+            .call(&RequestKind::Read, request, |channel, request| async move {
+                VmServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES).watch_vms(request).await
             })
             .await?;
-        let began = Instant::now();
+        let started = Instant::now();
         let mut listed = false;
         loop {
             match stream.message().await {
                 Ok(Some(event)) => {
-                    if let Some(judgement) = goal_state_of_event(target, goal, event, &mut listed, last) {
-                        match judgement {
+                    if let Some(state) = goal_state_of_event(target, goal, event, &mut listed, last) {
+                        match state {
                             GoalState::Reached => return Ok(()),
                             GoalState::NotYet(text) => progress.update(text),
-                            GoalState::Unreachable(why) => return Err(Failure::failed(why).code("BE-2002")),
+                            GoalState::Unreachable(reason) => return Err(Failure::failed(reason).code("BE-2002")),
                         }
                     }
                 }
                 Ok(None) => break,
                 Err(status) => {
-                    let trouble = AttemptError::from_status(&status);
+                    let error = AttemptError::from_status(&status);
                     progress.update(format!(
                         "{} ended the watch ({}); trying another controller",
                         client.current_address(),
-                        trouble.summary()
+                        error.summary()
                     ));
                     break;
                 }
@@ -120,7 +120,7 @@ async fn watch(
         }
         client.use_next_controller();
         // Otherwise a controller that ends every watch at once would be asked in a tight loop.
-        tokio::time::sleep_until(began + Duration::from_millis(500)).await;
+        tokio::time::sleep_until(started + Duration::from_millis(500)).await;
     }
 }
 
@@ -139,10 +139,10 @@ fn goal_state_of_event(
             if vm.metadata.uid != target.uid || vm.metadata.revision < target.revision {
                 return None;
             }
-            let judgement = goal_state(goal, &vm);
+            let state = goal_state(goal, &vm);
             *listed = true;
             *last = Some(vm);
-            Some(judgement)
+            Some(state)
         }
         Event::Deleted(vm) => {
             (VmView::from(vm).metadata.uid == target.uid).then(|| goal_state_when_deleted(target, goal, last))
@@ -193,23 +193,23 @@ fn goal_state(goal: Goal, vm: &VmView) -> GoalState {
         return GoalState::Reached;
     }
     let on = if status.host.is_empty() { String::new() } else { format!(" on {}", status.host) };
-    let why = if status.message.is_empty() { String::new() } else { format!(": {}", status.message) };
-    GoalState::NotYet(format!("{} is {}{on}{why}", vm.metadata.name, status.phase))
+    let reason = if status.message.is_empty() { String::new() } else { format!(": {}", status.message) };
+    GoalState::NotYet(format!("{} is {}{on}{reason}", vm.metadata.name, status.phase))
 }
 
 /// Whether a VM has exactly the requested volumes and NICs. A stopped VM gets them when it starts.
 fn has_requested_devices(vm: &VmView, count: u64) -> bool {
-    let Some(seen) = vm.status.observed.as_ref().filter(|_| vm.status.placement.is_some()) else {
+    let Some(observed) = vm.status.observed.as_ref().filter(|_| vm.status.placement.is_some()) else {
         return vm.status.placement.is_none();
     };
     let runs = ["Running", "Paused"].contains(&vm.status.phase.as_str());
     let volumes: Vec<&String> = vm.spec.disks.iter().map(|disk| &disk.volume).collect();
     let macs: Vec<&String> = vm.status.macs.iter().collect();
-    let is_there = |asked: &[&String], seen: &[String]| {
-        asked.len() == seen.len() && asked.iter().all(|device| seen.contains(device))
+    let is_there = |requested: &[&String], observed: &[String]| {
+        requested.len() == observed.len() && requested.iter().all(|device| observed.contains(device))
     };
-    let has_all = is_there(&volumes, &seen.plugged) && is_there(&macs, &seen.plugged_nics);
-    seen.plug_count >= count && (has_all || !runs)
+    let has_all = is_there(&volumes, &observed.plugged) && is_there(&macs, &observed.plugged_nics);
+    observed.plug_count >= count && (has_all || !runs)
 }
 
 /// The command that shows a VM.
@@ -234,15 +234,15 @@ fn describe_goal(goal: Goal) -> &'static str {
     }
 }
 
-fn timeout_failure(target: &Target, goal: Goal, last: Option<&VmView>, said: &str, at_most: Duration) -> Failure {
+fn timeout_failure(target: &Target, goal: Goal, last: Option<&VmView>, message: &str, timeout: Duration) -> Failure {
     let Target { project, name, .. } = target;
     let mut failure = Failure::failed(format!(
         "the request was accepted, but timed out after {} s while waiting until VM {project}/{name} {}",
-        at_most.as_secs_f32(),
+        timeout.as_secs_f32(),
         describe_goal(goal)
     ));
-    if !said.is_empty() {
-        failure = failure.note(format!("last state: {said}"));
+    if !message.is_empty() {
+        failure = failure.note(format!("last state: {message}"));
     }
     if let Some(unplaced) = last.and_then(|vm| vm.status.unplaced.as_ref()) {
         failure = failure.code("BE-3002");
@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn state_older_than_change_is_ignored() {
-        let seen = goal_states(
+        let observed = goal_states(
             Goal::Running,
             vec![
                 (9, Event::Added(vm("u1", 9, v1::VmPhase::Running, 0))),
@@ -314,38 +314,38 @@ mod tests {
             ],
         );
         let not_yet = GoalState::NotYet("web-1 is Starting on h1: fetching".into());
-        assert_eq!(seen, [None, Some(not_yet), Some(GoalState::Reached)]);
+        assert_eq!(observed, [None, Some(not_yet), Some(GoalState::Reached)]);
     }
 
     #[test]
     fn restart_is_done_when_host_reports_it() {
-        let seen = goal_states(
+        let observed = goal_states(
             Goal::Restarted(2),
             vec![
                 (11, Event::Added(vm("u1", 11, v1::VmPhase::Running, 1))),
                 (12, Event::Modified(vm("u1", 12, v1::VmPhase::Running, 2))),
             ],
         );
-        assert!(matches!(seen[0], Some(GoalState::NotYet(_))));
-        assert_eq!(seen[1], Some(GoalState::Reached));
+        assert!(matches!(observed[0], Some(GoalState::NotYet(_))));
+        assert_eq!(observed[1], Some(GoalState::Reached));
     }
 
     #[test]
     fn nic_is_attached_when_host_reports_it() {
         let mac = "52:54:00:80:00:03";
-        let judged = |plug_count, seen: &[&str]| {
+        let state = |plug_count, observed: &[&str]| {
             let mut vm = vm("u1", 11, v1::VmPhase::Running, 0);
             vm.assignment = Some(v1::Assignment::default());
             vm.nics = vec![v1::Nic {
                 address: Some(v1::NicAddress { mac: mac.into(), ..v1::NicAddress::default() }),
                 ..v1::Nic::default()
             }];
-            let plugged_nics = seen.iter().copied().map(str::to_owned).collect();
+            let plugged_nics = observed.iter().copied().map(str::to_owned).collect();
             vm.observed = Some(v1::Observed { plug_count, plugged_nics, ..v1::Observed::default() });
             goal_state(Goal::DevicesUpdated(2), &VmView::from(vm)) == GoalState::Reached
         };
-        assert!(judged(2, &[mac]));
-        assert!(!judged(1, &[mac]) && !judged(2, &[]) && !judged(2, &[mac, "52:54:00:80:00:04"]));
+        assert!(state(2, &[mac]));
+        assert!(!state(1, &[mac]) && !state(2, &[]) && !state(2, &[mac, "52:54:00:80:00:04"]));
     }
 
     #[test]
@@ -357,8 +357,8 @@ mod tests {
         );
         assert_eq!(goal_states(Goal::Deleted, vec![(9, end_of_list())]), [None], "the list is older than the deletion");
         let still = Event::Added(vm("u1", 11, v1::VmPhase::Deleting, 0));
-        let seen = goal_states(Goal::Deleted, vec![(11, still), (11, end_of_list())]);
-        assert!(matches!(seen.as_slice(), [Some(GoalState::NotYet(_)), None]));
+        let observed = goal_states(Goal::Deleted, vec![(11, still), (11, end_of_list())]);
+        assert!(matches!(observed.as_slice(), [Some(GoalState::NotYet(_)), None]));
         let deleted = Event::Deleted(vm("u1", 12, v1::VmPhase::Deleting, 0));
         assert_eq!(goal_states(Goal::Deleted, vec![(12, deleted.clone())]), [Some(GoalState::Reached)]);
         assert!(matches!(goal_states(Goal::Running, vec![(12, deleted)])[0], Some(GoalState::Unreachable(_))));
@@ -372,9 +372,9 @@ mod tests {
             ..v1::Unplaced::default()
         });
         let waiting = VmView::from(waiting);
-        let said = "web-1 is Pending";
+        let message = "web-1 is Pending";
         let text =
-            timeout_failure(&target(), Goal::Running, Some(&waiting), said, Duration::from_secs(30)).render(false);
+            timeout_failure(&target(), Goal::Running, Some(&waiting), message, Duration::from_secs(30)).render(false);
         assert_snapshot!(text, @r"
         error[BE-3002]: the request was accepted, but timed out after 30 s while waiting until VM default/web-1 is running
           last state: web-1 is Pending

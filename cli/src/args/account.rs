@@ -33,7 +33,7 @@ pub(crate) enum Verb {
     #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
-        named: ObjectArgs,
+        object: ObjectArgs,
         /// Role to grant, in one project or, without @PROJECT, in the whole cluster; may be repeated
         #[arg(
             long,
@@ -52,7 +52,7 @@ pub(crate) enum Verb {
         /// Name of the account
         name: String,
         #[command(flatten)]
-        invitation: JoinTokenArgs,
+        join_token: JoinTokenArgs,
     },
     /// Delete an account, and revoke its certificates and tokens
     #[command(alias = "rm")]
@@ -79,7 +79,7 @@ pub(crate) enum RoleVerb {
     #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
-        named: ObjectArgs,
+        object: ObjectArgs,
         /// Right that the role has from now on; rights that are not listed are removed; may be repeated
         #[arg(long = "right", value_name = "RIGHT", value_delimiter = ',', required = true)]
         rights: Vec<String>,

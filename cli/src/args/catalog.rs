@@ -50,7 +50,7 @@ pub(crate) enum PreferenceVerb {
         /// Name of the preference, a DNS label
         name: String,
         #[command(flatten)]
-        wishes: TuningArgs,
+        tuning: TuningArgs,
         /// Request ID, a UUIDv7; requests with the same ID are executed only once
         #[arg(long, value_name = "UUID")]
         request_id: Option<String>,

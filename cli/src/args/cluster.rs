@@ -99,7 +99,7 @@ pub(crate) struct NewMemberArgs {
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(crate) domain: String,
     #[command(flatten)]
-    pub(crate) invitation: JoinTokenArgs,
+    pub(crate) join_token: JoinTokenArgs,
     /// Directory of the cluster authority; write a bundle with a certificate from it, instead of creating a join token
     #[arg(long, value_name = "DIR")]
     pub(crate) authority: Option<PathBuf>,
@@ -119,7 +119,7 @@ pub(crate) struct Add {
     /// Name of the new controller, unique in the cluster
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) newcomer: NewMemberArgs,
+    pub(crate) new_member: NewMemberArgs,
     /// Return after creating the token or bundle; promote the controller later with 'berth cluster member promote'
     #[arg(long)]
     pub(crate) no_wait: bool,
@@ -145,7 +145,7 @@ pub(crate) struct Replace {
     #[arg(long = "with", value_name = "NAME")]
     pub(crate) with: String,
     #[command(flatten)]
-    pub(crate) newcomer: NewMemberArgs,
+    pub(crate) new_member: NewMemberArgs,
     /// Return after creating the token or bundle; the member is replaced when the new controller has caught up
     #[arg(long)]
     pub(crate) no_wait: bool,

@@ -64,7 +64,7 @@ pub(crate) enum HostVerb {
         #[arg(long, value_name = "N", conflicts_with = "name", value_parser = clap::value_parser!(u32).range(1..=1000))]
         count: Option<u32>,
         #[command(flatten)]
-        invitation: JoinTokenArgs,
+        join_token: JoinTokenArgs,
     },
     /// List orphans: VMs that run on a host but are unknown to the cluster, such as after a restore
     Orphans,
@@ -130,8 +130,8 @@ pub(crate) enum TaintChange {
 }
 
 fn parse_taint_change(text: &str) -> Result<TaintChange, String> {
-    if let Some(gone) = text.strip_suffix('-') {
-        let (key, effect) = split_effect(gone)?;
+    if let Some(removed) = text.strip_suffix('-') {
+        let (key, effect) = split_effect(removed)?;
         if key.contains('=') || key.is_empty() {
             return Err(format!("{text:?} is not KEY- or KEY:EFFECT-"));
         }
@@ -150,11 +150,11 @@ fn parse_taint_change(text: &str) -> Result<TaintChange, String> {
 
 /// Parses a ratio such as `1.25` into percent, without floating-point errors.
 fn parse_ratio_as_percent(text: &str) -> Result<u32, String> {
-    let refuse = || format!("{text:?} is not a ratio with at most two decimals, such as 4 or 1.25");
+    let invalid = || format!("{text:?} is not a ratio with at most two decimals, such as 4 or 1.25");
     let (whole, decimals) = text.split_once('.').unwrap_or((text, "0"));
-    let plain = |digits: &str, most: usize| {
-        let fits = (1..=most).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit());
-        fits.then(|| digits.parse::<u32>().ok()).flatten().ok_or_else(refuse)
+    let plain = |digits: &str, max: usize| {
+        let fits = (1..=max).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit());
+        fits.then(|| digits.parse::<u32>().ok()).flatten().ok_or_else(invalid)
     };
     let scale = if decimals.len() == 1 { 10 } else { 1 };
     Ok(plain(whole, 6)? * 100 + plain(decimals, 2)? * scale)

@@ -158,7 +158,7 @@ pub(crate) enum NicVerb {
         #[arg(long, value_name = "ADDRESS")]
         ip: Option<Ipv4Addr>,
         #[command(flatten)]
-        writing: NicWriteArgs,
+        write_args: NicWriteArgs,
     },
     /// Let a NIC use a further address of its subnet, as keepalived and kube-vip need, or forbid that again
     #[command(after_help = super::UPDATE_HELP)]
@@ -175,7 +175,7 @@ pub(crate) enum NicVerb {
         #[arg(long, value_name = "ADDRESS", conflicts_with = "allow_address")]
         disallow_address: Option<IpAddr>,
         #[command(flatten)]
-        writing: NicWriteArgs,
+        write_args: NicWriteArgs,
     },
     /// Detach a NIC from a VM, also while it runs
     Detach {
@@ -184,7 +184,7 @@ pub(crate) enum NicVerb {
         /// MAC address of the NIC, as 'berth vm show' prints it
         mac: MacAddress,
         #[command(flatten)]
-        writing: NicWriteArgs,
+        write_args: NicWriteArgs,
     },
 }
 
@@ -208,19 +208,23 @@ pub(crate) enum DnsPolicy {
 impl NicArgs {
     /// API fields that these arguments set.
     pub(crate) fn specified_fields(&self) -> Vec<String> {
-        let cards = self.no_network || !self.networks.is_empty();
+        let nics = self.no_network || !self.networks.is_empty();
         let dns = self.dns_policy.is_some() || !self.dns_server.is_empty() || !self.dns_search.is_empty();
-        [("nics", cards), ("dns", dns)].into_iter().filter(|(_, said)| *said).map(|(field, _)| field.into()).collect()
+        [("nics", nics), ("dns", dns)]
+            .into_iter()
+            .filter(|(_, is_given)| *is_given)
+            .map(|(field, _)| field.into())
+            .collect()
     }
 
     /// Copies the arguments into an API request.
     pub(crate) fn put_into(&self, spec: &mut v1::VmSpec) {
         let fields = self.specified_fields();
-        let said = |field: &str| fields.iter().any(|known| known == field);
-        if said("nics") {
+        let is_given = |field: &str| fields.iter().any(|known| known == field);
+        if is_given("nics") {
             spec.nics = Some(v1::Nics { nics: self.networks.clone() });
         }
-        if said("dns") {
+        if is_given("dns") {
             let policy = match self.dns_policy {
                 None => v1::DnsPolicy::Unspecified,
                 Some(DnsPolicy::Network) => v1::DnsPolicy::Network,
@@ -239,11 +243,11 @@ impl NicArgs {
 fn parse_nic(text: &str) -> Result<v1::NicSpec, String> {
     let mut parts = text.split(',');
     let network = parts.next().unwrap_or_default();
-    let network: Name = network.parse().map_err(|why| format!("{network:?}: {why}"))?;
+    let network: Name = network.parse().map_err(|reason| format!("{network:?}: {reason}"))?;
     let mut nic = v1::NicSpec { network: network.to_string(), ..v1::NicSpec::default() };
     for part in parts {
         match part.split_once('=') {
-            Some(("mac", mac)) => nic.mac = mac.parse::<MacAddress>().map_err(|why| why.to_string())?.to_string(),
+            Some(("mac", mac)) => nic.mac = mac.parse::<MacAddress>().map_err(|reason| reason.to_string())?.to_string(),
             Some(("ip", ip)) => {
                 nic.v4 = ip.parse::<Ipv4Addr>().map_err(|_| format!("{ip:?} is not an IPv4 address"))?.to_string();
             }
@@ -259,11 +263,11 @@ mod tests {
 
     #[test]
     fn nic_has_network_and_optional_mac() {
-        let card = parse_nic("lan,mac=52:54:00:AB:cd:ef").unwrap();
-        assert_eq!((card.network.as_str(), card.mac.as_str()), ("lan", "52:54:00:ab:cd:ef"));
+        let nic = parse_nic("lan,mac=52:54:00:AB:cd:ef").unwrap();
+        assert_eq!((nic.network.as_str(), nic.mac.as_str()), ("lan", "52:54:00:ab:cd:ef"));
         assert_eq!(parse_nic("lan").unwrap().mac, "");
-        let card = parse_nic("lan,ip=10.20.0.9,mac=52:54:00:00:00:01").unwrap();
-        assert_eq!((card.v4.as_str(), card.mac.as_str()), ("10.20.0.9", "52:54:00:00:00:01"));
+        let nic = parse_nic("lan,ip=10.20.0.9,mac=52:54:00:00:00:01").unwrap();
+        assert_eq!((nic.v4.as_str(), nic.mac.as_str()), ("10.20.0.9", "52:54:00:00:00:01"));
         for wrong in ["", "Lan", "lan,", "lan,52:54:00:ab:cd:ef", "lan,mac=52", "lan,ip=fd00::1"] {
             assert!(parse_nic(wrong).is_err(), "{wrong}");
         }

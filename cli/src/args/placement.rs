@@ -95,7 +95,7 @@ pub(crate) struct PlacementArgs {
     #[arg(long, value_name = "NAME", help_heading = "CPU and memory")]
     pub(crate) preference: Option<String>,
     #[command(flatten)]
-    pub(crate) wishes: TuningArgs,
+    pub(crate) tuning: TuningArgs,
     /// Image to attach as a CD, such as drivers or an installation medium; may be repeated
     #[arg(long = "cd", value_name = "IMAGE", help_heading = "Guest")]
     pub(crate) media: Vec<String>,
@@ -132,13 +132,13 @@ pub(crate) struct PlacementArgs {
 impl PlacementArgs {
     /// Converts the placement rules to the type that manifests use.
     pub(crate) fn to_rules(&self) -> RulesSpec {
-        let away = |one: &AffinitySpec| AffinitySpec { anti: true, ..one.clone() };
+        let to_anti_affinity = |one: &AffinitySpec| AffinitySpec { anti: true, ..one.clone() };
         RulesSpec {
             hosts: self.on_hosts.iter().cloned().map(AsText).collect(),
             host_wishes: self.prefer_hosts.clone(),
             host_group: self.host_group.clone(),
             tolerations: self.tolerate.clone(),
-            affinity: self.near.iter().cloned().chain(self.apart.iter().map(away)).collect(),
+            affinity: self.near.iter().cloned().chain(self.apart.iter().map(to_anti_affinity)).collect(),
             spread: self.spread.clone(),
             priority: self.priority.unwrap_or_default(),
         }
@@ -149,7 +149,7 @@ impl PlacementArgs {
         spec.performance = self.performance.map_or(v1::Performance::Unspecified, Into::into).into();
         spec.preference = self.preference.clone().unwrap_or_default();
         let (tuning, rules, guest) =
-            (self.wishes.to_tuning(), self.to_rules(), self.wishes.to_guest_settings(&self.media));
+            (self.tuning.to_tuning(), self.to_rules(), self.tuning.to_guest_settings(&self.media));
         spec.guest = (!guest.is_empty()).then(|| (&guest).into());
         spec.tuning = (tuning != Tuning::default()).then(|| (&tuning).into());
         spec.devices = self.devices.iter().map(Into::into).collect();
@@ -158,11 +158,11 @@ impl PlacementArgs {
 
     /// API fields that these arguments set.
     pub(crate) fn specified_fields(&self) -> Vec<String> {
-        let said = [
+        let message = [
             ("performance", self.performance.is_some()),
             ("preference", self.preference.is_some()),
-            ("tuning", self.wishes.to_tuning() != Tuning::default()),
-            ("guest", !self.wishes.to_guest_settings(&self.media).is_empty()),
+            ("tuning", self.tuning.to_tuning() != Tuning::default()),
+            ("guest", !self.tuning.to_guest_settings(&self.media).is_empty()),
             ("devices", !self.devices.is_empty()),
             ("rules.hosts", !self.on_hosts.is_empty()),
             ("rules.host_wishes", !self.prefer_hosts.is_empty()),
@@ -172,19 +172,20 @@ impl PlacementArgs {
             ("rules.spread", !self.spread.is_empty()),
             ("rules.priority", self.priority.is_some()),
         ];
-        said.into_iter().filter(|(_, said)| *said).map(|(field, _)| field.to_owned()).collect()
+        message.into_iter().filter(|(_, message)| *message).map(|(field, _)| field.to_owned()).collect()
     }
 }
 
 fn parse_selector(text: &str) -> Result<Selector, String> {
-    text.parse().map_err(|why| format!("{why}; write terms such as app=web, tier!=db, zone in (a,b), gpu, !old, ssd>1"))
+    text.parse()
+        .map_err(|reason| format!("{reason}; write terms such as app=web, tier!=db, zone in (a,b), gpu, !old, ssd>1"))
 }
 
 fn parse_topology_key(text: &str) -> Result<AsText<TopologyKey>, String> {
     if text.is_empty() {
         return Err("the domain is missing; write host, rack, zone or a label key".into());
     }
-    text.parse().map(AsText).map_err(|why: std::convert::Infallible| match why {})
+    text.parse().map(AsText).map_err(|reason: std::convert::Infallible| match reason {})
 }
 
 fn parse_number(what: &str, text: &str) -> Result<u32, String> {
@@ -371,7 +372,7 @@ mod tests {
         );
         let devices: Vec<_> = spec.devices.iter().map(|one| (one.kind.as_str(), one.count)).collect();
         assert_eq!(devices, [("10de:2204", 2), ("8086:1572", 1)]);
-        assert_eq!(parse_args(&["--dedicated-emulator=false"]).unwrap().wishes.dedicated_emulator, Some(false));
+        assert_eq!(parse_args(&["--dedicated-emulator=false"]).unwrap().tuning.dedicated_emulator, Some(false));
     }
 
     #[test]
@@ -387,8 +388,8 @@ mod tests {
             (["--device", "gpu"], "is not vendor:product"),
             (["--prefer-hosts", "ssd"], "write WEIGHT:TERMS"),
         ] {
-            let said = parse_args(&words).unwrap_err();
-            assert!(said.contains(expected), "{said}");
+            let message = parse_args(&words).unwrap_err();
+            assert!(message.contains(expected), "{message}");
         }
         assert_eq!(parse_args(&[]).unwrap().specified_fields(), Vec::<String>::new());
     }

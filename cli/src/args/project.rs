@@ -35,7 +35,7 @@ pub(crate) enum Verb {
     #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
-        named: ObjectArgs,
+        object: ObjectArgs,
         /// New quota, such as cpus=64, or cpus=none to remove the limit; may be repeated
         #[arg(long, value_name = "QUANTITY=AMOUNT", value_parser = parse_quota_limit, value_delimiter = ',', required = true)]
         quota: Vec<QuotaLimit>,
@@ -49,14 +49,14 @@ pub(crate) enum Verb {
 pub(crate) type QuotaLimit = (QuotaResource, Option<u64>);
 
 fn parse_quota_limit(text: &str) -> Result<QuotaLimit, String> {
-    let (called, amount) = text.split_once('=').ok_or_else(|| format!("{text:?} is not QUANTITY=AMOUNT"))?;
-    let quantity: QuotaResource = called.parse().map_err(|why: UnknownQuotaResource| why.to_string())?;
+    let (name, amount) = text.split_once('=').ok_or_else(|| format!("{text:?} is not QUANTITY=AMOUNT"))?;
+    let resource: QuotaResource = name.parse().map_err(|reason: UnknownQuotaResource| reason.to_string())?;
     let amount = match amount {
         "none" => None,
-        amount if quantity.is_bytes() => Some(amount.parse::<Bytes>().map_err(|why| why.to_string())?.0),
+        amount if resource.is_bytes() => Some(amount.parse::<Bytes>().map_err(|reason| reason.to_string())?.0),
         amount => Some(amount.parse().map_err(|_| format!("{amount:?} is not a whole number"))?),
     };
-    Ok((quantity, amount))
+    Ok((resource, amount))
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub(crate) enum Verb {
     #[command(after_help = super::UPDATE_HELP)]
     Update {
         #[command(flatten)]
-        named: ObjectArgs,
+        object: ObjectArgs,
         /// File to read, at most 1MiB; `-` is standard input
         #[arg(long, value_name = "FILE")]
         from_file: PathBuf,

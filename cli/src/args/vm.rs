@@ -143,7 +143,7 @@ pub(crate) struct Create {
     #[command(flatten)]
     pub(crate) placement: PlacementArgs,
     #[command(flatten)]
-    pub(crate) cards: NicArgs,
+    pub(crate) nics: NicArgs,
     /// Show where the VM would be placed and why not on other hosts, without creating it
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -273,7 +273,7 @@ pub(crate) struct Update {
     pub(crate) placement: PlacementArgs,
     /// Accepted while the VM waits for a host or is stopped.
     #[command(flatten)]
-    pub(crate) cards: NicArgs,
+    pub(crate) nics: NicArgs,
     /// Remove all values of this kind; may be repeated
     #[arg(long, value_name = "KIND")]
     pub(crate) drop: Vec<ResetField>,

@@ -37,7 +37,7 @@ pub(crate) enum Verb {
         /// New size: 20GiB
         size: Bytes,
         #[command(flatten)]
-        writing: VolumeWriteArgs,
+        write_args: VolumeWriteArgs,
     },
     /// Limit the reads and writes of a volume; a running guest is limited immediately
     Limit {
@@ -46,7 +46,7 @@ pub(crate) enum Verb {
         #[command(flatten)]
         limits: IoLimitArgs,
         #[command(flatten)]
-        writing: VolumeWriteArgs,
+        write_args: VolumeWriteArgs,
     },
     /// Move a volume to another pool, also while its VM runs, or a free volume to another host
     Move {
@@ -59,7 +59,7 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "NAME")]
         host: Option<String>,
         #[command(flatten)]
-        writing: VolumeWriteArgs,
+        write_args: VolumeWriteArgs,
         #[command(flatten)]
         waiting: JobWaitArgs,
     },
@@ -68,14 +68,14 @@ pub(crate) enum Verb {
         /// Name of the volume; vm/NAME is the boot disk of a VM
         name: String,
         #[command(flatten)]
-        writing: VolumeWriteArgs,
+        write_args: VolumeWriteArgs,
     },
     /// Allow the deletion of a volume; a boot disk is then deleted with its VM
     Unprotect {
         /// Name of the volume; vm/NAME is the boot disk of a VM
         name: String,
         #[command(flatten)]
-        writing: VolumeWriteArgs,
+        write_args: VolumeWriteArgs,
     },
     /// Delete a volume that no VM uses, and all its data
     #[command(alias = "rm")]
@@ -83,7 +83,7 @@ pub(crate) enum Verb {
         /// Name of the volume
         name: String,
         #[command(flatten)]
-        writing: VolumeWriteArgs,
+        write_args: VolumeWriteArgs,
     },
 }
 

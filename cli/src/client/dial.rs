@@ -50,7 +50,7 @@ impl Dialer {
     }
 
     /// Connects to a controller; fails after `at_most`.
-    pub(super) async fn dial(&self, address: &str, at_most: Duration) -> Result<Channel, ConnectionProblem> {
+    pub(super) async fn dial(&self, address: &str, timeout: Duration) -> Result<Channel, ConnectionProblem> {
         let (config, shown) = match &self.authentication {
             Authentication::Certificate(credentials) => {
                 (credentials.client_config(ExpectedPeer::any(Role::Controller)), None)
@@ -71,7 +71,7 @@ impl Dialer {
         let target = address.to_owned();
         let connector = tower::service_fn(move |_: tonic::codegen::http::Uri| {
             let (target, config) = (target.clone(), Arc::clone(&config));
-            async move { berth_pki::connect(&target, config, at_most).await.map(TokioIo::new) }
+            async move { berth_pki::connect(&target, config, timeout).await.map(TokioIo::new) }
         });
         let channel = endpoint.connect_with_connector(connector).await;
         channel.map(|channel| InterceptedService::new(channel, TokenInterceptor(shown))).map_err(|error| {

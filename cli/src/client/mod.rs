@@ -55,7 +55,7 @@ pub(crate) struct Client {
 
 impl Client {
     /// Loads the certificate; connects on the first request. `print_note` is called at most once per request, if it takes long.
-    pub(crate) fn new(settings: &Settings, remark: fn(&str)) -> Result<Self, Failure> {
+    pub(crate) fn new(settings: &Settings, print_note: fn(&str)) -> Result<Self, Failure> {
         let dialer = Dialer::new(settings.authentication()?);
         Ok(Self {
             endpoints: settings.endpoints.clone(),
@@ -63,7 +63,7 @@ impl Client {
             timeout: settings.timeout,
             current_endpoint: 0,
             channel: None,
-            print_note: remark,
+            print_note,
         })
     }
 
@@ -92,13 +92,13 @@ impl Client {
     }
 
     /// Returns the connection to the current controller, or opens one.
-    pub(crate) async fn channel(&mut self, at_most: Duration) -> Result<Channel, AttemptError> {
+    pub(crate) async fn channel(&mut self, timeout: Duration) -> Result<Channel, AttemptError> {
         if let Some(channel) = &self.channel {
             return Ok(channel.clone());
         }
         let channel = self
             .dialer
-            .dial(self.current_address(), at_most.min(CONNECT_TIMEOUT))
+            .dial(self.current_address(), timeout.min(CONNECT_TIMEOUT))
             .await
             .map_err(AttemptError::Connection)?;
         self.channel = Some(channel.clone());
@@ -106,47 +106,52 @@ impl Client {
     }
 
     /// Sends a request until a controller answers. A rejection is an answer.
-    pub(crate) async fn call<Q, A, F, Fut>(&mut self, effect: &RequestKind, question: Q, call: F) -> Result<A, Failure>
+    pub(crate) async fn call<Q, A, F, Fut>(
+        &mut self,
+        request_kind: &RequestKind,
+        request: Q,
+        call: F,
+    ) -> Result<A, Failure>
     where
         Q: Clone,
         F: Fn(Channel, Request<Q>) -> Fut,
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
-        let began = Instant::now();
-        let end = began + self.timeout;
-        let mut remarked = false;
+        let started = Instant::now();
+        let end = started + self.timeout;
+        let mut has_noted_wait = false;
         let mut history = AttemptLog::default();
         let mut pause = MIN_RETRY_DELAY;
         loop {
             for _ in 0..self.endpoints.len() {
                 let left = end.saturating_duration_since(Instant::now());
                 if left.is_zero() {
-                    return Err(history.into_failure(effect, self.timeout));
+                    return Err(history.into_failure(request_kind, self.timeout));
                 }
-                let at_most = left.min(ATTEMPT_TIMEOUT);
-                let trouble = match self.attempt(at_most, question.clone(), &call).await {
+                let timeout = left.min(ATTEMPT_TIMEOUT);
+                let error = match self.attempt(timeout, request.clone(), &call).await {
                     Ok(answer) => return Ok(answer),
-                    Err(trouble) => trouble,
+                    Err(error) => error,
                 };
-                match classify(self.current_address(), &trouble) {
+                match classify(self.current_address(), &error) {
                     RetryDecision::Final(failure) => return Err(failure),
                     RetryDecision::Retry { may_have_arrived }
-                        if trouble == AttemptError::Timeout && at_most < ATTEMPT_TIMEOUT =>
+                        if error == AttemptError::Timeout && timeout < ATTEMPT_TIMEOUT =>
                     {
                         history.record_timeout(self.current_address(), may_have_arrived);
                     }
                     RetryDecision::Retry { may_have_arrived } => {
-                        history.record(self.current_address(), &trouble, may_have_arrived);
+                        history.record(self.current_address(), &error, may_have_arrived);
                     }
                 }
                 self.use_next_controller();
             }
             // A controller that is not trusted now will not be trusted a second later.
             if history.is_trust_failure() || Instant::now() + pause >= end {
-                return Err(history.into_failure(effect, self.timeout));
+                return Err(history.into_failure(request_kind, self.timeout));
             }
-            if !remarked && began.elapsed() > WAIT_NOTE_DELAY {
-                remarked = true;
+            if !has_noted_wait && started.elapsed() > WAIT_NOTE_DELAY {
+                has_noted_wait = true;
                 (self.print_note)(&history.progress_message(end.saturating_duration_since(Instant::now())));
             }
             tokio::time::sleep(pause).await;
@@ -154,13 +159,13 @@ impl Client {
         }
     }
 
-    async fn attempt<Q, A, F, Fut>(&mut self, at_most: Duration, question: Q, call: &F) -> Result<A, AttemptError>
+    async fn attempt<Q, A, F, Fut>(&mut self, timeout: Duration, request: Q, call: &F) -> Result<A, AttemptError>
     where
         F: Fn(Channel, Request<Q>) -> Fut,
         Fut: Future<Output = Result<Response<A>, Status>>,
     {
-        let channel = self.channel(at_most).await?;
-        match tokio::time::timeout(at_most, call(channel, Request::new(question))).await {
+        let channel = self.channel(timeout).await?;
+        match tokio::time::timeout(timeout, call(channel, Request::new(request))).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => Err(AttemptError::from_status(&status)),
             Err(_) => Err(AttemptError::Timeout),

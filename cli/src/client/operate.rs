@@ -24,8 +24,8 @@ impl Client {
         let operation = request.operation.as_ref().and_then(|operation| operation.operation.as_ref());
         let changes_nothing = matches!(operation, Some(Operation::Info(_) | Operation::Screenshot(_)));
         let answer = if changes_nothing {
-            let call = |channel, question: Request<v1::OperateRequest>| async move {
-                service_client(channel).operate(question).await
+            let call = |channel, query: Request<v1::OperateRequest>| async move {
+                service_client(channel).operate(query).await
             };
             self.call(&RequestKind::Read, request, call).await?
         } else {
@@ -35,27 +35,25 @@ impl Client {
     }
 
     async fn operate_once(&mut self, request: v1::OperateRequest) -> Result<v1::OperateResponse, Failure> {
-        let within = Duration::from_millis(request.within_ms).max(ATTEMPT_TIMEOUT) + ANSWER_TIMEOUT_MARGIN;
-        let call = |channel, question: Request<v1::OperateRequest>| async move {
-            service_client(channel).operate(question).await
-        };
+        let timeout = Duration::from_millis(request.within_ms).max(ATTEMPT_TIMEOUT) + ANSWER_TIMEOUT_MARGIN;
+        let call =
+            |channel, query: Request<v1::OperateRequest>| async move { service_client(channel).operate(query).await };
         let mut last = AttemptError::Timeout;
         for _ in 0..self.endpoint_count() {
-            let trouble = match self.attempt(within, request.clone(), &call).await {
+            let error = match self.attempt(timeout, request.clone(), &call).await {
                 Ok(answer) => return Ok(answer),
-                Err(trouble) => trouble,
+                Err(error) => error,
             };
-            match classify(self.current_address(), &trouble) {
+            match classify(self.current_address(), &error) {
                 RetryDecision::Final(failure) => return Err(failure),
                 RetryDecision::Retry { may_have_arrived: false } => {}
                 RetryDecision::Retry { may_have_arrived: true } => {
-                    let what =
-                        format!("the operation was requested, but its outcome is unknown: {}", trouble.summary());
+                    let what = format!("the operation was requested, but its outcome is unknown: {}", error.summary());
                     let failure = Failure::new(ExitStatus::OutcomeUnknown, what).code("BE-6023");
                     return Err(failure.hint("check the guest before you try again"));
                 }
             }
-            last = trouble;
+            last = error;
             self.use_next_controller();
         }
         let what = format!("no controller could start the operation, so nothing was done: {}", last.summary());

@@ -41,11 +41,11 @@ impl AttemptError {
         match self {
             Self::Connection(problem) => problem.to_string(),
             Self::Timeout => "no answer in time".into(),
-            Self::Status(carried, problem) => match (&carried.code, problem) {
-                (Some(code), _) => format!("{} ({code})", carried.message),
+            Self::Status(error, problem) => match (&error.code, problem) {
+                (Some(code), _) => format!("{} ({code})", error.message),
                 (None, Some(problem)) => problem.to_string(),
-                (None, None) if carried.message.is_empty() => format!("{:?}", carried.grpc_code),
-                (None, None) => carried.message.clone(),
+                (None, None) if error.message.is_empty() => format!("{:?}", error.grpc_code),
+                (None, None) => error.message.clone(),
             },
         }
     }
@@ -82,8 +82,8 @@ pub(crate) enum RetryDecision {
     },
 }
 
-pub(crate) fn classify(endpoint: &str, trouble: &AttemptError) -> RetryDecision {
-    match trouble {
+pub(crate) fn classify(endpoint: &str, error: &AttemptError) -> RetryDecision {
+    match error {
         AttemptError::Timeout => RetryDecision::Retry { may_have_arrived: true },
         AttemptError::Connection(problem) | AttemptError::Status(_, Some(problem))
             if problem.is_credentials_problem() =>
@@ -91,7 +91,7 @@ pub(crate) fn classify(endpoint: &str, trouble: &AttemptError) -> RetryDecision 
             RetryDecision::Final(Failure::from_connection_problem(endpoint, problem))
         }
         AttemptError::Connection(_) => RetryDecision::Retry { may_have_arrived: false },
-        AttemptError::Status(carried, _) => match (carried.code.as_deref(), carried.grpc_code) {
+        AttemptError::Status(api_error, _) => match (api_error.code.as_deref(), api_error.grpc_code) {
             // No leader, or a failed store. Reported before anything was proposed.
             (Some("BE-5001" | "BE-5003" | "BE-5031"), _) => RetryDecision::Retry { may_have_arrived: false },
             // The controller does not know the outcome, or its timeout ended. Sending the same ID again will tell.
@@ -108,7 +108,7 @@ pub(crate) fn classify(endpoint: &str, trouble: &AttemptError) -> RetryDecision 
                 .code("BE-5062")
                 .hint("upgrade all controllers first; 'berth cluster status' shows their versions"),
             ),
-            (Some(_) | None, _) => RetryDecision::Final(Failure::from_server(carried.clone())),
+            (Some(_) | None, _) => RetryDecision::Final(Failure::from_server(api_error.clone())),
         },
     }
 }
@@ -122,8 +122,8 @@ pub(super) struct AttemptLog {
 
 impl AttemptLog {
     /// Stores the last error of each controller.
-    pub(super) fn record(&mut self, endpoint: &str, trouble: &AttemptError, may_have_arrived: bool) {
-        self.last_errors.insert(endpoint.to_owned(), trouble.clone());
+    pub(super) fn record(&mut self, endpoint: &str, error: &AttemptError, may_have_arrived: bool) {
+        self.last_errors.insert(endpoint.to_owned(), error.clone());
         self.may_have_arrived |= may_have_arrived;
     }
 
@@ -136,14 +136,14 @@ impl AttemptLog {
 
     /// Message for the user while the request continues.
     pub(super) fn progress_message(&self, left: Duration) -> String {
-        let troubles: Vec<_> =
-            self.last_errors.iter().map(|(endpoint, trouble)| format!("{endpoint}: {}", trouble.summary())).collect();
-        format!("no answer yet, retrying for another {} s ({})", left.as_secs(), troubles.join("; "))
+        let errors: Vec<_> =
+            self.last_errors.iter().map(|(endpoint, error)| format!("{endpoint}: {}", error.summary())).collect();
+        format!("no answer yet, retrying for another {} s ({})", left.as_secs(), errors.join("; "))
     }
 
     /// Whether all controllers presented certificates that this client does not trust.
     pub(super) fn is_trust_failure(&self) -> bool {
-        let untrusted = |trouble: &AttemptError| match trouble {
+        let untrusted = |error: &AttemptError| match error {
             AttemptError::Connection(problem) => failure::error_code_for(problem) == "BE-4002",
             AttemptError::Status(..) | AttemptError::Timeout => false,
         };
@@ -151,9 +151,9 @@ impl AttemptLog {
     }
 
     /// Builds the final error after `tried_for`.
-    pub(super) fn into_failure(self, effect: &RequestKind, tried_for: Duration) -> Failure {
+    pub(super) fn into_failure(self, request_kind: &RequestKind, tried_for: Duration) -> Failure {
         let span = format!("{} s", tried_for.as_secs_f32());
-        let mut failure = match effect {
+        let mut failure = match request_kind {
             RequestKind::Write { request_id, check_command: check } if self.may_have_arrived => Failure::new(
                 ExitStatus::OutcomeUnknown,
                 format!("the request was sent, but no controller confirmed it within {span}; it may or may not have been executed"),
@@ -185,23 +185,23 @@ impl AttemptLog {
                 }
             }
         };
-        for (endpoint, trouble) in &self.last_errors {
-            failure = failure.note(format!("{endpoint}: {}", trouble.summary()));
+        for (endpoint, error) in &self.last_errors {
+            failure = failure.note(format!("{endpoint}: {}", error.summary()));
         }
         failure
     }
 
     /// The most helpful code: no leader if any controller reports that, untrusted certificates only if all have them.
     fn most_helpful_code(&self) -> &'static str {
-        let says = |wanted: &str| {
-            self.last_errors.values().any(|trouble| match trouble {
-                AttemptError::Status(carried, _) => carried.code.as_deref() == Some(wanted),
+        let contains = |needle: &str| {
+            self.last_errors.values().any(|error| match error {
+                AttemptError::Status(api_error, _) => api_error.code.as_deref() == Some(needle),
                 AttemptError::Connection(_) | AttemptError::Timeout => false,
             })
         };
-        if says("BE-5001") {
+        if contains("BE-5001") {
             "BE-5001"
-        } else if says("BE-5003") {
+        } else if contains("BE-5003") {
             "BE-5003"
         } else if self.is_trust_failure() {
             "BE-4002"
@@ -241,12 +241,15 @@ mod tests {
 
     #[test]
     fn repeatable_change_is_unknown_only_if_sent() {
-        let effect = RequestKind::Idempotent { check_command: "berth cluster member list".into() };
+        let request_kind = RequestKind::Idempotent { check_command: "berth cluster member list".into() };
         let mut history = AttemptLog::default();
         history.record("c1:7440", &AttemptError::Connection(ConnectionProblem::Refused), false);
-        assert_eq!(history.clone().into_failure(&effect, Duration::from_secs(1)).status(), ExitStatus::Unavailable);
+        assert_eq!(
+            history.clone().into_failure(&request_kind, Duration::from_secs(1)).status(),
+            ExitStatus::Unavailable
+        );
         history.record("c2:7440", &AttemptError::Timeout, true);
-        let failure = history.into_failure(&effect, Duration::from_secs(1));
+        let failure = history.into_failure(&request_kind, Duration::from_secs(1));
         assert_eq!((failure.status(), failure.code_text()), (ExitStatus::OutcomeUnknown, Some("BE-5002")));
         assert!(failure.render(false).contains("check with 'berth cluster member list', or repeat the command"));
     }

@@ -85,11 +85,12 @@ async fn listen(
 ) -> (String, impl Stream<Item = std::io::Result<AcceptedConnection>> + Send + 'static) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let door =
+    let tls_config =
         issue_credentials(authority, Role::Controller, "c1").acceptor_config(AllowedRoles::only([Role::Operator]));
     (
         address,
-        berth_pki::accept(listener, door, AcceptLimits::default()).map(|accepted| accepted.map(AcceptedConnection)),
+        berth_pki::accept(listener, tls_config, AcceptLimits::default())
+            .map(|accepted| accepted.map(AcceptedConnection)),
     )
 }
 

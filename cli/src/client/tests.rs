@@ -37,8 +37,8 @@ impl VmService for ScriptedController {
     async fn start_vm(&self, request: Request<v1::StartVmRequest>) -> Result<Response<v1::VmAnswer>, Status> {
         let request_id = request.into_inner().write.unwrap_or_default().request_id;
         self.request_ids.lock().unwrap().push(request_id.clone());
-        let act = self.replies.lock().unwrap().pop_front();
-        match act {
+        let reply = self.replies.lock().unwrap().pop_front();
+        match reply {
             None | Some(ScriptedReply::Answer) => {
                 Ok(Response::new(v1::VmAnswer { request_id, ..v1::VmAnswer::default() }))
             }
@@ -117,19 +117,18 @@ const REQUEST_ID: &str = "0192f0c1-2c5e-7d4a-8f00-0123456789ab";
 
 async fn send_start_vm(client: &mut Client) -> Result<v1::VmAnswer, Failure> {
     let write = v1::Write { request_id: REQUEST_ID.into(), ..v1::Write::default() };
-    let question = v1::StartVmRequest { write: Some(write), name: "web-1".into(), ..v1::StartVmRequest::default() };
-    let effect = RequestKind::Write { request_id: REQUEST_ID.into(), check_command: "berth vm show web-1".into() };
+    let request = v1::StartVmRequest { write: Some(write), name: "web-1".into(), ..v1::StartVmRequest::default() };
+    let request_kind =
+        RequestKind::Write { request_id: REQUEST_ID.into(), check_command: "berth vm show web-1".into() };
     client
-        .call(
-            &effect,
-            question,
-            |channel, question| async move { VmServiceClient::new(channel).start_vm(question).await },
-        )
+        .call(&request_kind, request, |channel, request| async move {
+            VmServiceClient::new(channel).start_vm(request).await
+        })
         .await
 }
 
-fn scripted_controller(acts: impl IntoIterator<Item = ScriptedReply>) -> ScriptedController {
-    ScriptedController { replies: Arc::new(Mutex::new(acts.into_iter().collect())), ..ScriptedController::default() }
+fn scripted_controller(replies: impl IntoIterator<Item = ScriptedReply>) -> ScriptedController {
+    ScriptedController { replies: Arc::new(Mutex::new(replies.into_iter().collect())), ..ScriptedController::default() }
 }
 
 fn no_leader_status() -> Status {
@@ -231,17 +230,17 @@ async fn missing_leader_is_reported() {
 
 #[tokio::test]
 async fn certificate_of_other_authority_or_role_is_denied() {
-    let (ours, theirs) = (new_authority(), new_authority());
+    let (authority, other_authority) = (new_authority(), new_authority());
     let scripted = scripted_controller([]);
-    let address = start_scripted(&ours, &scripted).await;
+    let address = start_scripted(&authority, &scripted).await;
     let long = Duration::from_secs(300);
 
-    let mut host = new_client(issue_credentials(&ours, Role::Host, "h1"), &[&address], long);
+    let mut host = new_client(issue_credentials(&authority, Role::Host, "h1"), &[&address], long);
     let failure = send_start_vm(&mut host).await.unwrap_err();
     assert_eq!((failure.status(), failure.code_text()), (ExitStatus::Denied, Some("BE-4003")));
 
-    let mut stranger = new_client(issue_credentials(&theirs, Role::Operator, "o"), &[&address], long);
-    let failure = send_start_vm(&mut stranger).await.unwrap_err();
+    let mut foreign_client = new_client(issue_credentials(&other_authority, Role::Operator, "o"), &[&address], long);
+    let failure = send_start_vm(&mut foreign_client).await.unwrap_err();
     assert_eq!((failure.status(), failure.code_text()), (ExitStatus::Denied, Some("BE-4002")));
     assert!(scripted.request_ids.lock().unwrap().is_empty());
 }

@@ -4,7 +4,7 @@ use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::account_service_client::AccountServiceClient;
 
-use super::token::Newcomer;
+use super::token::Joiner;
 use super::{Session, WriteOptions, require_field};
 use crate::args::account::{AuthVerb, Grant, RoleVerb, Verb};
 use crate::args::{ObjectArgs, Output};
@@ -22,10 +22,10 @@ fn to_wire_grants(grants: Vec<Grant>) -> Vec<v1::Grant> {
     grants.into_iter().map(|Grant { role, project }| v1::Grant { role, project }).collect()
 }
 
-fn write_options(named: ObjectArgs, check: &str) -> (String, WriteOptions) {
-    let ObjectArgs { name, expected_uid, expected_revision, request_id } = named;
-    let writing = WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, check.to_owned());
-    (name, writing)
+fn write_options(object: ObjectArgs, check: &str) -> (String, WriteOptions) {
+    let ObjectArgs { name, expected_uid, expected_revision, request_id } = object;
+    let options = WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, check.to_owned());
+    (name, options)
 }
 
 const ACCOUNT_CHECK_COMMAND: &str = "berth account list";
@@ -35,38 +35,38 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
     let answer = match verb {
         Verb::List => return list(session).await,
         Verb::Create { name, roles, labels, request_id } => {
-            let WriteOptions { write, request_kind: effect } =
+            let WriteOptions { write, request_kind } =
                 WriteOptions::new(request_id.as_deref(), None, None, ACCOUNT_CHECK_COMMAND.to_owned());
             let (labels, grants) = (labels.into_iter().collect(), to_wire_grants(roles));
-            let question = v1::CreateAccountRequest { write: Some(write), name, labels, grants };
-            let ask = |channel, question| async move { service_client(channel).create_account(question).await };
-            session.client.call(&effect, question, ask).await?
+            let request = v1::CreateAccountRequest { write: Some(write), name, labels, grants };
+            let call = |channel, request| async move { service_client(channel).create_account(request).await };
+            session.client.call(&request_kind, request, call).await?
         }
-        Verb::Update { named, give, take } => {
-            let (name, WriteOptions { write, request_kind: effect }) = write_options(named, ACCOUNT_CHECK_COMMAND);
+        Verb::Update { object, give, take } => {
+            let (name, WriteOptions { write, request_kind }) = write_options(object, ACCOUNT_CHECK_COMMAND);
             let (give, take) = (to_wire_grants(give), to_wire_grants(take));
-            let question = v1::UpdateAccountRequest { write: Some(write), name, give, take };
-            let ask = |channel, question| async move { service_client(channel).update_account(question).await };
-            session.client.call(&effect, question, ask).await?
+            let request = v1::UpdateAccountRequest { write: Some(write), name, give, take };
+            let call = |channel, request| async move { service_client(channel).update_account(request).await };
+            session.client.call(&request_kind, request, call).await?
         }
-        Verb::Invite { name, invitation } => {
+        Verb::Invite { name, join_token } => {
             return super::token::create_join_token(
                 session,
-                Newcomer::one(v1::IdentityRole::Operator, &name),
-                invitation,
+                Joiner::one(v1::IdentityRole::Operator, &name),
+                join_token,
             )
             .await;
         }
-        Verb::Delete(named) => {
-            let (name, WriteOptions { write, request_kind: effect }) = write_options(named, ACCOUNT_CHECK_COMMAND);
-            let question = v1::DeleteAccountRequest { write: Some(write), name: name.clone() };
-            let ask = |channel, question| async move { service_client(channel).delete_account(question).await };
-            session.client.call(&effect, question, ask).await?;
+        Verb::Delete(object) => {
+            let (name, WriteOptions { write, request_kind }) = write_options(object, ACCOUNT_CHECK_COMMAND);
+            let request = v1::DeleteAccountRequest { write: Some(write), name: name.clone() };
+            let call = |channel, request| async move { service_client(channel).delete_account(request).await };
+            session.client.call(&request_kind, request, call).await?;
             return print_deleted(&mut session, &format!("deleted account {name}\n"));
         }
     };
-    let held = [AccountView::from(require_field(answer.account, "account")?)];
-    session.print(&held, |style| render::account::list(&held, style))?;
+    let views = [AccountView::from(require_field(answer.account, "account")?)];
+    session.print(&views, |style| render::account::list(&views, style))?;
     Ok(ExitStatus::Ok)
 }
 
@@ -78,14 +78,14 @@ fn print_deleted(session: &mut Session<'_>, sentence: &str) -> Result<ExitStatus
 }
 
 async fn list(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
-    let question = v1::ListAccountsRequest { consistency: session.consistency() };
-    let ask = |channel, question| async move { service_client(channel).list_accounts(question).await };
-    let answer = session.client.call(&RequestKind::Read, question, ask).await?;
-    let held: Vec<_> = answer.accounts.into_iter().map(AccountView::from).collect();
-    if held.is_empty() {
+    let request = v1::ListAccountsRequest { consistency: session.consistency() };
+    let call = |channel, request| async move { service_client(channel).list_accounts(request).await };
+    let answer = session.client.call(&RequestKind::Read, request, call).await?;
+    let views: Vec<_> = answer.accounts.into_iter().map(AccountView::from).collect();
+    if views.is_empty() {
         session.printer.print_note("there are no accounts: every operator certificate grants all rights");
     }
-    let list = ListView::new("Account", answer.revision, held);
+    let list = ListView::new("Account", answer.revision, views);
     session.print(&list, |style| render::account::list(&list.items, style))?;
     Ok(ExitStatus::Ok)
 }
@@ -93,37 +93,37 @@ async fn list(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
 pub(super) async fn run_role(mut session: Session<'_>, verb: RoleVerb) -> Result<ExitStatus, Failure> {
     let answer = match verb {
         RoleVerb::List => {
-            let question = v1::ListRolesRequest { consistency: session.consistency() };
-            let ask = |channel, question| async move { service_client(channel).list_roles(question).await };
-            let answer = session.client.call(&RequestKind::Read, question, ask).await?;
-            let held = answer.roles.into_iter().map(RoleView::from).collect();
-            let list = ListView::new("Role", answer.revision, held);
+            let request = v1::ListRolesRequest { consistency: session.consistency() };
+            let call = |channel, request| async move { service_client(channel).list_roles(request).await };
+            let answer = session.client.call(&RequestKind::Read, request, call).await?;
+            let views = answer.roles.into_iter().map(RoleView::from).collect();
+            let list = ListView::new("Role", answer.revision, views);
             session.print(&list, |_| render::account::roles(&list.items))?;
             return Ok(ExitStatus::Ok);
         }
         RoleVerb::Create { name, rights, request_id } => {
-            let WriteOptions { write, request_kind: effect } =
+            let WriteOptions { write, request_kind } =
                 WriteOptions::new(request_id.as_deref(), None, None, ROLE_CHECK_COMMAND.to_owned());
-            let question = v1::CreateRoleRequest { write: Some(write), name, rights };
-            let ask = |channel, question| async move { service_client(channel).create_role(question).await };
-            session.client.call(&effect, question, ask).await?
+            let request = v1::CreateRoleRequest { write: Some(write), name, rights };
+            let call = |channel, request| async move { service_client(channel).create_role(request).await };
+            session.client.call(&request_kind, request, call).await?
         }
-        RoleVerb::Update { named, rights } => {
-            let (name, WriteOptions { write, request_kind: effect }) = write_options(named, ROLE_CHECK_COMMAND);
-            let question = v1::UpdateRoleRequest { write: Some(write), name, rights };
-            let ask = |channel, question| async move { service_client(channel).update_role(question).await };
-            session.client.call(&effect, question, ask).await?
+        RoleVerb::Update { object, rights } => {
+            let (name, WriteOptions { write, request_kind }) = write_options(object, ROLE_CHECK_COMMAND);
+            let request = v1::UpdateRoleRequest { write: Some(write), name, rights };
+            let call = |channel, request| async move { service_client(channel).update_role(request).await };
+            session.client.call(&request_kind, request, call).await?
         }
-        RoleVerb::Delete(named) => {
-            let (name, WriteOptions { write, request_kind: effect }) = write_options(named, ROLE_CHECK_COMMAND);
-            let question = v1::DeleteRoleRequest { write: Some(write), name: name.clone() };
-            let ask = |channel, question| async move { service_client(channel).delete_role(question).await };
-            session.client.call(&effect, question, ask).await?;
+        RoleVerb::Delete(object) => {
+            let (name, WriteOptions { write, request_kind }) = write_options(object, ROLE_CHECK_COMMAND);
+            let request = v1::DeleteRoleRequest { write: Some(write), name: name.clone() };
+            let call = |channel, request| async move { service_client(channel).delete_role(request).await };
+            session.client.call(&request_kind, request, call).await?;
             return print_deleted(&mut session, &format!("deleted role {name}\n"));
         }
     };
-    let held = [RoleView::from(require_field(answer.role, "role")?)];
-    session.print(&held, |_| render::account::roles(&held))?;
+    let views = [RoleView::from(require_field(answer.role, "role")?)];
+    session.print(&views, |_| render::account::roles(&views))?;
     Ok(ExitStatus::Ok)
 }
 
@@ -134,14 +134,14 @@ pub(super) async fn run_auth(mut session: Session<'_>, verb: AuthVerb) -> Result
         AuthVerb::CanI { right, everywhere: true } => (right.clone(), String::new()),
         AuthVerb::CanI { right, everywhere: false } => (right.clone(), session.global.project.clone()),
     };
-    let question = v1::WhoAmIRequest { consistency: session.consistency(), right, project };
-    let ask = |channel, question| async move { service_client(channel).who_am_i(question).await };
-    let answer = session.client.call(&RequestKind::Read, question, ask).await?;
-    let held = WhoAmIView::from(answer);
+    let request = v1::WhoAmIRequest { consistency: session.consistency(), right, project };
+    let call = |channel, request| async move { service_client(channel).who_am_i(request).await };
+    let answer = session.client.call(&RequestKind::Read, request, call).await?;
+    let views = WhoAmIView::from(answer);
     if let AuthVerb::CanI { .. } = verb {
-        session.print(&held.allowed, |_| if held.allowed { "yes\n".into() } else { "no\n".into() })?;
-        return Ok(if held.allowed { ExitStatus::Ok } else { ExitStatus::Denied });
+        session.print(&views.allowed, |_| if views.allowed { "yes\n".into() } else { "no\n".into() })?;
+        return Ok(if views.allowed { ExitStatus::Ok } else { ExitStatus::Denied });
     }
-    session.print(&held, |_| render::account::whoami(&held))?;
+    session.print(&views, |_| render::account::whoami(&views))?;
     Ok(ExitStatus::Ok)
 }

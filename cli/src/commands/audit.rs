@@ -37,15 +37,15 @@ async fn request_verification(
     session: &mut Session<'_>,
     at_revision: Option<u64>,
 ) -> Result<v1::VerifyHistoryResponse, Failure> {
-    let question = v1::VerifyHistoryRequest { consistency: session.consistency(), at_revision };
-    let ask = |channel, question| async move { service_client(channel).verify_history(question).await };
-    session.client.call(&RequestKind::Read, question, ask).await
+    let request = v1::VerifyHistoryRequest { consistency: session.consistency(), at_revision };
+    let call = |channel, request| async move { service_client(channel).verify_history(request).await };
+    session.client.call(&RequestKind::Read, request, call).await
 }
 
 async fn verify(mut session: Session<'_>, since: Option<(u64, String)>) -> Result<ExitStatus, Failure> {
     if let Some((revision, link)) = &since {
-        let then = request_verification(&mut session, Some(*revision)).await?;
-        if then.link != *link {
+        let earlier = request_verification(&mut session, Some(*revision)).await?;
+        if earlier.link != *link {
             let what = format!(
                 "the history has another hash at revision {revision}: it was rewritten after the hash was printed, or the \
                  hash is from another cluster"
@@ -66,9 +66,9 @@ async fn verify(mut session: Session<'_>, since: Option<(u64, String)>) -> Resul
 }
 
 async fn request_accesses(session: &mut Session<'_>, limit: u32) -> Result<Vec<v1::MemberAccesses>, Failure> {
-    let question = v1::ListAccessesRequest { consistency: session.consistency(), limit };
-    let ask = |channel, question| async move { service_client(channel).list_accesses(question).await };
-    Ok(session.client.call(&RequestKind::Read, question, ask).await?.members)
+    let request = v1::ListAccessesRequest { consistency: session.consistency(), limit };
+    let call = |channel, request| async move { service_client(channel).list_accesses(request).await };
+    Ok(session.client.call(&RequestKind::Read, request, call).await?.members)
 }
 
 async fn list_accesses(mut session: Session<'_>, limit: u32) -> Result<ExitStatus, Failure> {
@@ -89,15 +89,15 @@ async fn export(mut session: Session<'_>, since: Option<u64>) -> Result<ExitStat
     let mut pages = Vec::new();
     let mut until = None;
     loop {
-        let question = v1::ListHistoryRequest {
+        let request = v1::ListHistoryRequest {
             consistency: session.consistency(),
             since_revision: since,
             until_revision: until,
             limit: PAGE_SIZE,
             ..v1::ListHistoryRequest::default()
         };
-        let ask = |channel, question| async move { service_client(channel).list_history(question).await };
-        let answer = session.client.call(&RequestKind::Read, question, ask).await?;
+        let call = |channel, request| async move { service_client(channel).list_history(request).await };
+        let answer = session.client.call(&RequestKind::Read, request, call).await?;
         until = answer.records.last().map(|record| record.revision.saturating_sub(1));
         pages.push(answer.records);
         if !answer.more || until.is_none() {

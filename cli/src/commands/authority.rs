@@ -16,27 +16,27 @@ pub(super) async fn run(mut session: Session<'_>, verb: AuthorityVerb) -> Result
     let check = "berth authority show".to_owned();
     let answer = match verb {
         AuthorityVerb::Show => {
-            let question = v1::GetAuthorityRequest { consistency: session.consistency() };
-            let ask = |channel, question| async move { service_client(channel).get_authority(question).await };
-            session.client.call(&RequestKind::Read, question, ask).await?
+            let request = v1::GetAuthorityRequest { consistency: session.consistency() };
+            let call = |channel, request| async move { service_client(channel).get_authority(request).await };
+            session.client.call(&RequestKind::Read, request, call).await?
         }
         AuthorityVerb::Replace => {
-            let WriteOptions { write, request_kind: effect } = WriteOptions::new(None, None, None, check);
-            let question = v1::ReplaceAuthorityRequest { write: Some(write) };
-            let ask = |channel, question| async move { service_client(channel).replace_authority(question).await };
-            session.client.call(&effect, question, ask).await?
+            let WriteOptions { write, request_kind } = WriteOptions::new(None, None, None, check);
+            let request = v1::ReplaceAuthorityRequest { write: Some(write) };
+            let call = |channel, request| async move { service_client(channel).replace_authority(request).await };
+            session.client.call(&request_kind, request, call).await?
         }
         AuthorityVerb::Reseal => {
-            let WriteOptions { write, request_kind: effect } = WriteOptions::new(None, None, None, check);
-            let question = v1::ReplaceSealingKeyRequest { write: Some(write) };
-            let ask = |channel, question| async move { service_client(channel).replace_sealing_key(question).await };
-            session.client.call(&effect, question, ask).await?
+            let WriteOptions { write, request_kind } = WriteOptions::new(None, None, None, check);
+            let request = v1::ReplaceSealingKeyRequest { write: Some(write) };
+            let call = |channel, request| async move { service_client(channel).replace_sealing_key(request).await };
+            session.client.call(&request_kind, request, call).await?
         }
         AuthorityVerb::Retire { leave_behind } => {
-            let WriteOptions { write, request_kind: effect } = WriteOptions::new(None, None, None, check);
-            let question = v1::RetireAuthorityRequest { write: Some(write), leave_behind };
-            let ask = |channel, question| async move { service_client(channel).retire_authority(question).await };
-            session.client.call(&effect, question, ask).await?
+            let WriteOptions { write, request_kind } = WriteOptions::new(None, None, None, check);
+            let request = v1::RetireAuthorityRequest { write: Some(write), leave_behind };
+            let call = |channel, request| async move { service_client(channel).retire_authority(request).await };
+            session.client.call(&request_kind, request, call).await?
         }
     };
     let v1::AuthorityAnswer { authority, behind, revision: _, request_id: _ } = answer;

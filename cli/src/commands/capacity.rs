@@ -18,8 +18,8 @@ pub(super) fn service_client(channel: Channel) -> PlacementServiceClient<Channel
     PlacementServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
-pub(super) async fn show_capacity(mut session: Session<'_>, asked: Capacity) -> Result<ExitStatus, Failure> {
-    let Capacity { survives, host, instancetype, cpus, memory, image, labels, placement } = asked;
+pub(super) async fn show_capacity(mut session: Session<'_>, args: Capacity) -> Result<ExitStatus, Failure> {
+    let Capacity { survives, host, instancetype, cpus, memory, image, labels, placement } = args;
     if survives && !(placement.specified_fields().is_empty() && labels.is_empty()) {
         return Err(Failure::usage(
             "--survives checks the existing VMs, so it cannot be combined with options that describe other VMs",
@@ -37,7 +37,7 @@ pub(super) async fn show_capacity(mut session: Session<'_>, asked: Capacity) -> 
         ..v1::VmSpec::default()
     };
     placement.put_into(&mut spec);
-    let question = v1::GetCapacityRequest {
+    let request = v1::GetCapacityRequest {
         consistency: session.consistency(),
         spec: Some(spec),
         project: session.global.project.clone(),
@@ -45,8 +45,8 @@ pub(super) async fn show_capacity(mut session: Session<'_>, asked: Capacity) -> 
     };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_capacity(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).get_capacity(request).await
         })
         .await?;
     let view = CapacityView::from(answer);
@@ -55,11 +55,11 @@ pub(super) async fn show_capacity(mut session: Session<'_>, asked: Capacity) -> 
 }
 
 async fn show_survival(mut session: Session<'_>, host: String) -> Result<ExitStatus, Failure> {
-    let question = v1::GetSurvivalRequest { consistency: session.consistency(), host };
+    let request = v1::GetSurvivalRequest { consistency: session.consistency(), host };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_survival(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).get_survival(request).await
         })
         .await?;
     let view = SurvivalView::from(answer);
@@ -68,11 +68,11 @@ async fn show_survival(mut session: Session<'_>, host: String) -> Result<ExitSta
 }
 
 pub(super) async fn list_proposals(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
-    let question = v1::ListProposalsRequest { consistency: session.consistency() };
+    let request = v1::ListProposalsRequest { consistency: session.consistency() };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).list_proposals(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).list_proposals(request).await
         })
         .await?;
     let moves: Vec<_> = answer.proposals.into_iter().map(ProposalView::from).collect();

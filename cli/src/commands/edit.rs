@@ -65,10 +65,10 @@ pub(super) async fn run(
 
 /// The object as a manifest, without what only the cluster sets.
 async fn fetch_manifest(session: &mut Session<'_>, kind: EditableKind, name: &str) -> Result<Value, Failure> {
-    let (consistency, owner, wanted) = (session.consistency(), session.global.project.clone(), name.to_owned());
+    let (consistency, owner, requested) = (session.consistency(), session.global.project.clone(), name.to_owned());
     let missing = |kind: &str| Failure::failed(format!("there is no {kind} {name:?}")).code("BE-2002");
     let value = match kind {
-        EditableKind::Vm => serde_json::to_value(vm::get(session, wanted).await?),
+        EditableKind::Vm => serde_json::to_value(vm::get(session, requested).await?),
         EditableKind::Policy => {
             serde_json::to_value(network_object::get(session, v1::NetworkObjectKind::Policy, name).await?)
         }
@@ -76,28 +76,28 @@ async fn fetch_manifest(session: &mut Session<'_>, kind: EditableKind, name: &st
             serde_json::to_value(network_object::get(session, v1::NetworkObjectKind::LoadBalancer, name).await?)
         }
         EditableKind::Volume => {
-            let question = v1::GetVolumeRequest { consistency, project: owner, name: wanted };
-            let ask = |channel, question| async move { volume::service_client(channel).get_volume(question).await };
-            let answer = session.client.call(&RequestKind::Read, question, ask).await?;
+            let request = v1::GetVolumeRequest { consistency, project: owner, name: requested };
+            let call = |channel, request| async move { volume::service_client(channel).get_volume(request).await };
+            let answer = session.client.call(&RequestKind::Read, request, call).await?;
             serde_json::to_value(VolumeView::from(require_field(answer.volume, "volume")?))
         }
         EditableKind::Project => {
-            let question = v1::GetProjectRequest { consistency, name: wanted };
-            let ask = |channel, question| async move { project::service_client(channel).get_project(question).await };
-            let answer = session.client.call(&RequestKind::Read, question, ask).await?;
+            let request = v1::GetProjectRequest { consistency, name: requested };
+            let call = |channel, request| async move { project::service_client(channel).get_project(request).await };
+            let answer = session.client.call(&RequestKind::Read, request, call).await?;
             serde_json::to_value(ProjectView::from(require_field(answer.project, "project")?))
         }
         EditableKind::Account => {
-            let question = v1::ListAccountsRequest { consistency };
-            let ask = |channel, question| async move { account::service_client(channel).list_accounts(question).await };
-            let answer = session.client.call(&RequestKind::Read, question, ask).await?;
+            let request = v1::ListAccountsRequest { consistency };
+            let call = |channel, request| async move { account::service_client(channel).list_accounts(request).await };
+            let answer = session.client.call(&RequestKind::Read, request, call).await?;
             let mut accounts = answer.accounts.into_iter().map(AccountView::from);
             serde_json::to_value(accounts.find(|one| one.metadata.name == name).ok_or_else(|| missing("account"))?)
         }
         EditableKind::Role => {
-            let question = v1::ListRolesRequest { consistency };
-            let ask = |channel, question| async move { account::service_client(channel).list_roles(question).await };
-            let answer = session.client.call(&RequestKind::Read, question, ask).await?;
+            let request = v1::ListRolesRequest { consistency };
+            let call = |channel, request| async move { account::service_client(channel).list_roles(request).await };
+            let answer = session.client.call(&RequestKind::Read, request, call).await?;
             let mut roles = answer.roles.into_iter().map(RoleView::from);
             serde_json::to_value(roles.find(|one| one.metadata.name == name).ok_or_else(|| missing("role"))?)
         }
@@ -129,10 +129,10 @@ fn keep_editable_fields(mut value: Value) -> Value {
 }
 
 fn run_editor(path: &std::path::Path) -> Result<(), Failure> {
-    let named = ["VISUAL", "EDITOR"].into_iter().filter_map(std::env::var_os).find(|editor| !editor.is_empty());
-    let editor = named.unwrap_or_else(|| "vi".into());
-    let failed = |why: String| {
-        Failure::failed(format!("the editor {} failed: {why}", editor.display()))
+    let configured = ["VISUAL", "EDITOR"].into_iter().filter_map(std::env::var_os).find(|editor| !editor.is_empty());
+    let editor = configured.unwrap_or_else(|| "vi".into());
+    let failed = |reason: String| {
+        Failure::failed(format!("the editor {} failed: {reason}", editor.display()))
             .hint("set the environment variable VISUAL to the editor that you use")
     };
     // The variable may contain options, as for other programs.

@@ -24,13 +24,13 @@ pub(super) fn service_client(channel: Channel) -> HistoryServiceClient<Channel> 
 pub(super) async fn list_object_changes(
     session: Session<'_>,
     kind: v1::ObjectKind,
-    past: HistoryArgs,
+    args: HistoryArgs,
 ) -> Result<ExitStatus, Failure> {
-    let HistoryArgs { name, revision, limit } = past;
+    let HistoryArgs { name, revision, limit } = args;
     match revision {
         Some(revision) => show_at_revision(session, kind, name, revision).await,
         None => {
-            let question = v1::ListHistoryRequest {
+            let request = v1::ListHistoryRequest {
                 consistency: session.consistency(),
                 kind: kind.into(),
                 project: session.global.project.clone(),
@@ -38,7 +38,7 @@ pub(super) async fn list_object_changes(
                 limit,
                 ..v1::ListHistoryRequest::default()
             };
-            print_changes(session, question).await
+            print_changes(session, request).await
         }
     }
 }
@@ -46,21 +46,21 @@ pub(super) async fn list_object_changes(
 pub(super) async fn list(session: Session<'_>, changes: ChangeArgs) -> Result<ExitStatus, Failure> {
     let ChangeArgs { since, actor, limit } = changes;
     let consistency = session.consistency();
-    let question = v1::ListHistoryRequest {
+    let request = v1::ListHistoryRequest {
         consistency,
         since_revision: since,
         actor,
         limit,
         ..v1::ListHistoryRequest::default()
     };
-    print_changes(session, question).await
+    print_changes(session, request).await
 }
 
-async fn print_changes(mut session: Session<'_>, question: v1::ListHistoryRequest) -> Result<ExitStatus, Failure> {
+async fn print_changes(mut session: Session<'_>, request: v1::ListHistoryRequest) -> Result<ExitStatus, Failure> {
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).list_history(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).list_history(request).await
         })
         .await?;
     let history = HistoryView::from(answer);
@@ -80,7 +80,7 @@ pub(super) async fn show_at_revision(
     name: String,
     revision: u64,
 ) -> Result<ExitStatus, Failure> {
-    let question = v1::GetAtRevisionRequest {
+    let request = v1::GetAtRevisionRequest {
         consistency: session.consistency(),
         kind: kind.into(),
         project: session.global.project.clone(),
@@ -89,8 +89,8 @@ pub(super) async fn show_at_revision(
     };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_at_revision(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).get_at_revision(request).await
         })
         .await?;
     let around = [("this state was created by", answer.by), ("it was replaced by", answer.ended)];
@@ -113,17 +113,17 @@ pub(super) async fn show_at_revision(
             let image = ImageView::from(image);
             session.print(&image, |style| render::image::show(&image, style))?;
         }
-        Object::InstanceType(held) => {
-            let held = [InstanceTypeView::from(held)];
-            session.print(&held, |style| render::instancetype::list(&held, style))?;
+        Object::InstanceType(stored) => {
+            let stored = [InstanceTypeView::from(stored)];
+            session.print(&stored, |style| render::instancetype::list(&stored, style))?;
         }
-        Object::Network(held) => {
-            let held = NetworkView::from(held);
-            session.print(&held, |style| render::network::show(&held, style))?;
+        Object::Network(stored) => {
+            let stored = NetworkView::from(stored);
+            session.print(&stored, |style| render::network::show(&stored, style))?;
         }
-        Object::Volume(held) => {
-            let held = VolumeView::from(held);
-            session.print(&held, |style| render::volume::show(&held, style))?;
+        Object::Volume(stored) => {
+            let stored = VolumeView::from(stored);
+            session.print(&stored, |style| render::volume::show(&stored, style))?;
         }
         Object::Pool(pool) => {
             let pool = PoolView::from(pool);
@@ -145,33 +145,33 @@ pub(super) async fn show_at_revision(
             let class = StorageClassView::from(class);
             session.print(&class, |style| render::pool::classes(std::slice::from_ref(&class), style))?;
         }
-        Object::Account(held) => {
-            let held = [AccountView::from(held)];
-            session.print(&held, |style| render::account::list(&held, style))?;
+        Object::Account(stored) => {
+            let stored = [AccountView::from(stored)];
+            session.print(&stored, |style| render::account::list(&stored, style))?;
         }
-        Object::Role(held) => {
-            let held = [RoleView::from(held)];
-            session.print(&held, |_| render::account::roles(&held))?;
+        Object::Role(stored) => {
+            let stored = [RoleView::from(stored)];
+            session.print(&stored, |_| render::account::roles(&stored))?;
         }
-        Object::Token(held) => {
-            let held = [TokenView::from(held)];
-            session.print(&held, |style| render::account::tokens(&held, style))?;
+        Object::Token(stored) => {
+            let stored = [TokenView::from(stored)];
+            session.print(&stored, |style| render::account::tokens(&stored, style))?;
         }
-        Object::Secret(held) => {
-            let held = [SecretView::from(held)];
-            session.print(&held, |style| render::secret::list(&held, false, style))?;
+        Object::Secret(stored) => {
+            let stored = [SecretView::from(stored)];
+            session.print(&stored, |style| render::secret::list(&stored, false, style))?;
         }
-        Object::Authority(held) => {
-            let held = AuthorityView::from(held);
-            session.print(&held, |style| render::account::authority(&held, style))?;
+        Object::Authority(stored) => {
+            let stored = AuthorityView::from(stored);
+            session.print(&stored, |style| render::account::authority(&stored, style))?;
         }
-        Object::Project(held) => {
-            let held = ProjectView::from(held);
-            session.print(&held, |style| render::project::show(&held, style))?;
+        Object::Project(stored) => {
+            let stored = ProjectView::from(stored);
+            session.print(&stored, |style| render::project::show(&stored, style))?;
         }
-        Object::Preference(held) => {
-            let held = PreferenceView::from(held);
-            session.print(&held, |style| render::preference::show(&held, style))?;
+        Object::Preference(stored) => {
+            let stored = PreferenceView::from(stored);
+            session.print(&stored, |style| render::preference::show(&stored, style))?;
         }
     }
     Ok(ExitStatus::Ok)

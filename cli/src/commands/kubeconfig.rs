@@ -22,8 +22,8 @@ pub(super) async fn run(
 ) -> Result<ExitStatus, Failure> {
     let settings = Settings::load(&session.global)?;
     let request = v1::WhoAmIRequest { consistency: session.consistency(), ..v1::WhoAmIRequest::default() };
-    let ask = |channel, request| async move { service_client(channel).who_am_i(request).await };
-    let identity = session.client.call(&RequestKind::Read, request, ask).await?;
+    let call = |channel, request| async move { service_client(channel).who_am_i(request).await };
+    let identity = session.client.call(&RequestKind::Read, request, call).await?;
     let shared = server.or_else(|| identity.api_names.first().cloned());
     if shared.is_none() && settings.endpoints.len() > 1 {
         session.printer.print_note(

@@ -14,20 +14,20 @@ use crate::printer::Printer;
 use crate::settings::{self, Cluster, ConfigFile, Settings};
 
 pub(super) fn join_failure(error: JoinError) -> Failure {
-    let said = error.to_string();
+    let message = error.to_string();
     match error {
         JoinError::Rejected { code, hint, .. } => {
             let code = code.unwrap_or_else(|| "BE-4006".into());
-            let failure = Failure::new(failure::exit_status_for(&code), said).code(code);
+            let failure = Failure::new(failure::exit_status_for(&code), message).code(code);
             match hint {
                 Some(hint) => failure.hint(hint),
                 None => failure,
             }
         }
         JoinError::Unreachable { .. } | JoinError::NoControllerAddress => {
-            Failure::new(ExitStatus::Unavailable, said).code("BE-5008")
+            Failure::new(ExitStatus::Unavailable, message).code("BE-5008")
         }
-        JoinError::KeyUnavailable(_) | JoinError::UnusableCredentials(_) => Failure::failed(said),
+        JoinError::KeyUnavailable(_) | JoinError::UnusableCredentials(_) => Failure::failed(message),
     }
 }
 
@@ -44,13 +44,13 @@ impl LoginTarget {
     /// Does everything that may fail here first, because a join token can only be used once.
     pub(super) fn find(global: &Global, context: String) -> Result<Self, Failure> {
         let path = settings::own_config_path(global)?;
-        let folder = path.parent().unwrap_or_else(|| Path::new(".")).join(&context);
+        let dir = path.parent().unwrap_or_else(|| Path::new(".")).join(&context);
         if context.is_empty() || context.contains(['/', '.']) {
             return Err(Failure::usage(format!("{context:?} is not a valid cluster name"))
                 .hint("use a name without '/' and '.'"));
         }
         let contexts = ManagedConfig::open(&path)?;
-        Ok(Self { path, dir: folder, context, managed_config: contexts })
+        Ok(Self { path, dir, context, managed_config: contexts })
     }
 
     /// Hash of the authority whose certificate is already stored here.
@@ -66,10 +66,10 @@ impl LoginTarget {
                 "choose another name with --context NAME; if this is the same cluster and its authority was replaced, delete that directory",
             ));
         }
-        let odd = |error: std::io::Error| {
+        let invalid = |error: std::io::Error| {
             Failure::failed(format!("cannot create the directory {}: {error}", self.dir.display()))
         };
-        std::fs::create_dir_all(&self.dir).map_err(odd)
+        std::fs::create_dir_all(&self.dir).map_err(invalid)
     }
 
     /// Stores the certificate, and adds the cluster to the configuration.
@@ -118,14 +118,14 @@ pub(super) async fn run(global: &Global, printer: &mut Printer, login: Login) ->
     }
     let place = LoginTarget::find(global, login.context)?;
     place.prepare(token.pin)?;
-    let newcomer = JoinIdentity { role: Role::Operator, name: "" };
-    let told = |error: &dyn std::fmt::Display| Failure::failed(error.to_string());
+    let identity = JoinIdentity { role: Role::Operator, name: "" };
+    let to_failure = |error: &dyn std::fmt::Display| Failure::failed(error.to_string());
     // If it is interrupted after this point, the same command continues with the same key.
     let next = place.dir.join("key.joining");
-    let request = CertificateRequest::load_or_generate(&next).map_err(|error| told(&error))?;
-    let joined = berth_join::join(&global.endpoint, &token, &newcomer, request).await.map_err(join_failure)?;
+    let request = CertificateRequest::load_or_generate(&next).map_err(|error| to_failure(&error))?;
+    let joined = berth_join::join(&global.endpoint, &token, &identity, request).await.map_err(join_failure)?;
     let status = place.store_certificate(printer, &joined)?;
-    berth_pki::remove_if_exists(&next).map_err(|error| told(&error))?;
+    berth_pki::remove_if_exists(&next).map_err(|error| to_failure(&error))?;
     Ok(status)
 }
 

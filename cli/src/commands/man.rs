@@ -25,12 +25,12 @@ mod tests {
 
     #[test]
     fn every_command_has_a_manual_page() {
-        let folder = tempfile::tempdir().unwrap();
-        run(&mut Printer::for_process(true, true), folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        run(&mut Printer::for_process(true, true), dir.path()).unwrap();
         for page in ["berth.1", "berth-vm-create.1", "berth-host-show.1", "berth-cluster-status.1", "berth-image.1"] {
-            assert!(folder.path().join(page).exists(), "{page}");
+            assert!(dir.path().join(page).exists(), "{page}");
         }
-        let text = std::fs::read_to_string(folder.path().join("berth.1")).unwrap();
+        let text = std::fs::read_to_string(dir.path().join("berth.1")).unwrap();
         assert!(text.contains("the outcome is unknown"), "{text}");
     }
 }

@@ -53,7 +53,7 @@ use crate::printer::Printer;
 use crate::render::{self, Style};
 use crate::settings::Settings;
 
-use token::Newcomer;
+use token::Joiner;
 
 /// What every command that connects to a cluster needs.
 struct Session<'a> {
@@ -205,18 +205,18 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                 HostVerb::Capacity { name } => host::capacity::run(session, name).await,
                 HostVerb::Usage { name, range } => usage::show_host(session, name, &range).await,
                 HostVerb::Update(update) => Box::pin(host::update::run(session, *update)).await,
-                HostVerb::Cordon(named) => host::update::set_cordoned(session, named, true).await,
-                HostVerb::Uncordon(named) => host::update::set_cordoned(session, named, false).await,
-                HostVerb::ConfirmDead { host: named, yes_i_am_sure } => {
-                    host::confirm_dead::run(session, named, yes_i_am_sure).await
+                HostVerb::Cordon(object) => host::update::set_cordoned(session, object, true).await,
+                HostVerb::Uncordon(object) => host::update::set_cordoned(session, object, false).await,
+                HostVerb::ConfirmDead { host: object, yes_i_am_sure } => {
+                    host::confirm_dead::run(session, object, yes_i_am_sure).await
                 }
-                HostVerb::Remove { host: named, never_returns } => {
-                    host::remove::run(session, named, never_returns).await
+                HostVerb::Remove { host: object, never_returns } => {
+                    host::remove::run(session, object, never_returns).await
                 }
-                HostVerb::Add { name, count, invitation } => {
+                HostVerb::Add { name, count, join_token } => {
                     let name = name.unwrap_or_default();
-                    let newcomer = Newcomer { role: v1::IdentityRole::Host, name: &name, count: count.unwrap_or(1) };
-                    token::create_join_token(session, newcomer, invitation).await
+                    let joiner = Joiner { role: v1::IdentityRole::Host, name: &name, count: count.unwrap_or(1) };
+                    token::create_join_token(session, joiner, join_token).await
                 }
                 HostVerb::Orphans => host::orphans::run(session).await,
                 HostVerb::RemoveOrphan { host, uid, yes, request_id } => {
@@ -258,23 +258,31 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         Command::Network(verb) => Box::pin(network::run(Session::open(global, printer)?, verb)).await,
         Command::Lb(verb) => Box::pin(network_object::run(Session::open(global, printer)?, verb)).await,
         Command::Address(verb) => Box::pin(network_object::run_address(Session::open(global, printer)?, verb)).await,
-        Command::Capacity(asked) => Box::pin(capacity::show_capacity(Session::open(global, printer)?, *asked)).await,
+        Command::Capacity(capacity_args) => {
+            Box::pin(capacity::show_capacity(Session::open(global, printer)?, *capacity_args)).await
+        }
         Command::Top(args) => Box::pin(top::run(Session::open(global, printer)?, args)).await,
         Command::Proposals => capacity::list_proposals(Session::open(global, printer)?).await,
         Command::History(verb) => {
             let session = Session::open(global, printer)?;
             match verb {
-                HistoryVerb::Vm(past) => history::list_object_changes(session, v1::ObjectKind::Vm, past).await,
-                HistoryVerb::Host(past) => history::list_object_changes(session, v1::ObjectKind::Host, past).await,
-                HistoryVerb::Image(past) => history::list_object_changes(session, v1::ObjectKind::Image, past).await,
-                HistoryVerb::InstanceType(past) => {
-                    history::list_object_changes(session, v1::ObjectKind::InstanceType, past).await
+                HistoryVerb::Vm(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Vm, history_args).await
                 }
-                HistoryVerb::Preference(past) => {
-                    history::list_object_changes(session, v1::ObjectKind::Preference, past).await
+                HistoryVerb::Host(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Host, history_args).await
                 }
-                HistoryVerb::Network(past) => {
-                    history::list_object_changes(session, v1::ObjectKind::Network, past).await
+                HistoryVerb::Image(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Image, history_args).await
+                }
+                HistoryVerb::InstanceType(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::InstanceType, history_args).await
+                }
+                HistoryVerb::Preference(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Preference, history_args).await
+                }
+                HistoryVerb::Network(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Network, history_args).await
                 }
                 HistoryVerb::Policy(args) => {
                     history::list_object_changes(session, v1::ObjectKind::NetworkPolicy, args).await
@@ -285,7 +293,9 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                 HistoryVerb::Address(args) => {
                     history::list_object_changes(session, v1::ObjectKind::ExternalAddress, args).await
                 }
-                HistoryVerb::Volume(past) => history::list_object_changes(session, v1::ObjectKind::Volume, past).await,
+                HistoryVerb::Volume(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Volume, history_args).await
+                }
                 HistoryVerb::Pool(args) => history::list_object_changes(session, v1::ObjectKind::Pool, args).await,
                 HistoryVerb::StorageClass(args) => {
                     history::list_object_changes(session, v1::ObjectKind::StorageClass, args).await
@@ -294,18 +304,24 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                     history::list_object_changes(session, v1::ObjectKind::Snapshot, args).await
                 }
                 HistoryVerb::Job(args) => history::list_object_changes(session, v1::ObjectKind::Job, args).await,
-                HistoryVerb::Project(past) => {
-                    history::list_object_changes(session, v1::ObjectKind::Project, past).await
+                HistoryVerb::Project(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Project, history_args).await
                 }
-                HistoryVerb::Secret(past) => history::list_object_changes(session, v1::ObjectKind::Secret, past).await,
-                HistoryVerb::Account(past) => {
-                    history::list_object_changes(session, v1::ObjectKind::Account, past).await
+                HistoryVerb::Secret(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Secret, history_args).await
                 }
-                HistoryVerb::Role(past) => history::list_object_changes(session, v1::ObjectKind::Role, past).await,
-                HistoryVerb::Token(past) => history::list_object_changes(session, v1::ObjectKind::Token, past).await,
+                HistoryVerb::Account(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Account, history_args).await
+                }
+                HistoryVerb::Role(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Role, history_args).await
+                }
+                HistoryVerb::Token(history_args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Token, history_args).await
+                }
                 HistoryVerb::Authority { revision, limit } => {
-                    let past = HistoryArgs { name: "authority".to_owned(), revision, limit };
-                    history::list_object_changes(session, v1::ObjectKind::Authority, past).await
+                    let history_args = HistoryArgs { name: "authority".to_owned(), revision, limit };
+                    history::list_object_changes(session, v1::ObjectKind::Authority, history_args).await
                 }
                 HistoryVerb::List(changes) => history::list(session, changes).await,
             }

@@ -24,13 +24,13 @@ pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, 
     match verb {
         Verb::List { all_projects } => list(session, all_projects).await,
         Verb::Show { name } => show(session, name).await,
-        Verb::Create(asked) => create(session, *asked).await,
+        Verb::Create(args) => create(session, *args).await,
         Verb::Policy(verb) => network_object::run(session, verb).await,
         Verb::Trace(trace) => network_object::trace(session, trace).await,
         Verb::Delete { name, expected_uid, expected_revision, request_id } => {
             let check = check_command(&session, &name);
-            let writing = WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, check);
-            delete(session, name, writing).await
+            let write_options = WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, check);
+            delete(session, name, write_options).await
         }
     }
 }
@@ -45,12 +45,12 @@ async fn list(mut session: Session<'_>, all_projects: bool) -> Result<ExitStatus
     let mut page_token = String::new();
     let revision = loop {
         let consistency = session.consistency();
-        let question =
+        let request =
             v1::ListNetworksRequest { consistency, project: project.clone(), page_size: PAGE_SIZE, page_token };
         let answer = session
             .client
-            .call(&RequestKind::Read, question, |channel, question| async move {
-                service_client(channel).list_networks(question).await
+            .call(&RequestKind::Read, request, |channel, request| async move {
+                service_client(channel).list_networks(request).await
             })
             .await?;
         networks.extend(answer.networks.into_iter().map(NetworkView::from));
@@ -72,22 +72,22 @@ async fn list(mut session: Session<'_>, all_projects: bool) -> Result<ExitStatus
 
 async fn show(mut session: Session<'_>, name: String) -> Result<ExitStatus, Failure> {
     let (consistency, project) = (session.consistency(), session.global.project.clone());
-    let question = v1::GetNetworkRequest { consistency, project, name };
+    let request = v1::GetNetworkRequest { consistency, project, name };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_network(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).get_network(request).await
         })
         .await?;
-    let held = NetworkView::from(require_field(answer.network, "network")?);
-    session.print(&held, |style| render::network::show(&held, style))?;
+    let network = NetworkView::from(require_field(answer.network, "network")?);
+    session.print(&network, |style| render::network::show(&network, style))?;
     Ok(ExitStatus::Ok)
 }
 
-async fn create(mut session: Session<'_>, asked: Create) -> Result<ExitStatus, Failure> {
-    let Create { name, subnet, subnet6, dns_upstream, dns_search, mtu, encrypt, labels, request_id, provider } = asked;
+async fn create(mut session: Session<'_>, args: Create) -> Result<ExitStatus, Failure> {
+    let Create { name, subnet, subnet6, dns_upstream, dns_search, mtu, encrypt, labels, request_id, provider } = args;
     let check = check_command(&session, &name);
-    let WriteOptions { write, request_kind: effect } = WriteOptions::new(request_id.as_deref(), None, None, check);
+    let WriteOptions { write, request_kind } = WriteOptions::new(request_id.as_deref(), None, None, check);
     let upstreams = dns_upstream.iter().map(ToString::to_string).collect();
     let spec = v1::NetworkSpec {
         v4: subnet.unwrap_or_default(),
@@ -97,39 +97,36 @@ async fn create(mut session: Session<'_>, asked: Create) -> Result<ExitStatus, F
         encrypted: encrypt,
         provider: provider.into_link(),
     };
-    let question = v1::CreateNetworkRequest {
+    let request = v1::CreateNetworkRequest {
         write: Some(write),
         project: session.global.project.clone(),
         name,
         spec: Some(spec),
         labels: labels.into_iter().collect(),
     };
-    let answer =
-        session
-            .client
-            .call(&effect, question, |channel, question| async move {
-                service_client(channel).create_network(question).await
-            })
-            .await?;
-    let held = NetworkView::from(require_field(answer.network, "network")?);
-    session.print(&held, |_| match &held.spec.provider {
-        Some(provider) => format!("created network {} on {provider}\n", held.metadata.name),
-        None => format!("created network {}: {} and {}\n", held.metadata.name, held.spec.v4, held.spec.v6),
+    let answer = session
+        .client
+        .call(&request_kind, request, |channel, request| async move {
+            service_client(channel).create_network(request).await
+        })
+        .await?;
+    let network = NetworkView::from(require_field(answer.network, "network")?);
+    session.print(&network, |_| match &network.spec.provider {
+        Some(provider) => format!("created network {} on {provider}\n", network.metadata.name),
+        None => format!("created network {}: {} and {}\n", network.metadata.name, network.spec.v4, network.spec.v6),
     })?;
     Ok(ExitStatus::Ok)
 }
 
-async fn delete(mut session: Session<'_>, name: String, writing: WriteOptions) -> Result<ExitStatus, Failure> {
-    let WriteOptions { write, request_kind: effect } = writing;
+async fn delete(mut session: Session<'_>, name: String, write_options: WriteOptions) -> Result<ExitStatus, Failure> {
+    let WriteOptions { write, request_kind } = write_options;
     let project = session.global.project.clone();
-    let question = v1::DeleteNetworkRequest { write: Some(write), project, name: name.clone() };
+    let request = v1::DeleteNetworkRequest { write: Some(write), project, name: name.clone() };
     session
         .client
-        .call(
-            &effect,
-            question,
-            |channel, question| async move { service_client(channel).delete_network(question).await },
-        )
+        .call(&request_kind, request, |channel, request| async move {
+            service_client(channel).delete_network(request).await
+        })
         .await?;
     if session.global.output == Output::Table {
         session.printer.print_data(&format!("deleted network {name}\n"))?;

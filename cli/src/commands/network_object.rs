@@ -121,8 +121,8 @@ async fn list(mut session: Session<'_>, kind: NetworkObjectKind, all_projects: b
     let (mut objects, mut page_token) = (Vec::new(), String::new());
     let revision = loop {
         let (consistency, project) = (session.consistency(), project.clone());
-        let question = v1::ListNetworkObjectsRequest { consistency, kind: kind.into(), project, page_token };
-        let answer = send!(session, &RequestKind::Read, service_client, list_network_objects, question)?;
+        let request = v1::ListNetworkObjectsRequest { consistency, kind: kind.into(), project, page_token };
+        let answer = send!(session, &RequestKind::Read, service_client, list_network_objects, request)?;
         objects.extend(answer.objects.into_iter().map(NetworkObjectView::from));
         page_token = answer.next_page_token;
         if page_token.is_empty() {
@@ -143,8 +143,8 @@ pub(super) async fn get(
     name: &str,
 ) -> Result<NetworkObjectView, Failure> {
     let (consistency, project) = (session.consistency(), session.global.project.clone());
-    let question = v1::GetNetworkObjectRequest { consistency, kind: kind.into(), project, name: name.to_owned() };
-    let answer = send!(session, &RequestKind::Read, service_client, get_network_object, question)?;
+    let request = v1::GetNetworkObjectRequest { consistency, kind: kind.into(), project, name: name.to_owned() };
+    let answer = send!(session, &RequestKind::Read, service_client, get_network_object, request)?;
     Ok(require_field(answer.object, "object")?.into())
 }
 
@@ -160,10 +160,10 @@ async fn create<S: Spec>(
     spec: S,
     new: NewObjectArgs,
 ) -> Result<ExitStatus, Failure> {
-    let (write, effect) = plain_write(new.request_id.as_deref(), check_command(&session, S::KIND));
+    let (write, request_kind) = plain_write(new.request_id.as_deref(), check_command(&session, S::KIND));
     let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.wrap()) }));
-    let question = v1::PutNetworkObjectRequest { write, project, name, spec, labels: new.labels.into_iter().collect() };
-    let answer = send!(session, &effect, service_client, create_network_object, question)?;
+    let request = v1::PutNetworkObjectRequest { write, project, name, spec, labels: new.labels.into_iter().collect() };
+    let answer = send!(session, &request_kind, service_client, create_network_object, request)?;
     finish(&mut session, S::KIND, "created", answer, new.waiting).await
 }
 
@@ -178,10 +178,10 @@ async fn update<S: Spec>(
     let mut spec = require_field(current.spec.clone().and_then(S::of), "spec")?;
     change(&mut spec);
     object.expected_uid.get_or_insert(current.metadata.uid);
-    let (write, effect) = object_write(&object, check_command(&session, S::KIND));
+    let (write, request_kind) = object_write(&object, check_command(&session, S::KIND));
     let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.wrap()) }));
-    let question = v1::PutNetworkObjectRequest { write, project, name: object.name, spec, ..Default::default() };
-    let answer = send!(session, &effect, service_client, update_network_object, question)?;
+    let request = v1::PutNetworkObjectRequest { write, project, name: object.name, spec, ..Default::default() };
+    let answer = send!(session, &request_kind, service_client, update_network_object, request)?;
     let updated = answer.object.as_ref().and_then(|object| object.spec.as_ref()?.kind.as_ref());
     if let Some((before, after)) = current.spec.as_ref().zip(updated) {
         warn_of_removals(&mut session, &current.metadata.name, before, after);
@@ -245,15 +245,15 @@ pub(super) async fn wait_until_ready(
     action: &str,
     timeout: Duration,
 ) -> Result<NetworkObjectView, Failure> {
-    let (name, began, mut noted) = (object.metadata.name.clone(), Instant::now(), String::new());
+    let (name, started, mut noted) = (object.metadata.name.clone(), Instant::now(), String::new());
     session.require_fresh_reads();
     while !object.status.ready {
         let message = &object.status.message;
-        if began.elapsed() >= timeout {
+        if started.elapsed() >= timeout {
             let what = format!("{action} {} {name}, but it is not in force yet: {message}", words(kind).0);
             return Err(Failure::failed(what).hint(format!("'{}' shows its state", check_command(session, kind))));
         }
-        if began.elapsed() >= POLL_INTERVAL * 15 && *message != noted {
+        if started.elapsed() >= POLL_INTERVAL * 15 && *message != noted {
             session.printer.print_note(&format!("waiting: {message}"));
             noted.clone_from(message);
         }
@@ -270,10 +270,10 @@ pub(super) async fn wait_until_ready(
 }
 
 async fn delete(mut session: Session<'_>, kind: NetworkObjectKind, object: ObjectArgs) -> Result<ExitStatus, Failure> {
-    let (write, effect) = object_write(&object, check_command(&session, kind));
+    let (write, request_kind) = object_write(&object, check_command(&session, kind));
     let (project, name) = (session.global.project.clone(), object.name);
-    let question = v1::DeleteNetworkObjectRequest { write, kind: kind.into(), project, name: name.clone() };
-    send!(session, &effect, service_client, delete_network_object, question)?;
+    let request = v1::DeleteNetworkObjectRequest { write, kind: kind.into(), project, name: name.clone() };
+    send!(session, &request_kind, service_client, delete_network_object, request)?;
     session.print_text(&format!("deleted {} {name}\n", words(kind).0))?;
     Ok(ExitStatus::Ok)
 }
@@ -283,16 +283,16 @@ pub(super) async fn allow_address(
     mut session: Session<'_>,
     (vm, mac): (String, Option<MacAddress>),
     (address, allowed): (IpAddr, bool),
-    writing: NicWriteArgs,
+    write_args: NicWriteArgs,
 ) -> Result<ExitStatus, Failure> {
     let kind = NetworkObjectKind::SharedAddress;
-    let (write, effect) = plain_write(writing.request_id.as_deref(), check_command(&session, kind));
+    let (write, request_kind) = plain_write(write_args.request_id.as_deref(), check_command(&session, kind));
     let (project, mac, address) = (session.global.project.clone(), text_or_empty(mac), address.to_string());
-    let gone = format!("{vm} may no longer use {address}\n");
-    let question = v1::AllowAddressRequest { write, project, vm, mac, address, allowed };
-    match send!(session, &effect, service_client, allow_address, question)? {
-        answer if answer.object.is_some() => finish(&mut session, kind, "updated", answer, writing.waiting).await,
-        _ => session.print_text(&gone).map(|()| ExitStatus::Ok),
+    let removal_text = format!("{vm} may no longer use {address}\n");
+    let request = v1::AllowAddressRequest { write, project, vm, mac, address, allowed };
+    match send!(session, &request_kind, service_client, allow_address, request)? {
+        answer if answer.object.is_some() => finish(&mut session, kind, "updated", answer, write_args.waiting).await,
+        _ => session.print_text(&removal_text).map(|()| ExitStatus::Ok),
     }
 }
 
@@ -301,8 +301,8 @@ pub(super) async fn trace(
     Trace { from, to, port, ipv6 }: Trace,
 ) -> Result<ExitStatus, Failure> {
     let (consistency, project) = (session.consistency(), session.global.project.clone());
-    let question = v1::TraceConnectionRequest { consistency, project, from, to, port, ipv6 };
-    let trace = TraceView::from(send!(session, &RequestKind::Read, service_client, trace_connection, question)?);
+    let request = v1::TraceConnectionRequest { consistency, project, from, to, port, ipv6 };
+    let trace = TraceView::from(send!(session, &RequestKind::Read, service_client, trace_connection, request)?);
     session.print(&trace, |style| render::network_object::trace(&trace, style))?;
     if trace.allowed {
         session.printer.print_note("not checked: firewalls in the guests, and whether a program listens");

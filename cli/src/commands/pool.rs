@@ -100,7 +100,7 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
     let spec = PoolSpecView { kind, path, thin_pool, devices, url, region, secret, overcommit_percent: overcommit };
     let spec = spec
         .to_wire(false)
-        .map_err(|why| Failure::usage(why).hint("see the examples in 'berth pool create --help'"))?;
+        .map_err(|reason| Failure::usage(reason).hint("see the examples in 'berth pool create --help'"))?;
     let (write, kind) = plain_write(request_id.as_deref(), check_command(&name));
     let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
     let pool = from_answer(send!(session, &kind, service_client, create_pool, request)?)?;

@@ -34,31 +34,31 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
     match verb {
         Verb::List { all_projects } => return list(session, all_projects).await,
         Verb::Create { name, from_file, labels, request_id } => {
-            let WriteOptions { write, request_kind: effect } =
+            let WriteOptions { write, request_kind } =
                 WriteOptions::new(request_id.as_deref(), None, None, check_command(&session));
             let (data, labels) = (read_secret_file(&from_file)?, labels.into_iter().collect());
-            let question = v1::CreateSecretRequest { write: Some(write), project, name, labels, data };
-            let ask = |channel, question| async move { service_client(channel).create_secret(question).await };
-            let answer = session.client.call(&effect, question, ask).await?;
-            let held = SecretView::from(require_field(answer.secret, "secret")?);
-            session.print(&held, |_| format!("created secret {}\n", held.metadata.name))?;
+            let request = v1::CreateSecretRequest { write: Some(write), project, name, labels, data };
+            let call = |channel, request| async move { service_client(channel).create_secret(request).await };
+            let answer = session.client.call(&request_kind, request, call).await?;
+            let secret = SecretView::from(require_field(answer.secret, "secret")?);
+            session.print(&secret, |_| format!("created secret {}\n", secret.metadata.name))?;
         }
-        Verb::Update { named, from_file } => {
-            let (name, WriteOptions { write, request_kind: effect }) = write_options(&session, named);
-            let question =
+        Verb::Update { object, from_file } => {
+            let (name, WriteOptions { write, request_kind }) = write_options(&session, object);
+            let request =
                 v1::UpdateSecretRequest { write: Some(write), project, name, data: read_secret_file(&from_file)? };
-            let ask = |channel, question| async move { service_client(channel).update_secret(question).await };
-            let answer = session.client.call(&effect, question, ask).await?;
-            let held = SecretView::from(require_field(answer.secret, "secret")?);
-            session.print(&held, |_| {
-                format!("replaced the content of secret {}; existing VMs keep the old content\n", held.metadata.name)
+            let call = |channel, request| async move { service_client(channel).update_secret(request).await };
+            let answer = session.client.call(&request_kind, request, call).await?;
+            let secret = SecretView::from(require_field(answer.secret, "secret")?);
+            session.print(&secret, |_| {
+                format!("replaced the content of secret {}; existing VMs keep the old content\n", secret.metadata.name)
             })?;
         }
-        Verb::Delete(named) => {
-            let (name, WriteOptions { write, request_kind: effect }) = write_options(&session, named);
-            let question = v1::DeleteSecretRequest { write: Some(write), project, name: name.clone() };
-            let ask = |channel, question| async move { service_client(channel).delete_secret(question).await };
-            session.client.call(&effect, question, ask).await?;
+        Verb::Delete(object) => {
+            let (name, WriteOptions { write, request_kind }) = write_options(&session, object);
+            let request = v1::DeleteSecretRequest { write: Some(write), project, name: name.clone() };
+            let call = |channel, request| async move { service_client(channel).delete_secret(request).await };
+            session.client.call(&request_kind, request, call).await?;
             if session.global.output == Output::Table {
                 session.printer.print_data(&format!("deleted secret {name}\n"))?;
             }
@@ -71,8 +71,8 @@ fn check_command(session: &Session<'_>) -> String {
     format!("berth secret list --project {}", session.global.project)
 }
 
-fn write_options(session: &Session<'_>, named: ObjectArgs) -> (String, WriteOptions) {
-    let ObjectArgs { name, expected_uid, expected_revision, request_id } = named;
+fn write_options(session: &Session<'_>, object: ObjectArgs) -> (String, WriteOptions) {
+    let ObjectArgs { name, expected_uid, expected_revision, request_id } = object;
     (name, WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, check_command(session)))
 }
 
@@ -82,10 +82,10 @@ async fn list(mut session: Session<'_>, all_projects: bool) -> Result<ExitStatus
     let mut page_token = String::new();
     let revision = loop {
         let consistency = session.consistency();
-        let question =
+        let request =
             v1::ListSecretsRequest { consistency, project: project.clone(), page_size: PAGE_SIZE, page_token };
-        let ask = |channel, question| async move { service_client(channel).list_secrets(question).await };
-        let answer = session.client.call(&RequestKind::Read, question, ask).await?;
+        let call = |channel, request| async move { service_client(channel).list_secrets(request).await };
+        let answer = session.client.call(&RequestKind::Read, request, call).await?;
         secrets.extend(answer.secrets.into_iter().map(SecretView::from));
         page_token = answer.next_page_token;
         if page_token.is_empty() {

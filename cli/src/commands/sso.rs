@@ -40,8 +40,8 @@ pub(super) async fn run(global: &Global, printer: &mut Printer, login: Login) ->
     }
     place.prepare(pin)?;
 
-    let told = berth_join::login_start(&endpoints, pin).await.map_err(join_failure)?;
-    let v1::LoginStartResponse { issuer, client_id, scopes, ca } = told;
+    let login_start = berth_join::login_start(&endpoints, pin).await.map_err(join_failure)?;
+    let v1::LoginStartResponse { issuer, client_id, scopes, ca } = login_start;
     let authorities = (!ca.is_empty()).then_some(ca.as_bytes());
     let provider = Provider::new(&issuer, authorities).map_err(|error| provider_failure(&error))?;
     let waiting = provider.start_login(&client_id, &scopes).await.map_err(|error| provider_failure(&error))?;

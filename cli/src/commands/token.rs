@@ -37,7 +37,7 @@ struct NewToken {
 
 /// Who may join with a token.
 #[derive(Clone, Copy)]
-pub(super) struct Newcomer<'a> {
+pub(super) struct Joiner<'a> {
     pub(super) role: v1::IdentityRole,
     /// May be empty for hosts.
     pub(super) name: &'a str,
@@ -45,7 +45,7 @@ pub(super) struct Newcomer<'a> {
     pub(super) count: u32,
 }
 
-impl<'a> Newcomer<'a> {
+impl<'a> Joiner<'a> {
     pub(super) const fn one(role: v1::IdentityRole, name: &'a str) -> Self {
         Self { role, name, count: 1 }
     }
@@ -68,9 +68,8 @@ async fn create_token(session: &mut Session<'_>, request: TokenRequest<'_>) -> R
     let name = name.unwrap_or_else(|| format!("{about}-{letters}"));
     let token = Token::generate(&name, Settings::load(&session.global)?.ca_fingerprint()?)
         .map_err(|error| Failure::failed(error.to_string()))?;
-    let WriteOptions { write, request_kind: effect } =
-        WriteOptions::new(None, None, None, "berth token list".to_owned());
-    let question = v1::CreateTokenRequest {
+    let WriteOptions { write, request_kind } = WriteOptions::new(None, None, None, "berth token list".to_owned());
+    let query = v1::CreateTokenRequest {
         write: Some(write),
         name,
         hash: token.secret_hash().to_vec(),
@@ -78,19 +77,19 @@ async fn create_token(session: &mut Session<'_>, request: TokenRequest<'_>) -> R
         purpose: Some(purpose),
         hosts,
     };
-    let ask = |channel, question| async move { service_client(channel).create_token(question).await };
-    session.client.call(&effect, question, ask).await?;
+    let call = |channel, query| async move { service_client(channel).create_token(query).await };
+    session.client.call(&request_kind, query, call).await?;
     Ok(token)
 }
 
 /// Creates a join token, and prints the command that uses it.
 pub(super) async fn create_join_token(
     mut session: Session<'_>,
-    newcomer: Newcomer<'_>,
-    invitation: JoinTokenArgs,
+    joiner: Joiner<'_>,
+    join_token: JoinTokenArgs,
 ) -> Result<ExitStatus, Failure> {
-    let made = new_join_token(&mut session, newcomer, invitation).await?;
-    session.print(&made, |_| format!("{}\n", made.command))?;
+    let new_token = new_join_token(&mut session, joiner, join_token).await?;
+    session.print(&new_token, |_| format!("{}\n", new_token.command))?;
     Ok(ExitStatus::Ok)
 }
 
@@ -99,19 +98,19 @@ pub(super) async fn create_join_token(
 pub(super) async fn create_controller_token(
     session: &mut Session<'_>,
     name: &str,
-    invitation: JoinTokenArgs,
+    join_token: JoinTokenArgs,
 ) -> Result<(), Failure> {
-    let made = new_join_token(session, Newcomer::one(v1::IdentityRole::Controller, name), invitation).await?;
+    let new_token = new_join_token(session, Joiner::one(v1::IdentityRole::Controller, name), join_token).await?;
     if session.global.output == Output::Table {
-        return session.printer.print_data(&format!("{}\n", made.command));
+        return session.printer.print_data(&format!("{}\n", new_token.command));
     }
-    session.printer.print_note(&made.command);
+    session.printer.print_note(&new_token.command);
     Ok(())
 }
 
 async fn new_join_token(
     session: &mut Session<'_>,
-    Newcomer { role, name, count }: Newcomer<'_>,
+    Joiner { role, name, count }: Joiner<'_>,
     JoinTokenArgs { valid_for }: JoinTokenArgs,
 ) -> Result<NewToken, Failure> {
     let (what, program) = match role {
@@ -126,12 +125,12 @@ async fn new_join_token(
     let endpoints = Settings::load(&session.global)?.endpoints;
     let (option, separator) =
         if role == v1::IdentityRole::Operator { ("--endpoint", ",") } else { ("--controller", " --controller ") };
-    let called = match role {
+    let title = match role {
         v1::IdentityRole::Operator | v1::IdentityRole::Unspecified => String::new(),
         _ if name.is_empty() => " --name NAME".to_owned(),
         _ => format!(" --name {name}"),
     };
-    let command = format!("{program}{called} --token {} {option} {}", *token.reveal(), endpoints.join(separator));
+    let command = format!("{program}{title} --token {} {option} {}", *token.reveal(), endpoints.join(separator));
     let instruction = match (role, name) {
         (v1::IdentityRole::Operator, name) => {
             format!("to log in as the account {name}, run this command")
@@ -157,11 +156,11 @@ fn describe_duration(span: Duration) -> String {
 pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     match verb {
         Verb::List => {
-            let question = v1::ListTokensRequest { consistency: session.consistency() };
-            let ask = |channel, question| async move { service_client(channel).list_tokens(question).await };
-            let answer = session.client.call(&RequestKind::Read, question, ask).await?;
-            let held = answer.tokens.into_iter().map(TokenView::from).collect();
-            let list = ListView::new("Token", answer.revision, held);
+            let query = v1::ListTokensRequest { consistency: session.consistency() };
+            let call = |channel, query| async move { service_client(channel).list_tokens(query).await };
+            let answer = session.client.call(&RequestKind::Read, query, call).await?;
+            let tokens = answer.tokens.into_iter().map(TokenView::from).collect();
+            let list = ListView::new("Token", answer.revision, tokens);
             session.print(&list, |style| render::account::tokens(&list.items, style))?;
         }
         Verb::Create { account, name, valid_for } => {
@@ -172,18 +171,19 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
                 "this token authenticates as {account} for {}; save it, because it is not shown again, and use it with --token or BERTH_TOKEN",
                 describe_duration(valid_for)
             ));
-            let made = NewToken { name: token.name.clone(), token: token.reveal().to_string(), command: String::new() };
-            session.print(&made, |_| format!("{}\n", made.token))?;
+            let new_token =
+                NewToken { name: token.name.clone(), token: token.reveal().to_string(), command: String::new() };
+            session.print(&new_token, |_| format!("{}\n", new_token.token))?;
         }
-        Verb::Delete(named) => {
+        Verb::Delete(object) => {
             let check = "berth token list".to_owned();
-            let WriteOptions { write, request_kind: effect } =
-                WriteOptions::new(named.request_id.as_deref(), named.expected_uid, named.expected_revision, check);
-            let question = v1::DeleteTokenRequest { write: Some(write), name: named.name.clone() };
-            let ask = |channel, question| async move { service_client(channel).delete_token(question).await };
-            session.client.call(&effect, question, ask).await?;
+            let WriteOptions { write, request_kind } =
+                WriteOptions::new(object.request_id.as_deref(), object.expected_uid, object.expected_revision, check);
+            let query = v1::DeleteTokenRequest { write: Some(write), name: object.name.clone() };
+            let call = |channel, query| async move { service_client(channel).delete_token(query).await };
+            session.client.call(&request_kind, query, call).await?;
             if session.global.output == Output::Table {
-                session.printer.print_data(&format!("deleted token {}\n", named.name))?;
+                session.printer.print_data(&format!("deleted token {}\n", object.name))?;
             }
         }
     }
@@ -192,12 +192,11 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
 
 /// Revokes all certificates of an identity.
 pub(super) async fn revoke(mut session: Session<'_>, who: v1::IdentityRef) -> Result<ExitStatus, Failure> {
-    let WriteOptions { write, request_kind: effect } =
-        WriteOptions::new(None, None, None, "berth history list".to_owned());
+    let WriteOptions { write, request_kind } = WriteOptions::new(None, None, None, "berth history list".to_owned());
     let name = who.name.clone();
-    let question = v1::EndCertificatesRequest { write: Some(write), who: Some(who) };
-    let ask = |channel, question| async move { service_client(channel).end_certificates(question).await };
-    let answer = session.client.call(&effect, question, ask).await?;
+    let request = v1::EndCertificatesRequest { write: Some(write), who: Some(who) };
+    let call = |channel, request| async move { service_client(channel).end_certificates(request).await };
+    let answer = session.client.call(&request_kind, request, call).await?;
     require_field((answer.revision > 0).then_some(()), "revision")?;
     if session.global.output == Output::Table {
         session.printer.print_data(&format!("revoked all certificates and tokens of {name}\n"))?;

@@ -79,7 +79,7 @@ fn requested_project(session: &Session<'_>, top: &TopArgs) -> String {
 
 async fn request_current(session: &mut Session<'_>, top: &TopArgs) -> Result<CurrentUsageView, Failure> {
     let order = top.sort.map_or(v1::UsageOrder::Unspecified, v1::UsageOrder::from);
-    let question = v1::ListUsageRequest {
+    let request = v1::ListUsageRequest {
         project: requested_project(session, top),
         host: top.host.clone().unwrap_or_default(),
         order: order.into(),
@@ -88,8 +88,8 @@ async fn request_current(session: &mut Session<'_>, top: &TopArgs) -> Result<Cur
     };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).list_usage(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).list_usage(request).await
         })
         .await?;
     Ok(answer.into())

@@ -28,7 +28,7 @@ pub(super) fn service_client(channel: Channel) -> UsageServiceClient<Channel> {
 pub(super) async fn show_vm(mut session: Session<'_>, name: String, range: &UsageArgs) -> Result<ExitStatus, Failure> {
     let project = session.global.project.clone();
     let range = Some(request_range(range, now())?);
-    let question = v1::GetVmUsageRequest {
+    let request = v1::GetVmUsageRequest {
         project: project.clone(),
         name: name.clone(),
         expected_uid: None,
@@ -37,8 +37,8 @@ pub(super) async fn show_vm(mut session: Session<'_>, name: String, range: &Usag
     };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_vm_usage(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).get_vm_usage(request).await
         })
         .await?;
     print_history(session, &UsageHistoryView::of_vm(project, name, answer))
@@ -49,15 +49,15 @@ pub(super) async fn show_host(
     name: String,
     range: &UsageArgs,
 ) -> Result<ExitStatus, Failure> {
-    let question = v1::GetHostUsageRequest {
+    let request = v1::GetHostUsageRequest {
         name: name.clone(),
         range: Some(request_range(range, now())?),
         consistency: session.consistency(),
     };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_host_usage(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).get_host_usage(request).await
         })
         .await?;
     print_history(session, &UsageHistoryView::of_host(name, answer))
@@ -73,23 +73,23 @@ fn request_range(range: &UsageArgs, now: Timestamp) -> Result<v1::UsageRange, Fa
         }
     }
     let end = until.unwrap_or(now);
-    let begin = match (from, last) {
+    let start = match (from, last) {
         (Some(from), _) => *from,
         (None, last) => {
             let last = last.as_ref().map_or(DEFAULT_RANGE, millis);
             Timestamp::from_millis(end.as_millis().saturating_sub(last.0))
         }
     };
-    if begin >= end {
-        return Err(Failure::usage(format!("the end, {end}, is not after the beginning, {begin}")));
+    if start >= end {
+        return Err(Failure::usage(format!("the end, {end}, is not after the beginning, {start}")));
     }
-    if let Some(step) = step.as_ref().map(millis).filter(|step| *step > end.since(begin)) {
-        let (step, range) = (format_exactly(step), format_exactly(end.since(begin)));
+    if let Some(step) = step.as_ref().map(millis).filter(|step| *step > end.since(start)) {
+        let (step, range) = (format_exactly(step), format_exactly(end.since(start)));
         return Err(Failure::usage(format!("a step of {step} is longer than the range of {range}")));
     }
     let is_default = from.is_none() && last.is_none() && until.is_none();
     Ok(v1::UsageRange {
-        from_ms: (!is_default).then_some(begin.as_millis()),
+        from_ms: (!is_default).then_some(start.as_millis()),
         until_ms: until.map(Timestamp::as_millis),
         step_ms: step.as_ref().map_or(0, |step| millis(step).0),
     })

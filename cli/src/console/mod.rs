@@ -94,9 +94,9 @@ pub(crate) async fn run(
     printer: &mut Printer,
     mut request: ConsoleRequest,
 ) -> Result<ExitStatus, Failure> {
-    let asked = &request.args;
-    let interactive = asked.until.is_none() && !asked.log && io::stdin().is_terminal() && io::stdout().is_terminal();
-    let limit = match (&asked.until, request.timeout) {
+    let args = &request.args;
+    let interactive = args.until.is_none() && !args.log && io::stdin().is_terminal() && io::stdout().is_terminal();
+    let limit = match (&args.until, request.timeout) {
         (_, Some(limit)) if !interactive => Some(limit),
         (Some(_), None) => Some(DEFAULT_UNTIL_TIMEOUT),
         _ => None,
@@ -104,7 +104,7 @@ pub(crate) async fn run(
     let _terminal = if interactive {
         printer.print_note(&format!(
             "Connecting to the console of {}/{}. Press Ctrl-] to disconnect.",
-            request.project, asked.name
+            request.project, args.name
         ));
         Some(RawTerminal::enter(io::stdin())?)
     } else {
@@ -190,7 +190,7 @@ async fn run_session(
                 client.use_next_controller();
                 end
             }
-            Err(trouble) => match classify(client.current_address(), &trouble) {
+            Err(error) => match classify(client.current_address(), &error) {
                 // The VM or its host's daemon may just be starting: what was connected once can be connected again.
                 RetryDecision::Final(failure)
                     if failure.code_text().is_some_and(is_temporary)
@@ -199,12 +199,12 @@ async fn run_session(
                     if request.args.until.is_some() {
                         place.last_received_at = Instant::now();
                     }
-                    StreamEnd::Disconnected(trouble)
+                    StreamEnd::Disconnected(error)
                 }
                 RetryDecision::Final(failure) => StreamEnd::Failed(failure),
                 RetryDecision::Retry { .. } => {
                     client.use_next_controller();
-                    StreamEnd::Disconnected(trouble)
+                    StreamEnd::Disconnected(error)
                 }
             },
         };
@@ -220,14 +220,14 @@ async fn run_session(
                 return Ok(ExitStatus::Ok);
             }
             StreamEnd::Failed(failure) => return Err(failure),
-            StreamEnd::Disconnected(trouble) if place.last_received_at.elapsed() > client.timeout() => {
+            StreamEnd::Disconnected(error) if place.last_received_at.elapsed() > client.timeout() => {
                 return Err(Failure::new(
                     ExitStatus::Unavailable,
                     format!(
                         "no controller can connect to the console of VM {}/{}: {}",
                         request.project,
                         request.args.name,
-                        trouble.summary()
+                        error.summary()
                     ),
                 )
                 .code("BE-5008")
@@ -236,12 +236,12 @@ async fn run_session(
                     crate::wait::check_command(&request.project, &request.args.name)
                 )));
             }
-            StreamEnd::Disconnected(trouble) => {
-                let why = trouble.summary();
+            StreamEnd::Disconnected(error) => {
+                let reason = error.summary();
                 if needle.is_none() && why != *why_not {
-                    printer.print_note(&format!("{newline}[{why}; reconnecting]{newline}"));
+                    printer.print_note(&format!("{newline}[{reason}; reconnecting]{newline}"));
                 }
-                *why_not = why;
+                *why_not = reason;
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -259,8 +259,8 @@ async fn attach_console(
     request: &ConsoleRequest,
     place: &SessionPosition,
 ) -> Result<AttachedStream, AttemptError> {
-    let ConsoleRequest { project, args: asked, timeout: _ } = request;
-    let Console { name, until: _, read_only, take_over, input: _, new, log } = asked;
+    let ConsoleRequest { project, args, timeout: _ } = request;
+    let Console { name, until: _, read_only, take_over, input: _, new, log } = args;
     let start = match (log, new) {
         (true, _) => v1::ConsoleStart::All,
         (false, true) => v1::ConsoleStart::Now,
@@ -278,12 +278,12 @@ async fn attach_console(
         position,
         host,
     };
-    let door = v1::Door { door: Some(v1::door::Door::Console(console)) };
+    let stream_target = v1::Door { door: Some(v1::door::Door::Console(console)) };
     let target = v1::AttachTarget {
         project: project.clone(),
         name: name.clone(),
         expected_uid: place.uid.clone(),
-        door: Some(door),
+        door: Some(stream_target),
     };
     attach::attach(client, target).await
 }
@@ -327,10 +327,10 @@ async fn relay_stream(
                 Ok(Some(v1::AttachOutput { output: None })) => {}
                 Ok(None) => return Ok(StreamEnd::Disconnected(AttemptError::closed_without_reason())),
                 Err(status) => {
-                    let trouble = AttemptError::from_status(&status);
-                    return Ok(match classify("the console", &trouble) {
+                    let error = AttemptError::from_status(&status);
+                    return Ok(match classify("the console", &error) {
                         RetryDecision::Final(failure) => StreamEnd::Failed(failure),
-                        RetryDecision::Retry { .. } => StreamEnd::Disconnected(trouble),
+                        RetryDecision::Retry { .. } => StreamEnd::Disconnected(error),
                     });
                 }
             },

@@ -78,8 +78,8 @@ async fn run_console(
     }
     let addresses: Vec<_> = addresses.iter().map(String::as_str).collect();
     let mut client = operator_client(&authority, &addresses);
-    let asked = Console { name: "web-1".into(), until: until.map(Into::into), ..Console::default() };
-    let request = ConsoleRequest { project: "default".into(), args: asked, timeout: None };
+    let args = Console { name: "web-1".into(), until: until.map(Into::into), ..Console::default() };
+    let request = ConsoleRequest { project: "default".into(), args, timeout: None };
     let (mut printer, out, _) = Printer::to_memory();
     let (_typing, mut input) = mpsc::channel(1);
     let mut needle = until.map(TextWatcher::new);

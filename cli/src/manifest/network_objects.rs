@@ -338,7 +338,10 @@ mod tests {
         let short = "  vms: app=web\n  ports: [{ port: 80 }]";
         let current = balancer(&format!("{short}\n  network: lan\n  address: {{ address: '2001:DB8::1' }}"), None);
         let current = current.unwrap();
-        assert_eq!(current.address.as_ref().map(|wanted| (&*wanted.address, wanted.ipv6)), Some(("2001:db8::1", true)));
+        assert_eq!(
+            current.address.as_ref().map(|requested| (&*requested.address, requested.ipv6)),
+            Some(("2001:db8::1", true))
+        );
         assert_eq!(balancer(short, Some(&current)).unwrap(), current);
         assert_eq!(balancer(short, None).unwrap().network, "default");
     }

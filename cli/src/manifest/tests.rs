@@ -85,8 +85,8 @@ fn invalid_values_are_rejected_with_position() {
 
 #[test]
 fn oversized_file_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("vm.yaml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("vm.yaml");
     std::fs::File::create(&path).unwrap().set_len(100 << 20).unwrap();
     let failure = read_vms(&path).unwrap_err();
     assert_eq!(failure.code_text(), Some("BE-1009"));
@@ -106,8 +106,8 @@ fn text_of_every_editor_is_read() {
         utf16(u16::to_le_bytes),
         utf16(u16::to_be_bytes),
     ];
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("vm.yaml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("vm.yaml");
     for text in texts {
         std::fs::write(&path, text).unwrap();
         let request = read_vms(&path).unwrap().remove(0).into_request("shop");
@@ -200,8 +200,8 @@ fn manifest_sets_resources_and_rules() {
 
 #[test]
 fn misspelt_rule_is_rejected_with_position() {
-    let said = parse_error(&format!("{VALID_MANIFEST}  rules: {{ hosts: ['a=b,'] }}\n"));
-    assert!(said.contains("BE-1007") && said.contains("is not a term"), "{said}");
-    let said = parse_error(&format!("{VALID_MANIFEST}  rules: {{ spreads: [] }}\n"));
-    assert!(said.contains("unknown field `spreads`") && said.contains("`spread`"), "{said}");
+    let message = parse_error(&format!("{VALID_MANIFEST}  rules: {{ hosts: ['a=b,'] }}\n"));
+    assert!(message.contains("BE-1007") && message.contains("is not a term"), "{message}");
+    let message = parse_error(&format!("{VALID_MANIFEST}  rules: {{ spreads: [] }}\n"));
+    assert!(message.contains("unknown field `spreads`") && message.contains("`spread`"), "{message}");
 }

@@ -85,12 +85,12 @@ fn describe_error(Source { name, lines_before }: Source<'_>, error: &Error) -> Y
             YamlError { message: format!("{place}: the field `{field}` is missing"), hint: None }
         }
         Error::InvalidScalar { ty, .. } => {
-            let wanted = match *ty {
+            let requested = match *ty {
                 "u8" | "u16" | "u32" | "u64" => "a whole number",
                 "bool" => "true or false",
                 other => other,
             };
-            YamlError { message: format!("{place}: this is not {wanted}"), hint: None }
+            YamlError { message: format!("{place}: this is not {requested}"), hint: None }
         }
         Error::ExternallyTaggedEnumExpectedScalarOrMapping { .. } => {
             YamlError { message: format!("{place}: expected a single value"), hint: None }

@@ -35,13 +35,13 @@ pub(crate) async fn check_cluster(cluster: &Cluster<'_>, now_ms: impl Fn() -> u6
         MachineRole::Host => Role::Host,
         MachineRole::Controller => Role::Controller,
     };
-    let begun = now_ms();
+    let started = now_ms();
     let answer = match berth_join::check(controllers, token, &JoinIdentity { role, name }).await {
         Ok(answer) => answer,
         Err(error) => return vec![refusal(&error)],
     };
     let v1::CheckJoinResponse { cluster, controllers, time_ms, kernels } = answer;
-    let middle = u64::midpoint(begun, now_ms());
+    let middle = u64::midpoint(started, now_ms());
     vec![
         Finding::passed("token", format!("{name} can join cluster {cluster}")),
         judge_controllers(&controllers, &unreachable(&controllers).await),
@@ -89,8 +89,8 @@ fn judge_controllers(all: &[String], unreachable: &[String]) -> Finding {
     )
 }
 
-fn judge_clocks(ours: u64, theirs: u64) -> Finding {
-    let difference = ours.abs_diff(theirs);
+fn judge_clocks(local_ms: u64, controller_ms: u64) -> Finding {
+    let difference = local_ms.abs_diff(controller_ms);
     let found = format!("{}.{} s apart from the controller's clock", difference / 1000, difference % 1000 / 100);
     let advice = "let all machines of the cluster use the same time servers";
     match difference {
@@ -100,18 +100,18 @@ fn judge_clocks(ours: u64, theirs: u64) -> Finding {
     }
 }
 
-fn judge_kernels(ours: &str, theirs: &BTreeMap<String, u32>) -> Finding {
-    if theirs.is_empty() {
-        return Finding::passed("kernel", format!("{ours}; the cluster has no hosts yet"));
+fn judge_kernels(local_ms: &str, controller_ms: &BTreeMap<String, u32>) -> Finding {
+    if controller_ms.is_empty() {
+        return Finding::passed("kernel", format!("{local_ms}; the cluster has no hosts yet"));
     }
-    if theirs.contains_key(ours) {
-        return Finding::passed("kernel", format!("{ours}, like other hosts"));
+    if controller_ms.contains_key(local_ms) {
+        return Finding::passed("kernel", format!("{local_ms}, like other hosts"));
     }
-    let mut others: Vec<_> = theirs.iter().map(|(kernel, hosts)| format!("{kernel} on {hosts}")).collect();
+    let mut others: Vec<_> = controller_ms.iter().map(|(kernel, hosts)| format!("{kernel} on {hosts}")).collect();
     others.sort();
     Finding::warning(
         "kernel",
-        format!("{ours} here, {}", others.join(", ")),
+        format!("{local_ms} here, {}", others.join(", ")),
         "install the same kernel on all hosts, so that VMs behave the same on each",
     )
 }
@@ -126,12 +126,12 @@ mod tests {
         let clocks = [0, 1000, 60_000].map(|difference| judge_clocks(100_000, 100_000 - difference).verdict);
         assert_eq!(clocks, [Passed, Warning, Failed]);
         let kernels = |versions: &[&str]| versions.iter().map(|kernel| ((*kernel).to_owned(), 2)).collect();
-        let judge = |versions: &[&str]| judge_kernels("6.12", &kernels(versions));
+        let check = |versions: &[&str]| judge_kernels("6.12", &kernels(versions));
         assert_eq!(
-            [judge(&[]), judge(&["6.1", "6.12"]), judge(&["6.1"])].map(|finding| finding.verdict),
+            [check(&[]), check(&["6.1", "6.12"]), check(&["6.1"])].map(|finding| finding.verdict),
             [Passed, Passed, Warning]
         );
-        assert_eq!(judge(&["6.1"]).found, "6.12 here, 6.1 on 2");
+        assert_eq!(check(&["6.1"]).found, "6.12 here, 6.1 on 2");
         let all = ["a:1".to_owned(), "b:1".to_owned()];
         assert_eq!(judge_controllers(&all, &[]).verdict, Passed);
         assert_eq!(judge_controllers(&all, &all[1..]).found, "1 of 2 cannot be reached: b:1");

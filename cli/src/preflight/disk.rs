@@ -44,11 +44,11 @@ pub(super) fn check_space(directory: &Path, roles: &[MachineRole]) -> Finding {
 
 fn judge_space(directory: &Path, free: Bytes, roles: &[MachineRole]) -> Finding {
     let for_role = |role, space| if roles.contains(&role) { space } else { Bytes(0) };
-    let wanted = for_role(MachineRole::Controller, CONTROLLER_SPACE).max(for_role(MachineRole::Host, HOST_SPACE));
+    let requested = for_role(MachineRole::Controller, CONTROLLER_SPACE).max(for_role(MachineRole::Host, HOST_SPACE));
     let found = format!("{} MiB free in {}", free.0 >> 20, directory.display());
-    let advice = format!("make {wanted} available, or choose another directory in the configuration");
+    let advice = format!("make {requested} available, or choose another directory in the configuration");
     match free {
-        free if free >= wanted => Finding::passed("disk-space", found),
+        free if free >= requested => Finding::passed("disk-space", found),
         free if free >= LEAST_SPACE => Finding::warning("disk-space", found, advice),
         _ => Finding::failed("disk-space", found, advice),
     }
@@ -70,8 +70,8 @@ pub(super) fn check_sync(directory: &Path) -> Finding {
 fn measure_syncs(directory: &Path) -> io::Result<Duration> {
     // The file has no name, so nothing is left of it.
     let mut file = tempfile::tempfile_in(directory)?;
-    let (begun, mut times) = (Instant::now(), Vec::with_capacity(SYNCS));
-    while times.len() < SYNCS && begun.elapsed() < SYNC_TEST_TIMEOUT {
+    let (started, mut times) = (Instant::now(), Vec::with_capacity(SYNCS));
+    while times.len() < SYNCS && started.elapsed() < SYNC_TEST_TIMEOUT {
         let record = Instant::now();
         file.write_all(&[0x5a; 4096])?;
         file.sync_data()?;
@@ -107,10 +107,10 @@ mod tests {
 
     #[test]
     fn missing_directory_is_measured_where_it_would_be() {
-        let folder = tempfile::tempdir().unwrap();
-        let missing = folder.path().join("a/b");
-        assert_eq!(existing(&missing), folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let missing = dir.path().join("a/b");
+        assert_eq!(existing(&missing), dir.path());
         assert!(measure_syncs(existing(&missing)).unwrap() > Duration::ZERO);
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

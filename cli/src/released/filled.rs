@@ -106,8 +106,8 @@ impl MessageFiller {
             }
         }
         for fields in alternatives.into_values() {
-            let wanted = fields.iter().position(|field| depth == 0 && field.name() == self.required_alternative);
-            let chosen = wanted.unwrap_or_else(|| self.choose(fields.len(), at));
+            let requested = fields.iter().position(|field| depth == 0 && field.name() == self.required_alternative);
+            let chosen = requested.unwrap_or_else(|| self.choose(fields.len(), at));
             self.encode_field(name, fields[chosen], depth, at, &mut bytes);
         }
         bytes

@@ -15,11 +15,11 @@ pub(crate) fn explanation(view: &ExplanationView, style: Style) -> String {
         ("", "") if *looked_at == 0 => format!("no host can take {vm}: there are no hosts yet\n"),
         ("", "") => format!("none of {looked_at} hosts can take {vm}\n"),
         ("", chosen) => format!("{vm} would be placed on {chosen}\n"),
-        (held, "") => format!("{vm} is placed on {held}; if it were placed again, no host could take it\n"),
-        (held, chosen) if held == chosen => {
-            format!("{vm} is placed on {held}; if it were placed again, it would stay there\n")
+        (current, "") => format!("{vm} is placed on {current}; if it were placed again, no host could take it\n"),
+        (current, chosen) if current == chosen => {
+            format!("{vm} is placed on {current}; if it were placed again, it would stay there\n")
         }
-        (held, chosen) => format!("{vm} is placed on {held}; if it were placed again, it would go to {chosen}\n"),
+        (current, chosen) => format!("{vm} is placed on {current}; if it were placed again, it would go to {chosen}\n"),
     };
     if !smallest_change.is_empty() {
         let advice: Vec<_> = smallest_change.iter().map(|change| change.advice.as_str()).collect();
@@ -72,11 +72,11 @@ fn scores(fit: &[&HostResultView], style: Style) -> String {
 
 pub(crate) fn capacity(view: &CapacityView, style: Style) -> String {
     let CapacityView { count, at_least, hosts, refusals, .. } = view;
-    let least = if *at_least { "at least " } else { "" };
+    let prefix = if *at_least { "at least " } else { "" };
     let mut text = match hosts.len() {
         0 => "no more VMs fit\n".to_owned(),
-        1 => format!("{least}{count} more fit, on 1 host\n"),
-        number => format!("{least}{count} more fit, on {number} hosts\n"),
+        1 => format!("{prefix}{count} more fit, on 1 host\n"),
+        number => format!("{prefix}{count} more fit, on {number} hosts\n"),
     };
     let mut table = Table::new(["HOST", "MORE"]);
     for one in hosts {
@@ -137,8 +137,8 @@ pub(crate) fn proposals(moves: &[ProposalView], style: Style) -> String {
     table.render(style.colour)
 }
 
-pub(crate) fn hosts(rooms: &[HostCapacityView], style: Style) -> String {
-    if rooms.is_empty() {
+pub(crate) fn hosts(capacities: &[HostCapacityView], style: Style) -> String {
+    if capacities.is_empty() {
         return String::new();
     }
     let mut table = Table::new([
@@ -151,37 +151,40 @@ pub(crate) fn hosts(rooms: &[HostCapacityView], style: Style) -> String {
         "SCATTERED",
         "TAKES",
     ]);
-    for room in rooms {
-        let total: u32 = room.nodes.iter().map(|node| node.threads_total).sum();
-        let free: u32 = room.nodes.iter().map(NodeCapacityView::threads_free).sum();
-        let pages: Vec<_> = hugepage_totals(room)
+    for capacity in capacities {
+        let total: u32 = capacity.nodes.iter().map(|node| node.threads_total).sum();
+        let free: u32 = capacity.nodes.iter().map(NodeCapacityView::threads_free).sum();
+        let pages: Vec<_> = hugepage_totals(capacity)
             .into_iter()
             .map(|(size, total, booked)| format!("{}/{total} of {size}", total - booked))
             .collect();
-        let takes = if room.takes { Cell::toned("yes", Tone::Good) } else { Cell::toned(&room.why_not, Tone::Waiting) };
+        let takes =
+            if capacity.takes { Cell::toned("yes", Tone::Good) } else { Cell::toned(&capacity.why_not, Tone::Waiting) };
         table.add_row([
-            Cell::plain(&room.host),
-            Cell::plain(room.vms.to_string()),
+            Cell::plain(&capacity.host),
+            Cell::plain(capacity.vms.to_string()),
             Cell::plain(format!("{free}/{total}")),
-            Cell::plain(shared_cpu_usage(room)),
+            Cell::plain(shared_cpu_usage(capacity)),
             Cell::plain(text_or_dash(&pages.join(", "))),
-            Cell::plain(super::rounded_size(room.ordinary_memory_total.saturating_sub(room.ordinary_memory_booked))),
-            Cell::plain(format!("{} %", room.scattered_percent)),
+            Cell::plain(super::rounded_size(
+                capacity.ordinary_memory_total.saturating_sub(capacity.ordinary_memory_booked),
+            )),
+            Cell::plain(format!("{} %", capacity.scattered_percent)),
             takes,
         ]);
     }
     table.render(style.colour)
 }
 
-fn shared_cpu_usage(room: &HostCapacityView) -> String {
+fn shared_cpu_usage(capacity: &HostCapacityView) -> String {
     let thousandths = |number: u64| format!("{}.{}", number / 1000, number % 1000 / 100);
-    format!("{} of {}", thousandths(room.shared_cpu_booked), thousandths(room.shared_cpu_total))
+    format!("{} of {}", thousandths(capacity.shared_cpu_booked), thousandths(capacity.shared_cpu_total))
 }
 
-/// Hugepages of all nodes, by size: size, total, booked.
-fn hugepage_totals(room: &HostCapacityView) -> Vec<(String, u64, u64)> {
+/// Hugepages of all nodes, by size, total, booked.
+fn hugepage_totals(capacity: &HostCapacityView) -> Vec<(String, u64, u64)> {
     let mut sums: std::collections::BTreeMap<&str, (u64, u64)> = std::collections::BTreeMap::new();
-    for pages in room.nodes.iter().flat_map(|node| &node.pages).filter(|pages| pages.page_size != "4KiB") {
+    for pages in capacity.nodes.iter().flat_map(|node| &node.pages).filter(|pages| pages.page_size != "4KiB") {
         let (total, booked) = sums.entry(&pages.page_size).or_default();
         *total += pages.total;
         *booked += pages.booked.min(pages.total);
@@ -189,27 +192,30 @@ fn hugepage_totals(room: &HostCapacityView) -> Vec<(String, u64, u64)> {
     sums.into_iter().map(|(size, (total, booked))| (size.to_owned(), total, booked)).collect()
 }
 
-pub(crate) fn host(room: &HostCapacityView) -> String {
-    let takes = if room.takes { "yes".to_owned() } else { format!("no: {}", room.why_not) };
+pub(crate) fn host(capacity: &HostCapacityView) -> String {
+    let takes = if capacity.takes { "yes".to_owned() } else { format!("no: {}", capacity.why_not) };
     let mut text = fields(&[
-        ("Host", room.host.clone()),
+        ("Host", capacity.host.clone()),
         ("Takes new VMs", takes),
-        ("VMs", room.vms.to_string()),
-        ("Shared CPU", format!("{} threads booked by shared-CPU VMs", shared_cpu_usage(room))),
-        ("Memory", format!("{} booked of {}", room.ordinary_memory_booked, room.ordinary_memory_total)),
-        ("PCI devices", format!("{} booked of {}", room.devices_booked, room.devices_total)),
+        ("VMs", capacity.vms.to_string()),
+        ("Shared CPU", format!("{} threads booked by shared-CPU VMs", shared_cpu_usage(capacity))),
+        ("Memory", format!("{} booked of {}", capacity.ordinary_memory_booked, capacity.ordinary_memory_total)),
+        ("PCI devices", format!("{} booked of {}", capacity.devices_booked, capacity.devices_total)),
         (
             "Scattered",
-            format!("{} % of the free threads are outside the node with the most free threads", room.scattered_percent),
+            format!(
+                "{} % of the free threads are outside the node with the most free threads",
+                capacity.scattered_percent
+            ),
         ),
     ]);
-    let letters = assign_vm_letters(&room.threads);
-    for node in &room.nodes {
+    let letters = assign_vm_letters(&capacity.threads);
+    for node in &capacity.nodes {
         let _ = write!(text, "\n{}", self::node(node));
-        let threads: Vec<_> = room.threads.iter().filter(|thread| thread.node == node.node).collect();
+        let threads: Vec<_> = capacity.threads.iter().filter(|thread| thread.node == node.node).collect();
         text.push_str(&indented(&thread_map(&threads, &letters)));
     }
-    let legend = legend(&room.threads, &letters);
+    let legend = legend(&capacity.threads, &letters);
     if !legend.is_empty() {
         let _ = write!(text, "\n{legend}");
     }

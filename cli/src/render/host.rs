@@ -129,7 +129,7 @@ pub(crate) fn show(host: &HostView, style: Style) -> String {
                 Cell::plain(image.virtual_size.map_or_else(|| "-".to_owned(), |size| size.to_string())),
                 match &image.refused {
                     None => Cell::toned("verified", Tone::Good),
-                    Some(why) => Cell::toned(format!("rejected: {why}"), Tone::Bad),
+                    Some(reason) => Cell::toned(format!("rejected: {reason}"), Tone::Bad),
                 },
             ]);
         }
@@ -161,8 +161,8 @@ pub(crate) fn orphans(orphans: &[OrphanOnHost], style: Style) -> String {
         let (cpus, memory, adoptable) = if orphan.adoptable {
             (orphan.cpus.to_string(), berth_model::Bytes(orphan.memory_bytes).to_string(), Cell::plain("yes"))
         } else {
-            let why = Cell::toned("no: its host has no record of its spec and resources", Tone::Waiting);
-            ("-".to_owned(), "-".to_owned(), why)
+            let reason = Cell::toned("no: its host has no record of its spec and resources", Tone::Waiting);
+            ("-".to_owned(), "-".to_owned(), reason)
         };
         table.add_row([
             Cell::plain(&orphan.host),

@@ -60,7 +60,7 @@ pub(crate) fn show(image: &ImageView, style: Style) -> String {
     for copy in &status.copies {
         let state = match &copy.refused {
             None => Cell::toned("verified", Tone::Good),
-            Some(why) => Cell::toned(format!("rejected: {why}"), Tone::Bad),
+            Some(reason) => Cell::toned(format!("rejected: {reason}"), Tone::Bad),
         };
         table.add_row([Cell::plain(&copy.host), state]);
     }

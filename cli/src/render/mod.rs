@@ -131,8 +131,8 @@ pub(crate) fn data_size(bytes: u64) -> String {
     if (1 << 10..1 << 20).contains(&bytes) { format!("{}KiB", bytes >> 10) } else { rounded_size(Bytes(bytes)) }
 }
 
-fn yes_or_no(holds: bool) -> &'static str {
-    if holds { "yes" } else { "no" }
+fn yes_or_no(value: bool) -> &'static str {
+    if value { "yes" } else { "no" }
 }
 
 fn text_or_dash(text: &str) -> &str {

@@ -9,16 +9,16 @@ use super::{Style, fields, indented, key_value_list, time_with_age};
 use crate::view::ProjectView;
 
 /// Formats an amount in the unit of its resource. An unknown resource stays a plain number.
-fn format_amount(called: &str, amount: u64) -> String {
-    called.parse::<QuotaResource>().map_or_else(|_| amount.to_string(), |quantity| quantity.format_amount(amount))
+fn format_amount(name: &str, amount: u64) -> String {
+    name.parse::<QuotaResource>().map_or_else(|_| amount.to_string(), |resource| resource.format_amount(amount))
 }
 
 /// `3 of 10`, or `3` without a quota.
-fn usage_of_quota(one: &ProjectView, quantity: QuotaResource) -> String {
-    let called = quantity.name();
-    let usage = format_amount(called, one.usage.get(called).copied().unwrap_or_default());
-    match one.quota.get(called) {
-        Some(quota) => format!("{usage} of {}", format_amount(called, *quota)),
+fn usage_of_quota(project: &ProjectView, resource: QuotaResource) -> String {
+    let name = resource.name();
+    let usage = format_amount(name, project.usage.get(name).copied().unwrap_or_default());
+    match project.quota.get(name) {
+        Some(quota) => format!("{usage} of {}", format_amount(name, *quota)),
         None => usage,
     }
 }
@@ -29,7 +29,7 @@ pub(crate) fn list(projects: &[ProjectView], style: Style) -> String {
         return String::new();
     }
     let mut table = Table::new(["NAME", "VMS", "CPUS", "MEMORY", "VOLUMES", "STORAGE"]);
-    for one in projects {
+    for project in projects {
         let [vms, cpus, memory, volumes, storage] = [
             QuotaResource::Vms,
             QuotaResource::Cpus,
@@ -37,28 +37,28 @@ pub(crate) fn list(projects: &[ProjectView], style: Style) -> String {
             QuotaResource::Volumes,
             QuotaResource::Storage,
         ]
-        .map(|quantity| Cell::plain(usage_of_quota(one, quantity)));
-        table.add_row([Cell::plain(&one.metadata.name), vms, cpus, memory, volumes, storage]);
+        .map(|resource| Cell::plain(usage_of_quota(project, resource)));
+        table.add_row([Cell::plain(&project.metadata.name), vms, cpus, memory, volumes, storage]);
     }
     table.render(style.colour)
 }
 
-pub(crate) fn show(one: &ProjectView, style: Style) -> String {
+pub(crate) fn show(project: &ProjectView, style: Style) -> String {
     let mut rows = vec![
-        ("Name", one.metadata.name.clone()),
-        ("Uid", one.metadata.uid.clone()),
-        ("Created", time_with_age(one.metadata.created_at, style)),
+        ("Name", project.metadata.name.clone()),
+        ("Uid", project.metadata.uid.clone()),
+        ("Created", time_with_age(project.metadata.created_at, style)),
     ];
-    if !one.metadata.labels.is_empty() {
-        rows.push(("Labels", key_value_list(&one.metadata.labels)));
+    if !project.metadata.labels.is_empty() {
+        rows.push(("Labels", key_value_list(&project.metadata.labels)));
     }
     let mut table = Table::new(["QUANTITY", "USED", "QUOTA"]);
     // For an earlier revision, only the quota is known.
-    let counted: BTreeSet<&String> = one.usage.keys().chain(one.quota.keys()).collect();
-    for called in counted {
-        let [usage, quota] = [&one.usage, &one.quota]
-            .map(|amounts| amounts.get(called).map_or_else(|| "-".to_owned(), |held| format_amount(called, *held)));
-        table.add_row([Cell::plain(called), Cell::plain(usage), Cell::plain(quota)]);
+    let counted: BTreeSet<&String> = project.usage.keys().chain(project.quota.keys()).collect();
+    for name in counted {
+        let [usage, quota] = [&project.usage, &project.quota]
+            .map(|amounts| amounts.get(name).map_or_else(|| "-".to_owned(), |value| format_amount(name, *value)));
+        table.add_row([Cell::plain(name), Cell::plain(usage), Cell::plain(quota)]);
     }
     format!("{}\nUsage\n{}", fields(&rows), indented(&table.render(style.colour)))
 }
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn usage_and_quota_are_shown_in_units() {
         let amounts =
-            |pairs: &[(&str, u64)]| pairs.iter().map(|(called, amount)| ((*called).to_owned(), *amount)).collect();
+            |pairs: &[(&str, u64)]| pairs.iter().map(|(name, amount)| ((*name).to_owned(), *amount)).collect();
         let project = ProjectView::from(v1::Project {
             meta: Some(v1::Meta { name: "shop".into(), ..v1::Meta::default() }),
             quota: amounts(&[("vms", 10), ("memory", 8 << 30)]),
@@ -83,8 +83,8 @@ mod tests {
         let listed = list(std::slice::from_ref(&project), style);
         assert!(listed.contains("3 of 10") && listed.contains("3GiB of 8GiB"), "{listed}");
         let shown = show(&project, style);
-        let row = |called: &str| {
-            let line = shown.lines().find(|line| line.trim_start().starts_with(called)).unwrap_or_default();
+        let row = |name: &str| {
+            let line = shown.lines().find(|line| line.trim_start().starts_with(name)).unwrap_or_default();
             line.split_whitespace().map(str::to_owned).collect::<Vec<_>>()
         };
         assert_eq!(row("memory"), ["memory", "3GiB", "8GiB"]);

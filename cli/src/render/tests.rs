@@ -35,8 +35,8 @@ fn meta(name: &str, uid: &str) -> v1::Meta {
     }
 }
 
-fn condition(kind: &str, holds: bool, reason: &str, message: &str) -> v1::Condition {
-    let status = if holds { v1::ConditionStatus::True } else { v1::ConditionStatus::False };
+fn condition(kind: &str, is_true: bool, reason: &str, message: &str) -> v1::Condition {
+    let status = if is_true { v1::ConditionStatus::True } else { v1::ConditionStatus::False };
     v1::Condition {
         kind: kind.into(),
         status: status.into(),

@@ -105,11 +105,11 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
     }
     head.push(("Revision", format!("{} (spec generation {})", metadata.revision, metadata.generation)));
 
-    let mut asked = Vec::new();
+    let mut spec_rows = Vec::new();
     if !spec.instance_type.is_empty() {
-        asked.push(("Instance type", spec.instance_type.clone()));
+        spec_rows.push(("Instance type", spec.instance_type.clone()));
     }
-    asked.extend([
+    spec_rows.extend([
         ("CPUs", spec.cpus.to_string()),
         ("Memory", spec.memory.to_string()),
         ("Performance", template_description(&spec.performance)),
@@ -124,37 +124,38 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
     ]);
 
     if !spec.preference.is_empty() {
-        asked.push(("Preference", spec.preference.clone()));
+        spec_rows.push(("Preference", spec.preference.clone()));
     }
     let tuning = tuning_lines(&spec.tuning);
     if !tuning.is_empty() {
-        asked.push(("Tuning", tuning.join(", ")));
+        spec_rows.push(("Tuning", tuning.join(", ")));
     }
     let guest = spec.guest.to_lines();
     if !guest.is_empty() {
-        asked.push(("Guest", guest.join(", ")));
+        spec_rows.push(("Guest", guest.join(", ")));
     }
-    asked.extend(spec.nics.iter().map(|nic| {
+    spec_rows.extend(spec.nics.iter().map(|nic| {
         let mac = if nic.mac.is_empty() { String::new() } else { format!(" with MAC address {}", nic.mac) };
         ("Network", format!("{}{mac}", nic.network))
     }));
     if !spec.dns.is_default() {
         let list = |texts: &[String]| text_or_dash(&texts.join(", ")).to_owned();
         let (servers, search) = (list(&spec.dns.servers), list(&spec.dns.search));
-        asked.push(("Names", format!("policy {}; servers {servers}; search {search}", text_or_dash(&spec.dns.policy))));
+        spec_rows
+            .push(("Names", format!("policy {}; servers {servers}; search {search}", text_or_dash(&spec.dns.policy))));
     }
-    asked.extend(spec.disks.iter().map(|disk| {
+    spec_rows.extend(spec.disks.iter().map(|disk| {
         let read_only = if disk.read_only { ", read-only" } else { "" };
         ("Volume", format!("{} ({}, {}{read_only}, serial {})", disk.name, disk.size, disk.bus, disk.volume))
     }));
-    asked.extend(spec.devices.iter().map(|device| ("Device", format!("{} of {}", device.count, device.kind.0))));
+    spec_rows.extend(spec.devices.iter().map(|device| ("Device", format!("{} of {}", device.count, device.kind.0))));
     match &spec.rules {
-        Some(rules) => asked.extend(rule_lines(rules).into_iter().map(|rule| ("Rule", rule))),
-        None => asked.push(("Rule", "there are rules that this version of berth does not know".to_owned())),
+        Some(rules) => spec_rows.extend(rule_lines(rules).into_iter().map(|rule| ("Rule", rule))),
+        None => spec_rows.push(("Rule", "there are rules that this version of berth does not know".to_owned())),
     }
 
     let mut text = fields(&head);
-    text.push_str(&section("Spec", &asked));
+    text.push_str(&section("Spec", &spec_rows));
     if let Some(placement) = &status.placement {
         text.push_str(&placement_section(placement, vm, style));
     }
@@ -199,8 +200,10 @@ fn placement_section(placement: &PlacementView, vm: &VmView, style: Style) -> St
         ("Host", format!("{} (uid {host_uid}), epoch {epoch}", text_or_dash(&vm.status.host))),
         ("Since", time_with_age(*at, style)),
     ];
-    if let Some(why) = vm.status.conditions.iter().find(|held| held.kind == "Placed" && !held.message.is_empty()) {
-        rows.push(("Why", why.message.clone()));
+    if let Some(reason) =
+        vm.status.conditions.iter().find(|condition| condition.kind == "Placed" && !condition.message.is_empty())
+    {
+        rows.push(("Why", reason.message.clone()));
     }
     let pins: Vec<_> = vcpus.iter().enumerate().map(|(vcpu, thread)| format!("{vcpu} on thread {thread}")).collect();
     if pins.is_empty() {
@@ -242,8 +245,8 @@ fn is_dedicated(threads: &str, dedicated: &str) -> bool {
 
 fn unplaced_section(unplaced: &UnplacedView, style: Style) -> String {
     let UnplacedView { since, hosts, refusals } = unplaced;
-    let why = if *hosts == 0 { "there are no hosts yet".to_owned() } else { format!("none of {hosts} hosts fits") };
-    let mut text = format!("\nNot placed: {why}, since {}\n", time_with_age(*since, style));
+    let reason = if *hosts == 0 { "there are no hosts yet".to_owned() } else { format!("none of {hosts} hosts fits") };
+    let mut text = format!("\nNot placed: {reason}, since {}\n", time_with_age(*since, style));
     let mut table = Table::new(["HOST", "WHY NOT"]);
     for refusal in refusals {
         table.add_row([Cell::plain(&refusal.host), Cell::plain(&refusal.why)]);

@@ -218,8 +218,9 @@ pub(crate) struct OrphanOnHost {
 impl HostView {
     /// Number of threads: total, reserved for the host, booked, free.
     pub(crate) fn thread_counts(&self) -> (usize, usize, usize, usize) {
-        let count =
-            |wanted: fn(&ThreadUse) -> bool| self.status.threads.iter().filter(|thread| wanted(&thread.used)).count();
+        let count = |requested: fn(&ThreadUse) -> bool| {
+            self.status.threads.iter().filter(|thread| requested(&thread.used)).count()
+        };
         (
             self.status.threads.len(),
             count(|used| matches!(used, ThreadUse::Reserved)),
@@ -364,16 +365,17 @@ fn to_device_view(wire: v1::PciDevice, given: &[v1::BookedDevice]) -> DeviceView
 /// A thread that is both booked and reserved is shown as booked, because that is unexpected.
 fn to_thread_views(topology: v1::Topology, reserve: &str, booked: Vec<v1::BookedThread>) -> Vec<ThreadView> {
     let reserve: ThreadSet = reserve.parse().unwrap_or_default();
-    let mut holders: BTreeMap<u32, v1::BookedThread> = booked.into_iter().map(|held| (held.thread, held)).collect();
+    let mut holders: BTreeMap<u32, v1::BookedThread> =
+        booked.into_iter().map(|holder| (holder.thread, holder)).collect();
     topology
         .threads
         .into_iter()
         .map(|v1::Thread { id, core, socket, node, cache: _ }| {
             let used = match holders.remove(&id) {
-                Some(held) if matches!(held.role(), v1::ThreadRole::Vcpu | v1::ThreadRole::Unspecified) => {
-                    ThreadUse::Booked { vm: held.called, vcpu: held.vcpu }
+                Some(holder) if matches!(holder.role(), v1::ThreadRole::Vcpu | v1::ThreadRole::Unspecified) => {
+                    ThreadUse::Booked { vm: holder.called, vcpu: holder.vcpu }
                 }
-                Some(held) => ThreadUse::Taken { how: thread_role_name(held.role), vm: held.called },
+                Some(holder) => ThreadUse::Taken { how: thread_role_name(holder.role), vm: holder.called },
                 None if reserve.contains(ThreadId(id)) => ThreadUse::Reserved,
                 None => ThreadUse::Free,
             };
@@ -386,7 +388,7 @@ fn to_image_view(sha256: String, wire: v1::ImageOnHost) -> HostImageView {
     use v1::image_on_host::Found;
     let (virtual_size, refused) = match wire.found {
         Some(Found::VerifiedVirtualSizeBytes(size)) => (Some(Bytes(size)), None),
-        Some(Found::Refused(why)) => (None, Some(why)),
+        Some(Found::Refused(reason)) => (None, Some(reason)),
         None => (None, Some("the controller did not report the result of the check".into())),
     };
     HostImageView { sha256, virtual_size, refused }

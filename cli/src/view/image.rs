@@ -49,7 +49,7 @@ impl From<v1::Image> for ImageView {
             host,
             refused: match found.and_then(|found| found.found) {
                 Some(Found::VerifiedVirtualSizeBytes(_)) => None,
-                Some(Found::Refused(why)) => Some(why),
+                Some(Found::Refused(reason)) => Some(reason),
                 None => Some("the controller did not report the result of the check".into()),
             },
         });

@@ -207,18 +207,8 @@ pub(crate) struct ProblemView {
 
 impl From<v1::Vm> for VmView {
     fn from(wire: v1::Vm) -> Self {
-        let v1::Vm {
-            meta,
-            spec,
-            restart_count,
-            assignment,
-            unplaced,
-            observed,
-            status,
-            power,
-            plug_count: _,
-            nics: held,
-        } = wire;
+        let v1::Vm { meta, spec, restart_count, assignment, unplaced, observed, status, power, plug_count: _, nics } =
+            wire;
         let power = power.unwrap_or_default();
         let spec = spec.unwrap_or_default();
         let (image_sha256, image_virtual_size) = (spec.image_sha256.clone(), Bytes(spec.image_virtual_size_bytes));
@@ -235,7 +225,7 @@ impl From<v1::Vm> for VmView {
                 message,
                 host: if host_name.is_empty() { host } else { host_name },
                 addresses: addresses.into_iter().map(Into::into).collect(),
-                macs: held.into_iter().filter_map(|nic| Some(nic.address?.mac)).collect(),
+                macs: nics.into_iter().filter_map(|nic| Some(nic.address?.mac)).collect(),
                 accelerator: kind.map(accelerator_name),
                 image_sha256,
                 image_virtual_size,

@@ -62,10 +62,10 @@ pub(super) async fn check(
     let only_plans: Vec<_> = planned.iter().map(|(_, plan)| *plan).collect();
     let answers = match check_together(session, &only_plans).await? {
         Ok(answers) => answers,
-        Err(why) => {
-            session
-                .printer
-                .print_note(&format!("not checked: whether the cluster accepts anything but new VMs, because {why}"));
+        Err(reason) => {
+            session.printer.print_note(&format!(
+                "not checked: whether the cluster accepts anything but new VMs, because {reason}"
+            ));
             check_new_vms(session, &only_plans, &new).await?
         }
     };

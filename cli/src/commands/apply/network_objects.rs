@@ -25,7 +25,7 @@ pub(super) async fn apply<S: Spec + Clone>(
     spec: impl NetworkObjectSpec<Wire = S>,
 ) -> Result<Change, Failure> {
     let (kind, name) = (kind_name(S::KIND), metadata.name.to_string());
-    let invalid = |why: &str| Failure::failed(format!("{kind} {name}: {why}")).code("BE-1007");
+    let invalid = |reason: &str| Failure::failed(format!("{kind} {name}: {reason}")).code("BE-1007");
     if !metadata.annotations.is_empty() {
         return Err(invalid("it cannot have annotations; use labels"));
     }
@@ -48,7 +48,7 @@ pub(super) async fn apply<S: Spec + Clone>(
             Change::Updated(changes)
         }
     };
-    let (write, effect) = plain_write(None, network_object::check_command(session, S::KIND));
+    let (write, request_kind) = plain_write(None, network_object::check_command(session, S::KIND));
     let (project, wire_spec) =
         (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.clone()) }));
     let request =
@@ -57,7 +57,7 @@ pub(super) async fn apply<S: Spec + Clone>(
         change!(
             session,
             options,
-            &effect,
+            &request_kind,
             network_object::service_client,
             update_network_object as UpdateNetworkObject,
             request
@@ -66,7 +66,7 @@ pub(super) async fn apply<S: Spec + Clone>(
         change!(
             session,
             options,
-            &effect,
+            &request_kind,
             network_object::service_client,
             create_network_object as CreateNetworkObject,
             request

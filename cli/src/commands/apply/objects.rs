@@ -56,36 +56,37 @@ pub(super) async fn apply_project(
     manifest: ProjectManifest,
 ) -> Result<Change, Failure> {
     let name = manifest.metadata.name.to_string();
-    let quota = manifest.quota().map_err(|why| Failure::failed(format!("Project {name}: {why}")).code("BE-1007"))?;
-    let question = v1::GetProjectRequest { consistency: session.consistency(), name: name.clone() };
-    let current =
-        none_if_not_found(send!(session, &RequestKind::Read, project::service_client, get_project, question))?;
-    let (write, effect) = plain_write(None, format!("berth project show {name}"));
+    let quota =
+        manifest.quota().map_err(|reason| Failure::failed(format!("Project {name}: {reason}")).code("BE-1007"))?;
+    let request = v1::GetProjectRequest { consistency: session.consistency(), name: name.clone() };
+    let current = none_if_not_found(send!(session, &RequestKind::Read, project::service_client, get_project, request))?;
+    let (write, request_kind) = plain_write(None, format!("berth project show {name}"));
     let Some(current) = current else {
-        let question = v1::CreateProjectRequest {
+        let request = v1::CreateProjectRequest {
             write,
             name,
             labels: manifest.metadata.labels,
             quota: quota.unwrap_or_default(),
         };
-        change!(session, options, &effect, project::service_client, create_project as CreateProject, question)?;
+        change!(session, options, &request_kind, project::service_client, create_project as CreateProject, request)?;
         return Ok(Change::Created);
     };
-    let ProjectView { metadata, quota: has, .. } = require_field(current.project, "project")?.into();
+    let ProjectView { metadata, quota: existing, .. } = require_field(current.project, "project")?.into();
     unchanged_or_error("Project", &name, &immutable_label_differences(&manifest.metadata, &metadata.labels))?;
     let Some(quota) = quota else { return Ok(Change::Unchanged) };
-    let remove_quota: Vec<String> = has.keys().filter(|resource| !quota.contains_key(*resource)).cloned().collect();
-    let mut changes = differences("quota", &json!(quota), &json!(has));
+    let remove_quota: Vec<String> =
+        existing.keys().filter(|resource| !quota.contains_key(*resource)).cloned().collect();
+    let mut changes = differences("quota", &json!(quota), &json!(existing));
     changes.extend(remove_quota.iter().map(|resource| Difference {
         field: format!("quota.{resource}"),
-        from: json!(has[resource]),
+        from: json!(existing[resource]),
         to: Value::Null,
     }));
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    let question = v1::UpdateProjectRequest { write, name, set_quota: quota, remove_quota, ..Default::default() };
-    change!(session, options, &effect, project::service_client, update_project as UpdateProject, question)?;
+    let request = v1::UpdateProjectRequest { write, name, set_quota: quota, remove_quota };
+    change!(session, options, &request_kind, project::service_client, update_project as UpdateProject, request)?;
     Ok(Change::Updated(changes))
 }
 
@@ -96,22 +97,22 @@ pub(super) async fn apply_role(
 ) -> Result<Change, Failure> {
     let (name, mut rights) = (manifest.metadata.name.to_string(), manifest.rights);
     rights.sort();
-    let question = v1::ListRolesRequest { consistency: session.consistency() };
-    let roles = send!(session, &RequestKind::Read, account::service_client, list_roles, question)?.roles;
+    let request = v1::ListRolesRequest { consistency: session.consistency() };
+    let roles = send!(session, &RequestKind::Read, account::service_client, list_roles, request)?.roles;
     let current = roles.into_iter().map(RoleView::from).find(|role| role.metadata.name == name);
-    let (write, effect) = plain_write(None, "berth role list".into());
-    let Some(RoleView { rights: mut has, .. }) = current else {
-        let question = v1::CreateRoleRequest { write, name, rights };
-        change!(session, options, &effect, account::service_client, create_role as CreateRole, question)?;
+    let (write, request_kind) = plain_write(None, "berth role list".into());
+    let Some(RoleView { rights: mut existing, .. }) = current else {
+        let request = v1::CreateRoleRequest { write, name, rights };
+        change!(session, options, &request_kind, account::service_client, create_role as CreateRole, request)?;
         return Ok(Change::Created);
     };
-    has.sort();
-    let changes = differences("rights", &json!(rights), &json!(has));
+    existing.sort();
+    let changes = differences("rights", &json!(rights), &json!(existing));
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    let question = v1::UpdateRoleRequest { write, name, rights };
-    change!(session, options, &effect, account::service_client, update_role as UpdateRole, question)?;
+    let request = v1::UpdateRoleRequest { write, name, rights };
+    change!(session, options, &request_kind, account::service_client, update_role as UpdateRole, request)?;
     Ok(Change::Updated(changes))
 }
 
@@ -121,34 +122,34 @@ pub(super) async fn apply_account(
     manifest: AccountManifest,
 ) -> Result<Change, Failure> {
     let (name, roles) = (manifest.metadata.name.to_string(), manifest.roles);
-    let question = v1::ListAccountsRequest { consistency: session.consistency() };
-    let accounts = send!(session, &RequestKind::Read, account::service_client, list_accounts, question)?.accounts;
+    let request = v1::ListAccountsRequest { consistency: session.consistency() };
+    let accounts = send!(session, &RequestKind::Read, account::service_client, list_accounts, request)?.accounts;
     let current = accounts.into_iter().map(AccountView::from).find(|account| account.metadata.name == name);
-    let (write, effect) = plain_write(None, "berth account list".into());
+    let (write, request_kind) = plain_write(None, "berth account list".into());
     let grants = |roles: Vec<&String>| -> Result<Vec<v1::Grant>, Failure> {
         let one = |text: &String| {
             let Grant { role, project } = crate::args::account::parse_grant(text)
-                .map_err(|why| Failure::failed(format!("Account {name}: {why}")).code("BE-1007"))?;
+                .map_err(|reason| Failure::failed(format!("Account {name}: {reason}")).code("BE-1007"))?;
             Ok(v1::Grant { role, project })
         };
         roles.into_iter().map(one).collect()
     };
-    let Some(AccountView { metadata, roles: has, .. }) = current else {
+    let Some(AccountView { metadata, roles: existing, .. }) = current else {
         let grants = grants(roles.iter().flatten().collect())?;
-        let question = v1::CreateAccountRequest { write, name, labels: manifest.metadata.labels, grants };
-        change!(session, options, &effect, account::service_client, create_account as CreateAccount, question)?;
+        let request = v1::CreateAccountRequest { write, name, labels: manifest.metadata.labels, grants };
+        change!(session, options, &request_kind, account::service_client, create_account as CreateAccount, request)?;
         return Ok(Change::Created);
     };
     unchanged_or_error("Account", &name, &immutable_label_differences(&manifest.metadata, &metadata.labels))?;
     let Some(roles) = roles else { return Ok(Change::Unchanged) };
-    let give = grants(roles.iter().filter(|role| !has.contains(role)).collect())?;
-    let take = grants(has.iter().filter(|role| !roles.contains(role)).collect())?;
+    let give = grants(roles.iter().filter(|role| !existing.contains(role)).collect())?;
+    let take = grants(existing.iter().filter(|role| !roles.contains(role)).collect())?;
     if give.is_empty() && take.is_empty() {
         return Ok(Change::Unchanged);
     }
-    let question = v1::UpdateAccountRequest { write, name, give, take };
-    change!(session, options, &effect, account::service_client, update_account as UpdateAccount, question)?;
-    Ok(Change::Updated(differences("roles", &json!(roles), &json!(has))))
+    let request = v1::UpdateAccountRequest { write, name, give, take };
+    change!(session, options, &request_kind, account::service_client, update_account as UpdateAccount, request)?;
+    Ok(Change::Updated(differences("roles", &json!(roles), &json!(existing))))
 }
 
 pub(super) async fn apply_instance_type(
@@ -157,13 +158,13 @@ pub(super) async fn apply_instance_type(
     manifest: InstanceTypeManifest,
 ) -> Result<Change, Failure> {
     let (name, spec) = (manifest.metadata.name.to_string(), manifest.spec);
-    let question = v1::GetInstanceTypeRequest { consistency: session.consistency(), name: name.clone() };
+    let request = v1::GetInstanceTypeRequest { consistency: session.consistency(), name: name.clone() };
     let current = none_if_not_found(send!(
         session,
         &RequestKind::Read,
         instancetype::service_client,
         get_instance_type,
-        question
+        request
     ))?;
     if let Some(current) = current {
         let current = InstanceTypeView::from(require_field(current.instance_type, "instance type")?);
@@ -173,16 +174,16 @@ pub(super) async fn apply_instance_type(
             &differences("spec", &to_json(&spec)?, &to_json(&current.spec)?),
         );
     }
-    let (write, effect) = plain_write(None, format!("berth instancetype show {name}"));
+    let (write, request_kind) = plain_write(None, format!("berth instancetype show {name}"));
     let ByteAmount(Bytes(memory_bytes)) = spec.memory;
-    let question = v1::CreateInstanceTypeRequest { write, name, cpus: spec.cpus, memory_bytes };
+    let request = v1::CreateInstanceTypeRequest { write, name, cpus: spec.cpus, memory_bytes };
     change!(
         session,
         options,
-        &effect,
+        &request_kind,
         instancetype::service_client,
         create_instance_type as CreateInstanceType,
-        question
+        request
     )?;
     Ok(Change::Created)
 }
@@ -194,19 +195,26 @@ pub(super) async fn apply_preference(
 ) -> Result<Change, Failure> {
     let name = manifest.metadata.name.to_string();
     let (tuning, guest) = manifest.spec.into_tuning_and_guest();
-    let question = v1::GetPreferenceRequest { consistency: session.consistency(), name: name.clone() };
+    let request = v1::GetPreferenceRequest { consistency: session.consistency(), name: name.clone() };
     let current =
-        none_if_not_found(send!(session, &RequestKind::Read, preference::service_client, get_preference, question))?;
+        none_if_not_found(send!(session, &RequestKind::Read, preference::service_client, get_preference, request))?;
     if let Some(current) = current {
         let current = PreferenceView::from(require_field(current.preference, "preference")?).spec;
         let mut changes = differences("spec", &to_json(&tuning)?, &to_json(&current.tuning)?);
         changes.extend(differences("spec.guest", &to_json(&guest)?, &to_json(&current.guest)?));
         return unchanged_or_error("Preference", &name, &changes);
     }
-    let (write, effect) = plain_write(None, format!("berth preference show {name}"));
+    let (write, request_kind) = plain_write(None, format!("berth preference show {name}"));
     let (tuning, guest) = (Some((&tuning).into()), Some((&guest).into()));
-    let question = v1::CreatePreferenceRequest { write, name, tuning, guest };
-    change!(session, options, &effect, preference::service_client, create_preference as CreatePreference, question)?;
+    let request = v1::CreatePreferenceRequest { write, name, tuning, guest };
+    change!(
+        session,
+        options,
+        &request_kind,
+        preference::service_client,
+        create_preference as CreatePreference,
+        request
+    )?;
     Ok(Change::Created)
 }
 
@@ -217,24 +225,24 @@ pub(super) async fn apply_network(
 ) -> Result<Change, Failure> {
     let (name, project, spec) = (manifest.metadata.name.to_string(), session.global.project.clone(), manifest.spec);
     let consistency = session.consistency();
-    let question = v1::GetNetworkRequest { consistency, project: project.clone(), name: name.clone() };
+    let request = v1::GetNetworkRequest { consistency, project: project.clone(), name: name.clone() };
     if let Some(current) =
-        none_if_not_found(send!(session, &RequestKind::Read, network::service_client, get_network, question))?
+        none_if_not_found(send!(session, &RequestKind::Read, network::service_client, get_network, request))?
     {
         let current = NetworkView::from(require_field(current.network, "network")?);
         let mut changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
         changes.extend(immutable_label_differences(&manifest.metadata, &current.metadata.labels));
         return unchanged_or_error("Network", &name, &changes);
     }
-    let (write, effect) = plain_write(None, format!("berth network show {name} --project {project}"));
+    let (write, request_kind) = plain_write(None, format!("berth network show {name} --project {project}"));
     let upstreams = spec.dns_upstreams.iter().flatten().map(ToString::to_string).collect();
     let dns = Some(v1::DnsConfig { upstreams, search: spec.dns_search.unwrap_or_default() });
     let (v4, v6) = (spec.v4.unwrap_or_default(), spec.v6.unwrap_or_default());
     let (mtu, encrypted) = (spec.mtu.unwrap_or_default(), spec.encrypted.unwrap_or_default());
     let spec = v1::NetworkSpec { v4, v6, dns, mtu, encrypted, provider: spec.provider.map(Into::into) };
     let (labels, spec) = (manifest.metadata.labels, Some(spec));
-    let question = v1::CreateNetworkRequest { write, project, name, spec, labels };
-    change!(session, options, &effect, network::service_client, create_network as CreateNetwork, question)?;
+    let request = v1::CreateNetworkRequest { write, project, name, spec, labels };
+    change!(session, options, &request_kind, network::service_client, create_network as CreateNetwork, request)?;
     Ok(Change::Created)
 }
 
@@ -245,7 +253,7 @@ pub(super) async fn apply_secret(
     manifest: SecretManifest,
 ) -> Result<Change, Failure> {
     let (name, project) = (manifest.metadata.name.to_string(), session.global.project.clone());
-    let wrong = |why: &str| Failure::failed(format!("Secret {name}: {why}")).code("BE-1007");
+    let wrong = |reason: &str| Failure::failed(format!("Secret {name}: {reason}")).code("BE-1007");
     let data = match (manifest.data, manifest.binary_data) {
         (Some(text), None) => text.into_bytes(),
         (None, Some(encoded)) => {
@@ -259,14 +267,14 @@ pub(super) async fn apply_secret(
         (Some(_), Some(_)) => return Err(wrong("it has both data and binaryData").hint("remove one of the two")),
     };
     let exists = secret_exists(session, &name).await?;
-    let (write, effect) = plain_write(None, format!("berth secret list --project {project}"));
+    let (write, request_kind) = plain_write(None, format!("berth secret list --project {project}"));
     if !exists {
-        let question = v1::CreateSecretRequest { write, project, name, labels: manifest.metadata.labels, data };
-        change!(session, options, &effect, secret::service_client, create_secret as CreateSecret, question)?;
+        let request = v1::CreateSecretRequest { write, project, name, labels: manifest.metadata.labels, data };
+        change!(session, options, &request_kind, secret::service_client, create_secret as CreateSecret, request)?;
         return Ok(Change::Created);
     }
-    let question = v1::UpdateSecretRequest { write, project, name, data };
-    change!(session, options, &effect, secret::service_client, update_secret as UpdateSecret, question)?;
+    let request = v1::UpdateSecretRequest { write, project, name, data };
+    change!(session, options, &request_kind, secret::service_client, update_secret as UpdateSecret, request)?;
     Ok(Change::Updated(Vec::new()))
 }
 
@@ -274,9 +282,9 @@ async fn secret_exists(session: &mut Session<'_>, name: &str) -> Result<bool, Fa
     let mut page_token = String::new();
     loop {
         let (consistency, project) = (session.consistency(), session.global.project.clone());
-        let question = v1::ListSecretsRequest { consistency, project, page_size: secret::PAGE_SIZE, page_token };
+        let request = v1::ListSecretsRequest { consistency, project, page_size: secret::PAGE_SIZE, page_token };
         let Some(answer) =
-            none_if_not_found(send!(session, &RequestKind::Read, secret::service_client, list_secrets, question))?
+            none_if_not_found(send!(session, &RequestKind::Read, secret::service_client, list_secrets, request))?
         else {
             return Ok(false);
         };
@@ -300,9 +308,9 @@ pub(super) async fn apply_volume(
     let (size_bytes, iops_limit, bandwidth_limit_bytes) =
         (bytes(spec.size), spec.iops_limit, bytes(spec.bandwidth_limit));
     let consistency = session.consistency();
-    let question = v1::GetVolumeRequest { consistency, project: project.clone(), name: name.clone() };
-    let current = none_if_not_found(send!(session, &RequestKind::Read, volume::service_client, get_volume, question))?;
-    let (write, effect) = plain_write(None, volume::check_command(&project, &name));
+    let request = v1::GetVolumeRequest { consistency, project: project.clone(), name: name.clone() };
+    let current = none_if_not_found(send!(session, &RequestKind::Read, volume::service_client, get_volume, request))?;
+    let (write, request_kind) = plain_write(None, volume::check_command(&project, &name));
     let Some(current) = current else {
         let Metadata { labels, annotations, .. } = manifest.metadata;
         let storage_class = spec.storage_class.unwrap_or_default();
@@ -316,7 +324,7 @@ pub(super) async fn apply_volume(
             bandwidth_limit_bytes,
             ..v1::VolumeSpec::default()
         });
-        let question = v1::CreateVolumeRequest {
+        let request = v1::CreateVolumeRequest {
             write,
             project,
             name,
@@ -327,7 +335,7 @@ pub(super) async fn apply_volume(
             ..v1::CreateVolumeRequest::default()
         };
         let answer =
-            change!(session, options, &effect, volume::service_client, create_volume as CreateVolume, question)?;
+            change!(session, options, &request_kind, volume::service_client, create_volume as CreateVolume, request)?;
         if let Some(job) = answer.and_then(|answer| answer.volume?.job) {
             Box::pin(job::wait::finish(session, job.into(), JobWaitArgs::default())).await?;
         }
@@ -343,8 +351,8 @@ pub(super) async fn apply_volume(
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    let question = v1::UpdateVolumeRequest { write, project, name, size_bytes, iops_limit, bandwidth_limit_bytes };
-    change!(session, options, &effect, volume::service_client, update_volume as UpdateVolume, question)?;
+    let request = v1::UpdateVolumeRequest { write, project, name, size_bytes, iops_limit, bandwidth_limit_bytes };
+    change!(session, options, &request_kind, volume::service_client, update_volume as UpdateVolume, request)?;
     Ok(Change::Updated(changes))
 }
 

@@ -32,7 +32,8 @@ pub(super) async fn apply_pool(
     spec.devices.dedup();
     let (write, kind) = plain_write(None, pool::check_command(&name));
     let Some(current) = none_if_not_found(pool::get(session, &name).await)? else {
-        let spec = spec.to_wire(true).map_err(|why| Failure::failed(format!("Pool {name}: {why}")).code("BE-1007"))?;
+        let spec =
+            spec.to_wire(true).map_err(|reason| Failure::failed(format!("Pool {name}: {reason}")).code("BE-1007"))?;
         let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
         if change!(session, options, &kind, pool::service_client, create_pool as CreatePool, request)?.is_some() {
             pool::wait_until_checked(session, &name, options.wait_timeout).await?;
@@ -103,7 +104,7 @@ pub(super) async fn apply_image(
 ) -> Result<Change, Failure> {
     let Metadata { name, labels, annotations, .. } = manifest.metadata;
     let name = name.to_string();
-    let invalid = |why: &str| Failure::failed(format!("Image {name}: {why}")).code("BE-1007");
+    let invalid = |reason: &str| Failure::failed(format!("Image {name}: {reason}")).code("BE-1007");
     manifest.spec.check().map_err(invalid)?;
     let ImageSpec { sha256, virtual_size, url, mirrors, registry, checksum, secret } = manifest.spec;
     let checksum =

@@ -43,8 +43,8 @@ pub(super) async fn apply(
 ) -> Result<Change, Failure> {
     let (name, project) = (manifest.metadata.name.to_string(), session.global.project.clone());
     let consistency = session.consistency();
-    let question = v1::GetVmRequest { consistency, project: project.clone(), name: name.clone() };
-    let current = none_if_not_found(send!(session, &RequestKind::Read, service_client, get_vm, question))?;
+    let query = v1::GetVmRequest { consistency, project: project.clone(), name: name.clone() };
+    let current = none_if_not_found(send!(session, &RequestKind::Read, service_client, get_vm, query))?;
     let (fields, metadata, missing_user_data) =
         (manifest.specified_fields(), manifest.metadata.clone(), manifest.user_data_warning());
     if current.is_some() {
@@ -58,10 +58,10 @@ pub(super) async fn apply(
         if request.boot_disk.is_some() {
             pool::require_support(session).await?;
         }
-        let WriteOptions { write, request_kind: effect } =
+        let WriteOptions { write, request_kind } =
             WriteOptions::new(None, None, None, wait::check_command(&project, &name));
-        let question = v1::CreateVmRequest { write: Some(write), ..request };
-        let answer = change!(session, options, &effect, service_client, create_vm as CreateVm, question)?;
+        let query = v1::CreateVmRequest { write: Some(write), ..request };
+        let answer = change!(session, options, &request_kind, service_client, create_vm as CreateVm, query)?;
         for warning in answer.into_iter().flat_map(|answer| answer.warnings) {
             session.printer.print_note(&format!("warning: {warning}"));
         }
@@ -100,9 +100,9 @@ fn compare(
     current: &VmView,
 ) -> Result<VmChanges, Failure> {
     let wrong = |error| Failure::failed(format!("cannot compare the manifest: {error}")).code("BE-9001");
-    let wanted = VmSpecView::from(spec.clone());
-    let (desired, has) =
-        (serde_json::to_value(&wanted).map_err(wrong)?, serde_json::to_value(&current.spec).map_err(wrong)?);
+    let requested = VmSpecView::from(spec.clone());
+    let (desired, existing) =
+        (serde_json::to_value(&requested).map_err(wrong)?, serde_json::to_value(&current.spec).map_err(wrong)?);
     let mut changes = VmChanges::default();
     let annotations =
         differences("metadata.annotations", &json!(metadata.annotations), &json!(current.metadata.annotations));
@@ -121,22 +121,22 @@ fn compare(
     changes.differences.extend(labels);
     for (name, in_api) in fields {
         let (path, empty) = (format!("spec.{name}"), Value::Null);
-        let (desired, has) = (desired.get(*name).unwrap_or(&empty), has.get(*name).unwrap_or(&empty));
+        let (desired, existing) = (desired.get(*name).unwrap_or(&empty), existing.get(*name).unwrap_or(&empty));
         let found = match *name {
             "nics" => {
-                compare_nics(&wanted.nics, current, &mut changes);
+                compare_nics(&requested.nics, current, &mut changes);
                 continue;
             }
             "disks" => {
-                compare_disks(&wanted, current, &mut changes)?;
+                compare_disks(&requested, current, &mut changes)?;
                 continue;
             }
             // These are completed by templates and preferences.
-            "tuning" | "guest" => differences(&path, desired, has),
+            "tuning" | "guest" => differences(&path, desired, existing),
             // "network" is the default.
-            "dns" if wanted.dns.is_default() && current.spec.dns.is_default() => Vec::new(),
-            _ if desired == has => Vec::new(),
-            _ => vec![Difference { field: path, from: has.clone(), to: desired.clone() }],
+            "dns" if requested.dns.is_default() && current.spec.dns.is_default() => Vec::new(),
+            _ if desired == existing => Vec::new(),
+            _ => vec![Difference { field: path, from: existing.clone(), to: desired.clone() }],
         };
         if !found.is_empty() {
             changes.fields.push((*in_api).to_owned());
@@ -154,18 +154,18 @@ fn compare(
 }
 
 /// The order of NICs does not matter, because guests find them by their MAC addresses.
-fn compare_nics(wanted: &[NicView], current: &VmView, changes: &mut VmChanges) {
+fn compare_nics(requested: &[NicView], current: &VmView, changes: &mut VmChanges) {
     let addresses = &current.status.addresses;
     let mut left: Vec<(&NicView, &String)> = current.spec.nics.iter().zip(&current.status.macs).collect();
     // A NIC with a certain address first: one without would also take its counterpart.
-    let mut wanted: Vec<&NicView> = wanted.iter().collect();
-    wanted.sort_by_key(|nic| (nic.mac.is_empty(), nic.ip.is_empty()));
-    for nic in wanted {
+    let mut requested: Vec<&NicView> = requested.iter().collect();
+    requested.sort_by_key(|nic| (nic.mac.is_empty(), nic.ip.is_empty()));
+    for nic in requested {
         let has_ip = |mac: &String| {
             nic.ip.is_empty() || addresses.iter().any(|found| found.mac == *mac && found.address == nic.ip)
         };
-        let is_met = |(held, mac): &(&NicView, &String)| {
-            held.network == nic.network && (nic.mac.is_empty() || nic.mac == **mac) && has_ip(mac)
+        let is_met = |(existing, mac): &(&NicView, &String)| {
+            existing.network == nic.network && (nic.mac.is_empty() || nic.mac == **mac) && has_ip(mac)
         };
         match left.iter().position(is_met) {
             Some(at) => drop(left.remove(at)),
@@ -186,10 +186,10 @@ fn compare_nics(wanted: &[NicView], current: &VmView, changes: &mut VmChanges) {
     }));
 }
 
-fn compare_disks(wanted: &VmSpecView, current: &VmView, changes: &mut VmChanges) -> Result<(), Failure> {
-    for disk in &wanted.disks {
-        let held = current.spec.disks.iter().find(|held| held.name == disk.name);
-        if held.is_some_and(|held| (&held.bus, held.read_only) != (&disk.bus, disk.read_only)) {
+fn compare_disks(requested: &VmSpecView, current: &VmView, changes: &mut VmChanges) -> Result<(), Failure> {
+    for disk in &requested.disks {
+        let attached = current.spec.disks.iter().find(|attached| attached.name == disk.name);
+        if attached.is_some_and(|attached| (&attached.bus, attached.read_only) != (&disk.bus, disk.read_only)) {
             return Err(Failure::failed(format!(
                 "volume {} is attached in another way, which cannot be changed",
                 disk.name
@@ -202,11 +202,15 @@ fn compare_disks(wanted: &VmSpecView, current: &VmView, changes: &mut VmChanges)
         }
     }
     let names = |spec: &VmSpecView| spec.disks.iter().map(|disk| disk.name.clone()).collect::<Vec<_>>();
-    let (wanted, has) = (names(wanted), names(&current.spec));
-    changes.attach_disks = wanted.iter().filter(|name| !has.contains(name)).cloned().collect();
-    changes.detach_disks = has.iter().filter(|name| !wanted.contains(name)).cloned().collect();
+    let (requested, existing) = (names(requested), names(&current.spec));
+    changes.attach_disks = requested.iter().filter(|name| !existing.contains(name)).cloned().collect();
+    changes.detach_disks = existing.iter().filter(|name| !requested.contains(name)).cloned().collect();
     if !(changes.attach_disks.is_empty() && changes.detach_disks.is_empty()) {
-        changes.differences.push(Difference { field: "spec.disks".into(), from: json!(has), to: json!(wanted) });
+        changes.differences.push(Difference {
+            field: "spec.disks".into(),
+            from: json!(existing),
+            to: json!(requested),
+        });
     }
     Ok(())
 }
@@ -221,44 +225,44 @@ async fn execute(
 ) -> Result<(), Failure> {
     let (project, name) = (session.global.project.clone(), current.metadata.name.clone());
     // Another VM may get the same name meanwhile.
-    let writing = || {
-        let WriteOptions { write, request_kind: effect } =
+    let write_options = || {
+        let WriteOptions { write, request_kind } =
             WriteOptions::new(None, Some(current.metadata.uid.clone()), None, wait::check_command(&project, &name));
-        (Some(write), effect)
+        (Some(write), request_kind)
     };
     if !changes.labels.is_empty() {
-        let (write, effect) = writing();
+        let (write, request_kind) = write_options();
         let set = changes.labels.iter().map(|key| (key.clone(), metadata.labels[key].clone())).collect();
         let (project, name) = (project.clone(), name.clone());
-        let question = v1::UpdateLabelsRequest { write, project, name, set, remove: Vec::new() };
-        change!(session, options, &effect, service_client, update_labels as UpdateLabels, question)?;
+        let request = v1::UpdateLabelsRequest { write, project, name, set, remove: Vec::new() };
+        change!(session, options, &request_kind, service_client, update_labels as UpdateLabels, request)?;
     }
     for mac in &changes.detach_nics {
-        let (write, effect) = writing();
-        let question = v1::DetachNicRequest { write, project: project.clone(), name: name.clone(), mac: mac.clone() };
-        change!(session, options, &effect, service_client, detach_nic as DetachNic, question)?;
+        let (write, request_kind) = write_options();
+        let request = v1::DetachNicRequest { write, project: project.clone(), name: name.clone(), mac: mac.clone() };
+        change!(session, options, &request_kind, service_client, detach_nic as DetachNic, request)?;
     }
     for volume in &changes.detach_disks {
-        let (write, effect) = writing();
+        let (write, request_kind) = write_options();
         let (project, name, volume) = (project.clone(), name.clone(), volume.clone());
-        let question = v1::DetachDiskRequest { write, project, name, volume };
-        change!(session, options, &effect, service_client, detach_disk as DetachDisk, question)?;
+        let request = v1::DetachDiskRequest { write, project, name, volume };
+        change!(session, options, &request_kind, service_client, detach_disk as DetachDisk, request)?;
     }
     for NicView { network, mac, ip } in changes.attach_nics.iter().cloned() {
-        let (write, effect) = writing();
+        let (write, request_kind) = write_options();
         let nic = Some(v1::NicSpec { network, mac, v4: ip });
-        let question = v1::AttachNicRequest { write, project: project.clone(), name: name.clone(), nic };
-        change!(session, options, &effect, service_client, attach_nic as AttachNic, question)?;
+        let request = v1::AttachNicRequest { write, project: project.clone(), name: name.clone(), nic };
+        change!(session, options, &request_kind, service_client, attach_nic as AttachNic, request)?;
     }
     for disk in spec.disks.iter().filter(|disk| changes.attach_disks.contains(&disk.name)) {
-        let (write, effect) = writing();
+        let (write, request_kind) = write_options();
         let (project, name, disk) = (project.clone(), name.clone(), Some(disk.clone()));
-        let question = v1::AttachDiskRequest { write, project, name, disk };
-        change!(session, options, &effect, service_client, attach_disk as AttachDisk, question)?;
+        let request = v1::AttachDiskRequest { write, project, name, disk };
+        change!(session, options, &request_kind, service_client, attach_disk as AttachDisk, request)?;
     }
     if !changes.fields.is_empty() {
-        let (write, effect) = writing();
-        let question = v1::UpdateVmRequest {
+        let (write, request_kind) = write_options();
+        let request = v1::UpdateVmRequest {
             write,
             project: project.clone(),
             name: name.clone(),
@@ -267,10 +271,12 @@ async fn execute(
         };
         match &mut options.dry_run {
             Some(plan) => {
-                plan.steps.push(Step::UpdateVm(question));
+                plan.steps.push(Step::UpdateVm(request));
                 plan.restart = options.restart.then(|| update::check_restartable(current));
             }
-            None => drop(update::change_spec(session, &effect, question, options.restart, options.wait_timeout).await?),
+            None => {
+                drop(update::change_spec(session, &request_kind, request, options.restart, options.wait_timeout).await?)
+            }
         }
     }
     Ok(())

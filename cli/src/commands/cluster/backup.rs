@@ -100,15 +100,15 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, file: PathBuf) ->
         return Err(Failure::usage(format!("{} already exists, and a backup never overwrites a file", file.display()))
             .hint("choose another file name"));
     }
-    let aside = temp_path(&file);
-    let taken = download(&mut session, &aside).await;
+    let temp_file = temp_path(&file);
+    let taken = download(&mut session, &temp_file).await;
     let checked = match taken {
-        Ok(()) => verify_file(&aside).and_then(|checked| move_to_final_name(&aside, &file).map(|()| checked)),
+        Ok(()) => verify_file(&temp_file).and_then(|checked| move_to_final_name(&temp_file, &file).map(|()| checked)),
         Err(failure) => Err(failure),
     };
     let (head, bytes) = checked.inspect_err(|_| {
         // An incomplete backup is useless. If it cannot be removed, its name `*.partial` shows what it is.
-        let _ = fs::remove_file(&aside);
+        let _ = fs::remove_file(&temp_file);
     })?;
     let view = BackupView::new(&file, head, bytes);
     session.print(&view, |_| view.text())?;
@@ -163,34 +163,34 @@ fn temp_path(file: &Path) -> PathBuf {
 }
 
 /// Writes the backup of the first controller that provides one.
-async fn download(session: &mut Session<'_>, aside: &Path) -> Result<(), Failure> {
+async fn download(session: &mut Session<'_>, temp_file: &Path) -> Result<(), Failure> {
     let mut out = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(0o600)
-        .open(aside)
-        .map_err(|error| file_failure("create", aside, &error))?;
+        .open(temp_file)
+        .map_err(|error| file_failure("create", temp_file, &error))?;
     let mut last = String::new();
     for _ in 0..session.client.endpoint_count() {
-        let trouble = match session.client.channel(ATTEMPT_TIMEOUT).await {
+        let attempt_error = match session.client.channel(ATTEMPT_TIMEOUT).await {
             Ok(channel) => match receive_chunks(channel, &mut out).await {
                 Ok(()) => {
-                    out.sync_all().map_err(|error| file_failure("sync", aside, &error))?;
+                    out.sync_all().map_err(|error| file_failure("sync", temp_file, &error))?;
                     return Ok(());
                 }
-                Err(BackupError::Local(error)) => return Err(file_failure("write", aside, &error)),
-                Err(BackupError::Remote(trouble)) => trouble,
+                Err(BackupError::Local(error)) => return Err(file_failure("write", temp_file, &error)),
+                Err(BackupError::Remote(attempt_error)) => attempt_error,
             },
-            Err(trouble) => trouble,
+            Err(attempt_error) => attempt_error,
         };
-        if let RetryDecision::Final(failure) = classify(session.client.current_address(), &trouble) {
+        if let RetryDecision::Final(failure) = classify(session.client.current_address(), &attempt_error) {
             return Err(failure);
         }
-        last = format!("{}: {}", session.client.current_address(), trouble.summary());
+        last = format!("{}: {}", session.client.current_address(), attempt_error.summary());
         session.client.use_next_controller();
-        out.set_len(0).map_err(|error| file_failure("truncate", aside, &error))?;
-        io::Seek::rewind(&mut out).map_err(|error| file_failure("rewind", aside, &error))?;
+        out.set_len(0).map_err(|error| file_failure("truncate", temp_file, &error))?;
+        io::Seek::rewind(&mut out).map_err(|error| file_failure("rewind", temp_file, &error))?;
     }
     Err(Failure::new(ExitStatus::Unavailable, format!("no controller provided a backup; last error: {last}"))
         .code("BE-5001")
@@ -203,13 +203,14 @@ enum BackupError {
 }
 
 async fn receive_chunks(channel: Channel, out: &mut File) -> Result<(), BackupError> {
-    let there = |status: tonic::Status| BackupError::Remote(AttemptError::from_status(&status));
+    let remote_error = |status: tonic::Status| BackupError::Remote(AttemptError::from_status(&status));
     let mut client = BackupServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
-    let asked = tokio::time::timeout(CHUNK_TIMEOUT, client.backup(v1::BackupRequest {})).await;
-    let mut pieces = asked.map_err(|_| BackupError::Remote(AttemptError::Timeout))?.map_err(there)?.into_inner();
+    let response = tokio::time::timeout(CHUNK_TIMEOUT, client.backup(v1::BackupRequest {})).await;
+    let mut pieces =
+        response.map_err(|_| BackupError::Remote(AttemptError::Timeout))?.map_err(remote_error)?.into_inner();
     loop {
         let next = tokio::time::timeout(CHUNK_TIMEOUT, pieces.message()).await;
-        match next.map_err(|_| BackupError::Remote(AttemptError::Timeout))?.map_err(there)? {
+        match next.map_err(|_| BackupError::Remote(AttemptError::Timeout))?.map_err(remote_error)? {
             Some(v1::BackupPiece { bytes }) => out.write_all(&bytes).map_err(BackupError::Local)?,
             None => return Ok(()),
         }
@@ -217,11 +218,11 @@ async fn receive_chunks(channel: Channel, out: &mut File) -> Result<(), BackupEr
 }
 
 /// Renames a complete backup to its final name, unless that name was taken in the meantime.
-fn move_to_final_name(aside: &Path, file: &Path) -> Result<(), Failure> {
-    fs::hard_link(aside, file).map_err(|error| file_failure("rename the backup to", file, &error))?;
-    fs::remove_file(aside).map_err(|error| file_failure("remove", aside, &error))?;
-    let folder = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(|error| file_failure("sync", folder, &error))
+fn move_to_final_name(temp_file: &Path, file: &Path) -> Result<(), Failure> {
+    fs::hard_link(temp_file, file).map_err(|error| file_failure("rename the backup to", file, &error))?;
+    fs::remove_file(temp_file).map_err(|error| file_failure("remove", temp_file, &error))?;
+    let dir = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| file_failure("sync", dir, &error))
 }
 
 fn file_failure(action: &str, file: &Path, error: &io::Error) -> Failure {
@@ -233,8 +234,8 @@ mod tests {
     use super::*;
     use berth_frame::backup::Writer;
 
-    fn write_test_backup(folder: &Path) -> PathBuf {
-        let file = folder.join("berth.backup");
+    fn write_test_backup(dir: &Path) -> PathBuf {
+        let file = dir.join("berth.backup");
         let head = Header { cluster: "lab".into(), revision: 7, key_ids: vec!["k1".into()], ..Header::default() };
         let mut writer = Writer::new(File::create(&file).unwrap(), &head).unwrap();
         writer.write_all(b"state").unwrap();
@@ -248,8 +249,8 @@ mod tests {
 
     #[test]
     fn verify_prints_summary_and_key_warning() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = write_test_backup(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let file = write_test_backup(dir.path());
         let (mut printer, out, err) = Printer::to_memory();
         verify(&global(), &mut printer, &file).unwrap();
         assert!(out.text().contains("lab, incarnation 0") && out.text().contains("k1"), "{}", out.text());
@@ -258,24 +259,24 @@ mod tests {
 
     #[test]
     fn damaged_backup_is_rejected_with_code() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = write_test_backup(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let file = write_test_backup(dir.path());
         let mut bytes = fs::read(&file).unwrap();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         fs::write(&file, &bytes).unwrap();
         assert_eq!(verify_file(&file).unwrap_err().code_text(), Some("BE-5032"));
-        assert_eq!(verify_file(&folder.path().join("none")).unwrap_err().code_text(), None);
+        assert_eq!(verify_file(&dir.path().join("none")).unwrap_err().code_text(), None);
     }
 
     #[test]
     fn existing_file_is_not_overwritten() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = write_test_backup(folder.path());
-        let aside = temp_path(&file);
-        fs::copy(&file, &aside).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let file = write_test_backup(dir.path());
+        let temp_file = temp_path(&file);
+        fs::copy(&file, &temp_file).unwrap();
         fs::write(&file, "somebody else's").unwrap();
-        assert!(move_to_final_name(&aside, &file).is_err());
+        assert!(move_to_final_name(&temp_file, &file).is_err());
         assert_eq!(fs::read(&file).unwrap(), b"somebody else's");
     }
 }

@@ -34,11 +34,11 @@ pub(super) async fn run(global: crate::args::Global, printer: &mut Printer, verb
 
 /// Reads the status of the cluster. With `Stale`, the first member that responds reports what it has.
 async fn fetch_status(session: &mut Session<'_>, consistency: v1::Consistency) -> Result<v1::ClusterStatus, Failure> {
-    let question = v1::GetStatusRequest { consistency: consistency.into() };
+    let request = v1::GetStatusRequest { consistency: consistency.into() };
     session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            ClusterServiceClient::new(channel).get_status(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            ClusterServiceClient::new(channel).get_status(request).await
         })
         .await
 }

@@ -22,11 +22,11 @@ pub(super) async fn run(mut session: Session<'_>, name: Option<String>) -> Resul
         }
         None => 0,
     };
-    let question = v1::TransferLeadershipRequest { to };
+    let request = v1::TransferLeadershipRequest { to };
     let answer = session
         .client
-        .call(&membership_change_kind(), question, |channel, question| async move {
-            ClusterServiceClient::new(channel).transfer_leadership(question).await
+        .call(&membership_change_kind(), request, |channel, request| async move {
+            ClusterServiceClient::new(channel).transfer_leadership(request).await
         })
         .await?;
     let answer = LeaderTransferView { leader: answer.leader };

@@ -106,9 +106,9 @@ async fn list_machines(session: &mut Session<'_>) -> Result<Vec<Machine>, Failur
     }
     let (mut hosts, mut page_token) = (Vec::new(), String::new());
     loop {
-        let question = v1::ListHostsRequest { page_token, ..v1::ListHostsRequest::default() };
-        let ask = |channel, question| async move { HostServiceClient::new(channel).list_hosts(question).await };
-        let page = session.client.call(&RequestKind::Read, question, ask).await?;
+        let request = v1::ListHostsRequest { page_token, ..v1::ListHostsRequest::default() };
+        let call = |channel, request| async move { HostServiceClient::new(channel).list_hosts(request).await };
+        let page = session.client.call(&RequestKind::Read, request, call).await?;
         hosts.extend(page.hosts.into_iter().map(|host| (host.meta.unwrap_or_default().name, host.address)));
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -175,8 +175,8 @@ fn client_for(session: &Session<'_>, machine: &Machine) -> Result<(Client, Strin
 
 async fn read_system(session: &mut Session<'_>, machine: &Machine) -> Result<v1::SystemInfo, Failure> {
     let (mut client, host) = client_for(session, machine)?;
-    let ask = |channel, question| async move { SystemServiceClient::new(channel).get_system(question).await };
-    client.call(&RequestKind::Read, v1::GetSystemRequest { host }, ask).await
+    let call = |channel, request| async move { SystemServiceClient::new(channel).get_system(request).await };
+    client.call(&RequestKind::Read, v1::GetSystemRequest { host }, call).await
 }
 
 /// Installs the file on one machine, and waits until it runs the new version and takes part in the cluster again.
@@ -203,10 +203,10 @@ async fn update_machine(
 }
 
 async fn wait_for_return(session: &mut Session<'_>, machine: &Machine, version: &str) -> Result<(), Failure> {
-    let (name, began) = (&machine.name, Instant::now());
+    let (name, started) = (&machine.name, Instant::now());
     loop {
         sleep(POLL_INTERVAL).await;
-        let passed = began.elapsed();
+        let passed = started.elapsed();
         if passed > MACHINE_TIMEOUT {
             return Err(Failure::failed(format!("{name} did not return after the update")).code("BE-6030"));
         }
@@ -237,9 +237,9 @@ async fn is_member(session: &mut Session<'_>, machine: &Machine) -> Result<bool,
         .as_ref()
         .is_none_or(|address| status.members.iter().any(|member| member.api_address == *address && is_current(member)));
     let Some(host) = &machine.host else { return Ok(controls) };
-    let question = v1::GetHostRequest { name: host.clone(), ..v1::GetHostRequest::default() };
-    let ask = |channel, question| async move { HostServiceClient::new(channel).get_host(question).await };
-    let host = session.client.call(&RequestKind::Read, question, ask).await?.host.unwrap_or_default();
+    let request = v1::GetHostRequest { name: host.clone(), ..v1::GetHostRequest::default() };
+    let call = |channel, request| async move { HostServiceClient::new(channel).get_host(request).await };
+    let host = session.client.call(&RequestKind::Read, request, call).await?.host.unwrap_or_default();
     Ok(controls && host.liveness() == v1::Liveness::Alive)
 }
 

@@ -30,12 +30,12 @@ impl ClusterVersionView {
 }
 
 pub(super) async fn raise(mut session: Session<'_>, to: Option<u32>) -> Result<ExitStatus, Failure> {
-    let question = v1::RaiseClusterVersionRequest { to: to.unwrap_or_default() };
-    let effect = RequestKind::Idempotent { check_command: "berth cluster status".into() };
+    let request = v1::RaiseClusterVersionRequest { to: to.unwrap_or_default() };
+    let request_kind = RequestKind::Idempotent { check_command: "berth cluster status".into() };
     let answer = session
         .client
-        .call(&effect, question, |channel, question| async move {
-            ClusterServiceClient::new(channel).raise_cluster_version(question).await
+        .call(&request_kind, request, |channel, request| async move {
+            ClusterServiceClient::new(channel).raise_cluster_version(request).await
         })
         .await?;
     let v1::RaiseClusterVersionResponse { cluster_version, previous_version } = answer;

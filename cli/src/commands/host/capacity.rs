@@ -14,23 +14,23 @@ use crate::view::capacity::HostCapacityView;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, name: Option<String>) -> Result<ExitStatus, Failure> {
     let one = name.is_some();
-    let question = v1::GetHostCapacityRequest { consistency: session.consistency(), name: name.unwrap_or_default() };
+    let request = v1::GetHostCapacityRequest { consistency: session.consistency(), name: name.unwrap_or_default() };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_host_capacity(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).get_host_capacity(request).await
         })
         .await?;
-    let mut rooms: Vec<_> = answer.hosts.into_iter().map(HostCapacityView::from).collect();
+    let mut capacities: Vec<_> = answer.hosts.into_iter().map(HostCapacityView::from).collect();
     if one {
-        let room = require_field(rooms.pop(), "host")?;
-        session.print(&room, |_| render::capacity::host(&room))?;
+        let capacity = require_field(capacities.pop(), "host")?;
+        session.print(&capacity, |_| render::capacity::host(&capacity))?;
         return Ok(ExitStatus::Ok);
     }
-    if rooms.is_empty() && session.global.output == Output::Table {
+    if capacities.is_empty() && session.global.output == Output::Table {
         session.printer.print_note("no hosts have joined the cluster yet");
     }
-    let list = ListView::new("HostRoom", answer.revision, rooms);
+    let list = ListView::new("HostRoom", answer.revision, capacities);
     session.print(&list, |style| render::capacity::hosts(&list.items, style))?;
     Ok(ExitStatus::Ok)
 }

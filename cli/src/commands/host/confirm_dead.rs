@@ -41,16 +41,15 @@ pub(in crate::commands) async fn run(
         .code("BE-1021")
         .hint("enter the same host name twice"));
     }
-    let WriteOptions { write, request_kind: effect } = update::write_options(&host);
-    let question = v1::ConfirmDeadRequest { write: Some(write), name: host.name.clone(), name_again };
-    let answer = session
-        .client
-        .call(
-            &effect,
-            question,
-            |channel, question| async move { service_client(channel).confirm_dead(question).await },
-        )
-        .await?;
+    let WriteOptions { write, request_kind } = update::write_options(&host);
+    let request = v1::ConfirmDeadRequest { write: Some(write), name: host.name.clone(), name_again };
+    let answer =
+        session
+            .client
+            .call(&request_kind, request, |channel, request| async move {
+                service_client(channel).confirm_dead(request).await
+            })
+            .await?;
     let view = ConfirmedDeadView { host: host.name, evicted: answer.evicted, revision: answer.revision };
     session.print(&view, |_| {
         format!(
@@ -92,8 +91,8 @@ mod tests {
     #[test]
     fn warning_names_host_and_consequences() {
         let text = warning("h1");
-        for said in ["CANNOT BE UNDONE", "\"h1\" is DEAD", "runs TWICE"] {
-            assert!(text.contains(said), "{text}");
+        for message in ["CANNOT BE UNDONE", "\"h1\" is DEAD", "runs TWICE"] {
+            assert!(text.contains(message), "{text}");
         }
     }
 }

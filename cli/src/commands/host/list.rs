@@ -29,11 +29,11 @@ pub(in crate::commands) async fn fetch(session: &mut Session<'_>) -> Result<(Vec
     let mut hosts: Vec<HostView> = Vec::new();
     let mut page_token = String::new();
     let revision = loop {
-        let question = v1::ListHostsRequest { consistency: session.consistency(), page_size: PAGE_SIZE, page_token };
+        let request = v1::ListHostsRequest { consistency: session.consistency(), page_size: PAGE_SIZE, page_token };
         let answer = session
             .client
-            .call(&RequestKind::Read, question, |channel, question| async move {
-                service_client(channel).list_hosts(question).await
+            .call(&RequestKind::Read, request, |channel, request| async move {
+                service_client(channel).list_hosts(request).await
             })
             .await?;
         hosts.extend(answer.hosts.into_iter().map(HostView::from));

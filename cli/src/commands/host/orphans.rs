@@ -19,25 +19,25 @@ pub(in crate::commands) async fn list_all_orphans(
     let mut found = Vec::new();
     let mut page_token = String::new();
     loop {
-        let question = v1::ListHostsRequest { consistency: session.consistency(), page_size: 0, page_token };
+        let request = v1::ListHostsRequest { consistency: session.consistency(), page_size: 0, page_token };
         let answer = session
             .client
-            .call(&RequestKind::Read, question, |channel, question| async move {
-                service_client(channel).list_hosts(question).await
+            .call(&RequestKind::Read, request, |channel, request| async move {
+                service_client(channel).list_hosts(request).await
             })
             .await?;
         for host in answer.hosts {
             let name = host.meta.map(|meta| meta.name).unwrap_or_default();
             for orphan in host.orphans {
-                let held = host.holdings.iter().find(|held| held.vm == orphan.vm);
+                let placement = host.holdings.iter().find(|placement| placement.vm == orphan.vm);
                 found.push(OrphanOnHost {
                     host: name.clone(),
                     vm: orphan.vm,
                     called: orphan.called,
                     running: orphan.running,
-                    adoptable: held.is_some(),
-                    cpus: held.map(|held| held.cpus).unwrap_or_default(),
-                    memory_bytes: held.map(|held| held.memory_bytes).unwrap_or_default(),
+                    adoptable: placement.is_some(),
+                    cpus: placement.map(|placement| placement.cpus).unwrap_or_default(),
+                    memory_bytes: placement.map(|placement| placement.memory_bytes).unwrap_or_default(),
                 });
             }
         }
@@ -69,12 +69,12 @@ pub(in crate::commands) async fn remove(
         return Err(Failure::usage(format!("this would stop the orphan {uid} on {host} and delete its disk"))
             .hint("add --yes to confirm, or keep the orphan with 'berth vm adopt'"));
     }
-    let writing = WriteOptions::new(request_id.as_deref(), None, None, "berth host orphans".into());
-    let question = v1::RemoveOrphanRequest { write: Some(writing.write.clone()), host, vm: uid };
+    let write_options = WriteOptions::new(request_id.as_deref(), None, None, "berth host orphans".into());
+    let request = v1::RemoveOrphanRequest { write: Some(write_options.write.clone()), host, vm: uid };
     let answer = session
         .client
-        .call(&writing.request_kind, question, |channel, question| async move {
-            service_client(channel).remove_orphan(question).await
+        .call(&write_options.request_kind, request, |channel, request| async move {
+            service_client(channel).remove_orphan(request).await
         })
         .await?;
     session.print(

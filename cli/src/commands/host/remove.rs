@@ -14,11 +14,15 @@ pub(in crate::commands) async fn run(
     host: ObjectArgs,
     never_returns: bool,
 ) -> Result<ExitStatus, Failure> {
-    let WriteOptions { write, request_kind: effect } = update::write_options(&host);
-    let question = v1::RemoveHostRequest { write: Some(write), name: host.name.clone(), never_returns };
+    let WriteOptions { write, request_kind } = update::write_options(&host);
+    let request = v1::RemoveHostRequest { write: Some(write), name: host.name.clone(), never_returns };
     session
         .client
-        .call(&effect, question, |channel, question| async move { service_client(channel).remove_host(question).await })
+        .call(
+            &request_kind,
+            request,
+            |channel, request| async move { service_client(channel).remove_host(request).await },
+        )
         .await?;
     if session.global.output == Output::Table {
         session.printer.print_data(&format!("removed host {}\n", host.name))?;

@@ -11,13 +11,14 @@ use crate::render;
 use crate::view::HostView;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, name: String) -> Result<ExitStatus, Failure> {
-    let question = v1::GetHostRequest { consistency: session.consistency(), name };
-    let answer = session
-        .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_host(question).await
-        })
-        .await?;
+    let request = v1::GetHostRequest { consistency: session.consistency(), name };
+    let answer =
+        session
+            .client
+            .call(&RequestKind::Read, request, |channel, request| async move {
+                service_client(channel).get_host(request).await
+            })
+            .await?;
     let host = HostView::from(require_field(answer.host, "host")?);
     session.print(&host, |style| render::host::show(&host, style))?;
     Ok(ExitStatus::Ok)

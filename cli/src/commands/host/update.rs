@@ -15,7 +15,7 @@ use crate::view::HostView;
 
 pub(in crate::commands) async fn run(session: Session<'_>, update: Update) -> Result<ExitStatus, Failure> {
     let Update { host, labels, zone, rack, groups, taints, cpu_overcommit, memory_overcommit } = update;
-    let mut question = v1::UpdateHostRequest {
+    let mut request = v1::UpdateHostRequest {
         zone,
         rack,
         cpu_overcommit_percent: cpu_overcommit,
@@ -24,35 +24,35 @@ pub(in crate::commands) async fn run(session: Session<'_>, update: Update) -> Re
     };
     for change in labels {
         let (LabelChange::Set(key, _) | LabelChange::Remove(key)) = &change;
-        if question.set_labels.contains_key(key) || question.remove_labels.contains(key) {
+        if request.set_labels.contains_key(key) || request.remove_labels.contains(key) {
             return Err(
                 Failure::usage(format!("the label {key:?} is given twice")).hint("set or remove each label only once")
             );
         }
         match change {
-            LabelChange::Set(key, value) => drop(question.set_labels.insert(key, value)),
-            LabelChange::Remove(key) => question.remove_labels.push(key),
+            LabelChange::Set(key, value) => drop(request.set_labels.insert(key, value)),
+            LabelChange::Remove(key) => request.remove_labels.push(key),
         }
     }
     for group in groups {
         // A group name never ends with a hyphen.
         match group.strip_suffix('-') {
-            Some(gone) => question.remove_groups.push(gone.to_owned()),
-            None => question.add_groups.push(group),
+            Some(removed) => request.remove_groups.push(removed.to_owned()),
+            None => request.add_groups.push(group),
         }
     }
     for change in taints {
         let effect = |effect| v1::TaintEffect::from(TaintEffect::from(effect)).into();
         match change {
             TaintChange::Set(key, value, kind) => {
-                question.set_taints.push(v1::Taint { key, value, effect: effect(kind) });
+                request.set_taints.push(v1::Taint { key, value, effect: effect(kind) });
             }
             TaintChange::Remove(key, kind) => {
-                question.remove_taints.push(v1::TaintKey { key, effect: kind.map_or(0, effect) });
+                request.remove_taints.push(v1::TaintKey { key, effect: kind.map_or(0, effect) });
             }
         }
     }
-    send_update(session, host, question).await
+    send_update(session, host, request).await
 }
 
 pub(in crate::commands) async fn set_cordoned(
@@ -73,13 +73,13 @@ pub(super) fn write_options(host: &ObjectArgs) -> WriteOptions {
 async fn send_update(
     mut session: Session<'_>,
     host: ObjectArgs,
-    question: v1::UpdateHostRequest,
+    request: v1::UpdateHostRequest,
 ) -> Result<ExitStatus, Failure> {
     let WriteOptions { write, request_kind: effect } = write_options(&host);
-    let question = v1::UpdateHostRequest { write: Some(write), name: host.name, ..question };
+    let request = v1::UpdateHostRequest { write: Some(write), name: host.name, ..request };
     let answer = session
         .client
-        .call(&effect, question, |channel, question| async move { service_client(channel).update_host(question).await })
+        .call(&effect, request, |channel, request| async move { service_client(channel).update_host(request).await })
         .await?;
     let host = HostView::from(require_field(answer.host, "host")?);
     session.print(&host, |_| render::host::properties_line(&host))?;

@@ -13,15 +13,15 @@ pub(in crate::commands) async fn run(
     name: String,
     request_id: Option<String>,
 ) -> Result<ExitStatus, Failure> {
-    let WriteOptions { write, request_kind: effect } =
+    let WriteOptions { write, request_kind } =
         WriteOptions::new(request_id.as_deref(), None, None, format!("berth image show {name}"));
-    let question = v1::DeleteImageRequest { write: Some(write), name: name.clone() };
+    let request = v1::DeleteImageRequest { write: Some(write), name: name.clone() };
     session
         .client
         .call(
-            &effect,
-            question,
-            |channel, question| async move { service_client(channel).delete_image(question).await },
+            &request_kind,
+            request,
+            |channel, request| async move { service_client(channel).delete_image(request).await },
         )
         .await?;
     if session.global.output == Output::Table {

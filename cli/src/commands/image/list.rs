@@ -18,7 +18,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitSta
     let mut images: Vec<ImageView> = Vec::new();
     let mut page_token = String::new();
     let revision = loop {
-        let question = v1::ListImagesRequest {
+        let request = v1::ListImagesRequest {
             consistency: session.consistency(),
             page_size: PAGE_SIZE,
             page_token,
@@ -26,8 +26,8 @@ pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitSta
         };
         let answer = session
             .client
-            .call(&RequestKind::Read, question, |channel, question| async move {
-                service_client(channel).list_images(question).await
+            .call(&RequestKind::Read, request, |channel, request| async move {
+                service_client(channel).list_images(request).await
             })
             .await?;
         images.extend(answer.images.into_iter().map(ImageView::from));

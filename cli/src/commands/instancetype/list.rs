@@ -11,11 +11,11 @@ use crate::render;
 use crate::view::{InstanceTypeView, ListView};
 
 pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
-    let question = v1::ListInstanceTypesRequest { consistency: session.consistency() };
+    let request = v1::ListInstanceTypesRequest { consistency: session.consistency() };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).list_instance_types(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).list_instance_types(request).await
         })
         .await?;
     let types = answer.instance_types.into_iter().map(InstanceTypeView::from).collect();

@@ -27,20 +27,20 @@ pub(super) async fn run(session: Session<'_>, verb: InstanceTypeVerb) -> Result<
         InstanceTypeVerb::Create { name, cpus, memory, request_id } => {
             create(session, name, cpus, memory, request_id).await
         }
-        InstanceTypeVerb::Delete(forget) => delete(session, forget).await,
+        InstanceTypeVerb::Delete(args) => delete(session, args).await,
     }
 }
 
 async fn show(mut session: Session<'_>, name: String) -> Result<ExitStatus, Failure> {
-    let question = v1::GetInstanceTypeRequest { consistency: session.consistency(), name };
+    let request = v1::GetInstanceTypeRequest { consistency: session.consistency(), name };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_instance_type(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).get_instance_type(request).await
         })
         .await?;
-    let held = InstanceTypeView::from(require_field(answer.instance_type, "instance type")?);
-    session.print(&held, |style| render::instancetype::show(&held, style))?;
+    let instance_type = InstanceTypeView::from(require_field(answer.instance_type, "instance type")?);
+    session.print(&instance_type, |style| render::instancetype::show(&instance_type, style))?;
     Ok(ExitStatus::Ok)
 }
 
@@ -52,30 +52,33 @@ async fn create(
     request_id: Option<String>,
 ) -> Result<ExitStatus, Failure> {
     let check = format!("berth instancetype show {name}");
-    let WriteOptions { write, request_kind: effect } = WriteOptions::new(request_id.as_deref(), None, None, check);
-    let question = v1::CreateInstanceTypeRequest { write: Some(write), name, cpus, memory_bytes: memory.0 };
+    let WriteOptions { write, request_kind } = WriteOptions::new(request_id.as_deref(), None, None, check);
+    let request = v1::CreateInstanceTypeRequest { write: Some(write), name, cpus, memory_bytes: memory.0 };
     let answer = session
         .client
-        .call(&effect, question, |channel, question| async move {
-            service_client(channel).create_instance_type(question).await
+        .call(&request_kind, request, |channel, request| async move {
+            service_client(channel).create_instance_type(request).await
         })
         .await?;
-    let held = InstanceTypeView::from(require_field(answer.instance_type, "instance type")?);
-    session.print(&held, |_| {
-        format!("created instance type {}: {} CPUs, {}\n", held.metadata.name, held.spec.cpus, held.spec.memory)
+    let instance_type = InstanceTypeView::from(require_field(answer.instance_type, "instance type")?);
+    session.print(&instance_type, |_| {
+        format!(
+            "created instance type {}: {} CPUs, {}\n",
+            instance_type.metadata.name, instance_type.spec.cpus, instance_type.spec.memory
+        )
     })?;
     Ok(ExitStatus::Ok)
 }
 
-async fn delete(mut session: Session<'_>, forget: DeleteArgs) -> Result<ExitStatus, Failure> {
-    let DeleteArgs { name, request_id } = forget;
+async fn delete(mut session: Session<'_>, args: DeleteArgs) -> Result<ExitStatus, Failure> {
+    let DeleteArgs { name, request_id } = args;
     let check = format!("berth instancetype show {name}");
-    let WriteOptions { write, request_kind: effect } = WriteOptions::new(request_id.as_deref(), None, None, check);
-    let question = v1::DeleteInstanceTypeRequest { write: Some(write), name: name.clone() };
+    let WriteOptions { write, request_kind } = WriteOptions::new(request_id.as_deref(), None, None, check);
+    let request = v1::DeleteInstanceTypeRequest { write: Some(write), name: name.clone() };
     session
         .client
-        .call(&effect, question, |channel, question| async move {
-            service_client(channel).delete_instance_type(question).await
+        .call(&request_kind, request, |channel, request| async move {
+            service_client(channel).delete_instance_type(request).await
         })
         .await?;
     if session.global.output == Output::Table {

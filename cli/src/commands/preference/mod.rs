@@ -22,68 +22,68 @@ pub(super) async fn run(session: Session<'_>, verb: PreferenceVerb) -> Result<Ex
     match verb {
         PreferenceVerb::List => list(session).await,
         PreferenceVerb::Show { name } => show(session, name).await,
-        PreferenceVerb::Create { name, wishes, request_id } => create(session, name, &wishes, request_id).await,
-        PreferenceVerb::Delete(forget) => delete(session, forget).await,
+        PreferenceVerb::Create { name, tuning, request_id } => create(session, name, &tuning, request_id).await,
+        PreferenceVerb::Delete(args) => delete(session, args).await,
     }
 }
 
 async fn list(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
-    let question = v1::ListPreferencesRequest { consistency: session.consistency() };
+    let request = v1::ListPreferencesRequest { consistency: session.consistency() };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).list_preferences(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).list_preferences(request).await
         })
         .await?;
-    let held = answer.preferences.into_iter().map(PreferenceView::from).collect();
-    let list = ListView::new("Preference", answer.revision, held);
+    let view = answer.preferences.into_iter().map(PreferenceView::from).collect();
+    let list = ListView::new("Preference", answer.revision, view);
     session.print(&list, |style| render::preference::list(&list.items, style))?;
     Ok(ExitStatus::Ok)
 }
 
 async fn show(mut session: Session<'_>, name: String) -> Result<ExitStatus, Failure> {
-    let question = v1::GetPreferenceRequest { consistency: session.consistency(), name };
+    let request = v1::GetPreferenceRequest { consistency: session.consistency(), name };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_preference(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).get_preference(request).await
         })
         .await?;
-    let held = PreferenceView::from(require_field(answer.preference, "preference")?);
-    session.print(&held, |style| render::preference::show(&held, style))?;
+    let view = PreferenceView::from(require_field(answer.preference, "preference")?);
+    session.print(&view, |style| render::preference::show(&view, style))?;
     Ok(ExitStatus::Ok)
 }
 
 async fn create(
     mut session: Session<'_>,
     name: String,
-    wishes: &TuningArgs,
+    tuning: &TuningArgs,
     request_id: Option<String>,
 ) -> Result<ExitStatus, Failure> {
     let check = format!("berth preference show {name}");
-    let WriteOptions { write, request_kind: effect } = WriteOptions::new(request_id.as_deref(), None, None, check);
-    let (tuning, guest) = (Some((&wishes.to_tuning()).into()), Some((&wishes.to_guest_settings(&[])).into()));
-    let question = v1::CreatePreferenceRequest { write: Some(write), name, tuning, guest };
+    let WriteOptions { write, request_kind } = WriteOptions::new(request_id.as_deref(), None, None, check);
+    let (tuning, guest) = (Some((&tuning.to_tuning()).into()), Some((&tuning.to_guest_settings(&[])).into()));
+    let request = v1::CreatePreferenceRequest { write: Some(write), name, tuning, guest };
     let answer = session
         .client
-        .call(&effect, question, |channel, question| async move {
-            service_client(channel).create_preference(question).await
+        .call(&request_kind, request, |channel, request| async move {
+            service_client(channel).create_preference(request).await
         })
         .await?;
-    let held = PreferenceView::from(require_field(answer.preference, "preference")?);
-    session.print(&held, |_| format!("created preference {}\n", held.metadata.name))?;
+    let view = PreferenceView::from(require_field(answer.preference, "preference")?);
+    session.print(&view, |_| format!("created preference {}\n", view.metadata.name))?;
     Ok(ExitStatus::Ok)
 }
 
-async fn delete(mut session: Session<'_>, forget: DeleteArgs) -> Result<ExitStatus, Failure> {
-    let DeleteArgs { name, request_id } = forget;
+async fn delete(mut session: Session<'_>, args: DeleteArgs) -> Result<ExitStatus, Failure> {
+    let DeleteArgs { name, request_id } = args;
     let check = format!("berth preference show {name}");
-    let WriteOptions { write, request_kind: effect } = WriteOptions::new(request_id.as_deref(), None, None, check);
-    let question = v1::DeletePreferenceRequest { write: Some(write), name: name.clone() };
+    let WriteOptions { write, request_kind } = WriteOptions::new(request_id.as_deref(), None, None, check);
+    let request = v1::DeletePreferenceRequest { write: Some(write), name: name.clone() };
     session
         .client
-        .call(&effect, question, |channel, question| async move {
-            service_client(channel).delete_preference(question).await
+        .call(&request_kind, request, |channel, request| async move {
+            service_client(channel).delete_preference(request).await
         })
         .await?;
     if session.global.output == Output::Table {

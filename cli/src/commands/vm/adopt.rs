@@ -21,21 +21,22 @@ pub(in crate::commands) async fn run(
         Some(host) => host,
         None => find_orphan_host(&mut session, &uid).await?,
     };
-    let writing = WriteOptions::new(request_id.as_deref(), None, None, format!("berth history vm {uid}"));
-    let question = v1::AdoptOrphanRequest { write: Some(writing.write.clone()), host, vm: uid };
+    let write_options = WriteOptions::new(request_id.as_deref(), None, None, format!("berth history vm {uid}"));
+    let request = v1::AdoptOrphanRequest { write: Some(write_options.write.clone()), host, vm: uid };
     let answer = session
         .client
-        .call(&writing.request_kind, question, |channel, question| async move {
-            HostServiceClient::new(channel).adopt_orphan(question).await
+        .call(&write_options.request_kind, request, |channel, request| async move {
+            HostServiceClient::new(channel).adopt_orphan(request).await
         })
         .await?;
-    let question = v1::GetVmRequest { consistency: session.consistency(), project: answer.project, name: answer.name };
-    let answer = session
-        .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_vm(question).await
-        })
-        .await?;
+    let request = v1::GetVmRequest { consistency: session.consistency(), project: answer.project, name: answer.name };
+    let answer =
+        session
+            .client
+            .call(&RequestKind::Read, request, |channel, request| async move {
+                service_client(channel).get_vm(request).await
+            })
+            .await?;
     let vm = VmView::from(require_field(answer.vm, "VM")?);
     print_changed(&mut session, &vm)?;
     if vm.metadata.labels.is_empty() {

@@ -29,7 +29,7 @@ pub(in crate::commands) fn build_requests(
 ) -> Result<(Vec<v1::CreateVmRequest>, Vec<String>), Failure> {
     match (&create.file, &create.name) {
         (Some(_), _)
-            if !(create.placement.specified_fields().is_empty() && create.cards.specified_fields().is_empty()) =>
+            if !(create.placement.specified_fields().is_empty() && create.nics.specified_fields().is_empty()) =>
         {
             Err(Failure::usage("--file cannot be combined with resource, network and placement options")
                 .hint("set them in the manifest, or create the VM without one"))
@@ -82,7 +82,7 @@ fn build_request(name: String, project: &str, create: &Create) -> Result<v1::Cre
         None if *halted => v1::RunStrategy::Halted,
         None => v1::RunStrategy::Unspecified,
     };
-    let mut asked = v1::VmSpec {
+    let mut requested = v1::VmSpec {
         instance_type: instancetype.clone().unwrap_or_default(),
         cpus: *cpus,
         memory_bytes: memory.map(|memory| memory.0),
@@ -97,8 +97,8 @@ fn build_request(name: String, project: &str, create: &Create) -> Result<v1::Cre
         network_config: read_seed_file("network configuration", network_config.as_deref())?,
         ..v1::VmSpec::default()
     };
-    create.placement.put_into(&mut asked);
-    create.cards.put_into(&mut asked);
+    create.placement.put_into(&mut requested);
+    create.nics.put_into(&mut requested);
     let protection = create.protect.then(|| (Meta::DELETE_PROTECTION_LABEL.to_owned(), "true".to_owned()));
     let boot_disk = v1::BootDiskOptions {
         storage_class: class.clone().unwrap_or_default(),
@@ -111,7 +111,7 @@ fn build_request(name: String, project: &str, create: &Create) -> Result<v1::Cre
         name,
         labels: labels.iter().cloned().chain(protection).collect(),
         annotations: annotations.iter().cloned().collect(),
-        spec: Some(asked),
+        spec: Some(requested),
         dry_run: false,
         boot_disk: Some(boot_disk).filter(|options| *options != v1::BootDiskOptions::default()),
     })
@@ -152,23 +152,22 @@ pub(in crate::commands) async fn run(
     let mut answers = Vec::with_capacity(count);
     for (at, mut request) in requests.into_iter().enumerate() {
         let check = wait::check_command(&request.project, &request.name);
-        let called = format!("{}/{}", request.project, request.name);
-        let WriteOptions { write, request_kind: effect } =
-            WriteOptions::new(create.request_id.as_deref(), None, None, check);
+        let name = format!("{}/{}", request.project, request.name);
+        let WriteOptions { write, request_kind } = WriteOptions::new(create.request_id.as_deref(), None, None, check);
         request.write = Some(write);
         let answer = session
             .client
             .call(
-                &effect,
+                &request_kind,
                 request,
-                |channel, question| async move { service_client(channel).create_vm(question).await },
+                |channel, query| async move { service_client(channel).create_vm(query).await },
             )
             .await
             .map_err(|failure| {
                 if count > 1 {
                     let created = if at > 0 { ", after the creation of those before it" } else { "" };
                     failure
-                        .note(format!("this is about VM {called}, number {} of the manifest{created}", at + 1))
+                        .note(format!("this is about VM {name}, number {} of the manifest{created}", at + 1))
                         .note("'berth apply -f' creates the missing ones of a manifest")
                 } else {
                     failure
@@ -209,12 +208,12 @@ async fn dry_run(mut session: Session<'_>, mut requests: Vec<v1::CreateVmRequest
     if requests.len() > 1 {
         return dry_run_together(session, requests).await;
     }
-    let question = v1::CreateVmRequest { dry_run: true, ..requests.remove(0) };
-    let name = question.name.clone();
+    let request = v1::CreateVmRequest { dry_run: true, ..requests.remove(0) };
+    let name = request.name.clone();
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).create_vm(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).create_vm(request).await
         })
         .await?;
     print_warnings(&mut session, &answer.warnings);
@@ -252,11 +251,11 @@ type Plans = (Vec<Result<ExplanationView, Failure>>, u64);
 /// Asks which hosts new VMs would get if they were created one after the other.
 async fn plan_vms(session: &mut Session<'_>, requests: Vec<v1::CreateVmRequest>) -> Result<Plans, Failure> {
     let names: Vec<_> = requests.iter().map(|request| request.name.clone()).collect();
-    let question = v1::PlanVmsRequest { vms: requests };
+    let query = v1::PlanVmsRequest { vms: requests };
     let v1::PlanVmsResponse { vms, revision } = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            capacity::service_client(channel).plan_vms(question).await
+        .call(&RequestKind::Read, query, |channel, query| async move {
+            capacity::service_client(channel).plan_vms(query).await
         })
         .await?;
     let mut plans = Vec::with_capacity(vms.len());

@@ -29,12 +29,16 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, delete: DeleteArg
         confirm(&mut session, &what, yes).await?;
     }
     let project = session.global.project.clone();
-    let WriteOptions { write, request_kind: effect } = write_options(&change, &project);
+    let WriteOptions { write, request_kind } = write_options(&change, &project);
     let name = change.name.clone();
-    let question = v1::DeleteVmRequest { write: Some(write), project, name: change.name };
+    let request = v1::DeleteVmRequest { write: Some(write), project, name: change.name };
     let answer = session
         .client
-        .call(&effect, question, |channel, question| async move { service_client(channel).delete_vm(question).await })
+        .call(
+            &request_kind,
+            request,
+            |channel, request| async move { service_client(channel).delete_vm(request).await },
+        )
         .await?;
     // A VM without a host is deleted at once, so the answer contains no VM.
     let left = match answer.vm {

@@ -15,28 +15,28 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, verb: DiskVerb) -
     let project = session.global.project.clone();
     let (answer, waiting, volume) = match verb {
         DiskVerb::Attach(Attach { vm: name, volume, bus, read_only, request_id, waiting }) => {
-            let WriteOptions { write, request_kind: effect } =
+            let WriteOptions { write, request_kind } =
                 WriteOptions::new(request_id.as_deref(), None, None, wait::check_command(&project, &name));
             let bus = v1::DiskBus::from(bus).into();
             let disk = Some(v1::Disk { name: volume.clone(), bus, read_only, ..v1::Disk::default() });
-            let question = v1::AttachDiskRequest { write: Some(write), project, name, disk };
-            let ask = session.client.call(&effect, question, |channel, question| async move {
-                service_client(channel).attach_disk(question).await
+            let request = v1::AttachDiskRequest { write: Some(write), project, name, disk };
+            let call = session.client.call(&request_kind, request, |channel, request| async move {
+                service_client(channel).attach_disk(request).await
             });
-            (ask.await?, waiting, volume)
+            (call.await?, waiting, volume)
         }
         DiskVerb::Detach(Detach { vm: name, volume, request_id, waiting }) => {
-            let WriteOptions { write, request_kind: effect } =
+            let WriteOptions { write, request_kind } =
                 WriteOptions::new(request_id.as_deref(), None, None, wait::check_command(&project, &name));
-            let question = v1::DetachDiskRequest { write: Some(write), project, name, volume: volume.clone() };
-            let ask = session.client.call(&effect, question, |channel, question| async move {
-                service_client(channel).detach_disk(question).await
+            let request = v1::DetachDiskRequest { write: Some(write), project, name, volume: volume.clone() };
+            let call = session.client.call(&request_kind, request, |channel, request| async move {
+                service_client(channel).detach_disk(request).await
             });
-            (ask.await?, waiting, volume)
+            (call.await?, waiting, volume)
         }
     };
-    let has = |vm: &VmView| vm.spec.disks.iter().any(|disk| disk.name == volume);
-    wait_for_devices(session, answer, waiting, has, &format!("volume {volume}")).await
+    let has_disk = |vm: &VmView| vm.spec.disks.iter().any(|disk| disk.name == volume);
+    wait_for_devices(session, answer, waiting, has_disk, &format!("volume {volume}")).await
 }
 
 /// Waits until the VM has exactly the requested devices, and prints whether `what` is one of them.
@@ -44,14 +44,14 @@ pub(super) async fn wait_for_devices(
     mut session: Session<'_>,
     answer: v1::VmAnswer,
     waiting: WaitArgs,
-    has: impl Fn(&VmView) -> bool,
+    has_disk: impl Fn(&VmView) -> bool,
     what: &str,
 ) -> Result<ExitStatus, Failure> {
     let count = require_field(answer.vm.as_ref(), "VM")?.plug_count;
     let vm = wait_for_effect(&mut session, answer, |_| Goal::DevicesUpdated(count), waiting).await?;
     if let Some(vm) = vm {
         session.print(&vm, |_| {
-            let state = match (has(&vm), vm.status.phase == "Running", waiting.no_wait) {
+            let state = match (has_disk(&vm), vm.status.phase == "Running", waiting.no_wait) {
                 (true, true, false) => "has",
                 (true, ..) => "will have",
                 (false, _, false) => "no longer has",

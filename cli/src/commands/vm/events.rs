@@ -15,11 +15,11 @@ pub(in crate::commands) async fn request_events(
     limit: u32,
 ) -> Result<EventsView, Failure> {
     let (consistency, project) = (session.consistency(), session.global.project.clone());
-    let question = v1::ListVmEventsRequest { consistency, project, name, limit };
+    let request = v1::ListVmEventsRequest { consistency, project, name, limit };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            history::service_client(channel).list_vm_events(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            history::service_client(channel).list_vm_events(request).await
         })
         .await?;
     Ok(EventsView::from(answer))

@@ -13,11 +13,11 @@ use crate::view::capacity::ExplanationView;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, name: String) -> Result<ExitStatus, Failure> {
     let (consistency, project) = (session.consistency(), session.global.project.clone());
-    let question = v1::ExplainVmRequest { consistency, project, name };
+    let request = v1::ExplainVmRequest { consistency, project, name };
     let answer = session
         .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).explain_vm(question).await
+        .call(&RequestKind::Read, request, |channel, request| async move {
+            service_client(channel).explain_vm(request).await
         })
         .await?;
     let vm = VmView::from(require_field(answer.vm, "VM")?);

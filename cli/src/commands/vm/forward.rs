@@ -42,27 +42,30 @@ pub(in crate::commands) async fn forward_ports(
     forward: PortForward,
 ) -> Result<ExitStatus, Failure> {
     let PortForward { name, ports, address, stdio, expected_uid } = forward;
-    let door = |port: u16| Door::Port(v1::PortDoor { port: port.into() });
+    let target_port = |port: u16| Door::Port(v1::PortDoor { port: port.into() });
     if let Some(port) = stdio {
-        let target = attach_target(&session, name, expected_uid, door(port));
+        let target = attach_target(&session, name, expected_uid, target_port(port));
         let joined = attach::attach_with_retry(&mut session.client, &target).await?;
         attach::copy_both_ways(joined, stdio::stdio_stream()).await?;
         return Ok(ExitStatus::Ok);
     }
     // From now on, only this VM is meant, and not a later one with the same name.
     let uid = running_vm_uid(&mut session, &name, expected_uid).await?;
-    let (mut ways, mut served) = (Vec::new(), Vec::new());
+    let (mut routes, mut served) = (Vec::new(), Vec::new());
     for (local, port) in ports {
         let listener = bind((address, local).into()).await?;
         served.push(ForwardView { listen: listener.local_addr()?, port });
-        ways.push(Forward { listener, target: attach_target(&session, name.clone(), Some(uid.clone()), door(port)) });
+        routes.push(Forward {
+            listener,
+            target: attach_target(&session, name.clone(), Some(uid.clone()), target_port(port)),
+        });
     }
     session.print(&served, |_| {
         let lines = served.iter().map(|ForwardView { listen, port }| format!("{listen} -> {name}:{port}\n"));
         lines.collect::<Vec<_>>().concat()
     })?;
     session.printer.print_note("Press Ctrl-C to stop.");
-    serve(&mut session, ways).await
+    serve(&mut session, routes).await
 }
 
 pub(in crate::commands) async fn forward_vnc(mut session: Session<'_>, vnc: Vnc) -> Result<ExitStatus, Failure> {
@@ -74,8 +77,8 @@ pub(in crate::commands) async fn forward_vnc(mut session: Session<'_>, vnc: Vnc)
     let address = listener.local_addr()?;
     session.printer.print_data(&format!("{address}\n"))?;
     session.printer.print_note(&format!("Connect a VNC client to {address}; press Ctrl-C to stop."));
-    let ways = vec![Forward { listener, target }];
-    let Some(viewer) = viewer else { return serve(&mut session, ways).await };
+    let routes = vec![Forward { listener, target }];
+    let Some(viewer) = viewer else { return serve(&mut session, routes).await };
     // Two colons mean a port instead of a display number.
     let started = Command::new(&viewer)
         .arg(match address {
@@ -88,7 +91,7 @@ pub(in crate::commands) async fn forward_vnc(mut session: Session<'_>, vnc: Vnc)
     let mut started =
         started.map_err(|error| Failure::failed(format!("cannot start {}: {error}", viewer.display())))?;
     tokio::select! {
-        served = serve(&mut session, ways) => served,
+        served = serve(&mut session, routes) => served,
         _ = started.wait() => Ok(ExitStatus::Ok),
     }
 }
@@ -100,13 +103,14 @@ pub(super) async fn running_vm_uid(
     expected_uid: Option<String>,
 ) -> Result<String, Failure> {
     let project = session.global.project.clone();
-    let question = v1::GetVmRequest { consistency: session.consistency(), project, name: name.to_owned() };
-    let answer = session
-        .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_vm(question).await
-        })
-        .await?;
+    let request = v1::GetVmRequest { consistency: session.consistency(), project, name: name.to_owned() };
+    let answer =
+        session
+            .client
+            .call(&RequestKind::Read, request, |channel, request| async move {
+                service_client(channel).get_vm(request).await
+            })
+            .await?;
     let VmView { metadata, status, .. } = require_field(answer.vm, "VM")?.into();
     if status.phase == "Running" {
         return Ok(expected_uid.unwrap_or(metadata.uid));
@@ -126,17 +130,17 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, Failure> {
 }
 
 /// Forwards connections until the process is interrupted.
-async fn serve(session: &mut Session<'_>, ways: Vec<Forward>) -> Result<ExitStatus, Failure> {
+async fn serve(session: &mut Session<'_>, routes: Vec<Forward>) -> Result<ExitStatus, Failure> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let (tell, mut told) = mpsc::channel(1);
+    let (sender, mut receiver) = mpsc::channel(1);
     let client = Arc::new(Mutex::new(session.client.clone()));
     let mut listening = JoinSet::new();
-    for way in ways {
-        listening.spawn(way.accept_connections(Arc::clone(&client), tell.clone()));
+    for route in routes {
+        listening.spawn(route.accept_connections(Arc::clone(&client), sender.clone()));
     }
     loop {
         tokio::select! {
-            Some(failure) = told.recv() => session.printer.print_failure(&failure),
+            Some(failure) = receiver.recv() => session.printer.print_failure(&failure),
             Some(Ok(error)) = listening.join_next() => return Err(error.into()),
             _ = interrupt.recv() => return Ok(ExitStatus::Interrupted),
             _ = terminate.recv() => return Ok(ExitStatus::Interrupted),
@@ -146,16 +150,16 @@ async fn serve(session: &mut Session<'_>, ways: Vec<Forward>) -> Result<ExitStat
 
 impl Forward {
     /// Accepts any number of connections, until that fails. Failures of single connections go to `tell`.
-    async fn accept_connections(self, client: Arc<Mutex<Client>>, tell: mpsc::Sender<Failure>) -> io::Error {
+    async fn accept_connections(self, client: Arc<Mutex<Client>>, sender: mpsc::Sender<Failure>) -> io::Error {
         loop {
             let local = match self.listener.accept().await {
                 Ok((local, _)) => local,
                 Err(error) => return error,
             };
-            let (client, target, tell) = (Arc::clone(&client), self.target.clone(), tell.clone());
+            let (client, target, sender) = (Arc::clone(&client), self.target.clone(), sender.clone());
             tokio::spawn(async move {
                 if let Err(failure) = forward_connection(&client, &target, local).await {
-                    let _ = tell.send(failure).await;
+                    let _ = sender.send(failure).await;
                 }
             });
         }
@@ -171,9 +175,9 @@ async fn forward_connection(
     local.set_nodelay(true)?;
     // A connection that breaks is reset, so that the client does not take partial data for complete.
     local.set_zero_linger()?;
-    let mut asked = client.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let joined = attach::attach_with_retry(&mut asked, target).await?;
-    *client.lock().unwrap_or_else(PoisonError::into_inner) = asked;
+    let mut own_client = client.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let joined = attach::attach_with_retry(&mut own_client, target).await?;
+    *client.lock().unwrap_or_else(PoisonError::into_inner) = own_client;
     attach::copy_both_ways(joined, &mut local).await?;
     #[expect(deprecated, reason = "a close blocks only if it is given a time, and this takes that away")]
     local.set_linger(None)?;

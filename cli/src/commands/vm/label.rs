@@ -18,14 +18,14 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, label: Label) -> 
     let project = session.global.project.clone();
     let Label { name, changes, expected_uid, expected_revision, request_id } = label;
     let (set, remove) = split_changes(changes)?;
-    let WriteOptions { write, request_kind: effect } =
+    let WriteOptions { write, request_kind } =
         WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, wait::check_command(&project, &name));
-    let question = v1::UpdateLabelsRequest { write: Some(write), project, name, set, remove };
+    let request = v1::UpdateLabelsRequest { write: Some(write), project, name, set, remove };
     let answer =
         session
             .client
-            .call(&effect, question, |channel, question| async move {
-                service_client(channel).update_labels(question).await
+            .call(&request_kind, request, |channel, request| async move {
+                service_client(channel).update_labels(request).await
             })
             .await?;
     let vm = VmView::from(require_field(answer.vm, "VM")?);
@@ -77,8 +77,8 @@ mod tests {
     #[test]
     fn invalid_and_duplicate_labels_are_rejected() {
         for wrong in ["app", "=web"] {
-            let said = parse_changes(&[wrong]).unwrap_err();
-            assert!(said.contains("is neither KEY=VALUE nor KEY-"), "{said}");
+            let message = parse_changes(&[wrong]).unwrap_err();
+            assert!(message.contains("is neither KEY=VALUE nor KEY-"), "{message}");
         }
         assert!(parse_changes(&[]).is_err(), "nothing to do");
         for twice in [["a=1", "a=2"], ["a=1", "a-"], ["a-", "a-"]] {

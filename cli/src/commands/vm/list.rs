@@ -52,19 +52,19 @@ pub(in crate::commands) async fn fetch(
     let mut vms: Vec<VmView> = Vec::new();
     let mut page_token = String::new();
     loop {
-        let question = v1::ListVmsRequest {
+        let request = v1::ListVmsRequest {
             consistency: session.consistency(),
             project: project.clone(),
             label_selector: selector.clone(),
             page_size: PAGE_SIZE,
             page_token,
         };
-        let ask = |channel, question| async move {
-            let answer = service_client(channel).list_vms(question).await?.into_inner();
+        let call = |channel, request| async move {
+            let answer = service_client(channel).list_vms(request).await?.into_inner();
             let page: Vec<_> = answer.vms().map(|vm| vm.map(VmView::from)).collect::<Result<_, _>>()?;
             Ok(Response::new((page, answer)))
         };
-        let (page, answer) = session.client.call(&RequestKind::Read, question, ask).await?;
+        let (page, answer) = session.client.call(&RequestKind::Read, request, call).await?;
         vms.extend(page);
         page_token = answer.next_page_token;
         if page_token.is_empty() {

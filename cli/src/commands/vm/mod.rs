@@ -55,14 +55,15 @@ fn write_options(change: &VmChangeArgs, project: &str) -> WriteOptions {
 
 /// Reads a VM of the selected project.
 pub(super) async fn get(session: &mut Session<'_>, name: String) -> Result<VmView, Failure> {
-    let question =
+    let request =
         v1::GetVmRequest { consistency: session.consistency(), project: session.global.project.clone(), name };
-    let answer = session
-        .client
-        .call(&RequestKind::Read, question, |channel, question| async move {
-            service_client(channel).get_vm(question).await
-        })
-        .await?;
+    let answer =
+        session
+            .client
+            .call(&RequestKind::Read, request, |channel, request| async move {
+                service_client(channel).get_vm(request).await
+            })
+            .await?;
     Ok(VmView::from(require_field(answer.vm, "VM")?))
 }
 

@@ -14,16 +14,16 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, verb: NicVerb) ->
     let project = session.global.project.clone();
     let written = |name: &str, id: Option<&str>| WriteOptions::new(id, None, None, wait::check_command(&project, name));
     let (answer, waiting, mac, addresses) = match verb {
-        NicVerb::Attach { vm: name, network, mac, ip, writing: NicWriteArgs { request_id, waiting } } => {
-            let WriteOptions { write, request_kind: effect } = written(&name, request_id.as_deref());
+        NicVerb::Attach { vm: name, network, mac, ip, write_args: NicWriteArgs { request_id, waiting } } => {
+            let WriteOptions { write, request_kind } = written(&name, request_id.as_deref());
             let mac = mac.map(|mac| mac.to_string()).unwrap_or_default();
             let v4 = ip.map(|ip| ip.to_string()).unwrap_or_default();
             let nic = Some(v1::NicSpec { network: network.to_string(), mac, v4 });
-            let question = v1::AttachNicRequest { write: Some(write), project, name, nic };
-            let ask = session.client.call(&effect, question, |channel, question| async move {
-                service_client(channel).attach_nic(question).await
+            let request = v1::AttachNicRequest { write: Some(write), project, name, nic };
+            let call = session.client.call(&request_kind, request, |channel, request| async move {
+                service_client(channel).attach_nic(request).await
             });
-            let answer = ask.await?;
+            let answer = call.await?;
             // The new NIC is the last one.
             let new = require_field(answer.vm.as_ref(), "VM")?.nics.last().and_then(|nic| nic.address.clone());
             let v1::NicAddress { mac, v4, v6 } = require_field(new, "NIC")?;
@@ -31,21 +31,21 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, verb: NicVerb) ->
             let assigned = assigned.collect::<Vec<_>>().join(" and ");
             (answer, waiting, mac, if assigned.is_empty() { assigned } else { format!(" with {assigned}") })
         }
-        NicVerb::Update { vm, mac, allow_address, disallow_address, writing } => {
+        NicVerb::Update { vm, mac, allow_address, disallow_address, write_args } => {
             let address = allow_address.or(disallow_address).expect("the parser requires one of the two");
-            return network_object::allow_address(session, (vm, mac), (address, allow_address.is_some()), writing)
+            return network_object::allow_address(session, (vm, mac), (address, allow_address.is_some()), write_args)
                 .await;
         }
-        NicVerb::Detach { vm: name, mac, writing: NicWriteArgs { request_id, waiting } } => {
-            let WriteOptions { write, request_kind: effect } = written(&name, request_id.as_deref());
+        NicVerb::Detach { vm: name, mac, write_args: NicWriteArgs { request_id, waiting } } => {
+            let WriteOptions { write, request_kind } = written(&name, request_id.as_deref());
             let mac = mac.to_string();
-            let question = v1::DetachNicRequest { write: Some(write), project, name, mac: mac.clone() };
-            let ask = session.client.call(&effect, question, |channel, question| async move {
-                service_client(channel).detach_nic(question).await
+            let request = v1::DetachNicRequest { write: Some(write), project, name, mac: mac.clone() };
+            let call = session.client.call(&request_kind, request, |channel, request| async move {
+                service_client(channel).detach_nic(request).await
             });
-            (ask.await?, waiting, mac, String::new())
+            (call.await?, waiting, mac, String::new())
         }
     };
-    let has = |vm: &VmView| vm.status.macs.contains(&mac);
-    disk::wait_for_devices(session, answer, waiting, has, &format!("NIC {mac}{addresses}")).await
+    let has_nic = |vm: &VmView| vm.status.macs.contains(&mac);
+    disk::wait_for_devices(session, answer, waiting, has_nic, &format!("NIC {mac}{addresses}")).await
 }

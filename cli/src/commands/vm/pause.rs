@@ -11,11 +11,11 @@ use crate::wait::Goal;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, change: VmChangeArgs) -> Result<ExitStatus, Failure> {
     let project = session.global.project.clone();
-    let WriteOptions { write, request_kind: effect } = write_options(&change, &project);
-    let question = v1::PauseVmRequest { write: Some(write), project, name: change.name };
+    let WriteOptions { write, request_kind } = write_options(&change, &project);
+    let request = v1::PauseVmRequest { write: Some(write), project, name: change.name };
     let answer = session
         .client
-        .call(&effect, question, |channel, question| async move { service_client(channel).pause_vm(question).await })
+        .call(&request_kind, request, |channel, request| async move { service_client(channel).pause_vm(request).await })
         .await?;
     finish_change(session, answer, |_| Goal::Paused, change.waiting).await
 }

@@ -14,12 +14,15 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, rename: Rename) -
     let Rename { name, new_name, expected_uid, request_id } = rename;
     let project = session.global.project.clone();
     let check = wait::check_command(&project, &new_name);
-    let WriteOptions { write, request_kind: effect } =
-        WriteOptions::new(request_id.as_deref(), expected_uid, None, check);
-    let question = v1::RenameVmRequest { write: Some(write), project, name: name.clone(), new_name };
+    let WriteOptions { write, request_kind } = WriteOptions::new(request_id.as_deref(), expected_uid, None, check);
+    let request = v1::RenameVmRequest { write: Some(write), project, name: name.clone(), new_name };
     let answer = session
         .client
-        .call(&effect, question, |channel, question| async move { service_client(channel).rename_vm(question).await })
+        .call(
+            &request_kind,
+            request,
+            |channel, request| async move { service_client(channel).rename_vm(request).await },
+        )
         .await?;
     let vm = VmView::from(require_field(answer.vm, "VM")?);
     session.print(&vm, |_| format!("renamed VM {name} to {}\n", vm.metadata.name))?;

@@ -35,8 +35,8 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, name: String) -> 
     }
     // With --stale, the guest is not asked, because that needs a ticket from the leader.
     let guest = if vm.status.phase == "Running" && !session.global.stale {
-        let asked = agent::request_guest_info(&mut session, vm.metadata.name.clone(), Some(GUEST_INFO_TIMEOUT));
-        tokio::time::timeout(GUEST_INFO_TIMEOUT, asked).await.ok().and_then(Result::ok)
+        let response = agent::request_guest_info(&mut session, vm.metadata.name.clone(), Some(GUEST_INFO_TIMEOUT));
+        tokio::time::timeout(GUEST_INFO_TIMEOUT, response).await.ok().and_then(Result::ok)
     } else {
         None
     };

@@ -43,23 +43,23 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, ssh: Ssh) -> Resu
     let global = &session.global;
     let config = settings::config_path(global)?;
     let (own, known_hosts) = (std::env::current_exe()?, config.with_file_name("known_hosts"));
-    let way =
+    let ssh_target =
         SshTarget { program_path: &own, known_hosts: &known_hosts, name: &name, uid, port, timeout: global.timeout };
-    let mut started = Command::new("ssh");
+    let mut ssh = Command::new("ssh");
     // ssh uses the first value of an option, so the options of the user come first.
-    started.args(options.iter().flat_map(|option| ["-o", option])).args(way.options()?);
+    ssh.args(options.iter().flat_map(|option| ["-o", option])).args(ssh_target.options()?);
     // The program that ssh starts needs the same global options.
-    started.env("BERTH_CONFIG", &config).env("BERTH_PROJECT", &global.project);
-    started.envs(global.cluster.as_ref().map(|cluster| ("BERTH_CLUSTER", cluster)));
-    started.envs(global.token.as_ref().map(|token| ("BERTH_TOKEN", token)));
+    ssh.env("BERTH_CONFIG", &config).env("BERTH_PROJECT", &global.project);
+    ssh.envs(global.cluster.as_ref().map(|cluster| ("BERTH_CLUSTER", cluster)));
+    ssh.envs(global.token.as_ref().map(|token| ("BERTH_TOKEN", token)));
     if !global.endpoint.is_empty() {
-        started.env("BERTH_ENDPOINT", global.endpoint.join(","));
+        ssh.env("BERTH_ENDPOINT", global.endpoint.join(","));
     }
-    started.args(identity.iter().flat_map(|file| ["-i".as_ref(), file.as_os_str()]));
-    started.args(user.iter().flat_map(|user| ["-l", user]));
+    ssh.args(identity.iter().flat_map(|file| ["-i".as_ref(), file.as_os_str()]));
+    ssh.args(user.iter().flat_map(|user| ["-l", user]));
     // ssh also accepts options after the host name, unless `--` ends them; a command may begin with a hyphen.
-    started.args(["--", name.as_str()]).args(command);
-    let error = started.exec();
+    ssh.args(["--", name.as_str()]).args(command);
+    let error = ssh.exec();
     Err(Failure::failed(format!("cannot run ssh: {error}")).hint("install an OpenSSH client"))
 }
 
@@ -85,12 +85,12 @@ impl SshTarget<'_> {
 
 /// Formats a path for ssh, which expands percent signs.
 fn escape_path(path: &Path) -> Result<String, Failure> {
-    let odd = || {
+    let invalid = || {
         Failure::failed(format!("ssh does not accept the path {}", path.display()))
             .hint("use a path without quotes, backslashes and $")
     };
     let plain = path.to_str().filter(|path| !path.contains(['"', '$', '\\', '\n']));
-    plain.map(|path| path.replace('%', "%%")).ok_or_else(odd)
+    plain.map(|path| path.replace('%', "%%")).ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn ssh_options_quote_paths() {
-        let way = SshTarget {
+        let ssh_target = SshTarget {
             program_path: Path::new("/opt/it's 100%/berth"),
             known_hosts: Path::new("/home/a b/known_hosts"),
             name: &"web-1".parse().unwrap(),
@@ -107,7 +107,7 @@ mod tests {
             port: 22,
             timeout: Some(Duration::from_secs(5)),
         };
-        insta::assert_snapshot!(way.options().unwrap().join("\n"), @r#"
+        insta::assert_snapshot!(ssh_target.options().unwrap().join("\n"), @r#"
         -o
         ProxyCommand='/opt/it'\''s 100%%/berth' --quiet --timeout 5000ms vm port-forward web-1 --expected-uid u1 --stdio 22
         -o
@@ -121,7 +121,7 @@ mod tests {
         -o
         ControlPath=none
         "#);
-        let odd = SshTarget { known_hosts: Path::new("/home/$HOME/known_hosts"), ..way };
-        assert!(odd.options().is_err());
+        let invalid = SshTarget { known_hosts: Path::new("/home/$HOME/known_hosts"), ..ssh_target };
+        assert!(invalid.options().is_err());
     }
 }

@@ -24,10 +24,10 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, change: VmChangeA
 
 pub(super) async fn request_start(session: &mut Session<'_>, change: &VmChangeArgs) -> Result<v1::VmAnswer, Failure> {
     let project = session.global.project.clone();
-    let WriteOptions { write, request_kind: effect } = write_options(change, &project);
-    let question = v1::StartVmRequest { write: Some(write), project, name: change.name.clone() };
+    let WriteOptions { write, request_kind } = write_options(change, &project);
+    let request = v1::StartVmRequest { write: Some(write), project, name: change.name.clone() };
     session
         .client
-        .call(&effect, question, |channel, question| async move { service_client(channel).start_vm(question).await })
+        .call(&request_kind, request, |channel, request| async move { service_client(channel).start_vm(request).await })
         .await
 }

@@ -20,10 +20,10 @@ pub(super) async fn request_stop(
     force: bool,
 ) -> Result<v1::VmAnswer, Failure> {
     let project = session.global.project.clone();
-    let WriteOptions { write, request_kind: effect } = write_options(change, &project);
-    let question = v1::StopVmRequest { write: Some(write), project, name: change.name.clone(), force };
+    let WriteOptions { write, request_kind } = write_options(change, &project);
+    let request = v1::StopVmRequest { write: Some(write), project, name: change.name.clone(), force };
     session
         .client
-        .call(&effect, question, |channel, question| async move { service_client(channel).stop_vm(question).await })
+        .call(&request_kind, request, |channel, request| async move { service_client(channel).stop_vm(request).await })
         .await
 }

@@ -17,7 +17,7 @@ use crate::wait::{self, Goal};
 
 /// Builds the new spec, and the list of fields that change.
 fn build_spec_update(update: &Update) -> Result<(v1::VmSpec, Vec<String>), Failure> {
-    let Update { instancetype, cpus, memory, image, disk_size, run_strategy, grace, placement, cards, drop, .. } =
+    let Update { instancetype, cpus, memory, image, disk_size, run_strategy, grace, placement, nics, drop, .. } =
         update;
     let mut spec = v1::VmSpec {
         instance_type: instancetype.clone().unwrap_or_default(),
@@ -30,7 +30,7 @@ fn build_spec_update(update: &Update) -> Result<(v1::VmSpec, Vec<String>), Failu
         ..v1::VmSpec::default()
     };
     placement.put_into(&mut spec);
-    cards.put_into(&mut spec);
+    nics.put_into(&mut spec);
     let sizes = [
         ("instance_type", instancetype.is_some()),
         ("cpus", cpus.is_some()),
@@ -41,12 +41,12 @@ fn build_spec_update(update: &Update) -> Result<(v1::VmSpec, Vec<String>), Failu
         ("grace_ms", grace.is_some()),
     ];
     let mut fields: Vec<String> =
-        sizes.into_iter().filter(|(_, said)| *said).map(|(field, _)| field.to_owned()).collect();
+        sizes.into_iter().filter(|(_, given)| *given).map(|(field, _)| field.to_owned()).collect();
     fields.extend(placement.specified_fields());
-    fields.extend(cards.specified_fields());
+    fields.extend(nics.specified_fields());
     for field in drop.iter().map(|dropped: &ResetField| dropped.field_name()) {
-        let of_rules = field == "rules" && fields.iter().any(|said| said.starts_with("rules."));
-        if of_rules || fields.iter().any(|said| said == field) {
+        let of_rules = field == "rules" && fields.iter().any(|given| given.starts_with("rules."));
+        if of_rules || fields.iter().any(|given| given == field) {
             return Err(Failure::usage(format!("{field} is both set and dropped")).hint("either set it or drop it"));
         }
         fields.push(field.to_owned());
@@ -59,12 +59,12 @@ pub(in crate::commands) const MUST_BE_STOPPED_CODE: &str = "BE-2015";
 
 async fn request_update(
     session: &mut Session<'_>,
-    effect: &RequestKind,
-    question: v1::UpdateVmRequest,
+    request_kind: &RequestKind,
+    request: v1::UpdateVmRequest,
 ) -> Result<v1::VmAnswer, Failure> {
     session
         .client
-        .call(effect, question, |channel, question| async move { service_client(channel).update_vm(question).await })
+        .call(request_kind, request, |channel, request| async move { service_client(channel).update_vm(request).await })
         .await
 }
 
@@ -80,11 +80,11 @@ pub(in crate::commands) fn check_restartable(vm: &VmView) -> Result<(), Failure>
 /// Stops the VM, changes it, and starts it again even if the change fails.
 async fn update_with_restart(
     session: &mut Session<'_>,
-    effect: &RequestKind,
-    mut question: v1::UpdateVmRequest,
+    request_kind: &RequestKind,
+    mut request: v1::UpdateVmRequest,
     wait_timeout: Duration,
 ) -> Result<v1::VmAnswer, Failure> {
-    let name = question.name.clone();
+    let name = request.name.clone();
     let vm = get(session, name.clone()).await?;
     check_restartable(&vm)?;
     let change = VmChangeArgs {
@@ -95,7 +95,7 @@ async fn update_with_restart(
         request_id: None,
         waiting: WaitArgs { wait: true, no_wait: false, wait_timeout },
     };
-    if let Some(write) = &mut question.write {
+    if let Some(write) = &mut request.write {
         write.expected_uid.clone_from(&change.expected_uid);
         write.expected_revision = None;
     }
@@ -106,8 +106,8 @@ async fn update_with_restart(
     wait_for_effect(session, stopped, |_| Goal::Stopped, change.waiting).await.map_err(|failure| {
         failure.note(format!("VM {name} is not changed, and not started again; do both when it has stopped"))
     })?;
-    let halts = question.spec.as_ref().is_some_and(|spec| spec.run_strategy() == v1::RunStrategy::Halted);
-    let updated = request_update(session, effect, question).await;
+    let halts = request.spec.as_ref().is_some_and(|spec| spec.run_strategy() == v1::RunStrategy::Halted);
+    let updated = request_update(session, request_kind, request).await;
     if halts && updated.is_ok() {
         return updated;
     }
@@ -127,14 +127,14 @@ async fn update_with_restart(
 /// Changes the spec of a VM. With `restart`, a running VM is restarted if the change needs it.
 pub(in crate::commands) async fn change_spec(
     session: &mut Session<'_>,
-    effect: &RequestKind,
-    question: v1::UpdateVmRequest,
+    request_kind: &RequestKind,
+    request: v1::UpdateVmRequest,
     restart: bool,
     wait_timeout: Duration,
 ) -> Result<v1::VmAnswer, Failure> {
-    match request_update(session, effect, question.clone()).await {
+    match request_update(session, request_kind, request.clone()).await {
         Err(failure) if restart && failure.code_text() == Some(MUST_BE_STOPPED_CODE) => {
-            Box::pin(update_with_restart(session, effect, question, wait_timeout)).await
+            Box::pin(update_with_restart(session, request_kind, request, wait_timeout)).await
         }
         answer => answer,
     }
@@ -144,7 +144,7 @@ pub(in crate::commands) async fn change_spec(
 const FIELDS_OF_SEVERAL_OPTIONS: [&str; 6] = ["performance", "preference", "tuning", "guest", "dns", "rules.affinity"];
 
 /// The earlier values that an update has replaced only because their options belong to one that it named.
-fn unnamed_changes(named: &VmSpecView, before: &VmSpecView, after: &VmSpecView) -> Vec<String> {
+fn unnamed_changes(object: &VmSpecView, before: &VmSpecView, after: &VmSpecView) -> Vec<String> {
     let mut changes = Vec::new();
     for (option, anti) in [("--near", false), ("--apart", true)] {
         let has_rule =
@@ -153,10 +153,10 @@ fn unnamed_changes(named: &VmSpecView, before: &VmSpecView, after: &VmSpecView) 
             changes.push(format!("the rules of {option}"));
         }
     }
-    let [named, before, after] = [named, before, after].map(|spec| serde_json::json!(spec));
+    let [object, before, after] = [object, before, after].map(|spec| serde_json::json!(spec));
     for group in ["tuning", "guest", "dns"] {
         for (key, value) in before[group].as_object().into_iter().flatten() {
-            let is_named = !named[group][key].is_null() && named[group][key] != "";
+            let is_named = !object[group][key].is_null() && object[group][key] != "";
             // The output leaves out a default policy if it is the only DNS setting.
             let is_default_policy = key == "policy" && value == "network";
             if !is_named && !is_default_policy && after[group][key] != *value {
@@ -175,18 +175,18 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, update: Update) -
     }
     let project = session.global.project.clone();
     let Update { name, expected_uid, expected_revision, request_id, restart, wait_timeout, .. } = update;
-    let WriteOptions { write, request_kind: effect } =
+    let WriteOptions { write, request_kind } =
         WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, wait::check_command(&project, &name));
     let before = if fields.iter().any(|field| FIELDS_OF_SEVERAL_OPTIONS.contains(&field.as_str())) {
         none_if_rejected(get(&mut session, name.clone()).await)?
     } else {
         None
     };
-    let named = VmSpecView::from(spec.clone());
-    let question = v1::UpdateVmRequest { write: Some(write), project, name, spec: Some(spec), fields: fields.clone() };
-    let answer = change_spec(&mut session, &effect, question, restart, wait_timeout).await?;
+    let object = VmSpecView::from(spec.clone());
+    let request = v1::UpdateVmRequest { write: Some(write), project, name, spec: Some(spec), fields: fields.clone() };
+    let answer = change_spec(&mut session, &request_kind, request, restart, wait_timeout).await?;
     let vm = VmView::from(require_field(answer.vm, "VM")?);
-    let resets = before.map(|before| unnamed_changes(&named, &before.spec, &vm.spec)).unwrap_or_default();
+    let resets = before.map(|before| unnamed_changes(&object, &before.spec, &vm.spec)).unwrap_or_default();
     if !resets.is_empty() {
         session
             .printer

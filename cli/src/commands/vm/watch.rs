@@ -35,25 +35,25 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, watch: Watch) -> 
 
 async fn watch_events(session: &mut Session<'_>, watch: &Watch) -> Result<ExitStatus, Failure> {
     let Watch { name, list: List { all_projects, selector }, from_revision } = watch;
-    let wished = *from_revision;
-    let mut from_revision = wished;
+    let requested_revision = *from_revision;
+    let mut from_revision = requested_revision;
     loop {
-        let question = v1::WatchVmsRequest {
+        let request = v1::WatchVmsRequest {
             project: if *all_projects { String::new() } else { session.global.project.clone() },
             label_selector: selector.clone(),
             from_revision,
             name: name.clone().unwrap_or_default(),
             consistency: session.consistency(),
         };
-        let asked = session
+        let response = session
             .client
-            .call(&RequestKind::Read, question, |channel, question| async move {
-                service_client(channel).watch_vms(question).await
+            .call(&RequestKind::Read, request, |channel, request| async move {
+                service_client(channel).watch_vms(request).await
             })
             .await;
-        let mut stream = match asked {
+        let mut stream = match response {
             Ok(stream) => stream,
-            Err(failure) if failure.code_text() == Some(COMPACTED_CODE) && from_revision != wished => {
+            Err(failure) if failure.code_text() == Some(COMPACTED_CODE) && from_revision != requested_revision => {
                 session.printer.print_note(
                     "the connection was lost for too long, so some changes were missed; the current state follows",
                 );
@@ -63,7 +63,7 @@ async fn watch_events(session: &mut Session<'_>, watch: &Watch) -> Result<ExitSt
             Err(failure) => return Err(failure),
         };
         let mut listed = from_revision.is_some();
-        let why = loop {
+        let reason = loop {
             match stream.message().await {
                 Ok(Some(event)) => {
                     listed |= matches!(&event.event, Some(Event::Bookmark(mark)) if mark.initial_list_done);
@@ -77,7 +77,7 @@ async fn watch_events(session: &mut Session<'_>, watch: &Watch) -> Result<ExitSt
                 Err(status) => break AttemptError::from_status(&status),
             }
         };
-        match crate::client::classify(session.client.current_address(), &why) {
+        match crate::client::classify(session.client.current_address(), &reason) {
             // This client was too slow; the new list contains what it missed.
             crate::client::RetryDecision::Final(failure) if failure.code_text() == Some(COMPACTED_CODE) => {
                 from_revision = None;
@@ -87,7 +87,7 @@ async fn watch_events(session: &mut Session<'_>, watch: &Watch) -> Result<ExitSt
                 session.printer.print_note(&format!(
                     "{}: {}; trying another controller",
                     session.client.current_address(),
-                    why.summary()
+                    reason.summary()
                 ));
                 session.client.use_next_controller();
                 tokio::time::sleep(std::time::Duration::from_millis(500)).await;
@@ -122,6 +122,6 @@ fn print_event(session: &mut Session<'_>, event: v1::WatchVmsEvent) -> Result<()
 
 fn event_line(kind: &str, revision: u64, vm: &VmView) -> String {
     let on = if vm.status.host.is_empty() { String::new() } else { format!(" on {}", vm.status.host) };
-    let why = if vm.status.message.is_empty() { String::new() } else { format!(": {}", vm.status.message) };
-    format!("{revision:>8}  {kind:<8}  {}/{} {}{on}{why}\n", vm.metadata.project, vm.metadata.name, vm.status.phase)
+    let reason = if vm.status.message.is_empty() { String::new() } else { format!(": {}", vm.status.message) };
+    format!("{revision:>8}  {kind:<8}  {}/{} {}{on}{reason}\n", vm.metadata.project, vm.metadata.name, vm.status.phase)
 }

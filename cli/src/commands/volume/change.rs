@@ -17,21 +17,21 @@ use crate::view::VolumeView;
 pub(super) async fn update(
     mut session: Session<'_>,
     name: String,
-    asked: v1::UpdateVolumeRequest,
-    said: VolumeWriteArgs,
+    changes: v1::UpdateVolumeRequest,
+    write_args: VolumeWriteArgs,
 ) -> Result<ExitStatus, Failure> {
     let project = session.global.project.clone();
-    let WriteOptions { write, request_kind: effect } = write_options(said, &project, &name);
+    let WriteOptions { write, request_kind } = write_options(write_args, &project, &name);
     // The controller's hint is about an option of `berth vm update`.
     let hint = name
         .strip_prefix("vm/")
         .map(|vm| format!("stop the VM first, or use 'berth vm update {vm} --disk-size SIZE --restart'"));
-    let question = v1::UpdateVolumeRequest { write: Some(write), project, name, ..asked };
+    let request = v1::UpdateVolumeRequest { write: Some(write), project, name, ..changes };
     let answer =
         session
             .client
-            .call(&effect, question, |channel, question| async move {
-                service_client(channel).update_volume(question).await
+            .call(&request_kind, request, |channel, request| async move {
+                service_client(channel).update_volume(request).await
             })
             .await
             .map_err(|failure| match hint {
@@ -84,17 +84,17 @@ pub(super) async fn protect(
 pub(super) async fn delete(
     mut session: Session<'_>,
     name: String,
-    said: VolumeWriteArgs,
+    write_args: VolumeWriteArgs,
 ) -> Result<ExitStatus, Failure> {
     let project = session.global.project.clone();
-    let WriteOptions { write, request_kind: effect } = write_options(said, &project, &name);
-    let question = v1::DeleteVolumeRequest { write: Some(write), project, name: name.clone() };
+    let WriteOptions { write, request_kind } = write_options(write_args, &project, &name);
+    let request = v1::DeleteVolumeRequest { write: Some(write), project, name: name.clone() };
     session
         .client
         .call(
-            &effect,
-            question,
-            |channel, question| async move { service_client(channel).delete_volume(question).await },
+            &request_kind,
+            request,
+            |channel, request| async move { service_client(channel).delete_volume(request).await },
         )
         .await?;
     if session.global.output == Output::Table {

@@ -17,7 +17,7 @@ pub(super) async fn run(mut session: Session<'_>, create: Create) -> Result<Exit
         pool::require_support(&mut session).await?;
     }
     let project = session.global.project.clone();
-    let WriteOptions { write, request_kind: effect } =
+    let WriteOptions { write, request_kind } =
         WriteOptions::new(request_id.as_deref(), None, None, check_command(&project, &name));
     let spec = v1::VolumeSpec {
         size_bytes: size.map_or(0, |size| size.0),
@@ -26,7 +26,7 @@ pub(super) async fn run(mut session: Session<'_>, create: Create) -> Result<Exit
         bandwidth_limit_bytes: limits.bandwidth.map(|bytes| bytes.0),
         ..v1::VolumeSpec::default()
     };
-    let question = v1::CreateVolumeRequest {
+    let request = v1::CreateVolumeRequest {
         write: Some(write),
         project,
         name,
@@ -40,8 +40,8 @@ pub(super) async fn run(mut session: Session<'_>, create: Create) -> Result<Exit
     let answer =
         session
             .client
-            .call(&effect, question, |channel, question| async move {
-                service_client(channel).create_volume(question).await
+            .call(&request_kind, request, |channel, request| async move {
+                service_client(channel).create_volume(request).await
             })
             .await?;
     let mut volume = VolumeView::from(require_field(answer.volume, "volume")?);

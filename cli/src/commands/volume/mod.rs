@@ -24,8 +24,8 @@ pub(super) fn check_command(project: &str, name: &str) -> String {
     command_in(project, &format!("volume show {name}"))
 }
 
-fn write_options(said: VolumeWriteArgs, project: &str, name: &str) -> WriteOptions {
-    let VolumeWriteArgs { expected_uid, expected_revision, request_id } = said;
+fn write_options(write_args: VolumeWriteArgs, project: &str, name: &str) -> WriteOptions {
+    let VolumeWriteArgs { expected_uid, expected_revision, request_id } = write_args;
     WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, check_command(project, name))
 }
 
@@ -37,23 +37,23 @@ pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, 
         Verb::Show { name, revision: Some(revision) } => {
             history::show_at_revision(session, v1::ObjectKind::Volume, name, revision).await
         }
-        Verb::Resize { name, size, writing } => {
-            let asked = v1::UpdateVolumeRequest { size_bytes: Some(size.0), ..v1::UpdateVolumeRequest::default() };
-            change::update(session, name, asked, writing).await
+        Verb::Resize { name, size, write_args } => {
+            let changes = v1::UpdateVolumeRequest { size_bytes: Some(size.0), ..v1::UpdateVolumeRequest::default() };
+            change::update(session, name, changes, write_args).await
         }
-        Verb::Limit { name, limits, writing } => {
-            let asked = v1::UpdateVolumeRequest {
+        Verb::Limit { name, limits, write_args } => {
+            let changes = v1::UpdateVolumeRequest {
                 iops_limit: limits.iops,
                 bandwidth_limit_bytes: limits.bandwidth.map(|bytes| bytes.0),
                 ..v1::UpdateVolumeRequest::default()
             };
-            change::update(session, name, asked, writing).await
+            change::update(session, name, changes, write_args).await
         }
-        Verb::Move { name, class, host, writing, waiting } => {
-            change::relocate(session, name, class, host, writing, waiting).await
+        Verb::Move { name, class, host, write_args, waiting } => {
+            change::relocate(session, name, class, host, write_args, waiting).await
         }
-        Verb::Protect { name, writing } => change::protect(session, name, true, writing).await,
-        Verb::Unprotect { name, writing } => change::protect(session, name, false, writing).await,
-        Verb::Delete { name, writing } => change::delete(session, name, writing).await,
+        Verb::Protect { name, write_args } => change::protect(session, name, true, write_args).await,
+        Verb::Unprotect { name, write_args } => change::protect(session, name, false, write_args).await,
+        Verb::Delete { name, write_args } => change::delete(session, name, write_args).await,
     }
 }

@@ -13,8 +13,8 @@ fn accepted_host(name: &str, score: [(&str, i64); 3]) -> v1::HostVerdict {
     v1::HostVerdict { host: name.into(), fits: true, score: score.into(), ..v1::HostVerdict::default() }
 }
 
-fn rejected_host(name: &str, rule: &str, why: &str) -> v1::HostVerdict {
-    v1::HostVerdict { host: name.into(), rule: rule.into(), why: why.into(), ..v1::HostVerdict::default() }
+fn rejected_host(name: &str, rule: &str, reason: &str) -> v1::HostVerdict {
+    v1::HostVerdict { host: name.into(), rule: rule.into(), why: reason.into(), ..v1::HostVerdict::default() }
 }
 
 #[test]
@@ -201,8 +201,8 @@ fn capacity_list_has_one_line_per_host() {
         why_not: "it is cordoned".into(),
         ..v1::HostRoomInDetail::default()
     };
-    let rooms = [HostCapacityView::from(detailed_host_room()), HostCapacityView::from(closed)];
-    assert_snapshot!(capacity::hosts(&rooms, style()), @r"
+    let capacities = [HostCapacityView::from(detailed_host_room()), HostCapacityView::from(closed)];
+    assert_snapshot!(capacity::hosts(&capacities, style()), @r"
     NAME  VMS  THREADS FREE  SHARED CPU  HUGEPAGES FREE    MEMORY FREE  SCATTERED  TAKES
     h1    2    4/12          1.5 of 4.0  896/1024 of 2MiB  15.0GiB      0 %        yes
     h2    0    0/0           0.0 of 0.0  -                 0B           0 %        it is cordoned
@@ -269,9 +269,9 @@ fn vm_shows_rules_and_shared_cpu() {
     spec.performance = v1::Performance::Density.into();
     spec.devices = vec![v1::DeviceDemand { kind: "10de:2204".into(), count: 2 }];
     spec.rules = Some(v1::Rules { host_group: "prod".into(), priority: 5, ..v1::Rules::default() });
-    let held = wire.assignment.as_mut().unwrap();
-    (held.vcpus, held.shared_cpu) = (vec![], 500);
-    held.devices = vec!["0000:3b:00.0".into()];
+    let current = wire.assignment.as_mut().unwrap();
+    (current.vcpus, current.shared_cpu) = (vec![], 500);
+    current.devices = vec!["0000:3b:00.0".into()];
     let text = vm::show(&VmView::from(wire), style());
     for line in [
         "Performance:   density (over-subscribed; burstable)",

@@ -19,7 +19,7 @@ fn canvas(size: Option<(usize, usize)>) -> Canvas {
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "any number will do")]
 pub(super) fn figures(load: f64) -> v1::UsageFigures {
-    let rate = |most: u64| Some(((load * 1000.0) as u64).saturating_mul(most) / 1000);
+    let rate = |max: u64| Some(((load * 1000.0) as u64).saturating_mul(max) / 1000);
     v1::UsageFigures {
         cpus: Some(load * 4.0),
         cpu_wait: Some(0.0),

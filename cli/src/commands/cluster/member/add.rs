@@ -19,11 +19,11 @@ const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Registers the controller, creates its token or bundle, waits until it has caught up, and promotes it.
 pub(super) async fn run(mut session: Session<'_>, add: Add) -> Result<ExitStatus, Failure> {
     let status = fetch_status(&mut session, v1::Consistency::Linearizable).await?;
-    let prepared = NewMember::new(&add.name, &add.newcomer, &status)?;
+    let prepared = NewMember::new(&add.name, &add.new_member, &status)?;
     let answer = session
         .client
-        .call(&membership_change_kind(), prepared.request(), |channel, question| async move {
-            service_client(channel).add_member(question).await
+        .call(&membership_change_kind(), prepared.request(), |channel, request| async move {
+            service_client(channel).add_member(request).await
         })
         .await?;
     let member = require_field(answer.member, "member")?;
@@ -33,7 +33,7 @@ pub(super) async fn run(mut session: Session<'_>, add: Add) -> Result<ExitStatus
         session.print(&member, |_| format!("{} is registered as a learner with ID {}\n", member.name, member.id))?;
         return Ok(ExitStatus::Ok);
     }
-    promote(session, &add.name, add.newcomer.waiting).await
+    promote(session, &add.name, add.new_member.waiting).await
 }
 
 /// Creates the token or bundle of a newly registered member, and prints what to do with it.
@@ -42,23 +42,24 @@ pub(super) async fn deliver_keys(
     prepared: &NewMember,
     member: &v1::Member,
 ) -> Result<(), Failure> {
-    let (id, name, there) = (member.id, &member.name, prepared.member.api_host());
-    let carried = match &prepared.key_delivery {
-        KeyDelivery::Token(invitation) => {
+    let (id, name, address) = (member.id, &member.name, prepared.member.api_host());
+    let bundle_params = match &prepared.key_delivery {
+        KeyDelivery::Token(join_token) => {
             session
                 .printer
-                .print_note(&format!("{name} is registered with ID {id}; now set up the controller at {there}"));
-            return token::create_controller_token(session, name, *invitation).await;
+                .print_note(&format!("{name} is registered with ID {id}; now set up the controller at {address}"));
+            return token::create_controller_token(session, name, *join_token).await;
         }
-        KeyDelivery::Bundle(carried) => carried,
+        KeyDelivery::Bundle(bundle_params) => bundle_params,
     };
-    let key = if carried.write(id)? { "" } else { " --sealing-key FILE" };
-    let (file, bundle) = (carried.bundle_path.display(), carried.bundle_path.file_name().unwrap_or_default().display());
+    let key = if bundle_params.write(id)? { "" } else { " --sealing-key FILE" };
+    let (file, bundle) =
+        (bundle_params.bundle_path.display(), bundle_params.bundle_path.file_name().unwrap_or_default().display());
     session
         .printer
         .print_note(&format!("{name} is registered with ID {id}; the bundle {file} contains its private keys"));
     session.printer.print_note(&format!(
-        "copy the bundle to {there}, run 'berth-controller join {bundle}{key}' there, and start berth-controller"
+        "copy the bundle to {address}, run 'berth-controller join {bundle}{key}' there, and start berth-controller"
     ));
     Ok(())
 }
@@ -75,13 +76,13 @@ pub(super) async fn promote(
             wait_for_member(&mut session, name, end, |member| member.voter || missing_for_promotion(member).is_none())
                 .await?
                 .id;
-        let asked = session
+        let response = session
             .client
-            .call(&membership_change_kind(), v1::PromoteMemberRequest { id }, |channel, question| async move {
-                service_client(channel).promote_member(question).await
+            .call(&membership_change_kind(), v1::PromoteMemberRequest { id }, |channel, request| async move {
+                service_client(channel).promote_member(request).await
             })
             .await;
-        match asked {
+        match response {
             Ok(answer) => break require_field(answer.member, "member")?,
             // The member fell behind again, or another membership change is in progress.
             Err(failure) if matches!(failure.code_text(), Some("BE-5012" | "BE-5014")) && Instant::now() < end => {
@@ -120,7 +121,7 @@ async fn wait_for_member(
     session: &mut Session<'_>,
     name: &str,
     end: Instant,
-    wanted: impl Fn(&v1::Member) -> bool,
+    requested: impl Fn(&v1::Member) -> bool,
 ) -> Result<v1::Member, Failure> {
     let later = format!(
         "the controller stays registered; when 'berth cluster status' shows that it runs, use 'berth cluster member promote {name}'"
@@ -129,17 +130,17 @@ async fn wait_for_member(
     loop {
         let status = fetch_status(session, v1::Consistency::Stale).await?;
         let member = find_member(&status, name)?;
-        if wanted(member) {
+        if requested(member) {
             return Ok(member.clone());
         }
-        let said = missing_for_promotion(member)
+        let message = missing_for_promotion(member)
             .unwrap_or_else(|| format!("{name} has caught up and is about to become a voter"));
         if Instant::now() >= end {
-            return Err(Failure::failed(format!("{name} is not a voter yet: {said}")).code("BE-5012").hint(later));
+            return Err(Failure::failed(format!("{name} is not a voter yet: {message}")).code("BE-5012").hint(later));
         }
         if said != last {
-            session.printer.print_note(&said);
-            last = said;
+            session.printer.print_note(&message);
+            last = message;
         }
         tokio::select! {
             () = tokio::time::sleep(PROGRESS_CHECK_INTERVAL) => {}
@@ -175,18 +176,19 @@ mod tests {
 
     #[test]
     fn progress_names_missing_condition() {
-        let away = v1::Member { name: "c2".into(), api_address: "10.0.0.2:7440".into(), ..v1::Member::default() };
-        assert_eq!(missing_for_promotion(&away).unwrap(), "waiting for c2 to start at 10.0.0.2:7440");
-        let here = v1::Member { reachable: true, ..away.clone() };
-        assert_eq!(missing_for_promotion(&here).unwrap(), "waiting for the leader to connect to c2");
-        let far = v1::Member { lag: Some(5000), ..here.clone() };
-        assert_eq!(missing_for_promotion(&far).unwrap(), "c2 is catching up: 5000 log entries behind");
+        let unreachable =
+            v1::Member { name: "c2".into(), api_address: "10.0.0.2:7440".into(), ..v1::Member::default() };
+        assert_eq!(missing_for_promotion(&unreachable).unwrap(), "waiting for c2 to start at 10.0.0.2:7440");
+        let reachable_member = v1::Member { reachable: true, ..unreachable.clone() };
+        assert_eq!(missing_for_promotion(&reachable_member).unwrap(), "waiting for the leader to connect to c2");
+        let lagging = v1::Member { lag: Some(5000), ..reachable_member.clone() };
+        assert_eq!(missing_for_promotion(&lagging).unwrap(), "c2 is catching up: 5000 log entries behind");
         let snapshot = Some(v1::SnapshotProgress { sent_bytes: 3 << 20, total_bytes: 130 << 20 });
         assert_eq!(
-            missing_for_promotion(&v1::Member { snapshot, ..far }).unwrap(),
+            missing_for_promotion(&v1::Member { snapshot, ..lagging }).unwrap(),
             "c2 is receiving a snapshot: 3 of 130 MiB"
         );
-        assert_eq!(missing_for_promotion(&v1::Member { lag: Some(3), ..here }), None);
-        assert_eq!(missing_for_promotion(&v1::Member { voter: true, ..away }), None);
+        assert_eq!(missing_for_promotion(&v1::Member { lag: Some(3), ..reachable_member }), None);
+        assert_eq!(missing_for_promotion(&v1::Member { voter: true, ..unreachable }), None);
     }
 }

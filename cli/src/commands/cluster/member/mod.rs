@@ -53,12 +53,12 @@ async fn update(
     let status = fetch_status(&mut session, v1::Consistency::Linearizable).await?;
     let id = find_member(&status, name)?.id;
     let moved = address.map(|address| new_member::build_member_config(id, name, &address, "")).transpose()?;
-    let (api_address, raft_address) = moved.map(|seat| (seat.api, seat.raft)).unwrap_or_default();
-    let question = v1::UpdateMemberRequest { id, api_address, raft_address, domain };
+    let (api_address, raft_address) = moved.map(|config| (config.api, config.raft)).unwrap_or_default();
+    let request = v1::UpdateMemberRequest { id, api_address, raft_address, domain };
     let answer = session
         .client
-        .call(&membership_change_kind(), question, |channel, question| async move {
-            service_client(channel).update_member(question).await
+        .call(&membership_change_kind(), request, |channel, request| async move {
+            service_client(channel).update_member(request).await
         })
         .await?;
     let member = MemberView::from(require_field(answer.member, "member")?);

@@ -42,10 +42,11 @@ pub(super) struct BundleParams {
 
 /// Checks name, address and failure domain of a member.
 pub(super) fn build_member_config(id: u64, name: &str, address: &str, domain: &str) -> Result<MemberConfig, Failure> {
-    let wrong = |what: &str, text: &str, why: String| Failure::usage(format!("{text:?} is not a valid {what}: {why}"));
-    name.parse::<Name>().map_err(|why| wrong("controller name", name, why.to_string()))?;
+    let wrong =
+        |what: &str, text: &str, reason: String| Failure::usage(format!("{text:?} is not a valid {what}: {reason}"));
+    name.parse::<Name>().map_err(|reason| wrong("controller name", name, reason.to_string()))?;
     if !domain.is_empty() {
-        domain.parse::<Name>().map_err(|why| wrong("failure domain", domain, why.to_string()))?;
+        domain.parse::<Name>().map_err(|reason| wrong("failure domain", domain, reason.to_string()))?;
     }
     let is_name = address.len() <= 253 && address.split('.').all(|label| label.parse::<Name>().is_ok());
     if address.parse::<std::net::IpAddr>().is_err() && !is_name {
@@ -56,13 +57,13 @@ pub(super) fn build_member_config(id: u64, name: &str, address: &str, domain: &s
 
 impl NewMember {
     /// Checks the arguments and, if a bundle is requested, that it can be written.
-    pub(super) fn new(name: &str, newcomer: &NewMemberArgs, status: &v1::ClusterStatus) -> Result<Self, Failure> {
-        let seat = build_member_config(0, name, &newcomer.address, &newcomer.domain)?;
-        let way = match &newcomer.authority {
-            None => KeyDelivery::Token(newcomer.invitation),
-            Some(folder) => KeyDelivery::Bundle(Box::new(BundleParams::new(seat.clone(), folder, newcomer, status)?)),
+    pub(super) fn new(name: &str, new_member: &NewMemberArgs, status: &v1::ClusterStatus) -> Result<Self, Failure> {
+        let config = build_member_config(0, name, &new_member.address, &new_member.domain)?;
+        let key_delivery = match &new_member.authority {
+            None => KeyDelivery::Token(new_member.join_token),
+            Some(dir) => KeyDelivery::Bundle(Box::new(BundleParams::new(config.clone(), dir, new_member, status)?)),
         };
-        Ok(Self { member: seat, key_delivery: way })
+        Ok(Self { member: config, key_delivery })
     }
 
     pub(super) fn request(&self) -> v1::AddMemberRequest {
@@ -74,21 +75,21 @@ impl NewMember {
 impl BundleParams {
     /// Loads authority and sealing key, and checks that the bundle can be written.
     fn new(
-        seat: MemberConfig,
-        folder: &Path,
-        newcomer: &NewMemberArgs,
+        config: MemberConfig,
+        dir: &Path,
+        new_member: &NewMemberArgs,
         status: &v1::ClusterStatus,
     ) -> Result<Self, Failure> {
         let cluster = status.cluster.as_str();
-        let NewMemberArgs { sealing_key, out, .. } = newcomer;
-        let authority = Authority::load(folder).map_err(|error| {
-            Failure::failed(format!("cannot use the authority in {}: {error}", folder.display()))
+        let NewMemberArgs { sealing_key, out, .. } = new_member;
+        let authority = Authority::load(dir).map_err(|error| {
+            Failure::failed(format!("cannot use the authority in {}: {error}", dir.display()))
                 .hint("use --authority with the directory that 'berth-controller init' created")
         })?;
         if authority.cluster() != cluster {
             return Err(Failure::failed(format!(
                 "the authority in {} belongs to cluster {}, but this is cluster {cluster}",
-                folder.display(),
+                dir.display(),
                 authority.cluster()
             ))
             .code("BE-4002"));
@@ -96,23 +97,23 @@ impl BundleParams {
         let sealing_key = match sealing_key {
             Some(path) => Some(read_sealing_key(path)?),
             None => {
-                let beside = folder.parent().unwrap_or_else(|| Path::new(".")).join("sealing.key");
+                let beside = dir.parent().unwrap_or_else(|| Path::new(".")).join("sealing.key");
                 if beside.exists() { Some(read_sealing_key(&beside)?) } else { None }
             }
         };
-        let out = out.clone().unwrap_or_else(|| PathBuf::from(format!("{}.bundle", seat.name)));
-        let prepared = Self { member: seat, bundle_path: out, authority, epoch: status.revision, sealing_key };
+        let out = out.clone().unwrap_or_else(|| PathBuf::from(format!("{}.bundle", config.name)));
+        let prepared = Self { member: config, bundle_path: out, authority, epoch: status.revision, sealing_key };
         if prepared.bundle_path.exists() {
             // An interrupted command can be repeated; it then uses the bundle that it wrote.
-            let there = prepared.load_existing()?;
-            if (&there.cluster, there.member.api_host(), &there.member.name)
+            let existing = prepared.load_existing()?;
+            if (&existing.cluster, existing.member.api_host(), &existing.member.name)
                 != (&cluster.to_owned(), prepared.member.api_host(), &prepared.member.name)
             {
                 return Err(Failure::failed(format!(
                     "{} already exists and is the bundle of {} at {}; keys are never overwritten",
                     prepared.bundle_path.display(),
-                    there.member.name,
-                    there.member.api_host()
+                    existing.member.name,
+                    existing.member.api_host()
                 ))
                 .hint("choose another file with --out, or delete this one"));
             }
@@ -130,14 +131,14 @@ impl BundleParams {
     /// Writes the bundle for the registered ID; returns whether it contains the sealing key.
     pub(super) fn write(&self, id: u64) -> Result<bool, Failure> {
         if self.bundle_path.exists() {
-            let there = self.load_existing()?;
-            if there.member.id == id {
-                return Ok(there.sealing_key.is_some());
+            let existing = self.load_existing()?;
+            if existing.member.id == id {
+                return Ok(existing.sealing_key.is_some());
             }
             return Err(Failure::failed(format!(
                 "{} is the bundle of member {}, which no longer exists; the new member has ID {id}",
                 self.bundle_path.display(),
-                there.member.id
+                existing.member.id
             ))
             .hint("delete the file and repeat the command"));
         }
@@ -145,10 +146,10 @@ impl BundleParams {
             Failure::failed(format!("the member is registered, but its bundle cannot be written: {error}"))
                 .hint("remove the cause, or choose another file with --out, and repeat the command to continue")
         };
-        let seat = MemberConfig { id, ..self.member.clone() };
+        let config = MemberConfig { id, ..self.member.clone() };
         let identity =
-            Identity::new(self.authority.cluster(), Role::Controller, &*seat.name).map_err(|error| failed(&error))?;
-        let names = San::for_server(&seat.name, &seat.api);
+            Identity::new(self.authority.cluster(), Role::Controller, &*config.name).map_err(|error| failed(&error))?;
+        let names = San::for_server(&config.name, &config.api);
         let issued = self
             .authority
             .issue_with_epoch(
@@ -158,7 +159,7 @@ impl BundleParams {
                 self.epoch,
             )
             .map_err(|error| failed(&error))?;
-        let bundle = Bundle::new(seat, Vec::new(), &issued, self.sealing_key.clone());
+        let bundle = Bundle::new(config, Vec::new(), &issued, self.sealing_key.clone());
         bundle.save(&self.bundle_path).map_err(|error| failed(&error))?;
         Ok(self.sealing_key.is_some())
     }

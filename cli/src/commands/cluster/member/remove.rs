@@ -24,11 +24,11 @@ pub(super) async fn run(mut session: Session<'_>, remove: Remove) -> Result<Exit
         "{name} (ID {id}) will be removed from the cluster permanently; to return, it must be added again with an empty data directory"
     );
     confirm(&mut session, &what, yes).await?;
-    let question = v1::RemoveMemberRequest { id, force };
+    let request = v1::RemoveMemberRequest { id, force };
     session
         .client
-        .call(&membership_change_kind(), question, |channel, question| async move {
-            service_client(channel).remove_member(question).await
+        .call(&membership_change_kind(), request, |channel, request| async move {
+            service_client(channel).remove_member(request).await
         })
         .await?;
     let removed = RemovedMemberView { removed: name, id };

@@ -14,7 +14,7 @@ use crate::view::cluster::MemberView;
 
 /// Registers the new member, and waits until the leader has replaced the dead one with it.
 pub(super) async fn run(mut session: Session<'_>, replace: Replace) -> Result<ExitStatus, Failure> {
-    let Replace { dead, with, newcomer, no_wait, yes } = replace;
+    let Replace { dead, with, new_member, no_wait, yes } = replace;
     let status = fetch_status(&mut session, v1::Consistency::Linearizable).await?;
     if dead == with {
         return Err(Failure::usage(format!(
@@ -22,7 +22,7 @@ pub(super) async fn run(mut session: Session<'_>, replace: Replace) -> Result<Ex
         ))
         .hint("choose another name; names of removed members can be used again"));
     }
-    let prepared = NewMember::new(&with, &newcomer, &status)?;
+    let prepared = NewMember::new(&with, &new_member, &status)?;
     // If an earlier run of this command was interrupted, the old member may already be gone.
     if status.members.iter().all(|member| member.name != dead)
         && find_member(&status, &with).is_ok_and(|member| member.voter)
@@ -30,23 +30,23 @@ pub(super) async fn run(mut session: Session<'_>, replace: Replace) -> Result<Ex
         session.printer.print_note(&format!("there is no member {dead}, and {with} is already a voter: nothing to do"));
         return Ok(ExitStatus::Ok);
     }
-    let gone = find_member(&status, &dead)?;
-    let alive = if gone.reachable { ", although it still responds," } else { "" };
+    let dead_member = find_member(&status, &dead)?;
+    let alive = if dead_member.reachable { ", although it still responds," } else { "" };
     let what = format!(
         "{dead} (ID {}) will be removed from the cluster permanently{alive} and replaced with {with} at {}",
-        gone.id, newcomer.address
+        dead_member.id, new_member.address
     );
     confirm(&mut session, &what, yes).await?;
-    let question = v1::ReplaceMemberRequest { dead: gone.id, with: Some(prepared.request()) };
+    let request = v1::ReplaceMemberRequest { dead: dead_member.id, with: Some(prepared.request()) };
     let answer = session
         .client
-        .call(&membership_change_kind(), question, |channel, question| async move {
-            service_client(channel).replace_member(question).await
+        .call(&membership_change_kind(), request, |channel, request| async move {
+            service_client(channel).replace_member(request).await
         })
         .await?;
     let member = require_field(answer.member, "member")?;
     deliver_keys(&mut session, &prepared, &member).await?;
-    let member = if no_wait { member } else { wait_until_voter(&mut session, &with, newcomer.waiting).await? };
+    let member = if no_wait { member } else { wait_until_voter(&mut session, &with, new_member.waiting).await? };
     let member = MemberView::from(member);
     session.print(&member, |_| {
         if no_wait {

@@ -27,24 +27,27 @@ impl AccessService for EchoGuest {
 
     async fn attach(&self, request: Request<Streaming<v1::AttachInput>>) -> Result<Response<OutputStream>, Status> {
         let (sender, receiver) = mpsc::channel(1);
-        let (mut typed, goes_away) = (request.into_inner(), self.disconnects);
+        let (mut typed, disconnects) = (request.into_inner(), self.disconnects);
         tokio::spawn(async move {
-            let mut heard = Vec::new();
+            let mut received = Vec::new();
             loop {
                 match typed.message().await.unwrap().unwrap().input.unwrap() {
                     Input::Target(_) => {}
-                    Input::Data(bytes) => heard.extend(bytes),
+                    Input::Data(bytes) => received.extend(bytes),
                     Input::Finished(_) => break,
                 }
             }
-            let say = async |output| sender.send(Ok(v1::AttachOutput { output: Some(output) })).await.unwrap();
-            for piece in heard.chunks(16 << 10) {
-                say(Output::Data(piece.to_vec())).await;
+            let send_output = async |output| sender.send(Ok(v1::AttachOutput { output: Some(output) })).await.unwrap();
+            for piece in received.chunks(16 << 10) {
+                send_output(Output::Data(piece.to_vec())).await;
             }
-            if !goes_away {
-                say(Output::Finished(v1::AttachFinished {})).await;
-                say(Output::End(v1::AttachEnd { reason: v1::AttachEndReason::Done.into(), message: String::new() }))
-                    .await;
+            if !disconnects {
+                send_output(Output::Finished(v1::AttachFinished {})).await;
+                send_output(Output::End(v1::AttachEnd {
+                    reason: v1::AttachEndReason::Done.into(),
+                    message: String::new(),
+                }))
+                .await;
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -62,15 +65,15 @@ async fn exchange(client: &Mutex<Client>, what: &[u8]) -> (Vec<u8>, io::Result<u
     let mut local = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let accepted = listener.accept().await.unwrap().0;
     let target = v1::AttachTarget { name: "web-1".into(), ..v1::AttachTarget::default() };
-    let speaking = async {
+    let sending = async {
         local.write_all(what).await.unwrap();
         local.shutdown().await.unwrap();
-        let mut heard = Vec::new();
-        let ended = local.read_to_end(&mut heard).await;
-        (heard, ended)
+        let mut received = Vec::new();
+        let ended = local.read_to_end(&mut received).await;
+        (received, ended)
     };
-    let ((heard, ended), joined) = tokio::join!(speaking, forward_connection(client, &target, accepted));
-    (heard, ended, joined)
+    let ((received, ended), joined) = tokio::join!(sending, forward_connection(client, &target, accepted));
+    (received, ended, joined)
 }
 
 #[tokio::test]
@@ -79,10 +82,10 @@ async fn next_connection_uses_last_working_controller() {
     let controller =
         start_controller(&authority, Routes::new(AccessServiceServer::new(EchoGuest { disconnects: false }))).await;
     let client = Mutex::new(operator_client(&authority, &[&nobody, &controller]));
-    let much: Vec<u8> = (0..=250).cycle().take(4 << 20).collect();
-    let (heard, ended, joined) = exchange(&client, &much).await;
-    assert!(heard == much, "{} bytes came back", heard.len());
-    assert_eq!((ended.unwrap(), joined), (much.len(), Ok(())));
+    let large_input: Vec<u8> = (0..=250).cycle().take(4 << 20).collect();
+    let (received, ended, joined) = exchange(&client, &large_input).await;
+    assert!(received == large_input, "{} bytes came back", received.len());
+    assert_eq!((ended.unwrap(), joined), (large_input.len(), Ok(())));
     assert_eq!(client.lock().unwrap().current_address(), controller);
 }
 
