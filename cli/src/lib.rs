@@ -2,7 +2,7 @@
 //!
 //! Arguments become settings, settings become a client, and each command is a file in `commands/`. Standard output contains
 //! only data; progress, notes and errors go to standard error. Output is built in two pure steps: a response of the API
-//! becomes a view (`view/`), which is also what `--output json|yaml` prints, and a view becomes text (`render/`).
+//! becomes a view (the crate `berth-view`), which is also what `--output json|yaml` prints, and a view becomes text (`render/`).
 
 mod args;
 mod attach;
@@ -13,12 +13,10 @@ mod console;
 mod duration;
 mod exit;
 mod failure;
-mod guest;
 mod input;
 mod local_time;
 mod managed_config;
 mod manifest;
-mod placement;
 mod policy_rule;
 mod preflight;
 mod printer;
@@ -28,7 +26,6 @@ mod released;
 mod render;
 mod settings;
 mod stdio;
-mod view;
 mod wait;
 
 use std::process::ExitCode;

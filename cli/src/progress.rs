@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use berth_view::job::ProgressView;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::printer::Printer;
 use crate::render;
 use crate::render::table::single_line;
-use crate::view::job::ProgressView;
 
 /// Progress of one wait. A repeated message is printed once.
 pub(crate) struct Progress<'a> {

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use berth_pki::{Authority, Identity, Role, Validity};
 use berth_released::{check, configuration, missing_keys, release_to_write, releases};
+use berth_view::API_VERSION;
 use clap::{ArgMatches, FromArgMatches as _};
 use prost::bytes::{Buf as _, BufMut as _};
 use serde_json::Value;
@@ -27,7 +28,6 @@ use crate::exit::ExitStatus;
 use crate::failure::{Failure, exit_status_for};
 use crate::printer::Printer;
 use crate::settings::{ConfigFile, Settings};
-use crate::view::API_VERSION;
 use crate::{commands, manifest, manifest::yaml};
 use filled::{FILL_TEXT, FillMode, MessageFiller};
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use berth_proto::v1;
 use berth_proto::v1::vm_service_client::VmServiceClient;
 use berth_proto::v1::watch_vms_event::Event;
+use berth_view::VmView;
 use tokio::time::Instant;
 
 use crate::client::{AttemptError, Client, MAX_RESPONSE_BYTES, RequestKind};
@@ -12,7 +13,6 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::printer::Printer;
 use crate::progress::Progress;
-use crate::view::VmView;
 
 /// The state that is waited for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

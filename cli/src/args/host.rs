@@ -1,5 +1,6 @@
 //! Arguments of `berth host`.
 
+use berth_view::spec::Effect;
 use clap::{Args, Subcommand};
 
 use super::ObjectArgs;
@@ -7,7 +8,6 @@ use super::placement::split_effect;
 use super::token::JoinTokenArgs;
 use super::usage::UsageArgs;
 use super::vm::LabelChange;
-use crate::placement::Effect;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum HostVerb {

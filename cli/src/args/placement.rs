@@ -4,13 +4,11 @@ use berth_model::host::PciId;
 use berth_model::placement::{Selector, TopologyKey};
 use berth_model::{Bytes, Name};
 use berth_proto::v1;
-use clap::{Args, ValueEnum};
-
-use crate::guest::{FirmwareWord, GuestSettings, SeedWord, SystemWord};
-use crate::placement::{
-    AffinitySpec, AsText, Device, Effect, Numa, Pages, PerformanceTemplate, PreferredHostsSpec, RulesSpec, Shape, Smt,
-    SpreadSpec, TolerationSpec, Tuning, Unsatisfiable,
+use berth_view::spec::{
+    AffinitySpec, AsText, Device, Effect, FirmwareWord, GuestSettings, Numa, Pages, PerformanceTemplate,
+    PreferredHostsSpec, RulesSpec, SeedWord, Shape, Smt, SpreadSpec, SystemWord, TolerationSpec, Tuning, Unsatisfiable,
 };
+use clap::{Args, ValueEnum};
 
 #[derive(Args, Debug, Clone, Default)]
 #[command(next_help_heading = "CPU and memory")]
@@ -158,7 +156,7 @@ impl PlacementArgs {
 
     /// API fields that these arguments set.
     pub(crate) fn specified_fields(&self) -> Vec<String> {
-        let message = [
+        let fields = [
             ("performance", self.performance.is_some()),
             ("preference", self.preference.is_some()),
             ("tuning", self.tuning.to_tuning() != Tuning::default()),
@@ -172,7 +170,7 @@ impl PlacementArgs {
             ("rules.spread", !self.spread.is_empty()),
             ("rules.priority", self.priority.is_some()),
         ];
-        message.into_iter().filter(|(_, message)| *message).map(|(field, _)| field.to_owned()).collect()
+        fields.into_iter().filter(|(_, is_given)| *is_given).map(|(field, _)| field.to_owned()).collect()
     }
 }
 
@@ -270,7 +268,7 @@ fn parse_spread(text: &str) -> Result<SpreadSpec, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::rule_lines;
+    use berth_view::spec::rule_lines;
     use clap::Parser;
 
     #[derive(Parser, Debug)]

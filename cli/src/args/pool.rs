@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use berth_model::Bytes;
+use berth_view::spec::POOL_KINDS;
 use clap::{ArgAction, Args, Subcommand};
 
 use super::ObjectArgs;
 use super::volume::IoLimitArgs;
-use crate::view::pool::POOL_KINDS;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {

@@ -3,6 +3,7 @@
 use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::account_service_client::AccountServiceClient;
+use berth_view::{AccountView, ListView, RoleView, WhoAmIView};
 
 use super::token::Joiner;
 use super::{Session, WriteOptions, require_field};
@@ -12,7 +13,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{AccountView, ListView, RoleView, WhoAmIView};
 
 pub(super) fn service_client(channel: Channel) -> AccountServiceClient<Channel> {
     AccountServiceClient::new(channel)

@@ -1,6 +1,7 @@
 //! `berth audit`.
 
 use berth_proto::v1;
+use berth_view::{AccessView, ChainView, ChangeView};
 
 use super::Session;
 use super::history::{self, service_client};
@@ -9,7 +10,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{AccessView, ChainView, ChangeView};
 
 /// Changes per request during an export.
 const PAGE_SIZE: u32 = 1000;

@@ -1,6 +1,7 @@
 //! `berth authority`.
 
 use berth_proto::v1;
+use berth_view::AuthorityStatusView;
 
 use super::token::service_client;
 use super::{Session, WriteOptions, require_field};
@@ -9,7 +10,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::AuthorityStatusView;
 
 /// Runs the command, and prints the resulting state of the authority.
 pub(super) async fn run(mut session: Session<'_>, verb: AuthorityVerb) -> Result<ExitStatus, Failure> {

@@ -3,6 +3,8 @@
 use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::placement_service_client::PlacementServiceClient;
+use berth_view::ListView;
+use berth_view::capacity::{CapacityView, ProposalView, SurvivalView};
 
 use super::Session;
 use crate::args::Output;
@@ -11,8 +13,6 @@ use crate::client::{MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::ListView;
-use crate::view::capacity::{CapacityView, ProposalView, SurvivalView};
 
 pub(super) fn service_client(channel: Channel) -> PlacementServiceClient<Channel> {
     PlacementServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)

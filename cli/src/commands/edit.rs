@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_proto::v1;
+use berth_view::{AccountView, ProjectView, RoleView, VolumeView};
 use serde_json::Value;
 
 use super::apply::{self, Change, Options};
@@ -14,7 +15,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::manifest::{self, yaml};
-use crate::view::{AccountView, ProjectView, RoleView, VolumeView};
 
 const HEADER: &str = "\
 # Save this file and close the editor to apply your changes. Without changes, nothing happens.

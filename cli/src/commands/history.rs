@@ -4,6 +4,11 @@ use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::get_at_revision_response::Object;
 use berth_proto::v1::history_service_client::HistoryServiceClient;
+use berth_view::{
+    AccountView, AuthorityView, ChangeView, HistoryView, HostView, ImageView, InstanceTypeView, JobView, NetworkView,
+    PoolView, PreferenceView, ProjectView, RoleView, SecretView, SnapshotView, StorageClassView, TokenView, VmView,
+    VolumeView,
+};
 
 use super::{Session, require_field};
 use crate::args::{ChangeArgs, HistoryArgs};
@@ -11,11 +16,6 @@ use crate::client::{MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{
-    AccountView, AuthorityView, ChangeView, HistoryView, HostView, ImageView, InstanceTypeView, JobView, NetworkView,
-    PoolView, PreferenceView, ProjectView, RoleView, SecretView, SnapshotView, StorageClassView, TokenView, VmView,
-    VolumeView,
-};
 
 pub(super) fn service_client(channel: Channel) -> HistoryServiceClient<Channel> {
     HistoryServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
@@ -134,7 +134,7 @@ pub(super) async fn show_at_revision(
             session.print(&snapshot, |style| render::snapshot::show(&snapshot, style))?;
         }
         Object::NetworkObject(object) => {
-            let object = crate::view::network_object::NetworkObjectView::from(object);
+            let object = berth_view::network_object::NetworkObjectView::from(object);
             session.print(&object, |style| render::network_object::show(&object, style))?;
         }
         Object::Job(job) => {

@@ -3,6 +3,7 @@
 use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::network_service_client::NetworkServiceClient;
+use berth_view::{ListView, NetworkView};
 
 use super::{Session, WriteOptions, network_object, require_field};
 use crate::args::Output;
@@ -11,7 +12,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{ListView, NetworkView};
 
 /// Networks per request.
 const PAGE_SIZE: u32 = 500;

@@ -9,6 +9,8 @@ use berth_proto::v1;
 use berth_proto::v1::NetworkObjectKind;
 use berth_proto::v1::network_object_service_client::NetworkObjectServiceClient;
 use berth_proto::v1::network_object_spec::Kind;
+use berth_view::ListView;
+use berth_view::network_object::{NetworkObjectView, TraceView, kind_name};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
@@ -22,8 +24,6 @@ use crate::client::{Channel, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::ListView;
-use crate::view::network_object::{NetworkObjectView, TraceView, kind_name};
 
 /// Hosts get changes at most once a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use berth_proto::v1;
 use berth_proto::v1::pool_service_client::PoolServiceClient;
+use berth_view::pool::PoolSpecView;
+use berth_view::{ListView, PoolView};
 use tokio::time::Instant;
 
 use super::request::{none_if_rejected, object_write, plain_write, qualified_secret, send};
@@ -14,8 +16,6 @@ use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::pool::PoolSpecView;
-use crate::view::{ListView, PoolView};
 
 /// Hosts check a new pool within a few seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use berth_model::Name;
 use berth_pki::Token;
+use berth_view::API_VERSION;
 use serde::Serialize;
 
 use crate::args::Global;
@@ -13,7 +14,6 @@ use crate::failure::Failure;
 use crate::preflight::{self, Cluster, Finding, Verdict};
 use crate::printer::Printer;
 use crate::render::{self, Style};
-use crate::view::API_VERSION;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -3,6 +3,7 @@
 use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::project_service_client::ProjectServiceClient;
+use berth_view::{ListView, ProjectView};
 
 use super::{Session, WriteOptions, require_field};
 use crate::args::project::{QuotaLimit, Verb};
@@ -11,7 +12,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{ListView, ProjectView};
 
 pub(super) fn service_client(channel: Channel) -> ProjectServiceClient<Channel> {
     ProjectServiceClient::new(channel)

@@ -5,6 +5,7 @@ use std::path::Path;
 use berth_model::secret::Secret;
 use berth_proto::v1;
 use berth_proto::v1::secret_service_client::SecretServiceClient;
+use berth_view::{ListView, SecretView};
 
 use super::{Session, WriteOptions, require_field};
 use crate::args::secret::Verb;
@@ -14,7 +15,6 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::input;
 use crate::render;
-use crate::view::{ListView, SecretView};
 
 /// Secrets per request.
 pub(super) const PAGE_SIZE: u32 = 500;

@@ -1,6 +1,7 @@
 //! `berth storageclass`.
 
 use berth_proto::v1;
+use berth_view::{ListView, StorageClassView};
 
 use super::pool::service_client;
 use super::request::{object_write, plain_write, send};
@@ -10,7 +11,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{ListView, StorageClassView};
 
 pub(super) const CHECK_COMMAND: &str = "berth storageclass list";
 

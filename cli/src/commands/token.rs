@@ -8,6 +8,7 @@ use berth_pki::Token;
 use berth_proto::v1;
 use berth_proto::v1::create_token_request::Purpose;
 use berth_proto::v1::credential_service_client::CredentialServiceClient;
+use berth_view::{ListView, TokenView};
 use serde::Serialize;
 
 use super::{Session, WriteOptions, require_field};
@@ -18,7 +19,6 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 use crate::settings::Settings;
-use crate::view::{ListView, TokenView};
 
 pub(super) fn service_client(channel: Channel) -> CredentialServiceClient<Channel> {
     CredentialServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)

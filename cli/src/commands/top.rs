@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use berth_proto::v1;
+use berth_view::top::CurrentUsageView;
 
 use super::Session;
 use super::usage::{print_silent_hosts, service_client};
@@ -14,7 +15,6 @@ use crate::failure::Failure;
 use crate::render::table::single_line;
 use crate::render::top::Selection;
 use crate::render::{self, Style};
-use crate::view::top::CurrentUsageView;
 
 /// Hosts measure every 10 seconds.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);

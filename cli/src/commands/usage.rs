@@ -5,6 +5,7 @@ use std::time::Duration;
 use berth_model::{Millis, Timestamp};
 use berth_proto::v1;
 use berth_proto::v1::usage_service_client::UsageServiceClient;
+use berth_view::usage::{SilentHostView, UsageHistoryView};
 use jiff::tz::TimeZone;
 
 use super::{Session, now};
@@ -17,7 +18,6 @@ use crate::failure::Failure;
 use crate::render;
 use crate::render::table::single_line;
 use crate::render::usage::Canvas;
-use crate::view::usage::{SilentHostView, UsageHistoryView};
 
 const DEFAULT_RANGE: Millis = Millis::seconds(3600);
 

@@ -17,13 +17,12 @@ mod vm;
 pub(crate) mod yaml;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
-use berth_model::{Bytes, Name, text};
+use berth_model::{Name, text};
 use berth_proto::v1;
-use serde::de::{self, Deserializer, IgnoredAny, Visitor};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::failure::Failure;
 use crate::input;
@@ -280,44 +279,6 @@ fn require_only_vms(source: &str, objects: Vec<Object>) -> Result<Vec<VmManifest
 /// Parses the VMs of a manifest into requests. `project` is the default for documents without one.
 pub(crate) fn parse_vms(source: &str, text: &str, project: &str) -> Result<Vec<v1::CreateVmRequest>, Failure> {
     Ok(require_only_vms(source, parse(source, text)?)?.into_iter().map(|vm| vm.into_request(project)).collect())
-}
-
-/// An amount of bytes, as `256MiB` or as a plain number.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct ByteAmount(pub(crate) Bytes);
-
-impl Serialize for ByteAmount {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for ByteAmount {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct ByteAmountVisitor;
-        impl Visitor<'_> for ByteAmountVisitor {
-            type Value = ByteAmount;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an amount of bytes such as 256MiB")
-            }
-
-            fn visit_u64<E: de::Error>(self, count: u64) -> Result<ByteAmount, E> {
-                Ok(ByteAmount(Bytes(count)))
-            }
-
-            fn visit_i64<E: de::Error>(self, count: i64) -> Result<ByteAmount, E> {
-                u64::try_from(count)
-                    .map(|count| ByteAmount(Bytes(count)))
-                    .map_err(|_| E::custom(format!("{count} is negative")))
-            }
-
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<ByteAmount, E> {
-                text.parse().map(ByteAmount).map_err(E::custom)
-            }
-        }
-        deserializer.deserialize_any(ByteAmountVisitor)
-    }
 }
 
 #[cfg(test)]

@@ -5,13 +5,12 @@ use std::net::IpAddr;
 
 use berth_model::Bytes;
 use berth_model::project::QuotaResource;
+use berth_view::network::ProviderView;
+use berth_view::pool::{PoolSpecView, StorageClassSpecView, StorageClassStatusView};
+use berth_view::spec::{AsText, ByteAmount, GuestSettings, Numa, Pages, Shape, Smt, Tuning};
 use serde::{Deserialize, Serialize};
 
-use super::{ByteAmount, Ignored, Metadata, manifests};
-use crate::guest::GuestSettings;
-use crate::placement::{AsText, Numa, Pages, Shape, Smt, Tuning};
-use crate::view::network::ProviderView;
-use crate::view::pool::{PoolSpecView, StorageClassSpecView, StorageClassStatusView};
+use super::{Ignored, Metadata, manifests};
 
 manifests! {
     /// A project with its quota.

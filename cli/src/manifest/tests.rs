@@ -139,8 +139,8 @@ fn exported_vm_is_a_manifest() {
         }),
         ..v1::Vm::default()
     };
-    let view = crate::view::VmView::from(vm);
-    let list = crate::view::ListView::new("VirtualMachine", 7, vec![view.clone()]);
+    let view = berth_view::VmView::from(vm);
+    let list = berth_view::ListView::new("VirtualMachine", 7, vec![view.clone()]);
     for text in [serde_saphyr::to_string(&view).unwrap(), serde_saphyr::to_string(&list).unwrap()] {
         let vm = require_only_vms("vm.yaml", parse("vm.yaml", &text).unwrap()).unwrap().remove(0);
         assert!(vm.user_data_warning().unwrap().contains("has user data, which is not exported"));

@@ -5,12 +5,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use berth_model::network::MacAddress;
 use berth_model::{Bytes, Name};
 use berth_proto::v1;
+use berth_view::spec::{ByteAmount, Device, GuestSettings, PerformanceTemplate, RulesSpec, Tuning};
 use serde::Deserialize;
 
-use super::{ByteAmount, Ignored, Metadata, manifests};
+use super::{Ignored, Metadata, manifests};
 use crate::cloud_config::syntax_warning;
-use crate::guest::GuestSettings;
-use crate::placement::{Device, PerformanceTemplate, RulesSpec, Tuning};
 
 manifests! {
     /// A VM.

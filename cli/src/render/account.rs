@@ -3,10 +3,10 @@
 use std::time::SystemTime;
 
 use berth_model::Timestamp;
+use berth_view::{AccountView, AuthorityStatusView, AuthorityView, RoleView, TokenView, WhoAmIView};
 
 use super::table::{Cell, Table};
 use super::{Style, fields, format_age, text_or_dash};
-use crate::view::{AccountView, AuthorityStatusView, AuthorityView, RoleView, TokenView, WhoAmIView};
 
 pub(crate) fn list(accounts: &[AccountView], style: Style) -> String {
     if accounts.is_empty() {

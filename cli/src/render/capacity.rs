@@ -2,12 +2,13 @@
 
 use std::fmt::Write as _;
 
-use super::table::{Cell, Table, Tone};
-use super::{Style, fields, indented, text_or_dash};
-use crate::view::capacity::{
+use berth_view::capacity::{
     CapacityView, ExplanationView, HostCapacityView, HostResultView, NodeCapacityView, ProposalView, SurvivalView,
     ThreadUseView,
 };
+
+use super::table::{Cell, Table, Tone};
+use super::{Style, fields, indented, text_or_dash};
 
 pub(crate) fn explanation(view: &ExplanationView, style: Style) -> String {
     let ExplanationView { vm, placed_on, chosen, looked_at, hosts, smallest_change, .. } = view;

@@ -1,11 +1,11 @@
 //! The cluster as text.
 
 use berth_model::Bytes;
+use berth_view::ClusterView;
+use berth_view::cluster::{MemberView, SnapshotView, WarningView};
 
 use super::table::{Cell, Table, Tone};
 use super::{Style, fields, indented, text_or_dash};
-use crate::view::ClusterView;
-use crate::view::cluster::{MemberView, SnapshotView, WarningView};
 
 pub(crate) fn status(cluster: &ClusterView, style: Style) -> String {
     let mut text = fields(&[

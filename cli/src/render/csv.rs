@@ -1,11 +1,11 @@
 //! CSV of usage: one header line, then one line for each step or VM. Units are in the names of the columns.
 
 use berth_model::Bytes;
+use berth_view::top::CurrentUsageView;
+use berth_view::usage::{FiguresView, UsageHistoryView};
 
 use super::chart::to_float;
 use super::table::single_line;
-use crate::view::top::CurrentUsageView;
-use crate::view::usage::{FiguresView, UsageHistoryView};
 
 /// Name of each figure, in the order of [`fields`].
 const FIGURES: [&str; 10] = [

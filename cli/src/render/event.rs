@@ -1,9 +1,10 @@
 //! Events as text.
 
+use berth_view::event::EventsView;
+
 use super::Style;
 use super::table::{Cell, Table};
 use crate::duration::format_age;
-use crate::view::event::EventsView;
 
 pub(crate) fn list(events: &EventsView, style: Style) -> String {
     let mut text = table(events, style);

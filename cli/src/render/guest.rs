@@ -2,9 +2,10 @@
 
 use std::fmt::Write as _;
 
+use berth_view::guest::{FilesystemView, GuestView, InterfaceView, UserView};
+
 use super::table::{Cell, Table};
 use super::{Style, fields, indented, rounded_size, section, text_or_dash, time_with_age};
-use crate::view::guest::{FilesystemView, GuestView, InterfaceView, UserView};
 
 pub(crate) fn show(guest: &GuestView, style: Style) -> String {
     let GuestView { agent_version, filesystems, users, .. } = guest;

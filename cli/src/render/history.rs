@@ -1,9 +1,10 @@
 //! Changes as text.
 
+use berth_view::{AccessView, ChainView, ChangeView, HistoryView};
+
 use super::table::{Cell, Table};
 use super::{Style, text_or_dash};
 use crate::duration::format_age;
-use crate::view::{AccessView, ChainView, ChangeView, HistoryView};
 
 pub(crate) fn list(history: &HistoryView, style: Style) -> String {
     if history.items.is_empty() {

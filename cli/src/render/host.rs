@@ -1,12 +1,13 @@
 //! Hosts as text, with a picture of their threads.
 
+use berth_view::HostView;
+use berth_view::host::{AcceleratorView, HugepagesView, OrphanOnHost, PoolView, ThreadUse, ThreadView};
+
 use super::table::{Cell, Table, Tone};
 use super::{
     Style, conditions, fields, indented, key_value_list, rounded_size, section, short_digest, text_or_dash,
     time_with_age, yes_or_no,
 };
-use crate::view::HostView;
-use crate::view::host::{AcceleratorView, HugepagesView, OrphanOnHost, PoolView, ThreadUse, ThreadView};
 use std::fmt::Write as _;
 
 pub(crate) fn list(hosts: &[HostView], style: Style) -> String {

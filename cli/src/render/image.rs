@@ -1,9 +1,10 @@
 //! Images as text.
 
+use berth_view::ImageView;
+
 use super::table::{Cell, Table, Tone};
 use super::{Style, fields, indented, job, section, text_or_dash, time_with_age};
 use crate::duration::format_age;
-use crate::view::ImageView;
 use std::fmt::Write as _;
 
 pub(crate) fn list(images: &[ImageView], style: Style) -> String {

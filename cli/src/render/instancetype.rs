@@ -1,8 +1,9 @@
 //! Instance types as text.
 
+use berth_view::InstanceTypeView;
+
 use super::table::{Cell, Table};
 use super::{Style, fields, time_with_age, yes_or_no};
-use crate::view::InstanceTypeView;
 
 pub(crate) fn list(types: &[InstanceTypeView], style: Style) -> String {
     if types.is_empty() {

@@ -1,12 +1,12 @@
 //! Jobs as text. Their messages may quote foreign servers and files, so control characters are removed.
 
 use berth_model::Millis;
+use berth_view::JobView;
+use berth_view::job::{ProgressView, ProvenanceView};
 
 use super::table::{Cell, Table, Tone, single_line};
 use super::{Style, data_size, fields, text_or_dash, time_with_age};
 use crate::duration::format_age;
-use crate::view::JobView;
-use crate::view::job::{ProgressView, ProvenanceView};
 
 pub(crate) fn list(jobs: &[JobView], all_projects: bool, style: Style) -> String {
     if jobs.is_empty() {

@@ -30,12 +30,12 @@ pub(crate) mod volume;
 mod tests;
 
 use berth_model::{Bytes, Timestamp};
+use berth_view::ConditionView;
 use serde::Serialize;
 
 use crate::args::Output;
 use crate::duration::format_age;
 use crate::failure::Failure;
-use crate::view::ConditionView;
 use table::{Cell, Table};
 
 #[derive(Clone, Copy, Debug)]

@@ -1,9 +1,10 @@
 //! Networks as text.
 
+use berth_view::NetworkView;
+use berth_view::network::NetworkHostView;
+
 use super::table::{Cell, Table};
 use super::{Style, fields, key_value_list, text_or_dash, time_with_age};
-use crate::view::NetworkView;
-use crate::view::network::NetworkHostView;
 
 /// The project is only shown if the list may contain several.
 pub(crate) fn list(networks: &[NetworkView], all_projects: bool, style: Style) -> String {

@@ -2,11 +2,11 @@
 
 use berth_proto::v1;
 use berth_proto::v1::network_object_spec::Kind;
+use berth_view::network_object::{NetworkObjectView, TraceView};
 
 use super::table::{Cell, Table, Tone};
 use super::{Style, fields, indented, key_value_list, text_or_dash, time_with_age, yes_or_no};
 use crate::policy_rule::rule_text;
-use crate::view::network_object::{NetworkObjectView, TraceView};
 
 /// What distinguishes the kinds: three headings with their values.
 fn summary(object: &NetworkObjectView) -> [(&'static str, String); 3] {

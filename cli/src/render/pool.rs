@@ -1,10 +1,11 @@
 //! Pools and storage classes as text.
 
+use berth_view::pool::{PoolHostView, PoolSpecView, SpaceView};
+use berth_view::spec::ByteAmount;
+use berth_view::{PoolView, StorageClassView};
+
 use super::table::{Cell, Table, Tone, single_line};
 use super::{Style, data_size, fields, indented, text_or_dash, yes_or_no};
-use crate::manifest::ByteAmount;
-use crate::view::pool::{PoolHostView, PoolSpecView, SpaceView};
-use crate::view::{PoolView, StorageClassView};
 
 pub(crate) fn list(pools: &[PoolView], style: Style) -> String {
     let mut table = Table::new(["NAME", "KIND", "HOSTS", "CAPACITY", "FREE", "BOOKED", "LOCATION"]);

@@ -1,9 +1,10 @@
 //! Preferences as text.
 
+use berth_view::spec::tuning_lines;
+use berth_view::{PreferenceSpecView, PreferenceView};
+
 use super::table::{Cell, Table};
 use super::{Style, fields, text_or_dash, yes_or_no};
-use crate::placement::tuning_lines;
-use crate::view::{PreferenceSpecView, PreferenceView};
 
 pub(crate) fn list(preferences: &[PreferenceView], style: Style) -> String {
     if preferences.is_empty() {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use berth_model::project::QuotaResource;
+use berth_view::ProjectView;
 
 use super::table::{Cell, Table};
 use super::{Style, fields, indented, key_value_list, time_with_age};
-use crate::view::ProjectView;
 
 /// Formats an amount in the unit of its resource. An unknown resource stays a plain number.
 fn format_amount(name: &str, amount: u64) -> String {

@@ -1,9 +1,10 @@
 //! Secrets as text.
 
+use berth_view::SecretView;
+
 use super::Style;
 use super::table::{Cell, Table};
 use crate::duration::format_age;
-use crate::view::SecretView;
 
 /// The project is only shown if the list may contain several.
 pub(crate) fn list(secrets: &[SecretView], all_projects: bool, style: Style) -> String {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use berth_model::Bytes;
+use berth_view::SnapshotView;
 
 use super::table::{Cell, Table, Tone, single_line};
 use super::{Style, data_size, fields, indented, job, key_value_list, text_or_dash, time_with_age};
 use crate::duration::format_age;
-use crate::view::SnapshotView;
 
 pub(crate) const fn noun(is_backup: bool) -> &'static str {
     if is_backup { "backup" } else { "snapshot" }

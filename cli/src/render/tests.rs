@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use berth_model::Timestamp;
 use berth_proto::v1;
+use berth_view::cluster::MemberView;
+use berth_view::{ClusterView, HostView, ImageView, InstanceTypeView, ListView, VmView};
 use insta::assert_snapshot;
 
 use super::{Style, cluster, host, image, instancetype, output, vm};
@@ -13,8 +15,6 @@ mod storage;
 mod top;
 mod usage;
 use crate::args::Output;
-use crate::view::cluster::MemberView;
-use crate::view::{ClusterView, HostView, ImageView, InstanceTypeView, ListView, VmView};
 
 const NOW: u64 = 1_795_252_662_000;
 const DIGEST: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";

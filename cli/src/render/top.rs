@@ -3,13 +3,13 @@
 use std::fmt::Write as _;
 
 use berth_model::Bytes;
+use berth_view::top::{CurrentUsageView, HostUsageView, VmUsageView};
+use berth_view::usage::FiguresView;
 
 use super::chart::to_float;
 use super::table::{Cell, Table};
 use super::usage::{format_bytes, format_cpus, format_percent};
 use super::{Style, indented, text_or_dash};
-use crate::view::top::{CurrentUsageView, HostUsageView, VmUsageView};
-use crate::view::usage::FiguresView;
 
 /// Hosts that are listed. More are summed up, because people look for VMs here.
 const MAX_LISTED_HOSTS: usize = 10;

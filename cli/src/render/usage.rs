@@ -1,13 +1,13 @@
 //! Usage of a VM or host over time, as charts.
 
 use berth_model::{Bytes, Millis, Timestamp};
+use berth_view::usage::{FiguresView, StepView, UsageHistoryView};
 use jiff::tz::TimeZone;
 
 use super::chart::{self, Columns, Sample, to_float};
 use super::table::single_line;
 use crate::duration::{format_age, format_exactly};
 use crate::local_time::{format_offset, local, offset_seconds};
-use crate::view::usage::{FiguresView, StepView, UsageHistoryView};
 
 /// Width of charts that are not printed to a terminal.
 const DEFAULT_WIDTH: usize = 80;

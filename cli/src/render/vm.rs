@@ -3,10 +3,10 @@
 use super::table::{Cell, Table, Tone};
 use super::{Style, conditions, fields, indented, key_value_list, section, short_digest, text_or_dash, time_with_age};
 use crate::duration::format_age;
-use crate::placement::{rule_lines, tuning_lines};
-use crate::view::VmView;
-use crate::view::vm::{ObservedView, PagesView, PlacementView, UnplacedView};
 use berth_model::host::ThreadSet;
+use berth_view::VmView;
+use berth_view::spec::{rule_lines, tuning_lines};
+use berth_view::vm::{ObservedView, PagesView, PlacementView, UnplacedView};
 use std::fmt::Write as _;
 
 /// The project is only shown if the list may contain several.
@@ -73,7 +73,7 @@ pub(crate) fn labels_line(vm: &VmView) -> String {
     format!("{} has {}\n", vm.metadata.name, key_value_list(labels))
 }
 
-fn boot_disk(spec: &crate::view::vm::VmSpecView) -> String {
+fn boot_disk(spec: &berth_view::vm::VmSpecView) -> String {
     let class = if spec.storage_class.is_empty() { String::new() } else { format!(", class {}", spec.storage_class) };
     format!("{}{class}{}", spec.disk_size, if spec.keep_disk { ", kept when the VM is deleted" } else { "" })
 }

@@ -1,10 +1,11 @@
 //! Volumes as text.
 
+use berth_view::VolumeView;
+use berth_view::volume::VolumeSpecView;
+
 use super::table::{Cell, Table, Tone};
 use super::{Style, fields, job, key_value_list, short_digest, text_or_dash, time_with_age};
 use crate::duration::format_age;
-use crate::view::VolumeView;
-use crate::view::volume::VolumeSpecView;
 
 /// The project is only shown if the list may contain several.
 pub(crate) fn list(volumes: &[VolumeView], all_projects: bool, style: Style) -> String {

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use berth_proto::v1;
+use berth_view::MetaView;
 use serde::Serialize;
 
 use self::difference::Difference;
@@ -23,7 +24,6 @@ use crate::args::{Apply, Output};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::manifest::{self, Object};
-use crate::view::MetaView;
 use crate::wait::{self, Target};
 
 /// What was done with one object.

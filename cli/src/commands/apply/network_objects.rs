@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use berth_proto::{ConvertError, v1};
+use berth_view::network_object::{kind_name, spec_to_json};
 use serde_json::Value;
 
 use super::difference::Difference;
@@ -16,7 +17,6 @@ use crate::commands::network_object::{self, Spec};
 use crate::commands::request::{none_if_not_found, plain_write};
 use crate::failure::Failure;
 use crate::manifest::{Metadata, NetworkObjectSpec};
-use crate::view::network_object::{kind_name, spec_to_json};
 
 pub(super) async fn apply<S: Spec + Clone>(
     session: &mut Session<'_>,

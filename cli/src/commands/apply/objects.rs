@@ -6,6 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_model::Bytes;
 use berth_proto::v1;
+use berth_view::spec::ByteAmount;
+use berth_view::{AccountView, InstanceTypeView, NetworkView, PreferenceView, ProjectView, RoleView, VolumeView};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -21,10 +23,9 @@ use crate::commands::{
 };
 use crate::failure::Failure;
 use crate::manifest::{
-    AccountManifest, ByteAmount, InstanceTypeManifest, Metadata, NetworkManifest, PreferenceManifest, ProjectManifest,
+    AccountManifest, InstanceTypeManifest, Metadata, NetworkManifest, PreferenceManifest, ProjectManifest,
     RoleManifest, SecretManifest, VolumeManifest,
 };
-use crate::view::{AccountView, InstanceTypeView, NetworkView, PreferenceView, ProjectView, RoleView, VolumeView};
 
 pub(super) fn to_json(value: &impl Serialize) -> Result<Value, Failure> {
     serde_json::to_value(value)

@@ -3,6 +3,7 @@
 use berth_model::Bytes;
 use berth_model::storage::Checksum;
 use berth_proto::v1;
+use berth_view::spec::ByteAmount;
 use serde_json::json;
 
 use super::difference::{Difference, differences};
@@ -13,7 +14,7 @@ use crate::args::job::JobWaitArgs;
 use crate::commands::request::{none_if_not_found, plain_write, qualified_secret};
 use crate::commands::{Session, image, job, pool, storageclass};
 use crate::failure::Failure;
-use crate::manifest::{ByteAmount, ImageManifest, ImageSpec, Metadata, PoolManifest, StorageClassManifest};
+use crate::manifest::{ImageManifest, ImageSpec, Metadata, PoolManifest, StorageClassManifest};
 
 pub(super) async fn apply_pool(
     session: &mut Session<'_>,

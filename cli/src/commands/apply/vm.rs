@@ -1,6 +1,9 @@
 //! Creates and updates VMs.
 
 use berth_proto::v1;
+use berth_view::VmView;
+use berth_view::network::NicView;
+use berth_view::vm::VmSpecView;
 use serde_json::{Value, json};
 
 use super::difference::{Difference, differences};
@@ -13,9 +16,6 @@ use crate::commands::vm::{service_client, update};
 use crate::commands::{Session, WriteOptions, pool, require_field, volume};
 use crate::failure::Failure;
 use crate::manifest::{Metadata, VmManifest};
-use crate::view::VmView;
-use crate::view::network::NicView;
-use crate::view::vm::VmSpecView;
 use crate::wait;
 
 /// Fields of the API that are checked together: if one differs, all that the manifest has are sent.

@@ -1,6 +1,7 @@
 //! `berth cluster status`.
 
 use berth_proto::v1;
+use berth_view::ClusterView;
 
 use super::super::Session;
 use super::fetch_status;
@@ -8,7 +9,6 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 use crate::settings::Settings;
-use crate::view::ClusterView;
 
 /// Always accepts stale data, because this command must also work without a leader.
 pub(super) async fn run(mut session: Session<'_>) -> Result<ExitStatus, Failure> {

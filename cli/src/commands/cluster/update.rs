@@ -8,6 +8,7 @@ use berth_proto::v1;
 use berth_proto::v1::host_service_client::HostServiceClient;
 use berth_proto::v1::install_update_input::Input;
 use berth_proto::v1::system_service_client::SystemServiceClient;
+use berth_view::API_VERSION;
 use serde::Serialize;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
@@ -22,7 +23,6 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::settings::Settings;
-use crate::view::API_VERSION;
 
 /// Size of the parts in which the file is sent.
 const PART_BYTES: usize = 256 << 10;

@@ -1,6 +1,8 @@
 //! `berth host capacity`.
 
 use berth_proto::v1;
+use berth_view::ListView;
+use berth_view::capacity::HostCapacityView;
 
 use super::super::capacity::service_client;
 use super::super::{Session, require_field};
@@ -9,8 +11,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::ListView;
-use crate::view::capacity::HostCapacityView;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, name: Option<String>) -> Result<ExitStatus, Failure> {
     let one = name.is_some();

@@ -1,6 +1,7 @@
 //! `berth host list`.
 
 use berth_proto::v1;
+use berth_view::{HostView, ListView};
 
 use super::super::Session;
 use super::service_client;
@@ -9,7 +10,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{HostView, ListView};
 
 /// Hosts per request. Each may have hundreds of threads.
 const PAGE_SIZE: u32 = 100;

@@ -1,6 +1,8 @@
 //! `berth host orphans` and `berth host remove-orphan`.
 
 use berth_proto::v1;
+use berth_view::ListView;
+use berth_view::host::OrphanOnHost;
 use serde::Serialize;
 
 use super::super::{Session, WriteOptions};
@@ -9,8 +11,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::ListView;
-use crate::view::host::OrphanOnHost;
 
 /// Returns the orphans of all hosts, and the revision of the answer.
 pub(in crate::commands) async fn list_all_orphans(

@@ -1,6 +1,7 @@
 //! `berth host show`.
 
 use berth_proto::v1;
+use berth_view::HostView;
 
 use super::super::{Session, require_field};
 use super::service_client;
@@ -8,7 +9,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::HostView;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, name: String) -> Result<ExitStatus, Failure> {
     let request = v1::GetHostRequest { consistency: session.consistency(), name };

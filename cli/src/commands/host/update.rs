@@ -2,6 +2,7 @@
 
 use berth_model::placement::TaintEffect;
 use berth_proto::v1;
+use berth_view::HostView;
 
 use super::super::{Session, WriteOptions, require_field};
 use super::service_client;
@@ -11,7 +12,6 @@ use crate::args::vm::LabelChange;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::HostView;
 
 pub(in crate::commands) async fn run(session: Session<'_>, update: Update) -> Result<ExitStatus, Failure> {
     let Update { host, labels, zone, rack, groups, taints, cpu_overcommit, memory_overcommit } = update;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use berth_model::image::ImageSpec;
 use berth_proto::v1;
+use berth_view::{ImageView, JobView};
 use tokio::time::{Instant, sleep};
 
 use super::file::ImageFile;
@@ -19,7 +20,6 @@ use crate::commands::{Session, host, job, require_field};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{ImageView, JobView};
 
 /// A host that has just joined reports within this time.
 const FIRST_HOST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,6 +1,7 @@
 //! `berth image list`.
 
 use berth_proto::v1;
+use berth_view::{ImageView, ListView};
 
 use super::super::Session;
 use super::service_client;
@@ -9,7 +10,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{ImageView, ListView};
 
 /// Images per request.
 const PAGE_SIZE: u32 = 200;

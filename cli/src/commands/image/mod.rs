@@ -9,12 +9,12 @@ mod upload;
 
 use berth_proto::v1;
 use berth_proto::v1::image_service_client::ImageServiceClient;
+use berth_view::ImageView;
 
 use super::request::send;
 use super::{Session, require_field};
 use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
 use crate::failure::Failure;
-use crate::view::ImageView;
 
 pub(super) fn service_client(channel: Channel) -> ImageServiceClient<Channel> {
     ImageServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)

@@ -1,6 +1,7 @@
 //! Sends a file to the host of an import. The host says where to continue, so an upload resumes after any interruption.
 
 use berth_proto::v1;
+use berth_view::JobView;
 
 use super::file::ImageFile;
 use super::service_client;
@@ -10,7 +11,6 @@ use crate::commands::job::wait::poll;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::progress::{Progress, Transfer};
-use crate::view::JobView;
 
 /// Returns when the host has the whole file, or the job has ended.
 pub(super) async fn run(session: &mut Session<'_>, job: &JobView, file: &ImageFile) -> Result<(), Failure> {

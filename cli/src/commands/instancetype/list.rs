@@ -1,6 +1,7 @@
 //! `berth instancetype list`.
 
 use berth_proto::v1;
+use berth_view::{InstanceTypeView, ListView};
 
 use super::super::Session;
 use super::service_client;
@@ -8,7 +9,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{InstanceTypeView, ListView};
 
 pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
     let request = v1::ListInstanceTypesRequest { consistency: session.consistency() };

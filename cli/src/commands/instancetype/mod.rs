@@ -6,6 +6,7 @@ use crate::client::Channel;
 use berth_model::Bytes;
 use berth_proto::v1;
 use berth_proto::v1::instance_type_service_client::InstanceTypeServiceClient;
+use berth_view::InstanceTypeView;
 
 use super::{Session, WriteOptions, require_field};
 use crate::args::Output;
@@ -14,7 +15,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::InstanceTypeView;
 
 pub(super) fn service_client(channel: Channel) -> InstanceTypeServiceClient<Channel> {
     InstanceTypeServiceClient::new(channel)

@@ -4,6 +4,7 @@ pub(super) mod wait;
 
 use berth_proto::v1;
 use berth_proto::v1::job_service_client::JobServiceClient;
+use berth_view::{JobView, ListView};
 
 use super::request::{command_in, plain_write, send};
 use super::{Session, require_field};
@@ -13,7 +14,6 @@ use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{JobView, ListView};
 
 /// Number of jobs per request.
 const PAGE_SIZE: u32 = 500;

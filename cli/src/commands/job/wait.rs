@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use berth_proto::v1;
+use berth_view::{JobView, MetaView};
 use tokio::time::Instant;
 
 use super::{from_answer, get, service_client};
@@ -14,7 +15,6 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::render::table::single_line;
-use crate::view::{JobView, MetaView};
 
 /// How often progress is read. The end of a job is reported at once.
 const PROGRESS_INTERVAL_MS: u32 = 1000;

@@ -3,6 +3,7 @@
 use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::preference_service_client::PreferenceServiceClient;
+use berth_view::{ListView, PreferenceView};
 
 use super::{Session, WriteOptions, require_field};
 use crate::args::Output;
@@ -12,7 +13,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{ListView, PreferenceView};
 
 pub(super) fn service_client(channel: Channel) -> PreferenceServiceClient<Channel> {
     PreferenceServiceClient::new(channel)

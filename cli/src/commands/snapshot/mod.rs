@@ -4,6 +4,7 @@ mod export;
 
 use berth_proto::v1;
 use berth_proto::v1::snapshot_service_client::SnapshotServiceClient;
+use berth_view::{ListView, SnapshotView};
 
 use super::confirm::{can_ask, confirm};
 use super::request::{command_in, object_write, plain_write, send};
@@ -17,7 +18,6 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 use crate::render::snapshot::{consistency, noun, stored_size, title};
-use crate::view::{ListView, SnapshotView};
 
 /// Number of snapshots per request.
 const PAGE_SIZE: u32 = 500;

@@ -2,13 +2,13 @@
 
 use berth_proto::v1;
 use berth_proto::v1::host_service_client::HostServiceClient;
+use berth_view::VmView;
 
 use super::super::{Session, WriteOptions, host, require_field};
 use super::{print_changed, service_client};
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::VmView;
 
 /// Finds the host that lists the orphan, and adopts it as a VM.
 pub(in crate::commands) async fn run(

@@ -6,6 +6,7 @@ use std::time::Duration;
 use berth_proto::v1;
 use berth_proto::v1::operate_response::Result as Done;
 use berth_proto::v1::operation::Operation;
+use berth_view::guest::GuestView;
 
 use super::super::Session;
 use crate::args::access::{Agent, AgentVerb, Screenshot};
@@ -13,7 +14,6 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::input;
 use crate::render;
-use crate::view::guest::GuestView;
 
 /// Maximum size in bytes of the standard input for a program in a guest.
 const MAX_INPUT_BYTES: u64 = 64 << 10;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use berth_proto::v1;
+use berth_view::MetaView;
 
 use super::create::{creation_goal, print_warnings};
 use super::{service_client, status_line, wait_for_effect};
@@ -11,7 +12,6 @@ use crate::commands::request::{plain_write, send};
 use crate::commands::{Session, job, require_field};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::MetaView;
 use crate::{render, wait};
 
 /// Default time to wait for a VM after its disks are copied; the same as for `berth vm create`.

@@ -5,6 +5,8 @@ use std::path::Path;
 use berth_model::Meta;
 use berth_model::vm::VmSpec;
 use berth_proto::v1;
+use berth_view::capacity::ExplanationView;
+use berth_view::{ListView, MetaView, VmView};
 use tokio::time::Instant;
 
 use super::super::{Session, WriteOptions, capacity, job, pool, require_field};
@@ -18,8 +20,6 @@ use crate::failure::Failure;
 use crate::input;
 use crate::manifest::{self, VmManifest};
 use crate::render;
-use crate::view::capacity::ExplanationView;
-use crate::view::{ListView, MetaView, VmView};
 use crate::wait::{self, Goal};
 
 /// Builds the requests from the arguments or the manifest. Also returns warnings about them.

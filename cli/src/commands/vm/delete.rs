@@ -1,6 +1,7 @@
 //! `berth vm delete`.
 
 use berth_proto::v1;
+use berth_view::MetaView;
 
 use super::super::confirm::{can_ask, confirm};
 use super::super::{Session, WriteOptions, volume};
@@ -9,7 +10,6 @@ use crate::args::Output;
 use crate::args::vm::DeleteArgs;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::MetaView;
 use crate::wait::Goal;
 
 /// Waits until the host has reported the VM gone.

@@ -1,6 +1,7 @@
 //! `berth vm disk`.
 
 use berth_proto::v1;
+use berth_view::VmView;
 
 use super::super::{Session, WriteOptions, require_field};
 use super::{service_client, wait_for_effect};
@@ -8,7 +9,6 @@ use crate::args::vm::WaitArgs;
 use crate::args::volume::{Attach, Detach, DiskVerb};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::VmView;
 use crate::wait::{self, Goal};
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, verb: DiskVerb) -> Result<ExitStatus, Failure> {

@@ -1,13 +1,13 @@
 //! `berth vm events`.
 
 use berth_proto::v1;
+use berth_view::event::EventsView;
 
 use super::super::{Session, history};
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::event::EventsView;
 
 pub(in crate::commands) async fn request_events(
     session: &mut Session<'_>,

@@ -1,6 +1,8 @@
 //! `berth vm explain`.
 
 use berth_proto::v1;
+use berth_view::VmView;
+use berth_view::capacity::ExplanationView;
 
 use super::super::{Session, require_field};
 use super::service_client;
@@ -8,8 +10,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::VmView;
-use crate::view::capacity::ExplanationView;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, name: String) -> Result<ExitStatus, Failure> {
     let (consistency, project) = (session.consistency(), session.global.project.clone());

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use berth_proto::v1;
 use berth_proto::v1::door::Door;
+use berth_view::VmView;
 use serde::Serialize;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
@@ -22,7 +23,6 @@ use crate::client::{Client, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::stdio;
-use crate::view::VmView;
 
 /// A local listener, and the endpoint of the VM to which it forwards.
 struct Forward {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_proto::v1;
+use berth_view::VmView;
 
 use super::super::{Session, WriteOptions, require_field};
 use super::service_client;
@@ -10,7 +11,6 @@ use crate::args::vm::{Label, LabelChange};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::VmView;
 use crate::wait;
 
 /// Does not wait, because labels take effect immediately.

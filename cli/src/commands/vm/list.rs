@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use berth_proto::v1;
+use berth_view::{ListView, VmView};
 use tonic::Response;
 
 use super::super::request::none_if_rejected;
@@ -14,7 +15,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{ListView, VmView};
 
 /// VMs per request; their data is a few hundred kilobytes.
 const PAGE_SIZE: u32 = 500;

@@ -30,6 +30,7 @@ pub(super) mod watch;
 use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::vm_service_client::VmServiceClient;
+use berth_view::VmView;
 
 use super::{Session, WriteOptions, require_field};
 use crate::args::Output;
@@ -37,7 +38,6 @@ use crate::args::vm::{VmChangeArgs, WaitArgs};
 use crate::client::{MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::VmView;
 use crate::wait::{self, Goal, Target};
 
 pub(super) fn service_client(channel: Channel) -> VmServiceClient<Channel> {

@@ -1,13 +1,13 @@
 //! `berth vm nic`.
 
 use berth_proto::v1;
+use berth_view::VmView;
 
 use super::super::{Session, WriteOptions, network_object, require_field};
 use super::{disk, service_client};
 use crate::args::network::{NicVerb, NicWriteArgs};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::VmView;
 use crate::wait;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, verb: NicVerb) -> Result<ExitStatus, Failure> {

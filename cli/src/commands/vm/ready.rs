@@ -5,6 +5,7 @@ use std::time::Duration;
 use berth_proto::v1;
 use berth_proto::v1::attach_output::Output;
 use berth_proto::v1::door::Door;
+use berth_view::VmView;
 use tokio::time::{Instant, timeout_at};
 
 use super::super::Session;
@@ -12,7 +13,6 @@ use super::{agent, get};
 use crate::args::vm::Readiness;
 use crate::attach;
 use crate::failure::Failure;
-use crate::view::VmView;
 
 /// Pause between two checks of the guest.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,6 +1,7 @@
 //! `berth vm move`.
 
 use berth_proto::v1;
+use berth_view::MetaView;
 
 use super::clone::PLACEMENT_TIMEOUT;
 use super::{get, service_client, status_line};
@@ -10,7 +11,6 @@ use crate::commands::{Session, job, require_field};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::MetaView;
 use crate::wait::{self, Goal, Target};
 
 /// The job ends the old placement, so the next one is on the new host.

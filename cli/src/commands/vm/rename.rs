@@ -1,13 +1,13 @@
 //! `berth vm rename`.
 
 use berth_proto::v1;
+use berth_view::VmView;
 
 use super::super::{Session, WriteOptions, require_field};
 use super::service_client;
 use crate::args::vm::Rename;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::VmView;
 use crate::wait;
 
 pub(in crate::commands) async fn run(mut session: Session<'_>, rename: Rename) -> Result<ExitStatus, Failure> {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use berth_view::VmView;
+use berth_view::guest::GuestView;
 use serde::Serialize;
 
 use super::super::{Session, volume};
@@ -10,8 +12,6 @@ use crate::args::Output;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::VmView;
-use crate::view::guest::GuestView;
 
 /// Time that the guest has to report about itself. After that, the VM is shown without it.
 const GUEST_INFO_TIMEOUT: Duration = Duration::from_secs(3);

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use berth_proto::v1;
+use berth_view::VmView;
+use berth_view::vm::VmSpecView;
 
 use super::super::{Session, WriteOptions, require_field};
 use super::{get, service_client, start, stop, wait_for_effect};
@@ -11,8 +13,6 @@ use crate::client::RequestKind;
 use crate::commands::request::none_if_rejected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::VmView;
-use crate::view::vm::VmSpecView;
 use crate::wait::{self, Goal};
 
 /// Builds the new spec, and the list of fields that change.
@@ -144,7 +144,7 @@ pub(in crate::commands) async fn change_spec(
 const FIELDS_OF_SEVERAL_OPTIONS: [&str; 6] = ["performance", "preference", "tuning", "guest", "dns", "rules.affinity"];
 
 /// The earlier values that an update has replaced only because their options belong to one that it named.
-fn unnamed_changes(object: &VmSpecView, before: &VmSpecView, after: &VmSpecView) -> Vec<String> {
+fn unnamed_changes(requested: &VmSpecView, before: &VmSpecView, after: &VmSpecView) -> Vec<String> {
     let mut changes = Vec::new();
     for (option, anti) in [("--near", false), ("--apart", true)] {
         let has_rule =
@@ -153,10 +153,10 @@ fn unnamed_changes(object: &VmSpecView, before: &VmSpecView, after: &VmSpecView)
             changes.push(format!("the rules of {option}"));
         }
     }
-    let [object, before, after] = [object, before, after].map(|spec| serde_json::json!(spec));
+    let [requested, before, after] = [requested, before, after].map(|spec| serde_json::json!(spec));
     for group in ["tuning", "guest", "dns"] {
         for (key, value) in before[group].as_object().into_iter().flatten() {
-            let is_named = !object[group][key].is_null() && object[group][key] != "";
+            let is_named = !requested[group][key].is_null() && requested[group][key] != "";
             // The output leaves out a default policy if it is the only DNS setting.
             let is_default_policy = key == "policy" && value == "network";
             if !is_named && !is_default_policy && after[group][key] != *value {
@@ -182,19 +182,19 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, update: Update) -
     } else {
         None
     };
-    let object = VmSpecView::from(spec.clone());
+    let requested = VmSpecView::from(spec.clone());
     let request = v1::UpdateVmRequest { write: Some(write), project, name, spec: Some(spec), fields: fields.clone() };
     let answer = change_spec(&mut session, &request_kind, request, restart, wait_timeout).await?;
     let vm = VmView::from(require_field(answer.vm, "VM")?);
-    let resets = before.map(|before| unnamed_changes(&object, &before.spec, &vm.spec)).unwrap_or_default();
+    let resets = before.map(|before| unnamed_changes(&requested, &before.spec, &vm.spec)).unwrap_or_default();
     if !resets.is_empty() {
         session
             .printer
             .print_note(&format!("warning: settings that you did not name were reset: {}", resets.join(", ")));
     }
     session.print(&vm, |_| {
-        let says_rules = fields.iter().any(|field| field.starts_with("rules"));
-        let when = if says_rules && vm.status.placement.is_some() {
+        let changes_rules = fields.iter().any(|field| field.starts_with("rules"));
+        let when = if changes_rules && vm.status.placement.is_some() {
             "; the placement rules apply when it is placed again"
         } else {
             ""

@@ -2,6 +2,7 @@
 
 use berth_proto::v1;
 use berth_proto::v1::watch_vms_event::Event;
+use berth_view::VmView;
 use serde::Serialize;
 
 use super::super::Session;
@@ -11,7 +12,6 @@ use crate::args::vm::{List, Watch};
 use crate::client::{AttemptError, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::VmView;
 
 /// Code for a revision that is too old to watch from.
 const COMPACTED_CODE: &str = "BE-5005";

@@ -1,6 +1,7 @@
 //! `berth volume resize`, `limit`, `move`, `protect`, `unprotect` and `delete`.
 
 use berth_proto::v1;
+use berth_view::VolumeView;
 
 use super::super::request::send;
 use super::super::{Session, WriteOptions, job, require_field};
@@ -11,7 +12,6 @@ use crate::args::volume::VolumeWriteArgs;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::VolumeView;
 
 /// Changes the size or the limits of a volume.
 pub(super) async fn update(

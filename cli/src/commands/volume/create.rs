@@ -1,6 +1,7 @@
 //! `berth volume create`.
 
 use berth_proto::v1;
+use berth_view::{JobView, VolumeView};
 
 use super::super::{Session, WriteOptions, job, pool, require_field};
 use super::{check_command, read, service_client};
@@ -8,7 +9,6 @@ use crate::args::volume::Create;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{JobView, VolumeView};
 
 pub(super) async fn run(mut session: Session<'_>, create: Create) -> Result<ExitStatus, Failure> {
     let Create { name, size, image, from_volume, from_snapshot, class, limits, labels, request_id, waiting } = create;

@@ -1,6 +1,7 @@
 //! `berth volume list` and `berth volume show`.
 
 use berth_proto::v1;
+use berth_view::{ListView, VolumeView};
 
 use super::super::request::{none_if_rejected, send};
 use super::super::{Session, require_field};
@@ -10,7 +11,6 @@ use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
-use crate::view::{ListView, VolumeView};
 
 /// Volumes per request.
 const PAGE_SIZE: u32 = 500;

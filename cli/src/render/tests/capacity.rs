@@ -1,12 +1,12 @@
 //! Snapshots of capacity, preferences and changes of hosts.
 
 use berth_proto::v1;
+use berth_view::capacity::{CapacityView, ExplanationView, HostCapacityView, ProposalView, SurvivalView};
+use berth_view::{HostView, PreferenceView, VmView};
 use insta::assert_snapshot;
 
 use super::{meta, one_host, running_vm, style};
 use crate::render::{capacity, host, preference, vm};
-use crate::view::capacity::{CapacityView, ExplanationView, HostCapacityView, ProposalView, SurvivalView};
-use crate::view::{HostView, PreferenceView, VmView};
 
 fn accepted_host(name: &str, score: [(&str, i64); 3]) -> v1::HostVerdict {
     let score = score.map(|(name, value)| v1::ScoreField { name: name.into(), value });

@@ -1,11 +1,11 @@
 //! Jobs, imports, pools, volumes and snapshots.
 
 use berth_proto::v1;
+use berth_view::{ImageView, PoolView, SnapshotView};
 use insta::assert_snapshot;
 
 use super::{meta, style};
 use crate::render::{image, job, pool, snapshot, volume};
-use crate::view::{ImageView, PoolView, SnapshotView};
 
 fn reflink() -> v1::Provenance {
     v1::Provenance { method: "reflink".into(), reason: "same file system".into() }

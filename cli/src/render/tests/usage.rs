@@ -1,12 +1,12 @@
 //! Usage over time: charts, CSV and JSON.
 
 use berth_proto::v1;
+use berth_view::usage::UsageHistoryView;
 use insta::assert_snapshot;
 use jiff::tz::TimeZone;
 use proptest::prelude::*;
 
 use crate::render::usage::{Canvas, history};
-use crate::view::usage::UsageHistoryView;
 
 const MINUTE: u64 = 60_000;
 /// 2026-12-22 13:00 in Central Europe.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use berth_proto::v1;
+use berth_view::cluster::MemberView;
 use tokio::time::Instant;
 
 use super::super::super::{Session, require_field, token};
@@ -11,7 +12,6 @@ use super::{fetch_status, find_member, membership_change_kind, service_client, u
 use crate::args::cluster::{Add, MemberWaitArgs};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::cluster::MemberView;
 
 /// Interval at which the progress of a learner is checked.
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -7,6 +7,8 @@ mod replace;
 
 use berth_proto::v1;
 use berth_proto::v1::cluster_service_client::ClusterServiceClient;
+use berth_view::ListView;
+use berth_view::cluster::MemberView;
 
 use super::super::{Session, require_field};
 use super::{fetch_status, find_member, membership_change_kind};
@@ -17,8 +19,6 @@ use crate::failure::Failure;
 use crate::managed_config::ManagedConfig;
 use crate::render;
 use crate::settings;
-use crate::view::ListView;
-use crate::view::cluster::MemberView;
 
 pub(super) async fn run(session: Session<'_>, verb: MemberVerb) -> Result<ExitStatus, Failure> {
     match verb {

@@ -1,6 +1,7 @@
 //! `berth cluster member replace`.
 
 use berth_proto::v1;
+use berth_view::cluster::MemberView;
 
 use super::super::super::confirm::confirm;
 use super::super::super::{Session, require_field};
@@ -10,7 +11,6 @@ use super::{fetch_status, find_member, membership_change_kind, service_client, u
 use crate::args::cluster::Replace;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::view::cluster::MemberView;
 
 /// Registers the new member, and waits until the leader has replaced the dead one with it.
 pub(super) async fn run(mut session: Session<'_>, replace: Replace) -> Result<ExitStatus, Failure> {

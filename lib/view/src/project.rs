@@ -9,14 +9,14 @@ use super::{API_VERSION, MetaView};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ProjectView {
+pub struct ProjectView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
+    pub metadata: MetaView,
     /// Limits by resource, in its unit.
-    pub(crate) quota: BTreeMap<String, u64>,
+    pub quota: BTreeMap<String, u64>,
     /// Usage by resource, in its unit.
-    pub(crate) usage: BTreeMap<String, u64>,
+    pub usage: BTreeMap<String, u64>,
 }
 
 impl From<v1::Project> for ProjectView {

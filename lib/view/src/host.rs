@@ -15,108 +15,108 @@ use super::{
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HostView {
+pub struct HostView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: HostSpecView,
-    pub(crate) status: HostStatusView,
+    pub metadata: MetaView,
+    pub spec: HostSpecView,
+    pub status: HostStatusView,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HostSpecView {
-    pub(crate) cordoned: bool,
+pub struct HostSpecView {
+    pub cordoned: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) zone: String,
+    pub zone: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) rack: String,
+    pub rack: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) groups: Vec<String>,
+    pub groups: Vec<String>,
     /// In the form `key=value:effect`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) taints: Vec<String>,
-    pub(crate) cpu_overcommit_percent: u32,
-    pub(crate) memory_overcommit_percent: u32,
+    pub taints: Vec<String>,
+    pub cpu_overcommit_percent: u32,
+    pub memory_overcommit_percent: u32,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HostStatusView {
-    pub(crate) liveness: String,
+pub struct HostStatusView {
+    pub liveness: String,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) liveness_since: Timestamp,
-    pub(crate) address: String,
-    pub(crate) boot: String,
-    pub(crate) vms: u32,
-    pub(crate) accelerator: AcceleratorView,
-    pub(crate) versions: Vec<String>,
+    pub liveness_since: Timestamp,
+    pub address: String,
+    pub boot: String,
+    pub vms: u32,
+    pub accelerator: AcceleratorView,
+    pub versions: Vec<String>,
     /// Guest features that not every host supports: UEFI, Secure Boot, TPM.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) guest_support: Vec<&'static str>,
-    pub(crate) shared_machine: bool,
-    pub(crate) reserve: String,
-    pub(crate) threads: Vec<ThreadView>,
-    pub(crate) hugepages: Vec<HugepagesView>,
-    pub(crate) ordinary_memory: OrdinaryMemoryView,
-    pub(crate) pool: PoolView,
+    pub guest_support: Vec<&'static str>,
+    pub shared_machine: bool,
+    pub reserve: String,
+    pub threads: Vec<ThreadView>,
+    pub hugepages: Vec<HugepagesView>,
+    pub ordinary_memory: OrdinaryMemoryView,
+    pub pool: PoolView,
     /// Thousandths of a CPU thread.
-    pub(crate) shared_cpu_booked: u64,
+    pub shared_cpu_booked: u64,
     /// Thousandths of a CPU thread.
-    pub(crate) shared_cpu_total: u64,
+    pub shared_cpu_total: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) devices: Vec<DeviceView>,
-    pub(crate) images: Vec<HostImageView>,
-    pub(crate) orphans: Vec<OrphanView>,
+    pub devices: Vec<DeviceView>,
+    pub images: Vec<HostImageView>,
+    pub orphans: Vec<OrphanView>,
     /// Placements that were ended without a report of this host.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) evictions: Vec<EvictionView>,
-    pub(crate) conditions: Vec<ConditionView>,
+    pub evictions: Vec<EvictionView>,
+    pub conditions: Vec<ConditionView>,
 }
 
 /// A PCI device that VMs can use.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct DeviceView {
-    pub(crate) address: String,
-    pub(crate) kind: String,
+pub struct DeviceView {
+    pub address: String,
+    pub kind: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) node: Option<u32>,
+    pub node: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) iommu_group: Option<u32>,
+    pub iommu_group: Option<u32>,
     /// Address of the physical function, if this is a virtual function.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) physical: String,
+    pub physical: String,
     /// VM that uses the device, as `project/name`; empty if it is free.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) vm: String,
+    pub vm: String,
 }
 
 /// A placement that was ended without a report of the host, because an operator confirmed that it is dead.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct EvictionView {
-    pub(crate) vm: String,
+pub struct EvictionView {
+    pub vm: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) called: String,
-    pub(crate) epoch: u64,
-    pub(crate) threads: String,
-    pub(crate) with_disk: bool,
+    pub called: String,
+    pub epoch: u64,
+    pub threads: String,
+    pub with_disk: bool,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AcceleratorView {
-    pub(crate) name: String,
+pub struct AcceleratorView {
+    pub name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) failed_step: Option<String>,
+    pub failed_step: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) detail: Option<String>,
+    pub detail: Option<String>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", tag = "use")]
-pub(crate) enum ThreadUse {
+pub enum ThreadUse {
     /// Booked for a virtual CPU.
     Booked {
         /// `project/name`.
@@ -137,45 +137,45 @@ pub(crate) enum ThreadUse {
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ThreadView {
-    pub(crate) id: u32,
-    pub(crate) core: u32,
-    pub(crate) socket: u32,
-    pub(crate) node: u32,
+pub struct ThreadView {
+    pub id: u32,
+    pub core: u32,
+    pub socket: u32,
+    pub node: u32,
     #[serde(flatten)]
-    pub(crate) used: ThreadUse,
+    pub used: ThreadUse,
 }
 
 /// Hugepages of one size on one NUMA node.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HugepagesView {
-    pub(crate) node: u32,
-    pub(crate) page_size: String,
-    pub(crate) total: u64,
-    pub(crate) booked: u64,
+pub struct HugepagesView {
+    pub node: u32,
+    pub page_size: String,
+    pub total: u64,
+    pub booked: u64,
 }
 
 /// Memory that is not hugepages.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct OrdinaryMemoryView {
+pub struct OrdinaryMemoryView {
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) total: Bytes,
+    pub total: Bytes,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) booked: Bytes,
+    pub booked: Bytes,
 }
 
 /// Storage for volumes.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PoolView {
+pub struct PoolView {
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) capacity: Bytes,
+    pub capacity: Bytes,
     /// Sum of the sizes of the volumes.
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) booked: Bytes,
+    pub booked: Bytes,
     /// Free space when the host last checked.
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) free: Bytes,
+    pub free: Bytes,
 }
 
 impl PoolView {
@@ -186,38 +186,38 @@ impl PoolView {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HostImageView {
-    pub(crate) sha256: String,
+pub struct HostImageView {
+    pub sha256: String,
     #[serde(serialize_with = "serialize_optional_bytes", skip_serializing_if = "Option::is_none")]
-    pub(crate) virtual_size: Option<Bytes>,
+    pub virtual_size: Option<Bytes>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) refused: Option<String>,
+    pub refused: Option<String>,
 }
 
 /// A domain that Berth created and the cluster does not know.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct OrphanView {
-    pub(crate) vm: String,
-    pub(crate) called: String,
-    pub(crate) running: bool,
+pub struct OrphanView {
+    pub vm: String,
+    pub called: String,
+    pub running: bool,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct OrphanOnHost {
-    pub(crate) host: String,
-    pub(crate) vm: String,
-    pub(crate) called: String,
-    pub(crate) running: bool,
+pub struct OrphanOnHost {
+    pub host: String,
+    pub vm: String,
+    pub called: String,
+    pub running: bool,
     /// Whether the host still has its spec and resources, so that it can be adopted.
-    pub(crate) adoptable: bool,
-    pub(crate) cpus: u32,
-    pub(crate) memory_bytes: u64,
+    pub adoptable: bool,
+    pub cpus: u32,
+    pub memory_bytes: u64,
 }
 
 impl HostView {
     /// Number of threads: total, reserved for the host, booked, free.
-    pub(crate) fn thread_counts(&self) -> (usize, usize, usize, usize) {
+    pub fn thread_counts(&self) -> (usize, usize, usize, usize) {
         let count = |requested: fn(&ThreadUse) -> bool| {
             self.status.threads.iter().filter(|thread| requested(&thread.used)).count()
         };

@@ -4,25 +4,24 @@ use berth_proto::v1;
 use serde::Serialize;
 
 use super::{API_VERSION, MetaView};
-use crate::guest::GuestSettings;
-use crate::placement::Tuning;
+use crate::spec::{GuestSettings, Tuning};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PreferenceView {
+pub struct PreferenceView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: PreferenceSpecView,
-    pub(crate) built_in: bool,
+    pub metadata: MetaView,
+    pub spec: PreferenceSpecView,
+    pub built_in: bool,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PreferenceSpecView {
+pub struct PreferenceSpecView {
     #[serde(flatten)]
-    pub(crate) tuning: Tuning,
+    pub tuning: Tuning,
     #[serde(skip_serializing_if = "GuestSettings::is_empty")]
-    pub(crate) guest: GuestSettings,
+    pub guest: GuestSettings,
 }
 
 impl From<v1::Preference> for PreferenceView {

@@ -9,40 +9,40 @@ use super::{API_VERSION, MetaView};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct NetworkView {
+pub struct NetworkView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: NetworkSpecView,
-    pub(crate) status: NetworkStatusView,
+    pub metadata: MetaView,
+    pub spec: NetworkSpecView,
+    pub status: NetworkStatusView,
     /// Not in a cluster of release 0.1.
     #[serde(skip)]
-    pub(crate) spans_hosts: bool,
+    pub spans_hosts: bool,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct NetworkSpecView {
-    pub(crate) v4: String,
-    pub(crate) v6: String,
-    pub(crate) dns_upstreams: Vec<String>,
-    pub(crate) dns_search: Vec<String>,
-    pub(crate) mtu: u32,
-    pub(crate) encrypted: bool,
+pub struct NetworkSpecView {
+    pub v4: String,
+    pub v6: String,
+    pub dns_upstreams: Vec<String>,
+    pub dns_search: Vec<String>,
+    pub mtu: u32,
+    pub encrypted: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) provider: Option<ProviderView>,
+    pub provider: Option<ProviderView>,
 }
 
 /// Also a part of manifests.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ProviderView {
+pub struct ProviderView {
     interface: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     vlan: Option<u32>,
-    pub(crate) addressing: String,
+    pub addressing: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(crate) range: String,
+    pub range: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     gateway: String,
 }
@@ -68,26 +68,26 @@ impl fmt::Display for ProviderView {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct NetworkHostView {
-    pub(crate) name: String,
-    pub(crate) nics: u32,
-    pub(crate) load_balancers: Vec<String>,
+pub struct NetworkHostView {
+    pub name: String,
+    pub nics: u32,
+    pub load_balancers: Vec<String>,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) problem: String,
+    pub problem: String,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct NetworkStatusView {
-    pub(crate) number: u32,
-    pub(crate) gateway_v4: String,
-    pub(crate) gateway_v6: String,
-    pub(crate) cards: u32,
-    pub(crate) capacity: u32,
+pub struct NetworkStatusView {
+    pub number: u32,
+    pub gateway_v4: String,
+    pub gateway_v6: String,
+    pub cards: u32,
+    pub capacity: u32,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) hosts: Vec<NetworkHostView>,
+    pub hosts: Vec<NetworkHostView>,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) problem: String,
+    pub problem: String,
 }
 
 impl From<v1::Network> for NetworkView {
@@ -117,13 +117,13 @@ impl From<v1::Network> for NetworkView {
 
 /// A NIC in the spec of a VM.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NicView {
-    pub(crate) network: String,
+pub struct NicView {
+    pub network: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) mac: String,
+    pub mac: String,
     /// Requested address; empty in answers of the cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) ip: String,
+    pub ip: String,
 }
 
 impl From<v1::NicSpec> for NicView {
@@ -135,17 +135,17 @@ impl From<v1::NicSpec> for NicView {
 
 /// DNS settings of a guest.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct GuestDnsView {
-    pub(crate) policy: String,
+pub struct GuestDnsView {
+    pub policy: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) servers: Vec<String>,
+    pub servers: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) search: Vec<String>,
+    pub search: Vec<String>,
 }
 
 impl GuestDnsView {
     /// Whether all settings have their default values.
-    pub(crate) fn is_default(&self) -> bool {
+    pub fn is_default(&self) -> bool {
         matches!(self.policy.as_str(), "" | "network") && self.servers.is_empty() && self.search.is_empty()
     }
 }
@@ -164,13 +164,13 @@ impl From<v1::GuestDns> for GuestDnsView {
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct AddressView {
-    pub(crate) address: String,
-    pub(crate) mac: String,
+pub struct AddressView {
+    pub address: String,
+    pub mac: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) network: String,
+    pub network: String,
     /// How the address is known: `assigned`, `neighbour` or `agent`.
-    pub(crate) sources: Vec<String>,
+    pub sources: Vec<String>,
 }
 
 impl From<v1::GuestAddress> for AddressView {

@@ -8,50 +8,50 @@ use super::{API_VERSION, page_size_name, serialize_bytes, serialize_time};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ExplanationView {
+pub struct ExplanationView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) vm: String,
+    pub vm: String,
     /// Current host; empty if the VM is not placed.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) placed_on: String,
+    pub placed_on: String,
     /// Host that would be chosen now; empty if none fits.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) chosen: String,
-    pub(crate) looked_at: u32,
-    pub(crate) hosts: Vec<HostResultView>,
-    pub(crate) smallest_change: Vec<FieldChangeView>,
-    pub(crate) revision: u64,
+    pub chosen: String,
+    pub looked_at: u32,
+    pub hosts: Vec<HostResultView>,
+    pub smallest_change: Vec<FieldChangeView>,
+    pub revision: u64,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HostResultView {
-    pub(crate) host: String,
-    pub(crate) fits: bool,
+pub struct HostResultView {
+    pub host: String,
+    pub fits: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) rule: String,
+    pub rule: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) why: String,
+    pub why: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) score: Vec<ScoreView>,
+    pub score: Vec<ScoreView>,
 }
 
 /// One value by which hosts are compared; less is better.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ScoreView {
-    pub(crate) name: String,
-    pub(crate) value: i64,
+pub struct ScoreView {
+    pub name: String,
+    pub value: i64,
 }
 
 /// A field of the spec, and how to change it so that the VM fits.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FieldChangeView {
-    pub(crate) field: String,
-    pub(crate) advice: String,
+pub struct FieldChangeView {
+    pub field: String,
+    pub advice: String,
 }
 
 impl ExplanationView {
-    pub(crate) fn new(vm: String, placed_on: String, wire: v1::Explanation, revision: u64) -> Self {
+    pub fn new(vm: String, placed_on: String, wire: v1::Explanation, revision: u64) -> Self {
         let v1::Explanation { looked_at, hosts, chosen, smallest_change } = wire;
         let verdict = |v1::HostVerdict { host, fits, rule, why, score }| HostResultView {
             host,
@@ -79,21 +79,21 @@ impl ExplanationView {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct CapacityView {
+pub struct CapacityView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) count: u64,
+    pub count: u64,
     /// Whether counting stopped at a limit.
-    pub(crate) at_least: bool,
-    pub(crate) hosts: Vec<HostCountView>,
-    pub(crate) refusals: Vec<super::vm::RefusalView>,
-    pub(crate) revision: u64,
+    pub at_least: bool,
+    pub hosts: Vec<HostCountView>,
+    pub refusals: Vec<super::vm::RefusalView>,
+    pub revision: u64,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HostCountView {
-    pub(crate) host: String,
-    pub(crate) count: u64,
+pub struct HostCountView {
+    pub host: String,
+    pub count: u64,
 }
 
 impl From<v1::GetCapacityResponse> for CapacityView {
@@ -116,22 +116,22 @@ impl From<v1::GetCapacityResponse> for CapacityView {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SurvivalView {
+pub struct SurvivalView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) survives: bool,
-    pub(crate) hosts: Vec<HostLossView>,
-    pub(crate) revision: u64,
+    pub survives: bool,
+    pub hosts: Vec<HostLossView>,
+    pub revision: u64,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HostLossView {
-    pub(crate) host: String,
-    pub(crate) vms: u32,
+pub struct HostLossView {
+    pub host: String,
+    pub vms: u32,
     /// VMs that no other host could take.
-    pub(crate) stranded: u32,
+    pub stranded: u32,
     /// The first of these VMs, as `project/name`.
-    pub(crate) first: Vec<String>,
+    pub first: Vec<String>,
 }
 
 impl From<v1::GetSurvivalResponse> for SurvivalView {
@@ -149,14 +149,14 @@ impl From<v1::GetSurvivalResponse> for SurvivalView {
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ProposalView {
-    pub(crate) vm: String,
-    pub(crate) uid: String,
-    pub(crate) from: String,
-    pub(crate) to: String,
-    pub(crate) why: String,
+pub struct ProposalView {
+    pub vm: String,
+    pub uid: String,
+    pub from: String,
+    pub to: String,
+    pub why: String,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) since: Timestamp,
+    pub since: Timestamp,
 }
 
 impl From<v1::Proposal> for ProposalView {
@@ -169,64 +169,64 @@ impl From<v1::Proposal> for ProposalView {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HostCapacityView {
-    pub(crate) host: String,
-    pub(crate) takes: bool,
+pub struct HostCapacityView {
+    pub host: String,
+    pub takes: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) why_not: String,
-    pub(crate) vms: u32,
-    pub(crate) nodes: Vec<NodeCapacityView>,
+    pub why_not: String,
+    pub vms: u32,
+    pub nodes: Vec<NodeCapacityView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) threads: Vec<ThreadUseView>,
+    pub threads: Vec<ThreadUseView>,
     /// Thousandths of a CPU thread.
-    pub(crate) shared_cpu_booked: u64,
+    pub shared_cpu_booked: u64,
     /// Thousandths of a CPU thread.
-    pub(crate) shared_cpu_total: u64,
+    pub shared_cpu_total: u64,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) ordinary_memory_total: Bytes,
+    pub ordinary_memory_total: Bytes,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) ordinary_memory_booked: Bytes,
-    pub(crate) devices_total: u32,
-    pub(crate) devices_booked: u32,
-    pub(crate) scattered_percent: u32,
+    pub ordinary_memory_booked: Bytes,
+    pub devices_total: u32,
+    pub devices_booked: u32,
+    pub scattered_percent: u32,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct NodeCapacityView {
-    pub(crate) node: u32,
-    pub(crate) threads_total: u32,
-    pub(crate) threads_reserved: u32,
-    pub(crate) threads_booked: u32,
-    pub(crate) threads_on_free_cores: u32,
-    pub(crate) pages: Vec<PageCapacityView>,
+pub struct NodeCapacityView {
+    pub node: u32,
+    pub threads_total: u32,
+    pub threads_reserved: u32,
+    pub threads_booked: u32,
+    pub threads_on_free_cores: u32,
+    pub pages: Vec<PageCapacityView>,
 }
 
 impl NodeCapacityView {
     /// Threads that are neither booked nor reserved for the host.
-    pub(crate) const fn threads_free(&self) -> u32 {
+    pub const fn threads_free(&self) -> u32 {
         self.threads_total.saturating_sub(self.threads_reserved).saturating_sub(self.threads_booked)
     }
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PageCapacityView {
-    pub(crate) page_size: String,
-    pub(crate) total: u64,
-    pub(crate) booked: u64,
+pub struct PageCapacityView {
+    pub page_size: String,
+    pub total: u64,
+    pub booked: u64,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ThreadUseView {
-    pub(crate) thread: u32,
-    pub(crate) core: u32,
-    pub(crate) cache: u32,
-    pub(crate) node: u32,
-    pub(crate) socket: u32,
-    pub(crate) role: String,
+pub struct ThreadUseView {
+    pub thread: u32,
+    pub core: u32,
+    pub cache: u32,
+    pub node: u32,
+    pub socket: u32,
+    pub role: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) vm: String,
+    pub vm: String,
 }
 
 impl From<v1::HostRoomInDetail> for HostCapacityView {
@@ -278,7 +278,7 @@ impl From<v1::HostRoomInDetail> for HostCapacityView {
 }
 
 /// The use of a thread, as one word.
-pub(crate) fn thread_role_name(number: i32) -> String {
+pub fn thread_role_name(number: i32) -> String {
     match v1::ThreadRole::try_from(number) {
         Ok(v1::ThreadRole::Unspecified) => "free".into(),
         Ok(v1::ThreadRole::Vcpu) => "vcpu".into(),

@@ -9,30 +9,30 @@ use super::{API_VERSION, serialize_bytes, serialize_optional_bytes, serialize_ti
 /// What was used during an interval. A missing figure is unknown. Amounts of disk and network are per second.
 #[derive(Serialize, Debug, Clone, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct FiguresView {
+pub struct FiguresView {
     /// CPU time per second.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) cpus: Option<f64>,
+    pub cpus: Option<f64>,
     /// Time per second in which CPUs waited for a CPU thread of the host, as a sum over all CPUs.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) cpu_wait: Option<f64>,
+    pub cpu_wait: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "serialize_optional_bytes")]
-    pub(crate) memory_used: Option<Bytes>,
+    pub memory_used: Option<Bytes>,
     /// Memory of the host that QEMU uses, without hugepages.
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "serialize_optional_bytes")]
-    pub(crate) memory_resident: Option<Bytes>,
+    pub memory_resident: Option<Bytes>,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "serialize_optional_bytes")]
-    pub(crate) disk_read_bytes: Option<Bytes>,
+    pub disk_read_bytes: Option<Bytes>,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "serialize_optional_bytes")]
-    pub(crate) disk_written_bytes: Option<Bytes>,
+    pub disk_written_bytes: Option<Bytes>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) disk_reads: Option<f64>,
+    pub disk_reads: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) disk_writes: Option<f64>,
+    pub disk_writes: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "serialize_optional_bytes")]
-    pub(crate) network_received_bytes: Option<Bytes>,
+    pub network_received_bytes: Option<Bytes>,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "serialize_optional_bytes")]
-    pub(crate) network_sent_bytes: Option<Bytes>,
+    pub network_sent_bytes: Option<Bytes>,
 }
 
 impl From<Option<v1::UsageFigures>> for FiguresView {
@@ -70,38 +70,38 @@ const HOST_KIND: &str = "HostUsageHistory";
 /// Usage over time.
 #[derive(Serialize, Debug, Clone, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct UsageHistoryView {
+pub struct UsageHistoryView {
     api_version: &'static str,
     kind: &'static str,
     /// Empty for a host.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) project: String,
-    pub(crate) name: String,
+    pub project: String,
+    pub name: String,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) from: Timestamp,
+    pub from: Timestamp,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) until: Timestamp,
-    pub(crate) step_ms: u64,
-    pub(crate) cpus: u32,
+    pub until: Timestamp,
+    pub step_ms: u64,
+    pub cpus: u32,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) memory: Bytes,
+    pub memory: Bytes,
     /// Missing if there are no figures.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) total: Option<StepView>,
+    pub total: Option<StepView>,
     /// Only steps with figures.
-    pub(crate) steps: Vec<StepView>,
-    pub(crate) silent_hosts: Vec<SilentHostView>,
+    pub steps: Vec<StepView>,
+    pub silent_hosts: Vec<SilentHostView>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct StepView {
+pub struct StepView {
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) start: Timestamp,
+    pub start: Timestamp,
     /// Time within the step for which there are figures.
-    pub(crate) covered_ms: u64,
-    pub(crate) average: FiguresView,
-    pub(crate) peak: FiguresView,
+    pub covered_ms: u64,
+    pub average: FiguresView,
+    pub peak: FiguresView,
 }
 
 impl From<v1::UsagePoint> for StepView {
@@ -113,9 +113,9 @@ impl From<v1::UsagePoint> for StepView {
 
 /// A host whose figures are missing.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SilentHostView {
-    pub(crate) name: String,
-    pub(crate) reason: String,
+pub struct SilentHostView {
+    pub name: String,
+    pub reason: String,
 }
 
 impl From<v1::SilentHost> for SilentHostView {
@@ -125,11 +125,11 @@ impl From<v1::SilentHost> for SilentHostView {
 }
 
 impl UsageHistoryView {
-    pub(crate) fn of_vm(project: String, name: String, wire: v1::UsageHistory) -> Self {
+    pub fn of_vm(project: String, name: String, wire: v1::UsageHistory) -> Self {
         Self::new(VM_KIND, project, name, wire)
     }
 
-    pub(crate) fn of_host(name: String, wire: v1::UsageHistory) -> Self {
+    pub fn of_host(name: String, wire: v1::UsageHistory) -> Self {
         Self::new(HOST_KIND, String::new(), name, wire)
     }
 
@@ -151,7 +151,7 @@ impl UsageHistoryView {
         }
     }
 
-    pub(crate) fn is_of_host(&self) -> bool {
+    pub fn is_of_host(&self) -> bool {
         self.kind == HOST_KIND
     }
 }

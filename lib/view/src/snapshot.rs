@@ -9,55 +9,55 @@ use super::{API_VERSION, MetaView, serialize_bytes};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SnapshotView {
+pub struct SnapshotView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: SnapshotSpecView,
-    pub(crate) status: SnapshotStatusView,
+    pub metadata: MetaView,
+    pub spec: SnapshotSpecView,
+    pub status: SnapshotStatusView,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SnapshotSpecView {
+pub struct SnapshotSpecView {
     /// Empty for a snapshot of one volume.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) vm: String,
-    pub(crate) backup: bool,
+    pub vm: String,
+    pub backup: bool,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SnapshotStatusView {
-    pub(crate) ready: bool,
+pub struct SnapshotStatusView {
+    pub ready: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) consistency: String,
+    pub consistency: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) consistency_reason: String,
-    pub(crate) disks: Vec<SnapshotDiskView>,
+    pub consistency_reason: String,
+    pub disks: Vec<SnapshotDiskView>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SnapshotDiskView {
-    pub(crate) volume: String,
+pub struct SnapshotDiskView {
+    pub volume: String,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) size: Bytes,
-    pub(crate) stored_bytes: u64,
-    pub(crate) pool: String,
+    pub size: Bytes,
+    pub stored_bytes: u64,
+    pub pool: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) host: String,
+    pub host: String,
     #[serde(flatten)]
-    pub(crate) provenance: Option<ProvenanceView>,
+    pub provenance: Option<ProvenanceView>,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) damage: String,
+    pub damage: String,
 }
 
 impl SnapshotStatusView {
-    pub(crate) fn is_damaged(&self) -> bool {
+    pub fn is_damaged(&self) -> bool {
         self.disks.iter().any(|disk| !disk.damage.is_empty())
     }
 
-    pub(crate) fn is_written(&self) -> bool {
+    pub fn is_written(&self) -> bool {
         self.ready || self.is_damaged()
     }
 }

@@ -8,80 +8,80 @@ use super::{API_VERSION, MetaView, enum_name, serialize_optional_time};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct JobView {
+pub struct JobView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: JobSpecView,
-    pub(crate) status: JobStatusView,
+    pub metadata: MetaView,
+    pub spec: JobSpecView,
+    pub status: JobStatusView,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct JobSpecView {
-    pub(crate) description: String,
+pub struct JobSpecView {
+    pub description: String,
     /// Only for an import.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) source: String,
+    pub source: String,
     /// What the source of an import must have.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) checksum: String,
+    pub checksum: String,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct JobStatusView {
-    pub(crate) phase: String,
+pub struct JobStatusView {
+    pub phase: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) host: String,
+    pub host: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) progress: Option<ProgressView>,
+    pub progress: Option<ProgressView>,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) failure: String,
+    pub failure: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) cancelled: bool,
+    pub cancelled: bool,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "serialize_optional_time")]
-    pub(crate) ended_at: Option<Timestamp>,
+    pub ended_at: Option<Timestamp>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) copies: Vec<ProvenanceView>,
+    pub copies: Vec<ProvenanceView>,
     #[serde(flatten)]
-    pub(crate) received: Option<ReceivedFileView>,
+    pub received: Option<ReceivedFileView>,
 }
 
 /// The file of an import, before it was converted.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ReceivedFileView {
+pub struct ReceivedFileView {
     #[serde(rename = "sourceSha256")]
-    pub(crate) sha256: String,
+    pub sha256: String,
     #[serde(rename = "sourceBytes")]
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     #[serde(rename = "sourceFormat")]
-    pub(crate) format: String,
+    pub format: String,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ProgressView {
-    pub(crate) phase: String,
-    pub(crate) done_bytes: u64,
+pub struct ProgressView {
+    pub phase: String,
+    pub done_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) total_bytes: Option<u64>,
-    pub(crate) bytes_per_second: u64,
+    pub total_bytes: Option<u64>,
+    pub bytes_per_second: u64,
 }
 
 /// How a disk got its data.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ProvenanceView {
-    pub(crate) method: String,
+pub struct ProvenanceView {
+    pub method: String,
     #[serde(rename = "methodReason")]
-    pub(crate) reason: String,
+    pub reason: String,
 }
 
 impl JobView {
-    pub(crate) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.status.phase == "Running"
     }
 
-    pub(crate) fn has_succeeded(&self) -> bool {
+    pub fn has_succeeded(&self) -> bool {
         self.status.phase == "Succeeded"
     }
 }

@@ -5,94 +5,91 @@ use berth_proto::v1;
 use serde::{Deserialize, Serialize};
 
 use super::{API_VERSION, MetaView};
-use crate::manifest::ByteAmount;
-
-pub(crate) const POOL_KINDS: [&str; 6] =
-    ["directory", "shared-directory", "lvm-thin", "block", "backup-directory", "s3"];
+use crate::spec::{ByteAmount, POOL_KINDS};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PoolView {
+pub struct PoolView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: PoolSpecView,
-    pub(crate) status: PoolStatusView,
+    pub metadata: MetaView,
+    pub spec: PoolSpecView,
+    pub status: PoolStatusView,
 }
 
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct PoolSpecView {
-    pub(crate) kind: String,
+pub struct PoolSpecView {
+    pub kind: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) path: Option<String>,
+    pub path: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) thin_pool: Option<String>,
+    pub thin_pool: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) devices: Vec<String>,
+    pub devices: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) url: Option<String>,
+    pub url: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) region: Option<String>,
+    pub region: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) secret: Option<String>,
+    pub secret: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) overcommit_percent: Option<u32>,
+    pub overcommit_percent: Option<u32>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PoolStatusView {
-    pub(crate) shared: bool,
-    pub(crate) ready_hosts: u32,
+pub struct PoolStatusView {
+    pub shared: bool,
+    pub ready_hosts: u32,
     #[serde(flatten)]
-    pub(crate) space: Option<SpaceView>,
+    pub space: Option<SpaceView>,
     /// Empty in a list of pools.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) hosts: Vec<PoolHostView>,
+    pub hosts: Vec<PoolHostView>,
 }
 
 #[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SpaceView {
+pub struct SpaceView {
     /// 0 if the store does not report it.
     #[serde(rename = "capacityBytes")]
-    pub(crate) capacity: u64,
+    pub capacity: u64,
     #[serde(rename = "freeBytes")]
-    pub(crate) free: u64,
+    pub free: u64,
     #[serde(rename = "bookedBytes")]
-    pub(crate) booked: u64,
+    pub booked: u64,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PoolHostView {
-    pub(crate) host: String,
-    pub(crate) ready: bool,
-    pub(crate) checked: bool,
+pub struct PoolHostView {
+    pub host: String,
+    pub ready: bool,
+    pub checked: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) reason: String,
+    pub reason: String,
     #[serde(flatten)]
-    pub(crate) space: Option<SpaceView>,
+    pub space: Option<SpaceView>,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) file_system: String,
-    pub(crate) capabilities: Vec<String>,
+    pub file_system: String,
+    pub capabilities: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) devices: Vec<LunView>,
+    pub devices: Vec<LunView>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LunView {
-    pub(crate) name: String,
-    pub(crate) size: ByteAmount,
+pub struct LunView {
+    pub name: String,
+    pub size: ByteAmount,
 }
 
 impl PoolSpecView {
-    pub(crate) fn location(&self) -> Option<&str> {
+    pub fn location(&self) -> Option<&str> {
         self.path.as_deref().or(self.thin_pool.as_deref()).or(self.url.as_deref())
     }
 
     /// Checks that the settings fit the kind. Messages name fields of a manifest, or else options.
-    pub(crate) fn to_wire(&self, is_manifest: bool) -> Result<v1::StoragePoolSpec, String> {
+    pub fn to_wire(&self, is_manifest: bool) -> Result<v1::StoragePoolSpec, String> {
         let Self { kind, path, thin_pool, devices, url, region, secret, overcommit_percent } = self.clone();
         if !POOL_KINDS.contains(&kind.as_str()) {
             return Err(format!("the kind is one of {}, not {kind:?}", POOL_KINDS.join(", ")));
@@ -167,33 +164,33 @@ impl From<v1::StoragePool> for PoolView {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct StorageClassView {
+pub struct StorageClassView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: StorageClassSpecView,
-    pub(crate) status: StorageClassStatusView,
+    pub metadata: MetaView,
+    pub spec: StorageClassSpecView,
+    pub status: StorageClassStatusView,
 }
 
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct StorageClassSpecView {
-    pub(crate) pool: String,
+pub struct StorageClassSpecView {
+    pub pool: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) default: Option<bool>,
+    pub default: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) max_size: Option<ByteAmount>,
+    pub max_size: Option<ByteAmount>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) iops_limit: Option<u64>,
+    pub iops_limit: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) bandwidth_limit: Option<ByteAmount>,
+    pub bandwidth_limit: Option<ByteAmount>,
 }
 
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(default)]
-pub(crate) struct StorageClassStatusView {
+pub struct StorageClassStatusView {
     /// Whether this is a pool that no class names.
-    pub(crate) implicit: bool,
+    pub implicit: bool,
 }
 
 impl From<StorageClassSpecView> for v1::StorageClassSpec {

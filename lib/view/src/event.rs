@@ -9,25 +9,25 @@ use super::{API_VERSION, serialize_time};
 /// Events, newest first.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct EventsView {
+pub struct EventsView {
     api_version: &'static str,
     kind: &'static str,
     revision: u64,
     /// Whether there are older events.
-    pub(crate) more: bool,
-    pub(crate) items: Vec<EventView>,
+    pub more: bool,
+    pub items: Vec<EventView>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct EventView {
+pub struct EventView {
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) at: Timestamp,
+    pub at: Timestamp,
     revision: u64,
-    pub(crate) reason: String,
+    pub reason: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) message: String,
-    pub(crate) actor: String,
+    pub message: String,
+    pub actor: String,
 }
 
 impl From<v1::ListVmEventsResponse> for EventsView {

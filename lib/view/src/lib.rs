@@ -1,81 +1,83 @@
-//! Responses of the API as plain values, which are also the JSON and YAML output.
+//! Responses of the API as plain values, which are also the JSON and YAML output. All clients use them, so that they show
+//! the same.
 //!
 //! Unlike manifests, responses are read leniently: fields that an older or newer server omits or adds must not hide the rest.
 
-pub(crate) mod account;
-pub(crate) mod capacity;
-pub(crate) mod cluster;
-pub(crate) mod event;
-pub(crate) mod guest;
-pub(crate) mod history;
-pub(crate) mod host;
-pub(crate) mod image;
-pub(crate) mod instancetype;
-pub(crate) mod job;
-pub(crate) mod meta;
-pub(crate) mod network;
-pub(crate) mod network_object;
-pub(crate) mod pool;
-pub(crate) mod preference;
-pub(crate) mod project;
-pub(crate) mod secret;
-pub(crate) mod snapshot;
-pub(crate) mod top;
-pub(crate) mod usage;
-pub(crate) mod vm;
-pub(crate) mod volume;
+pub mod account;
+pub mod capacity;
+pub mod cluster;
+pub mod event;
+pub mod guest;
+pub mod history;
+pub mod host;
+pub mod image;
+pub mod instancetype;
+pub mod job;
+pub mod meta;
+pub mod network;
+pub mod network_object;
+pub mod pool;
+pub mod preference;
+pub mod project;
+pub mod secret;
+pub mod snapshot;
+pub mod spec;
+pub mod top;
+pub mod usage;
+pub mod vm;
+pub mod volume;
 
 use berth_model::{Bytes, Timestamp};
 use berth_proto::v1;
 use serde::{Serialize, Serializer};
 
-pub(crate) use account::{AccountView, AuthorityStatusView, AuthorityView, RoleView, TokenView, WhoAmIView};
-pub(crate) use cluster::ClusterView;
-pub(crate) use history::{AccessView, ChainView, ChangeView, HistoryView};
-pub(crate) use host::HostView;
-pub(crate) use image::ImageView;
-pub(crate) use instancetype::InstanceTypeView;
-pub(crate) use job::JobView;
-pub(crate) use meta::MetaView;
-pub(crate) use network::NetworkView;
-pub(crate) use pool::{PoolView, StorageClassView};
-pub(crate) use preference::{PreferenceSpecView, PreferenceView};
-pub(crate) use project::ProjectView;
-pub(crate) use secret::SecretView;
-pub(crate) use snapshot::SnapshotView;
-pub(crate) use vm::VmView;
-pub(crate) use volume::VolumeView;
+pub use account::{AccountView, AuthorityStatusView, AuthorityView, RoleView, TokenView, WhoAmIView};
+pub use cluster::ClusterView;
+pub use history::{AccessView, ChainView, ChangeView, HistoryView};
+pub use host::HostView;
+pub use image::ImageView;
+pub use instancetype::InstanceTypeView;
+pub use job::JobView;
+pub use meta::MetaView;
+pub use network::NetworkView;
+pub use pool::{PoolView, StorageClassView};
+pub use preference::{PreferenceSpecView, PreferenceView};
+pub use project::ProjectView;
+pub use secret::SecretView;
+pub use snapshot::SnapshotView;
+pub use vm::VmView;
+pub use volume::VolumeView;
 
 /// The version of the shapes printed by `--output json|yaml`.
-pub(crate) const API_VERSION: &str = "berth/v1";
+pub const API_VERSION: &str = "berth/v1";
 
 /// Objects of one kind, at one revision.
 #[derive(Serialize, Debug)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ListView<T> {
+pub struct ListView<T> {
     api_version: &'static str,
     kind: String,
     revision: u64,
-    pub(crate) items: Vec<T>,
+    pub items: Vec<T>,
 }
 
 impl<T> ListView<T> {
-    pub(crate) fn new(kind: &str, revision: u64, items: Vec<T>) -> Self {
+    pub fn new(kind: &str, revision: u64, items: Vec<T>) -> Self {
         Self { api_version: API_VERSION, kind: format!("{kind}List"), revision, items }
     }
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ConditionView {
+pub struct ConditionView {
     #[serde(rename = "type")]
-    pub(crate) kind: String,
-    pub(crate) status: String,
-    pub(crate) reason: String,
+    pub kind: String,
+    pub status: String,
+    pub reason: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) message: String,
+    pub message: String,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) since: Timestamp,
+    pub since: Timestamp,
 }
 
 impl From<v1::Condition> for ConditionView {
@@ -87,7 +89,7 @@ impl From<v1::Condition> for ConditionView {
 }
 
 /// Enums of the API, by name.
-pub(crate) trait WireEnum: TryFrom<i32> {
+pub trait WireEnum: TryFrom<i32> {
     /// Prefix of each name.
     const PREFIX: &'static str;
     /// The name in the .proto file.
@@ -122,7 +124,7 @@ wire_enums! {
 }
 
 /// The name of an enum value in UpperCamelCase; an unknown value stays a number.
-pub(crate) fn enum_name<E: WireEnum>(number: i32) -> String {
+pub fn enum_name<E: WireEnum>(number: i32) -> String {
     let Ok(value) = E::try_from(number) else { return format!("Value{number}") };
     let name = value.name();
     let name = name.strip_prefix(E::PREFIX).unwrap_or(name);
@@ -132,7 +134,7 @@ pub(crate) fn enum_name<E: WireEnum>(number: i32) -> String {
 }
 
 /// The name of a template, as in manifests.
-pub(crate) fn performance_name(number: i32) -> String {
+pub fn performance_name(number: i32) -> String {
     match v1::Performance::try_from(number) {
         Ok(v1::Performance::High) => "high".into(),
         Ok(v1::Performance::Standard) => "standard".into(),
@@ -142,7 +144,7 @@ pub(crate) fn performance_name(number: i32) -> String {
     }
 }
 
-pub(crate) fn accelerator_name(number: i32) -> String {
+pub fn accelerator_name(number: i32) -> String {
     match v1::Accelerator::try_from(number) {
         Ok(v1::Accelerator::Kvm) => "KVM".into(),
         Ok(v1::Accelerator::Tcg) => "TCG".into(),
@@ -151,7 +153,7 @@ pub(crate) fn accelerator_name(number: i32) -> String {
     }
 }
 
-pub(crate) fn page_size_name(number: i32) -> String {
+pub fn page_size_name(number: i32) -> String {
     match v1::PageSize::try_from(number) {
         Ok(v1::PageSize::PageSize4k) => "4KiB".into(),
         Ok(v1::PageSize::PageSize2m) => "2MiB".into(),

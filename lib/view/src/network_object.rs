@@ -9,17 +9,17 @@ use super::{API_VERSION, MetaView};
 
 #[derive(Serialize, Debug, Clone)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct NetworkObjectView {
+pub struct NetworkObjectView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
+    pub metadata: MetaView,
     #[serde(serialize_with = "serialize_spec")]
-    pub(crate) spec: Option<Kind>,
+    pub spec: Option<Kind>,
     #[serde(serialize_with = "serialize_status")]
-    pub(crate) status: v1::NetworkObjectStatus,
+    pub status: v1::NetworkObjectStatus,
 }
 
-pub(crate) const fn kind_name(kind: v1::NetworkObjectKind) -> &'static str {
+pub const fn kind_name(kind: v1::NetworkObjectKind) -> &'static str {
     match kind {
         v1::NetworkObjectKind::Unspecified => "NetworkObject",
         v1::NetworkObjectKind::Policy => "NetworkPolicy",
@@ -82,7 +82,7 @@ fn serialize_spec<S: serde::Serializer>(spec: &Option<Kind>, serializer: S) -> R
 }
 
 /// The spec as a manifest has it.
-pub(crate) fn spec_to_json(spec: Option<&Kind>) -> Value {
+pub fn spec_to_json(spec: Option<&Kind>) -> Value {
     compact(match spec {
         None => json!({}),
         Some(Kind::Policy(v1::NetworkPolicySpec { network, vms, ingress, egress })) => {
@@ -144,16 +144,16 @@ fn serialize_status<S: serde::Serializer>(status: &v1::NetworkObjectStatus, seri
 }
 
 #[derive(Serialize, Debug)]
-pub(crate) struct TraceView {
-    pub(crate) allowed: bool,
-    pub(crate) steps: Vec<TraceStepView>,
+pub struct TraceView {
+    pub allowed: bool,
+    pub steps: Vec<TraceStepView>,
 }
 
 #[derive(Serialize, Debug)]
-pub(crate) struct TraceStepView {
-    pub(crate) stage: String,
-    pub(crate) passes: bool,
-    pub(crate) message: String,
+pub struct TraceStepView {
+    pub stage: String,
+    pub passes: bool,
+    pub message: String,
 }
 
 impl From<v1::TraceConnectionResponse> for TraceView {

@@ -4,8 +4,7 @@ use berth_model::{Bytes, Timestamp};
 use berth_proto::v1;
 use serde::Serialize;
 
-use crate::guest::GuestSettings;
-use crate::placement::{Device, RulesSpec, Tuning};
+use crate::spec::{Device, GuestSettings, RulesSpec, Tuning};
 
 use super::network::{AddressView, GuestDnsView, NicView};
 use super::volume::DiskView;
@@ -16,50 +15,50 @@ use super::{
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct VmView {
+pub struct VmView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: VmSpecView,
-    pub(crate) status: VmStatusView,
+    pub metadata: MetaView,
+    pub spec: VmSpecView,
+    pub status: VmStatusView,
 }
 
 /// The requested spec, with the field names of a manifest.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct VmSpecView {
+pub struct VmSpecView {
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) instance_type: String,
-    pub(crate) cpus: u32,
+    pub instance_type: String,
+    pub cpus: u32,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) memory: Bytes,
-    pub(crate) performance: String,
+    pub memory: Bytes,
+    pub performance: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) preference: String,
+    pub preference: String,
     #[serde(skip_serializing_if = "Tuning::is_empty")]
-    pub(crate) tuning: Tuning,
+    pub tuning: Tuning,
     #[serde(skip_serializing_if = "GuestSettings::is_empty")]
-    pub(crate) guest: GuestSettings,
+    pub guest: GuestSettings,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) devices: Vec<Device>,
-    pub(crate) nics: Vec<NicView>,
+    pub devices: Vec<Device>,
+    pub nics: Vec<NicView>,
     #[serde(skip_serializing_if = "GuestDnsView::is_default")]
-    pub(crate) dns: GuestDnsView,
+    pub dns: GuestDnsView,
     /// `None` if this program does not know the rules.
     #[serde(skip_serializing_if = "has_no_rules")]
-    pub(crate) rules: Option<RulesSpec>,
-    pub(crate) image: String,
+    pub rules: Option<RulesSpec>,
+    pub image: String,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) disk_size: Bytes,
+    pub disk_size: Bytes,
     /// This and `keep_disk` are only known after [`Self::add_boot_disk`].
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) storage_class: String,
+    pub storage_class: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) keep_disk: bool,
+    pub keep_disk: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) disks: Vec<DiskView>,
-    pub(crate) run_strategy: String,
-    pub(crate) grace_seconds: u64,
+    pub disks: Vec<DiskView>,
+    pub run_strategy: String,
+    pub grace_seconds: u64,
 }
 
 #[expect(clippy::ref_option, reason = "serde passes references")]
@@ -69,128 +68,128 @@ fn has_no_rules(rules: &Option<RulesSpec>) -> bool {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct VmStatusView {
-    pub(crate) phase: String,
+pub struct VmStatusView {
+    pub phase: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) message: String,
+    pub message: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) host: String,
+    pub host: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) addresses: Vec<AddressView>,
+    pub addresses: Vec<AddressView>,
     /// MAC addresses of the NICs, in the order of the spec.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) macs: Vec<String>,
+    pub macs: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) accelerator: Option<String>,
-    pub(crate) image_sha256: String,
+    pub accelerator: Option<String>,
+    pub image_sha256: String,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) image_virtual_size: Bytes,
-    pub(crate) has_user_data: bool,
-    pub(crate) restart_count: u64,
+    pub image_virtual_size: Bytes,
+    pub has_user_data: bool,
+    pub restart_count: u64,
     /// Number of requested resets.
     #[serde(skip_serializing_if = "is_zero")]
-    pub(crate) reset_count: u64,
+    pub reset_count: u64,
     /// Whether the VM was stopped by a request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) stopped: bool,
+    pub stopped: bool,
     /// Whether a pause was requested.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) paused: bool,
+    pub paused: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) placement: Option<PlacementView>,
+    pub placement: Option<PlacementView>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) unplaced: Option<UnplacedView>,
+    pub unplaced: Option<UnplacedView>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) observed: Option<ObservedView>,
-    pub(crate) conditions: Vec<ConditionView>,
+    pub observed: Option<ObservedView>,
+    pub conditions: Vec<ConditionView>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PlacementView {
-    pub(crate) host_uid: String,
-    pub(crate) epoch: u64,
-    pub(crate) vcpus: Vec<u32>,
-    pub(crate) emulator: String,
-    pub(crate) iothread: String,
+pub struct PlacementView {
+    pub host_uid: String,
+    pub epoch: u64,
+    pub vcpus: Vec<u32>,
+    pub emulator: String,
+    pub iothread: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) dedicated: String,
+    pub dedicated: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) idle: String,
+    pub idle: String,
     /// Thousandths of a CPU thread.
-    pub(crate) shared_cpu: u64,
+    pub shared_cpu: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) devices: Vec<String>,
-    pub(crate) memory: Vec<PagesView>,
+    pub devices: Vec<String>,
+    pub memory: Vec<PagesView>,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) overhead: Bytes,
+    pub overhead: Bytes,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) at: Timestamp,
+    pub at: Timestamp,
 }
 
 /// Guest memory on one NUMA node.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PagesView {
-    pub(crate) node: u32,
-    pub(crate) page_size: String,
-    pub(crate) count: u64,
+pub struct PagesView {
+    pub node: u32,
+    pub page_size: String,
+    pub count: u64,
 }
 
 /// Why the VM is not placed.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct UnplacedView {
+pub struct UnplacedView {
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) since: Timestamp,
-    pub(crate) hosts: u32,
-    pub(crate) refusals: Vec<RefusalView>,
+    pub since: Timestamp,
+    pub hosts: u32,
+    pub refusals: Vec<RefusalView>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RefusalView {
-    pub(crate) host: String,
-    pub(crate) why: String,
+pub struct RefusalView {
+    pub host: String,
+    pub why: String,
 }
 
 /// What the host observed.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ObservedView {
-    pub(crate) state: String,
+pub struct ObservedView {
+    pub state: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) stop_reason: Option<String>,
+    pub stop_reason: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) accelerator: Option<String>,
-    pub(crate) epoch: u64,
-    pub(crate) restart_count: u64,
+    pub accelerator: Option<String>,
+    pub epoch: u64,
+    pub restart_count: u64,
     #[serde(skip_serializing_if = "is_zero")]
-    pub(crate) reset_count: u64,
+    pub reset_count: u64,
     /// Number of the last change of devices that the host has received and checked.
     #[serde(skip_serializing_if = "is_zero")]
-    pub(crate) plug_count: u64,
+    pub plug_count: u64,
     /// UIDs of the volumes that the domain has.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) plugged: Vec<String>,
+    pub plugged: Vec<String>,
     /// MAC addresses of the NICs that the domain has.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) plugged_nics: Vec<String>,
-    pub(crate) failures: u32,
+    pub plugged_nics: Vec<String>,
+    pub failures: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) last_end: Option<RunEndView>,
+    pub last_end: Option<RunEndView>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) trouble: Option<ProblemView>,
+    pub trouble: Option<ProblemView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) degraded: Vec<String>,
+    pub degraded: Vec<String>,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) since: Timestamp,
+    pub since: Timestamp,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RunEndView {
-    pub(crate) reason: String,
+pub struct RunEndView {
+    pub reason: String,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) at: Timestamp,
+    pub at: Timestamp,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
@@ -200,9 +199,9 @@ const fn is_zero(count: &u64) -> bool {
 
 /// What prevents the VM from reaching the requested state.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ProblemView {
-    pub(crate) reason: String,
-    pub(crate) message: String,
+pub struct ProblemView {
+    pub reason: String,
+    pub message: String,
 }
 
 impl From<v1::Vm> for VmView {
@@ -245,7 +244,7 @@ impl From<v1::Vm> for VmView {
 
 impl VmSpecView {
     /// Adds the settings that the API reports with the boot disk, and not with the VM.
-    pub(crate) fn add_boot_disk(&mut self, disk: &super::VolumeView) {
+    pub fn add_boot_disk(&mut self, disk: &super::VolumeView) {
         self.storage_class.clone_from(&disk.spec.storage_class);
         self.keep_disk = disk.status.delete_protected;
     }

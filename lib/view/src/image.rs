@@ -8,36 +8,36 @@ use super::{API_VERSION, JobView, MetaView, serialize_bytes};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ImageView {
+pub struct ImageView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: ImageSpecView,
-    pub(crate) status: ImageStatusView,
+    pub metadata: MetaView,
+    pub spec: ImageSpecView,
+    pub status: ImageStatusView,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ImageSpecView {
+pub struct ImageSpecView {
     /// Empty until the import has succeeded.
-    pub(crate) sha256: String,
+    pub sha256: String,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) virtual_size: Bytes,
+    pub virtual_size: Bytes,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ImageStatusView {
-    pub(crate) copies: Vec<ImageCopyView>,
+pub struct ImageStatusView {
+    pub copies: Vec<ImageCopyView>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) import: Option<Box<JobView>>,
+    pub import: Option<Box<JobView>>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ImageCopyView {
-    pub(crate) host: String,
+pub struct ImageCopyView {
+    pub host: String,
     /// Why the host rejects the file; `None` if it is verified.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) refused: Option<String>,
+    pub refused: Option<String>,
 }
 
 impl From<v1::Image> for ImageView {

@@ -10,43 +10,43 @@ use super::{API_VERSION, serialize_bytes, serialize_time};
 /// Current usage of running VMs and their hosts.
 #[derive(Serialize, Debug, Clone, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct CurrentUsageView {
+pub struct CurrentUsageView {
     api_version: &'static str,
     kind: &'static str,
     /// Figure that determines the order of the VMs.
-    pub(crate) order: String,
+    pub order: String,
     /// Number of running VMs, including those that are not listed.
-    pub(crate) vm_count: u32,
-    pub(crate) vms: Vec<VmUsageView>,
-    pub(crate) hosts: Vec<HostUsageView>,
-    pub(crate) silent_hosts: Vec<SilentHostView>,
+    pub vm_count: u32,
+    pub vms: Vec<VmUsageView>,
+    pub hosts: Vec<HostUsageView>,
+    pub silent_hosts: Vec<SilentHostView>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct VmUsageView {
-    pub(crate) project: String,
-    pub(crate) name: String,
-    pub(crate) uid: String,
-    pub(crate) host: String,
-    pub(crate) cpus: u32,
+pub struct VmUsageView {
+    pub project: String,
+    pub name: String,
+    pub uid: String,
+    pub host: String,
+    pub cpus: u32,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) memory: Bytes,
+    pub memory: Bytes,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) at: Timestamp,
-    pub(crate) usage: FiguresView,
+    pub at: Timestamp,
+    pub usage: FiguresView,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HostUsageView {
-    pub(crate) name: String,
-    pub(crate) cpus: u32,
+pub struct HostUsageView {
+    pub name: String,
+    pub cpus: u32,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) memory: Bytes,
+    pub memory: Bytes,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) at: Timestamp,
-    pub(crate) usage: FiguresView,
+    pub at: Timestamp,
+    pub usage: FiguresView,
 }
 
 impl From<v1::ListUsageResponse> for CurrentUsageView {

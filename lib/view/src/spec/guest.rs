@@ -2,10 +2,9 @@
 
 use berth_model::vm::{Firmware, GuestOverrides, GuestSystem, SeedFormat};
 use berth_proto::v1;
-use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use crate::placement::words;
+use super::keyword::words;
 
 words! {
     /// Guest operating system for which the virtual hardware is configured.
@@ -40,18 +39,18 @@ words! {
 /// Guest settings of a VM.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
-pub(crate) struct GuestSettings {
+pub struct GuestSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) system: Option<SystemWord>,
+    pub system: Option<SystemWord>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) firmware: Option<FirmwareWord>,
+    pub firmware: Option<FirmwareWord>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) tpm: Option<bool>,
+    pub tpm: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) seed: Option<SeedWord>,
+    pub seed: Option<SeedWord>,
     /// Images that are attached as CDs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) media: Vec<String>,
+    pub media: Vec<String>,
 }
 
 impl From<&GuestSettings> for v1::Guest {
@@ -69,12 +68,12 @@ impl From<&GuestSettings> for v1::Guest {
 }
 
 impl GuestSettings {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// Converts settings from the API; unknown values are omitted.
-    pub(crate) fn from_wire(mut wire: v1::Guest) -> Self {
+    pub fn from_wire(mut wire: v1::Guest) -> Self {
         let media = std::mem::take(&mut wire.media).into_iter().map(|image| image.name).collect();
         let (overrides, _) = berth_proto::convert::guest_overrides_from_wire(wire).unwrap_or_default();
         let GuestOverrides { system, firmware, tpm, seed } = overrides;
@@ -88,7 +87,7 @@ impl GuestSettings {
     }
 
     /// One text for each setting, for people; unset ones are omitted.
-    pub(crate) fn to_lines(&self) -> Vec<String> {
+    pub fn to_lines(&self) -> Vec<String> {
         let Self { system, firmware, tpm, seed, media } = self;
         let words = [
             system.map(|system| format!("system {}", GuestSystem::from(system))),

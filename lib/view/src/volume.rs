@@ -9,59 +9,59 @@ use super::{API_VERSION, JobView, MetaView, enum_name, serialize_bytes, serializ
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct VolumeView {
+pub struct VolumeView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: VolumeSpecView,
-    pub(crate) status: VolumeStatusView,
+    pub metadata: MetaView,
+    pub spec: VolumeSpecView,
+    pub status: VolumeStatusView,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct VolumeSpecView {
+pub struct VolumeSpecView {
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) size: Bytes,
+    pub size: Bytes,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) image: String,
+    pub image: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) image_sha256: String,
+    pub image_sha256: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) storage_class: String,
+    pub storage_class: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) iops_limit: Option<u64>,
+    pub iops_limit: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "serialize_optional_bytes")]
-    pub(crate) bandwidth_limit: Option<Bytes>,
+    pub bandwidth_limit: Option<Bytes>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct VolumeStatusView {
-    pub(crate) phase: String,
+pub struct VolumeStatusView {
+    pub phase: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) host: String,
+    pub host: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) vm: String,
+    pub vm: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) pool: String,
+    pub pool: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) shared: bool,
+    pub shared: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) device: String,
+    pub device: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) boot_disk: bool,
+    pub boot_disk: bool,
     /// For a boot disk: whether it stays when its VM is deleted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) delete_protected: bool,
+    pub delete_protected: bool,
     #[serde(flatten)]
-    pub(crate) provenance: Option<ProvenanceView>,
+    pub provenance: Option<ProvenanceView>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) job: Option<Box<JobView>>,
+    pub job: Option<Box<JobView>>,
 }
 
 impl VolumeView {
     /// The name by which commands find it.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         if self.status.boot_disk { format!("vm/{}", self.status.vm) } else { self.metadata.name.clone() }
     }
 }
@@ -122,15 +122,15 @@ impl From<v1::Volume> for VolumeView {
 /// A volume that is attached to a VM.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct DiskView {
-    pub(crate) name: String,
+pub struct DiskView {
+    pub name: String,
     /// UID of the volume, which is the serial number of the disk in the guest.
-    pub(crate) volume: String,
-    pub(crate) bus: String,
+    pub volume: String,
+    pub bus: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) read_only: bool,
+    pub read_only: bool,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) size: Bytes,
+    pub size: Bytes,
 }
 
 impl From<v1::Disk> for DiskView {

@@ -10,31 +10,31 @@ use super::{serialize_optional_time, serialize_time};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct MetaView {
-    pub(crate) name: String,
-    pub(crate) project: String,
-    pub(crate) uid: String,
+pub struct MetaView {
+    pub name: String,
+    pub project: String,
+    pub uid: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) labels: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) annotations: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) finalizers: Vec<String>,
+    pub finalizers: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) owners: Vec<OwnerView>,
-    pub(crate) generation: u64,
-    pub(crate) revision: u64,
+    pub owners: Vec<OwnerView>,
+    pub generation: u64,
+    pub revision: u64,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) created_at: Timestamp,
+    pub created_at: Timestamp,
     #[serde(serialize_with = "serialize_optional_time", skip_serializing_if = "Option::is_none")]
-    pub(crate) deleted_at: Option<Timestamp>,
+    pub deleted_at: Option<Timestamp>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct OwnerView {
-    pub(crate) kind: String,
-    pub(crate) name: String,
-    pub(crate) uid: String,
+pub struct OwnerView {
+    pub kind: String,
+    pub name: String,
+    pub uid: String,
 }
 
 impl From<Option<v1::Meta>> for MetaView {

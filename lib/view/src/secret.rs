@@ -9,12 +9,12 @@ use super::{API_VERSION, MetaView, serialize_bytes};
 /// A secret without its content.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SecretView {
+pub struct SecretView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
+    pub metadata: MetaView,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) size: Bytes,
+    pub size: Bytes,
 }
 
 impl From<v1::Secret> for SecretView {

@@ -7,44 +7,44 @@ use serde::Serialize;
 /// What a guest reports about itself; not verified by Berth.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct GuestView {
-    pub(crate) agent_version: String,
-    pub(crate) hostname: String,
-    pub(crate) os: String,
+pub struct GuestView {
+    pub agent_version: String,
+    pub hostname: String,
+    pub os: String,
     /// Release of the kernel.
-    pub(crate) kernel: String,
+    pub kernel: String,
     /// Whether its file systems are frozen.
-    pub(crate) frozen: bool,
-    pub(crate) interfaces: Vec<InterfaceView>,
-    pub(crate) filesystems: Vec<FilesystemView>,
-    pub(crate) users: Vec<UserView>,
+    pub frozen: bool,
+    pub interfaces: Vec<InterfaceView>,
+    pub filesystems: Vec<FilesystemView>,
+    pub users: Vec<UserView>,
 }
 
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct InterfaceView {
-    pub(crate) name: String,
-    pub(crate) mac: String,
-    pub(crate) addresses: Vec<String>,
+pub struct InterfaceView {
+    pub name: String,
+    pub mac: String,
+    pub addresses: Vec<String>,
 }
 
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct FilesystemView {
-    pub(crate) mountpoint: String,
-    pub(crate) device: String,
+pub struct FilesystemView {
+    pub mountpoint: String,
+    pub device: String,
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
     /// 0 if the agent does not report it.
-    pub(crate) total: Bytes,
-    pub(crate) used: Bytes,
+    pub total: Bytes,
+    pub used: Bytes,
 }
 
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct UserView {
-    pub(crate) name: String,
-    pub(crate) login_at: Timestamp,
+pub struct UserView {
+    pub name: String,
+    pub login_at: Timestamp,
 }
 
 impl From<v1::GuestInfo> for GuestView {

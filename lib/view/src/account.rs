@@ -14,11 +14,11 @@ fn format_grants(grants: Vec<v1::Grant>) -> Vec<String> {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AccountView {
+pub struct AccountView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) roles: Vec<String>,
+    pub metadata: MetaView,
+    pub roles: Vec<String>,
 }
 
 impl From<v1::Account> for AccountView {
@@ -30,12 +30,12 @@ impl From<v1::Account> for AccountView {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RoleView {
+pub struct RoleView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) rights: Vec<String>,
-    pub(crate) built_in: bool,
+    pub metadata: MetaView,
+    pub rights: Vec<String>,
+    pub built_in: bool,
 }
 
 impl From<v1::Role> for RoleView {
@@ -47,14 +47,14 @@ impl From<v1::Role> for RoleView {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct WhoAmIView {
+pub struct WhoAmIView {
     /// Identity from the certificate or token.
-    pub(crate) actor: String,
-    pub(crate) roles: Vec<String>,
+    pub actor: String,
+    pub roles: Vec<String>,
     /// Whether there are accounts. Without any, every operator certificate grants all rights.
-    pub(crate) accounts_decide: bool,
+    pub accounts_decide: bool,
     #[serde(skip)]
-    pub(crate) allowed: bool,
+    pub allowed: bool,
 }
 
 impl From<v1::WhoAmIResponse> for WhoAmIView {
@@ -67,20 +67,20 @@ impl From<v1::WhoAmIResponse> for WhoAmIView {
 /// A token, without its secret.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct TokenView {
+pub struct TokenView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
+    pub metadata: MetaView,
     /// What the token is for, as text for people.
-    pub(crate) purpose: String,
+    pub purpose: String,
     #[serde(serialize_with = "super::serialize_time")]
-    pub(crate) expires_at: Timestamp,
-    pub(crate) used: bool,
+    pub expires_at: Timestamp,
+    pub used: bool,
     /// Number of hosts that can join with the token, if it is for several ones.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) hosts: Option<u32>,
+    pub hosts: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) joined_hosts: Option<u32>,
+    pub joined_hosts: Option<u32>,
 }
 
 impl From<v1::Token> for TokenView {
@@ -113,43 +113,43 @@ impl From<v1::Token> for TokenView {
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AuthorityView {
+pub struct AuthorityView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
+    pub metadata: MetaView,
     /// Certificate in PEM; empty if certificates are issued outside the cluster.
-    pub(crate) certificate: String,
+    pub certificate: String,
     /// Certificate of the previous authority; empty if there is none.
-    pub(crate) former_certificate: String,
+    pub former_certificate: String,
     /// Whether certificates of the previous authority are still valid.
-    pub(crate) former_counts: bool,
+    pub former_counts: bool,
     /// Name of the key that encrypts secrets; empty for the first key of the cluster.
-    pub(crate) sealing_key: String,
+    pub sealing_key: String,
     /// Whether the previous sealing key is still needed, because secrets are being encrypted with the new one.
-    pub(crate) sealing: bool,
-    pub(crate) ended: Vec<RevokedView>,
+    pub sealing: bool,
+    pub ended: Vec<RevokedView>,
 }
 
 /// The authority, and who still uses old certificates.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AuthorityStatusView {
+pub struct AuthorityStatusView {
     #[serde(flatten)]
-    pub(crate) authority: AuthorityView,
+    pub authority: AuthorityView,
     /// Controllers and hosts that do not use a certificate of this authority yet.
-    pub(crate) behind: Vec<OutdatedPeerView>,
+    pub behind: Vec<OutdatedPeerView>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct OutdatedPeerView {
+pub struct OutdatedPeerView {
     /// Identity, such as `host/h1`.
-    pub(crate) who: String,
-    pub(crate) why: String,
+    pub who: String,
+    pub why: String,
 }
 
 impl AuthorityStatusView {
-    pub(crate) fn new(authority: v1::Authority, behind: Vec<v1::Laggard>) -> Self {
+    pub fn new(authority: v1::Authority, behind: Vec<v1::Laggard>) -> Self {
         let one = |v1::Laggard { who, why }| OutdatedPeerView { who: format_identity(who), why };
         Self { authority: authority.into(), behind: behind.into_iter().map(one).collect() }
     }
@@ -164,13 +164,13 @@ fn format_identity(who: Option<v1::IdentityRef>) -> String {
 /// An identity whose certificates were revoked.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RevokedView {
+pub struct RevokedView {
     /// Identity, such as `host/h1`.
-    pub(crate) who: String,
+    pub who: String,
     /// Certificates that were issued before this revision are revoked.
-    pub(crate) from_revision: u64,
+    pub from_revision: u64,
     #[serde(serialize_with = "super::serialize_time")]
-    pub(crate) at: Timestamp,
+    pub at: Timestamp,
 }
 
 impl From<v1::Authority> for AuthorityView {

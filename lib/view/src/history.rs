@@ -9,50 +9,50 @@ use super::{API_VERSION, enum_name, serialize_time};
 /// Changes, newest first.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HistoryView {
+pub struct HistoryView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) revision: u64,
+    pub revision: u64,
     /// Oldest revision in the history.
-    pub(crate) oldest_revision: u64,
+    pub oldest_revision: u64,
     /// Whether there are older changes.
-    pub(crate) more: bool,
-    pub(crate) items: Vec<ChangeView>,
+    pub more: bool,
+    pub items: Vec<ChangeView>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ChangeView {
-    pub(crate) revision: u64,
+pub struct ChangeView {
+    pub revision: u64,
     #[serde(serialize_with = "serialize_time")]
-    pub(crate) at: Timestamp,
-    pub(crate) actor: String,
+    pub at: Timestamp,
+    pub actor: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) request_id: String,
-    pub(crate) command: String,
-    pub(crate) object: String,
-    pub(crate) project: String,
-    pub(crate) name: String,
-    pub(crate) uid: String,
+    pub request_id: String,
+    pub command: String,
+    pub object: String,
+    pub project: String,
+    pub name: String,
+    pub uid: String,
     /// Whether the object exists after the change.
-    pub(crate) exists: bool,
+    pub exists: bool,
     /// Revision of the object before the change; 0 if it did not exist.
-    pub(crate) previous_revision: u64,
+    pub previous_revision: u64,
 }
 
 /// Result of checking the hash chain that links each change to all earlier ones.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ChainView {
+pub struct ChainView {
     api_version: &'static str,
     kind: &'static str,
     /// Number of checked changes.
-    pub(crate) changes: u64,
-    pub(crate) oldest_revision: u64,
+    pub changes: u64,
+    pub oldest_revision: u64,
     /// Revision of the last change.
-    pub(crate) revision: u64,
+    pub revision: u64,
     /// Link of the last change.
-    pub(crate) link: String,
+    pub link: String,
 }
 
 impl From<v1::VerifyHistoryResponse> for ChainView {
@@ -95,24 +95,24 @@ impl From<v1::ListHistoryResponse> for HistoryView {
 /// An access that changed nothing: a connection to a VM, or a rejected request.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AccessView {
+pub struct AccessView {
     #[serde(serialize_with = "super::serialize_time")]
-    pub(crate) at: Timestamp,
-    pub(crate) actor: String,
-    pub(crate) from: String,
-    pub(crate) method: String,
+    pub at: Timestamp,
+    pub actor: String,
+    pub from: String,
+    pub method: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) about: String,
+    pub about: String,
     /// `ok`, or the error code.
-    pub(crate) outcome: String,
+    pub outcome: String,
     /// Controller that received the request.
-    pub(crate) member: String,
+    pub member: String,
     /// Number of earlier entries that were dropped because they came too fast.
-    pub(crate) suppressed: u64,
+    pub suppressed: u64,
 }
 
 impl AccessView {
-    pub(crate) fn new(member: &str, wire: v1::Access) -> Self {
+    pub fn new(member: &str, wire: v1::Access) -> Self {
         let v1::Access { at_ms, actor, from, method, about, outcome, suppressed } = wire;
         let (at, member) = (Timestamp::from_millis(at_ms), member.to_owned());
         Self { at, actor, from, method, about, outcome, member, suppressed }

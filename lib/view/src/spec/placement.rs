@@ -11,37 +11,10 @@ use berth_model::placement::{
 use berth_model::vm::{CpuShape, DeviceDemand, GuestOverrides, NumaPolicy, SmtPolicy};
 use berth_model::{Bytes, Name, PageSize};
 use berth_proto::v1;
-use clap::ValueEnum;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-macro_rules! words {
-    ($($(#[$doc:meta])* $name:ident of $model:ident { $($(#[$about:meta])* $word:ident = $text:literal $(or $alias:literal)?,)+ })*) => {$(
-        $(#[$doc])*
-        #[derive(Serialize, Deserialize, ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-        pub(crate) enum $name {
-            $($(#[$about])* #[serde(rename = $text $(, alias = $alias)?)] #[value(name = $text $(, alias = $alias)?)] $word,)+
-        }
-
-        impl From<$name> for $model {
-            fn from(word: $name) -> Self {
-                match word {
-                    $($name::$word => Self::$word,)+
-                }
-            }
-        }
-
-        impl From<$model> for $name {
-            fn from(value: $model) -> Self {
-                match value {
-                    $($model::$word => Self::$word,)+
-                }
-            }
-        }
-    )*};
-}
-
-pub(crate) use words;
+use super::keyword::words;
 
 words! {
     /// Page size of the guest memory.
@@ -93,20 +66,25 @@ words! {
 }
 
 /// Template for CPUs and memory.
-#[derive(Serialize, Deserialize, ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum PerformanceTemplate {
+pub enum PerformanceTemplate {
     /// Dedicated CPU threads, and hugepages
-    #[serde(alias = "high-performance")]
-    #[value(alias = "high-performance")]
+    #[cfg_attr(feature = "clap", value(alias = "high-performance"))]
     High,
     /// CPU threads shared with other VMs, without over-subscription
     Standard,
     /// CPU threads shared with other VMs, with over-subscription
-    #[serde(alias = "high-density")]
-    #[value(alias = "high-density")]
+    #[cfg_attr(feature = "clap", value(alias = "high-density"))]
     Density,
 }
+
+crate::keywords!(PerformanceTemplate {
+    "high" | "high-performance" => High,
+    "standard" => Standard,
+    "density" | "high-density" => Density,
+});
 
 impl From<PerformanceTemplate> for v1::Performance {
     fn from(template: PerformanceTemplate) -> Self {
@@ -120,7 +98,7 @@ impl From<PerformanceTemplate> for v1::Performance {
 
 /// A value that is written as text.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct AsText<T>(pub(crate) T);
+pub struct AsText<T>(pub T);
 
 macro_rules! as_text {
     ($($model:ty, $write:expr;)*) => {$(
@@ -148,23 +126,23 @@ as_text! {
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct Tuning {
+pub struct Tuning {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) pages: Option<Pages>,
+    pub pages: Option<Pages>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) smt: Option<Smt>,
+    pub smt: Option<Smt>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) numa: Option<Numa>,
+    pub numa: Option<Numa>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) dedicated_emulator: Option<bool>,
+    pub dedicated_emulator: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) dedicated_iothreads: Option<u32>,
+    pub dedicated_iothreads: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) cpu_shape: Option<Shape>,
+    pub cpu_shape: Option<Shape>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) max_cpus: Option<u32>,
+    pub max_cpus: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) max_memory: Option<AsText<Bytes>>,
+    pub max_memory: Option<AsText<Bytes>>,
 }
 
 impl From<&Tuning> for v1::Tuning {
@@ -186,12 +164,12 @@ impl From<&Tuning> for v1::Tuning {
 }
 
 impl Tuning {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// Converts settings from the API; unknown values are omitted.
-    pub(crate) fn from_wire(wire: v1::Tuning) -> Self {
+    pub fn from_wire(wire: v1::Tuning) -> Self {
         let PreferenceSpec {
             cpu_shape,
             pages,
@@ -219,10 +197,10 @@ impl Tuning {
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Device {
-    pub(crate) kind: AsText<PciId>,
+pub struct Device {
+    pub kind: AsText<PciId>,
     #[serde(default = "default_count")]
-    pub(crate) count: u32,
+    pub count: u32,
 }
 
 const fn default_count() -> u32 {
@@ -236,7 +214,7 @@ impl From<&Device> for v1::DeviceDemand {
 }
 
 impl Device {
-    pub(crate) fn from_wire(wire: v1::DeviceDemand) -> Option<Self> {
+    pub fn from_wire(wire: v1::DeviceDemand) -> Option<Self> {
         let DeviceDemand { kind, count } = wire.try_into().ok()?;
         Some(Self { kind: AsText(kind), count })
     }
@@ -244,21 +222,21 @@ impl Device {
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
-pub(crate) struct RulesSpec {
+pub struct RulesSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) hosts: Vec<AsText<Selector>>,
+    pub hosts: Vec<AsText<Selector>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) host_wishes: Vec<PreferredHostsSpec>,
+    pub host_wishes: Vec<PreferredHostsSpec>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) host_group: Option<Name>,
+    pub host_group: Option<Name>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) tolerations: Vec<TolerationSpec>,
+    pub tolerations: Vec<TolerationSpec>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) affinity: Vec<AffinitySpec>,
+    pub affinity: Vec<AffinitySpec>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) spread: Vec<SpreadSpec>,
+    pub spread: Vec<SpreadSpec>,
     #[serde(skip_serializing_if = "is_zero")]
-    pub(crate) priority: i32,
+    pub priority: i32,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -269,44 +247,44 @@ const fn is_zero(number: &i32) -> bool {
 /// A preference for hosts.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct PreferredHostsSpec {
-    pub(crate) weight: u32,
-    pub(crate) hosts: AsText<Selector>,
+pub struct PreferredHostsSpec {
+    pub weight: u32,
+    pub hosts: AsText<Selector>,
 }
 
 /// Taints that a VM tolerates.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TolerationSpec {
+pub struct TolerationSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) key: Option<String>,
+    pub key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) value: Option<String>,
+    pub value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) effect: Option<Effect>,
+    pub effect: Option<Effect>,
 }
 
 /// Placement near other VMs, or with `anti` away from them.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct AffinitySpec {
+pub struct AffinitySpec {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) anti: bool,
-    pub(crate) domain: AsText<TopologyKey>,
-    pub(crate) vms: AsText<Selector>,
+    pub anti: bool,
+    pub domain: AsText<TopologyKey>,
+    pub vms: AsText<Selector>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) preferred_weight: Option<u32>,
+    pub preferred_weight: Option<u32>,
 }
 
 /// Even distribution of VMs over topology domains.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct SpreadSpec {
-    pub(crate) domain: AsText<TopologyKey>,
-    pub(crate) max_skew: u32,
+pub struct SpreadSpec {
+    pub domain: AsText<TopologyKey>,
+    pub max_skew: u32,
     #[serde(default = "default_unsatisfiable")]
-    pub(crate) when_unsatisfiable: Unsatisfiable,
-    pub(crate) vms: AsText<Selector>,
+    pub when_unsatisfiable: Unsatisfiable,
+    pub vms: AsText<Selector>,
 }
 
 const fn default_unsatisfiable() -> Unsatisfiable {
@@ -380,13 +358,13 @@ impl From<RulesSpec> for v1::Rules {
 
 impl RulesSpec {
     /// Converts rules from the API; `None` if this program does not know one of them.
-    pub(crate) fn from_wire(wire: v1::Rules) -> Option<Self> {
+    pub fn from_wire(wire: v1::Rules) -> Option<Self> {
         Rules::try_from(wire).ok().map(Into::into)
     }
 }
 
 /// One text for each setting, for people; unset ones are omitted.
-pub(crate) fn tuning_lines(tuning: &Tuning) -> Vec<String> {
+pub fn tuning_lines(tuning: &Tuning) -> Vec<String> {
     let Tuning { pages, smt, numa, dedicated_emulator, dedicated_iothreads, cpu_shape, max_cpus, max_memory } =
         tuning.clone();
     let words = [
@@ -403,7 +381,7 @@ pub(crate) fn tuning_lines(tuning: &Tuning) -> Vec<String> {
 }
 
 /// One line for each rule, for people.
-pub(crate) fn rule_lines(rules: &RulesSpec) -> Vec<String> {
+pub fn rule_lines(rules: &RulesSpec) -> Vec<String> {
     let RulesSpec { hosts, host_wishes, host_group, tolerations, affinity, spread, priority } = rules;
     let mut lines = Vec::new();
     if !hosts.is_empty() {

@@ -8,19 +8,19 @@ use super::{API_VERSION, MetaView, serialize_bytes};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct InstanceTypeView {
+pub struct InstanceTypeView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) metadata: MetaView,
-    pub(crate) spec: InstanceTypeSpecView,
-    pub(crate) built_in: bool,
+    pub metadata: MetaView,
+    pub spec: InstanceTypeSpecView,
+    pub built_in: bool,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub(crate) struct InstanceTypeSpecView {
-    pub(crate) cpus: u32,
+pub struct InstanceTypeSpecView {
+    pub cpus: u32,
     #[serde(serialize_with = "serialize_bytes")]
-    pub(crate) memory: Bytes,
+    pub memory: Bytes,
 }
 
 impl From<v1::InstanceType> for InstanceTypeView {

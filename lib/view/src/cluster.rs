@@ -7,79 +7,79 @@ use super::{API_VERSION, enum_name};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ClusterView {
+pub struct ClusterView {
     api_version: &'static str,
     kind: &'static str,
-    pub(crate) cluster: String,
+    pub cluster: String,
     /// Hash of the authority that this program trusts. Operators need it for their first `berth login --sso`.
-    pub(crate) authority: String,
-    pub(crate) incarnation: u64,
-    pub(crate) revision: u64,
-    pub(crate) cluster_version: u32,
+    pub authority: String,
+    pub incarnation: u64,
+    pub revision: u64,
+    pub cluster_version: u32,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) leader: String,
-    pub(crate) answered_by: String,
-    pub(crate) hosts: u32,
-    pub(crate) hosts_alive: u32,
-    pub(crate) vms: u32,
-    pub(crate) members: Vec<MemberView>,
-    pub(crate) warnings: Vec<WarningView>,
+    pub leader: String,
+    pub answered_by: String,
+    pub hosts: u32,
+    pub hosts_alive: u32,
+    pub vms: u32,
+    pub members: Vec<MemberView>,
+    pub warnings: Vec<WarningView>,
 }
 
 /// A problem that an operator should look at.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct WarningView {
-    pub(crate) kind: String,
+pub struct WarningView {
+    pub kind: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) member: String,
-    pub(crate) message: String,
+    pub member: String,
+    pub message: String,
 }
 
 /// Progress of a snapshot that is sent to a member.
 #[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SnapshotView {
-    pub(crate) sent_bytes: u64,
-    pub(crate) total_bytes: u64,
+pub struct SnapshotView {
+    pub sent_bytes: u64,
+    pub total_bytes: u64,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct MemberView {
-    pub(crate) id: u64,
-    pub(crate) name: String,
-    pub(crate) role: String,
-    pub(crate) voter: bool,
+pub struct MemberView {
+    pub id: u64,
+    pub name: String,
+    pub role: String,
+    pub voter: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) domain: String,
-    pub(crate) term: u64,
-    pub(crate) committed: u64,
-    pub(crate) applied: u64,
+    pub domain: String,
+    pub term: u64,
+    pub committed: u64,
+    pub applied: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) lag: Option<u64>,
+    pub lag: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) silent_ms: Option<u64>,
+    pub silent_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) store_bytes: Option<u64>,
+    pub store_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) store_limit_bytes: Option<u64>,
+    pub store_limit_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) snapshot: Option<SnapshotView>,
-    pub(crate) reachable: bool,
+    pub snapshot: Option<SnapshotView>,
+    pub reachable: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) version: String,
+    pub version: String,
     #[serde(skip_serializing_if = "is_zero")]
-    pub(crate) newest_cluster_version: u32,
-    pub(crate) api_address: String,
-    pub(crate) raft_address: String,
+    pub newest_cluster_version: u32,
+    pub api_address: String,
+    pub raft_address: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) trouble: String,
+    pub trouble: String,
 }
 
 impl ClusterView {
     /// Combines the status with the hash of the trusted authority.
-    pub(crate) fn new(wire: v1::ClusterStatus, pin: [u8; 32]) -> Self {
+    pub fn new(wire: v1::ClusterStatus, pin: [u8; 32]) -> Self {
         let v1::ClusterStatus {
             cluster,
             incarnation,

@@ -1,0 +1,45 @@
+//! Amounts of bytes.
+
+use std::fmt;
+
+use berth_model::Bytes;
+use serde::de::{self, Deserializer, Visitor};
+use serde::{Deserialize, Serialize, Serializer};
+
+/// An amount of bytes, as `256MiB` or as a plain number.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ByteAmount(pub Bytes);
+
+impl Serialize for ByteAmount {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for ByteAmount {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct ByteAmountVisitor;
+        impl Visitor<'_> for ByteAmountVisitor {
+            type Value = ByteAmount;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("an amount of bytes such as 256MiB")
+            }
+
+            fn visit_u64<E: de::Error>(self, count: u64) -> Result<ByteAmount, E> {
+                Ok(ByteAmount(Bytes(count)))
+            }
+
+            fn visit_i64<E: de::Error>(self, count: i64) -> Result<ByteAmount, E> {
+                u64::try_from(count)
+                    .map(|count| ByteAmount(Bytes(count)))
+                    .map_err(|_| E::custom(format!("{count} is negative")))
+            }
+
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<ByteAmount, E> {
+                text.parse().map(ByteAmount).map_err(E::custom)
+            }
+        }
+        deserializer.deserialize_any(ByteAmountVisitor)
+    }
+}

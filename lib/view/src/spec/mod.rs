@@ -1,0 +1,17 @@
+//! The words of specs that manifests, options and output have in common, so that output can be applied as a manifest.
+
+mod amount;
+mod guest;
+mod keyword;
+mod placement;
+
+pub use amount::ByteAmount;
+pub use guest::{FirmwareWord, GuestSettings, SeedWord, SystemWord};
+pub use keyword::deserialize_keyword;
+pub use placement::{
+    AffinitySpec, AsText, Device, Effect, Numa, Pages, PerformanceTemplate, PreferredHostsSpec, RulesSpec, Shape, Smt,
+    SpreadSpec, TolerationSpec, Tuning, Unsatisfiable, rule_lines, tuning_lines,
+};
+
+/// The values of a pool's `kind`.
+pub const POOL_KINDS: [&str; 6] = ["directory", "shared-directory", "lvm-thin", "block", "backup-directory", "s3"];
