@@ -108,6 +108,10 @@ fn phase_and_message(vm: &Vm, host: Option<&Host>) -> (VmPhase, String) {
     }
 }
 
+/// Reasons for which a host delays a start that end without an operator: it requests its start lease, restarts, scans or
+/// fetches images, or a job works on the disks.
+const NORMAL_WAITS: [&str; 5] = ["AwaitsPermission", "HostShutdown", "ImagesUnknown", "ImageMissing", "StorageJob"];
+
 /// Phase and message of a VM that does not run.
 fn stopped_phase_and_message(vm: &Vm, observed: &Observed, reason: StopReason, problem: String) -> (VmPhase, String) {
     match should_start(vm.effective_run_strategy(), vm.restart_count, RunHistory::from_observed(observed)) {
@@ -123,13 +127,13 @@ fn stopped_phase_and_message(vm: &Vm, observed: &Observed, reason: StopReason, p
                 && (matches!(reason, StopReason::NeverStarted | StopReason::Asked)
                     || vm.restart_count > observed.restart_count) =>
         {
-            // The host requests its start lease just before each start, so waiting for one is part of a normal start.
-            let awaits = observed
-                .trouble
-                .as_ref()
-                .is_none_or(|(reason, _)| ["AwaitsPermission", "HostShutdown"].contains(&&**reason));
-            let phase = if awaits { VmPhase::Starting } else { VmPhase::Failing };
-            (phase, problem)
+            match &observed.trouble {
+                None => (VmPhase::Starting, problem),
+                Some((reason, sentence)) if NORMAL_WAITS.contains(&reason.as_str()) => {
+                    (VmPhase::Starting, sentence.clone())
+                }
+                Some(_) => (VmPhase::Failing, problem),
+            }
         }
         Ok(()) => (VmPhase::Failing, failing_message(reason, observed.failures, &problem)),
     }

@@ -169,9 +169,11 @@ fn pending_restart_and_errors_are_shown() {
     let never = observed(epoch, DomainState::Stopped(StopReason::NeverStarted));
     report_observed(&mut world, vm, Observed { trouble, ..never.clone() });
     assert_eq!(phase_and_message(&world, vm), (VmPhase::Failing, "the disk is full [BE-6006]".into()));
-    let awaits = Some(("AwaitsPermission".into(), "the controllers are asked first".into()));
-    report_observed(&mut world, vm, Observed { trouble: awaits, ..never.clone() });
-    assert_eq!(phase_and_message(&world, vm), (VmPhase::Starting, "the controllers are asked first".into()));
+    for reason in ["AwaitsPermission", "ImagesUnknown", "ImageMissing", "StorageJob"] {
+        let trouble = Some((reason.into(), "it waits".into()));
+        report_observed(&mut world, vm, Observed { trouble, ..never.clone() });
+        assert_eq!(phase_and_message(&world, vm), (VmPhase::Starting, "it waits".into()), "{reason}");
+    }
     report_observed(&mut world, vm, Observed { failures: 1, ..never });
     assert_eq!(phase_and_message(&world, vm), (VmPhase::Failing, "it has not started yet".into()));
 }
