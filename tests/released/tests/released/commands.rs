@@ -103,8 +103,22 @@ fn list_command(path: &str, command: &Command, is_program: bool, lines: &mut BTr
 }
 
 fn list_argument(path: &str, command: &Command, arg: &Arg, lines: &mut BTreeSet<String>) {
-    let name = name_of(arg);
-    let subject = format!("{path} {name}");
+    let aliases = arg.get_all_aliases().unwrap_or_default();
+    // A flag that was renamed offers the same under its former name.
+    let names = aliases.into_iter().chain(arg.get_long()).map(|name| format!("--{name}"));
+    for name in names.chain([name_of(arg)]) {
+        list_offers(&format!("{path} {name}"), arg, lines);
+    }
+    for other in command.get_arg_conflicts_with(arg) {
+        lines.insert(format!("{path} {} excludes {}", name_of(arg), name_of(other)));
+    }
+    if arg.is_required_set() {
+        lines.insert(format!("{path} requires {}", name_of(arg)));
+    }
+}
+
+/// `subject` is the command with one name of the argument.
+fn list_offers(subject: &str, arg: &Arg, lines: &mut BTreeSet<String>) {
     let mut add = |fact: String| {
         lines.insert(format!("{subject} {fact}"));
     };
@@ -143,18 +157,14 @@ fn list_argument(path: &str, command: &Command, arg: &Arg, lines: &mut BTreeSet<
     if let Some(variable) = arg.get_env() {
         add(format!("environment {}", variable.to_string_lossy()));
     }
-    for other in command.get_arg_conflicts_with(arg) {
-        add(format!("excludes {}", name_of(other)));
-    }
-    if arg.is_required_set() {
-        lines.insert(format!("{path} requires {name}"));
-    }
-    lines.insert(subject);
+    lines.insert(subject.to_owned());
 }
 
-/// `--cpus`, `-o`, or `[1]` for the first argument without a flag.
+/// `--cpus`, `-o`, or `[1]` for the first argument without a flag. A hidden alias is the name under which a flag was first
+/// released.
 fn name_of(arg: &Arg) -> String {
-    match (arg.get_long(), arg.get_short(), arg.get_index()) {
+    let former_name = arg.get_aliases().and_then(|aliases| aliases.first().copied());
+    match (former_name.or_else(|| arg.get_long()), arg.get_short(), arg.get_index()) {
         (Some(long), _, _) => format!("--{long}"),
         (None, Some(short), _) => format!("-{short}"),
         (None, None, index) => format!("[{}]", index.expect("clap numbers positional arguments")),
