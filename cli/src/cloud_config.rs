@@ -10,7 +10,7 @@ use crate::manifest::yaml::{self, Source};
 /// Names the line of the first syntax error, or says that the file is empty; `None` also for other kinds of files.
 pub(crate) fn syntax_warning(what: &str, bytes: &[u8]) -> Option<String> {
     if bytes.is_empty() {
-        return Some(format!("warning: the {what} is empty"));
+        return Some(format!("the {what} is empty"));
     }
     let text = text::decode(bytes).ok().filter(|text| text.trim_start().starts_with("#cloud-config"))?;
     // This parser accepts binary values only if they are text.
@@ -24,7 +24,7 @@ pub(crate) fn syntax_warning(what: &str, bytes: &[u8]) -> Option<String> {
         Some((lines_before, line)) => text::non_breaking_space_hint(line, lines_before)?,
         None => yaml::parse_all::<IgnoredAny>(Source::file("line"), &text).err()?.message.replacen("line:", "line ", 1),
     };
-    Some(format!("warning: cloud-init may ignore all or part of the {what}: {problem}"))
+    Some(format!("cloud-init may ignore all or part of the {what}: {problem}"))
 }
 
 #[cfg(test)]
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn empty_file_causes_a_warning() {
-        assert_eq!(syntax_warning("user data", b"").unwrap(), "warning: the user data is empty");
+        assert_eq!(syntax_warning("user data", b"").unwrap(), "the user data is empty");
     }
 
     #[test]

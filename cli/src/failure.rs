@@ -51,6 +51,11 @@ impl Failure {
         self
     }
 
+    /// The same failure in other words.
+    pub(crate) fn with_message(self, message: String) -> Self {
+        Self { message, ..self }
+    }
+
     /// Adds a line with details.
     pub(crate) fn note(mut self, note: impl Into<String>) -> Self {
         self.notes.push(note.into());

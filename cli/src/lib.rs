@@ -13,7 +13,10 @@ mod console;
 mod duration;
 mod exit;
 mod failure;
+mod field_names;
+mod help;
 mod input;
+mod invocation;
 mod local_time;
 mod managed_config;
 mod manifest;
@@ -25,6 +28,7 @@ mod progress;
 mod released;
 mod render;
 mod settings;
+mod sizes;
 mod stdio;
 mod wait;
 
@@ -36,11 +40,12 @@ use clap::builder::Resettable;
 use crate::args::Args;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::invocation::Invocation;
 use crate::printer::Printer;
 
-/// The clap command, for shell completion and manual pages.
+/// The clap command with its whole help; also for shell completion and manual pages.
 pub fn command() -> clap::Command {
-    Args::command()
+    help::complete(Args::command())
 }
 
 /// Parses a manifest into requests, or returns the error message. `source` is the file name that errors mention.
@@ -49,19 +54,21 @@ pub fn read_manifest(source: &str, text: &str) -> Result<Vec<berth_proto::v1::Cr
 }
 
 /// Parses the arguments of this process. An environment variable that is set but empty has no effect.
-fn parse_args() -> Result<Args, clap::Error> {
+fn parse_args() -> Result<(Args, Invocation), clap::Error> {
     let mut command = command().mut_args(|arg| {
         let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
         if is_empty { arg.env(Resettable::Reset) } else { arg }
     });
     let matches = command.try_get_matches_from_mut(std::env::args_os())?;
-    Args::from_matches(&mut command, &matches)
+    let args = Args::from_matches(&mut command, &matches)?;
+    let words: Vec<_> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    Ok((args, Invocation::new(&command, &matches, &words)))
 }
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
-    let args = match parse_args() {
-        Ok(args) => args,
+    let (args, invocation) = match parse_args() {
+        Ok(parsed) => parsed,
         Err(error) => {
             let status = if error.use_stderr() { ExitStatus::Usage } else { ExitStatus::Ok };
             // A closed pipe is no error here: `berth --help | head -1`.
@@ -70,13 +77,16 @@ pub fn main() -> ExitCode {
         }
     };
     let mut printer = Printer::for_process(args.global.quiet, args.global.no_color);
+    for warning in sizes::option_warnings(&invocation) {
+        printer.print_warning(&warning);
+    }
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return report(&mut printer, &Failure::from(error)).into(),
     };
     let status = match runtime.block_on(commands::run(args, &mut printer)) {
         Ok(status) => status,
-        Err(failure) => report(&mut printer, &failure),
+        Err(failure) => report(&mut printer, &field_names::as_typed(failure, &invocation)),
     };
     // A thread may still wait for standard input; it must not delay the exit.
     runtime.shutdown_background();

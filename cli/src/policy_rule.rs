@@ -5,13 +5,15 @@ use std::str::FromStr;
 use berth_model::network::Protocol;
 use berth_proto::v1;
 
-use crate::args::network_object::CheckArg;
-
 const TERMS: [&str; 5] = ["vms", "projects", "cidr", "except", "port"];
 
 /// None: the rule `none`, which allows nothing.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct RuleArg(pub(crate) Option<v1::PolicyRule>);
+
+/// None: no check. Port 0 stands for the default.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct CheckArg(pub(crate) Option<v1::HealthCheck>);
 
 impl FromStr for RuleArg {
     type Err = String;

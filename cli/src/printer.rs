@@ -14,7 +14,7 @@ pub(crate) struct Printer {
     is_out_terminal: bool,
 }
 
-/// What is printed in addition to data and errors.
+/// What is printed in addition to data, warnings and errors.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verbosity {
     None,
@@ -80,6 +80,11 @@ impl Printer {
         }
     }
 
+    /// Prints a warning, also with `--quiet`: the command succeeds, but its effect may not be the intended one.
+    pub(crate) fn print_warning(&mut self, text: &str) {
+        let _ = writeln!(self.err, "warning: {text}");
+    }
+
     /// Prints what the user must do before the command continues, also with `--quiet`.
     pub(crate) fn print_prompt(&mut self, text: &str) {
         let _ = writeln!(self.err, "{text}");
@@ -141,5 +146,19 @@ impl Write for MemoryOutput {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quiet_hides_notes_but_not_warnings() {
+        let (mut printer, _, err) = Printer::to_memory();
+        printer.verbosity = Verbosity::None;
+        printer.print_note("waiting");
+        printer.print_warning("policy db no longer restricts egress");
+        assert_eq!(err.text(), "warning: policy db no longer restricts egress\n");
     }
 }

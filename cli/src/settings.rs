@@ -271,7 +271,7 @@ clusters:
         hint: use host:port, such as 10.0.0.1:7440
         "#);
         assert_snapshot!(text(None, "", "clusters:\n  - name: x\n    endpoint: [\"a:1\"]\n"), @r"
-        error: /etc/x/config.yaml:3:5: unknown field `endpoint`
+        error: /etc/x/config.yaml:3:5: clusters[0]: unknown field `endpoint`
         hint: did you mean `endpoints`?
         ");
         assert_snapshot!(text(None, "", "clusters: []\n"), @r"

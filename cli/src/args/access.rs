@@ -31,7 +31,9 @@ pub(crate) struct Console {
     pub(crate) log: bool,
 }
 
+// A VM may have the name `help`.
 #[derive(Args, Debug)]
+#[command(disable_help_subcommand = true)]
 pub(crate) struct Agent {
     /// Name of the VM
     pub(crate) name: String,

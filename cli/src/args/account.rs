@@ -2,15 +2,14 @@
 
 use clap::Subcommand;
 
-use super::ObjectArgs;
+use super::common::{ObjectArgs, SelectorArgs, parse_key_value};
 use super::token::JoinTokenArgs;
-use super::vm::parse_key_value;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
     /// List the accounts that you may see, with their roles
     #[command(alias = "ls")]
-    List,
+    List(SelectorArgs),
     /// Create an account for a person or program
     ///
     /// A certificate has the rights of the account with its name. The first account must be your own, with the name in
@@ -30,13 +29,14 @@ pub(crate) enum Verb {
         request_id: Option<String>,
     },
     /// Grant roles to an account, and revoke them
-    #[command(after_help = super::UPDATE_HELP)]
+    #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
         /// Role to grant, in one project or, without @PROJECT, in the whole cluster; may be repeated
         #[arg(
-            long,
+            long = "grant",
+            alias = "give",
             value_name = "ROLE[@PROJECT]",
             value_parser = parse_grant,
             value_delimiter = ',',
@@ -44,7 +44,7 @@ pub(crate) enum Verb {
         )]
         give: Vec<Grant>,
         /// Role to revoke; may be repeated
-        #[arg(long, value_name = "ROLE[@PROJECT]", value_parser = parse_grant, value_delimiter = ',')]
+        #[arg(long = "revoke", alias = "take", value_name = "ROLE[@PROJECT]", value_parser = parse_grant, value_delimiter = ',')]
         take: Vec<Grant>,
     },
     /// Create a join token with which a person gets a certificate for this account
@@ -76,7 +76,7 @@ pub(crate) enum RoleVerb {
         request_id: Option<String>,
     },
     /// Replace the rights of a role, for all accounts that have it
-    #[command(after_help = super::UPDATE_HELP)]
+    #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
@@ -100,7 +100,7 @@ pub(crate) enum AuthVerb {
     Revoke {
         /// Identity: operator/NAME, host/NAME or controller/NAME
         #[arg(value_name = "ROLE/NAME", value_parser = parse_identity)]
-        who: (i32, String),
+        identity: (i32, String),
     },
     /// Check whether you have a right; exit with 0 for yes and 4 for no
     CanI {

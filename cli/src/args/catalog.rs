@@ -3,6 +3,7 @@
 use berth_model::Bytes;
 use clap::{Args, Subcommand};
 
+use super::common::parse_key_value;
 use super::placement::{PlacementArgs, TuningArgs};
 
 #[derive(Subcommand, Debug)]
@@ -62,7 +63,7 @@ pub(crate) enum PreferenceVerb {
 
 #[derive(Args, Debug)]
 pub(crate) struct DeleteArgs {
-    /// Name of the object to delete
+    /// Name of the {kind}
     pub(crate) name: String,
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
     #[arg(long, value_name = "UUID")]
@@ -90,7 +91,7 @@ pub(crate) struct Capacity {
     #[arg(long, value_name = "NAME")]
     pub(crate) image: Option<String>,
     /// Label of the VMs to count, which placement rules may match; may be repeated
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = super::vm::parse_key_value)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) labels: Vec<(String, String)>,
     #[command(flatten)]
     pub(crate) placement: PlacementArgs,

@@ -65,7 +65,7 @@ pub(crate) enum MemberVerb {
         waiting: MemberWaitArgs,
     },
     /// Change the address or failure domain of a member
-    #[command(after_help = super::UPDATE_HELP)]
+    #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         /// Name of the member
         name: String,
@@ -77,7 +77,7 @@ pub(crate) enum MemberVerb {
         domain: Option<String>,
     },
     /// Remove a member from the cluster permanently
-    #[command(alias = "rm")]
+    #[command(alias = "delete", alias = "rm")]
     Remove(Remove),
     /// Replace a dead controller with a new one
     Replace(Replace),

@@ -3,17 +3,16 @@
 use berth_view::spec::Effect;
 use clap::{Args, Subcommand};
 
-use super::ObjectArgs;
+use super::common::{LabelChange, ObjectArgs, SelectorArgs, parse_label_change};
 use super::placement::split_effect;
 use super::token::JoinTokenArgs;
 use super::usage::UsageArgs;
-use super::vm::LabelChange;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum HostVerb {
     /// List hosts
     #[command(alias = "ls")]
-    List,
+    List(SelectorArgs),
     /// Show a host: CPU topology, booked resources, accelerator and conditions
     Show {
         /// Name of the host
@@ -32,7 +31,7 @@ pub(crate) enum HostVerb {
         range: UsageArgs,
     },
     /// Change labels, zone, rack, groups, taints or overcommit ratios of a host; its VMs stay
-    #[command(after_help = super::UPDATE_HELP)]
+    #[command(after_help = super::common::UPDATE_HELP)]
     Update(Box<Update>),
     /// Mark a host as unschedulable, so that no new VMs are placed on it; its VMs stay
     Cordon(ObjectArgs),
@@ -48,6 +47,7 @@ pub(crate) enum HostVerb {
         yes_i_am_sure: Option<String>,
     },
     /// Remove a host from the cluster; its daemon must be stopped, and no VMs may be placed on it
+    #[command(alias = "delete", alias = "rm")]
     Remove {
         #[command(flatten)]
         host: ObjectArgs,
@@ -61,7 +61,7 @@ pub(crate) enum HostVerb {
         /// Name of the host; if omitted, 'berth-hostd join' sets it, and must use a name that no known host has
         name: Option<String>,
         /// Create one token for this number of hosts, each with a name of its own; it can be valid for up to 31 days
-        #[arg(long, value_name = "N", conflicts_with = "name", value_parser = clap::value_parser!(u32).range(1..=1000))]
+        #[arg(long, value_name = "COUNT", conflicts_with = "name", value_parser = clap::value_parser!(u32).range(1..=1000))]
         count: Option<u32>,
         #[command(flatten)]
         join_token: JoinTokenArgs,
@@ -99,7 +99,7 @@ pub(crate) struct Update {
     #[command(flatten)]
     pub(crate) host: ObjectArgs,
     /// KEY=VALUE sets a label, KEY- removes it; may be repeated
-    #[arg(long = "label", value_name = "KEY=VALUE|KEY-", value_parser = super::vm::parse_label_change)]
+    #[arg(long = "label", value_name = "KEY=VALUE|KEY-", value_parser = parse_label_change)]
     pub(crate) labels: Vec<LabelChange>,
     /// Zone of the host; '' removes it
     #[arg(long, value_name = "NAME")]

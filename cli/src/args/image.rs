@@ -7,18 +7,17 @@ use berth_model::image::Sha256Digest;
 use berth_model::storage::Checksum;
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::job::JobWaitArgs;
+use super::common::{JobWaitArgs, SelectorArgs, parse_key_value};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
     /// Import an image from a URL, a container registry or a file; hosts then fetch it from each other
     ///
     /// The source is a raw, qcow2, VMDK, VHD, VHDX or ISO file, which may be compressed with gzip, xz or zstd.
-    #[command(after_help = CREATE_EXAMPLES)]
     Create(Box<Create>),
     /// List images, and imports that run or have failed
     #[command(alias = "ls")]
-    List,
+    List(SelectorArgs),
     /// Show an image: its source, the progress or failure of its import, and the hosts that have its file
     Show {
         /// Name of the image
@@ -34,12 +33,6 @@ pub(crate) enum Verb {
         request_id: Option<String>,
     },
 }
-
-const CREATE_EXAMPLES: &str = "\
-Examples:
-  berth image create debian-13 --url https://files.example/debian-13.qcow2 --checksum sha512:9f86...
-  berth image create fedora --registry registry.example/disks/fedora:42
-  berth image create appliance --file appliance.vmdk.xz";
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("source").args(["urls", "registry", "file", "sha256"]).required(true))]
@@ -70,6 +63,9 @@ pub(crate) struct Create {
     /// With --sha256: virtual disk size that a guest sees: 64MiB, 10GiB
     #[arg(long, value_name = "AMOUNT", requires = "sha256")]
     pub(crate) size: Option<Bytes>,
+    /// Label to add; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    pub(crate) labels: Vec<(String, String)>,
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<String>,

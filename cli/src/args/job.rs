@@ -1,15 +1,17 @@
-//! Arguments of `berth job`, and of every command that starts a job.
+//! Arguments of `berth job`.
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
+
+use super::common::JobWaitArgs;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
     /// List running jobs and the latest that have ended, oldest first
     #[command(alias = "ls")]
     List {
-        /// Include those of all projects
+        /// Include all projects
         #[arg(short = 'A', long)]
         all_projects: bool,
     },
@@ -36,17 +38,4 @@ pub(crate) enum Verb {
         #[command(flatten)]
         waiting: JobWaitArgs,
     },
-}
-
-#[derive(Args, Debug, Clone, Copy, Default)]
-pub(crate) struct JobWaitArgs {
-    /// Wait until the job has ended; this is the default
-    #[arg(long, overrides_with = "wait")]
-    pub(crate) wait: bool,
-    /// Return without waiting for the job; see 'berth job'
-    #[arg(long, conflicts_with = "wait")]
-    pub(crate) no_wait: bool,
-    /// Maximum time to wait; the job continues after it [default: no limit]
-    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse)]
-    pub(crate) wait_timeout: Option<Duration>,
 }

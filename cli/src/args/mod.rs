@@ -3,7 +3,10 @@
 pub(crate) mod access;
 pub(crate) mod account;
 pub(crate) mod catalog;
+pub(crate) mod clone;
 pub(crate) mod cluster;
+pub(crate) mod common;
+pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod image;
 pub(crate) mod job;
@@ -28,18 +31,11 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args as ClapArgs, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 
-/// Ends the help of every command that updates an object.
-const UPDATE_HELP: &str = "\
-An update changes the settings that you name, and keeps the others. A default that came from a changed setting is worked \
-out again. Where the help says that options replace several settings together, a warning names what that has removed.";
-
 /// Manage virtual machines and the Berth cluster that runs them
 #[derive(Parser, Debug)]
 #[command(
     name = "berth",
     version = berth_telemetry::BUILD_INFO.version,
-    after_long_help = crate::exit::EXIT_CODES_HELP,
-    disable_help_subcommand = true,
     max_term_width = 100
 )]
 pub(crate) struct Args {
@@ -117,7 +113,7 @@ pub(crate) struct Global {
     /// Print without colors; the same as setting NO_COLOR
     #[arg(long, global = true, help_heading = "Global options")]
     pub(crate) no_color: bool,
-    /// Print only data and errors, without progress and notes
+    /// Print only data, warnings and errors, without progress and notes
     #[arg(short, long, global = true, help_heading = "Global options")]
     pub(crate) quiet: bool,
 }
@@ -148,11 +144,17 @@ pub(crate) enum Command {
     /// failure, the command continues with the next object, and exits with 1 at the end; it stops only if no controller is
     /// available. It can be repeated.
     Apply(Apply),
+    /// Delete the objects of manifests; on a terminal, this asks for confirmation
+    ///
+    /// Objects are deleted in the reverse of the order in which 'berth apply' creates them, VMs and volumes with their data.
+    /// Those that do not exist are skipped. After a failure, the command continues with the next object, and exits with 1 at
+    /// the end; it stops only if no controller is available. It can be repeated.
+    Delete(Delete),
     /// Edit an object as a manifest, in the editor that VISUAL or EDITOR names
     Edit {
-        /// Kind of the object
+        /// Kind of object to edit
         kind: EditableKind,
-        /// Name of the object
+        /// Name of the VM, volume or other object
         name: String,
         /// If the change requires a stopped VM, stop it, change it and start it again
         #[arg(long)]
@@ -163,10 +165,10 @@ pub(crate) enum Command {
     Host(host::HostVerb),
     /// Show who changed an object and when, or its state at an earlier revision
     #[command(subcommand)]
-    History(HistoryVerb),
+    History(history::HistoryVerb),
     /// Show, export and verify the audit log
     #[command(subcommand)]
-    Audit(AuditVerb),
+    Audit(history::AuditVerb),
     /// Manage volumes, disks that exist independently of VMs
     #[command(subcommand)]
     Volume(volume::Verb),
@@ -174,10 +176,12 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Image(image::Verb),
     /// Manage snapshots, the data of a volume or a VM at one moment
-    #[command(subcommand, after_help = snapshot::SNAPSHOT_EXAMPLES)]
+    #[command(subcommand)]
     Snapshot(snapshot::Verb),
-    /// Manage backups of volumes and VMs; for the state of the controllers, see 'berth cluster backup'
-    #[command(subcommand, after_help = snapshot::BACKUP_EXAMPLES)]
+    /// Manage backups of volumes and VMs
+    ///
+    /// For the state of the controllers, see 'berth cluster backup'.
+    #[command(subcommand)]
     Backup(snapshot::Verb),
     /// Manage pools, in which disks and backups are stored
     #[command(subcommand)]
@@ -197,7 +201,7 @@ pub(crate) enum Command {
     /// Manage projects and their quotas
     #[command(subcommand)]
     Project(project::Verb),
-    /// Manage secrets, the user data of guests and the credentials for imports and backups
+    /// Manage secrets: user data of guests, and credentials for imports and backups
     #[command(subcommand)]
     Secret(secret::Verb),
     /// Manage accounts and their roles
@@ -215,7 +219,7 @@ pub(crate) enum Command {
     /// Manage tokens, with which programs authenticate instead of a certificate
     #[command(subcommand)]
     Token(token::Verb),
-    /// Log in to a cluster, with a join token (--token) or through its identity provider (--sso)
+    /// Log in to a cluster, with a join token (--token) or its identity provider (--sso)
     Login(token::Login),
     /// Print a configuration for kubectl, virtctl and other clients of the Kubernetes API
     ///
@@ -231,15 +235,15 @@ pub(crate) enum Command {
     /// Manage networks, the subnets of a project, and their policies
     #[command(subcommand)]
     Network(network::Verb),
-    /// Manage load balancers, which spread the connections to an outside address over VMs
+    /// Manage load balancers, which spread connections to an external address over VMs
     #[command(subcommand)]
     Lb(network_object::ObjectVerb<network_object::NewBalancerArgs, network_object::BalancerArgs>),
-    /// Manage outside addresses of VMs, and the pools of addresses
+    /// Manage external addresses of VMs, and address pools
     #[command(subcommand)]
     Address(network_object::AddressVerb),
-    /// Show how many more VMs fit, or whether the cluster tolerates the loss of any one host
+    /// Show how many more VMs fit, or whether the cluster survives the loss of a host
     Capacity(Box<catalog::Capacity>),
-    /// List the running VMs that use most CPU, memory, disk or network now, and the usage of their hosts
+    /// List the VMs that use most CPU, memory, disk or network now, and their hosts
     Top(top::TopArgs),
     /// List moves of VMs that would improve the cluster; Berth does not execute them
     Proposals,
@@ -314,6 +318,19 @@ pub(crate) struct Apply {
     pub(crate) wait_timeout: Duration,
 }
 
+#[derive(ClapArgs, Debug)]
+pub(crate) struct Delete {
+    /// Manifest, or directory with manifests; `-` is standard input; may be repeated
+    #[arg(short, long = "file", value_name = "FILE", required = true)]
+    pub(crate) files: Vec<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// Maximum time to wait until the VMs are gone, and again for the volumes
+    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse, default_value = "5m")]
+    pub(crate) wait_timeout: Duration,
+}
+
 /// Kinds that `berth edit` opens.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum EditableKind {
@@ -324,128 +341,6 @@ pub(crate) enum EditableKind {
     Role,
     Policy,
     Lb,
-}
-
-#[derive(Subcommand, Debug)]
-pub(crate) enum HistoryVerb {
-    /// Show the changes of a VM, or with --revision its earlier state
-    Vm(HistoryArgs),
-    /// Show the changes of a host, or with --revision its earlier state
-    Host(HistoryArgs),
-    /// Show the changes of an image, or with --revision its earlier state
-    Image(HistoryArgs),
-    /// Show the changes of an instance type, or with --revision its earlier state
-    #[command(name = "instancetype")]
-    InstanceType(HistoryArgs),
-    /// Show the changes of a preference, or with --revision its earlier state
-    Preference(HistoryArgs),
-    /// Show the changes of a network, or with --revision its earlier state
-    Network(HistoryArgs),
-    /// Show the changes of a network policy, or with --revision its earlier state
-    Policy(HistoryArgs),
-    /// Show the changes of a load balancer, or with --revision its earlier state
-    Lb(HistoryArgs),
-    /// Show the changes of an outside address of a VM, or with --revision its earlier state
-    Address(HistoryArgs),
-    /// Show the changes of a volume, or with --revision its earlier state
-    Volume(HistoryArgs),
-    /// Show the changes of a pool, or with --revision its earlier state
-    Pool(HistoryArgs),
-    /// Show the changes of a storage class, or with --revision its earlier state
-    #[command(name = "storageclass")]
-    StorageClass(HistoryArgs),
-    /// Show the changes of a snapshot or backup, or with --revision its earlier state
-    #[command(alias = "backup")]
-    Snapshot(HistoryArgs),
-    /// Show who started and cancelled a job, or with --revision its earlier state
-    Job(HistoryArgs),
-    /// Show the changes of a project, or with --revision its earlier state
-    Project(HistoryArgs),
-    /// Show the changes of a secret, or with --revision its earlier state; never its content
-    Secret(HistoryArgs),
-    /// Show the changes of an account, or with --revision its earlier state
-    Account(HistoryArgs),
-    /// Show the changes of a role, or with --revision its earlier state
-    Role(HistoryArgs),
-    /// Show who created and deleted a token, and who joined with it, or with --revision its earlier state
-    Token(HistoryArgs),
-    /// Show the changes of the authority, such as revocations, or with --revision its earlier state
-    Authority {
-        /// Show the state at this revision
-        #[arg(long, value_name = "REVISION")]
-        revision: Option<u64>,
-        /// Maximum number of changes, up to 1000
-        #[arg(long, value_name = "COUNT", default_value_t = 50, conflicts_with = "revision")]
-        limit: u32,
-    },
-    /// List the changes of all objects, newest first
-    #[command(alias = "ls")]
-    List(ChangeArgs),
-}
-
-#[derive(Subcommand, Debug)]
-pub(crate) enum AuditVerb {
-    /// List the changes of all objects, newest first
-    #[command(alias = "ls")]
-    List(ChangeArgs),
-    /// Verify that no change was altered, removed, added or moved, and print a hash to check against later
-    Verify {
-        /// Hash that was printed earlier; fail unless today's history still contains it
-        #[arg(long, value_name = "REVISION:HASH", value_parser = crate::commands::audit::parse_link)]
-        since: Option<(u64, String)>,
-    },
-    /// List connections to VMs, single sign-on logins and rejected requests, newest first
-    Accesses {
-        /// Maximum number of entries per controller
-        #[arg(long, value_name = "COUNT", default_value_t = 50)]
-        limit: u32,
-    },
-    /// Print all stored changes as lines of JSON, oldest first
-    Export {
-        /// Only changes after this revision
-        #[arg(long, value_name = "REVISION")]
-        since: Option<u64>,
-    },
-}
-
-#[derive(ClapArgs, Debug)]
-pub(crate) struct ChangeArgs {
-    /// Only changes after this revision
-    #[arg(long, value_name = "REVISION")]
-    pub(crate) since: Option<u64>,
-    /// Only changes by this actor, such as `ada` or `operator/ada`
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    pub(crate) actor: String,
-    /// Maximum number of changes, up to 1000
-    #[arg(long, value_name = "COUNT", default_value_t = 50)]
-    pub(crate) limit: u32,
-}
-
-#[derive(ClapArgs, Debug)]
-pub(crate) struct ObjectArgs {
-    /// Name of the object
-    pub(crate) name: String,
-    /// Fail unless the object has this UID
-    #[arg(long, value_name = "UID")]
-    pub(crate) expected_uid: Option<String>,
-    /// Fail unless the object is at this revision
-    #[arg(long, value_name = "REVISION")]
-    pub(crate) expected_revision: Option<u64>,
-    /// Request ID, a UUIDv7; requests with the same ID are executed only once
-    #[arg(long, value_name = "UUID")]
-    pub(crate) request_id: Option<String>,
-}
-
-#[derive(ClapArgs, Debug)]
-pub(crate) struct HistoryArgs {
-    /// Name of the object
-    pub(crate) name: String,
-    /// Show the state at this revision
-    #[arg(long, value_name = "REVISION")]
-    pub(crate) revision: Option<u64>,
-    /// Maximum number of changes, up to 1000
-    #[arg(long, value_name = "COUNT", default_value_t = 50, conflicts_with = "revision")]
-    pub(crate) limit: u32,
 }
 
 #[cfg(test)]

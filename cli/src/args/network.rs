@@ -7,18 +7,14 @@ use berth_model::network::MacAddress;
 use berth_proto::v1;
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::common::{ListArgs, WaitArgs, parse_key_value};
 use super::network_object::{ObjectVerb, PolicyArgs, PolicyUpdateArgs};
-use super::vm::{WaitArgs, parse_key_value};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
     /// List networks
     #[command(alias = "ls")]
-    List {
-        /// Include all projects
-        #[arg(short = 'A', long)]
-        all_projects: bool,
-    },
+    List(ListArgs),
     /// Show a network
     Show {
         /// Name of the network
@@ -161,7 +157,7 @@ pub(crate) enum NicVerb {
         write_args: NicWriteArgs,
     },
     /// Let a NIC use a further address of its subnet, as keepalived and kube-vip need, or forbid that again
-    #[command(after_help = super::UPDATE_HELP)]
+    #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         /// Name of the VM
         vm: String,

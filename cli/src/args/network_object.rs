@@ -5,36 +5,31 @@ use std::net::IpAddr;
 use berth_proto::v1;
 use clap::{Args, Subcommand};
 
-use super::ObjectArgs;
-use super::vm::{WaitArgs, parse_key_value};
-use crate::policy_rule::{RuleArg, default_check_port, parse_balanced_port, parse_check};
+use super::common::{ListArgs, ObjectArgs, WaitArgs, parse_key_value};
+use crate::policy_rule::{CheckArg, RuleArg, default_check_port, parse_balanced_port, parse_check};
 
 /// The commands that all kinds have. `C` and `U` are the settings of a new and of a changed object.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ObjectVerb<C: Args, U: Args> {
-    /// List them
+    /// List {kinds}
     #[command(alias = "ls")]
-    List {
-        /// Include all projects
-        #[arg(short = 'A', long)]
-        all_projects: bool,
-    },
-    /// Show one, with its state
+    List(ListArgs),
+    /// Show {a_kind} with its state
     Show {
-        /// Its name
+        /// Name of the {kind}
         name: String,
     },
-    /// Create one, and wait until it is in force
+    /// Create {a_kind}, and wait until it is in force
     Create {
-        /// Its name, a DNS label
+        /// Name of the {kind}, a DNS label
         name: String,
         #[command(flatten)]
         settings: C,
         #[command(flatten)]
         new: NewObjectArgs,
     },
-    /// Change one, and wait until the change is in force
-    #[command(after_help = super::UPDATE_HELP)]
+    /// Change {a_kind}, and wait until the change is in force
+    #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
@@ -43,7 +38,7 @@ pub(crate) enum ObjectVerb<C: Args, U: Args> {
         #[command(flatten)]
         waiting: WaitArgs,
     },
-    /// Delete one
+    /// Delete {a_kind}
     #[command(alias = "rm")]
     Delete(ObjectArgs),
 }
@@ -82,14 +77,11 @@ ports; without peers with all, and without ports to all.
   vms:SELECTOR        VMs by their labels
   projects:SELECTOR   VMs of these projects; a `vms:` right after it narrows them
   cidr:SUBNET         addresses; each `except:SUBNET` after it leaves some out
-  port:PORT           such as 443, 53/udp or 8000-8999
-
-Example:
-  berth network policy create db --select app=db --ingress 'vms:app=web port:5432' --egress none")]
+  port:PORT           such as 443, 53/udp or 8000-8999")]
 pub(crate) struct PolicyArgs {
-    /// Labels of the VMs that the policy restricts, such as app=db; '*' selects all
-    #[arg(long, value_name = "SELECTOR")]
-    select: String,
+    /// Selector of the VMs that the policy restricts, such as app=db; '*' selects all
+    #[arg(short = 'l', long, alias = "select", value_name = "SELECTOR")]
+    selector: String,
     /// Network in which it applies [default: all overlay networks of the project]
     #[arg(long, value_name = "NAME")]
     network: Option<String>,
@@ -109,15 +101,16 @@ fn to_rules(given: Vec<RuleArg>) -> Option<v1::PolicyRules> {
 impl Settings<v1::NetworkPolicySpec> for PolicyArgs {
     fn put_into(self, spec: &mut v1::NetworkPolicySpec) {
         let (ingress, egress) = (to_rules(self.ingress), to_rules(self.egress));
-        *spec = v1::NetworkPolicySpec { network: self.network.unwrap_or_default(), vms: self.select, ingress, egress };
+        *spec =
+            v1::NetworkPolicySpec { network: self.network.unwrap_or_default(), vms: self.selector, ingress, egress };
     }
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct PolicyUpdateArgs {
-    /// Labels of the VMs that the policy restricts; together with --ingress or --egress, it replaces the whole policy
-    #[arg(long, value_name = "SELECTOR", required_unless_present_any = ["network", "ingress", "egress"])]
-    select: Option<String>,
+    /// Selector of the VMs that the policy restricts; together with --ingress or --egress, it replaces the whole policy
+    #[arg(short = 'l', long, alias = "select", value_name = "SELECTOR", required_unless_present_any = ["network", "ingress", "egress"])]
+    selector: Option<String>,
     /// Network in which it applies; '' means all overlay networks of the project
     #[arg(long, value_name = "NAME")]
     network: Option<String>,
@@ -133,12 +126,12 @@ impl Settings<v1::NetworkPolicySpec> for PolicyUpdateArgs {
     fn put_into(self, spec: &mut v1::NetworkPolicySpec) {
         let (ingress, egress) = (to_rules(self.ingress), to_rules(self.egress));
         // Scripts of release 0.2 know only this form, and remove a direction by leaving it out.
-        let is_whole_policy = self.select.is_some() && (ingress.is_some() || egress.is_some());
+        let is_whole_policy = self.selector.is_some() && (ingress.is_some() || egress.is_some());
         let current = std::mem::take(spec);
         let kept = if is_whole_policy { v1::NetworkPolicySpec::default() } else { current };
         *spec = v1::NetworkPolicySpec {
             network: self.network.unwrap_or(kept.network),
-            vms: self.select.unwrap_or(kept.vms),
+            vms: self.selector.unwrap_or(kept.vms),
             ingress: ingress.or(kept.ingress),
             egress: egress.or(kept.egress),
         };
@@ -147,10 +140,10 @@ impl Settings<v1::NetworkPolicySpec> for PolicyUpdateArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct AddressArgs {
-    /// Pool to take the address from [default: the first that the project may use]
+    /// Address pool to take the address from [default: the first that the project may use]
     #[arg(long, value_name = "NAME")]
     pool: Option<String>,
-    /// The address [default: the first free one]
+    /// Address to take [default: the first free one]
     #[arg(long, value_name = "ADDRESS")]
     address: Option<IpAddr>,
     /// Take an IPv6 address
@@ -187,9 +180,9 @@ pub(crate) struct BalancerArgs {
     /// Port to balance, such as 443, 80:8080 or 53/udp; may be repeated
     #[arg(long = "port", value_name = "PORT[:TARGET][/PROTOCOL]", value_parser = parse_balanced_port)]
     ports: Vec<v1::BalancedPort>,
-    /// Labels of the VMs that get the connections, such as app=web; '*' selects all
-    #[arg(long, value_name = "SELECTOR")]
-    select: Option<String>,
+    /// Selector of the VMs that get the connections, such as app=web; '*' selects all
+    #[arg(short = 'l', long, alias = "select", value_name = "SELECTOR")]
+    selector: Option<String>,
     /// Address in the network that gets connections too; may be repeated
     #[arg(long = "fixed-endpoint", value_name = "ADDRESS")]
     endpoints: Vec<IpAddr>,
@@ -205,10 +198,6 @@ pub(crate) struct BalancerArgs {
     preserve_clients: Option<bool>,
 }
 
-/// None: no check. Port 0 stands for the default.
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) struct CheckArg(pub(crate) Option<v1::HealthCheck>);
-
 impl Settings<v1::LoadBalancerSpec> for BalancerArgs {
     fn put_into(self, spec: &mut v1::LoadBalancerSpec) {
         // A check on the default port follows the ports.
@@ -223,7 +212,7 @@ impl Settings<v1::LoadBalancerSpec> for BalancerArgs {
         replace_if_given(&mut spec.ports, self.ports);
         replace_if_given(&mut spec.endpoints, texts(&self.endpoints));
         spec.endpoints.retain(|_| !self.no_fixed_endpoints);
-        spec.vms = self.select.unwrap_or_else(|| spec.vms.clone());
+        spec.vms = self.selector.unwrap_or_else(|| spec.vms.clone());
         spec.preserves_clients = self.preserve_clients.unwrap_or(spec.preserves_clients);
         let is_requested = self.check.is_some();
         let check = self.check.map_or_else(|| spec.health_check.clone(), |check| check.0);
@@ -243,8 +232,8 @@ pub(crate) struct PoolArgs {
     /// Interface on which hosts announce them [default: the one whose subnet contains the address]
     #[arg(long, value_name = "NAME")]
     interface: Option<String>,
-    /// Labels of the hosts that may announce load balancers [default: all]
-    #[arg(long, value_name = "SELECTOR")]
+    /// Selector of the hosts that may announce load balancers [default: all]
+    #[arg(long = "on-hosts", alias = "hosts", value_name = "SELECTOR")]
     hosts: Option<String>,
     /// Project that may take addresses; may be repeated, and '*' means all [default: all]
     #[arg(long = "for-project", value_name = "NAME")]
@@ -265,26 +254,25 @@ impl Settings<v1::AddressPoolSpec> for PoolArgs {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum AddressVerb {
-    /// List the outside addresses of VMs, or the further addresses that NICs may use
+    /// List the external addresses of VMs, or the further addresses that NICs may use
     #[command(alias = "ls")]
     List {
-        /// Include all projects
-        #[arg(short = 'A', long)]
-        all_projects: bool,
+        #[command(flatten)]
+        list: ListArgs,
         /// List the addresses of 'berth vm nic update --allow-address' instead
         #[arg(long)]
         shared: bool,
     },
-    /// Show an outside address of a VM
+    /// Show an external address of a VM
     Show {
-        /// Its name
+        /// Name of the {kind}
         name: String,
     },
-    /// Give a VM an outside address of its own, for connections in both directions
+    /// Give a VM an external address of its own, for connections in both directions
     Attach {
         /// Name of the VM
         vm: String,
-        /// Name of the address [default: that of the VM, with -v6 for IPv6]
+        /// Name of the external address [default: that of the VM, with -v6 for IPv6]
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
         /// Network of the NIC that it leads to [default: that of the first NIC]
@@ -295,7 +283,7 @@ pub(crate) enum AddressVerb {
         #[command(flatten)]
         new: NewObjectArgs,
     },
-    /// Give an outside address to another VM in the same network
+    /// Give an external address to another VM in the same network
     Move {
         #[command(flatten)]
         object: ObjectArgs,
@@ -304,9 +292,10 @@ pub(crate) enum AddressVerb {
         #[command(flatten)]
         waiting: WaitArgs,
     },
-    /// Take an outside address from its VM, and return it to its pool
+    /// Take an external address from its VM, and return it to its pool
+    #[command(alias = "delete", alias = "rm")]
     Detach(ObjectArgs),
-    /// Manage address pools, from which load balancers and VMs get outside addresses
+    /// Manage address pools, from which load balancers and VMs get external addresses
     #[command(subcommand)]
     Pool(ObjectVerb<PoolArgs, PoolArgs>),
 }
@@ -338,10 +327,10 @@ mod tests {
     #[test]
     fn policy_update_keeps_what_is_not_named() {
         let policy = after::<PolicyUpdateArgs, v1::NetworkPolicySpec>;
-        let first = "--select app=db --network lan --ingress port:1 --egress none";
+        let first = "--selector app=db --network lan --ingress port:1 --egress none";
         assert_eq!(policy(&[first, "--ingress port:2"]), policy(&[&first.replace("port:1", "port:2")]));
-        assert_eq!(policy(&[first, "--select app=web"]), policy(&[&first.replace("db", "web")]));
-        let whole = "--select app=db --ingress port:2";
+        assert_eq!(policy(&[first, "--selector app=web"]), policy(&[&first.replace("db", "web")]));
+        let whole = "--selector app=db --ingress port:2";
         assert_eq!(policy(&[first, whole]), policy(&[whole]));
     }
 

@@ -101,10 +101,10 @@ pub(crate) struct PlacementArgs {
     #[arg(long = "device", value_name = "KIND[=COUNT]", value_parser = parse_device, help_heading = "CPU and memory")]
     pub(crate) devices: Vec<Device>,
     /// Require hosts with these labels, such as 'gpu,zone in (a,b)'; if repeated, one of the selectors must match
-    #[arg(long, value_name = "TERMS", value_parser = parse_selector)]
+    #[arg(long, value_name = "SELECTOR", value_parser = parse_selector)]
     pub(crate) on_hosts: Vec<Selector>,
     /// Prefer hosts with these labels, with a weight of 1 to 100: '80:ssd'; may be repeated
-    #[arg(long, value_name = "WEIGHT:TERMS", value_parser = parse_host_preference)]
+    #[arg(long, value_name = "WEIGHT:SELECTOR", value_parser = parse_host_preference)]
     pub(crate) prefer_hosts: Vec<PreferredHostsSpec>,
     /// Require hosts of this group
     #[arg(long, value_name = "NAME")]
@@ -114,13 +114,13 @@ pub(crate) struct PlacementArgs {
     pub(crate) tolerate: Vec<TolerationSpec>,
     /// Place in the same DOMAIN as VMs with these labels: 'zone:app=db', or as a preference 'soft:50:zone:app=db';
     /// DOMAIN is host, rack, zone or the key of a host label; may be repeated
-    #[arg(long, value_name = "[soft:WEIGHT:]DOMAIN:TERMS", value_parser = parse_affinity)]
+    #[arg(long, value_name = "[soft:WEIGHT:]DOMAIN:SELECTOR", value_parser = parse_affinity)]
     pub(crate) near: Vec<AffinitySpec>,
     /// Place in another DOMAIN than VMs with these labels: 'host:app=web'; may be repeated
-    #[arg(long, value_name = "[soft:WEIGHT:]DOMAIN:TERMS", value_parser = parse_affinity)]
+    #[arg(long, value_name = "[soft:WEIGHT:]DOMAIN:SELECTOR", value_parser = parse_affinity)]
     pub(crate) apart: Vec<AffinitySpec>,
     /// Spread VMs with these labels evenly: 'zone:1:app=web', or as a preference 'rack:2:soft:app=web'; may be repeated
-    #[arg(long, value_name = "DOMAIN:MAXSKEW[:soft]:TERMS", value_parser = parse_spread)]
+    #[arg(long, value_name = "DOMAIN:MAXSKEW[:soft]:SELECTOR", value_parser = parse_spread)]
     pub(crate) spread: Vec<SpreadSpec>,
     /// Priority of the VM; waiting VMs with a higher priority are placed first
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
@@ -202,7 +202,7 @@ fn parse_device(text: &str) -> Result<Device, String> {
 }
 
 fn parse_host_preference(text: &str) -> Result<PreferredHostsSpec, String> {
-    let (weight, hosts) = text.split_once(':').ok_or("write WEIGHT:TERMS, such as 80:ssd")?;
+    let (weight, hosts) = text.split_once(':').ok_or("write WEIGHT:SELECTOR, such as 80:ssd")?;
     Ok(PreferredHostsSpec { weight: parse_number("weight", weight)?, hosts: AsText(parse_selector(hosts)?) })
 }
 
@@ -223,7 +223,7 @@ fn parse_toleration(text: &str) -> Result<TolerationSpec, String> {
 pub(super) fn split_effect(text: &str) -> Result<(&str, Option<Effect>), String> {
     match text.rsplit_once(':') {
         None => Ok((text, None)),
-        Some((marked, effect)) => match Effect::from_str(effect, false) {
+        Some((marked, effect)) => match Effect::from_str(effect, true) {
             Ok(effect) => Ok((marked, Some(effect))),
             Err(_) => Err(format!("{effect:?} is not an effect; use NoSchedule or PreferNoSchedule")),
         },
@@ -231,7 +231,7 @@ pub(super) fn split_effect(text: &str) -> Result<(&str, Option<Effect>), String>
 }
 
 fn parse_affinity(text: &str) -> Result<AffinitySpec, String> {
-    let form = "write DOMAIN:TERMS, such as zone:app=db, or soft:WEIGHT:DOMAIN:TERMS";
+    let form = "write DOMAIN:SELECTOR, such as zone:app=db, or soft:WEIGHT:DOMAIN:SELECTOR";
     let (preferred_weight, rest) = match text.strip_prefix("soft:") {
         Some(rest) => {
             let (weight, rest) = rest.split_once(':').ok_or(form)?;
@@ -249,7 +249,7 @@ fn parse_affinity(text: &str) -> Result<AffinitySpec, String> {
 }
 
 fn parse_spread(text: &str) -> Result<SpreadSpec, String> {
-    let form = "write DOMAIN:MAXSKEW:TERMS, such as zone:1:app=web, or DOMAIN:MAXSKEW:soft:TERMS";
+    let form = "write DOMAIN:MAXSKEW:SELECTOR, such as zone:1:app=web, or DOMAIN:MAXSKEW:soft:SELECTOR";
     let (part, rest) = text.split_once(':').ok_or(form)?;
     let (skew, rest) = rest.split_once(':').ok_or(form)?;
     let (when_unsatisfiable, vms) = match rest.strip_prefix("soft:") {
@@ -376,15 +376,15 @@ mod tests {
     #[test]
     fn invalid_rule_error_shows_expected_form() {
         for (words, expected) in [
-            (["--near", "zone"], "write DOMAIN:TERMS"),
+            (["--near", "zone"], "write DOMAIN:SELECTOR"),
             (["--near", "soft:x:zone:a"], "\"x\" is not a weight"),
-            (["--spread", "zone:app=web"], "write DOMAIN:MAXSKEW:TERMS"),
+            (["--spread", "zone:app=web"], "write DOMAIN:MAXSKEW:SELECTOR"),
             (["--spread", ":1:app=web"], "the domain is missing"),
             (["--tolerate", "gpu:Never"], "\"Never\" is not an effect"),
             (["--tolerate", "=x"], "the key is missing"),
             (["--on-hosts", "a=b,"], "write terms such as"),
             (["--device", "gpu"], "is not vendor:product"),
-            (["--prefer-hosts", "ssd"], "write WEIGHT:TERMS"),
+            (["--prefer-hosts", "ssd"], "write WEIGHT:SELECTOR"),
         ] {
             let message = parse_args(&words).unwrap_err();
             assert!(message.contains(expected), "{message}");

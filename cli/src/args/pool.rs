@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use berth_model::Bytes;
 use berth_view::spec::POOL_KINDS;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{ArgAction, Args, Subcommand};
 
-use super::ObjectArgs;
+use super::common::ObjectArgs;
 use super::volume::IoLimitArgs;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
     /// Create a pool, and wait until the hosts have checked it
-    #[command(after_help = CREATE_EXAMPLES)]
     Create(Create),
     /// List pools with their space
     #[command(alias = "ls")]
@@ -23,7 +23,7 @@ pub(crate) enum Verb {
         name: String,
     },
     /// Change the overcommit of a pool, or add LUNs to it
-    #[command(after_help = super::UPDATE_HELP)]
+    #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
@@ -39,21 +39,12 @@ pub(crate) enum Verb {
     Delete(ObjectArgs),
 }
 
-const CREATE_EXAMPLES: &str = "\
-Examples:
-  berth pool create fast --kind directory --path /srv/nvme
-  berth pool create nfs --kind shared-directory --path /mnt/nfs
-  berth pool create thin --kind lvm-thin --thin-pool vg0/vms
-  berth pool create san --kind block --device wwn-0x6001405a --device wwn-0x6001405b
-  berth pool create vault --kind backup-directory --path /mnt/backups
-  berth pool create offsite --kind s3 --url https://s3.example/backups --secret s3-keys";
-
 #[derive(Args, Debug)]
 pub(crate) struct Create {
     /// Name of the pool, a DNS label
     pub(crate) name: String,
-    /// What stores the data
-    #[arg(long, value_parser = POOL_KINDS)]
+    /// Kind of storage
+    #[arg(long, value_parser = PossibleValuesParser::new(POOL_KINDS).map(|kind| kind.to_ascii_lowercase()))]
     pub(crate) kind: String,
     /// For the kinds of directories: its absolute path, the same on every host
     #[arg(long, value_name = "DIR")]
@@ -112,7 +103,7 @@ pub(crate) enum ClassVerb {
     #[command(alias = "ls")]
     List,
     /// Make a storage class the default, or end that
-    #[command(after_help = super::UPDATE_HELP)]
+    #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,

@@ -4,14 +4,13 @@ use berth_model::Bytes;
 use berth_model::project::{QuotaResource, UnknownQuotaResource};
 use clap::Subcommand;
 
-use super::ObjectArgs;
-use super::vm::parse_key_value;
+use super::common::{ObjectArgs, SelectorArgs, parse_key_value};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
     /// List projects with their usage
     #[command(alias = "ls")]
-    List,
+    List(SelectorArgs),
     /// Show a project with its usage and quota
     Show {
         /// Name of the project
@@ -22,7 +21,7 @@ pub(crate) enum Verb {
         /// Name of the project, a DNS label
         name: String,
         /// Quota, such as vms=10,cpus=64,memory=256GiB; may be repeated
-        #[arg(long, value_name = "QUANTITY=AMOUNT", value_parser = parse_quota_limit, value_delimiter = ',')]
+        #[arg(long, value_name = "RESOURCE=AMOUNT", value_parser = parse_quota_limit, value_delimiter = ',')]
         quota: Vec<QuotaLimit>,
         /// Label to add; may be repeated
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
@@ -32,12 +31,12 @@ pub(crate) enum Verb {
         request_id: Option<String>,
     },
     /// Change the quota of a project; existing objects stay
-    #[command(after_help = super::UPDATE_HELP)]
+    #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
         /// New quota, such as cpus=64, or cpus=none to remove the limit; may be repeated
-        #[arg(long, value_name = "QUANTITY=AMOUNT", value_parser = parse_quota_limit, value_delimiter = ',', required = true)]
+        #[arg(long, value_name = "RESOURCE=AMOUNT", value_parser = parse_quota_limit, value_delimiter = ',', required = true)]
         quota: Vec<QuotaLimit>,
     },
     /// Delete a project without VMs, volumes and secrets; its networks are deleted with it
@@ -49,7 +48,7 @@ pub(crate) enum Verb {
 pub(crate) type QuotaLimit = (QuotaResource, Option<u64>);
 
 fn parse_quota_limit(text: &str) -> Result<QuotaLimit, String> {
-    let (name, amount) = text.split_once('=').ok_or_else(|| format!("{text:?} is not QUANTITY=AMOUNT"))?;
+    let (name, amount) = text.split_once('=').ok_or_else(|| format!("{text:?} is not RESOURCE=AMOUNT"))?;
     let resource: QuotaResource = name.parse().map_err(|reason: UnknownQuotaResource| reason.to_string())?;
     let amount = match amount {
         "none" => None,

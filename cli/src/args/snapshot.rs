@@ -5,40 +5,22 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::ObjectArgs;
-use super::job::JobWaitArgs;
-use super::vm::{CloneArgs, parse_key_value};
-
-pub(super) const SNAPSHOT_EXAMPLES: &str = "\
-Examples:
-  berth snapshot create before-upgrade --vm web-1
-  berth vm stop web-1 && berth snapshot restore before-upgrade
-  berth snapshot clone before-upgrade web-test
-  berth snapshot export before-upgrade web-1.qcow2 --volume vm/web-1";
-
-pub(super) const BACKUP_EXAMPLES: &str = "\
-Examples:
-  berth pool create vault --kind backup-directory --path /mnt/backups
-  berth backup create web-1-monday --vm web-1
-  berth backup clone web-1-monday web-2";
+use super::clone::CloneArgs;
+use super::common::{JobWaitArgs, ListArgs, ObjectArgs, parse_key_value};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
-    /// Save the data of a volume or of all disks of a VM, also while it runs
+    /// Create {a_kind} of a volume or of all disks of a VM, also while it runs
     Create(Create),
-    /// List them with their sources and sizes
+    /// List {kinds} with their sources and sizes
     #[command(alias = "ls")]
-    List {
-        /// Include those of all projects
-        #[arg(short = 'A', long)]
-        all_projects: bool,
-    },
-    /// Show one with its disks, and how consistent their data is
+    List(ListArgs),
+    /// Show {a_kind} with its disks, and how consistent their data is
     Show {
-        /// Name of the snapshot or backup
+        /// Name of the {kind}
         name: String,
     },
-    /// Replace the data of the original disks; their VM must be stopped. On a terminal, this asks for confirmation
+    /// Restore the original disks from {a_kind}; their VM must be stopped. On a terminal, this asks for confirmation
     Restore {
         #[command(flatten)]
         object: ObjectArgs,
@@ -48,16 +30,16 @@ pub(crate) enum Verb {
         #[command(flatten)]
         waiting: JobWaitArgs,
     },
-    /// Create a new VM from a saved VM; for one disk, use 'berth volume create --from-snapshot'
+    /// Create a VM from {a_kind} of a VM; for one disk, use 'berth volume create --from-snapshot'
     Clone {
-        /// Name of the snapshot or backup
+        /// Name of the {kind}
         name: String,
         #[command(flatten)]
         clone: CloneArgs,
     },
-    /// Download one disk as a qcow2 file that needs no other file
+    /// Download a disk of {a_kind} as a qcow2 file that needs no other file
     Export(Export),
-    /// Delete one with its data; on a terminal, this asks for confirmation
+    /// Delete {a_kind} with its data; on a terminal, this asks for confirmation
     #[command(alias = "rm")]
     Delete {
         #[command(flatten)]
@@ -71,7 +53,7 @@ pub(crate) enum Verb {
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("source").args(["vm", "volume"]).required(true))]
 pub(crate) struct Create {
-    /// Name of the snapshot or backup, a DNS label
+    /// Name of the {kind}, a DNS label
     pub(crate) name: String,
     /// VM whose boot disk and volumes are saved
     #[arg(long, value_name = "NAME")]
@@ -97,7 +79,7 @@ pub(crate) struct Create {
 
 #[derive(Args, Debug)]
 pub(crate) struct Export {
-    /// Name of the snapshot or backup
+    /// Name of the {kind}
     pub(crate) name: String,
     /// File to write; it appears when it is complete and verified
     #[arg(value_parser = crate::input::parse_regular_path)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::ObjectArgs;
+use super::common::ObjectArgs;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {

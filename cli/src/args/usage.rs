@@ -10,7 +10,7 @@ use super::Output;
 
 /// The part of a history to show.
 #[derive(Args, Debug, Clone)]
-#[command(arg = output_with_csv(), after_help = HISTORY_EXAMPLES)]
+#[command(arg = output_with_csv())]
 pub(crate) struct UsageArgs {
     /// How much time to show, up to now or to --until: 30m, 6h, 7d [default: 1h]
     #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse, conflicts_with = "from")]
@@ -26,12 +26,6 @@ pub(crate) struct UsageArgs {
     pub(crate) step: Option<Duration>,
 }
 
-const HISTORY_EXAMPLES: &str = "\
-Examples:
-  The last day:      --last 1d
-  Two hours:         --from '2026-12-21 14:00' --until '2026-12-21 16:00'
-  For a spreadsheet: --last 7d --step 1h -o csv > usage.csv";
-
 /// The global option `--output`, as it appears in the help and completions of commands that print CSV.
 pub(super) fn output_with_csv() -> Arg {
     let formats = PossibleValuesParser::new(["table", "json", "yaml", "csv"]);
@@ -42,7 +36,7 @@ pub(super) fn output_with_csv() -> Arg {
         .value_name("table|json|yaml|csv")
         .hide_possible_values(true)
         .default_value("table")
-        .value_parser(formats.try_map(|name| Output::from_str(&name, false)))
+        .value_parser(formats.try_map(|name| Output::from_str(&name, true)))
         .help("Output format")
         .help_heading("Global options")
 }

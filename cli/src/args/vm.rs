@@ -4,12 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use berth_model::Bytes;
-use berth_proto::v1;
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::ObjectArgs;
 use super::access::{Agent, Console, PortForward, Screenshot, Ssh, Vnc};
-use super::job::JobWaitArgs;
+use super::clone::{CloneArgs, RunStrategy};
+use super::common::{JobWaitArgs, LabelChange, ListArgs, ObjectArgs, WaitArgs, parse_key_value, parse_label_change};
 use super::network::{NicArgs, NicVerb};
 use super::placement::PlacementArgs;
 use super::usage::UsageArgs;
@@ -32,7 +31,7 @@ pub(crate) enum Verb {
     Move(Move),
     /// List VMs
     #[command(alias = "ls")]
-    List(List),
+    List(ListArgs),
     /// Show a VM: its spec, placement with reasons, and observed state
     Show {
         /// Name of the VM
@@ -46,7 +45,7 @@ pub(crate) enum Verb {
         /// Name of the VM; a deleted VM can be queried until its name is used again
         name: String,
         /// Maximum number of changes whose events are shown
-        #[arg(long, value_name = "NUMBER", default_value_t = 100)]
+        #[arg(long, value_name = "COUNT", default_value_t = 100)]
         limit: u32,
     },
     /// Show how busy a VM was: charts of its CPU, memory, disk and network usage
@@ -56,20 +55,21 @@ pub(crate) enum Verb {
         #[command(flatten)]
         range: UsageArgs,
     },
-    /// Show for each host whether it can run a VM and why not, and which change would help
+    /// Show which hosts can run a VM, why the others cannot, and which change would help
     Explain {
         /// Name of the VM
         name: String,
     },
-    /// Change the spec of a VM: its placement rules at any time, its size while it is stopped
+    /// Change the size, labels, placement rules or other settings of a VM
     ///
+    /// Labels and placement rules can change at any time, the size while the VM is stopped.
     /// While a VM runs, its CPUs and memory can only grow, up to --max-cpus and --max-memory, and not with the template 'high'.
     ///
     /// Each option replaces all earlier values of its kind. Some options are one kind: --near and --apart; the CPU and
     /// memory settings from --pages to --max-memory, which --performance and --preference reset too; the guest settings
     /// from --system to --seed, and --cd; the DNS options. To remove the values of a kind, use --drop. Placement rules
     /// apply when the VM is placed the next time.
-    #[command(after_help = super::UPDATE_HELP)]
+    #[command(after_help = super::common::UPDATE_HELP)]
     Update(Box<Update>),
     /// Adopt an orphan, which runs on a host but is unknown to the cluster, as a VM
     Adopt {
@@ -88,7 +88,7 @@ pub(crate) enum Verb {
     Stop(StopArgs),
     /// Restart a VM
     Restart(StopArgs),
-    /// Rename a stopped VM; its guest gets the new name as hostname at the next start
+    /// Rename a stopped VM; its guest gets the new hostname at the next start
     Rename(Rename),
     /// Reset a running VM, like its reset button
     Reset(VmChangeArgs),
@@ -122,7 +122,9 @@ pub(crate) enum Verb {
     Screenshot(Screenshot),
     /// Make the graphical console of a VM available to VNC clients
     Vnc(Vnc),
-    /// Log in to a guest or run a command in it, with this machine's ssh; the guest needs no reachable address
+    /// Log in to a guest or run a command in it, with this machine's ssh
+    ///
+    /// The guest needs no reachable address.
     Ssh(Ssh),
     /// Forward local ports to TCP ports of a guest
     PortForward(PortForward),
@@ -218,32 +220,6 @@ pub(crate) struct VmSpecArgs {
     pub(crate) grace: Option<Duration>,
 }
 
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RunStrategy {
-    /// Run the VM, and restart it whenever it ends
-    Always,
-    /// Run the VM, and restart it unless the guest shut itself down
-    RerunOnFailure,
-    /// Run the VM once for each 'berth vm start'
-    Manual,
-    /// Run the VM once
-    Once,
-    /// Do not run the VM
-    Halted,
-}
-
-impl From<RunStrategy> for v1::RunStrategy {
-    fn from(run: RunStrategy) -> Self {
-        match run {
-            RunStrategy::Always => Self::Always,
-            RunStrategy::RerunOnFailure => Self::RerunOnFailure,
-            RunStrategy::Manual => Self::Manual,
-            RunStrategy::Once => Self::Once,
-            RunStrategy::Halted => Self::Halted,
-        }
-    }
-}
-
 #[derive(Args, Debug)]
 pub(crate) struct Update {
     /// Name of the VM
@@ -274,6 +250,9 @@ pub(crate) struct Update {
     /// Accepted while the VM waits for a host or is stopped.
     #[command(flatten)]
     pub(crate) nics: NicArgs,
+    /// KEY=VALUE sets a label, KEY- removes it; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE|KEY-", value_parser = parse_label_change)]
+    pub(crate) labels: Vec<LabelChange>,
     /// Remove all values of this kind; may be repeated
     #[arg(long, value_name = "KIND")]
     pub(crate) drop: Vec<ResetField>,
@@ -323,6 +302,11 @@ pub(crate) enum ResetField {
 }
 
 impl ResetField {
+    /// The value of `--drop`.
+    pub(crate) fn keyword(self) -> String {
+        self.to_possible_value().expect("no value is skipped").get_name().to_owned()
+    }
+
     /// Name of the field in the API.
     pub(crate) const fn field_name(self) -> &'static str {
         match self {
@@ -342,19 +326,6 @@ impl ResetField {
     }
 }
 
-#[derive(Args, Debug, Clone, Copy)]
-pub(crate) struct WaitArgs {
-    /// Wait until the change has taken effect; this is the default
-    #[arg(long, overrides_with = "wait")]
-    pub(crate) wait: bool,
-    /// Return as soon as the cluster has accepted the request
-    #[arg(long, conflicts_with = "wait")]
-    pub(crate) no_wait: bool,
-    /// Maximum time to wait
-    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse, default_value = "5m")]
-    pub(crate) wait_timeout: Duration,
-}
-
 /// What the guest of a new VM must do.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Readiness {
@@ -364,29 +335,6 @@ pub(crate) enum Readiness {
     Agent,
     /// It accepts SSH connections
     Ssh,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct CloneArgs {
-    /// Name of the new VM, a DNS label
-    pub(crate) new_vm: String,
-    /// Storage class of all new disks [default: that of each copied disk, or the default class]
-    #[arg(long, value_name = "NAME")]
-    pub(crate) class: Option<String>,
-    /// Create the VM without starting it
-    #[arg(long)]
-    pub(crate) halted: bool,
-    /// When the VM runs [default: as the source]
-    #[arg(long, value_name = "STRATEGY", conflicts_with = "halted")]
-    pub(crate) run_strategy: Option<RunStrategy>,
-    /// Label to add; may be repeated
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
-    pub(crate) labels: Vec<(String, String)>,
-    /// Request ID, a UUIDv7; requests with the same ID are executed only once
-    #[arg(long, value_name = "UUID")]
-    pub(crate) request_id: Option<String>,
-    #[command(flatten)]
-    pub(crate) waiting: JobWaitArgs,
 }
 
 #[derive(Args, Debug)]
@@ -467,46 +415,13 @@ pub(crate) struct Label {
     pub(crate) request_id: Option<String>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum LabelChange {
-    Set(String, String),
-    Remove(String),
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct List {
-    /// Include all projects
-    #[arg(short = 'A', long)]
-    pub(crate) all_projects: bool,
-    /// Only VMs that match this label selector: app=web,tier!=cache
-    #[arg(short = 'l', long, value_name = "TERMS", default_value = "", hide_default_value = true)]
-    pub(crate) selector: String,
-}
-
 #[derive(Args, Debug)]
 pub(crate) struct Watch {
     /// Watch only this VM
     pub(crate) name: Option<String>,
     #[command(flatten)]
-    pub(crate) list: List,
+    pub(crate) list: ListArgs,
     /// Show only changes after this revision, without the current state
     #[arg(long, value_name = "REVISION")]
     pub(crate) from_revision: Option<u64>,
-}
-
-pub(super) fn parse_label_change(text: &str) -> Result<LabelChange, String> {
-    if let Ok((key, value)) = parse_key_value(text) {
-        return Ok(LabelChange::Set(key, value));
-    }
-    match text.strip_suffix('-') {
-        Some(key) if !key.is_empty() && !text.contains('=') => Ok(LabelChange::Remove(key.to_owned())),
-        _ => Err(format!("{text:?} is neither KEY=VALUE nor KEY-")),
-    }
-}
-
-pub(crate) fn parse_key_value(text: &str) -> Result<(String, String), String> {
-    text.split_once('=')
-        .filter(|(key, _)| !key.is_empty())
-        .map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .ok_or_else(|| format!("{text:?} is not KEY=VALUE"))
 }

@@ -4,20 +4,17 @@ use berth_model::Bytes;
 use berth_proto::v1;
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::job::JobWaitArgs;
-use super::vm::WaitArgs;
+use super::common::{JobWaitArgs, ListArgs, WaitArgs, parse_key_value};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
     /// Create a volume, a disk that exists independently of VMs
-    #[command(after_help = CREATE_EXAMPLES)]
     Create(Create),
     /// List volumes
     #[command(alias = "ls")]
     List {
-        /// Include all projects
-        #[arg(short = 'A', long)]
-        all_projects: bool,
+        #[command(flatten)]
+        list: ListArgs,
         /// List the boot disks of VMs instead
         #[arg(long)]
         boot_disks: bool,
@@ -34,7 +31,7 @@ pub(crate) enum Verb {
     Resize {
         /// Name of the volume; vm/NAME is the boot disk of a VM
         name: String,
-        /// New size: 20GiB
+        /// New size, such as 20GiB
         size: Bytes,
         #[command(flatten)]
         write_args: VolumeWriteArgs,
@@ -100,17 +97,11 @@ pub(crate) struct VolumeWriteArgs {
     pub(crate) request_id: Option<String>,
 }
 
-const CREATE_EXAMPLES: &str = "\
-Examples:
-  berth volume create data --size 20GiB --class fast
-  berth volume create data-copy --from-volume data
-  berth volume create old-root --from-snapshot monday --from-volume vm/web-1";
-
 #[derive(Args, Debug)]
 pub(crate) struct Create {
     /// Name of the volume, a DNS label
     pub(crate) name: String,
-    /// Size: 20GiB [default: size of the source]
+    /// Size, such as 20GiB [default: size of the source]
     #[arg(long, value_name = "AMOUNT", required_unless_present_any = ["image", "from_volume", "from_snapshot"])]
     pub(crate) size: Option<Bytes>,
     /// Create the volume from this image instead of empty
@@ -128,7 +119,7 @@ pub(crate) struct Create {
     #[command(flatten)]
     pub(crate) limits: IoLimitArgs,
     /// Label to add; may be repeated
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = super::vm::parse_key_value)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) labels: Vec<(String, String)>,
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
     #[arg(long, value_name = "UUID")]

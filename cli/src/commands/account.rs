@@ -7,9 +7,11 @@ use berth_view::{AccountView, ListView, RoleView, WhoAmIView};
 
 use super::token::Joiner;
 use super::{Session, WriteOptions, require_field};
+use crate::args::Output;
 use crate::args::account::{AuthVerb, Grant, RoleVerb, Verb};
-use crate::args::{ObjectArgs, Output};
+use crate::args::common::{ObjectArgs, SelectorArgs};
 use crate::client::RequestKind;
+use crate::commands::labels::retain_selected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -33,7 +35,7 @@ const ROLE_CHECK_COMMAND: &str = "berth role list";
 
 pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     let answer = match verb {
-        Verb::List => return list(session).await,
+        Verb::List(filter) => return list(session, filter).await,
         Verb::Create { name, roles, labels, request_id } => {
             let WriteOptions { write, request_kind } =
                 WriteOptions::new(request_id.as_deref(), None, None, ACCOUNT_CHECK_COMMAND.to_owned());
@@ -77,14 +79,15 @@ fn print_deleted(session: &mut Session<'_>, sentence: &str) -> Result<ExitStatus
     Ok(ExitStatus::Ok)
 }
 
-async fn list(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
+async fn list(mut session: Session<'_>, filter: SelectorArgs) -> Result<ExitStatus, Failure> {
     let request = v1::ListAccountsRequest { consistency: session.consistency() };
     let call = |channel, request| async move { service_client(channel).list_accounts(request).await };
     let answer = session.client.call(&RequestKind::Read, request, call).await?;
-    let views: Vec<_> = answer.accounts.into_iter().map(AccountView::from).collect();
+    let mut views: Vec<_> = answer.accounts.into_iter().map(AccountView::from).collect();
     if views.is_empty() {
         session.printer.print_note("there are no accounts: every operator certificate grants all rights");
     }
+    retain_selected(&mut session, &filter, &mut views, |object| &object.metadata)?;
     let list = ListView::new("Account", answer.revision, views);
     session.print(&list, |style| render::account::list(&list.items, style))?;
     Ok(ExitStatus::Ok)

@@ -5,7 +5,7 @@ use berth_view::{AccessView, ChainView, ChangeView};
 
 use super::Session;
 use super::history::{self, service_client};
-use crate::args::AuditVerb;
+use crate::args::history::AuditVerb;
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -13,16 +13,6 @@ use crate::render;
 
 /// Changes per request during an export.
 const PAGE_SIZE: u32 = 1000;
-
-/// Parses a link as it is printed: `REVISION:HASH`.
-pub(crate) fn parse_link(text: &str) -> Result<(u64, String), String> {
-    let parts = text.split_once(':').and_then(|(revision, link)| Some((revision.parse().ok()?, link)));
-    let is_link = |link: &str| link.len() == 64 && link.bytes().all(|byte| byte.is_ascii_hexdigit());
-    match parts {
-        Some((revision, link)) if is_link(link) => Ok((revision, link.to_ascii_lowercase())),
-        _ => Err("expected REVISION:HASH as 'berth audit verify' prints it; the hash has 64 hexadecimal digits".into()),
-    }
-}
 
 pub(super) async fn run(session: Session<'_>, verb: AuditVerb) -> Result<ExitStatus, Failure> {
     match verb {
@@ -110,18 +100,4 @@ async fn export(mut session: Session<'_>, since: Option<u64>) -> Result<ExitStat
         session.printer.print_data(&(line + "\n"))?;
     }
     Ok(ExitStatus::Ok)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn printed_link_is_parsed() {
-        let link = "0f".repeat(32);
-        assert_eq!(parse_link(&format!("12:{link}")), Ok((12, link.clone())));
-        for wrong in [link.clone(), format!("x:{link}"), format!("12:{link}0"), "12:".into(), String::new()] {
-            assert!(parse_link(&wrong).is_err(), "{wrong}");
-        }
-    }
 }

@@ -11,7 +11,7 @@ use berth_view::{
 };
 
 use super::{Session, require_field};
-use crate::args::{ChangeArgs, HistoryArgs};
+use crate::args::history::{ChangeArgs, HistoryArgs};
 use crate::client::{MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;

@@ -26,8 +26,8 @@ pub(super) async fn run(
     let identity = session.client.call(&RequestKind::Read, request, call).await?;
     let shared = server.or_else(|| identity.api_names.first().cloned());
     if shared.is_none() && settings.endpoints.len() > 1 {
-        session.printer.print_note(
-            "warning: clients will use only the first controller; to let them use all, set api_names in controller.toml",
+        session.printer.print_warning(
+            "clients will use only the first controller; to let them use all, set api_names in controller.toml",
         );
     }
     let server = shared.unwrap_or_else(|| settings.endpoints[0].clone());

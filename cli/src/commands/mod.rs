@@ -1,13 +1,15 @@
 //! The commands, one per file, and what they share.
 
 mod account;
+mod address_holder;
 mod apply;
-pub(crate) mod audit;
+mod audit;
 mod authority;
 mod capacity;
 mod cluster;
 mod completion;
 mod confirm;
+mod delete;
 mod edit;
 mod history;
 mod host;
@@ -15,6 +17,7 @@ mod image;
 mod instancetype;
 mod job;
 mod kubeconfig;
+mod labels;
 mod login;
 mod man;
 mod network;
@@ -44,11 +47,13 @@ use berth_proto::v1;
 use serde::Serialize;
 
 use crate::args::account::AuthVerb;
+use crate::args::history::{HistoryArgs, HistoryVerb};
 use crate::args::host::HostVerb;
-use crate::args::{Args, Command, Global, HistoryArgs, HistoryVerb, Output, image as image_args, vm as vm_args};
+use crate::args::{Args, Command, Global, Output, image as image_args, vm as vm_args};
 use crate::client::{self, Client, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::manifest::Manifests;
 use crate::printer::Printer;
 use crate::render::{self, Style};
 use crate::settings::Settings;
@@ -144,8 +149,15 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
             Box::pin(vm::create::run(session, *create, requests)).await
         }
         Command::Apply(apply) => {
-            let objects = apply::read_manifests(&apply, &global.project)?;
+            let Manifests { objects, warnings } = apply::read_manifests(&apply.files, &global.project)?;
+            for warning in warnings {
+                printer.print_warning(&warning);
+            }
             Box::pin(apply::run(Session::open(global, printer)?, apply, objects)).await
+        }
+        Command::Delete(args) => {
+            let objects = apply::read_manifests(&args.files, &global.project)?.objects;
+            Box::pin(delete::run(Session::open(global, printer)?, args, objects)).await
         }
         Command::Kubeconfig { server, file } => {
             Box::pin(kubeconfig::run(Session::open(global, printer)?, server, file.as_deref())).await
@@ -200,7 +212,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         Command::Host(verb) => {
             let session = Session::open(global, printer)?;
             match verb {
-                HostVerb::List => host::list::run(session).await,
+                HostVerb::List(filter) => host::list::run(session, filter).await,
                 HostVerb::Show { name } => host::show::run(session, name).await,
                 HostVerb::Capacity { name } => host::capacity::run(session, name).await,
                 HostVerb::Usage { name, range } => usage::show_host(session, name, &range).await,
@@ -229,7 +241,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
             let session = Session::open(global, printer)?;
             match verb {
                 image_args::Verb::Create(_) => unreachable!("matched above"),
-                image_args::Verb::List => image::list::run(session).await,
+                image_args::Verb::List(filter) => image::list::run(session, filter).await,
                 image_args::Verb::Show { name } => image::show::run(session, name).await,
                 image_args::Verb::Delete { name, request_id } => image::delete::run(session, name, request_id).await,
             }
@@ -247,7 +259,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         Command::Account(verb) => Box::pin(account::run(Session::open(global, printer)?, verb)).await,
         Command::Role(verb) => Box::pin(account::run_role(Session::open(global, printer)?, verb)).await,
         Command::Auth(AuthVerb::Renew) => login::renew(&global, printer).await,
-        Command::Auth(AuthVerb::Revoke { who: (role, name) }) => {
+        Command::Auth(AuthVerb::Revoke { identity: (role, name) }) => {
             token::revoke(Session::open(global, printer)?, v1::IdentityRef { role, name }).await
         }
         Command::Login(login) if login.sso => Box::pin(sso::run(&global, printer, login)).await,

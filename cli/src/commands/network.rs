@@ -7,8 +7,10 @@ use berth_view::{ListView, NetworkView};
 
 use super::{Session, WriteOptions, network_object, require_field};
 use crate::args::Output;
+use crate::args::common::ListArgs;
 use crate::args::network::{Create, Verb};
 use crate::client::RequestKind;
+use crate::commands::labels::retain_selected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -22,7 +24,7 @@ pub(super) fn service_client(channel: Channel) -> NetworkServiceClient<Channel> 
 
 pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     match verb {
-        Verb::List { all_projects } => list(session, all_projects).await,
+        Verb::List(args) => list(session, args).await,
         Verb::Show { name } => show(session, name).await,
         Verb::Create(args) => create(session, *args).await,
         Verb::Policy(verb) => network_object::run(session, verb).await,
@@ -39,7 +41,7 @@ fn check_command(session: &Session<'_>, name: &str) -> String {
     format!("berth network show {name} --project {}", session.global.project)
 }
 
-async fn list(mut session: Session<'_>, all_projects: bool) -> Result<ExitStatus, Failure> {
+async fn list(mut session: Session<'_>, ListArgs { all_projects, filter }: ListArgs) -> Result<ExitStatus, Failure> {
     let project = if all_projects { String::new() } else { session.global.project.clone() };
     let mut networks: Vec<NetworkView> = Vec::new();
     let mut page_token = String::new();
@@ -65,6 +67,7 @@ async fn list(mut session: Session<'_>, all_projects: bool) -> Result<ExitStatus
             .printer
             .print_note(&format!("there are no networks in {place}; `default` is created with the first VM"));
     }
+    retain_selected(&mut session, &filter, &mut networks, |object| &object.metadata)?;
     let list = ListView::new("Network", revision, networks);
     session.print(&list, |style| render::network::list(&list.items, all_projects, style))?;
     Ok(ExitStatus::Ok)

@@ -14,13 +14,14 @@ use berth_view::network_object::{NetworkObjectView, TraceView, kind_name};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::request::{command_in, object_write, plain_write, send};
-use super::{Session, require_field};
+use super::request::{command_in, none_if_rejected, object_write, plain_write, send};
+use super::{Session, address_holder, require_field};
+use crate::args::Output;
+use crate::args::common::{ListArgs, ObjectArgs, WaitArgs};
 use crate::args::network::{NicWriteArgs, Trace};
 use crate::args::network_object::{AddressVerb, NewObjectArgs, ObjectVerb, Settings};
-use crate::args::vm::WaitArgs;
-use crate::args::{ObjectArgs, Output};
 use crate::client::{Channel, RequestKind};
+use crate::commands::labels::retain_selected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -61,7 +62,7 @@ specs! {
 }
 
 /// What such an object is called, and the command that lists them.
-const fn words(kind: NetworkObjectKind) -> (&'static str, &'static str) {
+pub(super) const fn words(kind: NetworkObjectKind) -> (&'static str, &'static str) {
     match kind {
         NetworkObjectKind::Policy | NetworkObjectKind::Unspecified => ("policy", "network policy list"),
         NetworkObjectKind::LoadBalancer => ("load balancer", "lb list"),
@@ -80,7 +81,7 @@ pub(super) async fn run<S: Spec, C: Args + Settings<S>, U: Args + Settings<S>>(
     verb: ObjectVerb<C, U>,
 ) -> Result<ExitStatus, Failure> {
     match verb {
-        ObjectVerb::List { all_projects } => list(session, S::KIND, all_projects).await,
+        ObjectVerb::List(args) => list(session, S::KIND, args).await,
         ObjectVerb::Show { name } => show(session, S::KIND, &name).await,
         ObjectVerb::Create { name, settings, new } => {
             let mut spec = S::default();
@@ -97,8 +98,8 @@ pub(super) async fn run<S: Spec, C: Args + Settings<S>, U: Args + Settings<S>>(
 pub(super) async fn run_address(session: Session<'_>, verb: AddressVerb) -> Result<ExitStatus, Failure> {
     let kind = NetworkObjectKind::ExternalAddress;
     match verb {
-        AddressVerb::List { all_projects, shared } => {
-            list(session, if shared { NetworkObjectKind::SharedAddress } else { kind }, all_projects).await
+        AddressVerb::List { list: args, shared } => {
+            list(session, if shared { NetworkObjectKind::SharedAddress } else { kind }, args).await
         }
         AddressVerb::Show { name } => show(session, kind, &name).await,
         AddressVerb::Attach { vm, name, network, address, new } => {
@@ -116,11 +117,31 @@ pub(super) async fn run_address(session: Session<'_>, verb: AddressVerb) -> Resu
     }
 }
 
-async fn list(mut session: Session<'_>, kind: NetworkObjectKind, all_projects: bool) -> Result<ExitStatus, Failure> {
+async fn list(
+    mut session: Session<'_>,
+    kind: NetworkObjectKind,
+    ListArgs { all_projects, filter }: ListArgs,
+) -> Result<ExitStatus, Failure> {
     let project = if all_projects { String::new() } else { session.global.project.clone() };
+    let (mut objects, revision) = fetch(&mut session, kind, &project).await?;
+    if objects.is_empty() && session.global.output == Output::Table {
+        session.printer.print_note(&format!("there is no {}", words(kind).0));
+    }
+    retain_selected(&mut session, &filter, &mut objects, |object| &object.metadata)?;
+    let list = ListView::new(kind_name(kind), revision, objects);
+    session.print(&list, |style| render::network_object::list(&list.items, all_projects, style))?;
+    Ok(ExitStatus::Ok)
+}
+
+/// The objects of a project, or of all if its name is empty, and the revision of the state that they are from.
+pub(super) async fn fetch(
+    session: &mut Session<'_>,
+    kind: NetworkObjectKind,
+    project: &str,
+) -> Result<(Vec<NetworkObjectView>, u64), Failure> {
     let (mut objects, mut page_token) = (Vec::new(), String::new());
     let revision = loop {
-        let (consistency, project) = (session.consistency(), project.clone());
+        let (consistency, project) = (session.consistency(), project.to_owned());
         let request = v1::ListNetworkObjectsRequest { consistency, kind: kind.into(), project, page_token };
         let answer = send!(session, &RequestKind::Read, service_client, list_network_objects, request)?;
         objects.extend(answer.objects.into_iter().map(NetworkObjectView::from));
@@ -129,12 +150,16 @@ async fn list(mut session: Session<'_>, kind: NetworkObjectKind, all_projects: b
             break answer.revision;
         }
     };
-    if objects.is_empty() && session.global.output == Output::Table {
-        session.printer.print_note(&format!("there is no {}", words(kind).0));
-    }
-    let list = ListView::new(kind_name(kind), revision, objects);
-    session.print(&list, |style| render::network_object::list(&list.items, all_projects, style))?;
-    Ok(ExitStatus::Ok)
+    Ok((objects, revision))
+}
+
+/// Empty also if the user may not read them.
+pub(super) async fn external_addresses_of(session: &mut Session<'_>, vm: &str) -> Result<Vec<String>, Failure> {
+    let project = session.global.project.clone();
+    let listed = none_if_rejected(fetch(session, NetworkObjectKind::ExternalAddress, &project).await)?;
+    let (mut objects, _) = listed.unwrap_or_default();
+    objects.retain(|object| matches!(&object.spec, Some(Kind::ExternalAddress(spec)) if spec.vm == vm));
+    Ok(objects.into_iter().map(|object| object.status.address).collect())
 }
 
 pub(super) async fn get(
@@ -163,7 +188,8 @@ async fn create<S: Spec>(
     let (write, request_kind) = plain_write(new.request_id.as_deref(), check_command(&session, S::KIND));
     let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.wrap()) }));
     let request = v1::PutNetworkObjectRequest { write, project, name, spec, labels: new.labels.into_iter().collect() };
-    let answer = send!(session, &request_kind, service_client, create_network_object, request)?;
+    let answer = send!(session, &request_kind, service_client, create_network_object, request);
+    let answer = address_holder::explain(&mut session, answer).await?;
     finish(&mut session, S::KIND, "created", answer, new.waiting).await
 }
 
@@ -191,7 +217,7 @@ async fn update<S: Spec>(
 
 /// Says which restrictions and checks an object loses, because that happens when a setting is merely left out.
 pub(super) fn warn_of_removals(session: &mut Session<'_>, name: &str, before: &Kind, after: &Kind) {
-    let mut warn = |what: String| session.printer.print_note(&format!("warning: {what}"));
+    let mut warn = |what: String| session.printer.print_warning(&what);
     match (before, after) {
         (Kind::Policy(before), Kind::Policy(after)) => {
             let directions = [("ingress", &before.ingress, &after.ingress), ("egress", &before.egress, &after.egress)];
@@ -264,7 +290,7 @@ pub(super) async fn wait_until_ready(
         && !message.is_empty()
     {
         let extent = if *is_serving { "only some connections" } else { "nothing at present" };
-        session.printer.print_note(&format!("warning: {} {name} serves {extent}: {message}", words(kind).0));
+        session.printer.print_warning(&format!("{} {name} serves {extent}: {message}", words(kind).0));
     }
     Ok(object)
 }
@@ -290,7 +316,8 @@ pub(super) async fn allow_address(
     let (project, mac, address) = (session.global.project.clone(), text_or_empty(mac), address.to_string());
     let removal_text = format!("{vm} may no longer use {address}\n");
     let request = v1::AllowAddressRequest { write, project, vm, mac, address, allowed };
-    match send!(session, &request_kind, service_client, allow_address, request)? {
+    let answer = send!(session, &request_kind, service_client, allow_address, request);
+    match address_holder::explain(&mut session, answer).await? {
         answer if answer.object.is_some() => finish(&mut session, kind, "updated", answer, write_args.waiting).await,
         _ => session.print_text(&removal_text).map(|()| ExitStatus::Ok),
     }

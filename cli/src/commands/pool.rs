@@ -142,7 +142,7 @@ pub(super) async fn wait_until_checked(
         return Err(problems.fold(failure, Failure::note));
     }
     for problem in problems {
-        session.printer.print_note(&format!("warning: pool {name} is not ready on {problem}"));
+        session.printer.print_warning(&format!("pool {name} is not ready on {problem}"));
     }
     Ok(pool)
 }

@@ -6,9 +6,11 @@ use berth_proto::v1::project_service_client::ProjectServiceClient;
 use berth_view::{ListView, ProjectView};
 
 use super::{Session, WriteOptions, require_field};
+use crate::args::Output;
+use crate::args::common::{ObjectArgs, SelectorArgs};
 use crate::args::project::{QuotaLimit, Verb};
-use crate::args::{ObjectArgs, Output};
 use crate::client::RequestKind;
+use crate::commands::labels::retain_selected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -19,7 +21,7 @@ pub(super) fn service_client(channel: Channel) -> ProjectServiceClient<Channel> 
 
 pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     match verb {
-        Verb::List => list(session).await,
+        Verb::List(filter) => list(session, filter).await,
         Verb::Show { name } => show(session, name).await,
         Verb::Create { name, quota, labels, request_id } => {
             let WriteOptions { write, request_kind } =
@@ -44,7 +46,7 @@ fn write_options(object: ObjectArgs) -> (String, WriteOptions) {
     (name, options)
 }
 
-async fn list(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
+async fn list(mut session: Session<'_>, filter: SelectorArgs) -> Result<ExitStatus, Failure> {
     let request = v1::ListProjectsRequest { consistency: session.consistency() };
     let answer = session
         .client
@@ -52,8 +54,9 @@ async fn list(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
             service_client(channel).list_projects(request).await
         })
         .await?;
-    let view = answer.projects.into_iter().map(ProjectView::from).collect();
-    let list = ListView::new("Project", answer.revision, view);
+    let mut projects: Vec<_> = answer.projects.into_iter().map(ProjectView::from).collect();
+    retain_selected(&mut session, &filter, &mut projects, |object| &object.metadata)?;
+    let list = ListView::new("Project", answer.revision, projects);
     session.print(&list, |style| render::project::list(&list.items, style))?;
     Ok(ExitStatus::Ok)
 }
@@ -66,8 +69,8 @@ async fn show(mut session: Session<'_>, name: String) -> Result<ExitStatus, Fail
             service_client(channel).get_project(request).await
         })
         .await?;
-    let view = ProjectView::from(require_field(answer.project, "project")?);
-    session.print(&view, |style| render::project::show(&view, style))?;
+    let project = ProjectView::from(require_field(answer.project, "project")?);
+    session.print(&project, |style| render::project::show(&project, style))?;
     Ok(ExitStatus::Ok)
 }
 
@@ -83,8 +86,8 @@ async fn create(
                 service_client(channel).create_project(request).await
             })
             .await?;
-    let view = ProjectView::from(require_field(answer.project, "project")?);
-    session.print(&view, |_| format!("created project {}\n", view.metadata.name))?;
+    let project = ProjectView::from(require_field(answer.project, "project")?);
+    session.print(&project, |_| format!("created project {}\n", project.metadata.name))?;
     Ok(ExitStatus::Ok)
 }
 
@@ -104,8 +107,8 @@ async fn update(mut session: Session<'_>, object: ObjectArgs, quota: Vec<QuotaLi
             service_client(channel).update_project(request).await
         })
         .await?;
-    let view = ProjectView::from(require_field(answer.project, "project")?);
-    session.print(&view, |style| render::project::show(&view, style))?;
+    let project = ProjectView::from(require_field(answer.project, "project")?);
+    session.print(&project, |style| render::project::show(&project, style))?;
     Ok(ExitStatus::Ok)
 }
 

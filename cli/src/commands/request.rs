@@ -3,7 +3,7 @@
 use berth_proto::v1;
 
 use super::WriteOptions;
-use crate::args::ObjectArgs;
+use crate::args::common::ObjectArgs;
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;

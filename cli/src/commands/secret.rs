@@ -8,9 +8,11 @@ use berth_proto::v1::secret_service_client::SecretServiceClient;
 use berth_view::{ListView, SecretView};
 
 use super::{Session, WriteOptions, require_field};
+use crate::args::Output;
+use crate::args::common::{ListArgs, ObjectArgs};
 use crate::args::secret::Verb;
-use crate::args::{ObjectArgs, Output};
 use crate::client::{Channel, RequestKind};
+use crate::commands::labels::retain_selected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::input;
@@ -32,21 +34,20 @@ fn read_secret_file(path: &Path) -> Result<Vec<u8>, Failure> {
 pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     let project = session.global.project.clone();
     match verb {
-        Verb::List { all_projects } => return list(session, all_projects).await,
-        Verb::Create { name, from_file, labels, request_id } => {
+        Verb::List(args) => return list(session, args).await,
+        Verb::Create { name, file, labels, request_id } => {
             let WriteOptions { write, request_kind } =
                 WriteOptions::new(request_id.as_deref(), None, None, check_command(&session));
-            let (data, labels) = (read_secret_file(&from_file)?, labels.into_iter().collect());
+            let (data, labels) = (read_secret_file(&file)?, labels.into_iter().collect());
             let request = v1::CreateSecretRequest { write: Some(write), project, name, labels, data };
             let call = |channel, request| async move { service_client(channel).create_secret(request).await };
             let answer = session.client.call(&request_kind, request, call).await?;
             let secret = SecretView::from(require_field(answer.secret, "secret")?);
             session.print(&secret, |_| format!("created secret {}\n", secret.metadata.name))?;
         }
-        Verb::Update { object, from_file } => {
+        Verb::Update { object, file } => {
             let (name, WriteOptions { write, request_kind }) = write_options(&session, object);
-            let request =
-                v1::UpdateSecretRequest { write: Some(write), project, name, data: read_secret_file(&from_file)? };
+            let request = v1::UpdateSecretRequest { write: Some(write), project, name, data: read_secret_file(&file)? };
             let call = |channel, request| async move { service_client(channel).update_secret(request).await };
             let answer = session.client.call(&request_kind, request, call).await?;
             let secret = SecretView::from(require_field(answer.secret, "secret")?);
@@ -76,7 +77,7 @@ fn write_options(session: &Session<'_>, object: ObjectArgs) -> (String, WriteOpt
     (name, WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, check_command(session)))
 }
 
-async fn list(mut session: Session<'_>, all_projects: bool) -> Result<ExitStatus, Failure> {
+async fn list(mut session: Session<'_>, ListArgs { all_projects, filter }: ListArgs) -> Result<ExitStatus, Failure> {
     let project = if all_projects { String::new() } else { session.global.project.clone() };
     let mut secrets: Vec<SecretView> = Vec::new();
     let mut page_token = String::new();
@@ -92,6 +93,7 @@ async fn list(mut session: Session<'_>, all_projects: bool) -> Result<ExitStatus
             break answer.revision;
         }
     };
+    retain_selected(&mut session, &filter, &mut secrets, |object| &object.metadata)?;
     let list = ListView::new("Secret", revision, secrets);
     session.print(&list, |style| render::secret::list(&list.items, all_projects, style))?;
     Ok(ExitStatus::Ok)

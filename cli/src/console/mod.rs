@@ -120,8 +120,8 @@ pub(crate) async fn run(
         None if io::stdin().is_terminal() && !request.args.log => Some(Box::new(io::stdin()) as Box<dyn Read + Send>),
         None => {
             if !request.args.log && !request.args.read_only && is_redirected(&io::stdin()) {
-                printer.print_note(
-                    "warning: standard input is not sent to the guest; add '--input -' to send it, or --read-only to only watch",
+                printer.print_warning(
+                    "standard input is not sent to the guest; add '--input -' to send it, or --read-only to only watch",
                 );
             }
             None
@@ -132,8 +132,8 @@ pub(crate) async fn run(
     let mut input = read_input(source);
     let mut terminate = signal(SignalKind::terminate())?;
     let mut needle = request.args.until.as_deref().map(TextWatcher::new);
-    let mut why_not = String::new();
-    let joined = run_session(client, printer, &request, interactive, &mut input, needle.as_mut(), &mut why_not);
+    let mut last_reason = String::new();
+    let joined = run_session(client, printer, &request, interactive, &mut input, needle.as_mut(), &mut last_reason);
     let limited = async {
         match limit {
             Some(limit) => tokio::time::timeout(limit, joined).await.map_err(|_| limit),
@@ -147,8 +147,8 @@ pub(crate) async fn run(
             Err(limit) => match &request.args.until {
                 None => Ok(ExitStatus::Ok),
                 Some(text) => Err(Failure::failed(format!(
-                    "{text:?} did not appear on the console of {}/{} within {} s{}{why_not}",
-                    request.project, request.args.name, limit.as_secs_f32(), if why_not.is_empty() { "" } else { ": " }
+                    "{text:?} did not appear on the console of {}/{} within {} s{}{last_reason}",
+                    request.project, request.args.name, limit.as_secs_f32(), if last_reason.is_empty() { "" } else { ": " }
                 ))
                 .hint("'berth vm console --log' shows all output; if you wait for a prompt, send a line with --input")),
             },
@@ -166,7 +166,7 @@ fn is_redirected(input: &impl AsFd) -> bool {
     })
 }
 
-/// Connects, and reconnects through another controller when the stream breaks. `why_not` is why there is no connection now.
+/// Connects, and reconnects through another controller when the stream breaks. `last_reason` is why there is no connection now.
 async fn run_session(
     client: &mut Client,
     printer: &mut Printer,
@@ -174,14 +174,14 @@ async fn run_session(
     interactive: bool,
     input: &mut mpsc::Receiver<Vec<u8>>,
     mut needle: Option<&mut TextWatcher>,
-    why_not: &mut String,
+    last_reason: &mut String,
 ) -> Result<ExitStatus, Failure> {
     let newline = if interactive { "\r\n" } else { "" };
     let mut place = SessionPosition::new();
     loop {
         let end = match attach_console(client, request, &place).await {
             Ok((stream, to_guest)) => {
-                if !std::mem::take(why_not).is_empty() && needle.is_none() {
+                if !std::mem::take(last_reason).is_empty() && needle.is_none() {
                     printer.print_note(&format!("{newline}[reconnected]{newline}"));
                 }
                 let end =
@@ -238,10 +238,10 @@ async fn run_session(
             }
             StreamEnd::Disconnected(error) => {
                 let reason = error.summary();
-                if needle.is_none() && why != *why_not {
+                if needle.is_none() && reason != *last_reason {
                     printer.print_note(&format!("{newline}[{reason}; reconnecting]{newline}"));
                 }
-                *why_not = reason;
+                *last_reason = reason;
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }

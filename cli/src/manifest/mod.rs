@@ -21,11 +21,13 @@ use std::path::{Path, PathBuf};
 
 use berth_model::{Name, text};
 use berth_proto::v1;
-use serde::Deserialize;
+use berth_view::keywords;
+use berth_view::spec::deserialize_keyword;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
 
 use crate::failure::Failure;
-use crate::input;
+use crate::{input, sizes};
 
 pub(crate) use network_objects::NetworkObjectSpec;
 use network_objects::{AddressPoolManifest, ExternalAddressManifest, LoadBalancerManifest, NetworkPolicyManifest};
@@ -34,23 +36,32 @@ pub(crate) use objects::{
     ProjectManifest, RoleManifest, SecretManifest, StorageClassManifest, VolumeManifest,
 };
 pub(crate) use vm::VmManifest;
+use yaml::outline::{Content, Node, Outline};
 
 /// Maximum size of a manifest in bytes: what servers accept in one message.
 const MAX_MANIFEST_BYTES: u64 = 4 << 20;
 
-#[derive(Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ApiVersion {
-    #[serde(rename = "berth/v1")]
     V1,
 }
+
+keywords!(ApiVersion { "berth/v1" => V1, });
 
 macro_rules! kinds {
     ($($kind:ident $list:ident $manifest:ty,)*) => {
         /// The value of `kind`. Each list is what the `list` command of the kind prints.
-        #[derive(Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         enum Kind {
             $($kind,)*
             $($list,)*
+        }
+
+        impl<'de> Deserialize<'de> for Kind {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let values = [$((stringify!($kind), Self::$kind), (stringify!($list), Self::$list),)*];
+                deserialize_keyword(deserializer, &values, &[$(stringify!($kind),)* $(stringify!($list),)*])
+            }
         }
 
         /// An object in a manifest. The kinds are in the order in which objects depend on each other.
@@ -110,6 +121,37 @@ kinds! {
     Volume VolumeList VolumeManifest,
     VirtualMachine VirtualMachineList VmManifest,
     ExternalAddress ExternalAddressList ExternalAddressManifest,
+}
+
+impl Object {
+    pub(crate) const fn is_in_project(&self) -> bool {
+        match self {
+            Self::Secret(_)
+            | Self::Network(_)
+            | Self::NetworkPolicy(_)
+            | Self::LoadBalancer(_)
+            | Self::Volume(_)
+            | Self::VirtualMachine(_)
+            | Self::ExternalAddress(_) => true,
+            Self::Project(_)
+            | Self::Role(_)
+            | Self::Account(_)
+            | Self::InstanceType(_)
+            | Self::Preference(_)
+            | Self::Pool(_)
+            | Self::StorageClass(_)
+            | Self::Image(_)
+            | Self::AddressPool(_) => false,
+        }
+    }
+}
+
+/// The content of manifest files.
+#[derive(Debug, Default)]
+pub(crate) struct Manifests {
+    pub(crate) objects: Vec<Object>,
+    /// About values that are valid, but probably not meant.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// What decides how a document is parsed.
@@ -183,13 +225,34 @@ pub(crate) fn read_vms(path: &Path) -> Result<Vec<VmManifest>, Failure> {
 }
 
 /// Reads all objects in these files, and in the manifests of these directories.
-pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Object>, Failure> {
-    let mut objects = Vec::new();
+pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Manifests, Failure> {
+    let mut manifests = Manifests::default();
     for path in paths.iter().map(|path| list_manifest_files(path)).collect::<Result<Vec<_>, _>>()?.concat() {
         let (name, text) = read_text(&path)?;
-        objects.extend(parse(&name, &text)?);
+        manifests.objects.extend(parse(&name, &text)?);
+        manifests.warnings.extend(size_warnings(&name, &text));
     }
-    Ok(objects)
+    Ok(manifests)
+}
+
+fn size_warnings(source: &str, text: &str) -> Vec<String> {
+    let size_fields = [
+        "spec.memory",
+        "spec.diskSize",
+        "spec.size",
+        "spec.virtualSize",
+        "spec.maxSize",
+        "spec.bandwidthLimit",
+        ".maxMemory",
+        "quota.memory",
+        "quota.storage",
+    ];
+    let is_size = |path: &str| size_fields.iter().any(|field| path.ends_with(field)) && !path.contains("metadata.");
+    let warning = |node: &Node| match &node.content {
+        Content::Text(value) if is_size(&node.path) => sizes::unit_warning(&node.path, value),
+        _ => None,
+    };
+    Outline::new(text).0.iter().filter_map(warning).map(|warning| format!("{source}: {warning}")).collect()
 }
 
 /// The file itself, or the manifests in a directory by name.

@@ -11,7 +11,7 @@ use super::{Ignored, Metadata, manifests};
 use crate::policy_rule::default_check_port;
 
 manifests! {
-    /// Outside addresses that hosts announce.
+    /// External addresses that hosts announce.
     AddressPoolManifest {
         spec: AddressPoolSpec,
         #[serde(rename = "status")]
@@ -23,13 +23,13 @@ manifests! {
         #[serde(rename = "status")]
         _status: Ignored,
     }
-    /// Spreads the connections to an outside address over VMs.
+    /// Spreads the connections to an external address over VMs.
     LoadBalancerManifest {
         spec: LoadBalancerSpec,
         #[serde(rename = "status")]
         _status: Ignored,
     }
-    /// An outside address of one VM.
+    /// An external address of one VM.
     ExternalAddressManifest {
         spec: ExternalAddressSpec,
         #[serde(rename = "status")]

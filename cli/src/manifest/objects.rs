@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use berth_model::Bytes;
 use berth_model::project::QuotaResource;
+use berth_proto::v1;
 use berth_view::network::ProviderView;
 use berth_view::pool::{PoolSpecView, StorageClassSpecView, StorageClassStatusView};
 use berth_view::spec::{AsText, ByteAmount, GuestSettings, Numa, Pages, Shape, Smt, Tuning};
@@ -185,6 +186,28 @@ pub(crate) struct VolumeSpec {
     pub(crate) iops_limit: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) bandwidth_limit: Option<ByteAmount>,
+}
+
+impl VolumeManifest {
+    /// The request that creates the volume in this project.
+    pub(crate) fn into_request(self, project: String) -> v1::CreateVolumeRequest {
+        let Self { metadata, spec, .. } = self;
+        v1::CreateVolumeRequest {
+            project,
+            name: metadata.name.to_string(),
+            labels: metadata.labels,
+            annotations: metadata.annotations,
+            storage_class: spec.storage_class.unwrap_or_default(),
+            spec: Some(v1::VolumeSpec {
+                size_bytes: spec.size.map_or(0, u64::from),
+                image: spec.image.unwrap_or_default(),
+                iops_limit: spec.iops_limit,
+                bandwidth_limit_bytes: spec.bandwidth_limit.map(u64::from),
+                ..v1::VolumeSpec::default()
+            }),
+            ..v1::CreateVolumeRequest::default()
+        }
+    }
 }
 
 impl ProjectManifest {

@@ -47,11 +47,11 @@ fn each_document_is_a_vm() {
 #[test]
 fn unknown_field_error_suggests_similar_field() {
     assert_snapshot!(parse_error(&VALID_MANIFEST.replace("memory:", "memmory:")), @r"
-    error[BE-1007]: vm.yaml:9:3: unknown field `memmory`
+    error[BE-1007]: vm.yaml:9:3: spec: unknown field `memmory`
     hint: did you mean `memory`?
     ");
     assert_snapshot!(parse_error(&VALID_MANIFEST.replace("cpus:", "gpus_of_a_kind:")), @r"
-    error[BE-1007]: vm.yaml:8:3: unknown field `gpus_of_a_kind`
+    error[BE-1007]: vm.yaml:8:3: spec: unknown field `gpus_of_a_kind`
     hint: expected one of `instanceType`, `cpus`, `memory`, `performance`, `preference`, `tuning`, `guest`, `devices`, `nics`, `dns`, `rules`, `image`, `diskSize`, `storageClass`, `keepDisk`, `disks`, `runStrategy`, `graceSeconds`, `userData`, `userDataSecret`, `vendorData`, `networkConfig`
     ");
 }
@@ -60,7 +60,7 @@ fn unknown_field_error_suggests_similar_field() {
 fn error_position_counts_from_start_of_file() {
     let two = format!("{VALID_MANIFEST}---\n{}", VALID_MANIFEST.replace("labels:", "lables:"));
     assert_snapshot!(parse_error(&two), @r"
-    error[BE-1007]: vm.yaml:19:3: unknown field `lables`
+    error[BE-1007]: vm.yaml:19:3: metadata: unknown field `lables`
     hint: did you mean `labels`?
     ");
 }
@@ -68,19 +68,144 @@ fn error_position_counts_from_start_of_file() {
 #[test]
 fn invalid_values_are_rejected_with_position() {
     assert_snapshot!(parse_error(&VALID_MANIFEST.replace("kind: VirtualMachine", "kind: VirtualMachin")), @r"
-    error[BE-1007]: vm.yaml:2:7: unknown value `VirtualMachin`
+    error[BE-1007]: vm.yaml:2:1: kind: unknown value `VirtualMachin`
     hint: did you mean `VirtualMachine`?
     ");
     assert_snapshot!(parse_error(&VALID_MANIFEST.replace("berth/v1", "kubevirt.io/v1")), @r"
-    error[BE-1007]: vm.yaml:1:13: unknown value `kubevirt.io/v1`
-    hint: expected one of `berth/v1`
+    error[BE-1007]: vm.yaml:1:1: apiVersion: unknown value `kubevirt.io/v1`
+    hint: write `berth/v1` with the fields of Berth, or apply this file with kubectl: see 'berth kubeconfig'
     ");
-    assert_snapshot!(parse_error(&VALID_MANIFEST.replace("cpus: 2", "cpus: two")), @"error[BE-1007]: vm.yaml:8:9: this is not a whole number");
-    assert_snapshot!(parse_error(&VALID_MANIFEST.replace("memory: 256MiB", "memory: 256 MB")), @r#"error[BE-1007]: vm.yaml:9:11: "256 MB": sizes are in units of 1024; write 256MiB"#);
-    assert_snapshot!(parse_error(&VALID_MANIFEST.replace("name: web-1", "name: Web_1")), @"error[BE-1007]: vm.yaml:4:9: a name holds only a-z, 0-9 and '-', not 'W'");
-    assert_snapshot!(parse_error(&VALID_MANIFEST.replace("  image: tiny\n", "")), @"error[BE-1007]: vm.yaml:11:3: the field `image` is missing");
-    assert_snapshot!(parse_error("kind: [\n"), @"error[BE-1007]: vm.yaml:1:7: expected a single value");
     assert_snapshot!(parse_error("\n"), @"error[BE-1007]: vm.yaml contains no document");
+}
+
+/// The errors of the valid manifest with one part replaced.
+fn errors_after(replacements: &[(&str, &str)]) -> String {
+    let errors = replacements.iter().map(|(from, to)| parse_error(&VALID_MANIFEST.replace(from, to)));
+    errors.collect::<String>().replace("error[BE-1007]: vm.yaml:", "")
+}
+
+#[test]
+fn wrong_value_names_its_field_and_what_to_write() {
+    let errors = errors_after(&[
+        ("cpus: 2", "cpus: two"),
+        ("cpus: 2", "cpus: { cores: 2 }"),
+        ("cpus: 2", "keepDisk: perhaps"),
+        ("cpus: 2", "nics: lan"),
+        ("cpus: 2", "nics: [lan]"),
+        ("cpus: 2", "nics: [{ network: lan, ip: 10.1 }]"),
+        ("cpus: 2", "nics: [{ network: lan }, {}]"),
+        ("256MiB", "256 MB"),
+        ("256MiB", "\n    guest: 256Mi"),
+        ("web-1", "Web_1"),
+        ("{ app: web }", "[app=web]"),
+        ("tiny", "[tiny]"),
+        ("Halted", "sometimes"),
+        ("  image: tiny\n", ""),
+    ]);
+    assert_snapshot!(errors, @r#"
+    8:9: spec.cpus: write a whole number, 0 or more
+    hint: for example, `cpus: 2`
+    8:9: spec.cpus: write a single value, not a map
+    hint: for example, `cpus: 2`
+    8:13: spec.keepDisk: write true or false
+    8:9: spec.nics: write a list, in [ ] or with `- ` before each item
+    hint: for example, `nics: [{ network: lan }]`
+    8:10: spec.nics[0]: write a map with `key: value` for each entry
+    hint: for example, `nics: [{ network: lan }]`
+    8:30: spec.nics[0].ip: write an IPv4 address
+    hint: for example, `ip: 10.20.0.9`
+    8:28: spec.nics[1]: the field `network` is missing
+    hint: for example, `network: lan`
+    9:11: spec.memory: "256 MB": sizes are in units of 1024; write 256MiB
+    hint: for example, `memory: 4GiB`
+    10:5: spec.memory: write a single value, not a map
+    hint: for example, `memory: 4GiB`
+    4:9: metadata.name: a name holds only a-z, 0-9 and '-', not 'W'
+    hint: for example, `name: web-1`
+    5:11: metadata.labels: write a map with `key: value` for each entry
+    hint: for example, `labels: { app: web }`
+    7:10: spec.image: write a single value, not a list
+    hint: for example, `image: debian-13`
+    11:3: spec.runStrategy: unknown value `sometimes`
+    hint: expected one of `Always`, `RerunOnFailure`, `Manual`, `Once`, `Halted`
+    11:3: spec: the field `image` is missing
+    hint: for example, `image: debian-13`
+    "#);
+}
+
+#[test]
+fn syntax_error_says_what_to_write() {
+    let errors = errors_after(&[
+        ("  cpus", "\tcpus"),
+        ("  cpus", "   cpus"),
+        ("  cpus", " cpus"),
+        ("cpus: 2", "cpus:2"),
+        ("{ app: web }", "{ app: web"),
+        ("tiny", "\"tiny"),
+        ("tiny", "*"),
+    ]);
+    assert_snapshot!(errors, @r#"
+    7:10: there is a tab instead of spaces, after spec.image
+    hint: indent with spaces
+    8:8: a colon is misplaced, after spec.image
+    hint: indent the fields of one map equally, put a space after each field's colon, and quote a value that contains `: `
+    8:2: this line does not fit those before it, after spec.image
+    hint: indent the entries of one map or list equally, and put values with special characters in quotes
+    8:3: a name lacks its colon or the space after it, after spec.image
+    hint: write `field: value`
+    6:5: a bracket or a comma is missing or misplaced, after metadata.labels.app
+    hint: close each [ and {, and put commas between their entries
+    8:3: a quote is missing or misplaced, after spec.image
+    hint: put the whole value between two quotes of the same kind
+    7:10: a value cannot start with this character, after spec.image
+    hint: put the value in quotes, such as '*'
+    "#);
+}
+
+#[test]
+fn field_of_kubevirt_gets_that_of_berth_as_hint() {
+    let errors =
+        errors_after(&[("cpus: 2", "running: true"), ("cpus: 2", "nodeSelector: {}"), ("labels", "namespace")]);
+    assert_snapshot!(errors, @r#"
+    8:3: spec: unknown field `running`
+    hint: write `runStrategy: Always` or `runStrategy: Halted`
+    8:3: spec: unknown field `nodeSelector`
+    hint: write `rules: { hosts: [zone=a] }`
+    5:3: metadata: unknown field `namespace`
+    hint: write `project`
+    "#);
+}
+
+#[test]
+fn selector_as_map_is_answered_with_its_text() {
+    let error = |selector: &str| {
+        let text =
+            format!("apiVersion: berth/v1\nkind: NetworkPolicy\nmetadata: {{ name: db }}\nspec:\n  vms:{selector}\n");
+        parse("db.yaml", &text).unwrap_err().to_string()
+    };
+    assert_eq!(error(" { matchLabels: { app: db } }"), "db.yaml:5:8: spec.vms: write app=db");
+    assert_eq!(error("\n    app: db\n    tier: back"), "db.yaml:6:5: spec.vms: write app=db,tier=back");
+    assert_eq!(error(" {}"), "db.yaml:5:8: spec.vms: write '*'");
+    let both = " { matchLabels: { app: db }, matchExpressions: [{ key: a, operator: Exists }] }";
+    assert_eq!(error(both), "db.yaml:5:8: spec.vms: write the conditions as one text");
+}
+
+#[test]
+fn keywords_are_read_in_any_letter_case() {
+    let request = |text: &str| parse_vms("vm.yaml", text, "shop").unwrap();
+    let lower_case = VALID_MANIFEST.replace("Halted", "halted").replace("VirtualMachine", "virtualmachine");
+    assert_eq!(request(&lower_case), request(VALID_MANIFEST));
+    let [as_option, as_field] =
+        ["rerun-on-failure", "RerunOnFailure"].map(|word| VALID_MANIFEST.replace("Halted", word));
+    assert_eq!(request(&as_option), request(&as_field));
+}
+
+#[test]
+fn small_size_without_unit_is_questioned() {
+    assert!(size_warnings("vm.yaml", VALID_MANIFEST).is_empty());
+    let warnings =
+        size_warnings("a.yaml", "metadata: { labels: { quota.memory: 1 } }\nquota: { vms: 10, memory: 64 }\n");
+    assert_eq!(warnings, ["a.yaml: quota.memory: 64 has no unit, so it means 64 bytes; did you mean 64GiB?"]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use berth_model::network::MacAddress;
 use berth_model::{Bytes, Name};
 use berth_proto::v1;
+use berth_view::keywords;
 use berth_view::spec::{ByteAmount, Device, GuestSettings, PerformanceTemplate, RulesSpec, Tuning};
 use serde::Deserialize;
 
@@ -86,12 +87,16 @@ struct Dns {
     search: Vec<String>,
 }
 
-#[derive(Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DnsPolicy {
     Network,
     Own,
 }
+
+keywords!(DnsPolicy {
+    "network" => Network,
+    "own" => Own,
+});
 
 impl From<Dns> for v1::GuestDns {
     fn from(dns: Dns) -> Self {
@@ -119,13 +124,17 @@ struct Disk {
     _size: Ignored,
 }
 
-#[derive(Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Bus {
     #[default]
     Virtio,
     Scsi,
 }
+
+keywords!(Bus {
+    "virtio" => Virtio,
+    "scsi" => Scsi,
+});
 
 impl From<Disk> for v1::Disk {
     fn from(disk: Disk) -> Self {
@@ -138,7 +147,7 @@ impl From<Disk> for v1::Disk {
     }
 }
 
-#[derive(Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RunStrategy {
     Always,
     RerunOnFailure,
@@ -147,21 +156,30 @@ enum RunStrategy {
     Halted,
 }
 
+keywords!(RunStrategy {
+    "Always" => Always,
+    "RerunOnFailure" => RerunOnFailure,
+    "Manual" => Manual,
+    "Once" => Once,
+    "Halted" => Halted,
+});
+
 impl VmManifest {
     /// A warning if the manifest was exported from a VM with user data, which is never exported, or if its own has a
     /// syntax error.
     pub(crate) fn user_data_warning(&self) -> Option<String> {
         let has_own = self.spec.user_data.is_some() || self.spec.user_data_secret.is_some();
-        (self.status.has_user_data && !has_own).then(|| {
-            format!(
-                "warning: the VM from which the manifest of {} was exported has user data, which is not exported: add \
-                 userData or userDataSecret to its spec, or its guest starts without",
-                self.metadata.name
-            )
-        }).or_else(|| {
-let files = [("userData", &self.spec.user_data), ("vendorData", &self.spec.vendor_data)];
-files.into_iter().find_map(|(field, text)| syntax_warning(&format!("{field} of {}", self.metadata.name), text.as_ref()?.as_bytes()))
-})
+        let name = &self.metadata.name;
+        if self.status.has_user_data && !has_own {
+            return Some(format!(
+                "the VM from which the manifest of {name} was exported has user data, which is not exported: add userData or \
+                 userDataSecret to its spec, or its guest starts without"
+            ));
+        }
+        let files = [("userData", &self.spec.user_data), ("vendorData", &self.spec.vendor_data)];
+        files
+            .into_iter()
+            .find_map(|(field, text)| syntax_warning(&format!("{field} of {name}"), text.as_ref()?.as_bytes()))
     }
 
     /// The fields that the manifest sets, by their names in manifests and in the API.

@@ -93,6 +93,7 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
         head.push(("Host", status.host.clone()));
     }
     head.extend(status.addresses.iter().map(|address| ("Address", address.to_string())));
+    head.extend(status.external_addresses.iter().map(|address| ("External address", address.clone())));
     head.push(("Created", time_with_age(metadata.created_at, style)));
     if let Some(deleted_at) = metadata.deleted_at {
         head.push(("Deleting", time_with_age(deleted_at, style)));

@@ -76,6 +76,9 @@ pub struct VmStatusView {
     pub host: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<AddressView>,
+    /// The API reports these as objects of their own, so only a client that has asked for them fills them in.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub external_addresses: Vec<String>,
     /// MAC addresses of the NICs, in the order of the spec.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub macs: Vec<String>,
@@ -224,6 +227,7 @@ impl From<v1::Vm> for VmView {
                 message,
                 host: if host_name.is_empty() { host } else { host_name },
                 addresses: addresses.into_iter().map(Into::into).collect(),
+                external_addresses: Vec::new(),
                 macs: nics.into_iter().filter_map(|nic| Some(nic.address?.mac)).collect(),
                 accelerator: kind.map(accelerator_name),
                 image_sha256,

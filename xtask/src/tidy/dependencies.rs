@@ -90,7 +90,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "berth-view",
         ],
     ),
-    ("berth-view", &["berth-model", "berth-proto"]),
+    ("berth-view", &["berth-model", "berth-pki", "berth-proto"]),
     ("berth-update", &["berth-pki", "berth-proto"]),
     ("berth-appliance", &["berth-model", "berth-pki", "berth-update"]),
     ("berth-lab", &["berth-pki", "berth-proto"]),

@@ -10,6 +10,7 @@ use crate::commands::request::send;
 use crate::commands::vm::update::MUST_BE_STOPPED_CODE;
 use crate::commands::{Session, capacity};
 use crate::failure::Failure;
+use crate::field_names;
 
 /// Sends a request and returns its answer; in a dry run, adds it to the plan and returns none.
 macro_rules! change {
@@ -74,7 +75,7 @@ pub(super) async fn check(
         let applied = &mut rest[0];
         let result =
             check_policies_applied(applied, earlier).and_then(|()| evaluate(session, applied, plan, answer, &new));
-        if let Err(failure) = result {
+        if let Err(failure) = result.map_err(field_names::as_in_manifest) {
             session.printer.print_failure(&failure.clone().note(format!("this is about {}", applied.title())));
             applied.error.get_or_insert_with(|| failure.to_string());
             (applied.outcome, applied.changes) = (Outcome::Failed, Vec::new());
@@ -145,7 +146,7 @@ fn evaluate(
 ) -> Result<(), Failure> {
     let v1::DryRunResult { error, explanation, warnings, mut unchecked } = answer;
     for warning in warnings {
-        session.printer.print_note(&format!("warning: {warning}"));
+        session.printer.print_warning(&warning);
     }
     match (error, &plan.restart) {
         // Admission gives this answer last, so only what the log checks is left.

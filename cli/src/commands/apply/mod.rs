@@ -10,6 +10,7 @@ mod storage;
 mod vm;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use berth_proto::v1;
@@ -23,7 +24,8 @@ use super::{Session, network_object};
 use crate::args::{Apply, Output};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::manifest::{self, Object};
+use crate::field_names;
+use crate::manifest::{self, Manifests, Object};
 use crate::wait::{self, Target};
 
 /// What was done with one object.
@@ -62,12 +64,9 @@ struct AppliedObject {
 
 impl AppliedObject {
     fn new(object: &Object, project: &str) -> Self {
-        let is_in_project =
-            matches!(object, Object::Network(_) | Object::Secret(_) | Object::Volume(_) | Object::VirtualMachine(_))
-                || network_object_kind(object).is_some_and(|kind| kind != v1::NetworkObjectKind::AddressPool);
         Self {
             kind: object.kind(),
-            project: if is_in_project { project.to_owned() } else { String::new() },
+            project: if object.is_in_project() { project.to_owned() } else { String::new() },
             name: object.metadata().name.to_string(),
             outcome: Outcome::Unchanged,
             changes: Vec::new(),
@@ -77,8 +76,7 @@ impl AppliedObject {
     }
 
     fn title(&self) -> String {
-        let Self { kind, project, name, .. } = self;
-        if project.is_empty() { format!("{kind} {name}") } else { format!("{kind} {project}/{name}") }
+        title(self.kind, &self.project, &self.name)
     }
 
     fn line(&self, is_dry: bool) -> String {
@@ -97,6 +95,11 @@ impl AppliedObject {
     }
 }
 
+/// An object in messages; `project` is empty if it belongs to none.
+pub(super) fn title(kind: &str, project: &str, name: &str) -> String {
+    if project.is_empty() { format!("{kind} {name}") } else { format!("{kind} {project}/{name}") }
+}
+
 /// How changes are made.
 #[derive(Debug)]
 pub(super) struct Options {
@@ -108,10 +111,10 @@ pub(super) struct Options {
 }
 
 /// Reads the manifests. Fails before anything is sent if one of them is wrong.
-pub(super) fn read_manifests(apply: &Apply, project: &str) -> Result<Vec<Object>, Failure> {
-    let mut objects = manifest::read_all(&apply.files)?;
+pub(super) fn read_manifests(files: &[PathBuf], project: &str) -> Result<Manifests, Failure> {
+    let mut manifests = manifest::read_all(files)?;
     let mut known = BTreeSet::new();
-    for object in &objects {
+    for object in &manifests.objects {
         let title = AppliedObject::new(object, project_of(object, project)).title();
         if !known.insert(title.clone()) {
             return Err(Failure::failed(format!("the manifests contain {title} twice"))
@@ -119,11 +122,11 @@ pub(super) fn read_manifests(apply: &Apply, project: &str) -> Result<Vec<Object>
                 .hint("remove one of the two"));
         }
     }
-    objects.sort_by_key(Object::rank);
-    Ok(objects)
+    manifests.objects.sort_by_key(Object::rank);
+    Ok(manifests)
 }
 
-const fn network_object_kind(object: &Object) -> Option<v1::NetworkObjectKind> {
+pub(super) const fn network_object_kind(object: &Object) -> Option<v1::NetworkObjectKind> {
     match object {
         Object::AddressPool(_) => Some(v1::NetworkObjectKind::AddressPool),
         Object::NetworkPolicy(_) => Some(v1::NetworkObjectKind::Policy),
@@ -133,7 +136,7 @@ const fn network_object_kind(object: &Object) -> Option<v1::NetworkObjectKind> {
     }
 }
 
-fn project_of<'a>(object: &'a Object, project: &'a str) -> &'a str {
+pub(super) fn project_of<'a>(object: &'a Object, project: &'a str) -> &'a str {
     object.metadata().project.as_ref().map_or(project, |own| own.as_str())
 }
 
@@ -173,6 +176,7 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
             Ok(Change::Unchanged) => {}
             Err(failure) if failure.status() == ExitStatus::Interrupted => return Err(failure),
             Err(failure) => {
+                let failure = field_names::as_in_manifest(failure);
                 session.printer.print_failure(&failure.clone().note(format!("this is about {}", applied.title())));
                 (applied.outcome, applied.error) = (Outcome::Failed, Some(failure.to_string()));
                 worst = ExitStatus::Failed;

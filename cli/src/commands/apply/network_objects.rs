@@ -12,10 +12,11 @@ use super::difference::Difference;
 use super::dry_run::change;
 use super::objects::{immutable_label_differences, unchanged_or_error};
 use super::{Change, Options};
-use crate::commands::Session;
 use crate::commands::network_object::{self, Spec};
 use crate::commands::request::{none_if_not_found, plain_write};
+use crate::commands::{Session, address_holder};
 use crate::failure::Failure;
+use crate::field_names::manifest_field;
 use crate::manifest::{Metadata, NetworkObjectSpec};
 
 pub(super) async fn apply<S: Spec + Clone>(
@@ -31,7 +32,10 @@ pub(super) async fn apply<S: Spec + Clone>(
     }
     let current = none_if_not_found(network_object::get(session, S::KIND, &name).await)?;
     let current_spec = current.as_ref().and_then(|current| S::of(current.spec.clone()?));
-    let spec = spec.into_wire(current_spec.as_ref()).map_err(|error| invalid(&with_manifest_path(&error)))?.wrap();
+    let spec = spec
+        .into_wire(current_spec.as_ref())
+        .map_err(|ConvertError { path, problem }| invalid(&format!("spec.{}: {problem}", manifest_field(&path))))?
+        .wrap();
     let change = match &current {
         None => Change::Created,
         Some(current) => {
@@ -63,29 +67,20 @@ pub(super) async fn apply<S: Spec + Clone>(
             request
         )?;
     } else {
-        change!(
+        let answer = change!(
             session,
             options,
             &request_kind,
             network_object::service_client,
             create_network_object as CreateNetworkObject,
             request
-        )?;
+        );
+        address_holder::explain(session, answer).await?;
     }
     if let Some(before) = current.and_then(|current| current.spec) {
         network_object::warn_of_removals(session, &name, &before, &spec);
     }
     Ok(change)
-}
-
-/// The API writes `target_port` where a manifest has `targetPort`.
-fn with_manifest_path(ConvertError { path, problem }: &ConvertError) -> String {
-    let mut words = path.split('_');
-    let mut field = words.next().unwrap_or_default().to_owned();
-    for (first, rest) in words.filter_map(|word| word.split_at_checked(1)) {
-        field.extend([&first.to_ascii_uppercase(), rest]);
-    }
-    format!("spec.{field}: {problem}")
 }
 
 /// Also the fields that only `current` has. An empty list differs from none.

@@ -15,7 +15,7 @@ use super::difference::{Difference, differences};
 use super::dry_run::change;
 use super::{Change, Options};
 use crate::args::account::Grant;
-use crate::args::job::JobWaitArgs;
+use crate::args::common::JobWaitArgs;
 use crate::client::RequestKind;
 use crate::commands::request::{command_in, none_if_not_found, plain_write, send};
 use crate::commands::{
@@ -304,37 +304,16 @@ pub(super) async fn apply_volume(
     options: &mut Options,
     manifest: VolumeManifest,
 ) -> Result<Change, Failure> {
-    let (name, project, spec) = (manifest.metadata.name.to_string(), session.global.project.clone(), manifest.spec);
-    let bytes = |amount: Option<ByteAmount>| amount.map(|ByteAmount(Bytes(bytes))| bytes);
-    let (size_bytes, iops_limit, bandwidth_limit_bytes) =
-        (bytes(spec.size), spec.iops_limit, bytes(spec.bandwidth_limit));
+    let (name, project) = (manifest.metadata.name.to_string(), session.global.project.clone());
     let consistency = session.consistency();
     let request = v1::GetVolumeRequest { consistency, project: project.clone(), name: name.clone() };
     let current = none_if_not_found(send!(session, &RequestKind::Read, volume::service_client, get_volume, request))?;
     let (write, request_kind) = plain_write(None, volume::check_command(&project, &name));
     let Some(current) = current else {
-        let Metadata { labels, annotations, .. } = manifest.metadata;
-        let storage_class = spec.storage_class.unwrap_or_default();
-        if !storage_class.is_empty() {
+        let request = v1::CreateVolumeRequest { write, ..manifest.into_request(project) };
+        if !request.storage_class.is_empty() {
             pool::require_support(session).await?;
         }
-        let spec = Some(v1::VolumeSpec {
-            size_bytes: size_bytes.unwrap_or_default(),
-            image: spec.image.unwrap_or_default(),
-            iops_limit,
-            bandwidth_limit_bytes,
-            ..v1::VolumeSpec::default()
-        });
-        let request = v1::CreateVolumeRequest {
-            write,
-            project,
-            name,
-            labels,
-            annotations,
-            spec,
-            storage_class,
-            ..v1::CreateVolumeRequest::default()
-        };
         let answer =
             change!(session, options, &request_kind, volume::service_client, create_volume as CreateVolume, request)?;
         if let Some(job) = answer.and_then(|answer| answer.volume?.job) {
@@ -342,7 +321,7 @@ pub(super) async fn apply_volume(
         }
         return Ok(Change::Created);
     };
-    let current = VolumeView::from(require_field(current.volume, "volume")?);
+    let (current, spec) = (VolumeView::from(require_field(current.volume, "volume")?), manifest.spec);
     let changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
     check_class(&current, spec.storage_class.as_deref())?;
     let is_fixed = |change: &&Difference| change.field.starts_with("spec.image");
@@ -352,6 +331,8 @@ pub(super) async fn apply_volume(
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
+    let (size_bytes, bandwidth_limit_bytes) = (spec.size.map(u64::from), spec.bandwidth_limit.map(u64::from));
+    let iops_limit = spec.iops_limit;
     let request = v1::UpdateVolumeRequest { write, project, name, size_bytes, iops_limit, bandwidth_limit_bytes };
     change!(session, options, &request_kind, volume::service_client, update_volume as UpdateVolume, request)?;
     Ok(Change::Updated(changes))

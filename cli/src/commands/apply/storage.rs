@@ -10,7 +10,7 @@ use super::difference::{Difference, differences};
 use super::dry_run::change;
 use super::objects::{to_json, unchanged_or_error};
 use super::{Change, Options};
-use crate::args::job::JobWaitArgs;
+use crate::args::common::JobWaitArgs;
 use crate::commands::request::{none_if_not_found, plain_write, qualified_secret};
 use crate::commands::{Session, image, job, pool, storageclass};
 use crate::failure::Failure;

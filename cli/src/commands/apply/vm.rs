@@ -53,7 +53,7 @@ pub(super) async fn apply(
     let request = manifest.into_request(&project);
     let Some(current) = current else {
         if let Some(warning) = missing_user_data {
-            session.printer.print_note(&warning);
+            session.printer.print_warning(&warning);
         }
         if request.boot_disk.is_some() {
             pool::require_support(session).await?;
@@ -63,7 +63,7 @@ pub(super) async fn apply(
         let query = v1::CreateVmRequest { write: Some(write), ..request };
         let answer = change!(session, options, &request_kind, service_client, create_vm as CreateVm, query)?;
         for warning in answer.into_iter().flat_map(|answer| answer.warnings) {
-            session.printer.print_note(&format!("warning: {warning}"));
+            session.printer.print_warning(&warning);
         }
         return Ok(Change::Created);
     };
@@ -275,7 +275,7 @@ async fn execute(
                 plan.restart = options.restart.then(|| update::check_restartable(current));
             }
             None => {
-                drop(update::change_spec(session, &request_kind, request, options.restart, options.wait_timeout).await?)
+                update::change_spec(session, &request_kind, request, options.restart, options.wait_timeout).await?;
             }
         }
     }

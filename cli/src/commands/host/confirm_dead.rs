@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::super::{Session, WriteOptions};
 use super::{service_client, update};
-use crate::args::ObjectArgs;
+use crate::args::common::ObjectArgs;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 

@@ -6,7 +6,9 @@ use berth_view::{HostView, ListView};
 use super::super::Session;
 use super::service_client;
 use crate::args::Output;
+use crate::args::common::SelectorArgs;
 use crate::client::RequestKind;
+use crate::commands::labels::retain_selected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -14,11 +16,12 @@ use crate::render;
 /// Hosts per request. Each may have hundreds of threads.
 const PAGE_SIZE: u32 = 100;
 
-pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
-    let (hosts, revision) = fetch(&mut session).await?;
+pub(in crate::commands) async fn run(mut session: Session<'_>, filter: SelectorArgs) -> Result<ExitStatus, Failure> {
+    let (mut hosts, revision) = fetch(&mut session).await?;
     if hosts.is_empty() && session.global.output == Output::Table {
         session.printer.print_note("no hosts have joined the cluster yet");
     }
+    retain_selected(&mut session, &filter, &mut hosts, |object| &object.metadata)?;
     let list = ListView::new("Host", revision, hosts);
     session.print(&list, |style| render::host::list(&list.items, style))?;
     Ok(ExitStatus::Ok)

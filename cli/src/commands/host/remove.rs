@@ -4,8 +4,8 @@ use berth_proto::v1;
 
 use super::super::{Session, WriteOptions};
 use super::{service_client, update};
-use crate::args::ObjectArgs;
 use crate::args::Output;
+use crate::args::common::ObjectArgs;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 

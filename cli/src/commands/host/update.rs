@@ -6,34 +6,25 @@ use berth_view::HostView;
 
 use super::super::{Session, WriteOptions, require_field};
 use super::service_client;
-use crate::args::ObjectArgs;
+use crate::args::common::ObjectArgs;
 use crate::args::host::{TaintChange, Update};
-use crate::args::vm::LabelChange;
+use crate::commands::labels::split_changes;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 
 pub(in crate::commands) async fn run(session: Session<'_>, update: Update) -> Result<ExitStatus, Failure> {
     let Update { host, labels, zone, rack, groups, taints, cpu_overcommit, memory_overcommit } = update;
+    let (set_labels, remove_labels) = split_changes(labels)?;
     let mut request = v1::UpdateHostRequest {
+        set_labels,
+        remove_labels,
         zone,
         rack,
         cpu_overcommit_percent: cpu_overcommit,
         memory_overcommit_percent: memory_overcommit,
         ..v1::UpdateHostRequest::default()
     };
-    for change in labels {
-        let (LabelChange::Set(key, _) | LabelChange::Remove(key)) = &change;
-        if request.set_labels.contains_key(key) || request.remove_labels.contains(key) {
-            return Err(
-                Failure::usage(format!("the label {key:?} is given twice")).hint("set or remove each label only once")
-            );
-        }
-        match change {
-            LabelChange::Set(key, value) => drop(request.set_labels.insert(key, value)),
-            LabelChange::Remove(key) => request.remove_labels.push(key),
-        }
-    }
     for group in groups {
         // A group name never ends with a hyphen.
         match group.strip_suffix('-') {

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::file::ImageFile;
 use super::{get, service_client, upload};
+use crate::args::common::JobWaitArgs;
 use crate::args::image::Create;
-use crate::args::job::JobWaitArgs;
 use crate::commands::request::{none_if_not_found, none_if_rejected, plain_write, qualified_secret, send};
 use crate::commands::{Session, host, job, require_field};
 use crate::exit::ExitStatus;
@@ -88,7 +88,7 @@ async fn create_from_file(session: &mut Session<'_>, create: &Create, file: &Ima
             register(session, create, spec).await?;
             session
                 .printer
-                .print_note(&format!("warning: the file was not uploaded: {failure}; repeat the command to upload it"));
+                .print_warning(&format!("the file was not uploaded: {failure}; repeat the command to upload it"));
             return Ok(());
         }
         (Err(failure), _) => return Err(failure),
@@ -98,8 +98,8 @@ async fn create_from_file(session: &mut Session<'_>, create: &Create, file: &Ima
 }
 
 fn warn_of_no_host(session: &mut Session<'_>) {
-    session.printer.print_note(
-        "warning: the file was not uploaded, because no host is alive; VMs with this image wait until you repeat the command",
+    session.printer.print_warning(
+        "the file was not uploaded, because no host is alive; VMs with this image wait until you repeat the command",
     );
 }
 
@@ -166,6 +166,7 @@ async fn register(session: &mut Session<'_>, create: &Create, spec: ImageSpec) -
         write,
         name: create.name.clone(),
         spec: Some(v1::ImageSpec { sha256: spec.sha256.to_string(), virtual_size_bytes: spec.virtual_size.0 }),
+        labels: create.labels.iter().cloned().collect(),
         ..v1::CreateImageRequest::default()
     };
     let answer = send!(session, &kind, service_client, create_image, request)?;
@@ -205,7 +206,7 @@ async fn start_import(
             .clone()
             .map(|secret| qualified_secret(&session.global.project, secret))
             .unwrap_or_default(),
-        ..v1::ImportImageRequest::default()
+        labels: create.labels.iter().cloned().collect(),
     };
     job::from_answer(send!(session, &kind, service_client, import_image, request)?)
 }

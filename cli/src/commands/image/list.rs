@@ -6,7 +6,9 @@ use berth_view::{ImageView, ListView};
 use super::super::Session;
 use super::service_client;
 use crate::args::Output;
+use crate::args::common::SelectorArgs;
 use crate::client::RequestKind;
+use crate::commands::labels::retain_selected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -14,7 +16,7 @@ use crate::render;
 /// Images per request.
 const PAGE_SIZE: u32 = 200;
 
-pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitStatus, Failure> {
+pub(in crate::commands) async fn run(mut session: Session<'_>, filter: SelectorArgs) -> Result<ExitStatus, Failure> {
     let mut images: Vec<ImageView> = Vec::new();
     let mut page_token = String::new();
     let revision = loop {
@@ -39,6 +41,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>) -> Result<ExitSta
     if images.is_empty() && session.global.output == Output::Table {
         session.printer.print_note("there are no images; import one with 'berth image create'");
     }
+    retain_selected(&mut session, &filter, &mut images, |object| &object.metadata)?;
     let list = ListView::new("Image", revision, images);
     session.print(&list, |style| render::image::list(&list.items, style))?;
     Ok(ExitStatus::Ok)

@@ -7,7 +7,7 @@ use berth_view::{JobView, MetaView};
 use tokio::time::Instant;
 
 use super::{from_answer, get, service_client};
-use crate::args::job::JobWaitArgs;
+use crate::args::common::JobWaitArgs;
 use crate::client::{Attempt, Client};
 use crate::commands::Session;
 use crate::commands::request::{command_in, none_if_not_found, none_if_rejected};

@@ -12,8 +12,10 @@ use super::vm::clone::{self, Source};
 use super::vm::create::to_millis;
 use super::{Session, job, require_field};
 use crate::args::Output;
+use crate::args::common::ListArgs;
 use crate::args::snapshot::{Create, Verb};
 use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
+use crate::commands::labels::retain_selected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -30,7 +32,7 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb, is_backup: bool) -
     let project = session.global.project.clone();
     match verb {
         Verb::Create(args) => create(&mut session, args, is_backup).await?,
-        Verb::List { all_projects } => list(&mut session, all_projects, is_backup).await?,
+        Verb::List(args) => list(&mut session, args, is_backup).await?,
         Verb::Show { name } => {
             let snapshot = get(&mut session, &name).await?;
             session.print(&snapshot, |style| render::snapshot::show(&snapshot, style))?;
@@ -99,7 +101,11 @@ async fn create(session: &mut Session<'_>, args: Create, is_backup: bool) -> Res
     })
 }
 
-async fn list(session: &mut Session<'_>, all_projects: bool, is_backup: bool) -> Result<(), Failure> {
+async fn list(
+    session: &mut Session<'_>,
+    ListArgs { all_projects, filter }: ListArgs,
+    is_backup: bool,
+) -> Result<(), Failure> {
     let project = if all_projects { String::new() } else { session.global.project.clone() };
     let (mut snapshots, mut page_token) = (Vec::new(), String::new());
     let revision = loop {
@@ -119,6 +125,7 @@ async fn list(session: &mut Session<'_>, all_projects: bool, is_backup: bool) ->
         let noun = noun(is_backup);
         session.printer.print_note(&format!("there are no {noun}s in {place}; create one with 'berth {noun} create'"));
     }
+    retain_selected(session, &filter, &mut snapshots, |object| &object.metadata)?;
     let list = ListView::new("Snapshot", revision, snapshots);
     session.print(&list, |style| render::snapshot::list(&list.items, all_projects, style))
 }

@@ -7,7 +7,8 @@ use berth_view::MetaView;
 
 use super::create::{creation_goal, print_warnings};
 use super::{service_client, status_line, wait_for_effect};
-use crate::args::vm::{CloneArgs, WaitArgs};
+use crate::args::clone::CloneArgs;
+use crate::args::common::WaitArgs;
 use crate::commands::request::{plain_write, send};
 use crate::commands::{Session, job, require_field};
 use crate::exit::ExitStatus;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::super::{Session, WriteOptions, capacity, job, pool, require_field};
 use super::{ready, service_client, status_line, wait_for_effect};
-use crate::args::job::JobWaitArgs;
+use crate::args::common::JobWaitArgs;
 use crate::args::vm::{Create, VmSpecArgs};
 use crate::client::RequestKind;
 use crate::cloud_config::syntax_warning;
@@ -139,9 +139,7 @@ pub(in crate::commands) async fn run(
     create: Create,
     (requests, warnings): (Vec<v1::CreateVmRequest>, Vec<String>),
 ) -> Result<ExitStatus, Failure> {
-    for warning in &warnings {
-        session.printer.print_note(warning);
-    }
+    print_warnings(&mut session, &warnings);
     if requests.iter().any(|request| request.boot_disk.is_some()) {
         pool::require_support(&mut session).await?;
     }
@@ -274,7 +272,7 @@ async fn plan_vms(session: &mut Session<'_>, requests: Vec<v1::CreateVmRequest>)
 
 pub(super) fn print_warnings(session: &mut Session<'_>, warnings: &[String]) {
     for warning in warnings {
-        session.printer.print_note(&format!("warning: {warning}"));
+        session.printer.print_warning(warning);
     }
 }
 

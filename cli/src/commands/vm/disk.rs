@@ -5,7 +5,7 @@ use berth_view::VmView;
 
 use super::super::{Session, WriteOptions, require_field};
 use super::{service_client, wait_for_effect};
-use crate::args::vm::WaitArgs;
+use crate::args::common::WaitArgs;
 use crate::args::volume::{Attach, Detach, DiskVerb};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;

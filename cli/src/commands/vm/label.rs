@@ -1,13 +1,12 @@
 //! `berth vm label`.
 
-use std::collections::BTreeMap;
-
 use berth_proto::v1;
 use berth_view::VmView;
 
+use super::super::labels::split_changes;
 use super::super::{Session, WriteOptions, require_field};
 use super::service_client;
-use crate::args::vm::{Label, LabelChange};
+use crate::args::vm::Label;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -15,6 +14,12 @@ use crate::wait;
 
 /// Does not wait, because labels take effect immediately.
 pub(in crate::commands) async fn run(mut session: Session<'_>, label: Label) -> Result<ExitStatus, Failure> {
+    let vm = change_labels(&mut session, label).await?;
+    session.print(&vm, |_| render::vm::labels_line(&vm))?;
+    Ok(ExitStatus::Ok)
+}
+
+pub(super) async fn change_labels(session: &mut Session<'_>, label: Label) -> Result<VmView, Failure> {
     let project = session.global.project.clone();
     let Label { name, changes, expected_uid, expected_revision, request_id } = label;
     let (set, remove) = split_changes(changes)?;
@@ -28,33 +33,14 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, label: Label) -> 
                 service_client(channel).update_labels(request).await
             })
             .await?;
-    let vm = VmView::from(require_field(answer.vm, "VM")?);
-    session.print(&vm, |_| render::vm::labels_line(&vm))?;
-    Ok(ExitStatus::Ok)
-}
-
-/// Splits the changes into labels to set and to remove; each key may occur once.
-fn split_changes(changes: Vec<LabelChange>) -> Result<(BTreeMap<String, String>, Vec<String>), Failure> {
-    let (mut set, mut remove) = (BTreeMap::new(), Vec::new());
-    for change in changes {
-        let (LabelChange::Set(key, _) | LabelChange::Remove(key)) = &change;
-        if set.contains_key(key) || remove.contains(key) {
-            return Err(
-                Failure::usage(format!("the label {key:?} is given twice")).hint("set or remove each label only once")
-            );
-        }
-        match change {
-            LabelChange::Set(key, value) => drop(set.insert(key, value)),
-            LabelChange::Remove(key) => remove.push(key),
-        }
-    }
-    Ok((set, remove))
+    Ok(VmView::from(require_field(answer.vm, "VM")?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::args::Args;
+    use crate::args::common::LabelChange;
     use crate::args::{Command, vm::Verb};
     use clap::Parser as _;
 

@@ -6,11 +6,12 @@ use berth_proto::v1;
 use berth_view::{ListView, VmView};
 use tonic::Response;
 
+use super::super::labels::{note_no_match, selector_text};
 use super::super::request::none_if_rejected;
 use super::super::{Session, volume};
 use super::service_client;
 use crate::args::Output;
-use crate::args::vm::List;
+use crate::args::common::ListArgs;
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -19,10 +20,11 @@ use crate::render;
 /// VMs per request; their data is a few hundred kilobytes.
 const PAGE_SIZE: u32 = 500;
 
-pub(in crate::commands) async fn run(mut session: Session<'_>, list: List) -> Result<ExitStatus, Failure> {
-    let List { all_projects, selector } = list;
+pub(in crate::commands) async fn run(mut session: Session<'_>, list: ListArgs) -> Result<ExitStatus, Failure> {
+    let ListArgs { all_projects, filter } = list;
+    let selector = selector_text(&filter);
     let project = if all_projects { String::new() } else { session.global.project.clone() };
-    let (mut vms, revision) = fetch(&mut session, project.clone(), selector).await?;
+    let (mut vms, revision) = fetch(&mut session, project.clone(), selector.to_owned()).await?;
     // Only the export pays for a second list.
     if session.global.output == Output::Yaml
         && let Some(disks) = none_if_rejected(volume::read::fetch(&mut session, &project, true).await)?
@@ -34,7 +36,9 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, list: List) -> Re
             }
         }
     }
-    if vms.is_empty() && session.global.output == Output::Table {
+    if vms.is_empty() && !selector.is_empty() {
+        note_no_match(&mut session, selector);
+    } else if vms.is_empty() && session.global.output == Output::Table {
         let place = if all_projects { "any project".into() } else { format!("project {project}") };
         session.printer.print_note(&format!("there are no VMs in {place}"));
     }

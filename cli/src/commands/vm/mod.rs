@@ -34,7 +34,8 @@ use berth_view::VmView;
 
 use super::{Session, WriteOptions, require_field};
 use crate::args::Output;
-use crate::args::vm::{VmChangeArgs, WaitArgs};
+use crate::args::common::WaitArgs;
+use crate::args::vm::VmChangeArgs;
 use crate::client::{MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;

@@ -7,9 +7,11 @@ use berth_view::VmView;
 use berth_view::vm::VmSpecView;
 
 use super::super::{Session, WriteOptions, require_field};
-use super::{get, service_client, start, stop, wait_for_effect};
-use crate::args::vm::{ResetField, Update, VmChangeArgs, WaitArgs};
+use super::{get, label, service_client, start, stop, wait_for_effect};
+use crate::args::common::WaitArgs;
+use crate::args::vm::{Label, Update, VmChangeArgs};
 use crate::client::RequestKind;
+use crate::commands::labels::split_changes;
 use crate::commands::request::none_if_rejected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -44,10 +46,12 @@ fn build_spec_update(update: &Update) -> Result<(v1::VmSpec, Vec<String>), Failu
         sizes.into_iter().filter(|(_, given)| *given).map(|(field, _)| field.to_owned()).collect();
     fields.extend(placement.specified_fields());
     fields.extend(nics.specified_fields());
-    for field in drop.iter().map(|dropped: &ResetField| dropped.field_name()) {
+    for dropped in drop {
+        let field = dropped.field_name();
         let of_rules = field == "rules" && fields.iter().any(|given| given.starts_with("rules."));
         if of_rules || fields.iter().any(|given| given == field) {
-            return Err(Failure::usage(format!("{field} is both set and dropped")).hint("either set it or drop it"));
+            return Err(Failure::usage(format!("--drop {} removes what other options set", dropped.keyword()))
+                .hint("either set it or drop it"));
         }
         fields.push(field.to_owned());
     }
@@ -170,11 +174,17 @@ fn unnamed_changes(requested: &VmSpecView, before: &VmSpecView, after: &VmSpecVi
 /// Waits only with `--restart`: 'berth vm explain' and 'berth vm watch' show the effect of other changes.
 pub(in crate::commands) async fn run(mut session: Session<'_>, update: Update) -> Result<ExitStatus, Failure> {
     let (spec, fields) = build_spec_update(&update)?;
-    if fields.is_empty() {
-        return Err(Failure::usage("no change is given").hint("see 'berth vm update --help'"));
-    }
     let project = session.global.project.clone();
-    let Update { name, expected_uid, expected_revision, request_id, restart, wait_timeout, .. } = update;
+    let Update { name, labels, expected_uid, expected_revision, request_id, restart, wait_timeout, .. } = update;
+    match (fields.is_empty(), labels.is_empty()) {
+        (true, true) => return Err(Failure::usage("no change is given").hint("see 'berth vm update --help'")),
+        (true, false) => {
+            return label::run(session, Label { name, changes: labels, expected_uid, expected_revision, request_id })
+                .await;
+        }
+        // Contradictory labels must fail before the spec is changed.
+        (false, _) => drop(split_changes(labels.clone())?),
+    }
     let WriteOptions { write, request_kind } =
         WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, wait::check_command(&project, &name));
     let before = if fields.iter().any(|field| FIELDS_OF_SEVERAL_OPTIONS.contains(&field.as_str())) {
@@ -185,12 +195,17 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, update: Update) -
     let requested = VmSpecView::from(spec.clone());
     let request = v1::UpdateVmRequest { write: Some(write), project, name, spec: Some(spec), fields: fields.clone() };
     let answer = change_spec(&mut session, &request_kind, request, restart, wait_timeout).await?;
-    let vm = VmView::from(require_field(answer.vm, "VM")?);
+    let mut vm = VmView::from(require_field(answer.vm, "VM")?);
+    if !labels.is_empty() {
+        // The API changes labels with a request of their own; the user's preconditions were for the first one.
+        let (name, expected_uid) = (vm.metadata.name, Some(vm.metadata.uid));
+        let label = Label { name, changes: labels, expected_uid, expected_revision: None, request_id: None };
+        let relabelled = label::change_labels(&mut session, label).await;
+        vm = relabelled.map_err(|failure| failure.note("everything but the labels was changed"))?;
+    }
     let resets = before.map(|before| unnamed_changes(&requested, &before.spec, &vm.spec)).unwrap_or_default();
     if !resets.is_empty() {
-        session
-            .printer
-            .print_note(&format!("warning: settings that you did not name were reset: {}", resets.join(", ")));
+        session.printer.print_warning(&format!("settings that you did not name were reset: {}", resets.join(", ")));
     }
     session.print(&vm, |_| {
         let changes_rules = fields.iter().any(|field| field.starts_with("rules"));

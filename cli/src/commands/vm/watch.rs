@@ -8,8 +8,10 @@ use serde::Serialize;
 use super::super::Session;
 use super::service_client;
 use crate::args::Output;
-use crate::args::vm::{List, Watch};
+use crate::args::common::ListArgs;
+use crate::args::vm::Watch;
 use crate::client::{AttemptError, RequestKind};
+use crate::commands::labels::selector_text;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 
@@ -34,13 +36,13 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, watch: Watch) -> 
 }
 
 async fn watch_events(session: &mut Session<'_>, watch: &Watch) -> Result<ExitStatus, Failure> {
-    let Watch { name, list: List { all_projects, selector }, from_revision } = watch;
+    let Watch { name, list: ListArgs { all_projects, filter }, from_revision } = watch;
     let requested_revision = *from_revision;
     let mut from_revision = requested_revision;
     loop {
         let request = v1::WatchVmsRequest {
             project: if *all_projects { String::new() } else { session.global.project.clone() },
-            label_selector: selector.clone(),
+            label_selector: selector_text(filter).to_owned(),
             from_revision,
             name: name.clone().unwrap_or_default(),
             consistency: session.consistency(),

@@ -7,7 +7,7 @@ use super::super::request::send;
 use super::super::{Session, WriteOptions, job, require_field};
 use super::{service_client, write_options};
 use crate::args::Output;
-use crate::args::job::JobWaitArgs;
+use crate::args::common::JobWaitArgs;
 use crate::args::volume::VolumeWriteArgs;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;

@@ -32,7 +32,7 @@ fn write_options(write_args: VolumeWriteArgs, project: &str, name: &str) -> Writ
 pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     match verb {
         Verb::Create(create) => create::run(session, create).await,
-        Verb::List { all_projects, boot_disks } => read::list(session, all_projects, boot_disks).await,
+        Verb::List { list, boot_disks } => read::list(session, list, boot_disks).await,
         Verb::Show { name, revision: None } => read::show(session, name).await,
         Verb::Show { name, revision: Some(revision) } => {
             history::show_at_revision(session, v1::ObjectKind::Volume, name, revision).await

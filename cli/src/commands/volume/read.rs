@@ -7,7 +7,9 @@ use super::super::request::{none_if_rejected, send};
 use super::super::{Session, require_field};
 use super::service_client;
 use crate::args::Output;
+use crate::args::common::ListArgs;
 use crate::client::RequestKind;
+use crate::commands::labels::retain_selected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -17,11 +19,11 @@ const PAGE_SIZE: u32 = 500;
 
 pub(super) async fn list(
     mut session: Session<'_>,
-    all_projects: bool,
+    ListArgs { all_projects, filter }: ListArgs,
     boot_disks: bool,
 ) -> Result<ExitStatus, Failure> {
     let project = if all_projects { String::new() } else { session.global.project.clone() };
-    let list = fetch(&mut session, &project, boot_disks).await?;
+    let mut list = fetch(&mut session, &project, boot_disks).await?;
     if list.items.is_empty() && session.global.output == Output::Table {
         let place = if all_projects { "any project".into() } else { format!("project {project}") };
         session.printer.print_note(&if boot_disks {
@@ -30,6 +32,7 @@ pub(super) async fn list(
             format!("there are no volumes in {place}; create one with 'berth volume create'")
         });
     }
+    retain_selected(&mut session, &filter, &mut list.items, |object| &object.metadata)?;
     session.print(&list, |style| render::volume::list(&list.items, all_projects, style))?;
     Ok(ExitStatus::Ok)
 }

@@ -1,10 +1,15 @@
-//! YAML parsing with errors that name line, column and the most similar valid name.
+//! YAML parsing with errors that name line, column and field, and say what to write.
+
+mod hints;
+pub(super) mod outline;
+mod problem;
 
 use berth_model::text::non_breaking_space_hint;
 use serde::de::DeserializeOwned;
-use serde_saphyr::{Error, MessageFormatter as _, Options, UserMessageFormatter};
+use serde_saphyr::{Error, Options};
 
-use super::ONLY_EXPORTED;
+use self::outline::Outline;
+use self::problem::Problem;
 use crate::failure::Failure;
 
 /// Where a document comes from, for messages.
@@ -26,9 +31,9 @@ impl<'a> Source<'a> {
 /// Why a text could not be parsed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct YamlError {
-    /// `file:line:column: what`.
+    /// `file:line:column: field: what`.
     pub(crate) message: String,
-    /// The most similar valid name, or all valid names.
+    /// What to write instead.
     pub(crate) hint: Option<String>,
 }
 
@@ -57,68 +62,12 @@ fn parser_options() -> Options {
     serde_saphyr::options! { with_snippet: false }
 }
 
-fn to_yaml_error(source: Source<'_>, text: &str, error: &Error) -> YamlError {
-    let YamlError { message, hint } = describe_error(source, error);
-    YamlError { message, hint: hint.or_else(|| non_breaking_space_hint(text, source.lines_before)) }
-}
-
-fn describe_error(Source { name, lines_before }: Source<'_>, error: &Error) -> YamlError {
-    let error = error.without_snippet();
-    let place = error
-        .location()
-        .map_or_else(|| name.to_owned(), |at| format!("{name}:{}:{}", at.line() + lines_before as u64, at.column()));
-    let is_offered = |word: &&&str| !ONLY_EXPORTED.contains(word) && !word.ends_with("List");
-    let list =
-        |words: &[&str]| words.iter().filter(is_offered).map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ");
-    let guess = |word: &str, known: &[&str]| {
-        most_similar(word, known)
-            .map_or_else(|| format!("expected one of {}", list(known)), |near| format!("did you mean `{near}`?"))
-    };
-    match error {
-        Error::SerdeUnknownField { field, expected, .. } => {
-            YamlError { message: format!("{place}: unknown field `{field}`"), hint: Some(guess(field, expected)) }
-        }
-        Error::SerdeUnknownVariant { variant, expected, .. } => {
-            YamlError { message: format!("{place}: unknown value `{variant}`"), hint: Some(guess(variant, expected)) }
-        }
-        Error::SerdeMissingField { field, .. } => {
-            YamlError { message: format!("{place}: the field `{field}` is missing"), hint: None }
-        }
-        Error::InvalidScalar { ty, .. } => {
-            let requested = match *ty {
-                "u8" | "u16" | "u32" | "u64" => "a whole number",
-                "bool" => "true or false",
-                other => other,
-            };
-            YamlError { message: format!("{place}: this is not {requested}"), hint: None }
-        }
-        Error::ExternallyTaggedEnumExpectedScalarOrMapping { .. } => {
-            YamlError { message: format!("{place}: expected a single value"), hint: None }
-        }
-        Error::DuplicateMappingKey { key, .. } => {
-            let key = key.as_ref().map_or_else(|| "a field".to_owned(), |key| format!("the field `{key}`"));
-            YamlError { message: format!("{place}: {key} is given twice"), hint: Some("remove one of the two".into()) }
-        }
-        Error::NullIntoString { .. } => YamlError {
-            message: format!("{place}: this field has no value"),
-            hint: Some("write a value, or remove the field".into()),
-        },
-        other => {
-            let message = UserMessageFormatter.format_message(other);
-            YamlError { message: format!("{place}: {message}"), hint: None }
-        }
-    }
-}
-
-/// The most similar name, if at most a third of its letters differ.
-fn most_similar<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
-    known
-        .iter()
-        .map(|candidate| {
-            let distance = strsim::damerau_levenshtein(&word.to_lowercase(), &candidate.to_lowercase());
-            (distance, *candidate)
-        })
-        .filter(|(distance, candidate)| *distance * 3 <= candidate.len().max(3))
-        .min_by_key(|(distance, _)| *distance)
-        .map(|(_, candidate)| candidate)
+fn to_yaml_error(Source { name, lines_before }: Source<'_>, text: &str, error: &Error) -> YamlError {
+    let position = error.without_snippet().location().map(|at| (at.line(), at.column()));
+    let Problem { field, text: what, hint } = Problem::new(error, &Outline::new(text), position.unwrap_or_default());
+    let place = position.map(|(line, column)| format!(":{}:{column}", line + lines_before as u64)).unwrap_or_default();
+    let field = if field.is_empty() { field } else { format!("{field}: ") };
+    // Such a space looks right, and causes all kinds of errors.
+    let space_hint = non_breaking_space_hint(text, lines_before);
+    YamlError { message: format!("{name}{place}: {field}{what}"), hint: space_hint.or(hint) }
 }

@@ -10,6 +10,12 @@ use serde::{Deserialize, Serialize, Serializer};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ByteAmount(pub Bytes);
 
+impl From<ByteAmount> for u64 {
+    fn from(ByteAmount(Bytes(count)): ByteAmount) -> Self {
+        count
+    }
+}
+
 impl Serialize for ByteAmount {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&self.0)

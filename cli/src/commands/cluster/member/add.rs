@@ -138,7 +138,7 @@ async fn wait_for_member(
         if Instant::now() >= end {
             return Err(Failure::failed(format!("{name} is not a voter yet: {message}")).code("BE-5012").hint(later));
         }
-        if said != last {
+        if message != last {
             session.printer.print_note(&message);
             last = message;
         }

@@ -29,16 +29,16 @@ impl AccessService for EchoGuest {
         let (sender, receiver) = mpsc::channel(1);
         let (mut typed, disconnects) = (request.into_inner(), self.disconnects);
         tokio::spawn(async move {
-            let mut received = Vec::new();
+            let mut echoed = Vec::new();
             loop {
                 match typed.message().await.unwrap().unwrap().input.unwrap() {
                     Input::Target(_) => {}
-                    Input::Data(bytes) => received.extend(bytes),
+                    Input::Data(bytes) => echoed.extend(bytes),
                     Input::Finished(_) => break,
                 }
             }
             let send_output = async |output| sender.send(Ok(v1::AttachOutput { output: Some(output) })).await.unwrap();
-            for piece in received.chunks(16 << 10) {
+            for piece in echoed.chunks(16 << 10) {
                 send_output(Output::Data(piece.to_vec())).await;
             }
             if !disconnects {
@@ -68,12 +68,12 @@ async fn exchange(client: &Mutex<Client>, what: &[u8]) -> (Vec<u8>, io::Result<u
     let sending = async {
         local.write_all(what).await.unwrap();
         local.shutdown().await.unwrap();
-        let mut received = Vec::new();
-        let ended = local.read_to_end(&mut received).await;
-        (received, ended)
+        let mut echoed = Vec::new();
+        let ended = local.read_to_end(&mut echoed).await;
+        (echoed, ended)
     };
-    let ((received, ended), joined) = tokio::join!(sending, forward_connection(client, &target, accepted));
-    (received, ended, joined)
+    let ((echoed, ended), joined) = tokio::join!(sending, forward_connection(client, &target, accepted));
+    (echoed, ended, joined)
 }
 
 #[tokio::test]
@@ -83,8 +83,8 @@ async fn next_connection_uses_last_working_controller() {
         start_controller(&authority, Routes::new(AccessServiceServer::new(EchoGuest { disconnects: false }))).await;
     let client = Mutex::new(operator_client(&authority, &[&nobody, &controller]));
     let large_input: Vec<u8> = (0..=250).cycle().take(4 << 20).collect();
-    let (received, ended, joined) = exchange(&client, &large_input).await;
-    assert!(received == large_input, "{} bytes came back", received.len());
+    let (echoed, ended, joined) = exchange(&client, &large_input).await;
+    assert!(echoed == large_input, "{} bytes came back", echoed.len());
     assert_eq!((ended.unwrap(), joined), (large_input.len(), Ok(())));
     assert_eq!(client.lock().unwrap().current_address(), controller);
 }

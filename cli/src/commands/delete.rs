@@ -1,0 +1,233 @@
+//! `berth delete`: deletes the objects of manifests.
+//!
+//! Like `berth apply`, it goes on after a failure, so that the same command can be repeated.
+
+use std::time::Duration;
+
+use berth_proto::v1;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::apply::{network_object_kind, project_of, title};
+use super::confirm::{can_ask, confirm};
+use super::request::{none_if_not_found, plain_write, send};
+use super::{
+    Session, account, image, instancetype, network, network_object, pool, preference, project, secret, vm, volume,
+};
+use crate::args::{Delete, Output};
+use crate::exit::ExitStatus;
+use crate::failure::Failure;
+use crate::manifest::Object;
+
+/// Short beside the time that a guest needs to shut down.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(rename_all = "lowercase")]
+enum Outcome {
+    Deleted,
+    Absent,
+    Failed,
+}
+
+/// One object in the output.
+#[derive(Serialize, Debug)]
+struct DeletedObject {
+    kind: &'static str,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    project: String,
+    name: String,
+    outcome: Outcome,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+impl DeletedObject {
+    fn new(object: &Object, default_project: &str) -> Self {
+        let project = if object.is_in_project() { project_of(object, default_project) } else { "" };
+        let (project, name) = (project.to_owned(), object.metadata().name.to_string());
+        Self { kind: object.kind(), project, name, outcome: Outcome::Deleted, error: None }
+    }
+
+    fn title(&self) -> String {
+        title(self.kind, &self.project, &self.name)
+    }
+}
+
+/// `objects` are in the order in which they would be created.
+pub(super) async fn run(
+    mut session: Session<'_>,
+    args: Delete,
+    mut objects: Vec<Object>,
+) -> Result<ExitStatus, Failure> {
+    let default_project = session.global.project.clone();
+    objects.reverse();
+    if can_ask() {
+        let titles: Vec<_> =
+            objects.iter().map(|object| DeletedObject::new(object, &default_project).title()).collect();
+        confirm(&mut session, &format!("this deletes {}, with their data", titles.join(", ")), args.yes).await?;
+    }
+    session.require_fresh_reads();
+    let (mut results, mut status) = (Vec::new(), ExitStatus::Ok);
+    // All objects of a kind are deleted before any is awaited, so that guests shut down at the same time.
+    for same_kind in objects.chunk_by(|one, next| one.rank() == next.rank()) {
+        let mut started = Vec::new();
+        for object in same_kind {
+            let entry = DeletedObject::new(object, &default_project);
+            let result = match check_vms_deleted(&entry, &results) {
+                Ok(()) => none_if_not_found(Box::pin(request_deletion(&mut session, object, &entry)).await),
+                Err(failure) => Err(failure),
+            };
+            let is_unavailable = result.as_ref().is_err_and(|failure| failure.status() == ExitStatus::Unavailable);
+            started.push((object, entry, result));
+            // Without a controller, all others would fail too, each after the whole timeout.
+            if is_unavailable {
+                status = ExitStatus::Unavailable;
+                break;
+            }
+        }
+        let deadline = Instant::now() + args.wait_timeout;
+        for (object, mut entry, mut result) in started {
+            if matches!(result, Ok(Some(()))) && status != ExitStatus::Unavailable {
+                result = Box::pin(wait_until_gone(&mut session, object, &entry, deadline)).await.map(Some);
+            }
+            record(&mut session, &mut entry, result)?;
+            results.push(entry);
+        }
+        if status == ExitStatus::Unavailable {
+            break;
+        }
+    }
+    if session.global.output != Output::Table {
+        session.print(&results, |_| String::new())?;
+    }
+    let [deleted, absent, failed] = [Outcome::Deleted, Outcome::Absent, Outcome::Failed]
+        .map(|outcome| results.iter().filter(|entry| entry.outcome == outcome).count());
+    session.printer.print_note(&format!("{deleted} deleted, {absent} absent, {failed} failed"));
+    Ok(if failed > 0 && status == ExitStatus::Ok { ExitStatus::Failed } else { status })
+}
+
+/// Stores and prints the result for one object; `None` means that it did not exist.
+fn record(
+    session: &mut Session<'_>,
+    entry: &mut DeletedObject,
+    result: Result<Option<()>, Failure>,
+) -> Result<(), Failure> {
+    let (outcome, word) = match result {
+        Ok(Some(())) => (Outcome::Deleted, "deleted"),
+        Ok(None) => (Outcome::Absent, "absent"),
+        Err(failure) => {
+            entry.error = Some(failure.to_string());
+            session.printer.print_failure(&failure.note(format!("this is about {}", entry.title())));
+            (Outcome::Failed, "failed")
+        }
+    };
+    entry.outcome = outcome;
+    session.print_text(&format!("{word} {}\n", entry.title()))
+}
+
+/// A VM that is left must not run without the restrictions that its manifests have for it.
+fn check_vms_deleted(entry: &DeletedObject, earlier: &[DeletedObject]) -> Result<(), Failure> {
+    let is_left = |other: &&DeletedObject| {
+        other.outcome == Outcome::Failed && other.kind == "VirtualMachine" && other.project == entry.project
+    };
+    match earlier.iter().find(is_left).filter(|_| entry.kind == "NetworkPolicy") {
+        Some(vm) => Err(Failure::failed(format!("{} is kept, because {} is not deleted", entry.title(), vm.title()))
+            .hint("repeat the command when that VM can be deleted")),
+        None => Ok(()),
+    }
+}
+
+async fn request_deletion(session: &mut Session<'_>, object: &Object, entry: &DeletedObject) -> Result<(), Failure> {
+    let (project, name) = (entry.project.clone(), entry.name.clone());
+    let (write, request_kind) = plain_write(None, "berth history list".into());
+    macro_rules! delete {
+        ($service:path, $method:ident, $request:expr) => {
+            send!(session, &request_kind, $service, $method, $request).map(drop)
+        };
+    }
+    match object {
+        Object::Project(_) => {
+            delete!(project::service_client, delete_project, v1::DeleteProjectRequest { write, name })
+        }
+        Object::Role(_) => delete!(account::service_client, delete_role, v1::DeleteRoleRequest { write, name }),
+        Object::Account(_) => {
+            delete!(account::service_client, delete_account, v1::DeleteAccountRequest { write, name })
+        }
+        Object::InstanceType(_) => {
+            delete!(instancetype::service_client, delete_instance_type, v1::DeleteInstanceTypeRequest { write, name })
+        }
+        Object::Preference(_) => {
+            delete!(preference::service_client, delete_preference, v1::DeletePreferenceRequest { write, name })
+        }
+        Object::Secret(_) => {
+            delete!(secret::service_client, delete_secret, v1::DeleteSecretRequest { write, project, name })
+        }
+        Object::Pool(_) => delete!(pool::service_client, delete_pool, v1::DeletePoolRequest { write, name }),
+        Object::StorageClass(_) => {
+            delete!(pool::service_client, delete_storage_class, v1::DeleteStorageClassRequest { write, name })
+        }
+        Object::Image(_) => delete!(image::service_client, delete_image, v1::DeleteImageRequest { write, name }),
+        Object::Network(_) => {
+            delete!(network::service_client, delete_network, v1::DeleteNetworkRequest { write, project, name })
+        }
+        Object::Volume(_) => {
+            delete!(volume::service_client, delete_volume, v1::DeleteVolumeRequest { write, project, name })
+        }
+        Object::VirtualMachine(_) => {
+            delete!(vm::service_client, delete_vm, v1::DeleteVmRequest { write, project, name })
+        }
+        Object::AddressPool(_) | Object::NetworkPolicy(_) | Object::LoadBalancer(_) | Object::ExternalAddress(_) => {
+            let kind = network_object_kind(object).unwrap_or_default().into();
+            let request = v1::DeleteNetworkObjectRequest { write, kind, project, name };
+            delete!(network_object::service_client, delete_network_object, request)
+        }
+    }
+}
+
+/// VMs and volumes exist until their host has removed them, and until then keep others from being deleted.
+async fn wait_until_gone(
+    session: &mut Session<'_>,
+    object: &Object,
+    entry: &DeletedObject,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    session.global.project.clone_from(&entry.project);
+    loop {
+        let exists = match object {
+            Object::VirtualMachine(_) => none_if_not_found(vm::get(session, entry.name.clone()).await)?.is_some(),
+            Object::Volume(_) => none_if_not_found(volume::read::get(session, entry.name.clone()).await)?.is_some(),
+            _ => false,
+        };
+        if !exists {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return Err(Failure::failed(format!("{} is still being deleted", entry.title()))
+                .hint("repeat the command to wait longer; 'berth host list' shows whether its host is alive"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn policy_stays_while_a_vm_of_its_project_is_left() {
+        let entry = |kind, project: &str, outcome| DeletedObject {
+            kind,
+            project: project.into(),
+            name: "a".into(),
+            outcome,
+            error: None,
+        };
+        let earlier =
+            [entry("VirtualMachine", "shop", Outcome::Failed), entry("VirtualMachine", "bank", Outcome::Deleted)];
+        let is_deleted = |kind, project| check_vms_deleted(&entry(kind, project, Outcome::Deleted), &earlier).is_ok();
+        assert!(!is_deleted("NetworkPolicy", "shop"));
+        assert!(is_deleted("NetworkPolicy", "bank"));
+        assert!(is_deleted("LoadBalancer", "shop"));
+    }
+}

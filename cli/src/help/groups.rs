@@ -1,0 +1,58 @@
+//! Lists of commands that are too long to read without headings.
+
+use std::fmt::Write as _;
+
+use clap::Command;
+
+/// A heading, and the names of its commands.
+pub(super) type Group = (&'static str, &'static [&'static str]);
+
+const PROGRAM: &[Group] = &[
+    ("Virtual machines", &["vm", "instancetype", "preference", "secret"]),
+    ("Manifests", &["apply", "delete", "edit"]),
+    ("Storage", &["image", "volume", "snapshot", "backup", "pool", "storageclass", "job"]),
+    ("Networks", &["network", "lb", "address"]),
+    ("Hosts and controllers", &["host", "cluster", "capacity", "top", "proposals", "preflight"]),
+    ("Projects and access", &["login", "auth", "project", "account", "role", "token", "authority", "kubeconfig"]),
+    ("History", &["history", "audit"]),
+    ("This program", &["completion", "man", "version"]),
+];
+
+const VM: &[Group] = &[
+    ("Create and delete", &["create", "clone", "adopt", "delete"]),
+    ("Inspect", &["list", "show", "events", "usage", "explain", "watch"]),
+    ("Start and stop", &["start", "stop", "restart", "reboot", "reset", "pause", "resume"]),
+    ("Change", &["update", "label", "rename", "move", "disk", "nic"]),
+    ("Connect", &["console", "ssh", "port-forward", "vnc", "screenshot", "agent"]),
+];
+
+pub(super) fn of(path: &str) -> &'static [Group] {
+    match path {
+        "berth" => PROGRAM,
+        "berth vm" => VM,
+        _ => &[],
+    }
+}
+
+/// Replaces the list of commands in the help, because clap has only one heading for them.
+pub(super) fn apply(command: Command, path: &str) -> Command {
+    if of(path).is_empty() {
+        return command;
+    }
+    let (header, literal) = (*command.get_styles().get_header(), *command.get_styles().get_literal());
+    let width = command.get_subcommands().map(|child| child.get_name().len()).max().unwrap_or_default();
+    let mut list = String::new();
+    for (heading, names) in of(path) {
+        let _ = writeln!(list, "{header}{heading}:{header:#}");
+        for name in *names {
+            let about =
+                command.find_subcommand(name).and_then(Command::get_about).expect("groups name commands with help");
+            let _ = writeln!(list, "  {literal}{name:width$}{literal:#}  {about}");
+        }
+        list.push('\n');
+    }
+    command.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}'{path} help COMMAND' shows the options of a command.\n\n\
+         {header}Global options:{header:#}\n{{options}}{{after-help}}"
+    ))
+}
