@@ -235,7 +235,7 @@ pub(crate) enum Command {
     /// Manage networks, the subnets of a project, and their policies
     #[command(subcommand)]
     Network(network::Verb),
-    /// Manage load balancers, which spread connections to an external address over VMs
+    /// Manage load balancers, which spread the connections to one address over VMs
     #[command(subcommand)]
     Lb(network_object::ObjectVerb<network_object::NewBalancerArgs, network_object::BalancerArgs>),
     /// Manage external addresses of VMs, and address pools

@@ -295,7 +295,7 @@ pub(crate) enum AddressVerb {
     /// Take an external address from its VM, and return it to its pool
     #[command(alias = "delete", alias = "rm")]
     Detach(ObjectArgs),
-    /// Manage address pools, from which load balancers and VMs get external addresses
+    /// Manage address pools, from which load balancers and external addresses get their addresses
     #[command(subcommand)]
     Pool(ObjectVerb<PoolArgs, PoolArgs>),
 }

@@ -11,7 +11,7 @@ use super::{Ignored, Metadata, manifests};
 use crate::policy_rule::default_check_port;
 
 manifests! {
-    /// External addresses that hosts announce.
+    /// Addresses for load balancers and external addresses.
     AddressPoolManifest {
         spec: AddressPoolSpec,
         #[serde(rename = "status")]
@@ -23,7 +23,7 @@ manifests! {
         #[serde(rename = "status")]
         _status: Ignored,
     }
-    /// Spreads the connections to an external address over VMs.
+    /// Spreads the connections to one address over VMs.
     LoadBalancerManifest {
         spec: LoadBalancerSpec,
         #[serde(rename = "status")]

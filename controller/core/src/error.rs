@@ -184,7 +184,7 @@ impl From<Rejection> for Error {
                 Self::new(ErrorKind::Precondition, "BE-2055", message).hint(create)
             }
             Rejection::LastAdmin { .. } => Self::new(ErrorKind::Precondition, "BE-2056", message)
-                .hint("grant cluster-admin to another account first: 'berth account update NAME --give cluster-admin'"),
+                .hint("grant cluster-admin to another account first: 'berth account update NAME --grant cluster-admin'"),
             Rejection::TokenRefused { .. } => Self::new(ErrorKind::Denied, "BE-4006", message)
                 .hint("request a new token; 'berth token list' shows the existing ones"),
             Rejection::SealedWithOldKey => Self::new(ErrorKind::Unavailable, "BE-5001", message).hint("try again in a moment"),

@@ -76,7 +76,7 @@ pub fn update_account(target: &Target, request: &UpdateAccount) -> Result<Body, 
     let UpdateAccount { add_grants, remove_grants } = request;
     if add_grants.is_empty() && remove_grants.is_empty() {
         return Err(Error::invalid("BE-1012", "the request neither grants nor revokes a role")
-            .hint("use --give ROLE@PROJECT for one project, or --give ROLE for the whole cluster"));
+            .hint("use --grant ROLE@PROJECT for one project, or --grant ROLE for the whole cluster"));
     }
     let (add_grants, remove_grants) = (parse_grants(add_grants)?, parse_grants(remove_grants)?);
     if let Some(both) = add_grants.intersection(&remove_grants).next() {

@@ -130,7 +130,7 @@ async fn check_file_arguments(cli: &Cli, directory: &Path) {
     let iso =
         "{ head -c 32768 /dev/zero; printf '\\1CD001\\1'; head -c 32761 /dev/zero; } | berth image create cd --file -";
     for (script, exit, expected) in [
-        (apply("  name: a\\n  name: b\\n").as_str(), 1, ":5:3: the field `name` is given twice"),
+        (apply("  name: a\\n  name: b\\n").as_str(), 1, ":5:3: metadata: the field `name` is given twice"),
         (apply("  name:\\n").as_str(), 1, "this field has no value"),
         ("berth cluster member add c4 --address 127.0.0.1 --authority . --out -", 2, "name a file"),
         (iso, 0, ""),

@@ -1,4 +1,4 @@
-//! Wrong settings of networks and of the objects on top of them are refused, with the name of the field.
+//! Wrong settings of networks and of the objects on top of them are refused, with the name of the option.
 
 use berth_integration::World;
 
@@ -7,41 +7,41 @@ use super::berth;
 /// A command, in which `+` stands for a space within an argument, and a part of its message.
 const REFUSED: &[(&str, &str)] = &[
     ("network create a --subnet 10.20.5.0/24", "it overlaps 10.20.0.0/16 of network default/lan"),
-    ("network create a --subnet 10.30.0.0/33", "v4"),
+    ("network create a --subnet 10.30.0.0/33", "--subnet:"),
     ("network create a --subnet 10.30.0.1/24", "the subnet is 10.30.0.0/24"),
     ("network create a --subnet 169.254.20.0/24", "node-local DNS"),
     ("network create a --subnet 198.51.100.0/24", "it overlaps the address pool"),
-    ("network create a --subnet6 10.30.0.0/24", "v6"),
-    ("network create a --mtu 100", "mtu: 100 is not from 1280 to 9000"),
-    ("network create a --interface eno2 --vlan 7", "vlan: VLAN 7 of eno2 is taken by the network default/office"),
-    ("network create a --interface eno2 --vlan 4095", "provider.vlan"),
-    ("network create a --interface eno2;x", "provider.interface"),
-    ("network create a --interface eno2 --encrypt", "encrypted"),
+    ("network create a --subnet6 10.30.0.0/24", "--subnet6:"),
+    ("network create a --mtu 100", "--mtu: 100 is not from 1280 to 9000"),
+    ("network create a --interface eno2 --vlan 7", "--vlan: VLAN 7 of eno2 is taken by the network default/office"),
+    ("network create a --interface eno2 --vlan 4095", "--vlan:"),
+    ("network create a --interface eno2;x", "--interface:"),
+    ("network create a --interface eno2 --encrypt", "--encrypt:"),
     (
         "network create a --interface eno3 --subnet 10.7.0.0/24 --range 10.8.0.2-10.8.0.9 --gateway 10.7.0.1",
-        "provider.range",
+        "--range:",
     ),
-    ("network policy create a --select= --ingress all", "vms"),
+    ("network policy create a --select= --ingress all", "--select:"),
     ("network policy create a --select app=db --ingress vms:", "vms: has no value"),
     ("network policy create a --select app=db --ingress port:65536", "not a port from 1 to 65535"),
-    ("network policy create a --select app=db --egress port:90-80", "egress[0].ports[0]"),
-    ("network policy create a --select app=db --ingress cidr:10.0.0.1/8", "ingress[0].peers[0].cidr"),
-    ("network policy create a --select app=db --ingress cidr:fd00::/8+except:10.0.0.0/8", "ingress[0].peers[0].except"),
-    ("network policy create a --select app=db --ingress all --network office", "network: \"office\" is a provider"),
+    ("network policy create a --select app=db --egress port:90-80", "--egress:"),
+    ("network policy create a --select app=db --ingress cidr:10.0.0.1/8", "--ingress:"),
+    ("network policy create a --select app=db --ingress cidr:fd00::/8+except:10.0.0.0/8", "--ingress:"),
+    ("network policy create a --select app=db --ingress all --network office", "--network: \"office\" is a provider"),
     ("lb create a --network lan --port 0 --select app=web", "--port"),
-    ("lb create a --network lan --port 80 --port 80:81 --select app=web", "ports: 80/tcp is given twice"),
-    ("lb create a --network lan --port 80", "vms: the selector is empty"),
-    ("lb create a --network lan --port 80 --ipv6 --fixed-endpoint 10.20.0.5", "endpoints[0]: 10.20.0.5 is not an IPv6"),
+    ("lb create a --network lan --port 80 --port 80:81 --select app=web", "--port: 80/tcp is given twice"),
+    ("lb create a --network lan --port 80", "--selector: the selector is empty"),
+    ("lb create a --network lan --port 80 --ipv6 --fixed-endpoint 10.20.0.5", "--fixed-endpoint: 10.20.0.5 is not an IPv6"),
     ("lb create a --network lan --port 80 --select app=web --ipv6 --address 198.51.100.10", "address"),
-    ("lb create a --network lan --port 80 --select app=web --check http/a+b", "http_path"),
-    ("address pool create a --range 169.254.20.10", "ranges[0]: 169.254.20.10 cannot be used"),
-    ("address pool create a --range 10.20.0.0/24", "ranges[0]"),
-    ("address pool create a --range 192.0.2.9-192.0.2.1", "ranges[0]"),
-    ("address pool create a --range 192.0.2.1-fd00::1", "ranges[0]"),
+    ("lb create a --network lan --port 80 --select app=web --check http/a+b", "--check:"),
+    ("address pool create a --range 169.254.20.10", "--range: 169.254.20.10 cannot be used"),
+    ("address pool create a --range 10.20.0.0/24", "--range:"),
+    ("address pool create a --range 192.0.2.9-192.0.2.1", "--range:"),
+    ("address pool create a --range 192.0.2.1-fd00::1", "--range:"),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_network_settings_name_their_field() {
+async fn wrong_network_settings_name_their_option() {
     let world = World::up_with_empty_machines(1, 0, 0).await;
     berth(&world, "network create lan --subnet 10.20.0.0/16").await;
     berth(&world, "network create office --interface eno2 --vlan 7").await;
