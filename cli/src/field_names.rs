@@ -37,7 +37,9 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("grace_ms", &["grace"]),
     ("freeze_ms", &["freeze"]),
     ("thaw_after_ms", &["thaw-after"]),
+    ("virtual_size", &["size"]),
     ("virtual_size_bytes", &["size"]),
+    ("taints", &["taint"]),
     ("iops_limit", &["iops"]),
     ("bandwidth_limit_bytes", &["bandwidth"]),
     ("location", &["path", "thin-pool", "url"]),
@@ -107,6 +109,10 @@ fn rename_fields(failure: Failure, rename: impl Fn(&str) -> Option<String>) -> F
         }
         let is_field = is_path && !is_quoted && (is_subject || field.contains(['_', '.']));
         renamed.push(match is_field.then(|| rename(field)).flatten() {
+            // "is 0" needs to know which part of the option's value it is about.
+            Some(name) if name.starts_with('-') && field.contains("].") && words.get(index + 1) == Some(&"is") => {
+                format!("{name}: the {}", field.rsplit('.').next().unwrap_or(field).replace('_', " "))
+            }
             Some(name) => format!("{name}{}", &word[field.len()..]),
             None => (*word).to_owned(),
         });
@@ -183,6 +189,7 @@ mod tests {
             ("network policy create a -l x --ingress all", "ingress[0].peers[0].vms: wrong", "--ingress: wrong"),
             ("volume create a --size 1KiB", "spec.size_bytes: 1KiB is small", "--size: 1KiB is small"),
             ("vm update a --apart host:a", "rules.affinity[0].vms: wrong", "--apart: wrong"),
+            ("vm update a --spread zone:0:a", "rules.spread[0].max_skew: is 0", "--spread: the max skew is 0"),
             ("vm update a --cpus 0", "cpus is 0", "--cpus is 0"),
             (
                 "vm update a",

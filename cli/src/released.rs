@@ -106,6 +106,7 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("network list", ""),
     ("network policy list", ""),
     ("network show x1", ""),
+    ("network update x1 --label x1=x1", ""),
     ("network trace x1 x1 --port 1", ""),
     ("pool create x1 --kind directory --path /x1 --no-wait", ""),
     ("pool list", ""),

@@ -339,6 +339,7 @@ pub(crate) enum EditableKind {
     Project,
     Account,
     Role,
+    Network,
     Policy,
     Lb,
 }

@@ -7,7 +7,7 @@ use berth_model::network::MacAddress;
 use berth_proto::v1;
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::common::{ListArgs, WaitArgs, parse_key_value};
+use super::common::{LabelChange, ListArgs, ObjectArgs, WaitArgs, parse_key_value, parse_label_change};
 use super::network_object::{ObjectVerb, PolicyArgs, PolicyUpdateArgs};
 
 #[derive(Subcommand, Debug)]
@@ -22,6 +22,11 @@ pub(crate) enum Verb {
     },
     /// Create a network; `default` is created automatically with the first VM that needs it
     Create(Box<Create>),
+    /// Change the labels or the DNS settings of a network
+    ///
+    /// Its subnets, MTU, encryption and provider cannot change, because its guests depend on them.
+    #[command(after_help = super::common::UPDATE_HELP)]
+    Update(Update),
     /// Delete a network that no VM uses
     #[command(alias = "rm")]
     Delete {
@@ -117,6 +122,27 @@ pub(crate) struct Create {
     pub(crate) request_id: Option<String>,
     #[command(flatten)]
     pub(crate) provider: ProviderArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Update {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// Upstream DNS server; may be repeated
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) dns_upstream: Vec<IpAddr>,
+    /// Remove the upstream DNS servers, so that those of the hosts are used
+    #[arg(long, conflicts_with = "dns_upstream")]
+    pub(crate) no_dns_upstream: bool,
+    /// DNS search domain for guests; may be repeated
+    #[arg(long, value_name = "DOMAIN")]
+    pub(crate) dns_search: Vec<String>,
+    /// Remove all DNS search domains
+    #[arg(long, conflicts_with = "dns_search")]
+    pub(crate) no_dns_search: bool,
+    /// KEY=VALUE sets a label, KEY- removes it; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE|KEY-", value_parser = parse_label_change)]
+    pub(crate) labels: Vec<LabelChange>,
 }
 
 #[derive(Args, Debug, Default)]

@@ -4,7 +4,7 @@ use berth_model::Bytes;
 use berth_model::project::{QuotaResource, UnknownQuotaResource};
 use clap::Subcommand;
 
-use super::common::{ObjectArgs, SelectorArgs, parse_key_value};
+use super::common::{LabelChange, ObjectArgs, SelectorArgs, parse_key_value, parse_label_change};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
@@ -30,14 +30,17 @@ pub(crate) enum Verb {
         #[arg(long, value_name = "UUID")]
         request_id: Option<String>,
     },
-    /// Change the quota of a project; existing objects stay
+    /// Change the quota or the labels of a project; existing objects stay
     #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
         /// New quota, such as cpus=64, or cpus=none to remove the limit; may be repeated
-        #[arg(long, value_name = "RESOURCE=AMOUNT", value_parser = parse_quota_limit, value_delimiter = ',', required = true)]
+        #[arg(long, value_name = "RESOURCE=AMOUNT", value_parser = parse_quota_limit, value_delimiter = ',', required_unless_present = "labels")]
         quota: Vec<QuotaLimit>,
+        /// KEY=VALUE sets a label, KEY- removes it; may be repeated
+        #[arg(long = "label", value_name = "KEY=VALUE|KEY-", value_parser = parse_label_change)]
+        labels: Vec<LabelChange>,
     },
     /// Delete a project without VMs, volumes and secrets; its networks are deleted with it
     #[command(alias = "rm")]

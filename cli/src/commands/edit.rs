@@ -5,11 +5,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_proto::v1;
-use berth_view::{AccountView, ProjectView, RoleView, VolumeView};
+use berth_view::{AccountView, NetworkView, ProjectView, RoleView, VolumeView};
 use serde_json::Value;
 
 use super::apply::{self, Change, Options};
-use super::{Session, account, network_object, project, require_field, vm, volume};
+use super::{Session, account, network, network_object, project, require_field, vm, volume};
 use crate::args::EditableKind;
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
@@ -69,6 +69,7 @@ async fn fetch_manifest(session: &mut Session<'_>, kind: EditableKind, name: &st
     let missing = |kind: &str| Failure::failed(format!("there is no {kind} {name:?}")).code("BE-2002");
     let value = match kind {
         EditableKind::Vm => serde_json::to_value(vm::get(session, requested).await?),
+        EditableKind::Network => serde_json::to_value(NetworkView::from(network::get(session, requested).await?)),
         EditableKind::Policy => {
             serde_json::to_value(network_object::get(session, v1::NetworkObjectKind::Policy, name).await?)
         }
@@ -165,7 +166,7 @@ async fn apply_file(
     let replaces_spec = matches!(kind, EditableKind::Policy | EditableKind::Lb);
     if let Some(removed) = removed_field(original, &edited, replaces_spec) {
         return Err(Failure::failed(format!("the field {removed} was removed, which has no effect"))
-            .hint("write an empty value instead, such as `devices: []`; 'berth vm label NAME KEY-' removes a label"));
+            .hint("write an empty value instead, such as `devices: []`; 'update NAME --label KEY-' removes a label"));
     }
     if fetch_manifest(session, kind, name).await? != *original {
         return Err(Failure::failed(format!("{name} was changed while you edited it"))

@@ -1,7 +1,6 @@
 //! The commands, one per file, and what they share.
 
 mod account;
-mod address_holder;
 mod apply;
 mod audit;
 mod authority;

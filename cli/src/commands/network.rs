@@ -8,9 +8,10 @@ use berth_view::{ListView, NetworkView};
 use super::{Session, WriteOptions, network_object, require_field};
 use crate::args::Output;
 use crate::args::common::ListArgs;
-use crate::args::network::{Create, Verb};
+use crate::args::network::{Create, Update, Verb};
 use crate::client::RequestKind;
-use crate::commands::labels::retain_selected;
+use crate::commands::labels::{retain_selected, split_changes};
+use crate::commands::request::{object_write, send};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -27,6 +28,7 @@ pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, 
         Verb::List(args) => list(session, args).await,
         Verb::Show { name } => show(session, name).await,
         Verb::Create(args) => create(session, *args).await,
+        Verb::Update(args) => update(session, args).await,
         Verb::Policy(verb) => network_object::run(session, verb).await,
         Verb::Trace(trace) => network_object::trace(session, trace).await,
         Verb::Delete { name, expected_uid, expected_revision, request_id } => {
@@ -73,16 +75,14 @@ async fn list(mut session: Session<'_>, ListArgs { all_projects, filter }: ListA
     Ok(ExitStatus::Ok)
 }
 
-async fn show(mut session: Session<'_>, name: String) -> Result<ExitStatus, Failure> {
+pub(super) async fn get(session: &mut Session<'_>, name: String) -> Result<v1::Network, Failure> {
     let (consistency, project) = (session.consistency(), session.global.project.clone());
     let request = v1::GetNetworkRequest { consistency, project, name };
-    let answer = session
-        .client
-        .call(&RequestKind::Read, request, |channel, request| async move {
-            service_client(channel).get_network(request).await
-        })
-        .await?;
-    let network = NetworkView::from(require_field(answer.network, "network")?);
+    require_field(send!(session, &RequestKind::Read, service_client, get_network, request)?.network, "network")
+}
+
+async fn show(mut session: Session<'_>, name: String) -> Result<ExitStatus, Failure> {
+    let network = NetworkView::from(get(&mut session, name).await?);
     session.print(&network, |style| render::network::show(&network, style))?;
     Ok(ExitStatus::Ok)
 }
@@ -119,6 +119,44 @@ async fn create(mut session: Session<'_>, args: Create) -> Result<ExitStatus, Fa
         None => format!("created network {}: {} and {}\n", network.metadata.name, network.spec.v4, network.spec.v6),
     })?;
     Ok(ExitStatus::Ok)
+}
+
+async fn update(mut session: Session<'_>, args: Update) -> Result<ExitStatus, Failure> {
+    let Update { mut object, dns_upstream, no_dns_upstream, dns_search, no_dns_search, labels } = args;
+    let upstreams =
+        (no_dns_upstream || !dns_upstream.is_empty()).then(|| dns_upstream.iter().map(ToString::to_string).collect());
+    let search = (no_dns_search || !dns_search.is_empty()).then_some(dns_search);
+    let changes_dns = upstreams.is_some() || search.is_some();
+    if !changes_dns && labels.is_empty() {
+        return Err(Failure::usage("no change is given").hint("see 'berth network update --help'"));
+    }
+    let (set_labels, remove_labels) = split_changes(labels)?;
+    let mut spec = None;
+    if changes_dns {
+        session.require_fresh_reads();
+        let current = get(&mut session, object.name.clone()).await?;
+        object.expected_uid = object.expected_uid.or_else(|| current.meta.map(|meta| meta.uid));
+        spec = Some(with_dns(current.spec.unwrap_or_default(), upstreams, search));
+    }
+    let (write, request_kind) = object_write(&object, check_command(&session, &object.name));
+    let project = session.global.project.clone();
+    let request = v1::UpdateNetworkRequest { write, project, name: object.name, set_labels, remove_labels, spec };
+    let answer = send!(session, &request_kind, service_client, update_network, request)?;
+    let network = NetworkView::from(require_field(answer.network, "network")?);
+    session.print(&network, |_| format!("updated network {}\n", network.metadata.name))?;
+    Ok(ExitStatus::Ok)
+}
+
+/// The spec with the lists that are given. The API replaces both, so the other one is repeated.
+pub(super) fn with_dns(
+    spec: v1::NetworkSpec,
+    upstreams: Option<Vec<String>>,
+    search: Option<Vec<String>>,
+) -> v1::NetworkSpec {
+    let current = spec.dns.unwrap_or_default();
+    let dns =
+        v1::DnsConfig { upstreams: upstreams.unwrap_or(current.upstreams), search: search.unwrap_or(current.search) };
+    v1::NetworkSpec { dns: Some(dns), ..spec }
 }
 
 async fn delete(mut session: Session<'_>, name: String, write_options: WriteOptions) -> Result<ExitStatus, Failure> {

@@ -7,10 +7,10 @@ use berth_view::{ListView, ProjectView};
 
 use super::{Session, WriteOptions, require_field};
 use crate::args::Output;
-use crate::args::common::{ObjectArgs, SelectorArgs};
+use crate::args::common::{LabelChange, ObjectArgs, SelectorArgs};
 use crate::args::project::{QuotaLimit, Verb};
 use crate::client::RequestKind;
-use crate::commands::labels::retain_selected;
+use crate::commands::labels::{retain_selected, split_changes};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -31,7 +31,7 @@ pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, 
             let labels = labels.into_iter().collect();
             create(session, &request_kind, v1::CreateProjectRequest { write: Some(write), name, labels, quota }).await
         }
-        Verb::Update { object, quota } => update(session, object, quota).await,
+        Verb::Update { object, quota, labels } => update(session, object, quota, labels).await,
         Verb::Delete(object) => delete(session, object).await,
     }
 }
@@ -91,7 +91,12 @@ async fn create(
     Ok(ExitStatus::Ok)
 }
 
-async fn update(mut session: Session<'_>, object: ObjectArgs, quota: Vec<QuotaLimit>) -> Result<ExitStatus, Failure> {
+async fn update(
+    mut session: Session<'_>,
+    object: ObjectArgs,
+    quota: Vec<QuotaLimit>,
+    labels: Vec<LabelChange>,
+) -> Result<ExitStatus, Failure> {
     let (name, WriteOptions { write, request_kind }) = write_options(object);
     let (mut set_quota, mut remove_quota) = (std::collections::BTreeMap::new(), Vec::new());
     for (resource, limit) in quota {
@@ -100,7 +105,9 @@ async fn update(mut session: Session<'_>, object: ObjectArgs, quota: Vec<QuotaLi
             None => remove_quota.push(resource.name().to_owned()),
         }
     }
-    let request = v1::UpdateProjectRequest { write: Some(write), name, set_quota, remove_quota };
+    let (set_labels, remove_labels) = split_changes(labels)?;
+    let request =
+        v1::UpdateProjectRequest { write: Some(write), name, set_quota, remove_quota, set_labels, remove_labels };
     let answer = session
         .client
         .call(&request_kind, request, |channel, request| async move {

@@ -111,6 +111,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "berth project",
         &[
             "berth project create shop --quota vms=10,memory=256GiB --label team=sales",
+            "berth project update shop --label team=ops",
             "berth project list -l team=sales",
         ],
     ),
@@ -131,7 +132,11 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     ("berth kubeconfig", &["berth kubeconfig --project shop --file shop.kubeconfig"]),
     (
         "berth network",
-        &["berth network create lan --subnet 10.20.0.0/16", "berth network trace web-1 db-1 --port 5432"],
+        &[
+            "berth network create lan --subnet 10.20.0.0/16",
+            "berth network update lan --dns-upstream 192.0.2.53",
+            "berth network trace web-1 db-1 --port 5432",
+        ],
     ),
     (
         "berth network policy create",

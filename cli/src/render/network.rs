@@ -58,7 +58,7 @@ pub(crate) fn show(one: &NetworkView, style: Style) -> String {
         ("Uid", metadata.uid.clone()),
         ("IPv4", ipv4),
         ("IPv6", ipv6),
-        ("Cards", nic_count(one)),
+        ("NICs", nic_count(one)),
         ("Bridge", format!("berth{} on each host that runs a VM of this network", status.number)),
         ("Link", format!("{link}, MTU {}", spec.mtu)),
         ("Names", names),

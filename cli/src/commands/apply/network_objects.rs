@@ -10,11 +10,11 @@ use serde_json::Value;
 
 use super::difference::Difference;
 use super::dry_run::change;
-use super::objects::{immutable_label_differences, unchanged_or_error};
+use super::objects::{label_differences, unchanged_or_error};
 use super::{Change, Options};
+use crate::commands::Session;
 use crate::commands::network_object::{self, Spec};
 use crate::commands::request::{none_if_not_found, plain_write};
-use crate::commands::{Session, address_holder};
 use crate::failure::Failure;
 use crate::field_names::manifest_field;
 use crate::manifest::{Metadata, NetworkObjectSpec};
@@ -44,7 +44,7 @@ pub(super) async fn apply<S: Spec + Clone>(
             let is_fixed =
                 |change: &&Difference| has_address && ["spec.network", "spec.address"].contains(&&*change.field);
             let mut fixed: Vec<_> = changes.iter().filter(is_fixed).cloned().collect();
-            fixed.extend(immutable_label_differences(&metadata, &current.metadata.labels));
+            fixed.extend(label_differences(&metadata, &current.metadata.labels));
             unchanged_or_error(kind, &name, &fixed)?;
             if changes.is_empty() {
                 return Ok(Change::Unchanged);
@@ -75,7 +75,7 @@ pub(super) async fn apply<S: Spec + Clone>(
             create_network_object as CreateNetworkObject,
             request
         );
-        address_holder::explain(session, answer).await?;
+        network_object::holder::explain(session, answer).await?;
     }
     if let Some(before) = current.and_then(|current| current.spec) {
         network_object::warn_of_removals(session, &name, &before, &spec);

@@ -46,8 +46,8 @@ pub(super) fn unchanged_or_error(kind: &str, name: &str, changes: &[Difference])
     .hint("remove the change from the manifest, or create a new object with another name"))
 }
 
-/// Labels of these kinds are set when they are created.
-pub(super) fn immutable_label_differences(metadata: &Metadata, labels: &BTreeMap<String, String>) -> Vec<Difference> {
+/// Labels that the manifest does not name stay.
+pub(super) fn label_differences(metadata: &Metadata, labels: &BTreeMap<String, String>) -> Vec<Difference> {
     differences("metadata.labels", &json!(metadata.labels), &json!(labels))
 }
 
@@ -73,11 +73,14 @@ pub(super) async fn apply_project(
         return Ok(Change::Created);
     };
     let ProjectView { metadata, quota: existing, .. } = require_field(current.project, "project")?.into();
-    unchanged_or_error("Project", &name, &immutable_label_differences(&manifest.metadata, &metadata.labels))?;
-    let Some(quota) = quota else { return Ok(Change::Unchanged) };
+    let mut changes = label_differences(&manifest.metadata, &metadata.labels);
+    // A cluster of release 0.2 cannot change labels, so they are sent only if they differ.
+    let set_labels = if changes.is_empty() { BTreeMap::new() } else { manifest.metadata.labels };
+    // Without a quota in the manifest, there is nothing to compare it with.
+    let (quota, existing) = quota.map(|quota| (quota, existing)).unwrap_or_default();
     let remove_quota: Vec<String> =
         existing.keys().filter(|resource| !quota.contains_key(*resource)).cloned().collect();
-    let mut changes = differences("quota", &json!(quota), &json!(existing));
+    changes.extend(differences("quota", &json!(quota), &json!(existing)));
     changes.extend(remove_quota.iter().map(|resource| Difference {
         field: format!("quota.{resource}"),
         from: json!(existing[resource]),
@@ -86,7 +89,8 @@ pub(super) async fn apply_project(
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    let request = v1::UpdateProjectRequest { write, name, set_quota: quota, remove_quota };
+    let request =
+        v1::UpdateProjectRequest { write, name, set_quota: quota, remove_quota, set_labels, remove_labels: Vec::new() };
     change!(session, options, &request_kind, project::service_client, update_project as UpdateProject, request)?;
     Ok(Change::Updated(changes))
 }
@@ -141,7 +145,7 @@ pub(super) async fn apply_account(
         change!(session, options, &request_kind, account::service_client, create_account as CreateAccount, request)?;
         return Ok(Change::Created);
     };
-    unchanged_or_error("Account", &name, &immutable_label_differences(&manifest.metadata, &metadata.labels))?;
+    unchanged_or_error("Account", &name, &label_differences(&manifest.metadata, &metadata.labels))?;
     let Some(roles) = roles else { return Ok(Change::Unchanged) };
     let give = grants(roles.iter().filter(|role| !existing.contains(role)).collect())?;
     let take = grants(existing.iter().filter(|role| !roles.contains(role)).collect())?;
@@ -225,19 +229,26 @@ pub(super) async fn apply_network(
     manifest: NetworkManifest,
 ) -> Result<Change, Failure> {
     let (name, project, spec) = (manifest.metadata.name.to_string(), session.global.project.clone(), manifest.spec);
-    let consistency = session.consistency();
-    let request = v1::GetNetworkRequest { consistency, project: project.clone(), name: name.clone() };
-    if let Some(current) =
-        none_if_not_found(send!(session, &RequestKind::Read, network::service_client, get_network, request))?
-    {
-        let current = NetworkView::from(require_field(current.network, "network")?);
-        let mut changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
-        changes.extend(immutable_label_differences(&manifest.metadata, &current.metadata.labels));
-        return unchanged_or_error("Network", &name, &changes);
-    }
     let (write, request_kind) = plain_write(None, format!("berth network show {name} --project {project}"));
-    let upstreams = spec.dns_upstreams.iter().flatten().map(ToString::to_string).collect();
-    let dns = Some(v1::DnsConfig { upstreams, search: spec.dns_search.unwrap_or_default() });
+    let upstreams = spec.dns_upstreams.as_ref().map(|servers| servers.iter().map(ToString::to_string).collect());
+    if let Some(current) = none_if_not_found(network::get(session, name.clone()).await)? {
+        let view = NetworkView::from(current.clone());
+        let spec_changes = differences("spec", &to_json(&spec)?, &to_json(&view.spec)?);
+        let (mut changes, fixed): (Vec<_>, Vec<_>) =
+            spec_changes.into_iter().partition(|change| change.field.starts_with("spec.dns"));
+        unchanged_or_error("Network", &name, &fixed)?;
+        changes.extend(label_differences(&manifest.metadata, &view.metadata.labels));
+        if changes.is_empty() {
+            return Ok(Change::Unchanged);
+        }
+        let spec = Some(network::with_dns(current.spec.unwrap_or_default(), upstreams, spec.dns_search));
+        let set_labels = manifest.metadata.labels;
+        let request = v1::UpdateNetworkRequest { write, project, name, set_labels, remove_labels: Vec::new(), spec };
+        change!(session, options, &request_kind, network::service_client, update_network as UpdateNetwork, request)?;
+        return Ok(Change::Updated(changes));
+    }
+    let dns =
+        Some(v1::DnsConfig { upstreams: upstreams.unwrap_or_default(), search: spec.dns_search.unwrap_or_default() });
     let (v4, v6) = (spec.v4.unwrap_or_default(), spec.v6.unwrap_or_default());
     let (mtu, encrypted) = (spec.mtu.unwrap_or_default(), spec.encrypted.unwrap_or_default());
     let spec = v1::NetworkSpec { v4, v6, dns, mtu, encrypted, provider: spec.provider.map(Into::into) };
@@ -326,7 +337,7 @@ pub(super) async fn apply_volume(
     check_class(&current, spec.storage_class.as_deref())?;
     let is_fixed = |change: &&Difference| change.field.starts_with("spec.image");
     let mut fixed: Vec<_> = changes.iter().filter(is_fixed).cloned().collect();
-    fixed.extend(immutable_label_differences(&manifest.metadata, &current.metadata.labels));
+    fixed.extend(label_differences(&manifest.metadata, &current.metadata.labels));
     unchanged_or_error("Volume", &name, &fixed)?;
     if changes.is_empty() {
         return Ok(Change::Unchanged);

@@ -15,7 +15,11 @@ pub(super) struct Problem {
 
 impl Problem {
     pub(super) fn new(error: &Error, outline: &Outline, position: Position) -> Self {
-        let value = outline.value_at(position);
+        let value = match error.without_snippet() {
+            // These may have the position of their key, which for the first key is also that of its map.
+            Error::SerdeUnknownVariant { .. } | Error::Message { .. } => outline.last_up_to(position),
+            _ => outline.value_at(position),
+        };
         let field = value.map(Node::field).unwrap_or_default();
         // Errors about the keys of a map have the position of one of them.
         let map = outline.last_up_to(position).map(|node| node.path.clone()).unwrap_or_default();

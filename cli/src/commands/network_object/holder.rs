@@ -7,11 +7,15 @@ use std::net::IpAddr;
 
 use berth_proto::v1::NetworkObjectKind;
 
-use super::{Session, network_object, vm};
+use super::read;
+use crate::commands::{Session, vm};
 use crate::failure::Failure;
 
 /// Adds the holder to a rejection of this kind. Other answers stay as they are.
-pub(super) async fn explain<T>(session: &mut Session<'_>, answer: Result<T, Failure>) -> Result<T, Failure> {
+pub(in crate::commands) async fn explain<T>(
+    session: &mut Session<'_>,
+    answer: Result<T, Failure>,
+) -> Result<T, Failure> {
     let Err(failure) = answer else { return answer };
     let message = failure.to_string();
     let is_in_use = failure.code_text() == Some("BE-2044") && message.ends_with(" is in use");
@@ -32,9 +36,9 @@ pub(super) async fn explain<T>(session: &mut Session<'_>, answer: Result<T, Fail
 
 async fn find_in_pools(session: &mut Session<'_>, address: &str) -> Option<String> {
     for kind in [NetworkObjectKind::LoadBalancer, NetworkObjectKind::ExternalAddress] {
-        let (objects, _) = network_object::fetch(session, kind, "").await.ok()?;
+        let (objects, _) = read::fetch(session, kind, "").await.ok()?;
         if let Some(holder) = objects.iter().find(|object| object.status.address == address) {
-            let (noun, _) = network_object::words(kind);
+            let (noun, _) = read::words(kind);
             return Some(format!("{noun} {}/{}", holder.metadata.project, holder.metadata.name));
         }
     }
@@ -47,7 +51,7 @@ async fn find_in_networks(session: &mut Session<'_>, address: &str) -> Option<St
     if let Some(holder) = vms.iter().find(|vm| vm.status.addresses.iter().any(|own| own.address == address)) {
         return Some(format!("VM {}", holder.metadata.name));
     }
-    let (balancers, _) = network_object::fetch(session, NetworkObjectKind::LoadBalancer, &project).await.ok()?;
+    let (balancers, _) = read::fetch(session, NetworkObjectKind::LoadBalancer, &project).await.ok()?;
     let holder = balancers.iter().find(|balancer| balancer.status.inner_address == address)?;
     Some(format!("load balancer {}", holder.metadata.name))
 }

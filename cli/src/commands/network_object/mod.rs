@@ -1,5 +1,8 @@
 //! `berth network policy`, `berth network trace`, `berth lb` and `berth address`.
 
+pub(super) mod holder;
+mod read;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -7,20 +10,21 @@ use berth_model::network::MacAddress;
 use berth_proto::convert::text_or_empty;
 use berth_proto::v1;
 use berth_proto::v1::NetworkObjectKind;
-use berth_proto::v1::network_object_service_client::NetworkObjectServiceClient;
 use berth_proto::v1::network_object_spec::Kind;
 use berth_view::ListView;
 use berth_view::network_object::{NetworkObjectView, TraceView, kind_name};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::request::{command_in, none_if_rejected, object_write, plain_write, send};
-use super::{Session, address_holder, require_field};
+pub(super) use self::read::{external_addresses_of, service_client};
+use self::read::{fetch, words};
+use super::request::{command_in, object_write, plain_write, send};
+use super::{Session, require_field};
 use crate::args::Output;
 use crate::args::common::{ListArgs, ObjectArgs, WaitArgs};
 use crate::args::network::{NicWriteArgs, Trace};
 use crate::args::network_object::{AddressVerb, NewObjectArgs, ObjectVerb, Settings};
-use crate::client::{Channel, RequestKind};
+use crate::client::RequestKind;
 use crate::commands::labels::retain_selected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -28,10 +32,6 @@ use crate::render;
 
 /// Hosts get changes at most once a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-pub(super) fn service_client(channel: Channel) -> NetworkObjectServiceClient<Channel> {
-    NetworkObjectServiceClient::new(channel)
-}
 
 /// The spec of one kind of object.
 pub(super) trait Spec: Default {
@@ -59,17 +59,6 @@ specs! {
     LoadBalancerSpec is LoadBalancer,
     ExternalAddressSpec is ExternalAddress,
     AddressPoolSpec is AddressPool,
-}
-
-/// What such an object is called, and the command that lists them.
-pub(super) const fn words(kind: NetworkObjectKind) -> (&'static str, &'static str) {
-    match kind {
-        NetworkObjectKind::Policy | NetworkObjectKind::Unspecified => ("policy", "network policy list"),
-        NetworkObjectKind::LoadBalancer => ("load balancer", "lb list"),
-        NetworkObjectKind::ExternalAddress => ("external address", "address list"),
-        NetworkObjectKind::SharedAddress => ("shared address", "address list --shared"),
-        NetworkObjectKind::AddressPool => ("address pool", "address pool list"),
-    }
 }
 
 pub(super) fn check_command(session: &Session<'_>, kind: NetworkObjectKind) -> String {
@@ -133,35 +122,6 @@ async fn list(
     Ok(ExitStatus::Ok)
 }
 
-/// The objects of a project, or of all if its name is empty, and the revision of the state that they are from.
-pub(super) async fn fetch(
-    session: &mut Session<'_>,
-    kind: NetworkObjectKind,
-    project: &str,
-) -> Result<(Vec<NetworkObjectView>, u64), Failure> {
-    let (mut objects, mut page_token) = (Vec::new(), String::new());
-    let revision = loop {
-        let (consistency, project) = (session.consistency(), project.to_owned());
-        let request = v1::ListNetworkObjectsRequest { consistency, kind: kind.into(), project, page_token };
-        let answer = send!(session, &RequestKind::Read, service_client, list_network_objects, request)?;
-        objects.extend(answer.objects.into_iter().map(NetworkObjectView::from));
-        page_token = answer.next_page_token;
-        if page_token.is_empty() {
-            break answer.revision;
-        }
-    };
-    Ok((objects, revision))
-}
-
-/// Empty also if the user may not read them.
-pub(super) async fn external_addresses_of(session: &mut Session<'_>, vm: &str) -> Result<Vec<String>, Failure> {
-    let project = session.global.project.clone();
-    let listed = none_if_rejected(fetch(session, NetworkObjectKind::ExternalAddress, &project).await)?;
-    let (mut objects, _) = listed.unwrap_or_default();
-    objects.retain(|object| matches!(&object.spec, Some(Kind::ExternalAddress(spec)) if spec.vm == vm));
-    Ok(objects.into_iter().map(|object| object.status.address).collect())
-}
-
 pub(super) async fn get(
     session: &mut Session<'_>,
     kind: NetworkObjectKind,
@@ -189,7 +149,7 @@ async fn create<S: Spec>(
     let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.wrap()) }));
     let request = v1::PutNetworkObjectRequest { write, project, name, spec, labels: new.labels.into_iter().collect() };
     let answer = send!(session, &request_kind, service_client, create_network_object, request);
-    let answer = address_holder::explain(&mut session, answer).await?;
+    let answer = holder::explain(&mut session, answer).await?;
     finish(&mut session, S::KIND, "created", answer, new.waiting).await
 }
 
@@ -317,7 +277,7 @@ pub(super) async fn allow_address(
     let removal_text = format!("{vm} may no longer use {address}\n");
     let request = v1::AllowAddressRequest { write, project, vm, mac, address, allowed };
     let answer = send!(session, &request_kind, service_client, allow_address, request);
-    match address_holder::explain(&mut session, answer).await? {
+    match holder::explain(&mut session, answer).await? {
         answer if answer.object.is_some() => finish(&mut session, kind, "updated", answer, write_args.waiting).await,
         _ => session.print_text(&removal_text).map(|()| ExitStatus::Ok),
     }
