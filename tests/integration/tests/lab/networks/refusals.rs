@@ -17,10 +17,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("network create a --interface eno2 --vlan 4095", "--vlan:"),
     ("network create a --interface eno2;x", "--interface:"),
     ("network create a --interface eno2 --encrypt", "--encrypt:"),
-    (
-        "network create a --interface eno3 --subnet 10.7.0.0/24 --range 10.8.0.2-10.8.0.9 --gateway 10.7.0.1",
-        "--range:",
-    ),
+    ("network create a --interface eno3 --subnet 10.7.0.0/24 --range 10.8.0.2-10.8.0.9 --gateway 10.7.0.1", "--range:"),
     ("network policy create a --select= --ingress all", "--select:"),
     ("network policy create a --select app=db --ingress vms:", "vms: has no value"),
     ("network policy create a --select app=db --ingress port:65536", "not a port from 1 to 65535"),
@@ -31,7 +28,10 @@ const REFUSED: &[(&str, &str)] = &[
     ("lb create a --network lan --port 0 --select app=web", "--port"),
     ("lb create a --network lan --port 80 --port 80:81 --select app=web", "--port: 80/tcp is given twice"),
     ("lb create a --network lan --port 80", "--selector: the selector is empty"),
-    ("lb create a --network lan --port 80 --ipv6 --fixed-endpoint 10.20.0.5", "--fixed-endpoint: 10.20.0.5 is not an IPv6"),
+    (
+        "lb create a --network lan --port 80 --ipv6 --fixed-endpoint 10.20.0.5",
+        "--fixed-endpoint: 10.20.0.5 is not an IPv6",
+    ),
     ("lb create a --network lan --port 80 --select app=web --ipv6 --address 198.51.100.10", "address"),
     ("lb create a --network lan --port 80 --select app=web --check http/a+b", "--check:"),
     ("address pool create a --range 169.254.20.10", "--range: 169.254.20.10 cannot be used"),
