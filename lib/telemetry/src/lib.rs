@@ -1,4 +1,4 @@
-//! Logging, metrics, build information, signals, shutdown, and notifications to systemd.
+//! Logging, metrics, build information, signals, shutdown, supervision of tasks, and notifications to systemd.
 //!
 //! All programs use this crate, so that they start and stop alike: they log to standard error in one of two formats, shut down
 //! in order at the first signal, and exit immediately at the second.
@@ -10,6 +10,7 @@ mod page;
 mod process;
 mod shutdown;
 pub mod supervisor;
+pub mod tasks;
 
 pub use build::{BUILD_INFO, BuildInfo};
 pub use log::{LogFormat, LogFormatError, LogInitError, init_logging};

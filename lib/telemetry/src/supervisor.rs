@@ -36,8 +36,11 @@ impl LoopMonitor {
 /// Must be called within a tokio runtime.
 pub fn notify_ready(loops: Vec<(&'static str, LoopMonitor)>) {
     notify_systemd(NotifyState::Ready);
-    if let Some(patience) = sd_notify::watchdog_enabled() {
-        tokio::spawn(feed_while_running(patience, loops, || notify_systemd(NotifyState::Watchdog)));
+    if let Some(timeout) = sd_notify::watchdog_enabled() {
+        crate::tasks::spawn(
+            "systemd watchdog",
+            feed_while_running(timeout, loops, || notify_systemd(NotifyState::Watchdog)),
+        );
     }
 }
 
@@ -55,15 +58,16 @@ pub struct StartUnitError {
 /// # Errors
 /// If the unit cannot be enabled, or fails to start.
 pub fn start_unit(unit: &str, wait: bool) -> Result<bool, StartUnitError> {
-    let systemctl = |words: &[&str]| Command::new("systemctl").args(words).arg(unit).stdin(Stdio::null()).output();
+    let systemctl =
+        |arguments: &[&str]| Command::new("systemctl").args(arguments).arg(unit).stdin(Stdio::null()).output();
     let is_known = Path::new("/run/systemd/system").is_dir()
         && systemctl(&["cat", "--quiet"]).is_ok_and(|output| output.status.success());
     if !is_known {
         return Ok(false);
     }
     let start: &[&str] = if wait { &["start"] } else { &["start", "--no-block"] };
-    for words in [&["enable", "--quiet"], start] {
-        let reason = match systemctl(words) {
+    for arguments in [&["enable", "--quiet"], start] {
+        let reason = match systemctl(arguments) {
             Ok(output) if output.status.success() => continue,
             Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             Err(error) => error.to_string(),
@@ -75,10 +79,10 @@ pub fn start_unit(unit: &str, wait: bool) -> Result<bool, StartUnitError> {
 
 /// Whether systemd is shutting down or rebooting this machine.
 pub fn is_machine_shutting_down() -> bool {
-    let mut question = Command::new("systemctl");
-    question.arg("is-system-running").stdin(Stdio::null());
+    let mut query = Command::new("systemctl");
+    query.arg("is-system-running").stdin(Stdio::null());
     Path::new("/run/systemd/system").is_dir()
-        && question.output().is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
+        && query.output().is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
 }
 
 /// Tells systemd that the program needs at least this time to stop.
@@ -91,18 +95,18 @@ pub fn notify_stopping() {
     notify_systemd(NotifyState::Stopping);
 }
 
-/// Calls `feed` twice within `patience`, the timeout of the watchdog, for as long as all these loops run. Never returns.
-pub async fn feed_while_running(patience: Duration, loops: Vec<(&'static str, LoopMonitor)>, mut feed: impl FnMut()) {
-    let mut every = tokio::time::interval(patience / 2);
-    every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut seen: Vec<Option<u64>> = vec![None; loops.len()];
+/// Calls `feed` twice within the `timeout` of the watchdog, for as long as all these loops run. Never returns.
+pub async fn feed_while_running(timeout: Duration, loops: Vec<(&'static str, LoopMonitor)>, mut feed: impl FnMut()) {
+    let mut interval = tokio::time::interval(timeout / 2);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut last_counts: Vec<Option<u64>> = vec![None; loops.len()];
     loop {
-        every.tick().await;
-        let mut all_turn = true;
-        for ((name, pulse), seen) in loops.iter().zip(&mut seen) {
-            let now = pulse.count();
-            if seen.replace(now) == Some(now) {
-                all_turn = false;
+        interval.tick().await;
+        let mut are_all_running = true;
+        for ((name, monitor), last_count) in loops.iter().zip(&mut last_counts) {
+            let now = monitor.count();
+            if last_count.replace(now) == Some(now) {
+                are_all_running = false;
                 tracing::error!(
                     loop_name = name,
                     "a main loop is stuck, so the watchdog is not notified; if this continues, systemd restarts this \
@@ -110,7 +114,7 @@ pub async fn feed_while_running(patience: Duration, loops: Vec<(&'static str, Lo
                 );
             }
         }
-        if all_turn {
+        if are_all_running {
             feed();
         }
     }
@@ -136,18 +140,18 @@ mod tests {
     fn run_as_child() {
         crate::init_logging(crate::LogFormat::Text, "error").unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let pulse = LoopMonitor::default();
-        let beating = pulse.clone();
-        let beats = runtime.spawn(async move {
+        let monitor = LoopMonitor::default();
+        let ticking = monitor.clone();
+        let main_loop = runtime.spawn(async move {
             loop {
-                beating.tick();
+                ticking.tick();
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         });
-        runtime.block_on(async { notify_ready(vec![("agent", pulse)]) });
+        runtime.block_on(async { notify_ready(vec![("agent", monitor)]) });
         let mut line = String::new();
         std::io::stdin().read_line(&mut line).unwrap();
-        beats.abort();
+        main_loop.abort();
         std::io::stdin().read_line(&mut line).unwrap();
         notify_stopping();
     }
@@ -160,7 +164,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
-        let heard = || {
+        let receive = || {
             let mut buffer = [0; 256];
             let length = socket.recv(&mut buffer).unwrap();
             String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
@@ -177,22 +181,22 @@ mod tests {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        assert_eq!(heard(), "READY=1");
-        assert_eq!([heard(), heard()], ["WATCHDOG=1", "WATCHDOG=1"]);
+        assert_eq!(receive(), "READY=1");
+        assert_eq!([receive(), receive()], ["WATCHDOG=1", "WATCHDOG=1"]);
 
         let mut input = child.stdin.take().unwrap();
         input.write_all(b"stop the loop\n").unwrap();
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
-        let complains = |line: &String| line.contains("a main loop is stuck") && line.contains("agent");
-        assert!(lines.any(|line| complains(&line)));
+        let reports_stuck_loop = |line: &String| line.contains("a main loop is stuck") && line.contains("agent");
+        assert!(lines.any(|line| reports_stuck_loop(&line)));
         // The socket still has the notifications from before the loop stopped; none may follow.
         socket.set_nonblocking(true).unwrap();
         let mut buffer = [0; 256];
         while socket.recv(&mut buffer).is_ok() {}
         socket.set_nonblocking(false).unwrap();
-        assert!(lines.any(|line| complains(&line)), "the loop was checked again");
+        assert!(lines.any(|line| reports_stuck_loop(&line)), "the loop was checked again");
         input.write_all(b"end\n").unwrap();
-        assert_eq!(heard(), "STOPPING=1");
+        assert_eq!(receive(), "STOPPING=1");
         assert!(child.wait().unwrap().success());
     }
 }
