@@ -20,14 +20,17 @@ const PART: &str = "dependencies";
 const PROFILES: [&str; 2] = ["debug", "simulation"];
 
 /// A larger directory contains mostly outdated versions and is not saved; the next checkout then builds its dependencies itself.
-const MOST_BYTES: u64 = 8 << 30;
+const MAX_BYTES: u64 = 8 << 30;
 
-/// Saves the built third-party crates, unless the same ones are saved already.
-pub(crate) fn keep() -> Result<()> {
+/// Saves the built third-party crates, unless the same ones were saved after a run with these turns. Some turns need crates that
+/// others do not build; since a checkout starts with the saved ones, they add up.
+pub(crate) fn keep(turns: &str) -> Result<()> {
     let part = Locked::open(PART)?;
     let (kept, noted) = (part.path.join("target"), part.path.join("key"));
-    let key = key()?;
-    if fs::read_to_string(&noted).is_ok_and(|known| known == key) {
+    // The file has the key, and then a line for each run that saved the crates.
+    let (key, line) = (key()?, format!("{turns}\n"));
+    let earlier = fs::read_to_string(&noted).ok().filter(|text| text.starts_with(&key));
+    if earlier.as_ref().is_some_and(|text| text[key.len()..].contains(&line)) {
         return Ok(());
     }
     let new = part.unfinished()?;
@@ -36,9 +39,9 @@ pub(crate) fn keep() -> Result<()> {
     if kept.exists() {
         fs::remove_dir_all(&kept).with_context(|| format!("cannot remove {}", kept.display()))?;
     }
-    if bytes_below(new.path())? <= MOST_BYTES {
+    if bytes_below(new.path())? <= MAX_BYTES {
         fs::rename(new.keep(), &kept).with_context(|| format!("cannot rename to {}", kept.display()))?;
-        fs::write(noted, key)?;
+        fs::write(noted, earlier.unwrap_or(key) + &line)?;
     }
     Ok(())
 }
@@ -74,6 +77,6 @@ fn remove(file: &Path) -> Result<()> {
 }
 
 fn bytes_below(directory: &Path) -> Result<u64> {
-    let said = checkout::output(Command::new("du").args(["--summarize", "--bytes"]).arg(directory))?;
-    said.split_whitespace().next().and_then(|bytes| bytes.parse().ok()).context("du printed no number")
+    let output = checkout::output(Command::new("du").args(["--summarize", "--bytes"]).arg(directory))?;
+    output.split_whitespace().next().and_then(|bytes| bytes.parse().ok()).context("du printed no number")
 }

@@ -6,6 +6,7 @@
 mod configuration;
 mod dependencies;
 mod documents;
+mod guest_tests;
 mod manifests;
 mod monitoring;
 mod source;
@@ -61,6 +62,8 @@ pub(crate) fn run() -> Result<()> {
     findings.extend(documents::error_index(&tree.error_index, &tree.error_pages));
     let page = fs::read_to_string(root.join(configuration::PAGE)).unwrap_or_default();
     findings.extend(configuration::is_current(&tree.sources, &page));
+    let test_config = fs::read_to_string(root.join(guest_tests::FILE))?.parse();
+    findings.extend(guest_tests::count(&test_config.with_context(|| format!("cannot parse {}", guest_tests::FILE))?));
     findings.extend(monitoring::expressions(&monitoring));
     findings.extend(monitoring::alerts(&monitoring));
 

@@ -24,6 +24,7 @@ mod api;
 mod cli;
 pub mod faults;
 mod host;
+mod idle_guest;
 mod machine;
 mod manual;
 pub mod metal;
@@ -39,6 +40,7 @@ mod world;
 pub use api::{Api, ApiRequest, connection_rejection, error_code};
 pub use cli::{Cli, CommandOutput, run_controller, run_hostd};
 pub use host::{Domain, Host, is_process_running};
+pub use idle_guest::idle_image;
 pub use machine::{
     GuestImage, checkout, image, kubectl_path, packages, program_dir, program_path, released_program_dir, tiny_image,
 };

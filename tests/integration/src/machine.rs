@@ -58,7 +58,7 @@ pub(crate) fn binaries(hosts: u8) -> Binaries {
     Binaries::in_dir(&program_dir())
 }
 
-/// The image that most tests boot.
+/// The smallest Linux guest.
 pub fn tiny_image() -> &'static GuestImage {
     static TINY: OnceLock<GuestImage> = OnceLock::new();
     TINY.get_or_init(|| image("tiny"))
@@ -67,8 +67,13 @@ pub fn tiny_image() -> &'static GuestImage {
 /// Finds an image: `./x test` passes it in an environment variable, otherwise `./x image` finds or builds it.
 ///
 /// # Panics
-/// When it cannot be built.
+/// When it cannot be built, or the test is not listed as one that boots a guest.
 pub fn image(name: &str) -> GuestImage {
+    assert!(
+        std::env::var("NEXTEST_TEST_GROUP").is_ok_and(|group| ["guests", "soak"].contains(&group.as_str()))
+            || std::env::var("NEXTEST_PROFILE").map_or(true, |profile| profile == "soak"),
+        "this test boots a guest: use the idle guest, or add the test to the group `guests` in .config/nextest.toml"
+    );
     let variable = format!("BERTH_IMAGE_{}", name.to_uppercase().replace('-', "_"));
     let said = std::env::var(&variable).unwrap_or_else(|_| build_image(name));
     serde_json::from_str(said.trim())

@@ -9,7 +9,7 @@ use berth_proto::v1;
 use tempfile::TempDir;
 
 use crate::api::RESPONSE_TIMEOUT;
-use crate::{Api, Cli, GuestImage, Host, Programs, RawLists, machine, print_duration, request, wait_until};
+use crate::{Api, Cli, GuestImage, Host, Programs, RawLists, idle_image, machine, print_duration, request, wait_until};
 
 /// Lines of each log that are printed when a test fails.
 const MAX_LOG_LINES: usize = 40;
@@ -55,11 +55,24 @@ impl World {
         Self::up_with(Binaries::in_dir(program_dir), 1, 0, 0).await
     }
 
+    /// Like [`Self::up`], with times of heartbeats, liveness and leases that are this percentage of the real ones.
+    pub async fn up_with_liveness_percent(hosts: u8, percent: u16) -> Self {
+        let configure = |options: &mut Options| (options.hosts, options.liveness_percent) = (hosts, percent);
+        Self::up_configured(machine::binaries(hosts), configure).await
+    }
+
     async fn up_with(binaries: Binaries, controllers: u8, empty: u8, hosts: u8) -> Self {
+        Self::up_configured(binaries, |options| {
+            (options.controllers, options.empty_controllers, options.hosts) = (controllers, empty, hosts);
+        })
+        .await
+    }
+
+    async fn up_configured(binaries: Binaries, configure: impl FnOnce(&mut Options)) -> Self {
         let folder = tempfile::Builder::new().prefix("berth-it-").tempdir_in("/var/tmp");
         let folder = folder.expect("/var/tmp is writable");
         let mut options = Options::new(folder.path().join("lab"), binaries);
-        (options.controllers, options.empty_controllers, options.hosts) = (controllers, empty, hosts);
+        configure(&mut options);
         let began = Instant::now();
         let lab = Lab::up(&options).unwrap_or_else(|error| panic!("cannot start the lab: {error}"));
         let operator = Credentials::load(&lab.state_dir().join("clients/admin")).expect("the operator's certificate");
@@ -208,12 +221,14 @@ impl World {
         self.api("c1").send_ok(request::create_image("tiny", &digest, 64 * request::MIB)).await;
     }
 
-    /// Copies the image `tiny` to every host, creates it in the cluster, and waits until every host has verified it.
-    ///
-    /// # Panics
-    /// When a host does not verify it in time.
+    /// Adds the image `tiny`, a small Linux, for tests that look into their guests.
     pub async fn add_tiny_image(&self) {
         self.add_image(machine::tiny_image()).await;
+    }
+
+    /// Adds the image of a guest that halts at once, under the name `tiny`.
+    pub async fn add_idle_image(&self) {
+        self.add_image(idle_image()).await;
     }
 
     /// Copies an image to every host, creates it in the cluster, and waits until every host has verified it.

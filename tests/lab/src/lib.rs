@@ -35,6 +35,7 @@ use berth_pki::{Authority, Identity, IssuedCertificate, Role, San, Validity};
 
 pub use error::{Error, Result};
 pub use plan::{Binaries, HostSlice, Member, MemberKind};
+pub use running::sha256;
 
 use error::IoContext as _;
 use plan::Plan;
@@ -58,6 +59,9 @@ pub struct Options {
     pub keep_running: bool,
     /// What each host may use of this machine.
     pub host_slice: HostSlice,
+    /// Scales the controllers' times of heartbeats, liveness and leases, so that a test need not wait for them. Only
+    /// development builds obey it.
+    pub liveness_percent: u16,
     /// Called with a short text at the beginning of each stage.
     pub on_progress: fn(&str),
 }
@@ -76,6 +80,7 @@ impl Options {
             hosts: 2,
             keep_running: false,
             host_slice: HostSlice { cpus: cpus.trim().to_owned(), memory_mib: 2048, hugepages_2m: 512 },
+            liveness_percent: 100,
             on_progress: |_| (),
         }
     }

@@ -61,6 +61,9 @@ struct LabArgs {
     /// Hugepages of 2 MiB for each host
     #[arg(long, default_value_t = 512)]
     hugepages: u64,
+    /// Times of heartbeats, liveness and leases, in percent of the real ones
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
+    liveness_percent: u16,
 }
 
 impl LabArgs {
@@ -72,6 +75,7 @@ impl LabArgs {
         options.controllers = self.controllers;
         options.hosts = self.hosts;
         options.host_slice.hugepages_2m = self.hugepages;
+        options.liveness_percent = self.liveness_percent;
         options.keep_running = keep;
         options.on_progress = |stage| eprintln!("{stage}");
         options

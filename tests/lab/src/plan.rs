@@ -117,6 +117,7 @@ pub(crate) struct Plan {
     pub(crate) state_dir: PathBuf,
     pub(crate) keep: bool,
     pub(crate) slice: HostSlice,
+    pub(crate) liveness_percent: u16,
     pub(crate) binaries: Binaries,
     pub(crate) members: Vec<Member>,
 }
@@ -239,6 +240,7 @@ pub(crate) mod tests {
 
     pub(crate) fn plan() -> Plan {
         Plan {
+            liveness_percent: 100,
             number: 7,
             cluster: "labcluster".to_owned(),
             state_dir: PathBuf::from("/srv/lab"),

@@ -30,6 +30,7 @@ impl Lab {
         let mut command = self.build_process_command(&process)?;
         command
             .current_dir("/")
+            .env("BERTH_TEST_LIVENESS_PERCENT", self.plan.liveness_percent.to_string())
             .envs(environment.iter().copied())
             .stdin(Stdio::null())
             .stderr(log.try_clone().with_io_context("open", &log_path)?);
@@ -263,7 +264,7 @@ fn has_listener(table: &str, port: u16) -> bool {
 }
 
 /// The digest of a file in hexadecimal digits. coreutils is many times faster than a debug build.
-pub(crate) fn sha256(file: &Path) -> Result<String> {
+pub fn sha256(file: &Path) -> Result<String> {
     let output = tool::run(Command::new("sha256sum").arg("--zero").arg(file))?;
     let text = String::from_utf8_lossy(&output.stdout);
     Ok(text.split_whitespace().next().unwrap_or_default().to_owned())

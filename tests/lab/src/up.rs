@@ -48,6 +48,7 @@ pub(crate) fn start_lab(options: &Options) -> Result<Lab> {
     claim.write_record(&record)?;
     (options.on_progress)(&format!("lab {}: {} members", claim.number, members.len()));
     let plan = Plan {
+        liveness_percent: options.liveness_percent,
         number: claim.number,
         cluster: random_cluster_id()?,
         state_dir: state_dir.clone(),

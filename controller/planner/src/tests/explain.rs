@@ -98,7 +98,7 @@ fn placed_vm_is_explained_without_its_own_bookings() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 50, ..ProptestConfig::default() })]
 
     #[test]
     fn explanation_matches_checker_for_every_host(

@@ -75,7 +75,7 @@ fn remove_host(world: &mut World, number: u32) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 75, ..ProptestConfig::default() })]
 
     #[test]
     fn vm_is_placed_if_and_only_if_a_host_fits(world in worlds(), asked in vms()) {

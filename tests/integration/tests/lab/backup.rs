@@ -34,7 +34,7 @@ struct DisasterCluster {
 impl DisasterCluster {
     async fn up(hosts: u8) -> Self {
         let world = World::up(hosts).await;
-        world.add_tiny_image().await;
+        world.add_idle_image().await;
         let (cli, api) = (world.cli(), world.api("c1"));
         let config = world.lab().config_path("c1").unwrap().to_str().unwrap().to_owned();
         let data = world.lab().data_dir("c1").unwrap();

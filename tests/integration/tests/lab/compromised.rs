@@ -58,7 +58,7 @@ fn controller_memory_kib(world: &World, name: &str) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn compromised_host_cannot_affect_or_read_others() {
     let world = World::up(2).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let cli = world.cli();
     let data = tempfile::tempdir().unwrap();
     let data = data.path().join("seed");

@@ -65,7 +65,7 @@ fn collect_files(folder: &Path, found: &mut Vec<PathBuf>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_running_cluster_contain_no_secrets() {
     let world = World::up(1).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let (cli, api) = (world.cli(), world.api("c1"));
     let planted = "xq7Zp-planted-secret-9Kd2";
     let folder = tempfile::tempdir().unwrap();

@@ -214,7 +214,7 @@ fn copy(from: &Path, to: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn vm_unknown_to_older_state_becomes_orphan() {
     let world = World::up(1).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let (api, cli, host) = (world.api("c1"), world.cli(), world.host("h1"));
     api.send_ok(request::create_vm("a")).await;
     let (a, _) = api.wait_for_phase("a", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;

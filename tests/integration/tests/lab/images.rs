@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use berth_integration::{World, print_duration, request, tiny_image, wait_until};
+use berth_integration::{World, idle_image, print_duration, request, wait_until};
 use berth_proto::v1;
 use berth_proto::v1::image_on_host::Found;
 
@@ -35,24 +35,24 @@ async fn wait_for_refusal_reason(world: &World, vm: &str, host: &str, part: &str
 #[tokio::test(flavor = "multi_thread")]
 async fn altered_or_missing_image_file_is_never_used() {
     let world = World::up(2).await;
-    let (api, cli, tiny) = (world.api("c1"), world.cli(), tiny_image());
-    let file = |host: &str| world.host(host).path("images").join(&tiny.sha256);
+    let (api, cli, image) = (world.api("c1"), world.cli(), idle_image());
+    let file = |host: &str| world.host(host).path("images").join(&image.sha256);
     for host in world.hosts() {
         world.stop(&host);
     }
-    copy_with_changed_byte(&tiny.path, &file("h1"));
-    std::fs::copy(&tiny.path, file("h2")).unwrap();
+    copy_with_changed_byte(&image.path, &file("h1"));
+    std::fs::copy(&image.path, file("h2")).unwrap();
     for host in world.hosts() {
         world.start(&host);
     }
-    let path = tiny.path.display().to_string();
+    let path = image.path.display().to_string();
     // An upload may go to h1, and would replace its file with a correct one.
     cli.run_ok(&["image", "create", "tiny", "--file", &path, "--no-upload"]).await;
 
     // The status of the host and of the image show the rejected file.
-    world.wait_for_verified_image("h2", &tiny.sha256).await;
+    world.wait_for_verified_image("h2", &image.sha256).await;
     let (why, _) = wait_until("h1 has rejected the altered file", IMAGE_SCAN_TIMEOUT, async || {
-        match world.image_check_result("h1", &tiny.sha256).await? {
+        match world.image_check_result("h1", &image.sha256).await? {
             Found::Refused(why) => Ok(why),
             Found::VerifiedVirtualSizeBytes(_) => panic!("h1 accepted an altered file"),
         }

@@ -187,7 +187,7 @@ fn certificate(world: &World, member: &str) -> Credentials {
 #[tokio::test(flavor = "multi_thread")]
 async fn old_certificates_are_renewed_without_interruption() {
     let world = World::up(1).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let cli = world.cli();
     cli.run_ok(&["vm", "create", "web", "--image", "tiny", "--cpus", "1", "--memory", "64MiB"]).await;
     let host = world.host("h1");
@@ -216,7 +216,7 @@ fn read_sealing_key(world: &World, member: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn authority_is_replaced_without_interruption() {
     let world = World::up(1).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let cli = world.cli();
     cli.run_ok(&["vm", "create", "web", "--image", "tiny", "--cpus", "1", "--memory", "64MiB"]).await;
     let qemu = world.host("h1").vm_domain(&crate::uid(&world.api("c1").vm("web").await.unwrap()));

@@ -23,7 +23,7 @@ fn outcomes(results: &Value) -> Vec<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn manifests_are_applied_until_everything_is_there() {
     let world = World::up(2).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let cli = world.cli();
     let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {

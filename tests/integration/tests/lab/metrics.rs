@@ -38,7 +38,7 @@ async fn host_metrics_survive_hung_vm_and_nothing_leaks() {
     let world = World::up(1).await;
     // Without optimisation, sled takes 20 MiB at the first record, which a slow machine writes during the cycles below.
     world.configure_hosts("usage_days = 0");
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let (cli, api) = (world.cli(), world.api("c1"));
     let small = ["--image", "tiny", "--cpus", "1", "--memory", "64MiB"];
     for name in ["web", "stuck"] {

@@ -39,7 +39,7 @@ async fn host_follows_replaced_controllers() {
     let config = world.lab().config_path("h1").unwrap();
     let configured = std::fs::read_to_string(&config).unwrap();
     assert!(configured.contains(&format!("controllers = [\"{}:7440\"]", machines.address("c1"))), "{configured}");
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let first = world.api("c1");
     first.send_ok(request::create_vm("a")).await;
     first.wait_for_phase("a", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;

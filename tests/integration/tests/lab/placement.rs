@@ -10,7 +10,7 @@ use crate::{DOMAIN_CHANGE_TIMEOUT, status, uid};
 #[tokio::test(flavor = "multi_thread")]
 async fn placement_follows_rules_and_explains_waiting() {
     let world = World::up(2).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let (cli, api) = (world.cli(), world.api("c1"));
     let create = |words: &[&'static str]| {
         let size = ["vm", "create", "--image", "tiny", "--cpus", "1", "--memory", "128MiB"];
@@ -101,7 +101,7 @@ async fn check_shared_cpu_threads(world: &World) {
 #[tokio::test(flavor = "multi_thread")]
 async fn confirmed_dead_host_loses_vms_and_stops_them_on_return() {
     let world = World::up(2).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let (cli, api) = (world.cli(), world.api("c1"));
     cli.run_ok(&["vm", "create", "a", "--image", "tiny", "--cpus", "1", "--memory", "128MiB"]).await;
     let first = api.vm("a").await.unwrap();

@@ -84,7 +84,7 @@ async fn released_cluster_is_upgraded_while_vms_run() {
     let world = World::up_with_programs(&programs, 1).await;
     let (old, new) = (&programs.released_cli(&world), &world.cli());
     let released_version = cluster_version(old).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let api = world.api("c1");
     let vm = uid(&api.send_ok(request::create_vm("kept")).await.vm.unwrap());
     api.wait_for_phase("kept", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;

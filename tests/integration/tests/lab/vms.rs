@@ -136,7 +136,7 @@ async fn vm_is_pinned_on_hugepages_with_queue_per_cpu() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unplaceable_vm_waits_until_capacity_is_free() {
     let world = World::up(2).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let (cli, api) = (world.cli(), world.api("c1"));
 
     // A host's daemon accepts only controllers.

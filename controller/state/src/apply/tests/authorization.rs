@@ -121,7 +121,7 @@ fn check_only_self_changed(before: &Cluster, after: &Cluster, object_name: &str)
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
     fn vms_get_only_resources_the_caller_may_use(

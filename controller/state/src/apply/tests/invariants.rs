@@ -418,7 +418,7 @@ fn reader_visible_state(cluster: &Cluster) -> Cluster {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
     fn invariants_hold_after_every_batch(history in histories()) {

@@ -10,7 +10,7 @@ use crate::{DOMAIN_CHANGE_TIMEOUT, uid};
 #[tokio::test(flavor = "multi_thread")]
 async fn each_protection_alone_keeps_one_writer() {
     let world = &World::up(2).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     create_shared_pool(world, "shared", "shared-directory").await;
     berth(world, "volume create data --size 16MiB --class shared").await;
 

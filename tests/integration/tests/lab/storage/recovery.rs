@@ -21,7 +21,7 @@ async fn phases(world: &World) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_backups_are_marked_until_one_repairs_them() {
     let world = &World::up(1).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let vault = create_shared_pool(world, "vault", "backup-directory").await;
     create_shared_pool(world, "shared", "shared-directory").await;
     berth(world, "volume create data --image tiny --class shared").await;
@@ -76,7 +76,7 @@ async fn restore_cluster(world: &World, backup: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_cluster_adopts_moved_and_restored_disks() {
     let world = &World::up(2).await;
-    world.add_tiny_image().await;
+    world.add_idle_image().await;
     let shared = create_shared_pool(world, "shared", "shared-directory").await;
     create_shared_pool(world, "vault", "backup-directory").await;
     for volume in ["live", "carried", "free --class shared"] {
