@@ -179,9 +179,9 @@ fn prepare(work: &Path, parts: &Parts, archive: &Archive) -> Result<()> {
 /// The archive's sources in the newer format, the only one that mkosi reads, with microcode and the firmware of NICs.
 fn deb822(list: &str) -> String {
     let stanza = |line: &str| {
-        let words: Vec<_> =
+        let arguments: Vec<_> =
             line.split_whitespace().filter(|word| !word.contains('[') && !word.ends_with(']')).collect();
-        match words[..] {
+        match arguments[..] {
             ["deb", address, suite, component] => format!(
                 "Types: deb\nURIs: {address}\nSuites: {suite}\nComponents: {component} non-free-firmware\n\
                  Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg\n\n"

@@ -53,8 +53,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 fn create_tar(archive: PathBuf, dir: &Path, members: &[&str]) -> Result<PathBuf> {
-    let words = ["--create", "--owner=0", "--group=0", "--file"];
-    checkout::run(Command::new("tar").args(words).arg(&archive).args(members).current_dir(dir))?;
+    let arguments = ["--create", "--owner=0", "--group=0", "--file"];
+    checkout::run(Command::new("tar").args(arguments).arg(&archive).args(members).current_dir(dir))?;
     Ok(archive)
 }
 
@@ -67,8 +67,8 @@ fn create_repository(dir: &Path, release: &str, packages: &[PathBuf]) -> Result<
             .to_owned();
     for package in packages {
         fs::copy(package, dir.join(package.file_name().context("a package has a name")?))?;
-        let words = ["--show", "--showformat=,${Depends},${Recommends}"];
-        relations += &checkout::output(Command::new("dpkg-deb").args(words).arg(package))?;
+        let arguments = ["--show", "--showformat=,${Depends},${Recommends}"];
+        relations += &checkout::output(Command::new("dpkg-deb").args(arguments).arg(package))?;
     }
     let archive = Archive::open(&checkout::cache()?.join("apt").join(release), release)?;
     archive.refresh(false)?;

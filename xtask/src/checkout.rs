@@ -18,8 +18,8 @@ pub(crate) fn root() -> PathBuf {
 
 /// Directory for files that are expensive to make and the same for every checkout: images, package lists, tools.
 pub(crate) fn cache() -> Result<PathBuf> {
-    if let Some(folder) = env::var_os("BERTH_CACHE") {
-        return Ok(PathBuf::from(folder));
+    if let Some(dir) = env::var_os("BERTH_CACHE") {
+        return Ok(PathBuf::from(dir));
     }
     match env::var_os("HOME") {
         Some(home) if !home.is_empty() => Ok(Path::new(&home).join(".cache/berth")),
@@ -100,7 +100,7 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
 /// The command as typed in a shell; the program without its directory.
 pub(crate) fn describe(command: &Command) -> String {
     let program = Path::new(command.get_program());
-    let mut words = vec![program.file_name().unwrap_or(program.as_os_str()).to_string_lossy().into_owned()];
-    words.extend(command.get_args().map(|word| word.to_string_lossy().into_owned()));
-    words.join(" ")
+    let mut arguments = vec![program.file_name().unwrap_or(program.as_os_str()).to_string_lossy().into_owned()];
+    arguments.extend(command.get_args().map(|word| word.to_string_lossy().into_owned()));
+    arguments.join(" ")
 }

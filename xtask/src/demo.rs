@@ -41,15 +41,15 @@ fn title(text: &str) {
 }
 
 /// Runs `berth` and shows the command and its output.
-fn show(lab: &Lab, words: &[&str]) -> Result<()> {
-    println!("$ berth {}", words.join(" "));
-    checkout::run(berth(lab).args(words))
+fn show(lab: &Lab, arguments: &[&str]) -> Result<()> {
+    println!("$ berth {}", arguments.join(" "));
+    checkout::run(berth(lab).args(arguments))
 }
 
 /// Runs `berth` and parses its JSON output.
-fn ask(lab: &Lab, words: &[&str]) -> Result<Value> {
-    let text = checkout::output(berth(lab).args(words).args(["--output", "json"]))?;
-    serde_json::from_str(&text).with_context(|| format!("berth {} printed no valid JSON", words.join(" ")))
+fn ask(lab: &Lab, arguments: &[&str]) -> Result<Value> {
+    let text = checkout::output(berth(lab).args(arguments).args(["--output", "json"]))?;
+    serde_json::from_str(&text).with_context(|| format!("berth {} printed no valid JSON", arguments.join(" ")))
 }
 
 fn create(lab: &Lab) -> Result<()> {
@@ -124,14 +124,14 @@ impl Proof {
         Ok(())
     }
 
-    fn on_host(&self, lab: &Lab, words: &[&str]) -> Result<String> {
-        Ok(lab.exec_in(&self.host, words)?)
+    fn on_host(&self, lab: &Lab, arguments: &[&str]) -> Result<String> {
+        Ok(lab.exec_in(&self.host, arguments)?)
     }
 
     fn queues(&self, lab: &Lab) -> Result<u64> {
         let monitor = |command: &str| -> Result<Value> {
-            let words = ["virsh", "qemu-monitor-command", &self.domain(), command];
-            Ok(serde_json::from_str(&self.on_host(lab, &words)?)?)
+            let arguments = ["virsh", "qemu-monitor-command", &self.domain(), command];
+            Ok(serde_json::from_str(&self.on_host(lab, &arguments)?)?)
         };
         let blocks = monitor(r#"{"execute":"query-block"}"#)?;
         let disk = blocks["return"].as_array().into_iter().flatten().filter_map(|block| block["qdev"].as_str());
@@ -189,9 +189,9 @@ fn kill_hostd(lab: &Lab, proof: &Proof) -> Result<()> {
             break;
         }
         if Instant::now() > deadline {
-            let mut why = String::new();
-            let _ = write!(why, "the VM was not adopted: {vm}");
-            bail!(why);
+            let mut reason = String::new();
+            let _ = write!(reason, "the VM was not adopted: {vm}");
+            bail!(reason);
         }
         std::thread::sleep(Duration::from_millis(200));
     }

@@ -119,10 +119,10 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 pub(crate) fn check(name: &str) -> Result<()> {
     let image = ensure(name, false)?;
     let (recipe, _) = read_recipe(name)?;
-    let promise = recipe
+    let expected = recipe
         .check
         .with_context(|| format!("images/{name}/recipe.toml has no [check] section, so there is nothing to check"))?;
-    check::boot(&image, &promise)
+    check::boot(&image, &expected)
 }
 
 /// Returns the image, and builds it if there is none for the current recipe and packages.
@@ -140,11 +140,11 @@ pub(crate) fn ensure(name: &str, refresh: bool) -> Result<Image> {
     archive.refresh(refresh)?;
     let packages = archive.resolve(recipe.kernel.as_deref(), &recipe.packages, recipe.install)?;
     let key = key(&files, &packages);
-    let folder = images.join(format!("{name}-{}", &key[..16]));
-    if let Some(image) = read_finished(&folder)? {
+    let dir = images.join(format!("{name}-{}", &key[..16]));
+    if let Some(image) = read_finished(&dir)? {
         return Ok(image);
     }
-    build(name, &recipe, &archive, packages, &images, &folder)
+    build(name, &recipe, &archive, packages, &images, &dir)
 }
 
 fn recipes() -> Result<Vec<String>> {
@@ -161,25 +161,25 @@ fn recipes() -> Result<Vec<String>> {
 
 /// Reads the recipe and all files that its image depends on, including the shared functions.
 fn read_recipe(name: &str) -> Result<(Recipe, Files)> {
-    let folder = checkout::root().join("images");
+    let dir = checkout::root().join("images");
     let recipes = recipes()?;
     if !recipes.iter().any(|recipe| recipe == name) {
         bail!("unknown recipe {name:?}; images/ has: {}", recipes.join(", "));
     }
     let mut files = Vec::new();
     for part in [name, "lib"] {
-        collect(&folder, &folder.join(part), &mut files)?;
+        collect(&dir, &dir.join(part), &mut files)?;
     }
     // Documentation does not change the image.
     files.retain(|(path, _)| Path::new(path).extension().is_none_or(|extension| extension != "md"));
     files.sort();
-    let text = fs::read_to_string(folder.join(name).join("recipe.toml"))?;
+    let text = fs::read_to_string(dir.join(name).join("recipe.toml"))?;
     let recipe = toml::from_str(&text).with_context(|| format!("images/{name}/recipe.toml"))?;
     Ok((recipe, files))
 }
 
-fn collect(root: &Path, folder: &Path, files: &mut Files) -> Result<()> {
-    for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
+fn collect(root: &Path, dir: &Path, files: &mut Files) -> Result<()> {
+    for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let path = entry?.path();
         if path.is_dir() {
             collect(root, &path, files)?;
@@ -230,8 +230,8 @@ pub(crate) fn lock(path: &Path, name: &str) -> Result<File> {
 }
 
 /// Reads the result of an earlier build. Its description is written last, so it exists only if the build finished.
-fn read_finished(folder: &Path) -> Result<Option<Image>> {
-    let description = folder.join("image.json");
+fn read_finished(dir: &Path) -> Result<Option<Image>> {
+    let description = dir.join("image.json");
     if !description.is_file() {
         return Ok(None);
     }
@@ -239,9 +239,9 @@ fn read_finished(folder: &Path) -> Result<Option<Image>> {
     let mut image: Image = serde_json::from_str(&text)
         .with_context(|| format!("{} is damaged; remove its directory", description.display()))?;
     // The cache may have been moved since the build.
-    image.path = folder.join("disk.qcow2");
+    image.path = dir.join("disk.qcow2");
     if !image.path.is_file() {
-        bail!("{} is missing, but its description exists; remove {}", image.path.display(), folder.display());
+        bail!("{} is missing, but its description exists; remove {}", image.path.display(), dir.display());
     }
     Ok(Some(image))
 }
@@ -253,7 +253,7 @@ fn build(
     archive: &Archive,
     packages: Vec<String>,
     images: &Path,
-    folder: &Path,
+    dir: &Path,
 ) -> Result<Image> {
     let started = Instant::now();
     eprintln!("image {name}: building, about {} s", recipe.build_takes_s);
@@ -262,8 +262,8 @@ fn build(
         .tempdir_in(images)
         .context("cannot create a temporary directory")?;
     let (debs, work, out) = (scratch.path().join("packages"), scratch.path().join("work"), scratch.path().join("out"));
-    for folder in [&debs, &work, &out] {
-        fs::create_dir(folder)?;
+    for dir in [&debs, &work, &out] {
+        fs::create_dir(dir)?;
     }
     if !recipe.install {
         eprintln!("image {name}: fetching {}", packages.join(", "));
@@ -288,13 +288,13 @@ fn build(
 
     let image = Image {
         name: name.to_owned(),
-        path: folder.join("disk.qcow2"),
+        path: dir.join("disk.qcow2"),
         sha256: file_sha256(&disk)?,
         virtual_size: virtual_size(&disk)?,
         packages,
     };
     fs::write(out.join("image.json"), serde_json::to_string_pretty(&image)?)?;
-    fs::rename(&out, folder).with_context(|| format!("cannot move the image to {}", folder.display()))?;
+    fs::rename(&out, dir).with_context(|| format!("cannot move the image to {}", dir.display()))?;
     eprintln!("image {name}: built in {:.1} s", started.elapsed().as_secs_f64());
     Ok(image)
 }
@@ -382,8 +382,8 @@ mod tests {
 
     #[test]
     fn unfinished_build_is_ignored() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("disk.qcow2"), "half").unwrap();
-        assert_eq!(read_finished(folder.path()).unwrap(), None);
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("disk.qcow2"), "half").unwrap();
+        assert_eq!(read_finished(dir.path()).unwrap(), None);
     }
 }

@@ -18,15 +18,15 @@ const RELEASE: &str = "trixie";
 /// When the mirror cannot be reached and the package is not in the cache.
 pub(crate) fn ensure() -> Result<PathBuf> {
     let cache = checkout::cache()?;
-    let folder = cache.join("kubectl");
-    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    let _lock = lock(&folder.join("lock"), "kubectl")?;
+    let dir = cache.join("kubectl");
+    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    let _lock = lock(&dir.join("lock"), "kubectl")?;
     let archive = Archive::open(&cache.join("apt").join(RELEASE), RELEASE)?;
     archive.refresh(false)?;
     let packages = archive.resolve(None, &["kubectl".into()], false)?;
-    let finished = folder.join(&key(&[], &packages)[..16]);
+    let finished = dir.join(&key(&[], &packages)[..16]);
     if !finished.is_dir() {
-        let scratch = tempfile::tempdir_in(&folder).context("cannot create a temporary directory")?;
+        let scratch = tempfile::tempdir_in(&dir).context("cannot create a temporary directory")?;
         let root = archive.unpack(&packages, scratch.path())?;
         fs::rename(root, &finished).with_context(|| format!("cannot move it to {}", finished.display()))?;
     }

@@ -70,8 +70,8 @@ pub(crate) fn up(controllers: u8, hosts: u8, images: &[String]) -> Result<Lab> {
     let lab = Lab::up(&options)?;
     for image in &images {
         lab.add_image(&image.path)?;
-        let words = ["image", "create", &image.name, "--file"];
-        checkout::run(berth(&lab).args(words).arg(&image.path))?;
+        let arguments = ["image", "create", &image.name, "--file"];
+        checkout::run(berth(&lab).args(arguments).arg(&image.path))?;
     }
     Ok(lab)
 }

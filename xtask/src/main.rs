@@ -94,7 +94,7 @@ fn main() -> ExitCode {
         Command::Image(args) => image::run(&args),
         Command::Package(args) => package::run(&args),
         Command::Bundle(args) => bundle::run(&args),
-        Command::Provider => provider::ensure().map(|folder| println!("{}", folder.display())),
+        Command::Provider => provider::ensure().map(|dir| println!("{}", dir.display())),
         Command::Kubectl => kubectl::ensure().map(|program| println!("{}", program.display())),
         Command::Released(args) => released::print(&args),
         Command::Demo => demo::run(),

@@ -39,8 +39,8 @@ impl Programs {
             return Ok(std::path::absolute(given)?);
         }
         let packages = ["berth-cli", "berth-controller", "berth-hostd"].iter().chain(others);
-        let words = packages.flat_map(|package| ["--package", package]);
-        checkout::run(checkout::cargo().args(["build", "--release"]).args(words))?;
+        let arguments = packages.flat_map(|package| ["--package", package]);
+        checkout::run(checkout::cargo().args(["build", "--release"]).args(arguments))?;
         Ok(lab::target().join("release"))
     }
 }

@@ -37,9 +37,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         bail!("creating a chroot with bind mounts needs root; run: sudo -E ./x portability");
     }
     let started = Instant::now();
-    let folder = checkout::cache()?.join("portability");
-    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    let chroot = tempfile::Builder::new().prefix(&format!("{}-", args.release)).tempdir_in(&folder)?;
+    let dir = checkout::cache()?.join("portability");
+    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    let chroot = tempfile::Builder::new().prefix(&format!("{}-", args.release)).tempdir_in(&dir)?;
     eprintln!("==> mmdebstrap {} in {}", args.release, chroot.path().display());
     checkout::output(
         Command::new("mmdebstrap")

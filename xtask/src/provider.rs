@@ -24,18 +24,18 @@ const PACKAGES: [&str; 5] = ["glewlwyd", "dbconfig-sqlite3", "sqlite3", "rnbyc",
 /// When the mirror cannot be reached and the packages are not in the cache.
 pub(crate) fn ensure() -> Result<PathBuf> {
     let cache = checkout::cache()?;
-    let folder = cache.join("provider");
-    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    let _lock = lock(&folder.join("lock"), "provider")?;
+    let dir = cache.join("provider");
+    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    let _lock = lock(&dir.join("lock"), "provider")?;
     let archive = Archive::open(&cache.join("apt").join(RELEASE), RELEASE)?;
     archive.refresh(false)?;
     let packages = archive.with_dependencies(&PACKAGES)?;
-    let finished = folder.join(&key(&[], &packages)[..16]);
+    let finished = dir.join(&key(&[], &packages)[..16]);
     if finished.is_dir() {
         return Ok(finished);
     }
     eprintln!("provider: fetching {} packages", packages.len());
-    let scratch = tempfile::tempdir_in(&folder).context("cannot create a temporary directory")?;
+    let scratch = tempfile::tempdir_in(&dir).context("cannot create a temporary directory")?;
     let root = archive.unpack(&packages, scratch.path())?;
     make_database(&root)?;
     fs::rename(&root, &finished).with_context(|| format!("cannot move it to {}", finished.display()))?;
@@ -43,7 +43,7 @@ pub(crate) fn ensure() -> Result<PathBuf> {
 }
 
 fn make_database(root: &Path) -> Result<()> {
-    let libraries = ["lib", "usr/lib"].map(|folder| root.join(folder).join("x86_64-linux-gnu"));
+    let libraries = ["lib", "usr/lib"].map(|dir| root.join(dir).join("x86_64-linux-gnu"));
     let first = File::open(root.join("usr/share/dbconfig-common/data/glewlwyd/install/sqlite3"))?;
     let mut make = Command::new(libraries[0].join("ld-linux-x86-64.so.2"));
     make.arg("--library-path").arg(std::env::join_paths(&libraries)?);

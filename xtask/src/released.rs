@@ -126,10 +126,10 @@ impl Release {
     fn is_in_checkout(&self) -> bool {
         let commit = format!("{}^{{commit}}", self.commit);
         let found = checkout::output(checkout::command("git").args(["cat-file", "-e", &commit]));
-        if let Err(why) = &found {
+        if let Err(reason) = &found {
             eprintln!(
                 "NOT TESTED with release {}: this checkout does not have its commit; \
-                 in a shallow clone, run `git fetch --unshallow`. {why:#}",
+                 in a shallow clone, run `git fetch --unshallow`. {reason:#}",
                 self.version
             );
         }
@@ -173,8 +173,8 @@ fn compile(source: &Path, target: &Path) -> Result<String> {
 /// Path of the test binary, if this line of cargo's JSON output reports it.
 fn tests_of(line: &str) -> Option<String> {
     let message: Value = serde_json::from_str(line).ok()?;
-    let is_it = message["target"]["name"] == TESTS && message["package_id"].as_str()?.contains("integration");
-    message["executable"].as_str().filter(|_| is_it).map(str::to_owned)
+    let is_wanted = message["target"]["name"] == TESTS && message["package_id"].as_str()?.contains("integration");
+    message["executable"].as_str().filter(|_| is_wanted).map(str::to_owned)
 }
 
 pub(crate) fn print(args: &Args) -> Result<()> {

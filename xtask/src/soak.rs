@@ -120,9 +120,9 @@ impl Phase {
     }
 
     fn tests(name: &str, filter: String) -> Self {
-        let words = "nextest run --profile soak --workspace --features berth-hostd/sim \
+        let arguments = "nextest run --profile soak --workspace --features berth-hostd/sim \
                      --exclude berth-sim --exclude berth-raftsim --no-capture -E";
-        Self::new(name, Program::Cargo, words).arg(filter)
+        Self::new(name, Program::Cargo, arguments).arg(filter)
     }
 
     /// Adds an argument that may contain spaces.
@@ -162,8 +162,8 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
     Ok(match part {
         Part::Fuzz => {
             let search = |target: String| {
-                let words = fuzz::search(&target, minutes.unwrap_or(10), seed);
-                Phase::new(target.clone(), Program::Search(target), &words)
+                let arguments = fuzz::search(&target, minutes.unwrap_or(10), seed);
+                Phase::new(target.clone(), Program::Search(target), &arguments)
             };
             fuzz::targets()?.into_iter().map(search).collect()
         }
@@ -283,10 +283,10 @@ impl Passed {
 
 /// Runs the phases one after the other, also after a failure.
 pub(crate) fn run(args: &Args) -> Result<()> {
-    let folder: PathBuf = checkout::root().join("target/soak");
-    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    let dir: PathBuf = checkout::root().join("target/soak");
+    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let part = args.part.to_possible_value().expect("every part has a name").get_name().to_owned();
-    let file = folder.join(format!("{part}.json"));
+    let file = dir.join(format!("{part}.json"));
     let commit = checkout::output(checkout::command("git").args(["rev-parse", "HEAD"]))?.trim().to_owned();
     let mut phases = phases(args.part, args.minutes, args.seed, args.histories)?;
     if !args.only.is_empty() {
@@ -301,10 +301,10 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let mut steps = Steps::default();
     let is_built = steps.run("build", "fix the errors above", || {
         if matches!(args.part, Part::Raft) {
-            let words = ["build", "--profile", "simulation", "--package", "berth-raftsim"];
-            checkout::run(checkout::cargo().args(words))?;
+            let arguments = ["build", "--profile", "simulation", "--package", "berth-raftsim"];
+            checkout::run(checkout::cargo().args(arguments))?;
         }
-        let words = match args.part {
+        let arguments = match args.part {
             // The same build as for the tests, so that it is shared.
             Part::Kube => return kube::build(),
             Part::Guests
@@ -322,7 +322,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             Part::Usage => "test --release -p berth-usage --test thirty_days --no-run",
             Part::Fuzz => return fuzz::build(),
         };
-        checkout::run(checkout::cargo().args(words.split(' ')))
+        checkout::run(checkout::cargo().args(arguments.split(' ')))
     });
     let tiny =
         if matches!(args.part, Part::Life | Part::Kube) { Some(image::ensure("tiny", false)?.to_json()) } else { None };
@@ -333,7 +333,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             eprintln!("==> {}: skipped, already passed in {seconds} s", phase.name);
             continue;
         }
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         let remedy = match &phase.program {
             Program::Search(target) => fuzz::replay(target),
             Program::Mixture(..) | Program::WithRelease(_) | Program::Client(_) => {
@@ -355,7 +355,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             }
         }) {
             passed = Passed::load(&file, &commit);
-            passed.phases.insert(phase.name.clone(), begun.elapsed().as_secs());
+            passed.phases.insert(phase.name.clone(), started.elapsed().as_secs());
             passed.save(&file)?;
         }
     }
@@ -368,8 +368,8 @@ mod tests {
 
     #[test]
     fn passed_phases_are_valid_for_one_commit() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("raft.json");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("raft.json");
         let passed = Passed { commit: "abc".to_owned(), phases: BTreeMap::from([("kills".to_owned(), 7)]) };
         passed.save(&file).unwrap();
         assert_eq!(Passed::load(&file, "abc").phases, passed.phases);

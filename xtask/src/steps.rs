@@ -52,8 +52,8 @@ fn table(title: &str, steps: &[Step]) -> String {
     let mut text = format!("{title}\n");
     let total: Duration = steps.iter().map(|step| step.elapsed).sum();
     for step in steps {
-        let verdict = if step.remedy.is_some() { "FAILED" } else { "ok" };
-        let _ = writeln!(text, "  {verdict:<6} {:>7.1} s  {}", step.elapsed.as_secs_f64(), step.name);
+        let result = if step.remedy.is_some() { "FAILED" } else { "ok" };
+        let _ = writeln!(text, "  {result:<6} {:>7.1} s  {}", step.elapsed.as_secs_f64(), step.name);
         if let Some(remedy) = &step.remedy {
             let _ = writeln!(text, "                      {remedy}");
         }

@@ -106,8 +106,8 @@ impl Tree {
         Ok(tree)
     }
 
-    fn visit(&mut self, root: &Path, folder: &Path) -> Result<()> {
-        for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
+    fn visit(&mut self, root: &Path, dir: &Path) -> Result<()> {
+        for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let relative = path.strip_prefix(root).unwrap_or(&path).to_string_lossy().into_owned();
@@ -129,10 +129,10 @@ impl Tree {
 }
 
 /// File names in a directory, sorted; empty if the directory does not exist.
-fn names(folder: &Path) -> Result<Vec<String>> {
+fn names(dir: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
-    if folder.is_dir() {
-        for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
+    if dir.is_dir() {
+        for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
     }

@@ -12,24 +12,24 @@ const UNITS: [(&str, u32); 2] = [("berth-controller", 11), ("berth-hostd", 35)];
 
 /// Checks all units. Passes if systemd-analyze is not installed.
 pub(crate) fn run() -> Result<()> {
-    for (unit, most) in UNITS {
+    for (unit, max) in UNITS {
         let path = checkout::root().join("packaging/systemd").join(format!("{unit}.service"));
         let mut rating = Command::new("systemd-analyze");
-        rating.args(["security", "--offline=true", "--no-pager"]).arg(format!("--threshold={most}")).arg(path);
-        let said = match rating.output() {
+        rating.args(["security", "--offline=true", "--no-pager"]).arg(format!("--threshold={max}")).arg(path);
+        let output = match rating.output() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 eprintln!("units: skipped, because systemd-analyze is not installed");
                 return Ok(());
             }
-            said => said.context("cannot run systemd-analyze")?,
+            output => output.context("cannot run systemd-analyze")?,
         };
-        if !said.status.success() {
-            let text = String::from_utf8_lossy(&said.stdout);
+        if !output.status.success() {
+            let text = String::from_utf8_lossy(&output.stdout);
             let open: Vec<_> = text.lines().filter(|line| !line.starts_with('\u{2713}')).collect();
             bail!(
                 "the exposure level of {unit}.service is higher than {}.{}:\n{}",
-                most / 10,
-                most % 10,
+                max / 10,
+                max % 10,
                 open.join("\n")
             );
         }

@@ -68,9 +68,9 @@ impl MetricsPage {
         }
     }
 
-    async fn answer(&self, method: &Method, asked: &Uri) -> Response<String> {
-        let query = asked.query().unwrap_or_default().to_owned();
-        let (status, kind, body) = match (method, asked.path()) {
+    async fn answer(&self, method: &Method, request: &Uri) -> Response<String> {
+        let query = request.query().unwrap_or_default().to_owned();
+        let (status, kind, body) = match (method, request.path()) {
             (&Method::GET | &Method::HEAD, "/metrics") => (StatusCode::OK, METRICS_CONTENT_TYPE, (self.0)(query).await),
             (_, "/metrics") => {
                 (StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only GET and HEAD are allowed\n".to_owned())

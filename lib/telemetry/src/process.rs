@@ -36,8 +36,7 @@ fn max_open_files() -> u64 {
 /// Programs start with a limit of 1,024, which is so low only for programs that use `select`. A server is expected to raise it
 /// itself (systemd.exec(5), `LimitNOFILE=`). A thousand hosts need a thousand sockets.
 pub fn raise_open_files_limit() {
-    let raised =
-        getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
+    let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, max)| setrlimit(Resource::RLIMIT_NOFILE, max, max));
     if let Err(error) = raised {
         tracing::warn!(%error, "cannot raise the limit of open files, which stays at {}", max_open_files());
     }
@@ -87,9 +86,9 @@ mod tests {
 
     #[test]
     fn open_file_limit_is_raised_to_maximum() {
-        let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-        setrlimit(Resource::RLIMIT_NOFILE, most / 2, most).unwrap();
+        let (_, max) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+        setrlimit(Resource::RLIMIT_NOFILE, max / 2, max).unwrap();
         raise_open_files_limit();
-        assert_eq!(max_open_files(), most);
+        assert_eq!(max_open_files(), max);
     }
 }

@@ -161,8 +161,8 @@ mod tests {
         if std::env::var_os(CHILD_ENV_VAR).is_some() {
             return run_as_child();
         }
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("notify");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
         let receive = || {
             let mut buffer = [0; 256];

@@ -180,12 +180,12 @@ impl Api {
         let word = v1::ToController { word: Some(v1::to_controller::Word::Hello(hello)) };
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
         sender.send(word).await.expect("the receiver exists");
-        let words = tokio_stream::wrappers::ReceiverStream::new(receiver);
-        let mut answers = AgentServiceClient::new(self.channel()).session(Request::new(words)).await?.into_inner();
+        let arguments = tokio_stream::wrappers::ReceiverStream::new(receiver);
+        let mut answers = AgentServiceClient::new(self.channel()).session(Request::new(arguments)).await?.into_inner();
         answers.message().await
     }
 
-    /// Watches a VM until `wanted` holds, which gets none if the VM does not exist; returns the VM and the time it
+    /// Watches a VM until `expected` holds, which gets none if the VM does not exist; returns the VM and the time it
     /// took.
     ///
     /// # Panics
@@ -194,23 +194,23 @@ impl Api {
         &self,
         name: &str,
         what: &str,
-        within: Duration,
-        wanted: impl Fn(Option<&v1::Vm>) -> bool,
+        timeout: Duration,
+        expected: impl Fn(Option<&v1::Vm>) -> bool,
     ) -> (Option<v1::Vm>, Duration) {
-        let began = Instant::now();
+        let started = Instant::now();
         let mut last = None;
         let watching = async {
             loop {
                 // A watch ends when its member stops; open it again.
-                let Err(status) = self.watch_vm_until(name, &wanted, &mut last).await else { return };
+                let Err(status) = self.watch_vm_until(name, &expected, &mut last).await else { return };
                 last.get_or_insert_with(|| Err(status.to_string()));
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        let in_time = tokio::time::timeout(within, watching).await.is_ok();
-        let limit = within.as_secs_f32();
+        let in_time = tokio::time::timeout(timeout, watching).await.is_ok();
+        let limit = timeout.as_secs_f32();
         assert!(in_time, "timed out after {limit} s waiting until VM {name} {what}; last state: {last:#?}");
-        (last.and_then(Result::ok).flatten(), began.elapsed())
+        (last.and_then(Result::ok).flatten(), started.elapsed())
     }
 
     /// Connects to the serial console of a VM and presses Enter from time to time, until the guest has written `text`;
@@ -218,12 +218,12 @@ impl Api {
     ///
     /// # Panics
     /// When the text does not appear in time.
-    pub async fn wait_for_console_text(&self, name: &str, text: &str, within: Duration) -> String {
-        let mut heard = String::new();
+    pub async fn wait_for_console_text(&self, name: &str, text: &str, timeout: Duration) -> String {
+        let mut received = String::new();
         let mut trouble = None;
         let listening = async {
             loop {
-                match self.read_console_until(name, text, &mut heard).await {
+                match self.read_console_until(name, text, &mut received).await {
                     Ok(()) => return,
                     // The VM is not running yet, or the connection was lost.
                     Err(status) => trouble = Some(status),
@@ -231,16 +231,16 @@ impl Api {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         };
-        let in_time = tokio::time::timeout(within, listening).await.is_ok();
-        let limit = within.as_secs_f32();
+        let in_time = tokio::time::timeout(timeout, listening).await.is_ok();
+        let limit = timeout.as_secs_f32();
         assert!(
             in_time,
-            "timed out after {limit} s waiting for {text:?} on the console of {name}; last error: {trouble:?}; output:\n{heard}"
+            "timed out after {limit} s waiting for {text:?} on the console of {name}; last error: {trouble:?}; output:\n{received}"
         );
-        heard
+        received
     }
 
-    async fn read_console_until(&self, name: &str, text: &str, heard: &mut String) -> Result<(), Status> {
+    async fn read_console_until(&self, name: &str, text: &str, received: &mut String) -> Result<(), Status> {
         let (typing, typed) = tokio::sync::mpsc::channel(8);
         let say = |input| v1::AttachInput { input: Some(input) };
         let start = v1::ConsoleStart::Now.into();
@@ -260,7 +260,7 @@ impl Api {
                 }
             };
             match output {
-                Some(v1::attach_output::Output::Data(data)) => heard.push_str(&String::from_utf8_lossy(&data)),
+                Some(v1::attach_output::Output::Data(data)) => received.push_str(&String::from_utf8_lossy(&data)),
                 Some(
                     v1::attach_output::Output::Opened(_)
                     | v1::attach_output::Output::Lost(_)
@@ -269,7 +269,7 @@ impl Api {
                 Some(v1::attach_output::Output::End(end)) => return Err(Status::unavailable(end.message)),
                 None => return Err(Status::unavailable("the console stream ended without a reason")),
             }
-            if heard.contains(text) {
+            if received.contains(text) {
                 return Ok(());
             }
         }
@@ -278,7 +278,7 @@ impl Api {
     async fn watch_vm_until(
         &self,
         name: &str,
-        wanted: &impl Fn(Option<&v1::Vm>) -> bool,
+        expected: &impl Fn(Option<&v1::Vm>) -> bool,
         last: &mut Option<Result<Option<v1::Vm>, String>>,
     ) -> Result<(), Status> {
         let request = v1::WatchVmsRequest {
@@ -287,17 +287,17 @@ impl Api {
             ..v1::WatchVmsRequest::default()
         };
         let mut events = VmServiceClient::new(self.channel()).watch_vms(request).await?.into_inner();
-        let mut seen = None;
+        let mut observed = None;
         let mut listed = false;
         loop {
             match events.message().await?.and_then(|event| event.event) {
-                Some(Event::Added(vm) | Event::Modified(vm)) => seen = Some(vm),
-                Some(Event::Deleted(_)) => seen = None,
+                Some(Event::Added(vm) | Event::Modified(vm)) => observed = Some(vm),
+                Some(Event::Deleted(_)) => observed = None,
                 Some(Event::Bookmark(mark)) => listed |= mark.initial_list_done,
                 None => return Err(Status::unavailable("the watch ended")),
             }
-            *last = Some(Ok(seen.clone()));
-            if listed && wanted(seen.as_ref()) {
+            *last = Some(Ok(observed.clone()));
+            if listed && expected(observed.as_ref()) {
                 return Ok(());
             }
         }
@@ -307,11 +307,11 @@ impl Api {
     ///
     /// # Panics
     /// When the time is over.
-    pub async fn wait_for_phase(&self, name: &str, phase: v1::VmPhase, within: Duration) -> (v1::Vm, Duration) {
+    pub async fn wait_for_phase(&self, name: &str, phase: v1::VmPhase, timeout: Duration) -> (v1::Vm, Duration) {
         let is = |vm: Option<&v1::Vm>| {
             vm.and_then(|vm| vm.status.as_ref()).is_some_and(|status| status.phase == i32::from(phase))
         };
-        let (vm, took) = self.wait_for_vm(name, &format!("is {}", phase.as_str_name()), within, is).await;
+        let (vm, took) = self.wait_for_vm(name, &format!("is {}", phase.as_str_name()), timeout, is).await;
         (vm.expect("a VM with a phase exists"), took)
     }
 }

@@ -36,28 +36,28 @@ impl Cli {
     ///
     /// # Panics
     /// When it does not end.
-    pub async fn run(&self, words: &[&str]) -> CommandOutput {
-        wait_for_exit(self.command(words), format!("berth {}", words.join(" "))).await
+    pub async fn run(&self, arguments: &[&str]) -> CommandOutput {
+        wait_for_exit(self.command(arguments), format!("berth {}", arguments.join(" "))).await
     }
 
     /// Starts a command with piped standard input and output; it is killed when the value is dropped.
     ///
     /// # Panics
     /// When it cannot be started.
-    pub fn start(&self, words: &[&str]) -> Child {
-        let mut command = self.command(words);
+    pub fn start(&self, arguments: &[&str]) -> Child {
+        let mut command = self.command(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        command.spawn().unwrap_or_else(|error| panic!("cannot start berth {words:?}: {error}"))
+        command.spawn().unwrap_or_else(|error| panic!("cannot start berth {arguments:?}: {error}"))
     }
 
     /// Starts a command with piped standard output and standard error, and without input.
     ///
     /// # Panics
     /// When it cannot be started.
-    pub fn start_with_stderr(&self, words: &[&str]) -> Child {
-        let mut command = self.command(words);
+    pub fn start_with_stderr(&self, arguments: &[&str]) -> Child {
+        let mut command = self.command(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-        command.spawn().unwrap_or_else(|error| panic!("cannot start berth {words:?}: {error}"))
+        command.spawn().unwrap_or_else(|error| panic!("cannot start berth {arguments:?}: {error}"))
     }
 
     /// Runs a script in which `berth` can be called, in this directory. The shell reads the script from standard input,
@@ -82,19 +82,19 @@ impl Cli {
     ///
     /// # Panics
     /// When it fails.
-    pub async fn run_bytes(&self, words: &[&str]) -> Vec<u8> {
-        let output = self.command(words).stdin(Stdio::null()).kill_on_drop(true).output();
+    pub async fn run_bytes(&self, arguments: &[&str]) -> Vec<u8> {
+        let output = self.command(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
         let output = tokio::time::timeout(COMMAND_TIMEOUT, output)
             .await
             .expect("the command ends in time")
             .expect("the command can be started");
-        assert!(output.status.success(), "berth {words:?}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "berth {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         output.stdout
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(words).env_clear().env("BERTH_CONFIG", &self.config).env("HOME", "/nonexistent");
+        command.args(arguments).env_clear().env("BERTH_CONFIG", &self.config).env("HOME", "/nonexistent");
         command
     }
 
@@ -102,20 +102,20 @@ impl Cli {
     ///
     /// # Panics
     /// When it fails.
-    pub async fn run_ok(&self, words: &[&str]) -> String {
-        let said = self.run(words).await;
-        assert_eq!(said.exit, Some(0), "{said:#?}");
-        said.out
+    pub async fn run_ok(&self, arguments: &[&str]) -> String {
+        let output = self.run(arguments).await;
+        assert_eq!(output.exit, Some(0), "{output:#?}");
+        output.out
     }
 
     /// Runs a command that must succeed, and parses its JSON output.
     ///
     /// # Panics
     /// When it fails or does not print JSON.
-    pub async fn run_json(&self, words: &[&str]) -> Value {
-        let out = self.run_ok(&[words, &["--output", "json"]].concat()).await;
+    pub async fn run_json(&self, arguments: &[&str]) -> Value {
+        let out = self.run_ok(&[arguments, &["--output", "json"]].concat()).await;
         serde_json::from_str(&out)
-            .unwrap_or_else(|error| panic!("`berth {words:?}` did not print JSON: {error}\n{out}"))
+            .unwrap_or_else(|error| panic!("`berth {arguments:?}` did not print JSON: {error}\n{out}"))
     }
 }
 
@@ -123,24 +123,24 @@ impl Cli {
 ///
 /// # Panics
 /// When it does not end.
-pub async fn run_controller(words: &[&str]) -> CommandOutput {
+pub async fn run_controller(arguments: &[&str]) -> CommandOutput {
     let mut command = Command::new(machine::program_path("berth-controller"));
-    command.args(words).env_clear();
-    wait_for_exit(command, format!("berth-controller {}", words.join(" "))).await
+    command.args(arguments).env_clear();
+    wait_for_exit(command, format!("berth-controller {}", arguments.join(" "))).await
 }
 
 /// Runs `berth-hostd` with these arguments.
 ///
 /// # Panics
 /// When it does not end.
-pub async fn run_hostd(words: &[&str]) -> CommandOutput {
+pub async fn run_hostd(arguments: &[&str]) -> CommandOutput {
     let mut command = Command::new(machine::program_path("berth-hostd"));
-    command.args(words).env_clear();
-    wait_for_exit(command, format!("berth-hostd {}", words.join(" "))).await
+    command.args(arguments).env_clear();
+    wait_for_exit(command, format!("berth-hostd {}", arguments.join(" "))).await
 }
 
-async fn wait_for_exit(mut command: Command, words: String) -> CommandOutput {
-    collect_output(command.stdin(Stdio::null()).kill_on_drop(true).output(), words).await
+async fn wait_for_exit(mut command: Command, arguments: String) -> CommandOutput {
+    collect_output(command.stdin(Stdio::null()).kill_on_drop(true).output(), arguments).await
 }
 
 async fn collect_output(running: impl Future<Output = io::Result<Output>>, words: String) -> CommandOutput {

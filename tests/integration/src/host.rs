@@ -25,17 +25,17 @@ impl<'a> Host<'a> {
     }
 
     /// Runs virsh on this host.
-    pub fn try_virsh(&self, words: &[&str]) -> Result<String, String> {
-        let words = [&["virsh", "--quiet", "--connect", "qemu:///system"], words].concat();
-        self.lab.exec_in(self.name, &words).map_err(|error| error.to_string())
+    pub fn try_virsh(&self, arguments: &[&str]) -> Result<String, String> {
+        let arguments = [&["virsh", "--quiet", "--connect", "qemu:///system"], arguments].concat();
+        self.lab.exec_in(self.name, &arguments).map_err(|error| error.to_string())
     }
 
     /// Runs virsh on this host and returns its output.
     ///
     /// # Panics
     /// When it fails.
-    pub fn virsh(&self, words: &[&str]) -> String {
-        self.try_virsh(words).unwrap_or_else(|error| panic!("{}: virsh {words:?}: {error}", self.name))
+    pub fn virsh(&self, arguments: &[&str]) -> String {
+        self.try_virsh(arguments).unwrap_or_else(|error| panic!("{}: virsh {arguments:?}: {error}", self.name))
     }
 
     /// Sorted names of all domains, running or not.
@@ -52,10 +52,10 @@ impl<'a> Host<'a> {
     /// When the command fails.
     pub fn qmp(&self, domain: &str, command: &str, arguments: &Value) -> Value {
         let command = serde_json::json!({ "execute": command, "arguments": arguments }).to_string();
-        let said = self.virsh(&["qemu-monitor-command", domain, &command]);
-        let said: Value =
-            serde_json::from_str(&said).unwrap_or_else(|error| panic!("unexpected QMP response {said}: {error}"));
-        said["return"].clone()
+        let output = self.virsh(&["qemu-monitor-command", domain, &command]);
+        let output: Value =
+            serde_json::from_str(&output).unwrap_or_else(|error| panic!("unexpected QMP response {output}: {error}"));
+        output["return"].clone()
     }
 
     /// The domain of this name, if its QEMU process is running.
@@ -102,8 +102,8 @@ impl<'a> Host<'a> {
     pub fn files_of(&self, vm: &str) -> Vec<PathBuf> {
         let mut found = Vec::new();
         let mut folders = vec![self.path("volumes"), self.path("run/berth")];
-        while let Some(folder) = folders.pop() {
-            for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+        while let Some(dir) = folders.pop() {
+            for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
                 let path = entry.path();
                 if path.file_name().is_some_and(|name| name.to_string_lossy().contains(vm)) {
                     found.push(path);

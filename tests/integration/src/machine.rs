@@ -25,10 +25,10 @@ pub struct GuestImage {
 /// If the path of this program is unknown.
 pub fn program_dir() -> PathBuf {
     let own = std::env::current_exe().expect("the path of this program is known");
-    let folder = own.parent().expect("a program is in a directory");
-    let is_of_tests = folder.file_name().is_some_and(|name| name == "deps");
-    let folder = if is_of_tests { folder.parent() } else { Some(folder) };
-    folder.expect("cargo puts tests into a subdirectory of the programs' directory").to_owned()
+    let dir = own.parent().expect("a program is in a directory");
+    let is_of_tests = dir.file_name().is_some_and(|name| name == "deps");
+    let dir = if is_of_tests { dir.parent() } else { Some(dir) };
+    dir.expect("cargo puts tests into a subdirectory of the programs' directory").to_owned()
 }
 
 /// Path of a program of Berth.
@@ -75,9 +75,9 @@ pub fn image(name: &str) -> GuestImage {
         "this test boots a guest: use the idle guest, or add the test to the group `guests` in .config/nextest.toml"
     );
     let variable = format!("BERTH_IMAGE_{}", name.to_uppercase().replace('-', "_"));
-    let said = std::env::var(&variable).unwrap_or_else(|_| build_image(name));
-    serde_json::from_str(said.trim())
-        .unwrap_or_else(|error| panic!("{variable} is not the output of `./x image {name} --json`: {error}\n{said}"))
+    let output = std::env::var(&variable).unwrap_or_else(|_| build_image(name));
+    serde_json::from_str(output.trim())
+        .unwrap_or_else(|error| panic!("{variable} is not the output of `./x image {name} --json`: {error}\n{output}"))
 }
 
 fn build_image(name: &str) -> String {
@@ -90,8 +90,8 @@ fn build_image(name: &str) -> String {
 /// # Panics
 /// When they cannot be downloaded.
 pub(crate) fn identity_provider_dir() -> PathBuf {
-    let said = std::env::var("BERTH_PROVIDER").unwrap_or_else(|_| run_x_command(&["provider"]));
-    PathBuf::from(said.trim())
+    let output = std::env::var("BERTH_PROVIDER").unwrap_or_else(|_| run_x_command(&["provider"]));
+    PathBuf::from(output.trim())
 }
 
 /// The kubectl to test with: `./x test` passes it in an environment variable, otherwise `./x kubectl` finds or unpacks it.
@@ -99,8 +99,8 @@ pub(crate) fn identity_provider_dir() -> PathBuf {
 /// # Panics
 /// When it cannot be downloaded.
 pub fn kubectl_path() -> PathBuf {
-    let said = std::env::var("BERTH_KUBECTL").unwrap_or_else(|_| run_x_command(&["kubectl"]));
-    PathBuf::from(said.trim())
+    let output = std::env::var("BERTH_KUBECTL").unwrap_or_else(|_| run_x_command(&["kubectl"]));
+    PathBuf::from(output.trim())
 }
 
 /// The directory with the programs of a release: `./x test` and `./x soak release` pass it in an environment variable,
@@ -109,8 +109,8 @@ pub fn kubectl_path() -> PathBuf {
 /// # Panics
 /// When they cannot be built.
 pub fn released_program_dir() -> PathBuf {
-    let said = std::env::var("BERTH_RELEASED").unwrap_or_else(|_| run_x_command(&["released"]));
-    PathBuf::from(said.trim())
+    let output = std::env::var("BERTH_RELEASED").unwrap_or_else(|_| run_x_command(&["released"]));
+    PathBuf::from(output.trim())
 }
 
 /// The root of the checkout.
@@ -134,14 +134,14 @@ pub fn packages() -> Vec<PathBuf> {
 }
 
 /// Runs `./x` and returns its output.
-fn run_x_command(words: &[&str]) -> String {
+fn run_x_command(arguments: &[&str]) -> String {
     let root = checkout();
-    let output = Command::new(root.join("x")).args(words).current_dir(&root).output();
+    let output = Command::new(root.join("x")).args(arguments).current_dir(&root).output();
     let output = output.unwrap_or_else(|error| panic!("cannot run ./x: {error}"));
     assert!(
         output.status.success(),
         "`./x {}` failed; run it manually to see why:\n{}",
-        words.join(" "),
+        arguments.join(" "),
         String::from_utf8_lossy(&output.stderr)
     );
     String::from_utf8_lossy(&output.stdout).into_owned()

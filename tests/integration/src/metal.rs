@@ -65,9 +65,9 @@ pub fn boot_machine_unless_inside(test: &str) -> bool {
     let last = print_output(&mut machine, "metal");
     // A reset ends QEMU successfully, a timeout does not.
     let ended = machine.wait().expect("QEMU ends");
-    let held = last == PASSED_LINE || last == AWAITING_RESET_LINE && ended.success();
+    let has_passed = last == PASSED_LINE || last == AWAITING_RESET_LINE && ended.success();
     let console = fs::read(scratch.path().join("console")).unwrap_or_default();
-    assert!(held, "the test failed inside the machine; kernel messages:\n{}", String::from_utf8_lossy(&console));
+    assert!(has_passed, "the test failed inside the machine; kernel messages:\n{}", String::from_utf8_lossy(&console));
     false
 }
 
@@ -111,13 +111,13 @@ fn prepare_shared_dir(given: &Path, test: &str) {
 }
 
 /// Starts the machine in a directory, and shares its subdirectory `given`.
-fn start_machine(folder: &Path) -> Child {
-    let nvme = fs::File::create(folder.join("nvme")).expect("a new directory is writable");
+fn start_machine(dir: &Path) -> Child {
+    let nvme = fs::File::create(dir.join("nvme")).expect("a new directory is writable");
     nvme.set_len(1 << 20).expect("sparse files are supported");
     let root = format!("if=none,id=root,file={},snapshot=on,cache=unsafe", machine::image("metal").path.display());
     let mut qemu = Command::new("timeout");
     qemu.args(["--foreground", MACHINE_TIMEOUT_SECONDS, "qemu-system-x86_64"])
         .args(QEMU_ARGS.split_whitespace())
         .args(["-drive", &root]);
-    qemu.current_dir(folder).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("QEMU is installed")
+    qemu.current_dir(dir).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("QEMU is installed")
 }

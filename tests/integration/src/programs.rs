@@ -55,9 +55,9 @@ impl Programs {
         Binaries::in_dir(self.links.path())
     }
 
-    fn link_to(&self, folder: &Path) {
+    fn link_to(&self, dir: &Path) {
         for name in ["berth-controller", "berth-hostd"] {
-            let (program, link) = (folder.join(name), self.links.path().join(name));
+            let (program, link) = (dir.join(name), self.links.path().join(name));
             assert!(program.is_file(), "{} is missing", program.display());
             let new = self.links.path().join("new");
             symlink(program, &new).and_then(|()| std::fs::rename(&new, &link)).expect("the directory is writable");

@@ -163,15 +163,15 @@ impl IdentityProvider {
 
 /// One of its programs, started with its own dynamic loader and libraries.
 fn provider_command(files: &Path, name: &str) -> Command {
-    let libraries = ["lib", "usr/lib"].map(|folder| files.join(folder).join("x86_64-linux-gnu"));
+    let libraries = ["lib", "usr/lib"].map(|dir| files.join(dir).join("x86_64-linux-gnu"));
     let mut command = Command::new(libraries[0].join("ld-linux-x86-64.so.2"));
     command.env_clear().arg("--library-path").arg(std::env::join_paths(&libraries).expect("no colon in the path"));
     command.arg(files.join("usr/bin").join(name));
     command
 }
 
-fn configuration(files: &Path, folder: &Path, address: &str, port: u16, url: &str) -> String {
-    let (modules, folder) = (files.join("usr/lib/glewlwyd"), folder.display());
+fn configuration(files: &Path, dir: &Path, address: &str, port: u16, url: &str) -> String {
+    let (modules, dir) = (files.join("usr/lib/glewlwyd"), dir.display());
     let modules = modules.display();
     format!(
         r#"port = {port}
@@ -181,7 +181,7 @@ login_url = "login.html"
 api_prefix = "api"
 log_mode = "file"
 log_level = "INFO"
-log_file = "{folder}/glewlwyd.log"
+log_file = "{dir}/glewlwyd.log"
 cookie_secure = 1
 session_key = "SESSION"
 admin_scope = "g_admin"
@@ -191,11 +191,11 @@ client_module_path = "{modules}/client"
 user_auth_scheme_module_path = "{modules}/scheme"
 plugin_module_path = "{modules}/plugin"
 use_secure_connection = true
-secure_connection_key_file = "{folder}/key.pem"
-secure_connection_pem_file = "{folder}/cert.pem"
-secure_connection_ca_file = "{folder}/ca.pem"
+secure_connection_key_file = "{dir}/key.pem"
+secure_connection_pem_file = "{dir}/cert.pem"
+secure_connection_ca_file = "{dir}/ca.pem"
 hash_algorithm = "SHA512"
-database = {{ type = "sqlite3"; path = "{folder}/glewlwyd.db"; }};
+database = {{ type = "sqlite3"; path = "{dir}/glewlwyd.db"; }};
 "#
     )
 }

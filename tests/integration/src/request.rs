@@ -106,8 +106,8 @@ pub fn stop_vm(name: &str) -> v1::StopVmRequest {
 ///
 /// # Panics
 /// When no member answers in time.
-pub async fn retry_on_members<C: ApiRequest>(apis: &[Api], within: Duration, request: C) -> Result<C::Answer, Status> {
-    let began = Instant::now();
+pub async fn retry_on_members<C: ApiRequest>(apis: &[Api], timeout: Duration, request: C) -> Result<C::Answer, Status> {
+    let started = Instant::now();
     let mut turns = apis.iter().cycle();
     loop {
         let api = turns.next().expect("at least one member is asked");
@@ -115,9 +115,9 @@ pub async fn retry_on_members<C: ApiRequest>(apis: &[Api], within: Duration, req
         match &answer {
             Err(status) if is_retryable(status) => {
                 assert!(
-                    began.elapsed() < within,
+                    started.elapsed() < timeout,
                     "no member executed the change within {} s: {status}",
-                    within.as_secs_f32()
+                    timeout.as_secs_f32()
                 );
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }

@@ -13,8 +13,8 @@ pub async fn scrape(role: Role, address: &str, credentials: &Credentials) -> Str
     let config = credentials.client_config(ExpectedPeer::any(role));
     let connected = berth_pki::connect(address, config, Duration::from_secs(3)).await;
     let mut stream = connected.unwrap_or_else(|error| panic!("cannot connect to {address} as a scraper: {error}"));
-    let question = b"GET /metrics HTTP/1.1\r\nHost: metrics\r\nConnection: close\r\n\r\n";
-    stream.write_all(question).await.expect("the connection is open");
+    let query = b"GET /metrics HTTP/1.1\r\nHost: metrics\r\nConnection: close\r\n\r\n";
+    stream.write_all(query).await.expect("the connection is open");
     let mut answer = Vec::new();
     // The server may close the connection without a TLS close_notify.
     let _ = stream.read_to_end(&mut answer).await;

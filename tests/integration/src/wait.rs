@@ -10,19 +10,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// When the time is over, with the last error.
 pub async fn wait_until<T>(
     what: &str,
-    within: Duration,
+    timeout: Duration,
     mut look: impl AsyncFnMut() -> Result<T, String>,
 ) -> (T, Duration) {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let instead = match look().await {
-            Ok(seen) => return (seen, began.elapsed()),
+            Ok(observed) => return (observed, started.elapsed()),
             Err(instead) => instead,
         };
         assert!(
-            began.elapsed() < within,
+            started.elapsed() < timeout,
             "timed out after {} s waiting until {what}; last state: {instead}",
-            within.as_secs_f32()
+            timeout.as_secs_f32()
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }

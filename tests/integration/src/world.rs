@@ -69,16 +69,16 @@ impl World {
     }
 
     async fn up_configured(binaries: Binaries, configure: impl FnOnce(&mut Options)) -> Self {
-        let folder = tempfile::Builder::new().prefix("berth-it-").tempdir_in("/var/tmp");
-        let folder = folder.expect("/var/tmp is writable");
-        let mut options = Options::new(folder.path().join("lab"), binaries);
+        let dir = tempfile::Builder::new().prefix("berth-it-").tempdir_in("/var/tmp");
+        let dir = dir.expect("/var/tmp is writable");
+        let mut options = Options::new(dir.path().join("lab"), binaries);
         configure(&mut options);
-        let began = Instant::now();
+        let started = Instant::now();
         let lab = Lab::up(&options).unwrap_or_else(|error| panic!("cannot start the lab: {error}"));
         let operator = Credentials::load(&lab.state_dir().join("clients/admin")).expect("the operator's certificate");
-        let world = Self { lab, operator, directory: Some(folder) };
+        let world = Self { lab, operator, directory: Some(dir) };
         world.wait_for_leader().await;
-        print_duration("cluster started", began.elapsed());
+        print_duration("cluster started", started.elapsed());
         world
     }
 
@@ -87,13 +87,13 @@ impl World {
     /// # Panics
     /// When this machine cannot run a lab.
     pub fn up_empty_machines(count: u8) -> Self {
-        let folder = tempfile::Builder::new().prefix("berth-it-").tempdir_in("/var/tmp");
-        let folder = folder.expect("/var/tmp is writable");
-        let mut options = Options::new(folder.path().join("lab"), machine::binaries(0));
+        let dir = tempfile::Builder::new().prefix("berth-it-").tempdir_in("/var/tmp");
+        let dir = dir.expect("/var/tmp is writable");
+        let mut options = Options::new(dir.path().join("lab"), machine::binaries(0));
         (options.controllers, options.empty_controllers, options.hosts) = (0, count, 0);
         let lab = Lab::up(&options).unwrap_or_else(|error| panic!("cannot start the lab: {error}"));
         let operator = Credentials::load(&lab.state_dir().join("clients/admin")).expect("the operator's certificate");
-        Self { lab, operator, directory: Some(folder) }
+        Self { lab, operator, directory: Some(dir) }
     }
 
     /// The lab, with the processes and files of the cluster.
@@ -236,7 +236,7 @@ impl World {
     /// # Panics
     /// When a host does not verify it in time.
     pub async fn add_image(&self, image: &GuestImage) {
-        let began = Instant::now();
+        let started = Instant::now();
         // A daemon scans its images when it starts, and then only every ten seconds.
         for host in self.hosts() {
             self.stop(&host);
@@ -250,7 +250,7 @@ impl World {
         for host in self.hosts() {
             self.wait_for_verified_image(&host, &digest).await;
         }
-        print_duration("image copied to and verified by every host", began.elapsed());
+        print_duration("image copied to and verified by every host", started.elapsed());
     }
 
     /// Waits until a host has verified an image.
@@ -411,8 +411,8 @@ impl Drop for World {
             }
         }
         // The lab, which is removed next, keeps the logs.
-        if let Some(folder) = self.directory.take() {
-            eprintln!("---- complete logs are in {}", folder.keep().join("lab/logs").display());
+        if let Some(dir) = self.directory.take() {
+            eprintln!("---- complete logs are in {}", dir.keep().join("lab/logs").display());
         }
     }
 }

@@ -97,10 +97,10 @@ fn first_cluster() -> Vec<String> {
     let commands = documented_commands("install.md", "The first cluster");
     assert_eq!(commands.len(), 5, "{commands:?}");
     let run = |command: &String| {
-        let words = command
+        let arguments = command
             .split(' ')
             .map(|word| if word.starts_with("berth.") { "$(grep -o 'berth\\.host[^ ]*' output)" } else { word });
-        let command_line = words.collect::<Vec<_>>().join(" ");
+        let command_line = arguments.collect::<Vec<_>>().join(" ");
         format!("echo $SECONDS s: '{command}'\n{command_line} | tee next-output\nmv next-output output\n")
     };
     commands.iter().map(run).collect()

@@ -31,15 +31,15 @@ async fn pci_devices_are_passed_through_and_returned() {
     run(&["mkswap", "/dev/nvme0n1"]);
     run(&["swapon", "/dev/nvme0n1"]);
     world.add_image(&image("probe")).await;
-    let why = unusable_devices_message(&cli.run_json(&["host", "show", "h1"]).await);
-    assert!(why.contains("is used by this host: its disk nvme0n1"), "{why}");
+    let reason = unusable_devices_message(&cli.run_json(&["host", "show", "h1"]).await);
+    assert!(reason.contains("is used by this host: its disk nvme0n1"), "{reason}");
     run(&["swapoff", "/dev/nvme0n1"]);
     world.stop("h1");
     world.start("h1");
-    let began = Instant::now();
+    let started = Instant::now();
     wait_until("the disk is available for VMs", STEP_TIMEOUT, async || {
-        let why = unusable_devices_message(&cli.run_json(&["host", "show", "h1"]).await);
-        if why.contains("is used by this host") { Err(why) } else { Ok(()) }
+        let reason = unusable_devices_message(&cli.run_json(&["host", "show", "h1"]).await);
+        if reason.contains("is used by this host") { Err(reason) } else { Ok(()) }
     })
     .await;
 
@@ -52,11 +52,11 @@ async fn pci_devices_are_passed_through_and_returned() {
     let of = |kind: &str| devices.iter().filter(|device| device["kind"] == kind).count();
     assert_eq!((devices.len(), DEVICE_KINDS.map(of)), (3, [2, 1]), "{shown:#}");
     assert!(devices.iter().all(|device| device["node"] == 1 && device["iommuGroup"].is_u64()), "{shown:#}");
-    let why = unusable_devices_message(&shown);
-    assert!(why.contains(&format!("{} is in no IOMMU group", at::NIC_WITHOUT_IOMMU)), "{why}");
+    let reason = unusable_devices_message(&shown);
+    assert!(reason.contains(&format!("{} is in no IOMMU group", at::NIC_WITHOUT_IOMMU)), "{reason}");
     assert!(
-        at::CHIPSET_PCI_ADDRESSES.iter().all(|device| why.contains(&format!("{device} shares its IOMMU group"))),
-        "{why}"
+        at::CHIPSET_PCI_ADDRESSES.iter().all(|device| reason.contains(&format!("{device} shares its IOMMU group"))),
+        "{reason}"
     );
 
     // A VM gets a virtual function and the disk, and memory of their NUMA node.
@@ -99,7 +99,7 @@ async fn pci_devices_are_passed_through_and_returned() {
 
     // The watchdog did not reset the machine although the test took longer than its timeout. It is disarmed when the
     // daemon stops normally, and resets the machine when the daemon is killed.
-    assert!(began.elapsed() > WATCHDOG_TIMEOUT, "the test was faster than the timeout of the watchdog");
+    assert!(started.elapsed() > WATCHDOG_TIMEOUT, "the test was faster than the timeout of the watchdog");
     assert_eq!(watchdog_state(), "active");
     world.stop("h1");
     assert_eq!(watchdog_state(), "inactive");
@@ -131,26 +131,26 @@ fn condition<'a>(host: &'a Value, kind: &str) -> &'a Value {
     conditions.iter().find(|condition| condition["type"] == kind).unwrap()
 }
 
-fn run(words: &[&str]) {
-    let status = Command::new(words[0]).args(&words[1..]).status().unwrap();
-    assert!(status.success(), "{words:?}: {status}");
+fn run(arguments: &[&str]) {
+    let status = Command::new(arguments[0]).args(&arguments[1..]).status().unwrap();
+    assert!(status.success(), "{arguments:?}: {status}");
 }
 
 /// A VM with one device of each kind. Its guest prints its PCI devices and ignores the power button.
 fn vm_with_devices(name: &str, kinds: &[&str]) -> v1::CreateVmRequest {
-    let mut asked = request::create_vm(name);
-    let spec = asked.spec.as_mut().unwrap();
+    let mut request = request::create_vm(name);
+    let spec = request.spec.as_mut().unwrap();
     "probe".clone_into(&mut spec.image);
     spec.grace_ms = Some(1000);
     spec.devices = kinds.iter().map(|kind| v1::DeviceDemand { kind: (*kind).to_owned(), count: 1 }).collect();
-    asked
+    request
 }
 
 /// Creates two virtual functions without a driver.
 fn create_virtual_functions() {
-    let card = Path::new("/sys/bus/pci/devices").join(at::NIC_PCI_ADDRESS);
-    fs::write(card.join("sriov_drivers_autoprobe"), "0").unwrap();
-    fs::write(card.join("sriov_numvfs"), "2").unwrap();
+    let nic = Path::new("/sys/bus/pci/devices").join(at::NIC_PCI_ADDRESS);
+    fs::write(nic.join("sriov_drivers_autoprobe"), "0").unwrap();
+    fs::write(nic.join("sriov_numvfs"), "2").unwrap();
 }
 
 /// Configures the lab's host to use the whole machine, with PCI devices for VMs and a watchdog, from its next start.
@@ -166,8 +166,8 @@ fn configure_host_devices(world: &World) {
 /// Driver of each device; empty if it has none.
 fn drivers(devices: &[Value]) -> Vec<String> {
     let driver = |device: &Value| {
-        let folder = Path::new("/sys/bus/pci/devices").join(device["address"].as_str().unwrap());
-        let driver = fs::read_link(folder.join("driver")).unwrap_or_default();
+        let dir = Path::new("/sys/bus/pci/devices").join(device["address"].as_str().unwrap());
+        let driver = fs::read_link(dir.join("driver")).unwrap_or_default();
         driver.file_name().unwrap_or_default().to_string_lossy().into_owned()
     };
     devices.iter().map(driver).collect()

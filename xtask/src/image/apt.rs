@@ -45,10 +45,10 @@ impl Archive {
             .output()
             .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
             .unwrap_or_default();
-        let wanted = sources(release, &targets);
+        let expected = sources(release, &targets);
         let list = archive.sources_list();
-        if fs::read_to_string(&list).ok().as_deref() != Some(&wanted) {
-            fs::write(&list, wanted)?;
+        if fs::read_to_string(&list).ok().as_deref() != Some(&expected) {
+            fs::write(&list, expected)?;
             // The lists belong to other sources: update them.
             let _ = fs::remove_file(archive.stamp());
         }
@@ -69,18 +69,18 @@ impl Archive {
         self.folder.join("resolved")
     }
 
-    /// Updates the lists if they are missing or old, or if `asked` is true.
+    /// Updates the lists if they are missing or old, or if `request` is true.
     ///
     /// # Errors
     /// When there are no lists and the mirror cannot be reached.
-    pub(crate) fn refresh(&self, asked: bool) -> Result<()> {
+    pub(crate) fn refresh(&self, request: bool) -> Result<()> {
         // Two simultaneous updates delete each other's lists, and both report success.
         let _lock = super::lock(&self.folder.join("lock"), "package lists")?;
         let age = fs::metadata(self.stamp())
             .and_then(|stamp| stamp.modified())
             .ok()
             .map(|updated| SystemTime::now().duration_since(updated).unwrap_or_default());
-        if !asked && age.is_some_and(|age| age < LISTS_LAST) {
+        if !request && age.is_some_and(|age| age < LISTS_LAST) {
             return Ok(());
         }
         eprintln!("image: updating Debian's package lists");
@@ -88,7 +88,7 @@ impl Archive {
         let _ = fs::remove_dir_all(self.resolved());
         match checkout::output(self.apt("apt-get").args(["-q", "-o", "APT::Update::Error-Mode=any", "update"])) {
             Ok(_) => Ok(fs::write(self.stamp(), "")?),
-            Err(error) if age.is_some() && !asked => {
+            Err(error) if age.is_some() && !request => {
                 eprintln!(
                     "image: cannot update the package lists; using those of {} days ago: {error:#}",
                     age.unwrap_or_default().as_secs() / 86400
@@ -104,9 +104,9 @@ impl Archive {
     /// # Errors
     /// When a package does not exist in this release.
     pub(crate) fn resolve(&self, kernel: Option<&str>, packages: &[String], install: bool) -> Result<Vec<String>> {
-        let question =
+        let query =
             format!("{}+{}{}", kernel.unwrap_or_default(), packages.join("+"), if install { "+install" } else { "" });
-        self.remembered(&question, || self.ask(kernel, packages, install))
+        self.remembered(&query, || self.ask(kernel, packages, install))
     }
 
     /// These packages and all their dependencies, as if nothing were installed; same format as [`Self::resolve`].
@@ -123,30 +123,30 @@ impl Archive {
     }
 
     fn ask(&self, kernel: Option<&str>, packages: &[String], install: bool) -> Result<Vec<String>> {
-        let mut wanted: Vec<String> = packages.to_vec();
+        let mut expected: Vec<String> = packages.to_vec();
         if let Some(meta) = kernel {
             let text = checkout::output(self.apt("apt-cache").args(["depends", "--important", meta]))?;
             let versioned =
                 kernel_package(&text).with_context(|| format!("{meta} depends on no linux-image package"))?;
-            wanted.push(versioned);
+            expected.push(versioned);
         }
         if install {
             let text = checkout::output(
                 self.apt("apt-get")
                     .args(["-s", "-q", "--no-install-recommends", "install", "?essential"])
                     .args(kernel)
-                    .args(&wanted),
+                    .args(&expected),
             )?;
             Ok(installs(&text))
         } else {
-            let text = checkout::output(self.apt("apt-cache").args(["--no-all-versions", "show"]).args(&wanted))?;
+            let text = checkout::output(self.apt("apt-cache").args(["--no-all-versions", "show"]).args(&expected))?;
             Ok(stanzas(&text))
         }
     }
 
     /// Returns the cached result of this query, or runs it and stores the result.
-    fn remembered(&self, question: &str, ask: impl FnOnce() -> Result<Vec<String>>) -> Result<Vec<String>> {
-        let answer = self.resolved().join(&super::hex(&Sha256::digest(question.as_bytes()))[..16]);
+    fn remembered(&self, query: &str, ask: impl FnOnce() -> Result<Vec<String>>) -> Result<Vec<String>> {
+        let answer = self.resolved().join(&super::hex(&Sha256::digest(query.as_bytes()))[..16]);
         if let Ok(text) = fs::read_to_string(&answer) {
             return Ok(text.lines().map(str::to_owned).collect());
         }
@@ -154,7 +154,7 @@ impl Archive {
         resolved.sort();
         resolved.dedup();
         if resolved.is_empty() {
-            bail!("apt finds no version of {question}");
+            bail!("apt finds no version of {query}");
         }
         fs::create_dir_all(self.resolved())?;
         // Written atomically, because another recipe of the same release may read it.
@@ -168,9 +168,9 @@ impl Archive {
     ///
     /// # Errors
     /// When the mirror no longer has one of them.
-    pub(crate) fn download(&self, packages: &[String], folder: &Path) -> Result<()> {
+    pub(crate) fn download(&self, packages: &[String], dir: &Path) -> Result<()> {
         let exact: Vec<String> = packages.iter().map(|package| package.replacen(' ', "=", 1)).collect();
-        checkout::output(self.apt("apt-get").args(["-q", "download"]).args(exact).current_dir(folder)).map_err(
+        checkout::output(self.apt("apt-get").args(["-q", "download"]).args(exact).current_dir(dir)).map_err(
             |error| {
                 // Mirrors remove superseded versions, so the next run must update the lists.
                 let _ = fs::remove_file(self.stamp());
@@ -198,17 +198,17 @@ impl Archive {
 
     fn apt(&self, program: &str) -> Command {
         let mut command = Command::new(program);
-        let folder = self.folder.display();
+        let dir = self.folder.display();
         for option in [
-            format!("Dir::Etc::SourceList={folder}/sources.list"),
+            format!("Dir::Etc::SourceList={dir}/sources.list"),
             "Dir::Etc::SourceParts=/dev/null".to_owned(),
             "Dir::Etc::Preferences=/dev/null".to_owned(),
             "Dir::Etc::PreferencesParts=/dev/null".to_owned(),
-            format!("Dir::State={folder}"),
-            format!("Dir::State::Lists={folder}/lists"),
-            format!("Dir::State::Status={folder}/status"),
-            format!("Dir::Cache={folder}"),
-            format!("Dir::Cache::Archives={folder}/archives"),
+            format!("Dir::State={dir}"),
+            format!("Dir::State::Lists={dir}/lists"),
+            format!("Dir::State::Status={dir}/status"),
+            format!("Dir::Cache={dir}"),
+            format!("Dir::Cache::Archives={dir}/archives"),
             "APT::Architecture=amd64".to_owned(),
             "APT::Architectures::=amd64".to_owned(),
             "APT::Default-Release=".to_owned(),
@@ -229,8 +229,8 @@ fn sources(release: &str, targets: &str) -> String {
     let suites = [release.to_owned(), format!("{release}-updates"), format!("{release}-security")];
     let mut lines: Vec<String> = Vec::new();
     for target in targets.lines() {
-        let words: Vec<&str> = target.split_whitespace().collect();
-        if let ["Packages", address, codename, "main"] = words[..]
+        let arguments: Vec<&str> = target.split_whitespace().collect();
+        if let ["Packages", address, codename, "main"] = arguments[..]
             && suites.iter().any(|suite| suite == codename)
         {
             lines.push(line(address.trim_end_matches('/'), codename));

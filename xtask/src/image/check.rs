@@ -47,7 +47,7 @@ pub(super) struct BootCheck {
 }
 
 /// Boots twice, because the first shutdown may have damaged the disk.
-pub(super) fn boot(image: &Image, promise: &BootCheck) -> Result<()> {
+pub(super) fn boot(image: &Image, expected: &BootCheck) -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let disk = scratch.path().join("overlay.qcow2");
     checkout::output(
@@ -56,8 +56,8 @@ pub(super) fn boot(image: &Image, promise: &BootCheck) -> Result<()> {
     let seed = scratch.path().join("seed.img");
     make_seed(&seed)?;
     for boot in 1..=2 {
-        let mut guest = Guest::start(scratch.path(), &disk, &seed, promise)?;
-        let outcome = guest.follow(boot, promise);
+        let mut guest = Guest::start(scratch.path(), &disk, &seed, expected)?;
+        let outcome = guest.follow(boot, expected);
         if let Err(error) = outcome {
             return Err(error
                 .context(format!("boot {boot} of {} failed the check; its console:\n{}", image.name, guest.console)));
@@ -68,9 +68,9 @@ pub(super) fn boot(image: &Image, promise: &BootCheck) -> Result<()> {
 
 /// Creates a NoCloud seed on a FAT file system.
 fn make_seed(path: &Path) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let meta = folder.path().join("meta-data");
-    let user = folder.path().join("user-data");
+    let dir = tempfile::tempdir()?;
+    let meta = dir.path().join("meta-data");
+    let user = dir.path().join("user-data");
     std::fs::write(&meta, format!("instance-id: check-1\nlocal-hostname: {HOSTNAME}\n"))?;
     // The shell computes the number, so that it appears only if the command ran, not if its text is printed.
     std::fs::write(
@@ -98,8 +98,8 @@ struct Guest {
 }
 
 impl Guest {
-    fn start(folder: &Path, disk: &Path, seed: &Path, promise: &BootCheck) -> Result<Self> {
-        let (control, agent) = (folder.join("qmp"), folder.join("agent"));
+    fn start(dir: &Path, disk: &Path, seed: &Path, expected: &BootCheck) -> Result<Self> {
+        let (control, agent) = (dir.join("qmp"), dir.join("agent"));
         for left_over in [&control, &agent] {
             let _ = std::fs::remove_file(left_over);
         }
@@ -117,10 +117,10 @@ impl Guest {
                 "-serial",
                 "stdio",
             ])
-            .args(["-m", &promise.memory_mib.to_string(), "-smp", &promise.cpus.to_string()])
+            .args(["-m", &expected.memory_mib.to_string(), "-smp", &expected.cpus.to_string()])
             .args(["-qmp", &format!("unix:{},server=on,wait=off", control.display())])
             .args(["-drive", &format!("if=none,id=disk,format=qcow2,cache=unsafe,file={}", disk.display())])
-            .args(["-device", &format!("virtio-blk-pci,drive=disk,num-queues={}", promise.cpus)])
+            .args(["-device", &format!("virtio-blk-pci,drive=disk,num-queues={}", expected.cpus)])
             .args(["-drive", &format!("if=none,id=seed,format=raw,readonly=on,file={}", seed.display())])
             .args(["-device", "virtio-blk-pci,drive=seed", "-device", "virtio-rng-pci"])
             .args(["-chardev", &format!("socket,id=agent,server=on,wait=off,path={}", agent.display())])
@@ -149,25 +149,25 @@ impl Guest {
     }
 
     /// Checks one boot, from power on to power off.
-    fn follow(&mut self, boot: u32, promise: &BootCheck) -> Result<()> {
-        let deadline = self.started + patience(promise.up_within_s);
+    fn follow(&mut self, boot: u32, expected: &BootCheck) -> Result<()> {
+        let deadline = self.started + patience(expected.up_within_s);
         let prompt = format!("{HOSTNAME} login:");
-        let only_now = promise.first_boot.iter().filter(|_| boot == 1);
-        let texts = promise.console.iter().chain(only_now).map(|text| {
+        let only_now = expected.first_boot.iter().filter(|_| boot == 1);
+        let texts = expected.console.iter().chain(only_now).map(|text| {
             text.replace("{hostname}", HOSTNAME)
-                .replace("{cpus}", &promise.cpus.to_string())
+                .replace("{cpus}", &expected.cpus.to_string())
                 .replace("{boot}", &boot.to_string())
         });
         for text in texts.chain([prompt]) {
             self.wait_for(&text, deadline).with_context(|| format!("the console did not show {text:?}"))?;
         }
         let (up, kept_waiting) = (self.started.elapsed(), self.kept_waiting());
-        if promise.agent {
+        if expected.agent {
             self.ping_agent()?;
         }
         self.press_power_button()?;
         let pressed = Instant::now();
-        let off_by = pressed + patience(promise.off_within_s);
+        let off_by = pressed + patience(expected.off_within_s);
         while let Ok(bytes) = self.bytes.recv_timeout(off_by.saturating_duration_since(Instant::now())) {
             self.console.push_str(&String::from_utf8_lossy(&bytes));
         }
@@ -185,11 +185,11 @@ impl Guest {
             kept_waiting.as_secs_f64(),
             off.as_secs_f64()
         );
-        for (took, within, what) in
-            [(up.saturating_sub(kept_waiting), promise.up_within_s, "boot"), (off, promise.off_within_s, "shut down")]
+        for (took, timeout, what) in
+            [(up.saturating_sub(kept_waiting), expected.up_within_s, "boot"), (off, expected.off_within_s, "shut down")]
         {
-            if took > Duration::from_secs(within) {
-                eprintln!("check: boot {boot}: slow: it should {what} within {within} s");
+            if took > Duration::from_secs(timeout) {
+                eprintln!("check: boot {boot}: slow: it should {what} within {timeout} s");
             }
         }
         Ok(())

@@ -29,9 +29,9 @@ const LARGEST: u32 = 4096;
 
 /// Names of the fuzz targets; each is a program.
 pub(super) fn targets() -> Result<Vec<String>> {
-    let folder = checkout::root().join(WORKSPACE).join("src/bin");
+    let dir = checkout::root().join(WORKSPACE).join("src/bin");
     let mut targets = Vec::new();
-    for entry in fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))? {
+    for entry in fs::read_dir(&dir).with_context(|| format!("cannot read {}", dir.display()))? {
         targets.extend(entry?.path().file_stem().map(|name| name.to_string_lossy().into_owned()));
     }
     targets.sort();
@@ -66,7 +66,7 @@ fn corpora(target: &str) -> [PathBuf; 2] {
 
 /// Command-line arguments of a run.
 pub(super) fn search(target: &str, minutes: u32, seed: u64) -> String {
-    let [found, kept] = corpora(target).map(|folder| folder.display().to_string());
+    let [found, kept] = corpora(target).map(|dir| dir.display().to_string());
     format!(
         "-max_total_time={} -seed={seed} -timeout={LONGEST} -rss_limit_mb={MOST_MEMORY} -max_len={LARGEST} \
          -artifact_prefix={kept}/ -print_final_stats=1 -print_funcs=0 -verbosity=0 {found} {kept}",
@@ -112,8 +112,8 @@ fn has_broken_something(path: &Path) -> bool {
 }
 
 /// The files of a directory, with modification time and size.
-fn files(folder: &Path) -> Result<Vec<(PathBuf, SystemTime, u64)>> {
-    let files = fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
+fn files(dir: &Path) -> Result<Vec<(PathBuf, SystemTime, u64)>> {
+    let files = fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
     let file = |entry: std::io::Result<fs::DirEntry>| -> Result<_> {
         let (path, metadata) = entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?;
         Ok((path, metadata.modified()?, metadata.len()))

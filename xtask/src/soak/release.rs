@@ -46,15 +46,15 @@ pub(super) fn run_todays_tests(release: &Release) -> Result<()> {
 
 /// Runs the release's tests with these current programs.
 pub(super) fn run_mixture(release: &Release, todays: &[&str]) -> Result<()> {
-    let (kept, todays_folder, folder) = (release.require()?, lab::binaries(), tempfile::tempdir()?);
+    let (kept, current_dir, dir) = (release.require()?, lab::binaries(), tempfile::tempdir()?);
     let put = |from: &Path, name: &str| {
-        fs::copy(from.join(name), folder.path().join(name)).with_context(|| format!("cannot copy {name}"))
+        fs::copy(from.join(name), dir.path().join(name)).with_context(|| format!("cannot copy {name}"))
     };
     for program in released::PROGRAMS {
-        put(if todays.contains(&program) { &todays_folder } else { &kept }, program)?;
+        put(if todays.contains(&program) { &current_dir } else { &kept }, program)?;
     }
     put(&kept, released::TESTS)?;
-    let mut tests = checkout::command(&folder.path().join(released::TESTS).to_string_lossy());
+    let mut tests = checkout::command(&dir.path().join(released::TESTS).to_string_lossy());
     tests.env("BERTH_PROVIDER", provider::ensure()?).env("BERTH_KUBECTL", kubectl::ensure()?);
     tests.env("BERTH_IMAGE_TINY", image::ensure("tiny", false)?.to_json());
     for variable in Differences::of(release)?.variables(todays) {

@@ -190,8 +190,8 @@ pub(super) fn workspace_edges(workspace: &Workspace) -> Vec<Finding> {
             {
                 continue;
             }
-            let turned_round = workspace.members[&edge.name].closure.contains(name);
-            if edge.kind == Kind::Dev && (LOOK_AT_EVERYTHING.contains(&name.as_str()) || !turned_round) {
+            let is_cycle = workspace.members[&edge.name].closure.contains(name);
+            if edge.kind == Kind::Dev && (LOOK_AT_EVERYTHING.contains(&name.as_str()) || !is_cycle) {
                 continue;
             }
             findings.push(Finding {

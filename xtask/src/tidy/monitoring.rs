@@ -69,24 +69,24 @@ struct AlertTest {
 
 impl Monitoring {
     pub(super) fn read(root: &Path) -> Result<Self> {
-        let folder = root.join("packaging/monitoring");
+        let dir = root.join("packaging/monitoring");
         let text = |path: &Path| fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
         let mut all = Self { runbooks: names(&root.join("docs/runbooks"))?, ..Self::default() };
-        for name in names(&folder.join("metrics"))? {
-            all.series.extend(text(&folder.join("metrics").join(name))?.lines().flat_map(series_of));
+        for name in names(&dir.join("metrics"))? {
+            all.series.extend(text(&dir.join("metrics").join(name))?.lines().flat_map(series_of));
         }
-        for name in names(&folder.join("dashboards"))? {
-            let board: Value = serde_json::from_str(&text(&folder.join("dashboards").join(&name))?)
+        for name in names(&dir.join("dashboards"))? {
+            let board: Value = serde_json::from_str(&text(&dir.join("dashboards").join(&name))?)
                 .with_context(|| format!("packaging/monitoring/dashboards/{name} is not valid JSON"))?;
             queries(&board, &format!("packaging/monitoring/dashboards/{name}"), &mut all.expressions);
         }
-        let rules: Rules = serde_saphyr::from_str(&text(&folder.join("alerts.yaml"))?)
+        let rules: Rules = serde_saphyr::from_str(&text(&dir.join("alerts.yaml"))?)
             .context("cannot parse packaging/monitoring/alerts.yaml")?;
         for Rule { alert, expr } in rules.groups.into_iter().flat_map(|group| group.rules) {
             all.expressions.push((format!("packaging/monitoring/alerts.yaml, {alert}"), expr));
             all.alerts.insert(alert);
         }
-        let tests: Tests = serde_saphyr::from_str(&text(&folder.join("alerts.test.yaml"))?)
+        let tests: Tests = serde_saphyr::from_str(&text(&dir.join("alerts.test.yaml"))?)
             .context("cannot parse packaging/monitoring/alerts.test.yaml")?;
         let tests = tests.tests.into_iter().flat_map(|test| test.alert_rule_test);
         all.fired.extend(tests.filter(|test| !test.exp_alerts.is_empty()).map(|test| test.alertname));
@@ -96,8 +96,8 @@ impl Monitoring {
 
 /// The series that a line such as `berth_host_step_seconds histogram result,step` stands for.
 fn series_of(line: &str) -> Vec<String> {
-    let mut words = line.split(' ');
-    let (Some(name), Some(kind)) = (words.next(), words.next()) else { return Vec::new() };
+    let mut arguments = line.split(' ');
+    let (Some(name), Some(kind)) = (arguments.next(), arguments.next()) else { return Vec::new() };
     let with = |suffixes: &[&str]| suffixes.iter().map(|suffix| format!("{name}{suffix}")).collect();
     match kind {
         "counter" => with(&["_total"]),
@@ -274,7 +274,7 @@ mod tests {
         let mut promtool = checkout::command("promtool");
         promtool.args(["test", "rules", "packaging/monitoring/alerts.test.yaml"]);
         let run = promtool.output().expect("cannot run promtool; ./x setup installs it (Debian package prometheus)");
-        let said = [run.stdout, run.stderr].map(|said| String::from_utf8_lossy(&said).into_owned()).concat();
-        assert!(run.status.success(), "{said}");
+        let output = [run.stdout, run.stderr].map(|output| String::from_utf8_lossy(&output).into_owned()).concat();
+        assert!(run.status.success(), "{output}");
     }
 }

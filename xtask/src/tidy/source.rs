@@ -18,7 +18,7 @@ pub(super) struct SourceFile {
 /// `unsafe` is allowed only in the two crates that need it.
 pub(super) fn no_unsafe(files: &[SourceFile]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for file in files.iter().filter(|file| !UNSAFE_ALLOWED.iter().any(|folder| file.path.starts_with(folder))) {
+    for file in files.iter().filter(|file| !UNSAFE_ALLOWED.iter().any(|dir| file.path.starts_with(dir))) {
         let code = bare_code(&file.text);
         for (number, line) in code.lines().enumerate() {
             // Allowing the lint counts as using unsafe code.

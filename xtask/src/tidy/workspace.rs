@@ -141,17 +141,17 @@ impl Dependency {
 
 /// IDs of all packages that can be reached from `start`, without `start`.
 fn reachable<'a>(start: &'a str, onward: &BTreeMap<&'a str, Vec<&'a str>>) -> BTreeSet<&'a str> {
-    let mut seen = BTreeSet::new();
+    let mut observed = BTreeSet::new();
     let mut open = vec![start];
     while let Some(id) = open.pop() {
         for next in onward.get(id).into_iter().flatten() {
-            if seen.insert(*next) {
+            if observed.insert(*next) {
                 open.push(next);
             }
         }
     }
-    seen.remove(start);
-    seen
+    observed.remove(start);
+    observed
 }
 
 #[cfg(test)]

@@ -143,7 +143,7 @@ pub(super) fn check_history(plan: &Plan, windows: &[FaultWindow], history: Histo
     wrong.extend(find_revision_order_errors(&records));
     wrong.extend(find_lost_changes(&records, plan.keys));
 
-    let began = Instant::now();
+    let started = Instant::now();
     let mut by_key: BTreeMap<usize, Vec<RegisterOperation>> = BTreeMap::new();
     for record in &records {
         by_key.entry(record.key).or_default().push(record.operation.clone());
@@ -153,7 +153,7 @@ pub(super) fn check_history(plan: &Plan, windows: &[FaultWindow], history: Histo
     let histories = by_key.iter().map(|(key, history)| (*key, &history[..]));
     let not_linearizable = check_keys(histories, &Register, Limits::default())
         .into_iter()
-        .map(|(key, verdict)| match verdict {
+        .map(|(key, result)| match result {
             CheckResult::Violation(violation) => format!("key {key} is not linearizable: {violation}"),
             CheckResult::Undecided { explained_responses: explained, steps } => {
                 format!("key {key}: undecided after {explained} responses and {steps} steps")
@@ -161,14 +161,14 @@ pub(super) fn check_history(plan: &Plan, windows: &[FaultWindow], history: Histo
             CheckResult::Linearizable => unreachable!("check_keys returns only failures"),
         })
         .collect();
-    let searched = began.elapsed();
+    let searched = started.elapsed();
 
     let unprovoked = unexplained_leader_changes(windows, terms);
-    let is = |record: &&&Record, wanted: fn(&Input, &Output) -> bool| match &record.operation.outcome {
-        Outcome::Answered { output, .. } => wanted(&record.operation.input, output),
+    let is = |record: &&&Record, expected: fn(&Input, &Output) -> bool| match &record.operation.outcome {
+        Outcome::Answered { output, .. } => expected(&record.operation.input, output),
         Outcome::Unknown => false,
     };
-    let count = |wanted: fn(&Input, &Output) -> bool| answered.iter().filter(|record| is(record, wanted)).count();
+    let count = |expected: fn(&Input, &Output) -> bool| answered.iter().filter(|record| is(record, expected)).count();
     let is_read = |input: &Input, _: &Output| *input == Input::Read;
     let counts = BTreeMap::from([
         ("reads", count(is_read)),
@@ -267,7 +267,7 @@ fn find_lost_changes(records: &[Record], keys: usize) -> Vec<String> {
             wrong.push(format!("key {key} was not read at the end"));
             continue;
         };
-        let mut is_whose = false;
+        let mut has_writer = false;
         for record in of_key() {
             let (Input::Write(written) | Input::Swap { value: written, .. }) = record.operation.input else { continue };
             let drew = match &record.operation.outcome {
@@ -275,14 +275,14 @@ fn find_lost_changes(records: &[Record], keys: usize) -> Vec<String> {
                 Outcome::Answered { .. } => continue,
                 Outcome::Unknown => None,
             };
-            is_whose |= written == *value && drew.is_none_or(|drew| drew == *version);
+            has_writer |= written == *value && drew.is_none_or(|drew| drew == *version);
             if drew.is_some_and(|drew| drew > *version) {
                 wrong.push(format!(
                     "key {key} has value {value} of revision {version}, although {written} was acknowledged at {drew:?}"
                 ));
             }
         }
-        if !is_whose {
+        if !has_writer {
             wrong.push(format!("key {key} has value {value} of revision {version}, which no client wrote"));
         }
     }

@@ -94,10 +94,10 @@ impl Cluster {
 
     /// Starts a member and waits until it is ready.
     pub(super) fn start(&self, member: &str) {
-        let folder = self.member_dir(member);
+        let dir = self.member_dir(member);
         let text = |file: PathBuf| file.to_string_lossy().into_owned();
         let library = text(faketime_library());
-        let (clock, delay) = (text(folder.join("clock")), text(folder.join("slow-disk")));
+        let (clock, delay) = (text(dir.join("clock")), text(dir.join("slow-disk")));
         let mut environment = vec![
             ("LD_PRELOAD", library.as_str()),
             ("FAKETIME_TIMESTAMP_FILE", clock.as_str()),
@@ -175,8 +175,8 @@ impl Cluster {
 
     /// Moves a member's data directory to a file system of its own.
     fn move_to_own_disk(&self, member: &str) {
-        let folder = self.member_dir(member);
-        let (image, disk, data) = (folder.join("disk.img"), folder.join("disk"), folder.join("data"));
+        let dir = self.member_dir(member);
+        let (image, disk, data) = (dir.join("disk.img"), dir.join("disk"), dir.join("data"));
         let file = fs::File::create(&image).expect("the lab's directory is writable");
         file.set_len(DISK_MIB << 20).expect("sparse files are supported");
         fs::create_dir_all(&disk).expect("the lab's directory is writable");
@@ -196,10 +196,10 @@ impl Cluster {
         let path = self.ballast_path(member);
         let file = fs::File::options().create(true).append(true).open(&path).expect("a file can be created");
         let mut length = file.metadata().expect("an open file has a length").len();
-        let folder = path.parent().expect("the file is in a directory");
+        let dir = path.parent().expect("the file is in a directory");
         // Several attempts, because the block tree of the file needs space too.
         for _ in 0..20 {
-            let free = statvfs(folder).expect("a mounted file system reports its size");
+            let free = statvfs(dir).expect("a mounted file system reports its size");
             let free = free.blocks_available() * free.fragment_size();
             if free == 0 {
                 return;
@@ -212,7 +212,7 @@ impl Cluster {
                 Err(nix::errno::Errno::ENOSPC) => {
                     length = file.metadata().expect("an open file has a length").len();
                 }
-                Err(error) => panic!("cannot fill {}: {error}", folder.display()),
+                Err(error) => panic!("cannot fill {}: {error}", dir.display()),
             }
         }
     }
@@ -266,15 +266,15 @@ impl Cluster {
 
     async fn check_healthy(&self, api: &Api) -> Result<(), String> {
         let freshly = v1::ListInstanceTypesRequest::default();
-        let asked = tokio::time::timeout(HEALTHY_RESPONSE_TIMEOUT, api.send(freshly)).await;
-        let status = asked.map_err(|_| format!("{} does not respond", api.member))?;
+        let request = tokio::time::timeout(HEALTHY_RESPONSE_TIMEOUT, api.send(freshly)).await;
+        let status = request.map_err(|_| format!("{} does not respond", api.member))?;
         status.map(drop).map_err(|status| format!("{}: {status}", api.member))
     }
 
     /// Waits until a member serves linearizable reads; returns whether it did in time.
-    pub(super) async fn wait_until_healthy(&self, member: &str, within: Duration) -> bool {
+    pub(super) async fn wait_until_healthy(&self, member: &str, timeout: Duration) -> bool {
         let api = self.apis.iter().find(|api| api.member == member).expect("the member is in the cluster");
-        let until = Instant::now() + within;
+        let until = Instant::now() + timeout;
         loop {
             if self.check_healthy(api).await.is_ok() {
                 return true;
@@ -314,8 +314,8 @@ async fn local_status(api: &Api) -> Result<v1::ClusterStatus, String> {
     let mut request = Request::new(v1::GetStatusRequest { consistency: v1::Consistency::Stale.into() });
     request.metadata_mut().insert("berth-passed-on", tonic::metadata::MetadataValue::from_static("1"));
     let mut client = v1::cluster_service_client::ClusterServiceClient::new(api.channel());
-    let asked = tokio::time::timeout(HEALTHY_RESPONSE_TIMEOUT, client.get_status(request)).await;
-    let answer = asked.map_err(|_| format!("{} does not respond", api.member))?;
+    let requested = tokio::time::timeout(HEALTHY_RESPONSE_TIMEOUT, client.get_status(request)).await;
+    let answer = requested.map_err(|_| format!("{} does not respond", api.member))?;
     answer.map(tonic::Response::into_inner).map_err(|status| format!("{}: {status}", api.member))
 }
 

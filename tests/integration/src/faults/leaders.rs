@@ -24,7 +24,7 @@ pub(super) struct LeaderMonitor {
 }
 
 impl LeaderMonitor {
-    pub(super) fn start(cluster: &Arc<Cluster>, began: Instant) -> Self {
+    pub(super) fn start(cluster: &Arc<Cluster>, started: Instant) -> Self {
         let terms = Arc::new(Mutex::new(LeadersByTerm::new()));
         let (sender, known) = watch::channel(None);
         let sender = Arc::new(sender);
@@ -37,7 +37,7 @@ impl LeaderMonitor {
                     ticks.tick().await;
                     if let Some((term, leader)) = cluster.leader_known_by(&api).await {
                         let mut terms = terms.lock().unwrap_or_else(PoisonError::into_inner);
-                        let now = timestamp_since(began);
+                        let now = timestamp_since(started);
                         terms.entry(term).or_insert_with(|| (leader, now));
                         let newest = terms.last_key_value().map(|(_, (leader, _))| leader.clone());
                         let place = newest.and_then(|leader| cluster.members().iter().position(|name| *name == leader));
@@ -63,6 +63,6 @@ impl LeaderMonitor {
 }
 
 /// Nanoseconds since the run began.
-pub(super) fn timestamp_since(began: Instant) -> Timestamp {
-    u64::try_from(began.elapsed().as_nanos()).expect("a run takes less than 584 years")
+pub(super) fn timestamp_since(started: Instant) -> Timestamp {
+    u64::try_from(started.elapsed().as_nanos()).expect("a run takes less than 584 years")
 }

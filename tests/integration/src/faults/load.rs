@@ -86,7 +86,7 @@ impl Load {
         cluster: &Arc<Cluster>,
         plan: &Plan,
         leader: watch::Receiver<Option<usize>>,
-        began: Instant,
+        started_at: Instant,
     ) -> Self {
         let apis = cluster.connect_to_members(Duration::from_secs(20));
         let digest = "0123456789abcdef".repeat(4);
@@ -104,7 +104,7 @@ impl Load {
             next_value: AtomicU64::new(1),
             versions: (0..plan.keys).map(|_| AtomicU64::new(0)).collect(),
             leader,
-            started_at: began,
+            started_at,
         });
         let mut maker = Client::new(0, apis, Rng::for_purpose(plan.seed, 0), Arc::clone(&shared));
         for key in 0..plan.keys {
@@ -129,8 +129,8 @@ impl Load {
     pub(super) async fn finish(mut self, cluster: &Arc<Cluster>) -> History {
         self.shared.is_stopped.store(true, Ordering::Relaxed);
         let mut history = self.initial_history;
-        while let Some(seen) = self.clients.join_next().await {
-            history.add(seen.expect("clients do not panic"));
+        while let Some(observed) = self.clients.join_next().await {
+            history.add(observed.expect("clients do not panic"));
         }
         let apis = cluster.connect_to_members(Duration::from_secs(20));
         let members = apis.len();
@@ -207,9 +207,9 @@ impl Client {
     async fn execute_operation(&mut self, key: usize, member: usize, input: Input) {
         let led = self.may_be_leader(member);
         let called = timestamp_since(self.shared.started_at);
-        let patience = RESPONSE_TIMEOUT + Duration::from_millis(200);
-        let asked = tokio::time::timeout(patience, send_operation(&self.apis[member], key, input)).await;
-        let answer = asked.unwrap_or(OperationResult::Unknown);
+        let timeout = RESPONSE_TIMEOUT + Duration::from_millis(200);
+        let request = tokio::time::timeout(timeout, send_operation(&self.apis[member], key, input)).await;
+        let answer = request.unwrap_or(OperationResult::Unknown);
         let at = timestamp_since(self.shared.started_at);
         if matches!(answer, OperationResult::Unknown | OperationResult::NotExecuted) {
             self.avoided_until[member] = Instant::now() + UNRESPONSIVE_MEMBER_BACKOFF;
@@ -257,8 +257,8 @@ enum OperationResult {
 async fn send_operation(api: &Api, key: usize, input: Input) -> OperationResult {
     match input {
         Input::Read => {
-            let asked = v1::GetVmRequest { name: vm_name(key), ..v1::GetVmRequest::default() };
-            match api.send(asked).await {
+            let request = v1::GetVmRequest { name: vm_name(key), ..v1::GetVmRequest::default() };
+            match api.send(request).await {
                 Ok(answer) => parse_read_answer(&answer),
                 Err(status) => classify_error(input, &status),
             }
@@ -282,9 +282,9 @@ fn parse_read_answer(answer: &v1::VmAnswer) -> OperationResult {
 
 async fn send_change(api: &Api, key: usize, input: Input, value: Value, expected: Option<Version>) -> OperationResult {
     let set = [(REGISTER_LABEL.to_owned(), value.to_string())].into();
-    let mut asked = request::update_labels(&vm_name(key), set, Vec::new());
-    asked.write.as_mut().expect("a change has write metadata").expected_revision = expected;
-    match api.send(asked).await {
+    let mut request = request::update_labels(&vm_name(key), set, Vec::new());
+    request.write.as_mut().expect("a change has write metadata").expected_revision = expected;
+    match api.send(request).await {
         Ok(answer) => OperationResult::Output(Output::Changed { version: answer.revision }, Some(answer.revision)),
         Err(status) => classify_error(input, &status),
     }

@@ -66,10 +66,10 @@ pub fn fresh_seed() -> u64 {
 /// # Panics
 /// When the cluster does not recover between two faults.
 pub async fn run(cluster: &Arc<Cluster>, plan: &Plan) -> Report {
-    let began = Instant::now();
-    let leaders = LeaderMonitor::start(cluster, began);
-    let load = Load::start(cluster, plan, leaders.current_leader(), began).await;
-    let windows = nemesis::run(cluster, plan, &leaders, began, || load.completed()).await;
+    let started = Instant::now();
+    let leaders = LeaderMonitor::start(cluster, started);
+    let load = Load::start(cluster, plan, leaders.current_leader(), started).await;
+    let windows = nemesis::run(cluster, plan, &leaders, started, || load.completed()).await;
     let history = load.finish(cluster).await;
     cluster.wait_for_identical_lists().await;
     let terms = leaders.finish().await;

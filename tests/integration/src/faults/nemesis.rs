@@ -56,9 +56,9 @@ impl FromStr for FaultKind {
 
     /// Parses the displayed name; hyphens may replace spaces.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wanted = text.replace('-', " ");
+        let expected = text.replace('-', " ");
         let names = Self::ALL.map(|kind| (kind, kind.to_string().replace('-', " ")));
-        let found = names.iter().find(|(_, name)| *name == wanted);
+        let found = names.iter().find(|(_, name)| *name == expected);
         found.map(|(kind, _)| *kind).ok_or_else(|| {
             let known = names.map(|(_, name)| name.replace(' ', "-"));
             format!("unknown fault; the faults are {}", known.join(", "))
@@ -108,7 +108,7 @@ pub(super) async fn run(
     cluster: &Arc<Cluster>,
     plan: &Plan,
     leaders: &LeaderMonitor,
-    began: Instant,
+    started_at: Instant,
     completed: impl Fn() -> usize,
 ) -> Vec<FaultWindow> {
     let mut rng = Rng::for_purpose(plan.seed, u64::MAX);
@@ -128,9 +128,9 @@ pub(super) async fn run(
             rng.shuffle(&mut round);
         }
         let kind = round.pop().expect("a plan has at least one kind of fault");
-        let mut window = Nemesis { cluster, rng: &mut rng, leaders, started_at: began }.inject(kind).await;
+        let mut window = Nemesis { cluster, rng: &mut rng, leaders, started_at }.inject(kind).await;
         cluster.wait_until_recovered().await;
-        window.recovered_at = timestamp_since(began);
+        window.recovered_at = timestamp_since(started_at);
         print_window(&window, done);
         windows.push(window);
     }
@@ -142,17 +142,17 @@ fn print_window(window: &FaultWindow, done: usize) {
     let FaultWindow {
         kind,
         details: what,
-        started_at: began,
+        started_at,
         ended_at: ended,
         recovered_at: healed,
         no_effect_reason: missed,
         manual_recovery: helped,
     } = window;
-    let (lasted, healing) = (seconds(*began, *ended), seconds(*ended, *healed));
+    let (lasted, healing) = (seconds(*started_at, *ended), seconds(*ended, *healed));
     println!(
         "{:>6.1} s  {kind:<17}  {what}; lasted {lasted:.1} s, recovered after {healing:.1} s; {done} operations before it{}{}",
-        seconds(0, *began),
-        missed.as_ref().map(|why| format!("; NO EFFECT: {why}")).unwrap_or_default(),
+        seconds(0, *started_at),
+        missed.as_ref().map(|reason| format!("; NO EFFECT: {reason}")).unwrap_or_default(),
         helped.as_ref().map(|how| format!("; MANUAL RECOVERY: {how}")).unwrap_or_default(),
     );
 }
@@ -200,7 +200,7 @@ impl Nemesis<'_> {
     }
 
     async fn inject(&mut self, kind: FaultKind) -> FaultWindow {
-        let began = timestamp_since(self.started_at);
+        let started_at = timestamp_since(self.started_at);
         let mut missed = None;
         let mut helped = None;
         let what = match kind {
@@ -219,8 +219,8 @@ impl Nemesis<'_> {
                 outcome.details
             }
             FaultKind::ClockStep => {
-                let (what, why) = self.step_clock().await;
-                missed = why;
+                let (what, reason) = self.step_clock().await;
+                missed = reason;
                 what
             }
             FaultKind::RollingRestart => self.rolling_restart().await,
@@ -229,7 +229,7 @@ impl Nemesis<'_> {
         FaultWindow {
             kind,
             details: what,
-            started_at: began,
+            started_at,
             ended_at: ended,
             recovered_at: ended,
             no_effect_reason: missed,
@@ -274,10 +274,10 @@ impl Nemesis<'_> {
     async fn one_way_partition(&mut self) -> String {
         let member = self.victim();
         let others = self.others(&member);
-        let is_heard = self.rng.chance(50);
-        let how = if is_heard { "can send but not receive" } else { "can receive but not send" };
+        let can_send = self.rng.chance(50);
+        let how = if can_send { "can send but not receive" } else { "can receive but not send" };
         let what = format!("{} {how}", self.describe(&member));
-        self.block_packets(&member, &others, [!is_heard, is_heard]).await;
+        self.block_packets(&member, &others, [!can_send, can_send]).await;
         self.sleep_random_ms(3000..6500).await;
         self.run_blocking(Cluster::unblock_packets).await;
         what
@@ -356,10 +356,10 @@ impl Nemesis<'_> {
                 noticed = Some(("ended".to_owned(), from.elapsed()));
                 break;
             }
-            if let Ok(said) = self.cluster.last_error(member).await
-                && !said.is_empty()
+            if let Ok(output) = self.cluster.last_error(member).await
+                && !output.is_empty()
             {
-                noticed = Some((format!("reported {said:?}"), from.elapsed()));
+                noticed = Some((format!("reported {output:?}"), from.elapsed()));
                 break;
             }
             let name = format!("large-{}", request::new_id());
@@ -415,11 +415,11 @@ impl Nemesis<'_> {
 
 /// A halted VM with a large user data document.
 fn large_vm_request(name: &str) -> v1::CreateVmRequest {
-    let mut asked = request::create_vm(name);
-    let spec = asked.spec.as_mut().expect("a VM request has a spec");
+    let mut request = request::create_vm(name);
+    let spec = request.spec.as_mut().expect("a VM request has a spec");
     spec.run_strategy = v1::RunStrategy::Halted.into();
     spec.user_data = Some(vec![b'#'; 200 << 10]);
-    asked
+    request
 }
 
 struct FullDiskOutcome {

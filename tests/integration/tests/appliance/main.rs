@@ -39,19 +39,19 @@ fn output(command: &mut Command) -> String {
 }
 
 /// A command whose arguments contain no spaces.
-fn command(program: impl AsRef<Path>, words: &str) -> Command {
+fn command(program: impl AsRef<Path>, arguments: &str) -> Command {
     let mut command = Command::new(program.as_ref());
-    command.args(words.split_whitespace());
+    command.args(arguments.split_whitespace());
     command
 }
 
 fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !is_true() {
-        assert!(begun.elapsed() < TIMEOUT, "this did not happen: {what}");
+        assert!(started.elapsed() < TIMEOUT, "this did not happen: {what}");
         sleep(POLL_INTERVAL);
     }
-    print_duration(what, begun.elapsed());
+    print_duration(what, started.elapsed());
 }
 
 /// Offset in bytes of the first partition with this label.

@@ -88,20 +88,20 @@ impl Site {
     }
 
     /// A program of Berth on the operator's computer.
-    pub(crate) fn program(&self, name: &str, words: &str) -> Command {
-        let mut program = command(program_path(name), words);
+    pub(crate) fn program(&self, name: &str, arguments: &str) -> Command {
+        let mut program = command(program_path(name), arguments);
         program.current_dir(self.directory.path()).env("BERTH_CONFIG", self.path("cluster/operator/config.yaml"));
         program
     }
 
-    pub(crate) fn berth(&self, words: &str) -> Command {
-        self.program("berth", &format!("--timeout 5m {words}"))
+    pub(crate) fn berth(&self, arguments: &str) -> Command {
+        self.program("berth", &format!("--timeout 5m {arguments}"))
     }
 
     /// Waits until the output of a command contains a text this many times.
-    pub(crate) fn wait_for(&self, words: &str, expected: &str, count: usize) {
-        wait_until(&format!("berth {words} shows {count} × {expected}"), || {
-            String::from_utf8_lossy(&self.berth(words).output().unwrap().stdout).matches(expected).count() == count
+    pub(crate) fn wait_for(&self, arguments: &str, expected: &str, count: usize) {
+        wait_until(&format!("berth {arguments} shows {count} × {expected}"), || {
+            String::from_utf8_lossy(&self.berth(arguments).output().unwrap().stdout).matches(expected).count() == count
         });
     }
 
@@ -117,8 +117,8 @@ impl Site {
     }
 }
 
-fn ip(words: &str) {
-    output(&mut command("ip", words));
+fn ip(arguments: &str) {
+    output(&mut command("ip", arguments));
 }
 
 fn mac(number: u8) -> String {

@@ -42,21 +42,21 @@ async fn console_survives_controller_and_daemon_crashes() {
     let mut typing = counting.stdin.take().unwrap();
     typing.write_all(format!("{count}\n").as_bytes()).await.unwrap();
     let mut lines = BufReader::new(counting.stdout.take().unwrap());
-    let mut seen = String::new();
-    while !seen.contains("at-30-") {
-        assert!(lines.read_line(&mut seen).await.unwrap() > 0, "{seen}");
+    let mut observed = String::new();
+    while !observed.contains("at-30-") {
+        assert!(lines.read_line(&mut observed).await.unwrap() > 0, "{observed}");
     }
     assert!(counting.try_wait().unwrap().is_none());
     let killed = Instant::now();
     world.kill9("c1");
-    lines.read_to_string(&mut seen).await.unwrap();
-    assert!(counting.wait().await.unwrap().success(), "{seen}");
+    lines.read_to_string(&mut observed).await.unwrap();
+    assert!(counting.wait().await.unwrap().success(), "{observed}");
     print_duration("console output continues after its controller was killed", killed.elapsed());
-    let counted: Vec<u32> = seen.split("at-").filter_map(|rest| rest.split_once('-')?.0.parse().ok()).collect();
+    let counted: Vec<u32> = observed.split("at-").filter_map(|rest| rest.split_once('-')?.0.parse().ok()).collect();
     assert_eq!(
         counted,
         (1..=MAX_GUEST_COUNTER).collect::<Vec<_>>(),
-        "every number must appear once and in order: {seen}"
+        "every number must appear once and in order: {observed}"
     );
     world.start("c1");
 

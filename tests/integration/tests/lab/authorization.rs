@@ -493,10 +493,10 @@ async fn roles_allow_only_the_listed_methods() {
         cli.run_ok(&["account", "create", &called, "--role", &format!("{role}{project}")]).await;
         let api = world.api_as("c1", &world.issue_credentials(Role::Operator, &called));
         for project in ["own", "foreign"] {
-            for (method, who, request) in method_cases(project, role, &jobs) {
+            for (method, subject, request) in method_cases(project, role, &jobs) {
                 let answer = call_for_first_message(&api, method, request).await;
                 let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
-                if is_denied == who.allows_role(role, project == "own") {
+                if is_denied == subject.allows_role(role, project == "own") {
                     wrong.push(format!("{method} for {role} in {project}: {answer:?}"));
                 }
             }
@@ -505,10 +505,10 @@ async fn roles_allow_only_the_listed_methods() {
     // Without a role, with a certificate of the wrong role, and without an account.
     for (sort, name) in [(Role::Operator, "nobody"), (Role::Operator, "unknown"), (Role::Scraper, "s1")] {
         let api = world.api_as("c1", &world.issue_credentials(sort, name));
-        for (method, who, request) in method_cases("own", name, &jobs) {
+        for (method, subject, request) in method_cases("own", name, &jobs) {
             let answer = call_for_first_message(&api, method, request).await;
             let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
-            let is_served = who == Audience::Anyone || who == Audience::AllUsers && sort == Role::Operator;
+            let is_served = subject == Audience::Anyone || subject == Audience::AllUsers && sort == Role::Operator;
             if is_denied == is_served {
                 wrong.push(format!("{method} for {sort} {name}: {answer:?}"));
             }
@@ -521,21 +521,21 @@ async fn roles_allow_only_the_listed_methods() {
     let none = [parts[0], parts[1], &"0".repeat(parts[2].len()), parts[3]].join(".");
     let by_token = world.anonymous_api("c1", Some(token));
     for project in ["own", "foreign"] {
-        for (method, who, request) in method_cases(project, "token", &jobs) {
+        for (method, subject, request) in method_cases(project, "token", &jobs) {
             let answer = call_for_first_message(&by_token, method, request).await;
             let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
-            if is_denied == who.allows_role("admin", project == "own") {
+            if is_denied == subject.allows_role("admin", project == "own") {
                 wrong.push(format!("{method} by a token in {project}: {answer:?}"));
             }
         }
     }
     for shown in [None, Some("berth"), Some(none.as_str())] {
-        for (method, who, request) in method_cases("own", "stranger", &jobs) {
+        for (method, subject, request) in method_cases("own", "stranger", &jobs) {
             // Connections of anonymous clients are closed after some seconds.
             let answer = call_for_first_message(&world.anonymous_api("c1", shown), method, request).await;
             let code = answer.as_ref().err().map(tonic::Status::code);
             let is_refused = matches!(code, Some(Code::Unauthenticated | Code::PermissionDenied));
-            if !is_refused && who != Audience::Anyone {
+            if !is_refused && subject != Audience::Anyone {
                 wrong.push(format!("{method} for an anonymous client with token {shown:?}: {answer:?}"));
             }
         }
@@ -580,12 +580,12 @@ async fn project_member_sees_only_own_project() {
     let history = bo.run_ok(&["history", "list"]).await;
     assert!(history.contains("shop/web") && !history.contains("bank"), "{history}");
     for foreign in [["vm", "show", "web"], ["vm", "show", "none"], ["vm", "delete", "web"], ["vm", "delete", "none"]] {
-        let said = bo.run(&[&foreign[..], &["--project", "bank"]].concat()).await;
-        said.assert_failed(4, "BE-4005");
-        assert!(said.err.contains("in project \"bank\""), "{}", said.err);
+        let output = bo.run(&[&foreign[..], &["--project", "bank"]].concat()).await;
+        output.assert_failed(4, "BE-4005");
+        assert!(output.err.contains("in project \"bank\""), "{}", output.err);
     }
-    let said = bo.run(&["vm", "agent", "web", "exec", "--project", "shop", "--", "id"]).await;
-    said.assert_failed(4, "BE-4005");
-    assert!(said.err.contains("vm.exec"), "{}", said.err);
+    let output = bo.run(&["vm", "agent", "web", "exec", "--project", "shop", "--", "id"]).await;
+    output.assert_failed(4, "BE-4005");
+    assert!(output.err.contains("vm.exec"), "{}", output.err);
     bo.run_ok(&["vm", "delete", "web", "--project", "shop"]).await;
 }

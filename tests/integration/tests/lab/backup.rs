@@ -14,12 +14,12 @@ use crate::{DOMAIN_CHANGE_TIMEOUT, status, uid};
 const HOST_RECONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Runs `berth-controller` with these arguments; returns its exit code and all output.
-fn run_controller(words: &[&str]) -> (Option<i32>, String) {
+fn run_controller(arguments: &[&str]) -> (Option<i32>, String) {
     let test = std::env::current_exe().unwrap();
     let program = test.parent().and_then(Path::parent).unwrap().join("berth-controller");
-    let output = Command::new(program).args(words).output().unwrap();
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.code(), String::from_utf8_lossy(&said).into_owned())
+    let output = Command::new(program).args(arguments).output().unwrap();
+    let printed = [output.stdout, output.stderr].concat();
+    (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
 }
 
 /// A cluster of three controllers, of which only the first one remains after a disaster.
@@ -47,13 +47,14 @@ impl DisasterCluster {
 
     /// Starts only the first member, and waits until it serves requests and all hosts have reported.
     async fn start_first_only(&self) {
-        let began = Instant::now();
+        let started = Instant::now();
         self.world.start("c1");
         wait_until("the only member serves requests and every host has reported", HOST_RECONNECT_TIMEOUT, async || {
             for host in self.world.hosts() {
                 let host = self.api.host(&host).await.map_err(|status| status.to_string())?;
-                let known =
-                    host.inventory.is_some_and(|held| held.topology.is_some_and(|held| !held.threads.is_empty()));
+                let known = host
+                    .inventory
+                    .is_some_and(|inventory| inventory.topology.is_some_and(|topology| !topology.threads.is_empty()));
                 if !known {
                     return Err("a host has not reported its inventory yet".to_owned());
                 }
@@ -61,7 +62,7 @@ impl DisasterCluster {
             Ok(())
         })
         .await;
-        print_duration("a cluster of one serves requests and all hosts have reported", began.elapsed());
+        print_duration("a cluster of one serves requests and all hosts have reported", started.elapsed());
     }
 
     /// Waits until a VM is running.
@@ -89,23 +90,23 @@ impl DisasterCluster {
     }
 
     /// Waits until a host lists exactly these running VMs as orphans that can be adopted.
-    async fn wait_for_orphans(&self, host: &str, wanted: &[&RunningVm]) {
-        let mut uids: Vec<_> = wanted.iter().map(|vm| vm.uid.as_str()).collect();
+    async fn wait_for_orphans(&self, host: &str, expected: &[&RunningVm]) {
+        let mut uids: Vec<_> = expected.iter().map(|vm| vm.uid.as_str()).collect();
         uids.sort_unstable();
         wait_until("the VMs are listed as orphans that can be adopted", HOST_RECONNECT_TIMEOUT, async || {
             let host = self.api.host(host).await.map_err(|status| status.to_string())?;
             let mut listed: Vec<_> = host.orphans.iter().filter(|orphan| orphan.running).map(|one| &*one.vm).collect();
-            let mut held: Vec<_> = host.holdings.iter().map(|held| &*held.vm).collect();
+            let mut placed: Vec<_> = host.holdings.iter().map(|placement| &*placement.vm).collect();
             listed.sort_unstable();
-            held.sort_unstable();
-            if listed == uids && held == uids {
+            placed.sort_unstable();
+            if listed == uids && placed == uids {
                 Ok(())
             } else {
                 Err(format!("{:?}, {:?}", host.orphans, host.holdings))
             }
         })
         .await;
-        assert!(wanted.iter().all(|vm| vm.qemu.is_running()), "{wanted:?}");
+        assert!(expected.iter().all(|vm| vm.qemu.is_running()), "{expected:?}");
     }
 }
 
@@ -122,15 +123,15 @@ struct RunningVm {
 async fn restore_resumes_backup_and_keeps_newer_vms_as_orphans() {
     let disaster = DisasterCluster::up(2).await;
     let (api, cli) = (&disaster.api, &disaster.cli);
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let (file, damaged) = (path("berth.backup"), path("damaged.backup"));
 
     let old = disaster.create("old").await;
     let before = disaster.world.wait_until_stable(api).await;
-    let said = cli.run(&["cluster", "backup", &file]).await;
-    assert_eq!(said.exit, Some(0), "{said:#?}");
-    assert!(said.err.contains("NOT the key"), "{said:#?}");
+    let output = cli.run(&["cluster", "backup", &file]).await;
+    assert_eq!(output.exit, Some(0), "{output:#?}");
+    assert!(output.err.contains("NOT the key"), "{output:#?}");
     assert_eq!(cli.run(&["cluster", "backup", &file]).await.exit, Some(2), "a backup must not replace a file");
     let summed = cli.run_json(&["cluster", "backup", "--verify", &file]).await;
     assert_eq!((summed["revision"].as_u64(), summed["vms"].as_u64()), (Some(before), Some(1)), "{summed}");
@@ -147,18 +148,18 @@ async fn restore_resumes_backup_and_keeps_newer_vms_as_orphans() {
 
     disaster.stop_all();
     let restore = |from: &str| run_controller(&["restore", "--from", from, "--config", &disaster.config]);
-    let (exit, said) = restore(&file);
+    let (exit, output) = restore(&file);
     assert!(
-        exit == Some(1) && said.contains("BE-5033"),
-        "a restore must not change an existing data directory: {said}"
+        exit == Some(1) && output.contains("BE-5033"),
+        "a restore must not change an existing data directory: {output}"
     );
     std::fs::rename(&disaster.data, disaster.data.with_extension("lost")).unwrap();
     let mut bytes = std::fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&damaged, bytes).unwrap();
-    let (exit, said) = restore(&damaged);
-    assert!(exit == Some(1) && said.contains("BE-5032"), "{said}");
+    let (exit, output) = restore(&damaged);
+    assert!(exit == Some(1) && output.contains("BE-5032"), "{output}");
     assert!(!disaster.data.exists(), "a damaged backup must not create a data directory");
     cli.run(&["cluster", "backup", "--verify", &damaged]).await.assert_failed(1, "BE-5032");
     let piped = format!("cat '{file}' | berth-controller restore --from - --config '{}'", disaster.config);
@@ -193,8 +194,8 @@ async fn restore_resumes_backup_and_keeps_newer_vms_as_orphans() {
     api.send_ok(request::create_vm("new-1")).await;
     let waiting = disaster.world.wait_until_stable(api).await;
     assert!(api.vm("new-1").await.unwrap().assignment.is_none(), "at revision {waiting}");
-    let said = cli.run(&["host", "remove-orphan", &removed.host, &removed.uid]).await;
-    assert_eq!(said.exit, Some(2), "removing an orphan and its disk must need a confirmation: {said:#?}");
+    let output = cli.run(&["host", "remove-orphan", &removed.host, &removed.uid]).await;
+    assert_eq!(output.exit, Some(2), "removing an orphan and its disk must need a confirmation: {output:#?}");
     cli.run_ok(&["host", "remove-orphan", &removed.host, &removed.uid, "--yes"]).await;
     let first = disaster.wait_until_running("new-1").await;
     assert!(first.host == removed.host && first.epoch > beyond, "{first:?}");
@@ -227,11 +228,11 @@ async fn force_new_cluster_requires_confirmation() {
     disaster.stop_all();
 
     let force = ["force-new-cluster", "--config", &disaster.config, "--i-know-that-acknowledged-changes-may-be-lost"];
-    let (exit, said) = run_controller(&[&force[..], &["another"]].concat());
-    assert!(exit == Some(1) && said.contains("BE-5033") && said.contains("may be lost"), "{said}");
-    let (exit, said) = run_controller(&[&force[..], &[world.lab().cluster()]].concat());
-    assert_eq!(exit, Some(0), "{said}");
-    assert!(said.contains("ARE LOST") && said.contains("c2, c3"), "{said}");
+    let (exit, output) = run_controller(&[&force[..], &["another"]].concat());
+    assert!(exit == Some(1) && output.contains("BE-5033") && output.contains("may be lost"), "{output}");
+    let (exit, output) = run_controller(&[&force[..], &[world.lab().cluster()]].concat());
+    assert_eq!(exit, Some(0), "{output}");
+    assert!(output.contains("ARE LOST") && output.contains("c2, c3"), "{output}");
 
     disaster.start_first_only().await;
     let status = api.status().await.unwrap();

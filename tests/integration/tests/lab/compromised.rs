@@ -22,18 +22,18 @@ struct Session {
 
 impl Session {
     async fn open(api: &Api, hello: v1::Hello) -> Result<Self, Status> {
-        let (words, receiver) = mpsc::channel(64);
-        words.send(to_controller_message(Word::Hello(hello))).await.unwrap();
+        let (message_sender, receiver) = mpsc::channel(64);
+        message_sender.send(to_controller_message(Word::Hello(hello))).await.unwrap();
         let mut client = AgentServiceClient::new(api.channel()).max_decoding_message_size(64 << 20);
-        let heard = client.session(Request::new(ReceiverStream::new(receiver))).await?.into_inner();
-        Ok(Self { message_sender: words, responses: heard })
+        let responses = client.session(Request::new(ReceiverStream::new(receiver))).await?.into_inner();
+        Ok(Self { message_sender, responses })
     }
 
     /// Reads messages until one matches, and returns all of them; none if the session ended first.
-    async fn receive_until(&mut self, is_it: impl Fn(&v1::to_host::Word) -> bool) -> Option<Vec<v1::ToHost>> {
+    async fn receive_until(&mut self, is_wanted: impl Fn(&v1::to_host::Word) -> bool) -> Option<Vec<v1::ToHost>> {
         let mut all = Vec::new();
         while let Ok(Some(word)) = self.responses.message().await {
-            let last = word.word.as_ref().is_some_and(&is_it);
+            let last = word.word.as_ref().is_some_and(&is_wanted);
             all.push(word);
             if last {
                 return Some(all);
@@ -89,18 +89,18 @@ async fn compromised_host_cannot_affect_or_read_others() {
 
     // The certificate does not work with the UID or name of another host.
     for (host, name) in [(&other, "h2"), (&other, "h1"), (&known, "h2")] {
-        let heard = thief.send_hello(hello(host, name)).await;
-        let is_refused = match &heard {
+        let received = thief.send_hello(hello(host, name)).await;
+        let is_refused = match &received {
             Ok(Some(v1::ToHost { word: Some(v1::to_host::Word::Refuse(_)) })) | Err(_) => true,
             Ok(_) => false,
         };
         // A host with another host's UID is rejected at its first report.
-        assert!(is_refused || name == "h1", "{heard:?}");
+        assert!(is_refused || name == "h1", "{received:?}");
     }
 
     // It receives only its own desired set.
     let mut session = Session::open(&thief, hello(&known, "h1")).await.unwrap();
-    let seen = |vm: String, report| v1::VmReport { vm, report: Some(report) };
+    let observed = |vm: String, report| v1::VmReport { vm, report: Some(report) };
     let gone = v1::Gone { stamp: Some(v1::Stamp { incarnation: 0, epoch: u64::MAX }) };
     let stopped = v1::Observed {
         epoch: u64::MAX,
@@ -110,8 +110,8 @@ async fn compromised_host_cannot_affect_or_read_others() {
     };
     let honest = v1::Report { number: 1, full: true, ..v1::Report::default() };
     session.message_sender.send(to_controller_message(Word::Report(honest))).await.unwrap();
-    let heard = session.receive_until(|word| matches!(word, v1::to_host::Word::DesiredSet(_))).await;
-    for word in heard.expect("the session sends the desired set") {
+    let received = session.receive_until(|word| matches!(word, v1::to_host::Word::DesiredSet(_))).await;
+    for word in received.expect("the session sends the desired set") {
         let bytes = word.encode_to_vec();
         assert!(
             !bytes.windows(SECRET.len()).any(|some| some == SECRET.as_bytes()),
@@ -122,7 +122,7 @@ async fn compromised_host_cannot_affect_or_read_others() {
     // Send false reports about a VM of another host.
     let lies = [v1::vm_report::Report::Gone(gone), v1::vm_report::Report::Seen(stopped)];
     for (number, lie) in (2..).zip(lies) {
-        let report = v1::Report { number, vms: vec![seen(uid(&web), lie)], ..v1::Report::default() };
+        let report = v1::Report { number, vms: vec![observed(uid(&web), lie)], ..v1::Report::default() };
         // The first report may already have ended the session.
         let _ = session.message_sender.send(to_controller_message(Word::Report(report))).await;
     }

@@ -124,9 +124,9 @@ async fn repeated_request_returns_first_answer() {
     // The request is also remembered by the next leader and after a restart of all members.
     let leader = world.leader().await;
     world.kill9(&leader);
-    let heir = world.api(&world.leader().await);
-    same(heir.send_ok(request.clone()).await, "the next leader");
-    assert_eq!(error_code(&heir.send(larger.clone()).await.unwrap_err()), "BE-2005");
+    let successor = world.api(&world.leader().await);
+    same(successor.send_ok(request.clone()).await, "the next leader");
+    assert_eq!(error_code(&successor.send(larger.clone()).await.unwrap_err()), "BE-2005");
     for member in world.controllers().iter().filter(|member| **member != leader) {
         world.kill9(member);
     }
@@ -226,18 +226,18 @@ async fn members_return_identical_bytes_at_each_revision() {
         }
     });
     // Meanwhile, collect the lists of all members by revision. Lists with the same revision must be identical.
-    let mut seen: std::collections::BTreeMap<u64, (RawLists, BTreeSet<String>)> = std::collections::BTreeMap::new();
+    let mut observed: std::collections::BTreeMap<u64, (RawLists, BTreeSet<String>)> = std::collections::BTreeMap::new();
     while !writer.is_finished() {
         for api in &apis {
             let Some(lists) = RawLists::read(api).await.unwrap() else { continue };
-            let (first, members) = seen.entry(lists.revision).or_insert_with(|| (lists.clone(), BTreeSet::new()));
+            let (first, members) = observed.entry(lists.revision).or_insert_with(|| (lists.clone(), BTreeSet::new()));
             assert_eq!(&lists, first, "{} at revision {}", api.member, lists.revision);
             members.insert(api.member.clone());
         }
     }
     writer.await.unwrap();
-    let shared = seen.values().filter(|(_, members)| members.len() > 1).count();
-    println!("figure: {shared} of {} revisions seen on more than one member during the changes", seen.len());
+    let shared = observed.values().filter(|(_, members)| members.len() > 1).count();
+    println!("figure: {shared} of {} revisions seen on more than one member during the changes", observed.len());
 
     let revision = world.wait_until_stable(&apis[0]).await;
     assert_eq!(world.assert_identical_lists().await, revision);
@@ -259,7 +259,7 @@ async fn members_return_identical_bytes_at_each_revision() {
 
 /// Reads events of a watch up to this revision.
 async fn read_events(events: &mut tonic::Streaming<v1::WatchVmsEvent>, up_to: u64) -> Vec<(u64, String)> {
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     loop {
         let event = tokio::time::timeout(Duration::from_secs(20), events.message()).await;
         let event = event.expect("the watch sends an event").unwrap().expect("the watch continues");
@@ -273,9 +273,9 @@ async fn read_events(events: &mut tonic::Streaming<v1::WatchVmsEvent>, up_to: u6
                 continue;
             }
         };
-        said.push((event.revision, text));
+        output.push((event.revision, text));
         if event.revision >= up_to {
-            return said;
+            return output;
         }
     }
 }
@@ -292,28 +292,28 @@ async fn watch_resumes_on_another_member_without_gap() {
     other.send_ok(request::create_vm("a")).await;
     other.send_ok(request::create_vm("b")).await;
     let before = read_events(&mut first, world.wait_until_stable(&other).await).await;
-    let seen = before.last().unwrap().0;
+    let observed = before.last().unwrap().0;
 
     // Kill the member that served the watch, then make changes.
     world.kill9(&leader);
     let ended = tokio::time::timeout(Duration::from_secs(10), first.message()).await.expect("the watch ends");
     assert!(!matches!(ended, Ok(Some(_))), "a killed member sent an event: {ended:?}");
-    let within = Duration::from_secs(20);
-    retry_on_members(from_ref(&other), within, request::create_vm("c")).await.unwrap();
-    retry_on_members(from_ref(&other), within, request::delete_vm("a")).await.unwrap();
+    let timeout = Duration::from_secs(20);
+    retry_on_members(from_ref(&other), timeout, request::create_vm("c")).await.unwrap();
+    retry_on_members(from_ref(&other), timeout, request::delete_vm("a")).await.unwrap();
     let last = world.wait_until_stable(&other).await;
 
-    let mut resumed = other.watch_vms(Some(seen)).await.unwrap();
+    let mut resumed = other.watch_vms(Some(observed)).await.unwrap();
     let after = read_events(&mut resumed, last).await;
-    assert!(after.iter().all(|(revision, _)| *revision > seen), "events were repeated: {after:?}");
-    for wanted in ["added c", "deleted a"] {
-        assert!(after.iter().any(|(_, text)| text == wanted), "{wanted} is not among {after:?}");
+    assert!(after.iter().all(|(revision, _)| *revision > observed), "events were repeated: {after:?}");
+    for expected in ["added c", "deleted a"] {
+        assert!(after.iter().any(|(_, text)| text == expected), "{expected} is not among {after:?}");
     }
     // Every member returns all events in the same order, even after a restart.
     world.start(&leader);
     for api in world.apis() {
         let what = format!("{} has caught up", api.member);
-        wait_until(&what, within, async || match api.local_revision().await {
+        wait_until(&what, timeout, async || match api.local_revision().await {
             Ok(reached) if reached >= last => Ok(()),
             other => Err(format!("{other:?}")),
         })
@@ -418,8 +418,8 @@ async fn health_and_reflection_work_on_every_member() {
         }
         let ask = async |request: MessageRequest| {
             let request = ServerReflectionRequest { message_request: Some(request), ..Default::default() };
-            let words = tokio_stream::once(request);
-            let answers = ServerReflectionClient::new(api.channel()).server_reflection_info(words).await.unwrap();
+            let arguments = tokio_stream::once(request);
+            let answers = ServerReflectionClient::new(api.channel()).server_reflection_info(arguments).await.unwrap();
             answers.into_inner().message().await.unwrap().unwrap().message_response.unwrap()
         };
         let MessageResponse::ListServicesResponse(list) = ask(MessageRequest::ListServices(String::new())).await else {
@@ -451,10 +451,10 @@ async fn unconfirmed_change_is_executed_once_on_retry() {
     let endpoint = world.lab().member(&leader).unwrap().api_address().to_string();
     let create = ["vm", "create", "doubtful", "--image", "tiny", "--cpus", "1", "--memory", "64MiB", "--no-wait"];
     let cli = world.cli();
-    let said = cli.run(&[&create[..], &["--endpoint", &endpoint, "--timeout", "12s"]].concat()).await;
-    assert_eq!(said.exit, Some(5), "{said:#?}");
-    assert!(said.err.contains("error[BE-5002]"), "{said:#?}");
-    let (_, rest) = said.err.split_once("--request-id ").unwrap();
+    let output = cli.run(&[&create[..], &["--endpoint", &endpoint, "--timeout", "12s"]].concat()).await;
+    assert_eq!(output.exit, Some(5), "{output:#?}");
+    assert!(output.err.contains("error[BE-5002]"), "{output:#?}");
+    let (_, rest) = output.err.split_once("--request-id ").unwrap();
     let id = rest.split(';').next().unwrap();
 
     for member in &others {

@@ -49,12 +49,12 @@ async fn vm_lifecycle_survives_daemon_crash_at_every_step() {
     let world = World::up(1).await;
     world.add_tiny_image().await;
     let places = world.lab().state_dir().join("deaths");
-    let began = Instant::now();
+    let started = Instant::now();
     tokio::select! {
         () = run_vm_lifecycle(&world) => {}
         () = restart_after_crashes(&world, &places) => {}
     }
-    print_duration("lifecycle of a VM on a host whose daemon crashes after every step", began.elapsed());
+    print_duration("lifecycle of a VM on a host whose daemon crashes after every step", started.elapsed());
     let died_at = std::fs::read_to_string(&places).unwrap();
     assert_eq!(died_at.lines().collect::<BTreeSet<_>>(), BTreeSet::from(CRASH_POINTS));
 }
@@ -73,42 +73,42 @@ async fn restart_after_crashes(world: &World, places: &Path) {
 /// Does everything that can be done to a VM. Each command waits until the host has finished.
 async fn run_vm_lifecycle(world: &World) {
     let (cli, api, host) = (world.cli(), world.api("c1"), world.host("h1"));
-    let said = async |words: &str| {
-        cli.run_ok(&words.split(' ').collect::<Vec<_>>()).await;
+    let output = async |arguments: &str| {
+        cli.run_ok(&arguments.split(' ').collect::<Vec<_>>()).await;
     };
     // The first VM creates resources that a host keeps permanently.
-    said("vm create first --image tiny --cpus 1 --memory 128MiB").await;
-    said("vm delete first").await;
+    output("vm create first --image tiny --cpus 1 --memory 128MiB").await;
+    output("vm delete first").await;
     let before = HostResources::collect(world);
 
-    said("vm create web --image tiny --cpus 1 --memory 128MiB --max-cpus 2 --performance standard").await;
+    output("vm create web --image tiny --cpus 1 --memory 128MiB --max-cpus 2 --performance standard").await;
     let id = uid(&api.vm("web").await.unwrap());
     wait_until_booted(world, "web").await;
     let qemu = host.vm_domain(&id);
-    said("volume create data --size 8MiB").await;
-    said("vm disk attach web data").await;
-    said("vm nic attach web").await;
-    said("volume resize data 16MiB").await;
+    output("volume create data --size 8MiB").await;
+    output("vm disk attach web data").await;
+    output("vm nic attach web").await;
+    output("volume resize data 16MiB").await;
     let nics = api.vm("web").await.unwrap().nics;
     let mac = nics.last().unwrap().address.clone().unwrap().mac;
-    said(&format!("vm nic detach web {mac}")).await;
-    said("vm disk detach web data").await;
+    output(&format!("vm nic detach web {mac}")).await;
+    output("vm disk detach web data").await;
 
     // A VM with a pinned CPU displaces the shared-CPU VM from this thread.
-    said("vm create alone --image tiny --cpus 1 --memory 128MiB --performance high").await;
-    said("vm delete alone").await;
-    said("vm update web --cpus 2").await;
-    said("vm pause web").await;
-    said("vm resume web").await;
-    said("vm reset web").await;
+    output("vm create alone --image tiny --cpus 1 --memory 128MiB --performance high").await;
+    output("vm delete alone").await;
+    output("vm update web --cpus 2").await;
+    output("vm pause web").await;
+    output("vm resume web").await;
+    output("vm reset web").await;
     wait_until_booted(world, "web").await;
     assert!(qemu.is_running(), "the VM was restarted");
 
-    said("vm stop web").await;
-    said("vm start web").await;
-    said("vm stop web --force").await;
-    said("vm delete web").await;
-    said("volume delete data").await;
+    output("vm stop web").await;
+    output("vm start web").await;
+    output("vm stop web --force").await;
+    output("vm delete web").await;
+    output("volume delete data").await;
     wait_until("the host has released all resources of the VMs", DOMAIN_CHANGE_TIMEOUT, async || {
         let now = HostResources { open_files: before.open_files, ..HostResources::collect(world) };
         if now == before { Ok(()) } else { Err(format!("{now:#?}\nbefore: {before:#?}")) }

@@ -39,25 +39,25 @@ async fn debian_guest_applies_user_data_and_runs_agent() {
     let world = World::up(1).await;
     world.add_image(&image("debian")).await;
     let cli = world.cli();
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [user_data, vendor_data, network_config, key] = ["user-data", "vendor-data", "network-config", "key"]
-        .map(|name| folder.path().join(name).to_str().unwrap().to_owned());
+        .map(|name| dir.path().join(name).to_str().unwrap().to_owned());
     let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &key]).status().unwrap();
     assert!(made.success());
     let public = std::fs::read_to_string(format!("{key}.pub")).unwrap();
     std::fs::write(&user_data, USER_DATA.replace("KEY", public.trim())).unwrap();
     std::fs::write(&vendor_data, VENDOR_DATA).unwrap();
     std::fs::write(&network_config, NETWORK_CONFIG).unwrap();
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     // One CPU: QEMU's translator loses guests with several while drivers find their devices; see images/tiny/README.md.
     let size = ["--performance", "density", "--cpus", "1", "--memory", "768MiB", "--max-memory", "896MiB"];
     let seed = ["--user-data", &user_data, "--vendor-data", &vendor_data, "--network-config", &network_config];
     let size = [&size[..], &seed, &["--wait-for", "agent", "--wait-timeout", CLOUD_INIT_TIMEOUT]].concat();
     cli.run_ok(&[&["vm", "create", "deb", "--image", "debian"][..], &size].concat()).await;
     cli.run_ok(&["vm", "console", "deb", "--until", " finished at ", "--timeout", CLOUD_INIT_TIMEOUT]).await;
-    print_duration("cloud-init has finished", asked.elapsed());
+    print_duration("cloud-init has finished", requested_at.elapsed());
 
-    let began = Instant::now();
+    let started = Instant::now();
     check_cloud_init(&cli).await;
     check_guest_agent(&cli).await;
     check_file_system_freeze(&cli).await;
@@ -65,9 +65,9 @@ async fn debian_guest_applies_user_data_and_runs_agent() {
     check_frozen_snapshots(&cli, &world).await;
     let id = uid(&world.api("c1").vm("deb").await.unwrap());
     check_memory_return(&cli, &world.host("h1").vm_domain(&id)).await;
-    let words = ["vm", "ssh", "debian@deb", "--identity", &key, "--", "hostname; sudo id -u"];
-    assert_eq!(cli.run_ok(&words).await, "deb\n0\n");
-    print_duration("checks in the guest", began.elapsed());
+    let arguments = ["vm", "ssh", "debian@deb", "--identity", &key, "--", "hostname; sudo id -u"];
+    assert_eq!(cli.run_ok(&arguments).await, "deb\n0\n");
+    print_duration("checks in the guest", started.elapsed());
 }
 
 /// Runs a program in the guest that must succeed.
@@ -88,7 +88,7 @@ async fn check_guest_agent(cli: &Cli) {
     let info = cli.run_json(&["vm", "agent", "deb", "info"]).await;
     assert_eq!((info["hostname"].as_str(), info["frozen"].as_bool()), (Some("deb"), Some(false)), "{info:#}");
     assert!(info["os"].as_str().unwrap().starts_with("Debian GNU/Linux 12"), "{info:#}");
-    assert!(info["filesystems"].as_array().unwrap().iter().any(|held| held["mountpoint"] == "/"), "{info:#}");
+    assert!(info["filesystems"].as_array().unwrap().iter().any(|system| system["mountpoint"] == "/"), "{info:#}");
     let shown = cli.run_ok(&["vm", "show", "deb"]).await;
     assert!(shown.contains("Debian GNU/Linux 12"), "{shown}");
 

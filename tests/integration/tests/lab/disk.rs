@@ -18,9 +18,9 @@ const FULL_DISK_DETECTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long it may take to recover once there is free space.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn run(program: &str, words: &[&str]) {
-    let output = Command::new(program).args(words).output().unwrap();
-    assert!(output.status.success(), "{program} {words:?}: {}", String::from_utf8_lossy(&output.stderr));
+fn run(program: &str, arguments: &[&str]) {
+    let output = Command::new(program).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{program} {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// A separate file system with the data of one member. It is removed with the lab.
@@ -28,8 +28,8 @@ struct Disk(PathBuf);
 
 impl Disk {
     fn for_member(world: &World, member: &str) -> Self {
-        let folder = world.lab().member_dir(member).unwrap();
-        let path = |name: &str| folder.join(name).to_str().unwrap().to_owned();
+        let dir = world.lab().member_dir(member).unwrap();
+        let path = |name: &str| dir.join(name).to_str().unwrap().to_owned();
         let (image, disk, data) = (path("disk.img"), path("disk"), path("data"));
         fs::File::create(&image).unwrap().set_len(DISK_MIB << 20).unwrap();
         fs::create_dir(&disk).unwrap();
@@ -69,11 +69,11 @@ impl Disk {
 /// A halted VM with large user data. A member allocates disk space in advance, so small writes would not fail for a
 /// long time.
 fn large_vm_request(name: &str) -> v1::CreateVmRequest {
-    let mut asked = request::create_vm(name);
-    let spec = asked.spec.as_mut().unwrap();
+    let mut request = request::create_vm(name);
+    let spec = request.spec.as_mut().unwrap();
     spec.run_strategy = v1::RunStrategy::Halted.into();
     spec.user_data = Some(vec![b'#'; 200 << 10]);
-    asked
+    request
 }
 
 /// Status and warnings about one member, read from another one.
@@ -113,8 +113,8 @@ async fn member_with_full_disk_fails_and_recovers() {
         .await;
         print_duration(&format!("a {role} with a full disk is reported as failed"), noticed);
         let (own, _) = member_status(&world, &victim, &others[0]).await;
-        let why = own["trouble"].as_str().unwrap();
-        assert!(why.contains("No space left") || why.contains("free up disk space"), "{why}");
+        let reason = own["trouble"].as_str().unwrap();
+        assert!(reason.contains("No space left") || reason.contains("free up disk space"), "{reason}");
         // Its API returns the same reason, and the other members still work.
         let refused = world.api(&victim).vm("none").await.unwrap_err();
         assert_eq!((refused.code(), &*error_code(&refused)), (tonic::Code::Unavailable, "BE-5003"), "{refused}");

@@ -16,12 +16,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns all open TCP ports of an address.
 async fn open_ports(address: IpAddr) -> Vec<u16> {
-    let knock = |port: u16| async move {
+    let connect = |port: u16| async move {
         let answered = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(SocketAddr::new(address, port))).await;
         matches!(answered, Ok(Ok(_))).then_some(port)
     };
     let mut open: Vec<u16> = futures::stream::iter(1..=u16::MAX)
-        .map(knock)
+        .map(connect)
         .buffer_unordered(200)
         .filter_map(async |port| port)
         .collect()
@@ -51,8 +51,8 @@ async fn only_documented_ports_are_open_and_require_tls() {
 
 /// Collects all files below a directory, except keys, which are protected by their mode, and images, which are public.
 /// Skips `run` too: it is in memory, and contains the user data that guests read from a disk.
-fn collect_files(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(folder).unwrap().flatten() {
+fn collect_files(dir: &Path, found: &mut Vec<PathBuf>) {
+    for entry in std::fs::read_dir(dir).unwrap().flatten() {
         let (path, name) = (entry.path(), entry.file_name());
         if path.is_dir() && name != "tls" && name != "images" && name != "run" {
             collect_files(&path, found);
@@ -68,13 +68,13 @@ async fn files_of_running_cluster_contain_no_secrets() {
     world.add_idle_image().await;
     let (cli, api) = (world.cli(), world.api("c1"));
     let planted = "xq7Zp-planted-secret-9Kd2";
-    let folder = tempfile::tempdir().unwrap();
-    let plain = folder.path().join("plain");
+    let dir = tempfile::tempdir().unwrap();
+    let plain = dir.path().join("plain");
     std::fs::write(&plain, format!("#cloud-config\n# {planted}\n")).unwrap();
     cli.run_ok(&["secret", "create", "seed", "--from-file", &plain.display().to_string()]).await;
-    let mut asked = request::create_sized_vm("web", 1, 64);
-    asked.spec.as_mut().unwrap().user_data_secret = "seed".to_owned();
-    api.send_ok(asked).await;
+    let mut request = request::create_sized_vm("web", 1, 64);
+    request.spec.as_mut().unwrap().user_data_secret = "seed".to_owned();
+    api.send_ok(request).await;
     wait_until("the VM is running", DOMAIN_CHANGE_TIMEOUT, async || {
         let vm = api.vm("web").await.map_err(|status| status.to_string())?;
         let phase = crate::status(&vm).phase();
@@ -83,7 +83,7 @@ async fn files_of_running_cluster_contain_no_secrets() {
     .await;
     let invitation = cli.run_ok(&["host", "add"]).await;
     let secret = invitation.split("--token ").nth(1).unwrap().split('.').nth(2).unwrap().to_owned();
-    let backup = folder.path().join("backup");
+    let backup = dir.path().join("backup");
     cli.run_ok(&["cluster", "backup", &backup.display().to_string()]).await;
 
     let mut found = vec![backup];
@@ -95,8 +95,8 @@ async fn files_of_running_cluster_contain_no_secrets() {
     for path in found {
         let Ok(bytes) = std::fs::read(&path) else { continue };
         for plain in [planted, &secret, "PRIVATE KEY"] {
-            let is_there = bytes.windows(plain.len()).any(|window| window == plain.as_bytes());
-            assert!(!is_there, "{} contains {plain:?}", path.display());
+            let is_present = bytes.windows(plain.len()).any(|window| window == plain.as_bytes());
+            assert!(!is_present, "{} contains {plain:?}", path.display());
         }
     }
 }

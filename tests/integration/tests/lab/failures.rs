@@ -72,15 +72,15 @@ async fn start_controllers(world: &World) {
 /// Checks that the host's daemon has a session and follows requests: deletes `old` and starts `new`. Neither needs a
 /// guest that reacts to the power button. Returns the UID of the new VM and the time both took.
 async fn assert_host_follows_requests(world: &World, api: &Api, old: &str, new: &str) -> (String, Duration) {
-    let asked = Instant::now();
-    let within = Duration::from_secs(30);
-    retry_on_members(from_ref(api), within, request::delete_vm(old)).await.unwrap();
+    let started = Instant::now();
+    let timeout = Duration::from_secs(30);
+    retry_on_members(from_ref(api), timeout, request::delete_vm(old)).await.unwrap();
     api.wait_for_vm(old, "is gone", DOMAIN_CHANGE_TIMEOUT, |vm| vm.is_none()).await;
-    retry_on_members(from_ref(api), within, request::create_vm(new)).await.unwrap();
+    retry_on_members(from_ref(api), timeout, request::create_vm(new)).await.unwrap();
     let (vm, _) = api.wait_for_phase(new, v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
     let vm = uid(&vm);
     assert!(world.host("h1").vm_domain(&vm).is_running());
-    (vm, asked.elapsed())
+    (vm, started.elapsed())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,10 +117,10 @@ async fn vms_survive_daemon_crashes_and_start_only_with_lease() {
 
     // Kill the leader: the next one gets a session with the host.
     let leader = world.leader().await;
-    let heir = world.api(&world.follower().await);
+    let successor = world.api(&world.follower().await);
     let killed = Instant::now();
     world.kill9(&leader);
-    let (b, _) = assert_host_follows_requests(&world, &heir, "b2", "b3").await;
+    let (b, _) = assert_host_follows_requests(&world, &successor, "b2", "b3").await;
     print_duration("one VM deleted and another one running after the leader was killed", killed.elapsed());
     assert!(!qemu_b.is_running());
     let qemu_b = host.vm_domain(&b);
@@ -170,11 +170,11 @@ async fn vms_survive_daemon_crashes_and_start_only_with_lease() {
     }
     let returned = Instant::now();
     start_controllers(&world).await;
-    let runs_anew = |vm: Option<&v1::Vm>| {
+    let is_restarted = |vm: Option<&v1::Vm>| {
         vm.is_some_and(|vm| vm.status.as_ref().unwrap().phase() == v1::VmPhase::Running)
             && host.running_domain(&qemu_b.name).is_some()
     };
-    api.wait_for_vm("b3", "is restarted", DOMAIN_CHANGE_TIMEOUT, runs_anew).await;
+    api.wait_for_vm("b3", "is restarted", DOMAIN_CHANGE_TIMEOUT, is_restarted).await;
     print_duration("a crashed VM is running after the controllers were restarted", returned.elapsed());
     assert_ne!(host.vm_domain(&b).pid, qemu_b.pid);
     steady("the controllers were started after the daemon");

@@ -51,14 +51,14 @@ async fn altered_or_missing_image_file_is_never_used() {
 
     // The status of the host and of the image show the rejected file.
     world.wait_for_verified_image("h2", &image.sha256).await;
-    let (why, _) = wait_until("h1 has rejected the altered file", IMAGE_SCAN_TIMEOUT, async || {
+    let (reason, _) = wait_until("h1 has rejected the altered file", IMAGE_SCAN_TIMEOUT, async || {
         match world.image_check_result("h1", &image.sha256).await? {
-            Found::Refused(why) => Ok(why),
+            Found::Refused(reason) => Ok(reason),
             Found::VerifiedVirtualSizeBytes(_) => panic!("h1 accepted an altered file"),
         }
     })
     .await;
-    assert!(why.contains("SHA-256"), "{why}");
+    assert!(reason.contains("SHA-256"), "{reason}");
     let shown = cli.run_ok(&["image", "show", "tiny"]).await;
     assert!(shown.contains("h1") && shown.contains("SHA-256"), "{shown}");
 
@@ -72,11 +72,11 @@ async fn altered_or_missing_image_file_is_never_used() {
     assert_eq!(world.host("h1").domain_names(), Vec::<String>::new());
 
     // Without the altered file, the host fetches a correct one.
-    let brought = Instant::now();
+    let removed_at = Instant::now();
     std::fs::remove_file(file("h1")).unwrap();
     let (placed, _) =
         api.wait_for_phase("waits", v1::VmPhase::Running, IMAGE_SCAN_TIMEOUT + DOMAIN_CHANGE_TIMEOUT).await;
-    print_duration("a VM is running after the altered file was removed", brought.elapsed());
+    print_duration("a VM is running after the altered file was removed", removed_at.elapsed());
     assert_eq!(status(&placed).host_name, "h1");
     world.assert_identical_lists().await;
 }

@@ -12,14 +12,14 @@ use crate::DOMAIN_CHANGE_TIMEOUT;
 
 /// The value of an option in a printed command.
 fn option_value<'a>(command: &'a str, option: &str) -> &'a str {
-    let mut words = command.split_whitespace().skip_while(|word| *word != option);
-    words.nth(1).unwrap_or_else(|| panic!("no {option} in {command}"))
+    let mut arguments = command.split_whitespace().skip_while(|word| *word != option);
+    arguments.nth(1).unwrap_or_else(|| panic!("no {option} in {command}"))
 }
 
 /// Runs `berth-hostd join` in its own directory, with the token and controller of a command that `berth host add`
 /// printed.
-async fn run_host_join(folder: &Path, name: &str, command: &str) -> berth_integration::CommandOutput {
-    let (config, tls) = (folder.join("hostd.toml"), folder.join("tls"));
+async fn run_host_join(dir: &Path, name: &str, command: &str) -> berth_integration::CommandOutput {
+    let (config, tls) = (dir.join("hostd.toml"), dir.join("tls"));
     let (token, controller) = (option_value(command, "--token"), option_value(command, "--controller"));
     let (config, tls) = (config.display().to_string(), tls.display().to_string());
     run_hostd(&[
@@ -42,8 +42,8 @@ async fn run_host_join(folder: &Path, name: &str, command: &str) -> berth_integr
 async fn host_joins_once_per_token_and_can_be_revoked() {
     let world = World::up(0).await;
     let cli = world.cli();
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name);
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name);
 
     // A token for a host name works only for this name.
     let command = cli.run_ok(&["host", "add", "h8"]).await;
@@ -63,8 +63,11 @@ async fn host_joins_once_per_token_and_can_be_revoked() {
     assert_eq!(checked.exit, Some(0), "{checked:#?}");
     let leader = world.leader().await;
     let hello = || v1::Hello { name: "h8".to_owned(), ..v1::Hello::default() };
-    let heard = world.api_as(&leader, &host).send_hello(hello()).await;
-    assert!(heard.as_ref().err().is_none_or(|status| status.code() != tonic::Code::PermissionDenied), "{heard:?}");
+    let received = world.api_as(&leader, &host).send_hello(hello()).await;
+    assert!(
+        received.as_ref().err().is_none_or(|status| status.code() != tonic::Code::PermissionDenied),
+        "{received:?}"
+    );
 
     // A token without a name works for any new host, and a deleted token for none.
     let open = cli.run_ok(&["host", "add"]).await;
@@ -95,8 +98,8 @@ async fn host_joins_once_per_token_and_can_be_revoked() {
     std::fs::remove_dir_all(at("h8")).unwrap();
     assert_eq!(run_host_join(&at("h8"), "h8", &command).await.exit, Some(0));
     let back = Credentials::load(&at("h8").join("tls")).unwrap();
-    let heard = world.api_as(&leader, &back).send_hello(hello()).await;
-    assert!(heard.as_ref().err().is_none_or(|status| status.code() != tonic::Code::Unavailable), "{heard:?}");
+    let received = world.api_as(&leader, &back).send_hello(hello()).await;
+    assert!(received.as_ref().err().is_none_or(|status| status.code() != tonic::Code::Unavailable), "{received:?}");
 
     // The audit log shows who did it, and contains no secrets.
     let past = cli.run_ok(&["audit", "export"]).await;
@@ -130,7 +133,7 @@ async fn tokens_authenticate_users_and_programs() {
     let token = bo.run_ok(&["token", "create", "bo", "--name", "ci", "--valid-for", "1h"]).await;
     let nowhere = Cli::new("/nonexistent/config.yaml");
     let by_token = ["--token", token.trim(), "--endpoint", endpoint];
-    let with = |words: &[&'static str]| [&by_token[..], words].concat();
+    let with = |arguments: &[&'static str]| [&by_token[..], arguments].concat();
     nowhere.run_ok(&with(&["vm", "list"])).await;
     assert!(nowhere.run_ok(&with(&["auth", "whoami"])).await.contains("operator/bo"));
     nowhere.run(&with(&["vm", "delete", "web"])).await.assert_failed(4, "BE-4005");
@@ -143,16 +146,16 @@ async fn tokens_authenticate_users_and_programs() {
     bo.run(&["host", "add"]).await.assert_failed(4, "BE-4005");
     bo.run_ok(&["token", "delete", "ci"]).await;
     wait_until("the token is rejected by every controller", DOMAIN_CHANGE_TIMEOUT, async || {
-        let said = nowhere.run(&with(&["vm", "list"])).await;
-        if said.exit == Some(4) && said.err.contains("BE-4006") { Ok(()) } else { Err(format!("{said:#?}")) }
+        let output = nowhere.run(&with(&["vm", "list"])).await;
+        if output.exit == Some(4) && output.err.contains("BE-4006") { Ok(()) } else { Err(format!("{output:#?}")) }
     })
     .await;
 
     // The access log contains rejected requests, and its verification succeeds.
     wait_until("the rejected requests are in the access log", DOMAIN_CHANGE_TIMEOUT, async || {
-        let seen = admin.run_ok(&["audit", "accesses"]).await;
-        let row = seen.lines().find(|line| line.contains("operator/bo") && line.contains("VmService/DeleteVm"));
-        if row.is_some_and(|row| row.contains("BE-4005")) { Ok(()) } else { Err(seen) }
+        let observed = admin.run_ok(&["audit", "accesses"]).await;
+        let row = observed.lines().find(|line| line.contains("operator/bo") && line.contains("VmService/DeleteVm"));
+        if row.is_some_and(|row| row.contains("BE-4005")) { Ok(()) } else { Err(observed) }
     })
     .await;
     admin.run_ok(&["audit", "verify"]).await;
@@ -161,8 +164,8 @@ async fn tokens_authenticate_users_and_programs() {
     let token = bo.run_ok(&["token", "create", "bo"]).await;
     admin.run_ok(&["account", "delete", "bo"]).await;
     admin.run_ok(&["account", "create", "bo", "--role", "cluster-admin"]).await;
-    let said = nowhere.run(&["--token", token.trim(), "--endpoint", endpoint, "vm", "list"]).await;
-    said.assert_failed(4, "BE-4006");
+    let output = nowhere.run(&["--token", token.trim(), "--endpoint", endpoint, "vm", "list"]).await;
+    output.assert_failed(4, "BE-4006");
     assert_eq!(
         bo.run(&["vm", "list"]).await.exit,
         Some(4),
@@ -253,12 +256,12 @@ async fn authority_is_replaced_without_interruption() {
     };
     let change = async {
         two_rounds().await;
-        let said = cli.run_ok(&["authority", "replace"]).await;
-        assert!(said.contains("still valid"), "{said}");
+        let output = cli.run_ok(&["authority", "replace"]).await;
+        assert!(output.contains("still valid"), "{output}");
         cli.run(&["authority", "replace"]).await.assert_failed(1, "BE-5039");
         wait_until("all members and hosts use the new CA", DOMAIN_CHANGE_TIMEOUT, async || {
-            let said = cli.run_ok(&["authority", "show"]).await;
-            if said.contains("NOT YET") { Err(said) } else { Ok(()) }
+            let output = cli.run_ok(&["authority", "show"]).await;
+            if output.contains("NOT YET") { Err(output) } else { Ok(()) }
         })
         .await;
         cli.run_ok(&["auth", "renew"]).await;
@@ -272,9 +275,9 @@ async fn authority_is_replaced_without_interruption() {
             "all secrets are encrypted with the new key and the previous one is removed",
             DOMAIN_CHANGE_TIMEOUT,
             async || {
-                let (said, now) = (cli.run_ok(&["authority", "show"]).await, keys());
+                let (output, now) = (cli.run_ok(&["authority", "show"]).await, keys());
                 let is_done = now.iter().all(|key| *key == now[0] && *key != before[0] && key.lines().count() == 2);
-                if is_done && !said.contains("being encrypted") { Ok(()) } else { Err(said) }
+                if is_done && !output.contains("being encrypted") { Ok(()) } else { Err(output) }
             },
         )
         .await;

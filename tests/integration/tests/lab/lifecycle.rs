@@ -10,13 +10,13 @@ use crate::{BOOT_TIMEOUT, DOMAIN_CHANGE_TIMEOUT, condition, status, uid, wait_un
 
 /// A VM with this run strategy. If `does` is not empty, its guest runs this command after booting.
 fn vm(name: &str, run: v1::RunStrategy, does: &str) -> v1::CreateVmRequest {
-    let mut asked = request::create_vm(name);
-    let spec = asked.spec.as_mut().unwrap();
+    let mut request = request::create_vm(name);
+    let spec = request.spec.as_mut().unwrap();
     spec.run_strategy = run.into();
     if !does.is_empty() {
         spec.user_data = Some(format!("#cloud-config\nruncmd:\n  - {does}\n").into_bytes());
     }
-    asked
+    request
 }
 
 fn last_stop_reason(vm: &v1::Vm) -> Option<v1::StopReason> {
@@ -62,8 +62,8 @@ async fn run_strategy_controls_restarts() {
     print_duration("a VM is running again after its QEMU process was killed", killed.elapsed());
     let again = again.unwrap();
     assert_ne!(host.vm_domain(&id).pid, qemu.pid);
-    let said = condition(&status(&again).conditions, "LastRunEndedWell");
-    assert_eq!((said.status(), said.reason.as_str()), (v1::ConditionStatus::False, "Crashed"), "{said:?}");
+    let output = condition(&status(&again).conditions, "LastRunEndedWell");
+    assert_eq!((output.status(), output.reason.as_str()), (v1::ConditionStatus::False, "Crashed"), "{output:?}");
     assert_eq!(again.observed.as_ref().unwrap().failures, 1);
 
     // A VM stays paused when the daemon is restarted. A reset keeps the QEMU process.
@@ -72,10 +72,10 @@ async fn run_strategy_controls_restarts() {
     cli.run_ok(&["vm", "pause", "always"]).await;
     world.kill9(&on);
     world.start(&on);
-    let (held, _) = api.wait_for_phase("always", v1::VmPhase::Paused, DOMAIN_CHANGE_TIMEOUT).await;
+    let (paused, _) = api.wait_for_phase("always", v1::VmPhase::Paused, DOMAIN_CHANGE_TIMEOUT).await;
     let domain = format!("berth-{id}");
     assert_eq!(host.virsh(&["domstate", &domain]).trim(), "paused");
-    assert!(held.power.unwrap().paused);
+    assert!(paused.power.unwrap().paused);
     assert_eq!(error_code(&api.send(request::start_vm("always")).await.unwrap_err()), "BE-2014");
     cli.run_ok(&["vm", "resume", "always"]).await;
     assert_eq!(host.virsh(&["domstate", &domain]).trim(), "running");
@@ -84,8 +84,8 @@ async fn run_strategy_controls_restarts() {
     assert_eq!(host.vm_domain(&id), qemu, "a reset keeps the QEMU process");
 
     // With the strategy RerunOnFailure, a VM that shut itself down stays stopped until it is started.
-    let (rests, _) = api.wait_for_phase("rerun", v1::VmPhase::Stopped, BOOT_TIMEOUT).await;
-    assert!(status(&rests).message.contains("shut itself down"), "{rests:#?}");
+    let (finished, _) = api.wait_for_phase("rerun", v1::VmPhase::Stopped, BOOT_TIMEOUT).await;
+    assert!(status(&finished).message.contains("shut itself down"), "{finished:#?}");
     cli.run_ok(&["vm", "start", "rerun"]).await;
     assert_eq!(api.vm("rerun").await.unwrap().spec.unwrap().run_strategy(), v1::RunStrategy::RerunOnFailure);
     api.wait_for_console_text("rerun", ", boots: 2)", BOOT_TIMEOUT).await;
@@ -95,10 +95,10 @@ async fn run_strategy_controls_restarts() {
     deaf.spec.as_mut().unwrap().grace_ms = Some(4000);
     api.send_ok(deaf).await;
     api.wait_for_console_text("deaf", "user-data finished (exit 0)", BOOT_TIMEOUT).await;
-    let asked = Instant::now();
+    let started = Instant::now();
     let stopped = cli.run_ok(&["vm", "stop", "deaf"]).await;
     assert!(stopped.contains("powered off"), "{stopped}");
-    let took = asked.elapsed();
+    let took = started.elapsed();
     print_duration("stop of a guest that ignores the power button, with a grace period of 4 s", took);
     assert!(took >= Duration::from_secs(4), "{took:?}");
     let off = api.vm("deaf").await.unwrap();

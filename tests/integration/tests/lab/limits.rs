@@ -21,7 +21,7 @@ const DEVICE_COUNTER_USER_DATA: &str = r#"#!/bin/sh
 {
 old=
 while :; do
-    new="$(ls /sys/block | grep -c ^vd) disks and $(ls /sys/class/net | grep -c ^eth) cards"
+    new="$(ls /sys/block | grep -c ^vd) disks and $(ls /sys/class/net | grep -c ^eth) nics"
     [ "$new" = "$old" ] || echo "it has $new."
     old=$new
     usleep 200000
@@ -30,14 +30,15 @@ done
 "#;
 
 /// Waits until the VM's host has made all requested device changes, and returns the time it took.
-async fn wait_for_device_changes(api: &Api, volumes: usize, cards: usize) -> Duration {
+async fn wait_for_device_changes(api: &Api, volumes: usize, nics: usize) -> Duration {
     let count = api.vm("full").await.unwrap().plug_count;
     let is_done = |vm: Option<&v1::Vm>| {
-        let seen = vm.and_then(|vm| vm.observed.as_ref());
-        let has = seen.map(|seen| (seen.plug_count >= count, seen.plugged.len(), seen.plugged_nics.len()));
-        has == Some((true, volumes, cards))
+        let observed = vm.and_then(|vm| vm.observed.as_ref());
+        let has = observed
+            .map(|observed| (observed.plug_count >= count, observed.plugged.len(), observed.plugged_nics.len()));
+        has == Some((true, volumes, nics))
     };
-    api.wait_for_vm("full", &format!("has {volumes} volumes and {cards} NICs"), ALL_DEVICES_TIMEOUT, is_done).await.1
+    api.wait_for_vm("full", &format!("has {volumes} volumes and {nics} NICs"), ALL_DEVICES_TIMEOUT, is_done).await.1
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,16 +46,16 @@ async fn maximum_devices_are_hotplugged_despite_daemon_crashes() {
     let world = World::up(1).await;
     world.add_tiny_image().await;
     let (cli, api, host) = (world.cli(), world.api("c1"), world.host("h1"));
-    let mut asked = request::create_sized_vm("full", 2, 896);
-    let spec = asked.spec.as_mut().unwrap();
+    let mut request = request::create_sized_vm("full", 2, 896);
+    let spec = request.spec.as_mut().unwrap();
     spec.performance = v1::Performance::Standard.into();
     spec.user_data = Some(DEVICE_COUNTER_USER_DATA.into());
-    let id = uid(&api.send_ok(asked).await.vm.unwrap());
-    let sees = async |volumes: usize, cards: usize, within: Duration| {
+    let id = uid(&api.send_ok(request).await.vm.unwrap());
+    let sees = async |volumes: usize, nics: usize, timeout: Duration| {
         // The guest also has its root disk and its seed.
-        let (words, within) =
-            (format!("it has {} disks and {cards} cards.", volumes + 2), format!("{}s", within.as_secs()));
-        cli.run_ok(&["vm", "console", "full", "--until", &words, "--timeout", &within]).await;
+        let (line, timeout) =
+            (format!("it has {} disks and {nics} nics.", volumes + 2), format!("{}s", timeout.as_secs()));
+        cli.run_ok(&["vm", "console", "full", "--until", &line, "--timeout", &timeout]).await;
     };
     sees(0, 1, BOOT_TIMEOUT).await;
     let qemu = host.vm_domain(&id);
@@ -69,10 +70,10 @@ async fn maximum_devices_are_hotplugged_despite_daemon_crashes() {
         api.send_ok(request::create_volume(name, 1)).await;
         api.send_ok(request::attach_volume("full", name)).await;
     }
-    let card =
+    let attach_nic =
         || v1::AttachNicRequest { write: write_metadata(), name: "full".into(), ..v1::AttachNicRequest::default() };
     for _ in 1..NIC_COUNT {
-        api.send_ok(card()).await;
+        api.send_ok(attach_nic()).await;
     }
     wait_until("some devices are attached", DOMAIN_CHANGE_TIMEOUT, async || {
         if plugged() > plugged_before + 2 { Ok(()) } else { Err("too few devices are attached".into()) }

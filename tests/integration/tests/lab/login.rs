@@ -24,9 +24,9 @@ async fn configure_provider(world: &World, provider: &IdentityProvider) {
 }
 
 /// Runs `berth login --sso`, and logs in at the provider as this user.
-async fn log_in(provider: &IdentityProvider, cli: &Cli, name: &str, words: &[&str]) -> CommandOutput {
-    let words = [&["login", "--sso", "--quiet"][..], words].concat();
-    let mut running = cli.start_with_stderr(&words);
+async fn log_in(provider: &IdentityProvider, cli: &Cli, name: &str, arguments: &[&str]) -> CommandOutput {
+    let arguments = [&["login", "--sso", "--quiet"][..], arguments].concat();
+    let mut running = cli.start_with_stderr(&arguments);
     let mut talk = BufReader::new(running.stderr.take().unwrap());
     let (mut err, mut out) = (String::new(), String::new());
     while !err.contains("log in at") && talk.read_line(&mut err).await.unwrap() > 0 {}
@@ -36,12 +36,12 @@ async fn log_in(provider: &IdentityProvider, cli: &Cli, name: &str, words: &[&st
     running.stdout.take().unwrap().read_to_string(&mut out).await.unwrap();
     // Remove the login prompt, so that only the error remains.
     let err = err.split_once("error").map_or_else(String::new, |(_, rest)| format!("error{rest}"));
-    CommandOutput { command_line: words.join(" "), exit: running.wait().await.unwrap().code(), out, err }
+    CommandOutput { command_line: arguments.join(" "), exit: running.wait().await.unwrap().code(), out, err }
 }
 
 async fn check_logged_out(cli: &Cli) -> Result<(), String> {
-    let said = cli.run(&["vm", "list"]).await;
-    if said.exit == Some(4) { Ok(()) } else { Err(format!("{said:#?}")) }
+    let output = cli.run(&["vm", "list"]).await;
+    if output.exit == Some(4) { Ok(()) } else { Err(format!("{output:#?}")) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,23 +72,23 @@ async fn single_sign_on_requires_an_account() {
     let deceived = bo.run(&["login", "--sso", "--endpoint", &endpoint, "--authority", &other]).await;
     assert!(deceived.exit == Some(3) && deceived.err.contains("another CA"), "{deceived:#?}");
 
-    let said = log_in(&provider, &bo, "bo", &entering).await;
-    assert!(said.exit == Some(0) && said.out.starts_with("logged in as bo"), "{said:#?}");
+    let output = log_in(&provider, &bo, "bo", &entering).await;
+    assert!(output.exit == Some(0) && output.out.starts_with("logged in as bo"), "{output:#?}");
     assert!(bo.run_ok(&["auth", "whoami"]).await.contains("operator/bo"));
     bo.run_ok(&["vm", "list"]).await;
     // Such a certificate expires after a working day and cannot be renewed.
     bo.run(&["auth", "renew"]).await.assert_failed(4, "BE-4010");
 
     // A user of the provider without an account is rejected.
-    let said = log_in(&provider, &cy, "cy", &entering).await;
-    said.assert_failed(4, "BE-4010");
-    assert!(said.err.contains("\"cy\"") && said.err.contains("berth account create"), "{said:#?}");
+    let output = log_in(&provider, &cy, "cy", &entering).await;
+    output.assert_failed(4, "BE-4010");
+    assert!(output.err.contains("\"cy\"") && output.err.contains("berth account create"), "{output:#?}");
 
     // After a revocation, the user can log in again, now without the CA's hash, until the account is deleted.
     admin.run_ok(&["auth", "revoke", "operator/bo"]).await;
     wait_until("the user's certificate is revoked", DOMAIN_CHANGE_TIMEOUT, async || check_logged_out(&bo).await).await;
-    let said = log_in(&provider, &bo, "bo", &[]).await;
-    assert_eq!(said.exit, Some(0), "{said:#?}");
+    let output = log_in(&provider, &bo, "bo", &[]).await;
+    assert_eq!(output.exit, Some(0), "{output:#?}");
     bo.run_ok(&["vm", "list"]).await;
     admin.run_ok(&["account", "delete", "bo"]).await;
     wait_until("the user's certificate is revoked", DOMAIN_CHANGE_TIMEOUT, async || check_logged_out(&bo).await).await;
@@ -96,10 +96,10 @@ async fn single_sign_on_requires_an_account() {
 
     // The access log contains both successful and rejected logins.
     wait_until("the logins are in the access log", DOMAIN_CHANGE_TIMEOUT, async || {
-        let seen = admin.run_ok(&["audit", "accesses"]).await;
+        let observed = admin.run_ok(&["audit", "accesses"]).await;
         let row =
-            |word: &str| seen.lines().any(|line| line.contains("CertificateService/Login") && line.contains(word));
-        if row("operator/bo") && row("BE-4010") { Ok(()) } else { Err(seen) }
+            |word: &str| observed.lines().any(|line| line.contains("CertificateService/Login") && line.contains(word));
+        if row("operator/bo") && row("BE-4010") { Ok(()) } else { Err(observed) }
     })
     .await;
 }

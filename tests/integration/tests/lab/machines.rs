@@ -38,17 +38,16 @@ impl Machines {
 
     /// Arguments that put a controller's files where the lab expects them.
     fn path_args(&self, name: &str) -> Vec<String> {
-        let folder = self.machine_dir(name);
-        ["--root".into(), folder.display().to_string(), "--data-dir".into(), folder.join("data").display().to_string()]
-            .into()
+        let dir = self.machine_dir(name);
+        ["--root".into(), dir.display().to_string(), "--data-dir".into(), dir.join("data").display().to_string()].into()
     }
 
-    pub(crate) async fn run_controller(&self, name: &str, words: &[&str]) -> String {
+    pub(crate) async fn run_controller(&self, name: &str, arguments: &[&str]) -> String {
         let place = self.path_args(name);
-        let all: Vec<&str> = words.iter().copied().chain(place.iter().map(String::as_str)).collect();
-        let said = run_controller(&all).await;
-        assert_eq!(said.exit, Some(0), "{said:#?}");
-        said.out
+        let all: Vec<&str> = arguments.iter().copied().chain(place.iter().map(String::as_str)).collect();
+        let output = run_controller(&all).await;
+        assert_eq!(output.exit, Some(0), "{output:#?}");
+        output.out
     }
 
     /// Unpacks a bundle on its machine and starts the controller there.
@@ -70,9 +69,9 @@ impl Machines {
         let (bundle, address) = (self.machine_dir("c1").join(format!("{name}.bundle")), self.address(name));
         let (bundle, authority) = (bundle.display().to_string(), self.authority_dir.display().to_string());
         let key = self.machine_dir("c1").join("sealing.key").display().to_string();
-        let words =
+        let arguments =
             ["cluster", "member", "add", name, "--address", &address, "--authority", &authority, "--out", &bundle];
-        let words = [&words[..], &["--sealing-key", &key], more].concat();
+        let arguments = [&arguments[..], &["--sealing-key", &key], more].concat();
         let joining = async {
             wait_until("the bundle exists", PROMOTION_TIMEOUT, async || {
                 if PathBuf::from(&bundle).exists() { Ok(()) } else { Err("there is no such file".to_owned()) }
@@ -80,15 +79,15 @@ impl Machines {
             .await;
             self.join(name, &bundle).await;
         };
-        let (said, ()) = tokio::join!(cli.run_ok(&words), joining);
-        assert_eq!(said, format!("{name} is now a voter\n"));
+        let (output, ()) = tokio::join!(cli.run_ok(&arguments), joining);
+        assert_eq!(output, format!("{name} is now a voter\n"));
     }
 
     /// Adds a controller with a token, by the command that `berth cluster member add` prints.
     pub(crate) async fn add_by_token(&self, cli: &Cli, name: &str, more: &[&str]) {
-        let words = ["cluster", "member", "add", name, "--address", &self.address(name), "--no-wait"];
-        let said = cli.run_ok(&[&words[..], more].concat()).await;
-        let command = said.lines().next().unwrap().strip_prefix("berth-controller ").unwrap();
+        let arguments = ["cluster", "member", "add", name, "--address", &self.address(name), "--no-wait"];
+        let output = cli.run_ok(&[&arguments[..], more].concat()).await;
+        let command = output.lines().next().unwrap().strip_prefix("berth-controller ").unwrap();
         self.run_controller(name, &command.split_whitespace().collect::<Vec<_>>()).await;
         self.world.start(name);
         assert_eq!(cli.run_ok(&["cluster", "member", "promote", name]).await, format!("{name} is now a voter\n"));
@@ -106,8 +105,8 @@ pub(crate) async fn cluster_status(cli: &Cli) -> Value {
     cli.run_json(&["cluster", "status"]).await
 }
 
-pub(crate) fn matching_names<'a>(status: &'a Value, of: &str, wanted: impl Fn(&Value) -> bool) -> Vec<&'a str> {
-    let all = status[of].as_array().unwrap().iter().filter(|one| wanted(one));
+pub(crate) fn matching_names<'a>(status: &'a Value, of: &str, expected: impl Fn(&Value) -> bool) -> Vec<&'a str> {
+    let all = status[of].as_array().unwrap().iter().filter(|one| expected(one));
     all.map(|one| one[if of == "warnings" { "kind" } else { "name" }].as_str().unwrap()).collect()
 }
 

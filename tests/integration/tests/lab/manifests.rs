@@ -229,8 +229,8 @@ spec:
     let again = apply(manifests, &[]).await;
     assert!(again.err.contains("0 created, 0 updated, 4 unchanged"), "{again:#?}");
     for list in ["network policy list", "lb list", "address list", "address pool list"] {
-        let words: Vec<_> = list.split(' ').chain(["--project", "shop", "-o", "yaml"]).collect();
-        let exported = apply(&cli.run_ok(&words).await, &[]).await;
+        let arguments: Vec<_> = list.split(' ').chain(["--project", "shop", "-o", "yaml"]).collect();
+        let exported = apply(&cli.run_ok(&arguments).await, &[]).await;
         assert!(exported.err.contains("0 created, 0 updated, 1 unchanged, 0 failed"), "{list}: {exported:#?}");
     }
 

@@ -30,16 +30,16 @@ async fn cluster_grows_to_three_and_replaces_dead_member() {
     .await;
 
     machines.add_by_token(&cli, "c2", &["--domain", "rack-1"]).await;
-    let seen = cluster_status(&cli).await;
-    assert_eq!(voters(&seen), ["c1", "c2"]);
-    assert_eq!(matching_names(&seen, "warnings", |_| true), ["SharedFailureDomain", "EvenVoters"], "{seen:#}");
+    let observed = cluster_status(&cli).await;
+    assert_eq!(voters(&observed), ["c1", "c2"]);
+    assert_eq!(matching_names(&observed, "warnings", |_| true), ["SharedFailureDomain", "EvenVoters"], "{observed:#}");
     machines.add(&cli, "c3", &["--domain", "rack-3"]).await;
     cli.run_ok(&["cluster", "member", "update", "c2", "--domain", "rack-2"]).await;
-    let seen = cluster_status(&cli).await;
+    let observed = cluster_status(&cli).await;
     assert_eq!(
-        (voters(&seen), matching_names(&seen, "warnings", |_| true)),
+        (voters(&observed), matching_names(&observed, "warnings", |_| true)),
         (vec!["c1", "c2", "c3"], vec![]),
-        "{seen:#}"
+        "{observed:#}"
     );
     for name in ["c1", "c2", "c3"] {
         let endpoint = format!("{}:7440", machines.address(name));
@@ -63,22 +63,26 @@ async fn cluster_grows_to_three_and_replaces_dead_member() {
     // While one member is down, neither of the other two can be removed.
     machines.world.kill9("c3");
     wait_until("the leader reports c3 as silent", PROMOTION_TIMEOUT, async || {
-        let seen = cluster_status(&cli).await;
-        if matching_names(&seen, "warnings", |_| true) == ["MemberSilent"] { Ok(()) } else { Err(seen.to_string()) }
+        let observed = cluster_status(&cli).await;
+        if matching_names(&observed, "warnings", |_| true) == ["MemberSilent"] {
+            Ok(())
+        } else {
+            Err(observed.to_string())
+        }
     })
     .await;
-    let said = cli.run(&["cluster", "member", "remove", "c2", "--yes"]).await;
-    assert_eq!(said.exit, Some(1), "{said:#?}");
-    assert!(said.err.contains("error[BE-5010]") && said.err.contains("hint:"), "{said:#?}");
-    let said = cli.run(&["cluster", "member", "remove", "c3"]).await;
-    assert_eq!(said.exit, Some(2), "without a terminal, --yes is required: {said:#?}");
-    let said = cli.run(&["cluster", "member", "remove", "c9", "--yes"]).await;
-    assert!(said.err.contains("error[BE-5011]"), "{said:#?}");
+    let output = cli.run(&["cluster", "member", "remove", "c2", "--yes"]).await;
+    assert_eq!(output.exit, Some(1), "{output:#?}");
+    assert!(output.err.contains("error[BE-5010]") && output.err.contains("hint:"), "{output:#?}");
+    let output = cli.run(&["cluster", "member", "remove", "c3"]).await;
+    assert_eq!(output.exit, Some(2), "without a terminal, --yes is required: {output:#?}");
+    let output = cli.run(&["cluster", "member", "remove", "c9", "--yes"]).await;
+    assert!(output.err.contains("error[BE-5011]"), "{output:#?}");
 
     let bundle = machines.machine_dir("c1").join("c4.bundle").display().to_string();
     let address = machines.address("c4");
-    let words = ["cluster", "member", "replace", "c3", "--with", "c4", "--address", &address, "--yes"];
-    let words = [&words[..], &["--authority", &authority, "--out", &bundle]].concat();
+    let arguments = ["cluster", "member", "replace", "c3", "--with", "c4", "--address", &address, "--yes"];
+    let arguments = [&arguments[..], &["--authority", &authority, "--out", &bundle]].concat();
     let joining = async {
         wait_until("the bundle exists", PROMOTION_TIMEOUT, async || {
             if PathBuf::from(&bundle).exists() { Ok(()) } else { Err("there is no such file".to_owned()) }
@@ -86,17 +90,17 @@ async fn cluster_grows_to_three_and_replaces_dead_member() {
         .await;
         machines.join("c4", &bundle).await;
     };
-    let (said, ()) = tokio::join!(cli.run_ok(&words), joining);
-    assert_eq!(said, "c4 is now a voter, and c3 was removed\n");
-    let seen = cluster_status(&cli).await;
+    let (output, ()) = tokio::join!(cli.run_ok(&arguments), joining);
+    assert_eq!(output, "c4 is now a voter, and c3 was removed\n");
+    let observed = cluster_status(&cli).await;
     assert_eq!(
-        (voters(&seen), matching_names(&seen, "members", |_| true).len()),
+        (voters(&observed), matching_names(&observed, "members", |_| true).len()),
         (vec!["c1", "c2", "c4"], 3),
-        "{seen:#}"
+        "{observed:#}"
     );
 
-    let said = cli.run_ok(&["cluster", "transfer-leader", "c4"]).await;
-    assert_eq!(said, "c4 is now the leader\n");
+    let output = cli.run_ok(&["cluster", "transfer-leader", "c4"]).await;
+    assert_eq!(output, "c4 is now the leader\n");
     assert_eq!(cluster_status(&cli).await["leader"], "c4");
     // A leader that is stopped transfers the leadership first.
     machines.world.stop("c4");
@@ -139,8 +143,8 @@ async fn last_survivor_grows_to_three_members_again() {
     let config = machines.machine_dir("c1").join("controller.toml").display().to_string();
     let cluster = before["cluster"].as_str().unwrap();
     let force = ["force-new-cluster", "--config", &config, "--i-know-that-acknowledged-changes-may-be-lost", cluster];
-    let said = run_controller(&force).await;
-    assert_eq!(said.exit, Some(0), "{said:#?}");
+    let output = run_controller(&force).await;
+    assert_eq!(output.exit, Some(0), "{output:#?}");
     machines.world.start("c1");
     let alone = cluster_status(&cli).await;
     assert_eq!((voters(&alone), &alone["incarnation"]), (vec!["c1"], &1.into()), "{alone:#}");
@@ -161,12 +165,12 @@ async fn last_survivor_grows_to_three_members_again() {
         "member IDs must not be reused: {old:?}, {new:?}"
     );
     assert!(grown["revision"].as_u64() > before["revision"].as_u64().map(|before| before + (1 << 32)), "{grown:#}");
-    let everywhere = async |wanted: &[&str], members: &[&str]| {
+    let everywhere = async |expected: &[&str], members: &[&str]| {
         for name in members {
             let endpoint = format!("{}:7440", machines.address(name));
             let vms = cli.run_json(&["vm", "list", "--endpoint", &endpoint]).await;
-            let held: Vec<_> = vms["items"].as_array().unwrap().iter().map(|vm| &vm["metadata"]["name"]).collect();
-            assert_eq!(held, wanted, "through {name}");
+            let names: Vec<_> = vms["items"].as_array().unwrap().iter().map(|vm| &vm["metadata"]["name"]).collect();
+            assert_eq!(names, expected, "through {name}");
         }
     };
     everywhere(&["before", "with-three"], &["c1", "c4", "c2"]).await;
@@ -183,22 +187,23 @@ async fn three_controllers_form_cluster_from_bundles() {
     let machines = Machines::new(World::up_empty_machines(3));
     let out = machines.world.lab().state_dir().join("new").display().to_string();
     let others = ["c2", "c3"].map(|name| format!("{name}={},rack-{name}", machines.address(name)));
-    let words = ["init", "--name", "c1", "--address", &machines.address("c1"), "--out", &out];
-    machines.run_controller("c1", &[&words[..], &["--member", &others[0], "--member", &others[1]]].concat()).await;
+    let arguments = ["init", "--name", "c1", "--address", &machines.address("c1"), "--out", &out];
+    machines.run_controller("c1", &[&arguments[..], &["--member", &others[0], "--member", &others[1]]].concat()).await;
     for name in ["c1", "c2", "c3"] {
         machines.join(name, &format!("{out}/bundles/{name}.bundle")).await;
     }
     let cli = Cli::new(format!("{out}/operator/config.yaml"));
     let digest = "0123456789abcdef".repeat(4);
     cli.run_ok(&["image", "create", "tiny", "--sha256", &digest, "--size", "64MiB"]).await;
-    let seen = cluster_status(&cli).await;
+    let observed = cluster_status(&cli).await;
     assert_eq!(
-        (voters(&seen), matching_names(&seen, "warnings", |_| true)),
+        (voters(&observed), matching_names(&observed, "warnings", |_| true)),
         (vec!["c1", "c2", "c3"], vec![]),
-        "{seen:#}"
+        "{observed:#}"
     );
-    let reachable = matching_names(&seen, "members", |member| member["reachable"] == true && member["version"] != "");
-    assert_eq!(reachable.len(), 3, "every member must be reachable and report its version: {seen:#}");
+    let reachable =
+        matching_names(&observed, "members", |member| member["reachable"] == true && member["version"] != "");
+    assert_eq!(reachable.len(), 3, "every member must be reachable and report its version: {observed:#}");
     for flag in ["--stale", "--lease"] {
         let images = cli.run_json(&["image", "list", flag]).await;
         assert_eq!(images["items"][0]["metadata"]["name"], "tiny", "{flag}");
@@ -206,7 +211,7 @@ async fn three_controllers_form_cluster_from_bundles() {
 
     // Metrics require a scraper's certificate.
     let scraper = Credentials::load(&PathBuf::from(&out).join("scraper")).unwrap();
-    let leader = seen["leader"].as_str().unwrap();
+    let leader = observed["leader"].as_str().unwrap();
     let at = machines.world.lab().member(leader).unwrap().metrics_address().to_string();
     let text = scrape(Role::Controller, &at, &scraper).await;
     for line in
@@ -236,10 +241,10 @@ async fn three_controllers_form_cluster_from_bundles() {
     let refused = api.send(v1::GetStatusRequest::default()).await.unwrap_err();
     assert_eq!(berth_integration::error_code(&refused), "BE-4003");
     let operator = Credentials::load(&PathBuf::from(&out).join("operator")).unwrap();
-    let odd =
+    let unexpected =
         v1::AddMemberRequest { name: "c4".into(), api_address: "nowhere".into(), ..v1::AddMemberRequest::default() };
     let mut client = berth_proto::v1::cluster_service_client::ClusterServiceClient::new(
         machines.world.api_as(leader, &operator).channel(),
     );
-    assert_eq!(berth_integration::error_code(&client.add_member(odd).await.unwrap_err()), "BE-5016");
+    assert_eq!(berth_integration::error_code(&client.add_member(unexpected).await.unwrap_err()), "BE-5016");
 }

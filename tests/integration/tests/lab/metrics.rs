@@ -20,9 +20,9 @@ const MAX_MEMORY_GROWTH: u64 = 8 << 20;
 
 async fn scrape_host_metrics(world: &World, scraper: &Credentials) -> String {
     let address = world.lab().member("h1").unwrap().api_address().to_string();
-    let began = Instant::now();
+    let started = Instant::now();
     let text = scrape(Role::Host, &address, scraper).await;
-    assert!(began.elapsed() < SCRAPE_TIMEOUT, "the answer took {:?}", began.elapsed());
+    assert!(started.elapsed() < SCRAPE_TIMEOUT, "the answer took {:?}", started.elapsed());
     text
 }
 
@@ -48,12 +48,12 @@ async fn host_metrics_survive_hung_vm_and_nothing_leaks() {
     // Metrics are served on the same port as consoles; a certificate of an operator is rejected there.
     let scraper = world.issue_credentials(Role::Scraper, "prometheus");
     let text = scrape_host_metrics(&world, &scraper).await;
-    let who = "node=\"h1\",namespace=\"default\",name=\"web\"";
+    let subject = "node=\"h1\",namespace=\"default\",name=\"web\"";
     let lines = [
-        format!("\nkubevirt_vmi_cpu_usage_seconds_total{{{who}}} "),
-        format!("\nkubevirt_vmi_vcpu_delay_seconds_total{{{who},id=\"0\"}} "),
-        format!("\nkubevirt_vmi_memory_resident_bytes{{{who}}} "),
-        format!("\nkubevirt_vmi_storage_iops_read_total{{{who},drive=\"vda\"}} "),
+        format!("\nkubevirt_vmi_cpu_usage_seconds_total{{{subject}}} "),
+        format!("\nkubevirt_vmi_vcpu_delay_seconds_total{{{subject},id=\"0\"}} "),
+        format!("\nkubevirt_vmi_memory_resident_bytes{{{subject}}} "),
+        format!("\nkubevirt_vmi_storage_iops_read_total{{{subject},drive=\"vda\"}} "),
         "\nberth_host_has_session 1\n".to_owned(),
         "\nberth_host_libvirt_answers 1\n".to_owned(),
         "\nberth_host_step_seconds_count{step=\"start\",result=\"done\"} 2\n".to_owned(),
@@ -92,10 +92,10 @@ async fn host_metrics_survive_hung_vm_and_nothing_leaks() {
     // QEMU counts from the first look on.
     wait_until("disk latencies are measured", Duration::from_secs(30), async || {
         let text = scrape_host_metrics(&world, &scraper).await;
-        let is_there = text.lines().any(|line| {
+        let is_present = text.lines().any(|line| {
             line.starts_with("kubevirt_vmi_storage_io_latency_seconds_count") && line.contains("drive=\"vda\"")
         });
-        if is_there { Ok(()) } else { Err("no latencies".to_owned()) }
+        if is_present { Ok(()) } else { Err("no latencies".to_owned()) }
     })
     .await;
 
@@ -104,8 +104,8 @@ async fn host_metrics_survive_hung_vm_and_nothing_leaks() {
     let events = cli.run_json(&["vm", "events", "web"]).await;
     let reasons: Vec<_> =
         events["items"].as_array().unwrap().iter().rev().map(|event| event["reason"].as_str().unwrap()).collect();
-    let wanted = ["Created", "Placed", "Running", "StopVm", "Stopped"];
-    let mut left = wanted.iter();
+    let expected = ["Created", "Placed", "Running", "StopVm", "Stopped"];
+    let mut left = expected.iter();
     let mut next = left.next();
     for reason in &reasons {
         if next == Some(reason) {
@@ -119,18 +119,18 @@ async fn host_metrics_survive_hung_vm_and_nothing_leaks() {
     // Repeated starts and stops leave no resources behind.
     let cycles = std::env::var("BERTH_CYCLES")
         .map_or(DEFAULT_CYCLES, |cycles| cycles.parse().expect("BERTH_CYCLES is a number"));
-    let (held, used) = (HostResources::collect(&world), daemon_memory(&world));
-    let began = Instant::now();
+    let (resources, used) = (HostResources::collect(&world), daemon_memory(&world));
+    let started = Instant::now();
     for _ in 0..cycles {
         cli.run_ok(&["vm", "start", "web"]).await;
         cli.run_ok(&["vm", "stop", "web", "--force"]).await;
     }
-    print_duration(&format!("{cycles} starts and stops"), began.elapsed());
+    print_duration(&format!("{cycles} starts and stops"), started.elapsed());
     wait_until("the host has released all resources of the VM", DOMAIN_CHANGE_TIMEOUT, async || {
         let mut now = HostResources::collect(&world);
         // The first count may include a file that was open only for a moment.
-        now.open_files = now.open_files.max(held.open_files);
-        if now == held { Ok(()) } else { Err(format!("{now:#?}\nbefore: {held:#?}")) }
+        now.open_files = now.open_files.max(resources.open_files);
+        if now == resources { Ok(()) } else { Err(format!("{now:#?}\nbefore: {resources:#?}")) }
     })
     .await;
     let grown = daemon_memory(&world).saturating_sub(used);

@@ -11,23 +11,23 @@ use crate::{DOMAIN_CHANGE_TIMEOUT, uid};
 
 /// Checks that the host follows requests: deletes one VM and starts another.
 async fn assert_host_follows_requests(world: &World, apis: &[Api], old: &str, new: &str) {
-    let began = Instant::now();
+    let started = Instant::now();
     retry_on_members(apis, DOMAIN_CHANGE_TIMEOUT, request::delete_vm(old)).await.unwrap();
     apis[0].wait_for_vm(old, "is gone", DOMAIN_CHANGE_TIMEOUT, |vm| vm.is_none()).await;
     retry_on_members(apis, DOMAIN_CHANGE_TIMEOUT, request::create_vm(new)).await.unwrap();
     let (vm, _) = apis[0].wait_for_phase(new, v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
     assert!(world.host("h1").vm_domain(&uid(&vm)).is_running());
-    print_duration("one VM deleted and another one running", began.elapsed());
+    print_duration("one VM deleted and another one running", started.elapsed());
 }
 
 /// Waits until the host has stored these controllers.
-async fn wait_for_stored_controllers(machines: &Machines, wanted: &[&str]) {
-    let wanted: Vec<_> = wanted.iter().map(|name| format!("{}:7440", machines.address(name))).collect();
+async fn wait_for_stored_controllers(machines: &Machines, expected: &[&str]) {
+    let expected: Vec<_> = expected.iter().map(|name| format!("{}:7440", machines.address(name))).collect();
     let file = machines.world.host("h1").path("data/controllers.json");
     wait_until("the host has stored the addresses of the controllers", DOMAIN_CHANGE_TIMEOUT, async || {
         let text = std::fs::read_to_string(&file).map_err(|error| error.to_string())?;
-        let held: serde_json::Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
-        if held["controllers"] == serde_json::json!(wanted) { Ok(()) } else { Err(text) }
+        let stored: serde_json::Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
+        if stored["controllers"] == serde_json::json!(expected) { Ok(()) } else { Err(text) }
     })
     .await;
 }

@@ -12,9 +12,9 @@ async fn placement_follows_rules_and_explains_waiting() {
     let world = World::up(2).await;
     world.add_idle_image().await;
     let (cli, api) = (world.cli(), world.api("c1"));
-    let create = |words: &[&'static str]| {
+    let create = |arguments: &[&'static str]| {
         let size = ["vm", "create", "--image", "tiny", "--cpus", "1", "--memory", "128MiB"];
-        [&size[..], words].concat()
+        [&size[..], arguments].concat()
     };
 
     // A VM is placed by the labels and group of a host.
@@ -30,26 +30,26 @@ async fn placement_follows_rules_and_explains_waiting() {
 
     // A dry run changes nothing, and explains why no host fits.
     let before = api.last_requested_revision().await;
-    let asked = cli.run(&create(&["d", "--on-hosts", "gpu", "--dry-run"])).await;
-    assert_eq!(asked.exit, Some(1), "{asked:#?}");
-    assert!(asked.out.contains("none of 2 hosts can take d") && asked.out.contains("NotAskedFor"), "{asked:#?}");
+    let started = cli.run(&create(&["d", "--on-hosts", "gpu", "--dry-run"])).await;
+    assert_eq!(started.exit, Some(1), "{started:#?}");
+    assert!(started.out.contains("none of 2 hosts can take d") && started.out.contains("NotAskedFor"), "{started:#?}");
     cli.run_ok(&["host", "capacity", "h2"]).await;
-    let room = cli.run_json(&["capacity", "--cpus", "1", "--memory", "128MiB"]).await;
-    assert_eq!(room["count"], 1, "{room}");
+    let capacity = cli.run_json(&["capacity", "--cpus", "1", "--memory", "128MiB"]).await;
+    assert_eq!(capacity["count"], 1, "{capacity}");
     let survival = cli.run(&["capacity", "--survives"]).await;
     assert_eq!(survival.exit, Some(1), "h1 has only one free thread for the two VMs of h2: {survival:#?}");
     assert_eq!(api.last_requested_revision().await, before, "something changed");
 
     // A waiting VM is placed as soon as a host fits.
     cli.run_ok(&create(&["d", "--on-hosts", "gpu", "--no-wait"])).await;
-    let reasoned = |vm: Option<&v1::Vm>| vm.is_some_and(|vm| vm.unplaced.is_some());
-    api.wait_for_vm("d", "has a reason to wait", Duration::from_secs(10), reasoned).await;
+    let has_reason = |vm: Option<&v1::Vm>| vm.is_some_and(|vm| vm.unplaced.is_some());
+    api.wait_for_vm("d", "has a reason to wait", Duration::from_secs(10), has_reason).await;
     let explained = cli.run_ok(&["vm", "explain", "d"]).await;
     assert!(explained.contains("allow hosts with any labels"), "{explained}");
-    let asked = Instant::now();
+    let started = Instant::now();
     cli.run_ok(&["host", "update", "h1", "--label", "gpu=x"]).await;
     let (d, _) = api.wait_for_phase("d", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
-    print_duration("a waiting VM is running after a host was labelled", asked.elapsed());
+    print_duration("a waiting VM is running after a host was labelled", started.elapsed());
     assert_eq!(status(&d).host_name, "h1");
     cli.run_ok(&["vm", "delete", "d"]).await;
     check_shared_cpu_threads(&world).await;
@@ -81,21 +81,21 @@ async fn check_shared_cpu_threads(world: &World) {
     let marked = host.virsh(&["metadata", &domain, "--uri", "https://berth.dev/domain/1"]);
     assert!(marked.contains("read-back=\"yes\"") && !marked.contains("differs"), "{marked}");
 
-    let moved_to = async |wanted: &str| {
+    let moved_to = async |expected: &str| {
         wait_until("the shared-CPU VM was moved", Duration::from_secs(20), async || {
-            let seen = vcpu();
-            if seen == wanted { Ok(()) } else { Err(format!("it may run on {seen}, not on {wanted}")) }
+            let observed = vcpu();
+            if observed == expected { Ok(()) } else { Err(format!("it may run on {observed}, not on {expected}")) }
         })
         .await;
     };
     cli.run_ok(&["vm", "delete", "b"]).await;
     moved_to("0-1").await;
-    let asked = Instant::now();
+    let started = Instant::now();
     cli.run_ok(&["vm", "create", "g", "--on-hosts", "gpu", "--image", "tiny", "--cpus", "1", "--memory", "128MiB"])
         .await;
     let pinned = api.vm("g").await.unwrap().assignment.unwrap().vcpus[0];
     moved_to(&(1 - pinned).to_string()).await;
-    print_duration("a pinned VM is created and the shared-CPU VM has left its thread", asked.elapsed());
+    print_duration("a pinned VM is created and the shared-CPU VM has left its thread", started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,10 +129,10 @@ async fn confirmed_dead_host_loses_vms_and_stops_them_on_return() {
     assert_eq!(status(&api.vm("a").await.unwrap()).host_name, dead);
 
     // The VM is placed on the other host with a higher epoch, although the old guest is still running.
-    let asked = Instant::now();
+    let started = Instant::now();
     cli.run_ok(&["host", "confirm-dead", &dead, "--yes-i-am-sure", &dead]).await;
     let (second, _) = api.wait_for_phase("a", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
-    print_duration("a VM of a dead host is running elsewhere after the confirmation", asked.elapsed());
+    print_duration("a VM of a dead host is running elsewhere after the confirmation", started.elapsed());
     assert_ne!(status(&second).host_name, dead);
     assert!(epoch(&second) > epoch(&first));
     assert!(old.is_running(), "the old guest was stopped without its daemon");
@@ -145,10 +145,10 @@ async fn confirmed_dead_host_loses_vms_and_stops_them_on_return() {
     // When the host returns, it stops the old guest.
     world.start(&dead);
     wait_until("the old guest has stopped and its resources are released", Duration::from_secs(60), async || {
-        let held = api.host(&dead).await.map_err(|status| status.to_string())?.evictions;
-        match (old.is_running(), held.is_empty()) {
+        let evictions = api.host(&dead).await.map_err(|status| status.to_string())?.evictions;
+        match (old.is_running(), evictions.is_empty()) {
             (false, true) => Ok(()),
-            (lives, _) => Err(format!("guest running: {lives}; evictions: {held:?}")),
+            (lives, _) => Err(format!("guest running: {lives}; evictions: {evictions:?}")),
         }
     })
     .await;

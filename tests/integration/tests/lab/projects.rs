@@ -9,10 +9,10 @@ const fn create_vm_args(name: &str) -> [&str; 11] {
 }
 
 /// Runs a command that must fail, and returns its error.
-async fn run_rejected(cli: &Cli, words: &[&str]) -> String {
-    let said = cli.run(words).await;
-    assert_ne!(said.exit, Some(0), "{said:#?}");
-    said.err
+async fn run_rejected(cli: &Cli, arguments: &[&str]) -> String {
+    let output = cli.run(arguments).await;
+    assert_ne!(output.exit, Some(0), "{output:#?}");
+    output.err
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,13 +25,14 @@ async fn concurrent_requests_cannot_exceed_quota() {
     cli.run_ok(&["project", "create", "shop", "--quota", "vms=5,memory=64GiB"]).await;
 
     let members = ["c1", "c2", "c3"].map(|name| world.api(name));
-    let mut asking = JoinSet::new();
+    let mut query = JoinSet::new();
     for number in 0..64 {
-        let wanted = v1::CreateVmRequest { project: "shop".to_owned(), ..request::create_vm(&format!("vm-{number}")) };
+        let expected =
+            v1::CreateVmRequest { project: "shop".to_owned(), ..request::create_vm(&format!("vm-{number}")) };
         let api = members[number % members.len()].clone();
-        asking.spawn(async move { api.send(wanted).await });
+        query.spawn(async move { api.send(expected).await });
     }
-    let answers = asking.join_all().await;
+    let answers = query.join_all().await;
     assert_eq!(answers.iter().filter(|answer| answer.is_ok()).count(), 5);
     for refusal in answers.into_iter().filter_map(Result::err) {
         assert_eq!(error_code(&refusal), "BE-2052", "{refusal}");
@@ -39,8 +40,8 @@ async fn concurrent_requests_cannot_exceed_quota() {
     let listed = cli.run_ok(&["project", "list"]).await;
     assert!(listed.lines().any(|line| line.starts_with("shop") && line.contains("5 of 5")), "{listed}");
 
-    let words = create_vm_args("late");
-    for more in [&words[..], &[&words[..], &["--dry-run"]].concat()] {
+    let arguments = create_vm_args("late");
+    for more in [&arguments[..], &[&arguments[..], &["--dry-run"]].concat()] {
         let full = run_rejected(&cli, more).await;
         assert!(full.contains("has a quota of 5 for vms; it uses 5, and this takes 1 more"), "{full}");
     }

@@ -82,8 +82,9 @@ echo last line
     assert!(has_old_disk, "the guest has the new name and its old disk: {console}");
 
     // On a terminal, a deletion asks first, and anything but yes keeps the VM.
-    let asked = run("echo n | script -qec 'berth vm delete shop-1' /dev/null || echo kept; berth vm show shop-1").await;
-    assert!(asked.out.contains("kept") && asked.out.contains("shop-1"), "{asked:#?}");
+    let request =
+        run("echo n | script -qec 'berth vm delete shop-1' /dev/null || echo kept; berth vm show shop-1").await;
+    assert!(request.out.contains("kept") && request.out.contains("shop-1"), "{request:#?}");
 
     // Scripts are not asked before a deletion, unless the VM is protected.
     cli.run_ok(&["vm", "label", "shop-1", "kubevirt.io/vm-delete-protection=true"]).await;
@@ -107,8 +108,8 @@ async fn check_seed_files(cli: &Cli, directory: &Path) {
         (done.exit, done.err)
     };
     for input in ["gzip < seed.yaml", "gzip < seed.yaml | base64", "echo 'Content-Type: multipart/mixed; boundary=x'"] {
-        let (exit, said) = messages(input, "--user-data -").await;
-        assert!(exit == Some(0) && !said.contains("ignore"), "{input}: {said}");
+        let (exit, output) = messages(input, "--user-data -").await;
+        assert!(exit == Some(0) && !output.contains("ignore"), "{input}: {output}");
     }
     for (input, options, expected) in [
         ("echo 'hostname: a'", "--user-data -", "cloud-init will ignore the user data"),
@@ -118,8 +119,8 @@ async fn check_seed_files(cli: &Cli, directory: &Path) {
         ("cat seed.yaml", "--user-data - --vendor-data -", "only one option can read standard input"),
         ("echo hunter2 | berth secret create bare --from-file -; true", "--user-data-secret bare", "in secret bare"),
     ] {
-        let (_, said) = messages(input, options).await;
-        assert!(said.contains(expected) && !said.contains("hunter2"), "{options}: {said}");
+        let (_, output) = messages(input, options).await;
+        assert!(output.contains(expected) && !output.contains("hunter2"), "{options}: {output}");
     }
 }
 

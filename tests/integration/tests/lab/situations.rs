@@ -118,12 +118,12 @@ impl Cluster {
                 }
             };
         }
-        let said = self.cli.run_script(self.directory.path(), command).await;
-        let result = match said.exit.unwrap() {
+        let output = self.cli.run_script(self.directory.path(), command).await;
+        let result = match output.exit.unwrap() {
             0 => "ok".to_owned(),
-            exit => format!("{}/{exit}", said.error_code().unwrap_or("none")),
+            exit => format!("{}/{exit}", output.error_code().unwrap_or("none")),
         };
-        (result, said.err)
+        (result, output.err)
     }
 }
 

@@ -47,10 +47,10 @@ fn sum_of(page: &str, metric: &str) -> f64 {
 
 /// Waits until the VM `web` was measured after this time, and returns all steps by their start.
 async fn wait_for_measurement(world: &World, after_ms: u64) -> BTreeMap<u64, Step> {
-    let words = ["vm", "usage", "web", "--last", "15m", "--step", "10s", "--output", "csv"];
+    let arguments = ["vm", "usage", "web", "--last", "15m", "--step", "10s", "--output", "csv"];
     let (steps, _) = wait_until("the VM was measured", MEASUREMENT_TIMEOUT, async || {
         tokio::time::sleep(Duration::from_millis(500)).await; // each poll starts a program
-        let output = world.cli().run(&words).await;
+        let output = world.cli().run(&arguments).await;
         let (header, rows) = output.out.split_once('\n').ok_or(output.err)?;
         let parse = |row: &str| {
             let start: jiff::Timestamp = row.split(',').next().unwrap().parse().unwrap();

@@ -250,7 +250,7 @@ async fn only_certificates_with_right_role_are_accepted() {
     let before = operator.last_requested_revision().await;
     let status = operator.status().await.unwrap();
 
-    let (stranger, _) = world.other_ca_credentials();
+    let (outsider, _) = world.other_ca_credentials();
     let host = world.issue_credentials(Role::Host, "h1");
     let admin = world.issue_credentials(Role::Operator, "eve");
     for member in &status.members {
@@ -258,13 +258,13 @@ async fn only_certificates_with_right_role_are_accepted() {
         let ca = world.lab().authority().unwrap();
         let trust = Trust::from_pem(ca.cluster(), ca.cert_pem().as_bytes()).unwrap();
         let nobody = anonymous_client_config(trust.clone(), ExpectedPeer::any(Role::Controller));
-        let within = std::time::Duration::from_secs(3);
-        let refused = berth_pki::connect(&member.raft_address, nobody, within).await.err().unwrap();
+        let timeout = std::time::Duration::from_secs(3);
+        let refused = berth_pki::connect(&member.raft_address, nobody, timeout).await.err().unwrap();
         assert_eq!(refused.problem, ConnectionProblem::NoCertificate);
         for address in [&member.api_address, &member.raft_address] {
             // A client with a certificate of another CA.
             assert_eq!(
-                connection_rejection(address, Role::Controller, &stranger).await,
+                connection_rejection(address, Role::Controller, &outsider).await,
                 ConnectionProblem::CertificateCaUnknown,
                 "{address}"
             );
@@ -330,14 +330,18 @@ async fn console_warns_when_it_ignores_piped_input() {
         ("echo reboot | berth vm console web-1 --log", false),
         ("berth vm console web-1 < /dev/null", false),
     ] {
-        let said = cli.run_script(directory.path(), script).await;
-        said.assert_failed(1, "BE-2002");
-        assert_eq!(said.err.contains("standard input is not sent to the guest; add '--input -'"), warns, "{said:#?}");
+        let output = cli.run_script(directory.path(), script).await;
+        output.assert_failed(1, "BE-2002");
+        assert_eq!(
+            output.err.contains("standard input is not sent to the guest; add '--input -'"),
+            warns,
+            "{output:#?}"
+        );
     }
 }
 
-fn write_manifest(folder: &Path, name: &str, text: &str) -> String {
-    let path = folder.join(name);
+fn write_manifest(dir: &Path, name: &str, text: &str) -> String {
+    let path = dir.join(name);
     std::fs::write(&path, text).unwrap();
     path.display().to_string()
 }
@@ -352,7 +356,7 @@ async fn cli_reports_error_codes_and_exit_codes() {
 
     let create = |more: &[&'static str]| [&["vm", "create"], more, &["--no-wait"]].concat();
     let size = ["--cpus", "1", "--memory", "128MiB"];
-    for (words, expected) in [
+    for (arguments, expected) in [
         (create(&["x", "--image", "tiny", "--instancetype", "standard-3"]), "BE-1002"),
         (create(&["x", "--image", "tiny", "--cpus", "0", "--memory", "128MiB"]), "BE-1003"),
         (create(&["x", "--image", "tiny", "--cpus", "1", "--memory", "1KiB"]), "BE-1004"),
@@ -366,12 +370,12 @@ async fn cli_reports_error_codes_and_exit_codes() {
         (vec!["host", "show", "h9"], "BE-3003"),
         (vec!["vm", "stop", "taken", "--expected-revision", "1"], "BE-2003"),
     ] {
-        cli.run(&words).await.assert_failed(1, expected);
+        cli.run(&arguments).await.assert_failed(1, expected);
     }
 
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let head = "apiVersion: berth/v1\nkind: VirtualMachine\nmetadata: { name: x }\n";
-    let file = |name: &str, text: &str| write_manifest(folder.path(), name, &format!("{head}{text}"));
+    let file = |name: &str, text: &str| write_manifest(dir.path(), name, &format!("{head}{text}"));
     for (path, expected, mentions) in [
         (
             file("unknown-field.yaml", "spec: { image: tiny, cpus: 1, memoryy: 128MiB }\n"),
@@ -383,13 +387,13 @@ async fn cli_reports_error_codes_and_exit_codes() {
         (file("no-cpus.yaml", "spec: { image: tiny, cpus: 0, memory: 128MiB }\n"), "BE-1003", vec!["cpus"]),
         (file("type.yaml", "spec: { image: tiny, instanceType: huge-1 }\n"), "BE-1002", vec!["huge-1", "standard-2"]),
     ] {
-        let said = cli.run(&["vm", "create", "--no-wait", "-f", &path]).await;
-        said.assert_failed(1, expected);
+        let output = cli.run(&["vm", "create", "--no-wait", "-f", &path]).await;
+        output.assert_failed(1, expected);
         for word in mentions {
-            assert!(said.err.contains(word), "{word} is not in {said:#?}");
+            assert!(output.err.contains(word), "{word} is not in {output:#?}");
         }
     }
-    let huge = folder.path().join("huge.yaml");
+    let huge = dir.path().join("huge.yaml");
     std::fs::write(&huge, vec![b'#'; HUNDRED_MB]).unwrap();
     cli.run(&["vm", "create", "--no-wait", "-f", &huge.display().to_string()]).await.assert_failed(1, "BE-1009");
 
@@ -399,15 +403,15 @@ async fn cli_reports_error_codes_and_exit_codes() {
     for field in ["cert", "key"] {
         nobody["clusters"][0].as_object_mut().unwrap().remove(field);
     }
-    let nobody = Cli::new(write_manifest(folder.path(), "nobody.yaml", &nobody.to_string()));
-    let (_, stranger) = world.other_ca_credentials();
+    let nobody = Cli::new(write_manifest(dir.path(), "nobody.yaml", &nobody.to_string()));
+    let (_, outsider) = world.other_ca_credentials();
     let host = world.lab().create_client("a-host", &world.lab().authority().unwrap(), Role::Host, "h1").unwrap();
     let list = ["vm", "list"];
     let create = ["vm", "create", "x", "--image", "tiny", "--cpus", "1", "--memory", "128MiB", "--no-wait"];
-    for words in [&list[..], &create[..]] {
-        nobody.run(words).await.assert_failed(4, "BE-4001");
-        stranger.run(words).await.assert_failed(4, "BE-4002");
-        Cli::new(&host.config_path).run(words).await.assert_failed(4, "BE-4003");
+    for arguments in [&list[..], &create[..]] {
+        nobody.run(arguments).await.assert_failed(4, "BE-4001");
+        outsider.run(arguments).await.assert_failed(4, "BE-4002");
+        Cli::new(&host.config_path).run(arguments).await.assert_failed(4, "BE-4003");
     }
     // Wrong usage and unreachable controllers have their own exit codes.
     assert_eq!(cli.run(&["vm", "create"]).await.exit, Some(2));

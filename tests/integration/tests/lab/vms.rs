@@ -14,8 +14,8 @@ use crate::{DOMAIN_CHANGE_TIMEOUT, condition, status, uid, wait_until_booted};
 fn parse_pins(text: &str) -> Vec<(String, String)> {
     let lines = text.lines().map(|line| line.replace(':', " "));
     let pairs = lines.filter_map(|line| {
-        let mut words = line.split_whitespace().map(str::to_owned);
-        Some((words.next()?, words.next()?))
+        let mut arguments = line.split_whitespace().map(str::to_owned);
+        Some((arguments.next()?, arguments.next()?))
     });
     pairs.collect()
 }
@@ -26,14 +26,14 @@ async fn vm_is_pinned_on_hugepages_with_queue_per_cpu() {
     world.add_tiny_image().await;
     let (cli, api) = (world.cli(), world.api("c1"));
 
-    let asked = Instant::now();
+    let started = Instant::now();
     let size = ["--cpus", "2", "--memory", "256MiB", "--performance", "high"];
     cli.run_ok(&[&["vm", "create", "first", "--image", "tiny"][..], &size].concat()).await;
-    print_duration("`berth vm create` until the VM is running", asked.elapsed());
+    print_duration("`berth vm create` until the VM is running", started.elapsed());
     // The guest boots and prints its name on the console.
-    let seen = cli.run_ok(&["vm", "console", "first", "--until", "tiny: first is up (", "--timeout", "180s"]).await;
-    print_duration("the guest has booted", asked.elapsed());
-    assert!(seen.contains("tiny: first is up ("), "{seen}");
+    let observed = cli.run_ok(&["vm", "console", "first", "--until", "tiny: first is up (", "--timeout", "180s"]).await;
+    print_duration("the guest has booted", started.elapsed());
+    assert!(observed.contains("tiny: first is up ("), "{observed}");
     let words = wait_until_booted(&world, "first").await;
     assert!(words.contains("first login:"), "{words}");
 
@@ -47,11 +47,11 @@ async fn vm_is_pinned_on_hugepages_with_queue_per_cpu() {
     assert_eq!(host.domain_names(), std::slice::from_ref(&domain));
 
     // Each vCPU is pinned to its own thread, according to libvirt and the kernel.
-    let wanted: Vec<_> =
+    let expected: Vec<_> =
         assignment.vcpus.iter().enumerate().map(|(vcpu, thread)| (vcpu.to_string(), thread.to_string())).collect();
-    assert_eq!(wanted.len(), 2);
-    assert_ne!(wanted[0].1, wanted[1].1);
-    assert_eq!(parse_pins(&host.virsh(&["vcpupin", &domain])), wanted);
+    assert_eq!(expected.len(), 2);
+    assert_ne!(expected[0].1, expected[1].1);
+    assert_eq!(parse_pins(&host.virsh(&["vcpupin", &domain])), expected);
     for cpu in host.qmp(&domain, "query-cpus-fast", &json!({})).as_array().unwrap() {
         let vcpu = usize::try_from(cpu["cpu-index"].as_u64().unwrap()).unwrap();
         let thread = i32::try_from(cpu["thread-id"].as_i64().unwrap()).unwrap();
@@ -99,9 +99,9 @@ async fn vm_is_pinned_on_hugepages_with_queue_per_cpu() {
     }
 
     // Stopping shuts the guest down, and keeps disk and placement.
-    let asked = Instant::now();
+    let started = Instant::now();
     cli.run_ok(&["vm", "stop", "first"]).await;
-    print_duration("`berth vm stop`, with a shutdown by the guest", asked.elapsed());
+    print_duration("`berth vm stop`, with a shutdown by the guest", started.elapsed());
     assert!(!qemu.is_running(), "the VM is shown as stopped, but its QEMU process is running");
     let stopped = api.vm("first").await.unwrap();
     assert_eq!(stopped.assignment, vm.assignment);
@@ -109,20 +109,20 @@ async fn vm_is_pinned_on_hugepages_with_queue_per_cpu() {
     cli.run_ok(&["vm", "start", "first"]).await;
     let second = host.vm_domain(&id);
     wait_until_booted(&world, "first").await;
-    let asked = Instant::now();
+    let started = Instant::now();
     cli.run_ok(&["vm", "restart", "first"]).await;
-    print_duration("`berth vm restart` until the VM is running", asked.elapsed());
+    print_duration("`berth vm restart` until the VM is running", started.elapsed());
     let third = host.vm_domain(&id);
     assert!(!second.is_running() && third.pid != second.pid, "{second:?} {third:?}");
-    let seen = cli.run_ok(&["vm", "console", "first", "--until", ", boots: 3)", "--timeout", "180s"]).await;
-    assert!(seen.contains("first is up"), "the disk was replaced: {seen}");
-    assert_eq!(parse_pins(&host.virsh(&["vcpupin", &domain])), wanted, "a restart changed the pinning");
+    let observed = cli.run_ok(&["vm", "console", "first", "--until", ", boots: 3)", "--timeout", "180s"]).await;
+    assert!(observed.contains("first is up"), "the disk was replaced: {observed}");
+    assert_eq!(parse_pins(&host.virsh(&["vcpupin", &domain])), expected, "a restart changed the pinning");
     assert_eq!(api.vm("first").await.unwrap().restart_count, 1);
 
     // Deleting removes the domain, files and bookings.
-    let asked = Instant::now();
+    let started = Instant::now();
     cli.run_ok(&["vm", "delete", "first"]).await;
-    print_duration("`berth vm delete` until the VM is removed", asked.elapsed());
+    print_duration("`berth vm delete` until the VM is removed", started.elapsed());
     assert_eq!(error_code(&api.vm("first").await.unwrap_err()), "BE-2002");
     assert!(!third.is_running());
     assert_eq!(host.domain_names(), Vec::<String>::new());
@@ -140,23 +140,23 @@ async fn unplaceable_vm_waits_until_capacity_is_free() {
     let (cli, api) = (world.cli(), world.api("c1"));
 
     // A host's daemon accepts only controllers.
-    let (stranger, _) = world.other_ca_credentials();
+    let (outsider, _) = world.other_ca_credentials();
     let operator = world.issue_credentials(Role::Operator, "eve");
     let address = world.lab().member("h1").unwrap().api_address().to_string();
     assert_eq!(connection_rejection(&address, Role::Host, &operator).await, ConnectionProblem::RoleRefused);
-    assert_eq!(connection_rejection(&address, Role::Host, &stranger).await, ConnectionProblem::CertificateCaUnknown);
+    assert_eq!(connection_rejection(&address, Role::Host, &outsider).await, ConnectionProblem::CertificateCaUnknown);
 
     // A VM that is too large even for an empty host is rejected immediately, with what each host has.
-    let create = |words: &[&'static str]| [&["vm", "create", "--image", "tiny"], words].concat();
-    for words in [
+    let create = |arguments: &[&'static str]| [&["vm", "create", "--image", "tiny"], arguments].concat();
+    for arguments in [
         create(&["big", "--cpus", "1", "--memory", "64GiB"]),
         create(&["big", "--cpus", "3", "--memory", "128MiB"]),
         create(&["big", "--instancetype", "standard-8"]),
     ] {
         let before = api.last_requested_revision().await;
-        let said = cli.run(&words).await;
-        said.assert_failed(1, "BE-3001");
-        assert!(said.err.contains("h1 has") && said.err.contains("h2 has"), "{said:#?}");
+        let output = cli.run(&arguments).await;
+        output.assert_failed(1, "BE-3001");
+        assert!(output.err.contains("h1 has") && output.err.contains("h2 has"), "{output:#?}");
         assert_eq!(api.last_requested_revision().await, before, "something changed");
     }
 
@@ -167,15 +167,18 @@ async fn unplaceable_vm_waits_until_capacity_is_free() {
     let (a, _) = api.wait_for_phase("a", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
     let (b, _) = api.wait_for_phase("b", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
     assert_ne!(status(&a).host_name, status(&b).host_name);
-    let said = cli.run(&create(&["c", "--cpus", "1", "--memory", "128MiB", "--wait-timeout", "2s"])).await;
-    said.assert_failed(1, "BE-3002");
-    assert!(said.err.contains("h1: has 0 free CPU threads") && said.err.contains("h2: has 0 free CPU"), "{said:#?}");
+    let output = cli.run(&create(&["c", "--cpus", "1", "--memory", "128MiB", "--wait-timeout", "2s"])).await;
+    output.assert_failed(1, "BE-3002");
+    assert!(
+        output.err.contains("h1: has 0 free CPU threads") && output.err.contains("h2: has 0 free CPU"),
+        "{output:#?}"
+    );
     let waiting = api.vm("c").await.unwrap();
     assert_eq!(status(&waiting).phase(), v1::VmPhase::Pending);
     let unplaced = waiting.unplaced.clone().unwrap();
     let reasons: Vec<_> = unplaced.refusals.iter().map(|refusal| (refusal.host.as_str(), &refusal.why)).collect();
     assert_eq!(reasons.iter().map(|(host, _)| *host).collect::<Vec<_>>(), ["h1", "h2"], "{reasons:?}");
-    assert!(reasons.iter().all(|(_, why)| why.contains("CPU threads")), "{reasons:?}");
+    assert!(reasons.iter().all(|(_, reason)| reason.contains("CPU threads")), "{reasons:?}");
     let placed = condition(&status(&waiting).conditions, "Placed");
     assert_eq!((placed.status(), placed.reason.as_str()), (v1::ConditionStatus::False, "NoHostFits"));
     let shown = cli.run_ok(&["vm", "show", "c"]).await;
@@ -184,17 +187,17 @@ async fn unplaceable_vm_waits_until_capacity_is_free() {
     world.assert_identical_lists().await;
 
     // It is placed as soon as there is free capacity.
-    let asked = Instant::now();
+    let started = Instant::now();
     api.send_ok(request::delete_vm("b")).await;
     let (c, _) = api.wait_for_phase("c", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
-    print_duration("a waiting VM is running after another one was deleted", asked.elapsed());
+    print_duration("a waiting VM is running after another one was deleted", started.elapsed());
     assert_eq!(status(&c).host_name, status(&b).host_name);
     assert_eq!(c.unplaced, None);
     // A VM that finds a free thread but too few hugepages waits too.
     let request = request::create_sized_vm("d", 1, 1024 - 64);
     api.send_ok(request).await;
-    let reasoned = |vm: Option<&v1::Vm>| vm.is_some_and(|vm| vm.unplaced.is_some());
-    let (d, _) = api.wait_for_vm("d", "has a reason to wait", Duration::from_secs(10), reasoned).await;
+    let has_reason = |vm: Option<&v1::Vm>| vm.is_some_and(|vm| vm.unplaced.is_some());
+    let (d, _) = api.wait_for_vm("d", "has a reason to wait", Duration::from_secs(10), has_reason).await;
     let refusals = d.unwrap().unplaced.unwrap().refusals;
     let on_c = refusals.iter().find(|refusal| refusal.host == status(&c).host_name).unwrap();
     assert!(on_c.why.contains("hugepages"), "{refusals:?}");

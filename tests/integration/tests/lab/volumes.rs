@@ -38,9 +38,9 @@ fn attached_volume_count(host: Host<'_>, domain: &str) -> usize {
 }
 
 /// Waits until the guest has printed this text.
-async fn wait_for_console_text(cli: &Cli, what: impl AsRef<str>, within: Duration) {
-    let within = format!("{}s", within.as_secs());
-    cli.run_ok(&["vm", "console", "db", "--until", what.as_ref(), "--timeout", &within]).await;
+async fn wait_for_console_text(cli: &Cli, what: impl AsRef<str>, timeout: Duration) {
+    let timeout = format!("{}s", timeout.as_secs());
+    cli.run_ok(&["vm", "console", "db", "--until", what.as_ref(), "--timeout", &timeout]).await;
 }
 
 async fn volumes(api: &Api) -> Vec<v1::Volume> {
@@ -52,13 +52,13 @@ async fn guest_sees_hotplugged_volumes_cpus_and_memory() {
     let world = World::up(1).await;
     world.add_tiny_image().await;
     let (cli, api, host) = (world.cli(), world.api("c1"), world.host("h1"));
-    let mut asked = request::create_vm("db");
-    let spec = asked.spec.as_mut().unwrap();
+    let mut request = request::create_vm("db");
+    let spec = request.spec.as_mut().unwrap();
     spec.user_data = Some(DEVICE_MONITOR_USER_DATA.into());
     spec.performance = v1::Performance::Standard.into();
     spec.memory_bytes = Some(384 * MIB);
     spec.tuning = Some(v1::Tuning { max_cpus: Some(2), max_memory_bytes: Some(512 * MIB), ..v1::Tuning::default() });
-    let id = uid(&api.send_ok(asked).await.vm.unwrap());
+    let id = uid(&api.send_ok(request).await.vm.unwrap());
     let domain = format!("berth-{id}");
 
     // Attach, resize and limit a volume; the guest sees each change.
@@ -66,17 +66,18 @@ async fn guest_sees_hotplugged_volumes_cpus_and_memory() {
     let volume = volumes(&api).await[0].meta.as_ref().unwrap().uid.clone();
     let sectors = |mebibytes: u64| mebibytes * MIB / 512;
     wait_for_console_text(&cli, format!("has {id}:"), BOOT_TIMEOUT).await;
-    let began = Instant::now();
+    let started = Instant::now();
     cli.run_ok(&["vm", "disk", "attach", "db", "data"]).await;
-    print_duration("a volume is attached", began.elapsed());
+    print_duration("a volume is attached", started.elapsed());
     wait_for_console_text(&cli, format!("has {volume}:{}.", sectors(64)), DISK_CHANGE_TIMEOUT).await;
     cli.run_ok(&["volume", "resize", "data", "96MiB"]).await;
     wait_for_console_text(&cli, format!("has {volume}:{}.", sectors(96)), DISK_CHANGE_TIMEOUT).await;
     cli.run_ok(&["volume", "limit", "data", "--iops", "500", "--bandwidth", "1MiB"]).await;
     wait_until("QEMU enforces the limits of the volume", DOMAIN_CHANGE_TIMEOUT, async || {
         let found = host.virsh(&["dumpxml", &domain]);
-        let is_held = ["<total_bytes_sec>1048576<", "<total_iops_sec>500<"].iter().all(|limit| found.contains(limit));
-        if is_held { Ok(()) } else { Err(found) }
+        let is_limited =
+            ["<total_bytes_sec>1048576<", "<total_iops_sec>500<"].iter().all(|limit| found.contains(limit));
+        if is_limited { Ok(()) } else { Err(found) }
     })
     .await;
 
@@ -105,9 +106,9 @@ async fn guest_sees_hotplugged_volumes_cpus_and_memory() {
     cli.run(&["volume", "create", "vast", "--size", "60TiB"]).await.assert_failed(1, "BE-3005");
     assert_eq!(api.last_requested_revision().await, before, "a rejected request changed something");
 
-    let began = Instant::now();
+    let started = Instant::now();
     cli.run_ok(&["vm", "disk", "detach", "db", "data"]).await;
-    print_duration("a volume is detached after the guest released it", began.elapsed());
+    print_duration("a volume is detached after the guest released it", started.elapsed());
     wait_for_console_text(&cli, format!("lost {volume}:{}.", sectors(96)), DISK_CHANGE_TIMEOUT).await;
     assert_eq!(attached_volume_count(host, &domain), 0);
     assert_eq!(host.files_of(&volume).len(), 1, "detaching a volume must keep its file");
@@ -150,25 +151,25 @@ async fn devices_beyond_machine_limits_are_rejected() {
     for name in &names {
         api.send_ok(request::create_volume(name, 1)).await;
     }
-    let mut asked = request::create_sized_vm("db", 1, 1024);
-    let spec = asked.spec.as_mut().unwrap();
+    let mut request = request::create_sized_vm("db", 1, 1024);
+    let spec = request.spec.as_mut().unwrap();
     spec.run_strategy = v1::RunStrategy::Halted.into();
     spec.disks = names[..52].iter().map(|name| request::disk(name)).collect();
-    api.send_ok(asked).await;
+    api.send_ok(request).await;
     let before = api.last_requested_revision().await;
     cli.run(&["vm", "disk", "attach", "db", "v52"]).await.assert_failed(1, "BE-1017");
     assert_eq!(api.last_requested_revision().await, before, "a rejected request changed something");
     cli.run_ok(&["vm", "disk", "attach", "db", "v52", "--bus", "scsi", "--no-wait"]).await;
 
     // A guest with one CPU has 200 interrupt vectors, enough for 25 volumes and 20 NICs.
-    let with_cards = |cards: usize| {
-        let mut asked = request::create_sized_vm("one", 1, 1024);
-        let spec = asked.spec.as_mut().unwrap();
+    let with_nics = |count: usize| {
+        let mut request = request::create_sized_vm("one", 1, 1024);
+        let spec = request.spec.as_mut().unwrap();
         spec.run_strategy = v1::RunStrategy::Halted.into();
-        spec.nics = Some(v1::Nics { nics: vec![v1::NicSpec::default(); cards] });
-        asked
+        spec.nics = Some(v1::Nics { nics: vec![v1::NicSpec::default(); count] });
+        request
     };
-    api.send_ok(with_cards(20)).await;
+    api.send_ok(with_nics(20)).await;
     let mut free = names[..26].iter();
     cli.run_ok(&["vm", "delete", "db"]).await;
     for name in free.by_ref().take(25) {

@@ -36,10 +36,10 @@ fn released_command_lines_parse() {
         let path = release.dir.join("command-lines.txt");
         let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         for line in text.lines().filter(|line| !line.is_empty()) {
-            let words: Vec<_> = line.split(' ').collect();
-            let program = programs().into_iter().find(|program| program.get_name() == words[0]);
+            let arguments: Vec<_> = line.split(' ').collect();
+            let program = programs().into_iter().find(|program| program.get_name() == arguments[0]);
             let program = program.unwrap_or_else(|| panic!("{line}: no such program"));
-            if let Err(error) = program.try_get_matches_from(&words) {
+            if let Err(error) = program.try_get_matches_from(&arguments) {
                 panic!("this command of release {} is rejected today:\n  {line}\n{error}\n{BROKEN}", release.version);
             }
         }
@@ -65,10 +65,10 @@ fn written_command_lines_cover_every_command() {
 
 /// `berth vm agent info` of `berth vm agent web-1 info`.
 fn command_of(line: &str) -> Option<String> {
-    let words: Vec<_> = line.split(' ').collect();
-    let program = programs().into_iter().find(|program| program.get_name() == words[0])?;
-    let matches = program.try_get_matches_from(&words).ok()?;
-    let (mut path, mut inner) = (words[0].to_owned(), &matches);
+    let arguments: Vec<_> = line.split(' ').collect();
+    let program = programs().into_iter().find(|program| program.get_name() == arguments[0])?;
+    let matches = program.try_get_matches_from(&arguments).ok()?;
+    let (mut path, mut inner) = (arguments[0].to_owned(), &matches);
     while let Some((name, next)) = inner.subcommand() {
         path = format!("{path} {name}");
         inner = next;

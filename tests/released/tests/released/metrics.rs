@@ -19,10 +19,10 @@ fn released_metrics_remain() {
     let mut lines = BTreeSet::new();
     for (program, list) in LISTS {
         for line in list.lines() {
-            let mut words = line.split(' ');
-            let (name, kind) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+            let mut arguments = line.split(' ');
+            let (name, kind) = (arguments.next().unwrap_or_default(), arguments.next().unwrap_or_default());
             lines.insert(format!("{program} {name} {kind}"));
-            let labels = words.next().into_iter().flat_map(|labels| labels.split(','));
+            let labels = arguments.next().into_iter().flat_map(|labels| labels.split(','));
             lines.extend(labels.map(|label| format!("{program} {name} label {label}")));
         }
     }

@@ -25,11 +25,11 @@ fn unanswered_write(value: u64) -> Record {
     Record { key: 0, on_follower: false, operation, revision: None }
 }
 
-fn window(began: Timestamp, ended: Timestamp, healed: Timestamp) -> FaultWindow {
+fn window(started_at: Timestamp, ended: Timestamp, healed: Timestamp) -> FaultWindow {
     FaultWindow {
         kind: FaultKind::PauseMember,
         details: "c1".into(),
-        started_at: began,
+        started_at,
         ended_at: ended,
         recovered_at: healed,
         no_effect_reason: None,

@@ -50,8 +50,12 @@ impl<'a> Guest<'a> {
 
     fn try_run(&self, script: &str) -> Result<String, String> {
         let client = r#"exec 3<> "/dev/tcp/$0/23" && printf '%s\necho end\n' "$1" >&3 && sed '/^end$/Q' <&3"#;
-        let words = ["timeout", "3000", "bash", "-c", client, &self.v4, script];
-        self.world.lab().exec_in(self.host, &words).map(|output| output.trim().into()).map_err(|why| why.to_string())
+        let arguments = ["timeout", "3000", "bash", "-c", client, &self.v4, script];
+        self.world
+            .lab()
+            .exec_in(self.host, &arguments)
+            .map(|output| output.trim().into())
+            .map_err(|reason| reason.to_string())
     }
 
     fn run(&self, script: &str) -> String {
@@ -63,7 +67,7 @@ impl<'a> Guest<'a> {
     }
 
     async fn wait_for_output(&self, script: &str, expected: &str) -> Duration {
-        let check = async || Some(self.run(script)).filter(|seen| seen != expected).map_or(Ok(()), Err);
+        let check = async || Some(self.run(script)).filter(|observed| observed != expected).map_or(Ok(()), Err);
         wait_until(&format!("{script:?} prints {expected:?}"), DOMAIN_CHANGE_TIMEOUT, check).await.1
     }
 
@@ -105,13 +109,13 @@ async fn guests_on_three_hosts_form_one_network() {
     for host in world.hosts() {
         berth(&world, &format!("host update {host} --label name={host}")).await;
     }
-    let (client, near, far, stranger) = tokio::join!(
+    let (client, near, far, outsider) = tokio::join!(
         Guest::create(&world, "client", "h1", "--label app=client"),
         Guest::create(&world, "near", "h1", "--label app=web"),
         Guest::create(&world, "far", "h2", "--label app=web"),
         Guest::create(&world, "stranger", "h1", "--project other"),
     );
-    for guest in [&client, &near, &far, &stranger] {
+    for guest in [&client, &near, &far, &outsider] {
         guest.wait_until_booted().await;
     }
     let shown = berth(&world, "network show default").await;
@@ -119,7 +123,7 @@ async fn guests_on_three_hosts_form_one_network() {
     let listed = berth(&world, "vm list").await;
     assert!(listed.contains(&client.v4), "{listed}");
 
-    check_what_guests_may_do(&client, [&near, &far], &stranger).await;
+    check_what_guests_may_do(&client, [&near, &far], &outsider).await;
     berth(&world, "vm delete stranger --project other").await;
     check_transfer(&client, &far);
     check_connections_survive_failures(&client, &far).await;
@@ -130,7 +134,7 @@ async fn guests_on_three_hosts_form_one_network() {
 }
 
 /// The table "Packet filter" of the manual, for pairs on one host and on two.
-async fn check_what_guests_may_do(client: &Guest<'_>, friends: [&Guest<'_>; 2], stranger: &Guest<'_>) {
+async fn check_what_guests_may_do(client: &Guest<'_>, friends: [&Guest<'_>; 2], outsider: &Guest<'_>) {
     let network = client.world.cli().run_json(&["network", "show", "default"]).await;
     let [gateway, gateway_v6] = ["gatewayV4", "gatewayV6"].map(|key| network["status"][key].as_str().unwrap());
     let host = client.world.lab().member("h1").unwrap().api_address().ip();
@@ -142,7 +146,7 @@ async fn check_what_guests_may_do(client: &Guest<'_>, friends: [&Guest<'_>; 2], 
     for address in [gateway, gateway_v6] {
         commands.extend([(format!("ping -c 1 -W 20 {address}"), true), (format!("nc -w 2 {address} 7443"), false)]);
     }
-    for (guests, project, works) in [(&friends[..], "default", true), (&[stranger], "other", false)] {
+    for (guests, project, works) in [(&friends[..], "default", true), (&[outsider], "other", false)] {
         for Guest { name, v4, v6, .. } in guests {
             for address in [v4, v6] {
                 commands.extend(probes(address, works));
@@ -151,7 +155,7 @@ async fn check_what_guests_may_do(client: &Guest<'_>, friends: [&Guest<'_>; 2], 
         }
     }
     client.assert_results(&commands);
-    friends[1].assert_results(&[probes(&stranger.v4, false), probes(&stranger.v6, false)].concat());
+    friends[1].assert_results(&[probes(&outsider.v4, false), probes(&outsider.v6, false)].concat());
 
     // No answer would come back in any case, so the receivers count.
     let (forged_v4, forged_v6) = (format!("{gateway}00"), format!("{gateway_v6}00"));
@@ -171,11 +175,11 @@ fn check_transfer(client: &Guest<'_>, far: &Guest<'_>) {
     let expected = far.run(&format!(
         "head -c 1048576 /dev/urandom > /run/random; nc -ll -p 81 -e sh -c '{data}' > /dev/null &\n{data} | md5sum"
     ));
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     // With an empty input, nc would end before the data.
     let receive = format!("nc {} 81 -e sh -c 'md5sum > /run/sum' && cat /run/sum", far.v4);
     assert_eq!(client.run(&receive), expected);
-    print_duration(&format!("{mebibytes} MiB between hosts"), began.elapsed());
+    print_duration(&format!("{mebibytes} MiB between hosts"), started.elapsed());
 }
 
 async fn check_connections_survive_failures(client: &Guest<'_>, far: &Guest<'_>) {

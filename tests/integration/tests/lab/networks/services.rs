@@ -90,9 +90,9 @@ pub(super) async fn check_load_balancer(web: [&Guest<'_>; 2]) {
     world.lab().reconnect(lost.host).unwrap();
     wait_for_servers(address, &["far", "near"]).await;
     wait_until("only one host has the address", DOMAIN_CHANGE_TIMEOUT, async || {
-        let words = ["nft", "list", "set", "inet", "berth", "external4"];
+        let arguments = ["nft", "list", "set", "inet", "berth", "external4"];
         let mut hosts = world.hosts();
-        hosts.retain(|host| world.lab().exec_in(host, &words).is_ok_and(|set| set.contains(&address.to_string())));
+        hosts.retain(|host| world.lab().exec_in(host, &arguments).is_ok_and(|set| set.contains(&address.to_string())));
         if hosts.len() == 1 && hosts[0] != lost.host { Ok(()) } else { Err(format!("{hosts:?}")) }
     })
     .await;

@@ -65,8 +65,8 @@ impl<'a> Guest<'a> {
 
     async fn type_until(&self, line: &str, text: &str) -> String {
         let timeout = format!("{}s", BOOT_TIMEOUT.as_secs());
-        let words = ["vm", "console", self.name, "--input", "-", "--until", text, "--timeout", &timeout];
-        let mut console = self.world.cli().start(&words);
+        let arguments = ["vm", "console", self.name, "--input", "-", "--until", text, "--timeout", &timeout];
+        let mut console = self.world.cli().start(&arguments);
         console.stdin.take().unwrap().write_all(format!("{line}\n").as_bytes()).await.unwrap();
         let output = console.wait_with_output().await.unwrap();
         let text = String::from_utf8_lossy(&output.stdout).replace('\r', "");

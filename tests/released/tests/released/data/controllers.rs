@@ -67,7 +67,8 @@ fn lost(path: &str, then: &Value, now: &Value, ignored: &[&str], found: &mut Vec
 
 /// The cluster's CA from the state.
 fn authority(cluster: &Cluster, key: &SealingKey) -> Authority {
-    let issuer = cluster.authority.as_ref().and_then(|held| held.issuer.as_ref()).expect("the state contains a CA");
+    let issuer =
+        cluster.authority.as_ref().and_then(|authority| authority.issuer.as_ref()).expect("the state contains a CA");
     let sealed = &issuer.key;
     let opened = key.open(&sealed.key_id, &sealed.nonce, &sealed.ciphertext, b"authority").unwrap();
     Authority::from_pem(&issuer.certificate, std::str::from_utf8(opened.as_bytes()).unwrap()).unwrap()
@@ -141,8 +142,8 @@ impl Controller {
         command
     }
 
-    fn berth(&self, words: &[&str]) -> Result<Value, String> {
-        let output = self.command(&program_path("berth")).args(words).args(["-o", "json"]).output().unwrap();
+    fn berth(&self, arguments: &[&str]) -> Result<Value, String> {
+        let output = self.command(&program_path("berth")).args(arguments).args(["-o", "json"]).output().unwrap();
         if output.status.success() {
             Ok(serde_json::from_slice(&output.stdout).unwrap())
         } else {
@@ -151,25 +152,25 @@ impl Controller {
     }
 
     fn wait_until_up(&self) {
-        let began = Instant::now();
-        while let Err(why) = self.berth(&["--stale", "vm", "list"]) {
-            if began.elapsed() > Duration::from_secs(30) {
+        let started = Instant::now();
+        while let Err(reason) = self.berth(&["--stale", "vm", "list"]) {
+            if started.elapsed() > Duration::from_secs(30) {
                 let log = fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
-                panic!("the controller does not respond: {why}\n{log}");
+                panic!("the controller does not respond: {reason}\n{log}");
             }
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 
     /// Checks that the controller returns everything in the lists, except for these keys.
-    fn shows(&self, release: &Release, folder: &str, ignored: &[&str]) {
+    fn shows(&self, release: &Release, dir: &str, ignored: &[&str]) {
         let mut found = Vec::new();
-        for file in fs::read_dir(data(release, folder)).unwrap() {
+        for file in fs::read_dir(data(release, dir)).unwrap() {
             let file = file.unwrap().file_name().into_string().unwrap();
             let (kind, command) = LISTS.iter().find(|(kind, _)| file == format!("{kind}.json")).unwrap();
-            let then = read_json(release, &format!("{folder}/{file}")).unwrap();
-            let words: Vec<_> = command.split(' ').chain(["--stale"]).collect();
-            let now = self.berth(&words).unwrap_or_else(|why| panic!("{kind}: {why}"));
+            let then = read_json(release, &format!("{dir}/{file}")).unwrap();
+            let arguments: Vec<_> = command.split(' ').chain(["--stale"]).collect();
+            let now = self.berth(&arguments).unwrap_or_else(|reason| panic!("{kind}: {reason}"));
             lost(kind, &then, &now, ignored, &mut found);
         }
         assert!(found.is_empty(), "these values differ from release {}:\n{}", release.version, found.join("\n"));

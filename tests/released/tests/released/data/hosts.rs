@@ -33,14 +33,14 @@ fn text(value: &Value) -> String {
 fn released_host_ledgers_open() {
     for release in releases() {
         for host in HOSTS {
-            let folder = tempfile::tempdir().unwrap();
-            let data_dir = folder.path().join("data");
+            let dir = tempfile::tempdir().unwrap();
+            let data_dir = dir.path().join("data");
             copy(&release, &format!("{host}/data"), &data_dir);
             let (_store, ledger) =
                 LedgerStore::open(&data_dir, || panic!("the ledger contains the host's UID")).unwrap();
             let present = ledger.entries().values().filter_map(|entry| match entry {
-                LedgerEntry::Present(held) => {
-                    let vm = &held.placed;
+                LedgerEntry::Present(present) => {
+                    let vm = &present.placed;
                     Some((vm.vm.to_string(), vm.name.to_string(), u64::from(vm.cpus)))
                 }
                 LedgerEntry::Absent(_) => None,
@@ -64,8 +64,8 @@ fn released_volumes_open_and_grow() {
             volume["spec"]["size"] == "64MiB" && HOSTS.iter().any(|host| volume["status"]["host"] == *host)
         };
         let volume = listed(&release, "volume").into_iter().find(is_blank_and_local).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let volumes_dir = folder.path().join("volumes");
+        let dir = tempfile::tempdir().unwrap();
+        let volumes_dir = dir.path().join("volumes");
         copy(&release, &format!("{}/volumes", text(&volume["status"]["host"])), &volumes_dir);
         let volumes = DiskDirectory::open(&volumes_dir).unwrap();
         let uid: VolumeUid = text(&volume["metadata"]["uid"]).parse().unwrap();
@@ -83,13 +83,13 @@ fn released_volumes_open_and_grow() {
 #[test]
 fn released_usage_histories_open() {
     for release in releases_since_0_2() {
-        let folder = tempfile::tempdir().unwrap();
-        let directory = folder.path().join("usage");
+        let dir = tempfile::tempdir().unwrap();
+        let directory = dir.path().join("usage");
         copy(&release, "h1/data/usage", &directory);
         let recorder = Recorder::start(Options { directory, full_days: 1, summary_days: 30, release_memory: || () });
-        let began = backup_and_key(&release).0.info.unwrap().created_at;
+        let started = backup_and_key(&release).0.info.unwrap().created_at;
         let (sender, answer) = mpsc::channel();
-        let span = (began, began.plus(Millis::seconds(3600)));
+        let span = (started, started.plus(Millis::seconds(3600)));
         let recorder = recorder.unwrap();
         recorder.read(Subject::Host, span, Millis::seconds(60), move |history| sender.send(history).unwrap());
         assert!(!answer.recv().unwrap().unwrap().points.is_empty(), "release {}", release.version);
@@ -101,8 +101,8 @@ fn released_backups_of_volumes_are_restored() {
     for release in releases_since_0_2() {
         let (cluster, _) = backup_and_key(&release);
         let pool = cluster.pool(&"vault".parse().unwrap()).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let vault = folder.path().join("vault");
+        let dir = tempfile::tempdir().unwrap();
+        let vault = dir.path().join("vault");
         copy(&release, "pools/vault", &vault);
         let repository = Repository::new(Location::Directory(vault), pool.meta.uid);
         repository.check_marker().unwrap();
@@ -111,10 +111,10 @@ fn released_backups_of_volumes_are_restored() {
         let backups: Vec<_> = disks.map(|disk| &disk.file).filter(|file| file.pool == pool.meta.name).collect();
         assert_eq!(backups.len(), 2, "a full and an incremental backup");
         for backup in backups {
-            let disk = folder.path().join("disk.raw");
+            let disk = dir.path().join("disk.raw");
             fs::File::create(&disk).unwrap().set_len(backup.size.0).unwrap();
             let options = format!("driver=raw,file.filename={}", disk.display());
-            let server = NbdServer::start(&options, &folder.path().join("socket"), Access::ReadWrite).unwrap();
+            let server = NbdServer::start(&options, &dir.path().join("socket"), Access::ReadWrite).unwrap();
             let id = BackupId { series: backup.series.unwrap().0, backup: backup.id };
             let control = Control { cancel: &AtomicBool::new(false), progress: &|_, _| () };
             repository.restore(id, None, server.export(), berth_backup::TargetContent::Unknown, control).unwrap();
