@@ -30,6 +30,8 @@ pub struct WatchEvent {
     /// Revision of the change that caused it.
     pub revision: Revision,
     pub kind: WatchEventKind,
+    /// The VM before a change of its name or labels, by which it may have entered or left a watch.
+    pub relabelled_from: Option<Arc<Vm>>,
 }
 
 /// The events for these changes, with statuses from the state after all of them.
@@ -49,13 +51,23 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
                     (Some(vm), None) => WatchEventKind::Deleted(strip_user_data(vm)),
                     (None, None) => continue,
                 };
-                events.push(WatchEvent { revision, kind });
+                let is_relabelled = |before: &&Arc<Vm>| {
+                    after
+                        .as_ref()
+                        .is_some_and(|vm| vm.meta.name != before.meta.name || vm.meta.labels != before.meta.labels)
+                };
+                let relabelled_from = before.as_ref().filter(is_relabelled).map(strip_user_data);
+                events.push(WatchEvent { revision, kind, relabelled_from });
             }
             ObjectVersions::Host { before: Some(before), after: Some(after) } if affects_vm_status(before, after) => {
                 // A VM that changes later in this list has its own event there, which may be its first.
                 for vm in view.vms_on(after.uid()).filter(|vm| vm.meta.revision < revision) {
                     let status = Arc::new(status::derive_vm_status(view, vm));
-                    events.push(WatchEvent { revision, kind: WatchEventKind::Modified(strip_user_data(vm), status) });
+                    events.push(WatchEvent {
+                        revision,
+                        kind: WatchEventKind::Modified(strip_user_data(vm), status),
+                        relabelled_from: None,
+                    });
                 }
             }
             // No other object is part of the status of a VM.

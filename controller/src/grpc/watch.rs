@@ -151,10 +151,18 @@ async fn stream_events(
     }
 }
 
-fn event_vm(event: &WatchEvent) -> &Vm {
-    match &event.kind {
-        WatchEventKind::Added(vm, _) | WatchEventKind::Modified(vm, _) | WatchEventKind::Deleted(vm) => vm,
-    }
+/// The event as a watch with this filter sees it: a VM that begins to match is added, and one that stops matching is deleted.
+fn filter_event(event: WatchEvent, filter: &Filter, view: &Cluster) -> Option<WatchEvent> {
+    let (WatchEventKind::Added(vm, _) | WatchEventKind::Modified(vm, _) | WatchEventKind::Deleted(vm)) = &event.kind;
+    let matches = filter.matches(view, vm);
+    let Some(former) = event.relabelled_from.clone().filter(|former| filter.matches(view, former) != matches) else {
+        return matches.then_some(event);
+    };
+    let kind = match event.kind {
+        WatchEventKind::Modified(vm, status) if matches => WatchEventKind::Added(vm, status),
+        _ => WatchEventKind::Deleted(former),
+    };
+    Some(WatchEvent { kind, ..event })
 }
 
 /// Converts events for a client.
@@ -162,7 +170,7 @@ fn event_vm(event: &WatchEvent) -> &Vm {
 /// Several events may have the same revision. A client whose watch breaks between them continues from the last revision that it
 /// received. Therefore only the last of these events has their revision. The others have the one before, and may be sent again.
 fn events_to_wire(events: Vec<WatchEvent>, filter: &Filter, view: &Cluster) -> Vec<v1::WatchVmsEvent> {
-    let admitted: Vec<WatchEvent> = events.into_iter().filter(|event| filter.matches(view, event_vm(event))).collect();
+    let admitted: Vec<WatchEvent> = events.into_iter().filter_map(|event| filter_event(event, filter, view)).collect();
     let revisions: Vec<Revision> = admitted.iter().map(|event| event.revision).collect();
     let complete = |at: usize| match revisions.get(at + 1) {
         Some(next) if *next == revisions[at] => revisions[at].0.saturating_sub(1),

@@ -40,6 +40,7 @@ fn event(revision: u64) -> WatchEvent {
     WatchEvent {
         revision: Revision(revision),
         kind: WatchEventKind::Deleted(berth_model::testing::vm(1, small_vm_spec()).into()),
+        relabelled_from: None,
     }
 }
 
