@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use berth_control::Environment;
+use berth_control::liveness::TimeScale;
 use berth_model::{Millis, Timestamp};
 
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +24,12 @@ impl Environment for SystemEnvironment {
     fn uptime(&self) -> Millis {
         static START: LazyLock<Instant> = LazyLock::new(Instant::now);
         Millis(u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn time_scale(&self) -> TimeScale {
+        // A shorter lease or timeout is no setting for production, so only development builds obey the lab.
+        let percent = std::env::var("BERTH_TEST_LIVENESS_PERCENT").ok().filter(|_| cfg!(debug_assertions));
+        percent.and_then(|percent| percent.parse().ok()).map(|percent| TimeScale { percent }).unwrap_or_default()
     }
 
     fn random(&self) -> u128 {

@@ -74,6 +74,15 @@ impl PendingSession {
         self.session.host()
     }
 
+    /// Scales the interval of heartbeats and the start lease.
+    pub(crate) fn with_time_scale(mut self, scale: crate::liveness::TimeScale) -> Self {
+        self.session.time_scale = scale;
+        if let ToHost::Welcome(welcome) = &mut self.welcome {
+            welcome.heartbeat_every = scale.apply(welcome.heartbeat_every);
+        }
+        self
+    }
+
     /// If the host has seen a higher term than this leader's: that term, and the leader's own, which the host must
     /// accept.
     pub fn term_override(&self) -> Option<(Term, Term)> {

@@ -120,7 +120,7 @@ impl Control {
         let leadership_at_start = leadership.borrow_and_update().clone();
         let pending_session =
             match handshake::accept_hello(&hello, certified_name, &leadership_at_start, self.applied_state().info) {
-                Ok(pending_session) => pending_session,
+                Ok(pending_session) => pending_session.with_time_scale(self.environment.time_scale()),
                 Err(rejection) => return send_rejection(certified_name, rejection, outbound).await,
             };
         // Everything that is sent next was read after the Hello of this host (invariant: No start without a lease).

@@ -19,6 +19,24 @@ pub const LOST_AFTER: Millis = Millis(60_000);
 /// How long a host may start VMs after it sent a heartbeat that was answered.
 pub const START_LEASE: Millis = Millis(10_000);
 
+/// Scales all four times above alike, so that their order stays. Only labs use another scale than the default.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TimeScale {
+    pub percent: u16,
+}
+
+impl Default for TimeScale {
+    fn default() -> Self {
+        Self { percent: 100 }
+    }
+}
+
+impl TimeScale {
+    pub fn apply(self, time: Millis) -> Millis {
+        Millis(time.0 * u64::from(self.percent) / 100)
+    }
+}
+
 /// If the leader was busy for longer than this between two checks, the additional time does not count as silence of
 /// the hosts.
 pub const STALL_AFTER: Millis = Millis(3000);
@@ -29,11 +47,12 @@ pub struct HeartbeatTable {
     counting_since: Millis,
     last_checked_at: Millis,
     last_heartbeats: BTreeMap<HostUid, Millis>,
+    pub scale: TimeScale,
 }
 
 impl HeartbeatTable {
     pub fn new(now: Millis) -> Self {
-        Self { counting_since: now, last_checked_at: now, last_heartbeats: BTreeMap::new() }
+        Self { counting_since: now, last_checked_at: now, ..Self::default() }
     }
 
     /// Records a message from a host.
@@ -62,9 +81,9 @@ impl HeartbeatTable {
                 let last = self.last_heartbeats.get(&host.uid()).copied().unwrap_or(self.counting_since);
                 let silence = Millis(now.0.saturating_sub(last.0));
                 let has_heartbeat = self.last_heartbeats.contains_key(&host.uid());
-                let liveness = if silence >= LOST_AFTER {
+                let liveness = if silence >= self.scale.apply(LOST_AFTER) {
                     Liveness::Lost
-                } else if silence >= SUSPECT_AFTER {
+                } else if silence >= self.scale.apply(SUSPECT_AFTER) {
                     Liveness::Suspect
                 } else if has_heartbeat {
                     Liveness::Alive

@@ -141,6 +141,11 @@ pub trait Environment: Send + Sync + 'static {
     fn uptime(&self) -> Millis;
 
     fn random(&self) -> u128;
+
+    /// The scale of the times of heartbeats, liveness and leases.
+    fn time_scale(&self) -> crate::liveness::TimeScale {
+        crate::liveness::TimeScale::default()
+    }
 }
 
 /// Encrypts secrets with the sealing key. `context` binds a secret to its object, so that it cannot be used for

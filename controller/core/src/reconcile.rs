@@ -10,7 +10,7 @@ use berth_planner::{Budget, PlannerIndex, QueuePosition};
 use berth_state::{Batch, Body, Cluster, Command, PlanningBasis};
 use ipnet::IpNet;
 
-use crate::liveness::HeartbeatTable;
+use crate::liveness::{HeartbeatTable, TimeScale};
 use crate::network::NeededAddresses;
 
 /// How often the leader checks heartbeats, and plans even if nothing has changed.
@@ -55,6 +55,10 @@ impl Reconciler {
     /// The IP addresses of the controllers, which subnets that apply chooses must not contain.
     pub fn set_controllers(&mut self, controllers: Vec<IpAddr>) {
         self.controllers = controllers;
+    }
+
+    pub fn set_time_scale(&mut self, scale: TimeScale) {
+        self.heartbeats.scale = scale;
     }
 
     /// Whether some pending VMs have not been planned for yet, so that the next step should follow at once.

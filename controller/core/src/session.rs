@@ -17,7 +17,7 @@ use berth_state::{Batch, Body, Cluster, Command, HostFacts};
 
 use crate::desired::{ChangedVms, DesiredSetDelta, SentSet};
 use crate::error::Error;
-use crate::liveness::{HEARTBEAT_INTERVAL, START_LEASE};
+use crate::liveness::{HEARTBEAT_INTERVAL, START_LEASE, TimeScale};
 use crate::ports::Seal;
 use crate::report_limits;
 
@@ -140,6 +140,7 @@ pub struct HostSession {
     /// The authority as it was last sent to the host.
     sent_authority: Option<Arc<Authority>>,
     last_report_number: u64,
+    pub(crate) time_scale: TimeScale,
 }
 
 impl HostSession {
@@ -194,6 +195,7 @@ impl HostSession {
                 sent_controller_addresses: Vec::new(),
                 sent_authority: None,
                 last_report_number: 0,
+                time_scale: TimeScale::default(),
             },
             welcome,
         ))
@@ -320,7 +322,7 @@ impl HostSession {
     /// then be started elsewhere.
     pub fn answer_heartbeat(&self, number: u64) -> ToHost {
         let may_start = self.last_sent_set.is_some() && self.is_alive;
-        let may_start_for = if may_start { START_LEASE } else { berth_model::Millis(0) };
+        let may_start_for = if may_start { self.time_scale.apply(START_LEASE) } else { berth_model::Millis(0) };
         ToHost::HeartbeatAck { number, may_start_for }
     }
 }

@@ -11,6 +11,7 @@ use berth_model::{HostUid, Millis, Uid};
 use berth_state::{Body, Cluster};
 
 use super::request::{HostCall, Proposed, Reply, Request};
+use crate::liveness::TimeScale;
 use crate::ports::{CallError, ConsensusError, Readable, Seal};
 
 /// Pause between two looks, so that the changes of a busy cluster are seen in batches.
@@ -55,6 +56,11 @@ pub trait Services {
 
     /// See [`crate::Consensus::controller_ips`].
     fn controller_ips(&self) -> Vec<IpAddr>;
+
+    /// See [`crate::Environment::time_scale`].
+    fn time_scale(&self) -> TimeScale {
+        TimeScale::default()
+    }
 
     /// The hosts that have sent a message since the last call, each with the time of its last one.
     fn take_heartbeats(&self) -> BTreeMap<HostUid, Millis>;

@@ -60,6 +60,7 @@ impl Duty for Placement {
     const IS_URGENT: bool = true;
 
     fn start(&mut self, step: &mut Step<'_, Event>) {
+        self.reconciler.set_time_scale(step.services.time_scale());
         self.restart_timer(step);
     }
 

@@ -203,6 +203,10 @@ impl Services for Controller {
         self.control.controller_ips()
     }
 
+    fn time_scale(&self) -> crate::liveness::TimeScale {
+        self.control.environment.time_scale()
+    }
+
     fn take_heartbeats(&self) -> BTreeMap<HostUid, Millis> {
         self.control.last_heartbeats.drain()
     }

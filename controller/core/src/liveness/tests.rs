@@ -45,6 +45,15 @@ fn new_leader_gives_every_host_the_full_timeout() {
 }
 
 #[test]
+fn time_scale_shortens_both_timeouts() {
+    let view = view(&[(H1, Liveness::Alive)]);
+    let mut table = HeartbeatTable { scale: super::TimeScale { percent: 50 }, ..HeartbeatTable::new(Millis(0)) };
+    assert_eq!(check_until(&mut table, &view, 0, 4), []);
+    assert_eq!(check_until(&mut table, &view, 5, 29), [(host_uid(1), Liveness::Suspect)]);
+    assert_eq!(check_until(&mut table, &view, 30, 30), [(host_uid(1), Liveness::Lost)]);
+}
+
+#[test]
 fn new_leader_keeps_liveness_until_first_heartbeat() {
     for liveness in [Liveness::Suspect, Liveness::Lost] {
         let view = view(&[(H1, liveness)]);

@@ -100,7 +100,7 @@ async fn check_shared_cpu_threads(world: &World) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn confirmed_dead_host_loses_vms_and_stops_them_on_return() {
-    let world = World::up(2).await;
+    let world = World::up_with_liveness_percent(2, 50).await;
     world.add_idle_image().await;
     let (cli, api) = (world.cli(), world.api("c1"));
     cli.run_ok(&["vm", "create", "a", "--image", "tiny", "--cpus", "1", "--memory", "128MiB"]).await;
