@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use berth_control::Control;
 use berth_model::credential::{AccessLogHead, Sha256Hash};
+use berth_telemetry::tasks::{self, ExitOnPanic};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -249,7 +250,7 @@ impl AccessLog {
         std::thread::Builder::new()
             .name("accesses".into())
             .spawn(move || run_writer(&log, &waiting, &lost, &head_sender))?;
-        tokio::spawn(commit_log_heads(control, member, head_receiver));
+        tasks::spawn("heads of the access log", commit_log_heads(control, member, head_receiver));
         Ok(Self { dir: dir.to_owned(), entry_queue: sender, rate_limit })
     }
 
@@ -272,6 +273,7 @@ fn run_writer(
     lost: &Mutex<LogRateLimit>,
     head: &tokio::sync::watch::Sender<AccessLogHead>,
 ) {
+    let _guard = ExitOnPanic::new("access log");
     let mut writer: Option<Writer> = None;
     let mut tried: Option<Instant> = None;
     let mut synced = Instant::now();

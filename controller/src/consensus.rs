@@ -33,7 +33,7 @@ impl RaftConsensus {
         let mut raft_leadership = handle.leadership();
         let mut halted = halt.changes();
         let (sender, leadership) = watch::channel(convert_leadership(&raft_leadership.borrow_and_update(), false));
-        tokio::spawn(async move {
+        berth_telemetry::tasks::spawn("leadership", async move {
             loop {
                 let changed = tokio::select! {
                     changed = raft_leadership.changed() => changed,

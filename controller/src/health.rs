@@ -16,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Follows the state of the log until the program stops, and tells the watchdog that this loop is running.
 pub(crate) fn watch_log_health(log: Handle, shutdown: CancellationToken, monitor: LoopMonitor) -> HealthReceiver {
     let (sender, receiver) = watch::channel(unavailable_reason(&log.status().state));
-    tokio::spawn(async move {
+    berth_telemetry::tasks::spawn("health of the log", async move {
         let mut every = tokio::time::interval(CHECK_INTERVAL);
         loop {
             tokio::select! {

@@ -45,7 +45,7 @@ impl OidcLogin {
                 })
             }
         });
-        tokio::spawn(refresh);
+        berth_telemetry::tasks::spawn("keys of the identity provider", refresh);
         let OidcConfig { issuer, client_id, claim, scopes, ca: _ } = login.clone();
         let start_response = v1::LoginStartResponse { issuer, client_id, scopes, ca };
         Ok(Self { client: login.client(), account_claim: claim, keys, login_settings: start_response })

@@ -10,6 +10,7 @@ use berth_model::Millis;
 use berth_pki::{AcceptLimits, AllowedRoles, Credentials, Role};
 use berth_telemetry::Metrics;
 use berth_telemetry::supervisor::{self, LoopMonitor};
+use berth_telemetry::tasks::{self, Tasks};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -70,7 +71,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         let (address, acceptor) =
             (config.raft_listen.clone(), credentials.acceptor_config(AllowedRoles::only([Role::Controller])));
         let (halt, commands) = (halt.clone(), metrics.register(metrics::register_applied_commands));
-        let (stop, journal) = (raft_stop.clone().cancelled_owned(), journal.clone());
+        let (stop, journal) = (raft_stop.clone(), journal.clone());
         async move {
             let listener = bind(&address).await?;
             // The process survives a failure of its disk: it reports the error, and takes part again when there is space.
@@ -82,7 +83,8 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
             let (log, service) = berth_raft::open_supervised(options, machine).await?;
             let limits = AcceptLimits { max_handshakes: MAX_PEER_HANDSHAKES, ..AcceptLimits::default() };
             let members = berth_pki::accept(listener, acceptor, limits);
-            anyhow::Ok((log, tokio::spawn(service.run(incoming(members), stop))))
+            let serve = service.run(incoming(members), stop.clone().cancelled_owned());
+            anyhow::Ok((log, tasks::spawn_until(&stop, "server for members", serve)))
         }
     };
     let (log, raft_served) = consensus.spawn(start_log).await??;
@@ -93,29 +95,33 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let peers = PeerConnector::new(credentials.clone());
     let hosts = GrpcHosts { storage: StorageHosts::new(peers.clone()), directories: DirectoryHub::default() };
     let duties = leader_duties(&config, control.clone(), hosts.directories.clone(), journal.clone());
-    let leading = tokio::spawn(leader::run(control.clone(), Arc::new(hosts.clone()), duties));
+    let mut tasks = Tasks::until(&shutdown);
+    tasks.spawn_endless("leader", leader::run(control.clone(), Arc::new(hosts.clone()), duties));
 
-    let revocations = tokio::spawn(authority::follow_revocations(control.clone(), credentials.clone()));
-    let removed_members = tokio::spawn(authority::revoke_removed_members(control.clone(), log.clone()));
+    // Those that follow the state end when this member has halted for good; it then stays up to say why.
+    tasks.spawn("revocations", authority::follow_revocations(control.clone(), credentials.clone()));
+    tasks.spawn_endless("removed members", authority::revoke_removed_members(control.clone(), log.clone()));
     if let Some(dir) = config.authority.clone() {
-        tokio::spawn(authority::import_authority(control.clone(), dir));
+        tasks.spawn("import of the authority", authority::import_authority(control.clone(), dir));
     }
     let first = config.bootstrap.as_ref().and_then(|bootstrap| bootstrap.members.first());
     if first.is_some_and(|member| member.id == config.id()) {
-        tokio::spawn(packaged_images::register(control.clone()));
+        tasks.spawn("packaged images", packaged_images::register(control.clone()));
     }
     let addresses = (config.api_address().to_owned(), config.shared_addresses());
-    let renewal = tokio::spawn(authority::maintain_own_certificate(control.clone(), credentials.clone(), addresses));
+    tasks.spawn("certificate", authority::maintain_own_certificate(control.clone(), credentials.clone(), addresses));
 
-    let sealing =
-        tokio::spawn(sealing::follow_key_replacements(key.clone(), control.clone(), log.clone(), peers.clone()));
-    let digest_comparison = tokio::spawn(divergence::compare_periodically(control.clone(), log.clone(), peers, halt));
+    tasks.spawn(
+        "sealing key",
+        sealing::follow_key_replacements(key.clone(), control.clone(), log.clone(), peers.clone()),
+    );
+    tasks.spawn("comparison of digests", divergence::compare_periodically(control.clone(), log.clone(), peers, halt));
 
     metrics::register(&metrics, &log, &control, &credentials);
     if let Some(listener) = metrics_at {
         let readers = credentials.acceptor_config(AllowedRoles::only([Role::Scraper, Role::Operator])).with_http1();
         let readers = berth_pki::accept(listener, readers, AcceptLimits::default());
-        tokio::spawn(metrics::serve(metrics.clone().into(), readers, shutdown.clone()));
+        tasks.spawn_endless("metrics", metrics::serve(metrics.clone().into(), readers, shutdown.clone()));
     }
 
     let accesses = AccessLog::start(
@@ -171,12 +177,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
             }
         }
     };
-    leading.abort();
-    digest_comparison.abort();
-    revocations.abort();
-    removed_members.abort();
-    renewal.abort();
-    sealing.abort();
+    drop(tasks);
     raft_stop.cancel();
     log.shutdown().await;
     if let Ok(Err(error)) = raft_served.await {

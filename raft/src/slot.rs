@@ -49,8 +49,8 @@ impl MemberSlot {
         *current.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&local);
         *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.publish_leadership(&local);
-        tokio::spawn(maintenance::run(Arc::clone(&local)));
-        tokio::spawn(watch_leadership(Arc::clone(self), local));
+        berth_telemetry::tasks::spawn("maintenance of the log", maintenance::run(Arc::clone(&local)));
+        berth_telemetry::tasks::spawn("leadership of the log", watch_leadership(Arc::clone(self), local));
     }
 
     /// Records why the member is not open.

@@ -60,7 +60,10 @@ fn open_supervised_with(
         let slot = MemberSlot::new();
         open_into_slot(&slot, &options, make_machine(), &wrap).await?;
         let handle = Handle::new(Arc::clone(&slot));
-        tokio::spawn(reopen_after_failures(Arc::clone(&slot), options, make_machine, wrap));
+        berth_telemetry::tasks::spawn(
+            "reopening of the log",
+            reopen_after_failures(Arc::clone(&slot), options, make_machine, wrap),
+        );
         Ok((handle, Service { slot }))
     };
     opening.boxed()

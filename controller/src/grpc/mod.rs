@@ -77,6 +77,7 @@ use berth_proto::v1::usage_service_server::UsageServiceServer;
 use berth_proto::v1::vm_service_server::VmServiceServer;
 use berth_proto::v1::volume_service_server::VolumeServiceServer;
 use berth_raft::{Handle, Member};
+use berth_telemetry::tasks;
 use futures::Stream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -158,10 +159,13 @@ pub(crate) async fn serve(
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()
         .expect("the descriptors were compiled together with this program");
-    tokio::spawn(report_health(health, context.health.clone(), shutdown.clone()));
+    tasks::spawn("health service", report_health(health, context.health.clone(), shutdown.clone()));
 
     let by_token = TokenConnections::default();
-    tokio::spawn(by_token.clone().close_revoked_connections(context.cluster_handle.clone(), shutdown.clone()));
+    tasks::spawn(
+        "revoked connections",
+        by_token.clone().close_revoked_connections(context.cluster_handle.clone(), shutdown.clone()),
+    );
     let guard = |roles| RoleInterceptor {
         cluster_handle: context.cluster_handle.clone(),
         token_connections: by_token.clone(),

@@ -44,12 +44,7 @@ impl Drop for ExitOnPanic {
 
 /// Starts a task that may end, but must not panic.
 pub fn spawn<T: Send + 'static>(name: &'static str, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    // Boxed, because the future below would otherwise hold it twice.
-    let task = Box::pin(task);
-    tokio::spawn(async move {
-        let _guard = ExitOnPanic::new(name);
-        task.await
-    })
+    tokio::spawn(run(name, Box::pin(task)))
 }
 
 /// Starts a task that must neither panic nor end before `stop` is cancelled.
@@ -61,7 +56,7 @@ pub fn spawn_until<T: Send + 'static>(
     tokio::spawn(run_until(stop.clone(), name, Box::pin(task)))
 }
 
-/// Tasks as those of [`spawn_until`] that have nothing to finish: they are aborted when this is dropped.
+/// Tasks that have nothing to finish at a shutdown: they are aborted when this is dropped.
 #[derive(Debug)]
 pub struct Tasks {
     running: JoinSet<()>,
@@ -73,14 +68,25 @@ impl Tasks {
         Self { running: JoinSet::new(), stop: stop.clone() }
     }
 
-    pub fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    /// See [`spawn_until`].
+    pub fn spawn_endless(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.running.spawn(run_until(self.stop.clone(), name, Box::pin(task)));
+    }
+
+    /// See [`spawn`].
+    pub fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.running.spawn(run(name, Box::pin(task)));
     }
 }
 
-async fn run_until<T>(stop: CancellationToken, name: &'static str, task: impl Future<Output = T>) -> T {
+/// Callers box the task, because this future would otherwise hold it twice.
+async fn run<T>(name: &'static str, task: impl Future<Output = T>) -> T {
     let _guard = ExitOnPanic::new(name);
-    let output = task.await;
+    task.await
+}
+
+async fn run_until<T>(stop: CancellationToken, name: &'static str, task: impl Future<Output = T>) -> T {
+    let output = run(name, task).await;
     if !stop.is_cancelled() {
         exit(name, "ended");
     }
@@ -111,7 +117,7 @@ mod tests {
             "endless task ends" => spawn_until(&stop, "worker", ready(())).await.unwrap(),
             "task of a set ends" => {
                 let mut tasks = Tasks::until(&stop);
-                tasks.spawn("worker", ready(()));
+                tasks.spawn_endless("worker", ready(()));
                 tasks.running.join_next().await;
             }
             "thread panics" => {

@@ -18,7 +18,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("berth-rng", &[]),
     ("berth-proto", &["berth-model"]),
     ("berth-join", &["berth-pki", "berth-proto"]),
-    ("berth-raft", &["berth-frame", "berth-rng"]),
+    ("berth-raft", &["berth-frame", "berth-rng", "berth-telemetry"]),
     ("berth-stored", &["berth-model"]),
     ("berth-state", &["berth-frame", "berth-model", "berth-stored"]),
     ("berth-planner", &["berth-model", "berth-state"]),

@@ -33,6 +33,7 @@ mod projects;
 mod scripts;
 mod situations;
 mod storage;
+mod supervision;
 mod upgrade;
 mod usage;
 mod validation;
