@@ -20,6 +20,7 @@ mod s3;
 mod server;
 
 use std::fmt;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
@@ -48,10 +49,18 @@ pub struct Parent {
 }
 
 /// A disk that an NBD server offers on a unix socket.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub struct Export {
     pub socket: PathBuf,
     pub name: String,
+    /// Set if the server does not survive a client that disconnects.
+    pub keeper: Option<Box<dyn ConnectionKeeper>>,
+}
+
+/// Keeps a connection open until its server closes it, even if this process is killed.
+pub trait ConnectionKeeper: std::fmt::Debug + Send + Sync {
+    /// Called before the first byte is sent. The error says why the connection cannot be kept.
+    fn keep(&self, connection: &UnixStream) -> Result<(), String>;
 }
 
 /// What a disk contains before a restore.

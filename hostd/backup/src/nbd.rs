@@ -77,13 +77,19 @@ pub(crate) struct Disk {
     bitmap: Option<u32>,
     /// Identifies the request in progress.
     cookie: u64,
+    /// Whether only the server may end the connection.
+    is_kept: bool,
 }
 
 impl Disk {
     pub(crate) fn connect(export: &Export, bitmap: Option<&str>) -> Result<Self, BackupError> {
         let stream = UnixStream::connect(&export.socket)
             .map_err(|error| BackupError::Disk(format!("cannot connect to {}: {error}", export.socket.display())))?;
-        let mut disk = Self { stream, size: 0, allocation: None, bitmap: None, cookie: 0 };
+        if let Some(keeper) = &export.keeper {
+            keeper.keep(&stream).map_err(BackupError::Disk)?;
+        }
+        let is_kept = export.keeper.is_some();
+        let mut disk = Self { stream, size: 0, allocation: None, bitmap: None, cookie: 0, is_kept };
         disk.negotiate(&export.name, bitmap).map_err(|error| disk_error(&error))?;
         Ok(disk)
     }
@@ -291,6 +297,9 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
+        if self.is_kept {
+            return;
+        }
         // This only spares the server a warning, so it must not wait.
         let _ = self.stream.set_nonblocking(true).and_then(|()| self.send(command::DISCONNECT, 0, 0, &[]));
     }

@@ -50,7 +50,7 @@ impl NbdServer {
         let _ = std::fs::remove_file(socket); // exists only after a crash
         let process = Process::start(&mut command, |command, _| command.spawn())
             .map_err(|error| BackupError::Disk(format!("cannot run qemu-nbd: {error}; install qemu-utils")))?;
-        let server = Self { process, export: Export { socket: socket.to_owned(), name: String::new() } };
+        let server = Self { process, export: Export { socket: socket.to_owned(), name: String::new(), keeper: None } };
         match (server.ready(), access) {
             (Err(_), Access::ReadOnly { bitmap: Some(_) }) => {
                 Self::start(image_opts, socket, Access::ReadOnly { bitmap: None })

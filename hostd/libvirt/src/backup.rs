@@ -3,6 +3,7 @@
 //! The dirty bitmaps are managed through QEMU's monitor. libvirt's checkpoints belong to a domain, whereas these bitmaps
 //! belong to a volume, and follow it to another VM or host.
 
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use berth_host::backend::BackendError;
@@ -42,13 +43,19 @@ pub struct BackupExport {
     pub name: String,
     /// The bitmap of changed blocks; `None` if that of the previous backup is missing or incomplete.
     pub bitmap: Option<String>,
+    /// Set if QEMU crashes when a client disconnects: the name to give [`LibvirtBackend::keep_connection`].
+    pub kept_as: Option<String>,
 }
+
+/// Earlier versions close a client's connection in the IOThread of its disk. With the fix for CVE-2024-7409, as in Debian 12,
+/// that fails an assertion and ends the VM.
+const FIRST_QEMU_WITH_SAFE_DISCONNECT: (u64, u64, u64) = (8, 2, 1);
 
 impl LibvirtBackend {
     /// Returns one export for each disk. They exist until [`Self::end_backup`], which is also needed after an error.
     pub fn begin_backup(&self, vm: VmUid, disks: Vec<BackupDisk>) -> Result<Vec<BackupExport>, BackendError> {
         self.run_on_disks(vm, "starting a backup of", move |domain| {
-            let socket = export_socket(domain)?;
+            let (socket, is_fragile) = (export_socket(domain)?, crashes_at_disconnect(domain)?);
             // A new bitmap starts before the moment of the backup and the old one is read after it, so neither misses a write.
             let mut parents = Vec::new();
             for BackupDisk { disk, bitmap, parent_bitmap, .. } in &disks {
@@ -67,7 +74,9 @@ impl LibvirtBackend {
                     Some(parent) => export_with_bitmap(domain, scratch_file, parent)?,
                     None => disk.name.clone(),
                 };
-                Ok(BackupExport { socket: socket.clone(), name, bitmap: parent.map(|_| EXPORTED_BITMAP.into()) })
+                let (bitmap, kept_as) =
+                    (parent.map(|_| EXPORTED_BITMAP.into()), is_fragile.then(|| connection_name(disk)));
+                Ok(BackupExport { socket: socket.clone(), name, bitmap, kept_as })
             };
             disks.iter().zip(parents).map(export).collect()
         })
@@ -76,11 +85,24 @@ impl LibvirtBackend {
     /// Like [`Self::begin_backup`], but leaves the bitmaps alone. Each disk comes with its scratch file.
     pub fn export_disks(&self, vm: VmUid, disks: Vec<(LiveDisk, PathBuf)>) -> Result<Vec<BackupExport>, BackendError> {
         self.run_on_disks(vm, "reading the disks of", move |domain| {
-            let socket = export_socket(domain)?;
+            let (socket, is_fragile) = (export_socket(domain)?, crashes_at_disconnect(domain)?);
             start_exports(domain, &socket, disks.iter().map(|(disk, scratch_file)| (disk, &**scratch_file)))?;
-            let export =
-                |(disk, _): (LiveDisk, _)| BackupExport { socket: socket.clone(), name: disk.name, bitmap: None };
+            let export = |(disk, _): (LiveDisk, _)| {
+                let kept_as = is_fragile.then(|| connection_name(&disk));
+                BackupExport { socket: socket.clone(), name: disk.name, bitmap: None, kept_as }
+            };
             Ok(disks.into_iter().map(export).collect())
+        })
+    }
+
+    /// Gives QEMU a copy of the client's end of a connection to an export. The connection then stays open until the backup ends,
+    /// whatever becomes of this process. QEMU closes the copy that it had under this name, so each export takes one connection.
+    pub fn keep_connection(&self, vm: VmUid, name: &str, connection: OwnedFd) -> Result<(), BackendError> {
+        let command = json!({ "execute": "getfd", "arguments": { "fdname": name } }).to_string();
+        self.run_on_disks(vm, "connecting to a disk of", move |domain| {
+            let answer = ffi::monitor_command_with_file(domain, &command, connection.as_fd())?;
+            let is_done = serde_json::from_str::<Value>(&answer).is_ok_and(|answer| answer.get("return").is_some());
+            if is_done { Ok(()) } else { Err(unexpected(format!("QEMU rejected getfd: {answer}"))) }
         })
     }
 
@@ -97,6 +119,17 @@ impl LibvirtBackend {
             }
         })
     }
+}
+
+/// Asks the VM's own process, which may be older than the installed QEMU.
+fn crashes_at_disconnect(domain: &Domain) -> Result<bool, DomainAccessError> {
+    let answer = monitor(domain, "query-version", &json!({}))?;
+    let part = |name: &str| answer["qemu"][name].as_u64().unwrap_or_default();
+    Ok((part("major"), part("minor"), part("micro")) < FIRST_QEMU_WITH_SAFE_DISCONNECT)
+}
+
+fn connection_name(disk: &LiveDisk) -> String {
+    format!("berth-export-{}", disk.name)
 }
 
 /// Removes our bitmaps of a disk, except complete ones that `keep` accepts. Returns QEMU's node and the kept bitmaps.

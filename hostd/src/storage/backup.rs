@@ -21,6 +21,7 @@ use berth_model::storage::{
 use berth_model::{Bytes, Millis, Uid, VmUid};
 
 use super::copy::full_copy;
+use super::guest_export;
 use super::outcome::{Result, failure, require};
 use super::tasks::{Entry, Tasks};
 
@@ -163,7 +164,7 @@ impl Tasks {
                     live.into_iter().map(|(copy, source, firmware, result)| (source, (copy, firmware, result))).unzip();
                 for ((copy, firmware, result), export) in outputs.into_iter().zip(exports) {
                     let input = Input {
-                        export: &Export { socket: export.socket, name: export.name },
+                        export: &guest_export::for_client(&self.storage, vm, &export),
                         bitmap: export.bitmap,
                         firmware: firmware.as_deref(),
                     };

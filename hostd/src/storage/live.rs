@@ -15,12 +15,12 @@ use berth_libvirt::killpoint::reached;
 use berth_model::storage::{CopyMethod, PoolKind, PoolOnHost, SnapshotConsistency};
 use berth_model::{Millis, VmUid};
 
+use super::POLL_INTERVAL;
 use super::copy::full_copy;
 use super::guest::Guest;
 use super::outcome::{Result, TaskError, Wait, failure, require};
 use super::record::Record;
 use super::tasks::{Entry, Tasks};
-use super::{POLL_INTERVAL, thin};
 use crate::random::random;
 
 /// Number of polls for which a paused guest waits for its mirrors: about 10 s.
@@ -67,7 +67,7 @@ impl Tasks {
             reached("live copy: captured");
             for (copy, export) in pulled.iter().zip(exports) {
                 guest.resume()?;
-                thin::pull(entry, copy, export, &pulled)?;
+                self.pull(entry, vm, copy, &export, &pulled)?;
             }
             Ok(consistency)
         })?;

@@ -10,6 +10,7 @@ pub(crate) mod disk_faults;
 mod export;
 mod firmware;
 mod guest;
+mod guest_export;
 mod images;
 mod live;
 mod outcome;

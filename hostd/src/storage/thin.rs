@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use berth_backup::{Control, Export, copy_to_device};
+use berth_backup::{Control, copy_to_device};
 use berth_libvirt::backup::{BITMAP_PREFIX, BackupDisk, BackupExport};
 use berth_libvirt::killpoint::reached;
 use berth_model::VmUid;
@@ -15,6 +15,7 @@ use berth_model::VmUid;
 use super::POLL_INTERVAL;
 use super::backup::lacks_scratch_space;
 use super::guest::Guest;
+use super::guest_export;
 use super::live::LiveCopy;
 use super::outcome::{Result, failure, require};
 use super::tasks::{Entry, Tasks};
@@ -56,12 +57,36 @@ impl Tasks {
             .ok_or_else(|| failure!("QEMU exports no disk"))?;
         require!(round == 0 || export.bitmap.is_some(), "QEMU has lost the record of the guest's changes");
         let started = Instant::now();
-        pull(entry, copy, export, &[copy])?;
+        self.pull(entry, vm, copy, &export, &[copy])?;
         let duration = started.elapsed();
         while !self.storage.libvirt.end_backup(vm)? {
             thread::sleep(POLL_INTERVAL);
         }
         Ok(duration)
+    }
+
+    /// Writes an export to the target of `copy`. The sources of `exported` have scratch files in the meantime.
+    pub(super) fn pull(
+        &self,
+        entry: &Entry,
+        vm: VmUid,
+        copy: &LiveCopy<'_>,
+        export: &BackupExport,
+        exported: &[&LiveCopy<'_>],
+    ) -> Result<()> {
+        let cancel = AtomicBool::new(false);
+        let progress = |done, total| {
+            entry.monitor.report("copying", done, Some(total));
+            if entry.monitor.check().is_err() || exported.iter().any(|copy| lacks_scratch_space(&copy.source)) {
+                cancel.store(true, Ordering::Relaxed);
+            }
+        };
+        let control = Control { cancel: &cancel, progress: &progress };
+        let source = guest_export::for_client(&self.storage, vm, export);
+        let copied = copy_to_device(&source, export.bitmap.as_deref(), &copy.target.path, control);
+        entry.monitor.check()?;
+        require!(!cancel.into_inner(), "{NO_SCRATCH_SPACE}");
+        Ok(copied?)
     }
 
     /// Also makes room for the scratch file of the source.
@@ -75,20 +100,3 @@ impl Tasks {
 }
 
 const NO_SCRATCH_SPACE: &str = "no space is left for what the guest overwrites during the copy";
-
-/// Writes an export to the target of `copy`. The sources of `exported` have scratch files in the meantime.
-pub(super) fn pull(entry: &Entry, copy: &LiveCopy<'_>, export: BackupExport, exported: &[&LiveCopy<'_>]) -> Result<()> {
-    let BackupExport { socket, name, bitmap } = export;
-    let cancel = AtomicBool::new(false);
-    let progress = |done, total| {
-        entry.monitor.report("copying", done, Some(total));
-        if entry.monitor.check().is_err() || exported.iter().any(|copy| lacks_scratch_space(&copy.source)) {
-            cancel.store(true, Ordering::Relaxed);
-        }
-    };
-    let control = Control { cancel: &cancel, progress: &progress };
-    let copied = copy_to_device(&Export { socket, name }, bitmap.as_deref(), &copy.target.path, control);
-    entry.monitor.check()?;
-    require!(!cancel.into_inner(), "{NO_SCRATCH_SPACE}");
-    Ok(copied?)
-}

@@ -1,6 +1,7 @@
 //! libvirt's functions for mirrors and backups.
 
-use std::ffi::{CString, c_int};
+use std::ffi::{CStr, CString, c_int};
+use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::ptr;
 
 use virt::domain::Domain;
@@ -66,4 +67,28 @@ pub(crate) fn has_backup(domain: &Domain) -> Result<bool, Error> {
 pub(crate) fn abort_domain_job(domain: &Domain) -> Result<(), Error> {
     // SAFETY: the domain is valid.
     check(unsafe { sys::virDomainAbortJob(domain.as_ptr()) })
+}
+
+/// Sends a command to QEMU's monitor together with a file descriptor, and returns the answer.
+pub(crate) fn monitor_command_with_file(domain: &Domain, command: &str, file: BorrowedFd<'_>) -> Result<String, Error> {
+    let (command, mut file, mut answer) = (c_string(command), file.as_raw_fd(), ptr::null_mut());
+    let (no_count, no_files) = (ptr::null_mut(), ptr::null_mut());
+    // SAFETY: the string and the one descriptor are valid during the call, and null asks for no descriptors in return.
+    check(unsafe {
+        sys::virDomainQemuMonitorCommandWithFiles(
+            domain.as_ptr(),
+            command.as_ptr(),
+            1,
+            &raw mut file,
+            no_count,
+            no_files,
+            &raw mut answer,
+            0,
+        )
+    })?;
+    // SAFETY: after a success, the answer is a text that ends with a zero byte.
+    let text = unsafe { CStr::from_ptr(answer) }.to_string_lossy().into_owned();
+    // SAFETY: the text came from libvirt's malloc and is freed once.
+    unsafe { super::free(answer.cast()) };
+    Ok(text)
 }
