@@ -21,6 +21,11 @@ const MAX_REQUEST_BYTES: usize = 4 << 20;
 /// QEMU describes up to a million extents in one reply.
 const MAX_REPLY_BYTES: u32 = 16 << 20;
 const STATUS_REQUEST_BYTES: u64 = 1 << 30;
+/// On a kept connection, each reply must fit into the socket's buffer of 208 KiB. If this process is killed, nobody reads
+/// it, and QEMU would stop its guest for ever while it waits to send the rest.
+const MAX_KEPT_REQUEST_BYTES: usize = 128 << 10;
+/// With extents of 4 KiB, the reply has 64 KiB.
+const KEPT_STATUS_REQUEST_BYTES: u64 = 32 << 20;
 /// The smallest run of zeros that a restore leaves unallocated: a qcow2 cluster.
 pub(crate) const HOLE_BYTES: usize = 64 << 10;
 
@@ -106,6 +111,7 @@ impl Disk {
     pub(crate) fn status(&mut self, layout: Layout, cancel: &AtomicBool) -> Result<Vec<ChunkStatus>, BackupError> {
         let mut chunks = vec![ChunkStatus::default(); layout.count()];
         let (allocation, bitmap) = (self.allocation, self.bitmap);
+        let request_bytes = if self.is_kept { KEPT_STATUS_REQUEST_BYTES } else { STATUS_REQUEST_BYTES };
         let mut offset = 0;
         while offset < layout.size {
             if cancel.load(Ordering::Relaxed) {
@@ -113,7 +119,7 @@ impl Disk {
             }
             // Each context may describe a different part of the requested range.
             let (mut allocation_end, mut bitmap_end) = (offset, if bitmap.is_some() { offset } else { layout.size });
-            let length = STATUS_REQUEST_BYTES.min(layout.size - offset);
+            let length = request_bytes.min(layout.size - offset);
             self.request(command::BLOCK_STATUS, offset, length, &[], &mut |kind, mut payload| {
                 let context = Some(payload.try_get_u32()?);
                 require(kind == reply::BLOCK_STATUS && (context == allocation || context == bitmap))?;
@@ -139,7 +145,8 @@ impl Disk {
 
     pub(crate) fn read(&mut self, offset: u64, length: usize) -> Result<Vec<u8>, BackupError> {
         let mut data = vec![0; length];
-        for (offset, part) in (offset..).step_by(MAX_REQUEST_BYTES).zip(data.chunks_mut(MAX_REQUEST_BYTES)) {
+        let request_bytes = if self.is_kept { MAX_KEPT_REQUEST_BYTES } else { MAX_REQUEST_BYTES };
+        for (offset, part) in (offset..).step_by(request_bytes).zip(data.chunks_mut(request_bytes)) {
             let mut missing = part.len();
             self.request(command::READ, offset, part.len() as u64, &[], &mut |kind, mut payload| {
                 let start = usize::try_from(payload.try_get_u64()?.wrapping_sub(offset)).unwrap_or(usize::MAX);
