@@ -68,8 +68,8 @@ fn preflight() -> ExitCode {
 #[expect(clippy::print_stdout, clippy::print_stderr, reason = "it answers a person, and there is no log")]
 fn report_join(outcome: anyhow::Result<String>) -> ExitCode {
     match outcome {
-        Ok(told) => {
-            print!("{told}");
+        Ok(report) => {
+            print!("{report}");
             ExitCode::SUCCESS
         }
         Err(error) => {

@@ -145,12 +145,12 @@ fn main() {
 fn measure(runtime: &Runtime, handle: &Handle, through: &str, proposers: usize, seconds: u64) {
     let done = Arc::new(AtomicU64::new(0));
     let payload = Bytes::from(vec![7; 256]);
-    let (began, cpu) = (Instant::now(), cpu_seconds());
+    let (started, cpu) = (Instant::now(), cpu_seconds());
     let tasks: Vec<_> = (0..proposers)
         .map(|_| {
             let (handle, payload, done) = (handle.clone(), payload.clone(), Arc::clone(&done));
             runtime.spawn(async move {
-                while began.elapsed() < Duration::from_secs(seconds) {
+                while started.elapsed() < Duration::from_secs(seconds) {
                     handle.propose(payload.clone(), Duration::from_secs(10)).await.unwrap();
                     done.fetch_add(1, Ordering::Relaxed);
                 }
@@ -160,11 +160,11 @@ fn measure(runtime: &Runtime, handle: &Handle, through: &str, proposers: usize, 
     for task in tasks {
         runtime.block_on(task).unwrap();
     }
-    let (took, count) = (began.elapsed().as_secs_f64(), u32::try_from(done.load(Ordering::Relaxed)).unwrap());
+    let (elapsed, count) = (started.elapsed().as_secs_f64(), u32::try_from(done.load(Ordering::Relaxed)).unwrap());
     let cpu = cpu_seconds() - cpu;
     println!(
         "{proposers} proposers through {through}: {:.0} proposals/s, {:.1} µs of CPU time each",
-        f64::from(count) / took,
+        f64::from(count) / elapsed,
         1e6 * cpu / f64::from(count)
     );
 }

@@ -48,20 +48,20 @@ fn selects(hosts: &Selector, host: &Host) -> bool {
             labels.insert(key.to_owned(), part.to_owned());
         }
     }
-    hosts.0.iter().all(|asked| match asked.operator {
-        Operator::In if asked.values.is_empty() => labels.contains_key(&asked.key),
-        Operator::In => labels.get(&asked.key).is_some_and(|value| asked.values.contains(value)),
-        Operator::NotIn => !labels.get(&asked.key).is_some_and(|value| asked.values.contains(value)),
-        Operator::Exists => labels.contains_key(&asked.key),
-        Operator::DoesNotExist => !labels.contains_key(&asked.key),
-        Operator::Gt | Operator::Lt => asked.is_met_by(&labels),
+    hosts.0.iter().all(|requirement| match requirement.operator {
+        Operator::In if requirement.values.is_empty() => labels.contains_key(&requirement.key),
+        Operator::In => labels.get(&requirement.key).is_some_and(|value| requirement.values.contains(value)),
+        Operator::NotIn => !labels.get(&requirement.key).is_some_and(|value| requirement.values.contains(value)),
+        Operator::Exists => labels.contains_key(&requirement.key),
+        Operator::DoesNotExist => !labels.contains_key(&requirement.key),
+        Operator::Gt | Operator::Lt => requirement.is_met_by(&labels),
     })
 }
 
 /// Whether the host permits the VM by its labels, groups and taints, and is alive and not cordoned.
 fn is_eligible(host: &Host, spec: &VmSpec) -> bool {
     let rules = &spec.rules;
-    let tolerated = |taint| rules.tolerations.iter().any(|held| held.tolerates(taint));
+    let tolerated = |taint| rules.tolerations.iter().any(|candidate| candidate.tolerates(taint));
     host.liveness == Liveness::Alive
         && !host.spec.cordoned
         && (rules.hosts.is_empty() || rules.hosts.iter().any(|hosts| selects(hosts, host)))
@@ -72,26 +72,26 @@ fn is_eligible(host: &Host, spec: &VmSpec) -> bool {
 impl PlacementChecker {
     /// Starts with all placed VMs of this view.
     pub fn new(view: &Cluster) -> Self {
-        let mut judge =
+        let mut checker =
             Self { hosts: view.hosts.iter().map(|(uid, host)| (*uid, Arc::clone(host))).collect(), ..Self::default() };
         for vm in view.vms.values() {
-            if let Some(held) = &vm.assignment {
-                judge.record_placement(vm, held.host, held.resources.clone());
+            if let Some(assignment) = &vm.assignment {
+                checker.record_placement(vm, assignment.host, assignment.resources.clone());
             }
         }
-        for ((host, _), holding) in &view.orphan_placements {
-            judge.other_bookings.entry(*host).or_default().push(holding.resources.clone());
+        for ((host, _), placement) in &view.orphan_placements {
+            checker.other_bookings.entry(*host).or_default().push(placement.resources.clone());
         }
         for host in view.hosts.values() {
-            judge.unfenced_vms.extend(host.orphans.iter().map(|orphan| orphan.vm));
+            checker.unfenced_vms.extend(host.orphans.iter().map(|orphan| orphan.vm));
             for ended in &host.evictions {
-                judge.other_bookings.entry(host.uid()).or_default().push(ended.resources.clone());
+                checker.other_bookings.entry(host.uid()).or_default().push(ended.resources.clone());
                 if host.liveness == Liveness::Alive {
-                    judge.unfenced_vms.insert(ended.vm);
+                    checker.unfenced_vms.insert(ended.vm);
                 }
             }
         }
-        judge
+        checker
     }
 
     /// Records that the VM has these resources on this host.
@@ -105,8 +105,8 @@ impl PlacementChecker {
     }
 
     pub fn remove_vm(&mut self, vm: VmUid) {
-        for held in self.placed_vms.values_mut() {
-            held.retain(|held| held.vm.uid() != vm);
+        for placed in self.placed_vms.values_mut() {
+            placed.retain(|placed| placed.vm.uid() != vm);
         }
     }
 
@@ -118,18 +118,18 @@ impl PlacementChecker {
     }
 
     fn booked_resources(&self, host: HostUid) -> impl Iterator<Item = &Resources> {
-        let there = self.placed_vms.get(&host).into_iter().flatten().map(|held| &held.resources);
-        there.chain(self.other_bookings.get(&host).into_iter().flatten())
+        let placed = self.placed_vms.get(&host).into_iter().flatten().map(|entry| &entry.resources);
+        placed.chain(self.other_bookings.get(&host).into_iter().flatten())
     }
 
     /// Number of VMs of the same project that match the selector, by topology domain.
     fn count_matching_vms(&self, vm: &Vm, domain: &TopologyKey, vms: &Selector) -> BTreeMap<String, u32> {
-        let is_meant = |other: &Arc<Vm>| other.meta.project == vm.meta.project && vms.matches(&other.meta.labels);
-        let meant: Vec<bool> = self.vm_kinds.iter().map(is_meant).collect();
+        let is_selected = |other: &Arc<Vm>| other.meta.project == vm.meta.project && vms.matches(&other.meta.labels);
+        let selected: Vec<bool> = self.vm_kinds.iter().map(is_selected).collect();
         let mut counts = BTreeMap::new();
-        for (host, held) in &self.placed_vms {
+        for (host, placed) in &self.placed_vms {
             let Some(part) = self.hosts.get(host).and_then(|host| host.topology_domain(domain)) else { continue };
-            let count = held.iter().filter(|other| meant[other.vm_kind]).count();
+            let count = placed.iter().filter(|other| selected[other.vm_kind]).count();
             let count = u32::try_from(count).expect("fewer VMs than 2^32");
             if count > 0 {
                 *counts.entry(part.to_owned()).or_default() += count;
@@ -168,18 +168,20 @@ impl PlacementChecker {
                 broken.push(format!("no VM with {} is near", rule.vms));
             }
         }
-        let keep_away = |other: &Arc<Vm>| -> Vec<TopologyKey> {
+        let anti_affinity_keys = |other: &Arc<Vm>| -> Vec<TopologyKey> {
             let rules =
                 other.spec.rules.affinity.iter().filter(|rule| rule.anti && rule.strength == RuleStrength::Required);
             let of_it = rules.filter(|rule| other.meta.project == vm.meta.project && rule.vms.matches(&vm.meta.labels));
             of_it.map(|rule| rule.topology_key.clone()).collect()
         };
-        let kept_from: Vec<Vec<TopologyKey>> = self.vm_kinds.iter().map(keep_away).collect();
-        for (other_host, held) in &self.placed_vms {
+        let kept_from: Vec<Vec<TopologyKey>> = self.vm_kinds.iter().map(anti_affinity_keys).collect();
+        for (other_host, placed) in &self.placed_vms {
             let Some(other_host) = self.hosts.get(other_host) else { continue };
-            for other in held {
+            for other in placed {
                 for domain in &kept_from[other.vm_kind] {
-                    if host.topology_domain(domain).is_some_and(|here| other_host.topology_domain(domain) == Some(here))
+                    if host
+                        .topology_domain(domain)
+                        .is_some_and(|own_domain| other_host.topology_domain(domain) == Some(own_domain))
                     {
                         broken.push(format!("{} has an anti-affinity to it", other.vm.meta.name));
                     }
@@ -195,10 +197,10 @@ impl PlacementChecker {
             };
             let others = self.hosts.values().filter(|host| is_eligible(host, &vm.spec));
             let parts = others.filter_map(|host| host.topology_domain(&rule.topology_key));
-            let least = parts.map(|part| counts.get(part).copied().unwrap_or(0)).min().unwrap_or(0);
+            let min = parts.map(|part| counts.get(part).copied().unwrap_or(0)).min().unwrap_or(0);
             let now = counts.get(part).copied().unwrap_or(0) + u32::from(rule.vms.matches(&vm.meta.labels));
-            if now > least + rule.max_skew {
-                broken.push(format!("{now} VMs with {} in {part}, {least} in the emptiest", rule.vms));
+            if now > min + rule.max_skew {
+                broken.push(format!("{now} VMs with {} in {part}, {min} in the emptiest", rule.vms));
             }
         }
         broken
@@ -216,7 +218,7 @@ impl PlacementChecker {
                 pools.map(|pool| pool.total).sum()
             }
         };
-        let parts = self.booked_resources(host.uid()).flat_map(|held| &held.memory);
+        let parts = self.booked_resources(host.uid()).flat_map(|resources| &resources.memory);
         let booked: u64 = parts.filter(|part| part.node == node && part.page == page).map(|part| part.count).sum();
         i128::from(total) - i128::from(booked)
     }
@@ -227,8 +229,8 @@ impl PlacementChecker {
     }
 
     fn booked_threads(&self, host: &Host) -> BTreeSet<ThreadId> {
-        let of_one = |held: &Resources| -> Vec<ThreadId> {
-            held.vcpus.iter().copied().chain(held.dedicated.iter()).chain(held.idle.iter()).collect()
+        let of_one = |resources: &Resources| -> Vec<ThreadId> {
+            resources.vcpus.iter().copied().chain(resources.dedicated.iter()).chain(resources.idle.iter()).collect()
         };
         self.booked_resources(host.uid()).flat_map(of_one).collect()
     }
@@ -237,7 +239,7 @@ impl PlacementChecker {
     fn free_shared_cpu(&self, host: &Host) -> i128 {
         let threads = host.inventory.topology.threads.iter();
         let usable = threads.filter(|thread| !host.inventory.reserve.contains(thread.id)).count();
-        let promised: u64 = self.booked_resources(host.uid()).map(|held| held.shared_cpu).sum();
+        let promised: u64 = self.booked_resources(host.uid()).map(|resources| resources.shared_cpu).sum();
         usable as i128 * 1000 - self.booked_threads(host).len() as i128 * 1000 - i128::from(promised)
     }
 
@@ -245,20 +247,20 @@ impl PlacementChecker {
     fn is_overbooked(&self, host: &Host) -> bool {
         let inventory = &host.inventory;
         let usable = |id: &ThreadId| inventory.topology.thread(*id).is_some() && !inventory.reserve.contains(*id);
-        let mut parts = self.booked_resources(host.uid()).flat_map(|held| &held.memory);
+        let mut parts = self.booked_resources(host.uid()).flat_map(|resources| &resources.memory);
         let devices = |address: &PciAddress| inventory.devices.iter().any(|device| device.address == *address);
         !self.booked_threads(host).iter().all(usable)
             || parts.any(|part| self.free_pages(host, part.node, part.page) < 0)
             || self.free_ordinary_memory(host) < 0
             || self.free_shared_cpu(host) < 0
-            || !self.booked_resources(host.uid()).flat_map(|held| &held.devices).all(devices)
+            || !self.booked_resources(host.uid()).flat_map(|resources| &resources.devices).all(devices)
     }
 
     fn is_device_free(&self, host: &Host, address: PciAddress) -> bool {
         let Some(device) = host.inventory.devices.iter().find(|device| device.address == address) else { return false };
         let Some(group) = device.iommu_group else { return false };
         let taken: BTreeSet<PciAddress> =
-            self.booked_resources(host.uid()).flat_map(|held| held.devices.clone()).collect();
+            self.booked_resources(host.uid()).flat_map(|resources| resources.devices.clone()).collect();
         !host.inventory.devices.iter().any(|other| {
             let tied = other.address == address
                 || other.iommu_group == Some(group)
@@ -343,8 +345,8 @@ impl PlacementChecker {
                 let near = device.node.is_none_or(|node| all_nodes.contains(&node));
                 hold(!single || near, "a device of another node");
                 *kinds.entry(device.kind).or_default() = kinds.get(&device.kind).copied().unwrap_or(0).wrapping_sub(1);
-                let card = given.devices.iter().any(|other| device.physical == Some(*other));
-                hold(!card, "a card and one of its virtual functions");
+                let nic = given.devices.iter().any(|other| device.physical == Some(*other));
+                hold(!nic, "a card and one of its virtual functions");
             }
         }
         hold(kinds.values().all(|count| *count == 0), "not the requested devices");
@@ -373,8 +375,8 @@ impl PlacementChecker {
         if self.free_ordinary_memory(host) < guest + i128::from(spec.memory_overhead().0) {
             return false;
         }
-        let room = |node: &NodeId| self.free_pages(host, *node, page).max(0);
-        if nodes.iter().map(room).sum::<i128>() < pages {
+        let free_on_node = |node: &NodeId| self.free_pages(host, *node, page).max(0);
+        if nodes.iter().map(free_on_node).sum::<i128>() < pages {
             return false;
         }
         let shared = self.free_shared_cpu(host);
@@ -386,18 +388,18 @@ impl PlacementChecker {
         let all = &inventory.topology.threads;
         let free: Vec<&Thread> =
             all.iter().filter(|thread| !inventory.reserve.contains(thread.id) && !taken.contains(&thread.id)).collect();
-        let wanted = (spec.cpus + spec.tuning.dedicated_thread_count()) as usize;
-        if free.len() < wanted {
+        let requested = (spec.cpus + spec.tuning.dedicated_thread_count()) as usize;
+        if free.len() < requested {
             return false;
         }
         assert!(free.len() <= 20, "tries every set of threads, so only for small machines");
-        (0_u32..1 << free.len()).filter(|set| set.count_ones() as usize == wanted).any(|set| {
+        (0_u32..1 << free.len()).filter(|set| set.count_ones() as usize == requested).any(|set| {
             let used: Vec<&Thread> =
                 free.iter().enumerate().filter(|(at, _)| set & (1 << at) != 0).map(|(_, thread)| *thread).collect();
             let Some(idle) = idle_siblings(spec, all, &used, |id| free.iter().any(|thread| thread.id == id)) else {
                 return false;
             };
-            if shared < (wanted + idle.len()) as i128 * 1000 {
+            if shared < (requested + idle.len()) as i128 * 1000 {
                 return false;
             }
             if spec.tuning.numa == NumaPolicy::Fewest {
@@ -405,17 +407,17 @@ impl PlacementChecker {
             }
             let on: BTreeSet<NodeId> = used.iter().map(|thread| thread.node).collect();
             let [node] = on.iter().copied().collect::<Vec<_>>()[..] else { return false };
-            room(&node) >= pages && self.has_devices(spec, host, Some(node))
+            free_on_node(&node) >= pages && self.has_devices(spec, host, Some(node))
         })
     }
 
     fn has_devices(&self, spec: &VmSpec, host: &Host, node: Option<NodeId>) -> bool {
         let devices = &host.inventory.devices;
-        let mut wanted: BTreeMap<_, u32> = BTreeMap::new();
+        let mut requested: BTreeMap<_, u32> = BTreeMap::new();
         for demand in &spec.devices {
-            *wanted.entry(demand.kind).or_default() += demand.count;
+            *requested.entry(demand.kind).or_default() += demand.count;
         }
-        wanted.retain(|_, count| *count > 0);
+        requested.retain(|_, count| *count > 0);
         (0_u32..1 << devices.len()).any(|set| {
             let chosen: Vec<_> =
                 devices.iter().enumerate().filter(|(at, _)| set & (1 << at) != 0).map(|(_, device)| device).collect();
@@ -423,10 +425,10 @@ impl PlacementChecker {
             for device in &chosen {
                 *kinds.entry(device.kind).or_default() += 1;
             }
-            kinds == wanted
+            kinds == requested
                 && chosen.iter().all(|device| {
                     self.is_device_free(host, device.address)
-                        && node.is_none_or(|node| device.node.is_none_or(|held| held == node))
+                        && node.is_none_or(|node| device.node.is_none_or(|placed| placed == node))
                         && !chosen.iter().any(|other| other.physical == Some(device.address))
                 })
         })
@@ -438,10 +440,10 @@ impl PlacementChecker {
     }
 }
 
-fn ordinary_memory(held: &Resources) -> i128 {
-    let small = held.memory.iter().filter(|part| part.page == PageSize::Small);
+fn ordinary_memory(resources: &Resources) -> i128 {
+    let small = resources.memory.iter().filter(|part| part.page == PageSize::Small);
     let guest = small.map(|part| i128::from(part.count) * i128::from(PageSize::Small.bytes().0)).sum::<i128>();
-    guest + i128::from(Bytes(held.overhead.0).0)
+    guest + i128::from(Bytes(resources.overhead.0).0)
 }
 
 /// The siblings that must stay idle beside these threads; none if the policy cannot be satisfied.
@@ -455,8 +457,8 @@ fn idle_siblings(
         return Some(Vec::new());
     }
     let mut idle = Vec::new();
-    for thread in all.iter().filter(|thread| used.iter().any(|held| held.core == thread.core)) {
-        if used.iter().any(|held| held.id == thread.id) {
+    for thread in all.iter().filter(|thread| used.iter().any(|candidate| candidate.core == thread.core)) {
+        if used.iter().any(|candidate| candidate.id == thread.id) {
             continue;
         }
         if !is_free(thread.id) {

@@ -28,11 +28,11 @@ fn plan_all(view: &Cluster) -> Plan {
 
 /// Plans and applies; no command may be rejected.
 fn plan_and_apply(world: &mut World) -> Plan {
-    let made = plan_all(&world.cluster);
-    for body in made.commands.clone() {
+    let planned = plan_all(&world.cluster);
+    for body in planned.commands.clone() {
         world.apply_ok(body);
     }
-    made
+    planned
 }
 
 fn patch_host(world: &mut World, host: u32, patch: HostPatch) {
@@ -128,11 +128,14 @@ fn free_cores_are_used_first_with_both_siblings() {
     assert_eq!(place_on_empty_host(smt, vm_spec(4, Bytes::mib(128))).0, [0, 4, 1, 5]);
     let mut world = World::new();
     world.add_host(1, smt.inventory());
-    let odd = world.add_vm(1, vm_spec(3, Bytes::mib(128)));
+    let odd_sized = world.add_vm(1, vm_spec(3, Bytes::mib(128)));
     plan_and_apply(&mut world);
     let even = world.add_vm(2, vm_spec(2, Bytes::mib(128)));
     plan_and_apply(&mut world);
-    assert_eq!((threads_and_pages(&world, odd).0, threads_and_pages(&world, even).0), (vec![0, 4, 1], vec![2, 6]));
+    assert_eq!(
+        (threads_and_pages(&world, odd_sized).0, threads_and_pages(&world, even).0),
+        (vec![0, 4, 1], vec![2, 6])
+    );
 }
 
 #[test]
@@ -259,8 +262,8 @@ fn vm_with_orphan_is_not_placed() {
     let vm = world.add_vm(1, vm_spec(2, Bytes::mib(64)));
     let orphan = berth_model::host::Orphan { vm, name: "default/vm-1".into(), running: true };
     world.apply_ok(report_host_command(1, Report { number: 2, orphans: Some(vec![orphan]), ..Report::default() }));
-    let why = "has a domain of this VM as an orphan; the VM is not started until the orphan is adopted or removed";
-    assert_eq!(only_refusal(&world.cluster), why);
+    let reason = "has a domain of this VM as an orphan; the VM is not started until the orphan is adopted or removed";
+    assert_eq!(only_refusal(&world.cluster), reason);
 }
 
 #[test]
@@ -282,7 +285,7 @@ fn refusals_are_listed_by_host_name() {
     let vm = world.add_vm(1, vm_spec(2, Bytes::mib(64)));
     plan_and_apply(&mut world);
     let noted = world.current_vm(vm).unplaced.clone().unwrap();
-    let lines: Vec<_> = noted.refusals.iter().map(|(host, why)| format!("{host} {why}")).collect();
+    let lines: Vec<_> = noted.refusals.iter().map(|(host, reason)| format!("{host} {reason}")).collect();
     assert_eq!(noted.hosts, 3);
     assert_eq!(
         lines,
@@ -302,9 +305,10 @@ fn unchanged_refusals_are_not_stored_again() {
     assert_eq!(plan_and_apply(&mut world).commands.len(), 1);
     assert!(plan_all(&world.cluster).commands.is_empty());
     world.add_vm(2, vm_spec(1, Bytes::mib(64)));
-    let made = plan_and_apply(&mut world).commands;
-    let is_figures = matches!(&made[..], [Body::Assign { .. }, Body::NoteUnplaced { vm, .. }] if *vm == vm_uid(1));
-    assert!(is_figures, "few wait, and fewer threads are free now: {made:?}");
+    let planned = plan_and_apply(&mut world).commands;
+    let has_new_numbers =
+        matches!(&planned[..], [Body::Assign { .. }, Body::NoteUnplaced { vm, .. }] if *vm == vm_uid(1));
+    assert!(has_new_numbers, "few wait, and fewer threads are free now: {planned:?}");
     assert!(plan_all(&world.cluster).commands.is_empty());
 }
 
@@ -364,8 +368,8 @@ fn unschedulable_vms_do_not_block_the_queue() {
 fn zero_budget_still_makes_progress() {
     let mut world = World::new();
     world.add_vm(1, vm_spec(1, Bytes::mib(64)));
-    let made = plan(&world.cluster, None, Budget { max_vms: 0 });
-    assert_eq!((made.results.len(), made.next), (1, None));
+    let planned = plan(&world.cluster, None, Budget { max_vms: 0 });
+    assert_eq!((planned.results.len(), planned.next), (1, None));
 }
 
 #[test]
@@ -374,15 +378,15 @@ fn never_fits_ignores_current_bookings() {
         1,
         MachineShape { reserved_cores: 1, hugepages_per_node: 100, ..MachineShape::with_cores(4) }.inventory(),
     );
-    let why = |spec: VmSpec| permanent_refusal(&host, &spec).map(|refusal| refusal.to_string());
-    assert_eq!(why(vm_spec(3, Bytes::mib(200))), None);
+    let reason = |spec: VmSpec| permanent_refusal(&host, &spec).map(|refusal| refusal.to_string());
+    assert_eq!(reason(vm_spec(3, Bytes::mib(200))), None);
     let threads = "has 3 free CPU threads of 4 (1 reserved for the host), the VM needs 4";
-    assert_eq!(why(vm_spec(4, Bytes::mib(200))).as_deref(), Some(threads));
+    assert_eq!(reason(vm_spec(4, Bytes::mib(200))).as_deref(), Some(threads));
     let pages = "has 100 free 2MiB hugepages of 100, the VM needs 101";
-    assert_eq!(why(vm_spec(3, Bytes::mib(202))).as_deref(), Some(pages));
-    let mut lean = host.clone();
-    lean.inventory.memory.clear();
-    let ordinary = permanent_refusal(&lean, &vm_spec(3, Bytes::mib(64)));
+    assert_eq!(reason(vm_spec(3, Bytes::mib(202))).as_deref(), Some(pages));
+    let mut smaller = host.clone();
+    smaller.inventory.memory.clear();
+    let ordinary = permanent_refusal(&smaller, &vm_spec(3, Bytes::mib(64)));
     assert!(matches!(ordinary, Some(Refusal::Ordinary { free: Bytes(0), .. })));
 }
 
@@ -408,7 +412,7 @@ fn deleted_vm_stays_booked_until_reported_gone() {
 fn vm_stays_pending_without_hosts() {
     let mut world = World::new();
     let vm = world.add_vm(1, vm_spec(1, Bytes::mib(64)));
-    let made = plan_and_apply(&mut world);
-    assert!(matches!(&made.results[..], [(_, PlacementResult::Refused(refused))] if refused.refusals.is_empty()));
+    let planned = plan_and_apply(&mut world);
+    assert!(matches!(&planned.results[..], [(_, PlacementResult::Refused(refused))] if refused.refusals.is_empty()));
     assert_eq!(world.current_vm(vm).unplaced.as_ref().unwrap().hosts, 0);
 }

@@ -141,63 +141,72 @@ mod tests {
     }
 
     fn nic(number: u8) -> Device {
-        let (card, called) = (crate::testing::desired_nic(number), name("web"));
-        let nic = card.to_host_nic(vm_uid(1), &called, &GuestDns::default(), 1);
-        Device::Nic(card.network, nic)
+        let (each_nic, name_text) = (crate::testing::desired_nic(number), name("web"));
+        let nic = each_nic.to_host_nic(vm_uid(1), &name_text, &GuestDns::default(), 1);
+        Device::Nic(each_nic.network, nic)
     }
 
     fn seconds_after_boot(seconds: u64) -> BootTime {
         BootTime::from_millis(seconds * 1000)
     }
 
-    fn next_step_at(wanted: &[Device], seen: &[ObservedDevice], past: &HotplugState, seconds: u64) -> Option<Step> {
-        next_step(vm_uid(1), wanted, seen, past, &DiskLocations::new(), seconds_after_boot(seconds)).step
+    fn next_step_at(
+        desired: &[Device],
+        observed: &[ObservedDevice],
+        history: &HotplugState,
+        seconds: u64,
+    ) -> Option<Step> {
+        next_step(vm_uid(1), desired, observed, history, &DiskLocations::new(), seconds_after_boot(seconds)).step
     }
 
     #[test]
     fn missing_device_is_attached_and_others_adjusted_once() {
         let (one, two) = (disk(1), disk(2));
-        let wanted = [one.clone(), two.clone()];
-        let mut past = HotplugState::default();
+        let desired = [one.clone(), two.clone()];
+        let mut history = HotplugState::default();
         let plug = Step::Plug { vm: vm_uid(1), device: Box::new(two.clone()), locations: DiskLocations::new() };
-        assert_eq!(next_step_at(&wanted, &[one.as_observed()], &past, 0), Some(plug));
+        assert_eq!(next_step_at(&desired, &[one.as_observed()], &history, 0), Some(plug));
         let both = [one.as_observed(), two.as_observed()];
-        past.applied_settings.insert(two.key(), two.clone());
+        history.applied_settings.insert(two.key(), two.clone());
         let adjust = Step::Adjust { vm: vm_uid(1), devices: vec![one.clone()], locations: DiskLocations::new() };
-        assert_eq!(next_step_at(&wanted, &both, &past, 0), Some(adjust));
-        past.applied_settings.insert(one.key(), one);
-        assert_eq!(next_step_at(&wanted, &both, &past, 0), None);
+        assert_eq!(next_step_at(&desired, &both, &history, 0), Some(adjust));
+        history.applied_settings.insert(one.key(), one);
+        assert_eq!(next_step_at(&desired, &both, &history, 0), None);
     }
 
     #[test]
     fn detach_is_retried_and_reported_as_overdue() {
         let one = disk(1);
-        let (seen, unplug) = ([one.as_observed()], Some(Step::Unplug { vm: vm_uid(1), device: one.key() }));
-        let mut past = HotplugState::default();
-        assert_eq!(next_step_at(&[], &seen, &past, 0), unplug);
-        past.detaching
+        let (observed, unplug) = ([one.as_observed()], Some(Step::Unplug { vm: vm_uid(1), device: one.key() }));
+        let mut history = HotplugState::default();
+        assert_eq!(next_step_at(&[], &observed, &history, 0), unplug);
+        history
+            .detaching
             .insert(one.key(), RepeatedRequest { first: seconds_after_boot(0), last: seconds_after_boot(55) });
-        assert_eq!(next_step_at(&[], &seen, &past, 56), None);
-        let waits = next_step(vm_uid(1), &[], &seen, &past, &DiskLocations::new(), seconds_after_boot(61));
+        assert_eq!(next_step_at(&[], &observed, &history, 56), None);
+        let waits = next_step(vm_uid(1), &[], &observed, &history, &DiskLocations::new(), seconds_after_boot(61));
         assert_eq!(
             (waits.step, waits.wake_at, waits.overdue_device),
             (None, Some(seconds_after_boot(65)), Some(one.key()))
         );
-        assert_eq!(next_step_at(&[], &seen, &past, 65), unplug);
-        past.observe(&[one], &seen);
-        assert!(past.detaching.is_empty(), "a device that is desired again is not detached");
+        assert_eq!(next_step_at(&[], &observed, &history, 65), unplug);
+        history.observe(&[one], &observed);
+        assert!(history.detaching.is_empty(), "a device that is desired again is not detached");
     }
 
     #[test]
     fn attached_nic_is_not_adjusted() {
         let (one, two) = (nic(1), nic(2));
-        let past = HotplugState::default();
+        let history = HotplugState::default();
         let plug = Step::Plug { vm: vm_uid(1), device: Box::new(two.clone()), locations: DiskLocations::new() };
-        assert_eq!(next_step_at(&[one.clone(), two.clone()], &[one.as_observed()], &past, 0), Some(plug));
-        assert_eq!(next_step_at(&[one.clone(), two.clone()], &[one.as_observed(), two.as_observed()], &past, 0), None);
+        assert_eq!(next_step_at(&[one.clone(), two.clone()], &[one.as_observed()], &history, 0), Some(plug));
+        assert_eq!(
+            next_step_at(&[one.clone(), two.clone()], &[one.as_observed(), two.as_observed()], &history, 0),
+            None
+        );
         let unplug = Step::Unplug { vm: vm_uid(1), device: one.key() };
         assert_eq!(
-            next_step_at(std::slice::from_ref(&two), &[one.as_observed(), two.as_observed()], &past, 0),
+            next_step_at(std::slice::from_ref(&two), &[one.as_observed(), two.as_observed()], &history, 0),
             Some(unplug)
         );
     }
@@ -206,8 +215,8 @@ mod tests {
     fn changed_device_is_detached_first() {
         let Device::Disk(disk) = disk(1) else { unreachable!() };
         let other = Device::Disk(Disk { read_only: true, ..disk.clone() });
-        let seen = [Device::Disk(disk).as_observed()];
+        let observed = [Device::Disk(disk).as_observed()];
         let unplug = Step::Unplug { vm: vm_uid(1), device: other.key() };
-        assert_eq!(next_step_at(&[other], &seen, &HotplugState::default(), 0), Some(unplug));
+        assert_eq!(next_step_at(&[other], &observed, &HotplugState::default(), 0), Some(unplug));
     }
 }

@@ -261,9 +261,9 @@ mod tests {
     fn one_scan_shows_the_end_of_a_run_newer_than_the_journal() {
         let down = observed_domain(DomainState::Stopped(StopReason::GuestShutdown));
         let older = VmJournal::default().after_start(2, now_at_seconds(0));
-        let seen = older.after_scan(Some(&down), false, now_at_seconds(1));
-        assert_eq!(seen.last_restart_count, 3);
-        assert_eq!(seen.clone().after_scan(Some(&down), false, now_at_seconds(2)), seen);
+        let observed = older.after_scan(Some(&down), false, now_at_seconds(1));
+        assert_eq!(observed.last_restart_count, 3);
+        assert_eq!(observed.clone().after_scan(Some(&down), false, now_at_seconds(2)), observed);
     }
 
     #[test]

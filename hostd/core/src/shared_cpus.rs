@@ -76,8 +76,8 @@ mod tests {
     }
 
     fn affinity_texts(promised: &[Resources], resources: &Resources) -> Option<(String, String)> {
-        let floats = SharedCpus::new(&inventory(), promised, &ThreadSet::default()).affinity_for(resources)?;
-        Some((floats.vcpus.to_string(), floats.qemu_threads.to_string()))
+        let affinity = SharedCpus::new(&inventory(), promised, &ThreadSet::default()).affinity_for(resources)?;
+        Some((affinity.vcpus.to_string(), affinity.qemu_threads.to_string()))
     }
 
     #[test]

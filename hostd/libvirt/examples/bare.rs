@@ -16,7 +16,7 @@ fn main() -> std::io::Result<()> {
     for line in std::io::stdin().lines() {
         let answer = match run_command(&connect, &line?) {
             Ok(nanoseconds) => nanoseconds.to_string(),
-            Err(why) => format!("error {}", why.replace('\n', " ")),
+            Err(reason) => format!("error {}", reason.replace('\n', " ")),
         };
         writeln!(answers, "{answer}")?;
         answers.flush()?;
@@ -30,15 +30,15 @@ fn run_command(connect: &Connect, line: &str) -> Result<u128, String> {
     match line.split_once(' ') {
         Some(("create", file)) => {
             let xml = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
-            let began = Instant::now();
+            let started = Instant::now();
             Domain::create_xml(connect, &xml, 0).map_err(failed)?;
-            Ok(began.elapsed().as_nanos())
+            Ok(started.elapsed().as_nanos())
         }
         Some(("destroy", name)) => {
             let domain = Domain::lookup_by_name(connect, name).map_err(failed)?;
-            let began = Instant::now();
+            let started = Instant::now();
             domain.destroy().map_err(failed)?;
-            Ok(began.elapsed().as_nanos())
+            Ok(started.elapsed().as_nanos())
         }
         _ => Err(format!("unknown command {line:?}; expected create FILE or destroy NAME")),
     }

@@ -351,8 +351,8 @@ mod tests {
     #[test]
     fn libvirt_9_lacks_virtqueue_mapping() {
         for accelerator in [Accelerator::Tcg, Accelerator::Kvm] {
-            let seen = capabilities(LibvirtRelease::Libvirt9Qemu7, accelerator);
-            assert_eq!(seen.machine, "pc-q35-7.2");
+            let parsed = capabilities(LibvirtRelease::Libvirt9Qemu7, accelerator);
+            assert_eq!(parsed.machine, "pc-q35-7.2");
             let disk = DiskFeatures {
                 queues: true,
                 iothread: true,
@@ -360,37 +360,37 @@ mod tests {
                 io_uring: true,
                 virtqueue_mapping: false,
             };
-            assert_eq!(seen.disk, disk);
-            assert!(seen.rng && seen.vnc && seen.unix_channel);
-            assert_eq!(seen.guest_support, GuestSupport::default(), "neither ovmf nor swtpm was there");
+            assert_eq!(parsed.disk, disk);
+            assert!(parsed.rng && parsed.vnc && parsed.unix_channel);
+            assert_eq!(parsed.guest_support, GuestSupport::default(), "neither ovmf nor swtpm was there");
         }
     }
 
     #[test]
     fn libvirt_11_supports_virtqueue_mapping() {
-        let seen = capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Tcg);
-        assert_eq!(seen.machine, "pc-q35-10.0");
-        assert!(seen.disk.virtqueue_mapping);
-        assert!(seen.cpu_mode_maximum && !seen.cpu_host_passthrough, "passthrough needs KVM");
+        let parsed = capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Tcg);
+        assert_eq!(parsed.machine, "pc-q35-10.0");
+        assert!(parsed.disk.virtqueue_mapping);
+        assert!(parsed.cpu_mode_maximum && !parsed.cpu_host_passthrough, "passthrough needs KVM");
         assert!(capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm).cpu_host_passthrough);
     }
 
     #[test]
     fn guest_support_is_read_from_libvirt() {
-        let seen = capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm);
-        assert_eq!(seen.guest_support, GuestSupport { uefi: true, secure_boot: true, tpm: true });
-        assert_eq!(seen.hyperv.unwrap().into_iter().collect::<Vec<_>>(), ["spinlocks", "vendor_id"]);
+        let parsed = capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm);
+        assert_eq!(parsed.guest_support, GuestSupport { uefi: true, secure_boot: true, tpm: true });
+        assert_eq!(parsed.hyperv.unwrap().into_iter().collect::<Vec<_>>(), ["spinlocks", "vendor_id"]);
     }
 
     #[test]
     fn numa_nodes_and_page_sizes_are_read() {
-        let seen = capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm);
-        assert_eq!(seen.numa_nodes.len(), 2);
-        assert_eq!(seen.numa_nodes[&NodeId(1)].to_string(), "8-15");
-        assert_eq!(seen.node_of(ThreadId(3)), Some(NodeId(0)));
-        assert_eq!(seen.node_of(ThreadId(16)), None);
-        assert!(seen.page_sizes_kib.contains(&2048));
-        assert_eq!((seen.sandbox, seen.qemu_user), (true, Some(QemuUser { uid: 64055, gid: 994 })));
+        let parsed = capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm);
+        assert_eq!(parsed.numa_nodes.len(), 2);
+        assert_eq!(parsed.numa_nodes[&NodeId(1)].to_string(), "8-15");
+        assert_eq!(parsed.node_of(ThreadId(3)), Some(NodeId(0)));
+        assert_eq!(parsed.node_of(ThreadId(16)), None);
+        assert!(parsed.page_sizes_kib.contains(&2048));
+        assert_eq!((parsed.sandbox, parsed.qemu_user), (true, Some(QemuUser { uid: 64055, gid: 994 })));
     }
 
     #[test]

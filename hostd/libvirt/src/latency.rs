@@ -98,9 +98,9 @@ mod tests {
             { "qdev": "/machine/peripheral/virtio-disk0/virtio-backend", "stats": { "rd_total_time_ns": 0 } },
             { "node-name": "nobody's", "stats": {} },
         ]);
-        let (known, unknown) = parse_histograms(&blocks, &DomainDevices::parse(XML).unwrap());
-        let wanted = LatencyHistogram { bins: vec![(10, 1), (20, 2), (u64::MAX, 3)], total_ns: 99 };
-        assert_eq!(known, DiskLatencies::from([("vdb".to_owned(), BTreeMap::from([("read", wanted)]))]));
+        let (latencies, unknown) = parse_histograms(&blocks, &DomainDevices::parse(XML).unwrap());
+        let desired = LatencyHistogram { bins: vec![(10, 1), (20, 2), (u64::MAX, 3)], total_ns: 99 };
+        assert_eq!(latencies, DiskLatencies::from([("vdb".to_owned(), BTreeMap::from([("read", desired)]))]));
         // QEMU takes no shorter name for the device than this.
         assert_eq!(unknown, ["/machine/peripheral/virtio-disk0/virtio-backend"]);
     }

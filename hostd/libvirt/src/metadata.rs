@@ -162,11 +162,11 @@ mod tests {
 
     #[test]
     fn metadata_survives_round_trip() {
-        for differs in [None, Some(vec![]), Some(vec!["one queue".to_owned(), "a > b".to_owned()])] {
+        for differences in [None, Some(vec![]), Some(vec!["one queue".to_owned(), "a > b".to_owned()])] {
             let marked = StoredMetadata {
                 metadata: testing::domain_metadata(),
                 degraded: vec!["a < b & \"c\"".to_owned()],
-                differences: differs,
+                differences,
             };
             let metadata = Element::new("metadata").child(marked.to_element());
             let domain = Element::new("domain").child(metadata).render().unwrap();

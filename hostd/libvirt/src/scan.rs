@@ -243,9 +243,9 @@ mod tests {
     #[test]
     fn rendered_domain_is_recognised() {
         let read = read_domain("lab".parse().unwrap(), &rendered_xml());
-        let DomainOwnership::Own(ours) = read else { panic!("{read:?}") };
-        assert_eq!(ours.stored_metadata.metadata, testing::domain_metadata());
-        assert_eq!((ours.accelerator, ours.affinity), (Accelerator::Tcg, None));
+        let DomainOwnership::Own(own) = read else { panic!("{read:?}") };
+        assert_eq!(own.stored_metadata.metadata, testing::domain_metadata());
+        assert_eq!((own.accelerator, own.affinity), (Accelerator::Tcg, None));
     }
 
     #[test]
@@ -253,14 +253,14 @@ mod tests {
         let capabilities = testing::capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Tcg);
         let spec = testing::shared_cpu_spec(Accelerator::Tcg);
         let xml = crate::xml::render(&spec, &testing::files(), &capabilities).unwrap().xml;
-        let floats = |xml: &str| match read_domain("lab".parse().unwrap(), xml) {
-            DomainOwnership::Own(ours) => ours.affinity,
+        let affinity = |xml: &str| match read_domain("lab".parse().unwrap(), xml) {
+            DomainOwnership::Own(own) => own.affinity,
             other => panic!("{other:?}"),
         };
-        assert_eq!(floats(&xml), spec.affinity);
+        assert_eq!(affinity(&xml), spec.affinity);
         let pin = "<vcpupin vcpu='0' cpuset='5-6'/>";
         let moved = xml.replace("<cputune>", &format!("<cputune>{}", pin.repeat(4)));
-        assert_eq!(floats(&moved).unwrap().vcpus.to_string(), "5-6");
+        assert_eq!(affinity(&moved).unwrap().vcpus.to_string(), "5-6");
     }
 
     #[test]
@@ -279,7 +279,7 @@ mod tests {
         assert!(matches!(read_domain("lab".parse().unwrap(), &copied), DomainOwnership::InvalidMetadata(_)));
         let damaged = rendered_xml().replace("epoch=\"42\"", "epoch=\"many\"");
         let read = read_domain("lab".parse().unwrap(), &damaged);
-        assert!(matches!(&read, DomainOwnership::InvalidMetadata(why) if why.contains("epoch")), "{read:?}");
+        assert!(matches!(&read, DomainOwnership::InvalidMetadata(reason) if reason.contains("epoch")), "{read:?}");
     }
 
     #[test]

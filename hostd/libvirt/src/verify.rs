@@ -221,11 +221,11 @@ mod tests {
     /// The facts of a VM that runs exactly as specified.
     fn expected_facts(spec: &DomainSpec) -> DomainFacts {
         let pins: Vec<ThreadSet> = match &spec.affinity {
-            Some(floats) => vec![floats.vcpus.clone(); spec.cpus as usize],
+            Some(affinity) => vec![affinity.vcpus.clone(); spec.cpus as usize],
             None => spec.resources.vcpus.iter().map(|thread| [*thread].into_iter().collect()).collect(),
         };
         let (emulator, iothread) = match &spec.affinity {
-            Some(floats) => (floats.qemu_threads.clone(), floats.qemu_threads.clone()),
+            Some(affinity) => (affinity.qemu_threads.clone(), affinity.qemu_threads.clone()),
             None => (spec.resources.emulator.clone(), spec.resources.iothread.clone()),
         };
         let dense = spec.affinity.is_some();
@@ -323,8 +323,8 @@ mod tests {
             ("The CPU model", Box::new(|facts| facts.cpu.model = "qemu64".to_owned())),
         ];
         for (what, change) in cases {
-            let told = differences_after(pinned_case(), change);
-            assert!(told.len() == 1 && told[0].starts_with(what), "{what}: {told:#?}");
+            let differences = differences_after(pinned_case(), change);
+            assert!(differences.len() == 1 && differences[0].starts_with(what), "{what}: {differences:#?}");
         }
         let merged = differences_after(pinned_case(), |facts| {
             facts.memory.iter_mut().for_each(|part| part.can_merge_pages = true);
@@ -336,8 +336,8 @@ mod tests {
     fn differences_of_density_vm_are_reported() {
         let alone = differences_after(density_case(), |facts| facts.balloon = None);
         assert!(alone.len() == 1 && alone[0].starts_with("The memory balloon"), "{alone:#?}");
-        let keeps = BalloonFacts { reports_free_pages: false, deflates_on_oom: false };
-        assert_eq!(differences_after(density_case(), |facts| facts.balloon = Some(keeps)).len(), 2);
+        let without_reporting = BalloonFacts { reports_free_pages: false, deflates_on_oom: false };
+        assert_eq!(differences_after(density_case(), |facts| facts.balloon = Some(without_reporting)).len(), 2);
         assert_eq!(differences_after(density_case(), |facts| facts.memory[0].can_merge_pages = false).len(), 1);
         assert_eq!(differences_after(density_case(), |facts| facts.memory[0].size = Bytes::mib(1)).len(), 1);
         assert_eq!(differences_after(density_case(), |facts| facts.vcpu_affinity[1] = ThreadSet::default()).len(), 1);
@@ -353,18 +353,18 @@ mod tests {
             queues: nic.queues.into(),
             mtu: Some(1450),
         };
-        let nics: Vec<_> = spec.nics().map(|(_, card)| nic(card)).collect();
-        let told = |nics: Vec<NicFacts>| {
+        let nics: Vec<_> = spec.nics().map(|(_, each_nic)| nic(each_nic)).collect();
+        let differences = |nics: Vec<NicFacts>| {
             let facts = DomainFacts { nics, ..expected_facts(&spec) };
-            let told = find_differences(&definition, &facts).unwrap().into_iter();
-            told.filter(|sentence| sentence.contains("NIC")).collect::<Vec<_>>()
+            let differences = find_differences(&definition, &facts).unwrap().into_iter();
+            differences.filter(|sentence| sentence.contains("NIC")).collect::<Vec<_>>()
         };
-        assert_eq!(told(nics.clone()), Vec::<String>::new());
-        assert_eq!(told(vec![nics[0].clone()]), ["QEMU has no NIC 52:54:00:80:02:02."]);
+        assert_eq!(differences(nics.clone()), Vec::<String>::new());
+        assert_eq!(differences(vec![nics[0].clone()]), ["QEMU has no NIC 52:54:00:80:02:02."]);
         let (mut few, mut long) = (nics.clone(), nics);
         (few[0].queues, long[0].mtu) = (1, None);
-        assert_eq!(told(few).len(), 1);
-        assert_eq!(told(long).len(), 1);
+        assert_eq!(differences(few).len(), 1);
+        assert_eq!(differences(long).len(), 1);
     }
 
     #[test]
@@ -382,7 +382,7 @@ mod tests {
         facts.disks[0].mapped_iothreads = vec!["iothread1".to_owned(), "iothread2".to_owned()];
         assert_eq!(find_differences(&definition, &facts).unwrap(), Vec::<String>::new());
         facts.disks[0].mapped_iothreads.clear();
-        let told = find_differences(&definition, &facts).unwrap();
-        assert_eq!(told, ["IOThreads of disk vda: configured is iothread1, iothread2, actual is none."]);
+        let differences = find_differences(&definition, &facts).unwrap();
+        assert_eq!(differences, ["IOThreads of disk vda: configured is iothread1, iothread2, actual is none."]);
     }
 }

@@ -30,8 +30,8 @@ fn vms_survive_death_of_libvirtd() {
     let vm = host.prepare_vm("daemon");
     let (sender, events) = mpsc::channel();
     let _watch = EventSubscription::start(&host.uri, move |event| _ = sender.send(event));
-    let wait_for = |wanted: LibvirtEvent| {
-        while events.recv_timeout(TEST_TIMEOUT).unwrap_or_else(|error| panic!("no {wanted:?}: {error}")) != wanted {}
+    let wait_for = |desired: LibvirtEvent| {
+        while events.recv_timeout(TEST_TIMEOUT).unwrap_or_else(|error| panic!("no {desired:?}: {error}")) != desired {}
     };
     let echoes = |mut console: &UnixStream, text: &str| {
         console.write_all(text.as_bytes()).unwrap();
@@ -58,9 +58,9 @@ fn vms_survive_death_of_libvirtd() {
 
     libvirtd.restart();
     wait_for(LibvirtEvent::Connected);
-    let seen = vm.backend.scan().unwrap();
-    assert_eq!(seen.len(), 1);
-    assert_eq!((&seen[0].metadata, seen[0].state), (&vm.spec.metadata, DomainState::Running));
+    let observed = vm.backend.scan().unwrap();
+    assert_eq!(observed.len(), 1);
+    assert_eq!((&observed[0].metadata, observed[0].state), (&vm.spec.metadata, DomainState::Running));
     let after = vm.backend.inspect(vm.uid()).unwrap();
     assert_eq!(after.qemu_pid, before.qemu_pid, "the same QEMU");
     vm.start();
@@ -77,8 +77,8 @@ fn vms_survive_death_of_libvirtd() {
     // libvirtd answers before it has checked its VMs, and nothing signals when it has.
     let deadline = Instant::now() + TEST_TIMEOUT;
     let is_found_dead = || {
-        let seen = vm.backend.scan().unwrap();
-        matches!(seen[0].state, DomainState::Stopped(StopReason::Crashed | StopReason::Unknown))
+        let observed = vm.backend.scan().unwrap();
+        matches!(observed[0].state, DomainState::Stopped(StopReason::Crashed | StopReason::Unknown))
     };
     while !is_found_dead() {
         assert!(Instant::now() < deadline, "still {:?}", vm.backend.scan());
@@ -127,8 +127,8 @@ fn each_vm_has_its_own_user_and_files() {
         sector_size: 512,
         io_support: vm.files.io_support,
     };
-    let made = Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&file.path).arg("1M").status();
-    assert!(made.unwrap().success());
+    let status = Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&file.path).arg("1M").status();
+    assert!(status.unwrap().success());
     vm.backend.plug(vm.uid(), HotplugDevice::Disk(disk, file.clone()), &host.capabilities).unwrap();
     assert_eq!(fs::metadata(&file.path).unwrap().uid(), uid);
 }

@@ -36,12 +36,17 @@ use host::{TestLibvirt, TestVm, node_pages};
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn current_state(vm: &TestVm) -> Option<DomainState> {
-    vm.backend.scan().unwrap().into_iter().find(|seen| seen.metadata.vm == vm.uid()).map(|seen| seen.state)
+    vm.backend
+        .scan()
+        .unwrap()
+        .into_iter()
+        .find(|observed| observed.metadata.vm == vm.uid())
+        .map(|observed| observed.state)
 }
 
 fn reason_and_message(error: BackendError) -> (&'static str, String) {
     match error {
-        BackendError::Failed { reason, message: why, .. } => (reason, why),
+        BackendError::Failed { reason, message, .. } => (reason, message),
         BackendError::Unreachable { .. } => panic!("{error}"),
     }
 }
@@ -66,22 +71,22 @@ impl VmEvents {
         events
     }
 
-    fn wait_for(&self, wanted: LifecycleEvent) {
+    fn wait_for(&self, desired: LifecycleEvent) {
         loop {
             match self.event_rx.recv_timeout(TEST_TIMEOUT) {
-                Ok(LibvirtEvent::Domain { vm, lifecycle: what }) if vm == self.vm && what == wanted => return,
+                Ok(LibvirtEvent::Domain { vm, lifecycle: what }) if vm == self.vm && what == desired => return,
                 Ok(_) => {}
-                Err(error) => panic!("no {wanted:?}: {error}"),
+                Err(error) => panic!("no {desired:?}: {error}"),
             }
         }
     }
 }
 
-/// Reads until the output contains `wanted`.
-fn read_until(mut console: &UnixStream, wanted: &[u8]) -> Vec<u8> {
+/// Reads until the output contains `desired`.
+fn read_until(mut console: &UnixStream, desired: &[u8]) -> Vec<u8> {
     let mut read = Vec::new();
     let mut buffer = [0; 1024];
-    while !read.windows(wanted.len()).any(|window| window == wanted) {
+    while !read.windows(desired.len()).any(|window| window == desired) {
         let count = console.read(&mut buffer).unwrap();
         assert!(count > 0, "the console ended after {:?}", String::from_utf8_lossy(&read));
         read.extend(&buffer[..count]);
@@ -92,10 +97,16 @@ fn read_until(mut console: &UnixStream, wanted: &[u8]) -> Vec<u8> {
 #[test]
 fn capabilities_are_probed() {
     let host = TestLibvirt::embedded();
-    let seen = &host.capabilities;
-    assert!(seen.machine.starts_with("pc-q35-"), "{}", seen.machine);
-    assert!(seen.disk.queues && seen.disk.iothread && seen.disk.native_aio && seen.rng && seen.cpu_mode_maximum);
-    assert_eq!(seen.numa_nodes.len(), 1, "of this machine: {:?}", seen.numa_nodes);
+    let observed = &host.capabilities;
+    assert!(observed.machine.starts_with("pc-q35-"), "{}", observed.machine);
+    assert!(
+        observed.disk.queues
+            && observed.disk.iothread
+            && observed.disk.native_aio
+            && observed.rng
+            && observed.cpu_mode_maximum
+    );
+    assert_eq!(observed.numa_nodes.len(), 1, "of this machine: {:?}", observed.numa_nodes);
     let versions = host.backend().versions().unwrap();
     assert!(versions[0].starts_with("libvirt ") && versions[1].starts_with("QEMU "), "{versions:?}");
 }
@@ -107,10 +118,10 @@ fn vm_lifecycle_is_complete_and_idempotent() {
     assert!(!vm.backend.has_domain(vm.uid()).unwrap());
     vm.start();
 
-    let seen = vm.backend.scan().unwrap();
-    let seen = seen.iter().find(|seen| seen.metadata.vm == vm.uid()).unwrap();
+    let observed = vm.backend.scan().unwrap();
+    let observed = observed.iter().find(|observed| observed.metadata.vm == vm.uid()).unwrap();
     assert_eq!(
-        (&seen.metadata, seen.state, seen.accelerator),
+        (&observed.metadata, observed.state, observed.accelerator),
         (&vm.spec.metadata, DomainState::Running, Accelerator::Tcg)
     );
 
@@ -135,7 +146,9 @@ fn vm_lifecycle_is_complete_and_idempotent() {
     let first = vm.spec.metadata.clone();
     vm.spec.metadata.stamp.epoch = Epoch(8);
     let refused = vm.backend.start(&vm.spec, &vm.files, &host.capabilities).unwrap_err();
-    assert!(matches!(reason_and_message(refused), ("StartFailed", why) if why.contains("started by placement 0/7")));
+    assert!(
+        matches!(reason_and_message(refused), ("StartFailed", reason) if reason.contains("started by placement 0/7"))
+    );
     assert!(matches!(
         reason_and_message(vm.backend.undefine(vm.uid(), TpmStatePolicy::Delete).unwrap_err()),
         ("UndefineFailed", _)
@@ -143,14 +156,14 @@ fn vm_lifecycle_is_complete_and_idempotent() {
 
     vm.backend.force_off(vm.uid()).unwrap();
     assert_eq!(current_state(&vm), Some(DomainState::Stopped(StopReason::Asked)));
-    assert!(vm.backend.scan().unwrap().iter().any(|seen| seen.metadata == first), "the old definition is kept");
+    assert!(vm.backend.scan().unwrap().iter().any(|observed| observed.metadata == first), "the old definition is kept");
     vm.backend.force_off(vm.uid()).expect("it is off already");
     vm.backend.shutdown(vm.uid()).expect("it is off already");
     assert!(matches!(reason_and_message(vm.backend.inspect(vm.uid()).unwrap_err()), ("NotRunning", _)));
 
     // After a stop, the domain is defined for the new placement.
     vm.start();
-    assert!(vm.backend.scan().unwrap().iter().any(|seen| seen.metadata.stamp.epoch == Epoch(8)));
+    assert!(vm.backend.scan().unwrap().iter().any(|observed| observed.metadata.stamp.epoch == Epoch(8)));
     vm.backend.force_off(vm.uid()).unwrap();
     vm.backend.undefine(vm.uid(), TpmStatePolicy::Delete).unwrap();
     vm.backend.undefine(vm.uid(), TpmStatePolicy::Delete).expect("it is gone already");
@@ -158,11 +171,11 @@ fn vm_lifecycle_is_complete_and_idempotent() {
     assert_eq!(current_state(&vm), None);
 }
 
-/// Whether `folder` contains a file or directory with this name, at any depth.
-fn contains_file(folder: &Path, name: &str) -> bool {
-    std::fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok).any(|entry| {
-        let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
-        entry.file_name().to_str() == Some(name) || (is_folder && contains_file(&entry.path(), name))
+/// Whether `dir` contains a file or directory with this name, at any depth.
+fn contains_file(dir: &Path, name: &str) -> bool {
+    std::fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok).any(|entry| {
+        let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        entry.file_name().to_str() == Some(name) || (is_dir && contains_file(&entry.path(), name))
     })
 }
 
@@ -272,9 +285,13 @@ fn each_template_runs_as_configured() {
     assert!(facts.memory.iter().all(|part| part.can_merge_pages), "{facts:#?}");
     assert_eq!(facts.balloon, Some(BalloonFacts { reports_free_pages: true, deflates_on_oom: true }));
     assert_eq!((facts.disks[0].direct_io, facts.disks[0].aio_mode.as_deref()), (false, Some("io_uring")));
-    let seen = density.backend.scan().unwrap();
-    let seen = seen.iter().find(|seen| seen.metadata.vm == density.uid()).unwrap();
-    assert!(seen.is_verified && seen.degraded.len() == 1, "only direct I/O is missing: {:#?}", seen.degraded);
+    let observed = density.backend.scan().unwrap();
+    let observed = observed.iter().find(|observed| observed.metadata.vm == density.uid()).unwrap();
+    assert!(
+        observed.is_verified && observed.degraded.len() == 1,
+        "only direct I/O is missing: {:#?}",
+        observed.degraded
+    );
 }
 
 #[test]
@@ -283,21 +300,22 @@ fn running_shared_cpu_vm_is_repinned() {
     let mut vm = host.prepare_vm("afloat");
     make_shared_cpu(&mut vm, Performance::Density);
     vm.start();
-    let floats = || vm.backend.scan().unwrap().into_iter().find(|seen| seen.metadata.vm == vm.uid()).unwrap().affinity;
-    assert_eq!(floats(), vm.spec.affinity, "as it was started");
+    let affinity =
+        || vm.backend.scan().unwrap().into_iter().find(|observed| observed.metadata.vm == vm.uid()).unwrap().affinity;
+    assert_eq!(affinity(), vm.spec.affinity, "as it was started");
     let moved = CpuAffinity { vcpus: "1".parse().unwrap(), qemu_threads: "0-1".parse().unwrap() };
     vm.backend.repin(vm.uid(), &moved).unwrap();
-    assert_eq!(floats(), Some(moved.clone()));
+    assert_eq!(affinity(), Some(moved.clone()));
     let facts = vm.backend.inspect(vm.uid()).unwrap();
-    let there = || vec!["1".to_owned(); 2];
+    let present = || vec!["1".to_owned(); 2];
     assert_eq!(
         (vcpu_affinity_texts(&facts), facts.emulator_affinity.to_string()),
-        ((there(), there()), "0-1".to_owned())
+        ((present(), present()), "0-1".to_owned())
     );
     assert_eq!(facts.iothread_affinity, [(1, "0-1".parse().unwrap())]);
     vm.backend.verify_domain(vm.uid()).unwrap();
-    let seen = vm.backend.scan().unwrap().into_iter().find(|seen| seen.metadata.vm == vm.uid()).unwrap();
-    assert_eq!(seen.degraded, Vec::<String>::new(), "the definition was changed, too");
+    let observed = vm.backend.scan().unwrap().into_iter().find(|observed| observed.metadata.vm == vm.uid()).unwrap();
+    assert_eq!(observed.degraded, Vec::<String>::new(), "the definition was changed, too");
     vm.backend.force_off(vm.uid()).unwrap();
     vm.backend.repin(vm.uid(), &moved).expect("a stopped VM needs no change");
 }
@@ -313,16 +331,18 @@ fn differences_are_stored_in_domain_metadata() {
     domain.pin_vcpu_flags(0, &[1], sys::VIR_DOMAIN_AFFECT_LIVE).unwrap();
     vm.backend.verify_domain(vm.uid()).unwrap();
     // Uses another connection, as after a restart of the daemon.
-    let seen = host.backend().scan().unwrap().into_iter().find(|seen| seen.metadata.vm == vm.uid()).unwrap();
-    let told = [
+    let observed =
+        host.backend().scan().unwrap().into_iter().find(|observed| observed.metadata.vm == vm.uid()).unwrap();
+    let reported = [
         "CPU thread IDs of vCPU 0 in libvirt: configured is 1, actual is 0.",
         "CPU thread IDs of vCPU 0 in the kernel: configured is 1, actual is 0.",
     ];
-    assert_eq!(seen.degraded, told);
+    assert_eq!(observed.degraded, reported);
     domain.pin_vcpu_flags(0, &[2], sys::VIR_DOMAIN_AFFECT_LIVE).unwrap();
     vm.backend.verify_domain(vm.uid()).unwrap();
-    let seen = host.backend().scan().unwrap().into_iter().find(|seen| seen.metadata.vm == vm.uid()).unwrap();
-    assert_eq!(seen.degraded, Vec::<String>::new(), "no difference is left");
+    let observed =
+        host.backend().scan().unwrap().into_iter().find(|observed| observed.metadata.vm == vm.uid()).unwrap();
+    assert_eq!(observed.degraded, Vec::<String>::new(), "no difference is left");
     connect.close().unwrap();
 }
 
@@ -372,16 +392,16 @@ fn nic_hotplug_is_idempotent() {
     for _ in 0..2 {
         vm.backend.plug(vm.uid(), HotplugDevice::Nic(nic.clone(), taps.clone()), &host.capabilities).unwrap();
     }
-    let seen = || vm.backend.scan().unwrap().into_iter().find(|seen| seen.metadata.vm == vm.uid()).unwrap();
-    assert_eq!((seen().devices, seen().degraded), (vec![ObservedDevice::Nic(mac)], vec![]));
+    let observed = || vm.backend.scan().unwrap().into_iter().find(|observed| observed.metadata.vm == vm.uid()).unwrap();
+    assert_eq!((observed().devices, observed().degraded), (vec![ObservedDevice::Nic(mac)], vec![]));
     let facts = vm.backend.inspect(vm.uid()).unwrap().nics;
     assert_eq!(facts, [NicFacts { mac: mac.to_string(), queues: 1, mtu: Some(1500) }]);
     for _ in 0..2 {
         vm.backend.unplug(vm.uid(), DeviceKey::Nic(mac)).unwrap();
-        assert_eq!(seen().devices, [ObservedDevice::Nic(mac)]);
+        assert_eq!(observed().devices, [ObservedDevice::Nic(mac)]);
     }
     vm.backend.force_off(vm.uid()).unwrap();
-    assert_eq!(seen().devices, [], "its definition has none");
+    assert_eq!(observed().devices, [], "its definition has none");
 }
 
 #[test]
@@ -390,7 +410,7 @@ fn failed_start_reports_reason() {
     let vm = host.prepare_vm("broken");
     let files = VmFiles { disk: host.root.join("files/missing.qcow2"), ..vm.files.clone() };
     let error = vm.backend.start(&vm.spec, &files, &host.capabilities).unwrap_err();
-    assert!(matches!(reason_and_message(error), ("StartFailed", why) if why.contains("missing.qcow2")));
+    assert!(matches!(reason_and_message(error), ("StartFailed", reason) if reason.contains("missing.qcow2")));
     assert!(matches!(current_state(&vm), Some(DomainState::Stopped(_))));
     vm.start();
     assert_eq!(current_state(&vm), Some(DomainState::Running), "a failed start does not prevent the next one");
@@ -412,7 +432,7 @@ fn foreign_domains_are_untouched() {
         domain
     };
     let uuid = berth_libvirt::metadata::domain_uuid(host::cluster(), vm.uid());
-    let mark = |cluster: &str, epoch: &str| {
+    let metadata = |cluster: &str, epoch: &str| {
         format!(
             "<b:vm xmlns:b='https://berth.dev/domain/1' cluster='{cluster}' uid='{}' project='default' name='x' \
              incarnation='0' epoch='{epoch}' restarts='0'/>",
@@ -422,9 +442,9 @@ fn foreign_domains_are_untouched() {
     let pid = std::process::id();
     let foreign = [
         define(&format!("someone-{pid}"), "", ""),
-        define(&format!("berth-other-{pid}"), "", &mark("other", "1")),
+        define(&format!("berth-other-{pid}"), "", &metadata("other", "1")),
         // Has the name and UUID of our VM, but invalid metadata.
-        define(&format!("berth-{}", vm.uid()), &uuid, &mark("test", "soon")),
+        define(&format!("berth-{}", vm.uid()), &uuid, &metadata("test", "soon")),
     ];
 
     assert_eq!(current_state(&vm), None);
@@ -498,8 +518,12 @@ fn serial_console_is_bidirectional_and_reconnects() {
     (&again).write_all(b"again").unwrap();
     read_until(&again, b"again");
 
-    let picture = vm.backend.take_screenshot(vm.uid()).unwrap();
-    assert!(picture.starts_with(b"P6") || picture.starts_with(b"\x89PNG"), "{:?}", &picture[..picture.len().min(20)]);
+    let screenshot = vm.backend.take_screenshot(vm.uid()).unwrap();
+    assert!(
+        screenshot.starts_with(b"P6") || screenshot.starts_with(b"\x89PNG"),
+        "{:?}",
+        &screenshot[..screenshot.len().min(20)]
+    );
     let silent =
         vm.backend.send_agent_command(vm.uid(), r#"{"execute":"guest-ping"}"#.to_owned(), TEST_TIMEOUT).unwrap_err();
     assert_eq!(reason_and_message(silent).0, "AgentSilent", "no agent runs in this guest");

@@ -155,10 +155,10 @@ mod tests {
 
     #[test]
     fn running_nic_is_adopted_once_with_its_network() {
-        let marks = [DeviceAlias::Tap(nic(1, 0)), DeviceAlias::Bridge(network(1)), DeviceAlias::Tap(nic(2, 0))];
+        let aliases = [DeviceAlias::Tap(nic(1, 0)), DeviceAlias::Bridge(network(1)), DeviceAlias::Tap(nic(2, 0))];
         let mut values = DesiredNetworks::default();
-        assert_eq!(values.adopt(&marks, |_| true), [nic(1, 0)], "the second NIC has no bridge");
-        assert_eq!(values.adopt(&marks, |_| true), []);
+        assert_eq!(values.adopt(&aliases, |_| true), [nic(1, 0)], "the second NIC has no bridge");
+        assert_eq!(values.adopt(&aliases, |_| true), []);
         assert_eq!(values, DesiredNetworks::new(&[network(1)], &[nic(1, 0)]).unwrap());
     }
 }

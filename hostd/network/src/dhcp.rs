@@ -151,12 +151,12 @@ mod tests {
     use super::*;
     use crate::testing::{guests, nic};
 
-    fn build_request(kind: MessageType, mac: MacAddress, wanted: Option<Ipv4Addr>) -> Vec<u8> {
+    fn build_request(kind: MessageType, mac: MacAddress, desired: Option<Ipv4Addr>) -> Vec<u8> {
         let none = Ipv4Addr::UNSPECIFIED;
         let mut message = Message::new_with_id(7, none, none, none, none, &mac.0);
         message.opts_mut().insert(DhcpOption::MessageType(kind));
-        if let Some(wanted) = wanted {
-            message.opts_mut().insert(DhcpOption::RequestedIpAddress(wanted));
+        if let Some(desired) = desired {
+            message.opts_mut().insert(DhcpOption::RequestedIpAddress(desired));
         }
         message.to_vec().unwrap()
     }
@@ -176,8 +176,8 @@ mod tests {
         let mut options: Vec<String> = message.opts().iter().map(|(_, option)| format!("{option:?}")).collect();
         options.sort();
         insta::assert_snapshot!(options.join("\n"));
-        let question = build_request(MessageType::Request, nic.address.mac, Some(nic.address.v4));
-        let given = parse_response(&respond(&guests, nic.address.mac, &question).unwrap());
+        let request = build_request(MessageType::Request, nic.address.mac, Some(nic.address.v4));
+        let given = parse_response(&respond(&guests, nic.address.mac, &request).unwrap());
         assert_eq!(given.opts().msg_type(), Some(MessageType::Ack));
     }
 
@@ -193,16 +193,16 @@ mod tests {
     #[test]
     fn request_for_old_address_gets_nak() {
         let (guests, mac) = (guests(1, 2), nic(1, 1).address.mac);
-        let question = build_request(MessageType::Request, mac, Some("192.0.2.7".parse().unwrap()));
-        let refused = parse_response(&respond(&guests, mac, &question).unwrap());
+        let request = build_request(MessageType::Request, mac, Some("192.0.2.7".parse().unwrap()));
+        let refused = parse_response(&respond(&guests, mac, &request).unwrap());
         assert_eq!((refused.opts().msg_type(), refused.yiaddr()), (Some(MessageType::Nak), Ipv4Addr::UNSPECIFIED));
     }
 
     #[test]
     fn unknown_or_mismatched_mac_gets_no_answer() {
         let (guests, one, two) = (guests(1, 2), nic(1, 0).address.mac, nic(1, 1).address.mac);
-        let stranger = MacAddress([2, 0, 0, 0, 0, 9]);
-        assert_eq!(respond(&guests, stranger, &build_request(MessageType::Discover, stranger, None)), None);
+        let outsider = MacAddress([2, 0, 0, 0, 0, 9]);
+        assert_eq!(respond(&guests, outsider, &build_request(MessageType::Discover, outsider, None)), None);
         assert_eq!(respond(&guests, one, &build_request(MessageType::Discover, two, None)), None);
     }
 

@@ -209,8 +209,8 @@ mod tests {
         let whole = respond(&guests, mac, &build_request(MessageType::Solicit, &[])).unwrap();
         // Options for status, vendor data and vendor class that are shorter than their fixed parts.
         let short = [0, 13, 0, 1, 0, 0, 17, 0, 0, 0, 16, 0, 3, 0, 0, 0];
-        let question = build_request(MessageType::Solicit, &[]);
-        let (head, options) = question.split_at(FIXED_HEADER_BYTES);
+        let request = build_request(MessageType::Solicit, &[]);
+        let (head, options) = request.split_at(FIXED_HEADER_BYTES);
         assert_eq!(respond(&guests, mac, &[head, &short, options].concat()), Some(whole.clone()));
         let association = [&[0, 3, 0, 28, 0, 0, 0, 5], &[0; 8][..], &short].concat();
         let client = [0, 1, 0, 2, 9, 9];

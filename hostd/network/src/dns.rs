@@ -231,12 +231,12 @@ mod tests {
 
     #[test]
     fn unrelated_answer_is_rejected() {
-        let question = build_query("example.com.", RecordType::A);
-        let mut answer = question.clone();
-        assert!(!is_response_to(&question, [0, 7], &answer), "a query is not a response");
+        let query = build_query("example.com.", RecordType::A);
+        let mut answer = query.clone();
+        assert!(!is_response_to(&query, [0, 7], &answer), "a query is not a response");
         answer[2] |= 0x80;
-        assert!(is_response_to(&question, [0, 7], &answer));
-        assert!(!is_response_to(&question, [0, 8], &answer));
+        assert!(is_response_to(&query, [0, 7], &answer));
+        assert!(!is_response_to(&query, [0, 8], &answer));
         assert!(!is_response_to(&build_query("example.org.", RecordType::A), [0, 7], &answer));
     }
 

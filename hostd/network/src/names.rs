@@ -212,9 +212,9 @@ mod tests {
             ("i".repeat(15).parse().unwrap(), Addressing::Range { first: gateway, last: gateway, gateway });
         outside.spec.link.transport = Transport::Provider(Provider { interface, vlan: Some(4094), addressing });
         outside.spec.v6 = NetworkSpec::NO_V6;
-        for mark in [DeviceAlias::Bridge(network), DeviceAlias::Bridge(outside), DeviceAlias::Tap(nic)] {
-            assert!(mark.text(cluster).len() < 256, "{}", mark.text(cluster));
-            assert_eq!(DeviceAlias::parse(&mark.text(cluster), cluster), Ok(mark));
+        for alias in [DeviceAlias::Bridge(network), DeviceAlias::Bridge(outside), DeviceAlias::Tap(nic)] {
+            assert!(alias.text(cluster).len() < 256, "{}", alias.text(cluster));
+            assert_eq!(DeviceAlias::parse(&alias.text(cluster), cluster), Ok(alias));
         }
     }
 

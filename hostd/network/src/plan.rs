@@ -250,7 +250,7 @@ mod tests {
                 }
                 Step::RemoveAddress { name, address, prefix } => {
                     let address = LinkAddress { link: self.link(name).index, address: *address, prefix: *prefix };
-                    self.addresses.retain(|held| *held != address);
+                    self.addresses.retain(|candidate| *candidate != address);
                 }
                 Step::Remove { name } => {
                     let index = self.link(name).index;
@@ -261,15 +261,15 @@ mod tests {
         }
     }
 
-    fn desired_networks(cards: &[(u32, u32, u32)]) -> DesiredNetworks {
+    fn desired_networks(nics: &[(u32, u32, u32)]) -> DesiredNetworks {
         let networks: Vec<HostNetwork> = (0..5).map(network).collect();
         let nics: Vec<HostNic> =
-            cards.iter().map(|&(number, index, queues)| HostNic { queues, ..nic(number, index) }).collect();
+            nics.iter().map(|&(number, index, queues)| HostNic { queues, ..nic(number, index) }).collect();
         DesiredNetworks::new(&networks, &nics).unwrap()
     }
 
     fn any_desired_networks() -> impl Strategy<Value = DesiredNetworks> {
-        proptest::collection::vec((0_u32..5, 0_u32..3, 1_u32..3), 0..6).prop_map(|cards| desired_networks(&cards))
+        proptest::collection::vec((0_u32..5, 0_u32..3, 1_u32..3), 0..6).prop_map(|nics| desired_networks(&nics))
     }
 
     proptest! {

@@ -125,13 +125,13 @@ mod tests {
     #[test]
     fn unreachable_upstreams_are_filtered_out() {
         let mut spec = network(1).spec;
-        let (closed, configured) = (["192.0.2.0/24".parse().unwrap()], ["192.0.2.53".parse().unwrap()]);
-        assert_eq!(UpstreamServers::choose(&spec, &configured, &closed), UpstreamServers(configured.to_vec()));
+        let (blocked, configured) = (["192.0.2.0/24".parse().unwrap()], ["192.0.2.53".parse().unwrap()]);
+        assert_eq!(UpstreamServers::choose(&spec, &configured, &blocked), UpstreamServers(configured.to_vec()));
         spec.dns.upstreams = ["192.0.2.53", "127.0.0.1", "169.254.169.254", "::ffff:192.0.2.53", "198.51.100.1"]
             .map(|text| text.parse().unwrap())
             .to_vec();
         assert_eq!(
-            UpstreamServers::choose(&spec, &configured, &closed),
+            UpstreamServers::choose(&spec, &configured, &blocked),
             UpstreamServers(vec!["198.51.100.1".parse().unwrap()])
         );
     }

@@ -564,8 +564,8 @@ mod tests {
         let too_much = domain_spec(3, [2], Bytes::mib(1026));
         start(&mut machine, &same_thread).unwrap_err();
         start(&mut machine, &too_much).unwrap_err();
-        let held = Obstacle::ThreadInUse { thread: ThreadId(1), used_by: vm_uid(1) };
-        assert_eq!(machine.obstacle(&same_thread), Some(held));
+        let obstacle = Obstacle::ThreadInUse { thread: ThreadId(1), used_by: vm_uid(1) };
+        assert_eq!(machine.obstacle(&same_thread), Some(obstacle));
         assert!(matches!(machine.obstacle(&too_much), Some(Obstacle::NotEnoughPages { free: 512, .. })));
         machine.guest_ends(vm_uid(1), StopReason::Crashed, None);
         start(&mut machine, &same_thread).unwrap();
@@ -575,7 +575,7 @@ mod tests {
     #[test]
     fn nic_removed_during_prepare_gets_no_tap() {
         let (mut machine, network) = (machine(), host_network(1));
-        let card = |index| HostNic {
+        let nic = |index| HostNic {
             vm: vm_uid(1),
             index,
             network: network.uid,
@@ -589,9 +589,9 @@ mod tests {
             queues: 1,
             has_default_route: true,
         };
-        let devices = [0, 1].map(|index| Device::Nic(network.clone(), card(index)));
+        let devices = [0, 1].map(|index| Device::Nic(network.clone(), nic(index)));
         let before = DomainSpec { devices: devices.to_vec(), ..*domain_spec(1, [0], Bytes::mib(64)) };
-        let vms = [(vm_uid(1), vec![(network.clone(), card(1))])].into();
+        let vms = [(vm_uid(1), vec![(network.clone(), nic(1))])].into();
         machine.update_expected_nics(NicChanges { is_complete: true, vms });
         machine.execute(&Step::Prepare(Box::new(before)), None).unwrap();
         assert_eq!(*machine.taps(), BTreeSet::from([(vm_uid(1), 1)]));

@@ -101,26 +101,22 @@ impl TestServer {
         Self::start_in_dir(Arc::new(tempfile::tempdir().unwrap())).await
     }
 
-    async fn start_in_dir(folder: Arc<tempfile::TempDir>) -> Self {
-        let (trust, below) = (TestAuthority::new(), folder.path().to_owned());
+    async fn start_in_dir(dir: Arc<tempfile::TempDir>) -> Self {
+        let (trust, below) = (TestAuthority::new(), dir.path().to_owned());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (sockets, logs) = (below.join("sockets"), below.join("logs"));
         let consoles =
             Consoles::open(console::Options { sockets_dir: sockets, logs_dir: logs, log_size: 1 << 20 }).unwrap();
         let console = consoles.prepare(vm()).unwrap();
-        let (telling, asked) = mpsc::unbounded_channel();
-        let guests = Arc::new(FakeGuest {
-            consoles,
-            dir: below,
-            answers: Mutex::default(),
-            command_sender: Mutex::new(telling),
-        });
+        let (sender, requests) = mpsc::unbounded_channel();
+        let guests =
+            Arc::new(FakeGuest { consoles, dir: below, answers: Mutex::default(), command_sender: Mutex::new(sender) });
         let stop = CancellationToken::new();
         let options = Options {
             host: "h1".into(),
             credentials: trust.credentials(Role::Host, "h1"),
-            placement_of: Arc::new(|asked| (asked == vm()).then(placement)),
+            placement_of: Arc::new(|requests| (requests == vm()).then(placement)),
             guests: Arc::clone(&guests) as Arc<dyn GuestAccess>,
             metrics_page: berth_telemetry::Metrics::new("berth-hostd").into(),
             usage: None,
@@ -128,7 +124,7 @@ impl TestServer {
             updates_dir: "/nonexistent".into(),
         };
         tokio::spawn(serve(listener, options, stop.clone()));
-        Self { trust, address, guests, received_commands: asked, console_socket: console, stop, dir: folder }
+        Self { trust, address, guests, received_commands: requests, console_socket: console, stop, dir }
     }
 
     /// Connects as the VM's QEMU, and waits until the daemon has read its first output.
@@ -137,7 +133,7 @@ impl TestServer {
         let mut watch = self.guests.consoles.of(vm()).unwrap().watch();
         let before = watch.borrow().end;
         qemu.write_all(b"hello\n").unwrap();
-        watch.wait_for(|seen| seen.is_running && seen.end == before + 6).await.unwrap();
+        watch.wait_for(|state| state.is_running && state.end == before + 6).await.unwrap();
         qemu
     }
 
@@ -174,15 +170,15 @@ impl TestServer {
     pub(crate) async fn attach_with_ticket(
         &self,
         right: Right,
-        door: Door,
+        endpoint: Door,
         actor: &str,
     ) -> Result<AttachedStream, Status> {
-        self.attach(open_input(self.ticket(right, |_| {}), door, actor)).await
+        self.attach(open_input(self.ticket(right, |_| {}), endpoint, actor)).await
     }
 
-    async fn attach_console(&self, door: v1::ConsoleDoor) -> Result<AttachedStream, Status> {
-        let right = if door.read_only || door.log { Right::ConsoleRead } else { Right::Console };
-        self.attach_with_ticket(right, Door::Console(door), "operator/ann").await
+    async fn attach_console(&self, endpoint: v1::ConsoleDoor) -> Result<AttachedStream, Status> {
+        let right = if endpoint.read_only || endpoint.log { Right::ConsoleRead } else { Right::Console };
+        self.attach_with_ticket(right, Door::Console(endpoint), "operator/ann").await
     }
 
     pub(crate) async fn attach_error(&self, first: Input) -> String {
@@ -201,14 +197,14 @@ impl TestServer {
     }
 }
 
-pub(crate) fn open_input(ticket: Vec<u8>, door: Door, actor: &str) -> Input {
-    Input::Open(v1::HostAttachOpen { ticket, door: Some(v1::Door { door: Some(door) }), actor: actor.into() })
+pub(crate) fn open_input(ticket: Vec<u8>, endpoint: Door, actor: &str) -> Input {
+    Input::Open(v1::HostAttachOpen { ticket, door: Some(v1::Door { door: Some(endpoint) }), actor: actor.into() })
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is what an error is mapped by")]
 pub(crate) fn error_text(status: Status) -> String {
-    let carried = from_status(&status);
-    format!("{}: {}", carried.code.unwrap_or_default(), carried.message)
+    let details = from_status(&status);
+    format!("{}: {}", details.code.unwrap_or_default(), details.message)
 }
 
 pub(crate) struct AttachedStream {
@@ -235,12 +231,12 @@ impl AttachedStream {
 
     /// Expects this output, in any number of messages.
     async fn expect_output(&mut self, text: &str) {
-        let mut heard = Vec::new();
-        while heard.len() < text.len() {
+        let mut received = Vec::new();
+        while received.len() < text.len() {
             let Output::Data(bytes) = self.next().await else { panic!("expected output") };
-            heard.extend(bytes);
+            received.extend(bytes);
         }
-        assert_eq!(String::from_utf8_lossy(&heard), text);
+        assert_eq!(String::from_utf8_lossy(&received), text);
     }
 
     pub(crate) async fn expect_opened(&mut self) -> v1::AttachOpened {
@@ -283,9 +279,9 @@ async fn console_shows_history_and_is_bidirectional() {
     assert_eq!((opened.vm.as_str(), opened.host.as_str(), opened.position), ("vm1", "h1", Some(0)));
     assert_eq!(ann.next().await, Output::Data(b"hello\n".to_vec()));
     ann.send_data(b"ls\n").await;
-    let mut heard = [0; 3];
-    qemu.read_exact(&mut heard).unwrap();
-    assert_eq!(&heard, b"ls\n");
+    let mut received = [0; 3];
+    qemu.read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"ls\n");
 
     // Other clients can read, but not write.
     let mut reader = port.attach_console(v1::ConsoleDoor { read_only: true, ..Default::default() }).await.unwrap();
@@ -319,8 +315,8 @@ async fn second_writer_is_rejected_unless_it_takes_over() {
     let bob =
         port.attach_with_ticket(Right::Console, console_door(), "operator/bob").await.err().map(error_text).unwrap();
     assert!(bob.starts_with("BE-6020: operator/ann has been writing"), "{bob}");
-    let takes = Door::Console(v1::ConsoleDoor { take_over: true, ..Default::default() });
-    let mut bob = port.attach_with_ticket(Right::Console, takes, "operator/bob").await.unwrap();
+    let take_over = Door::Console(v1::ConsoleDoor { take_over: true, ..Default::default() });
+    let mut bob = port.attach_with_ticket(Right::Console, take_over, "operator/bob").await.unwrap();
     bob.expect_opened().await;
     assert_eq!(ann.wait_for_end().await, (Reason::TakenOver, "operator/bob took the console over".into()));
     port.stop.cancel();
@@ -333,7 +329,7 @@ async fn discarded_console_output_is_reported_as_lost() {
     let mut qemu = port.connect_qemu().await;
     qemu.write_all(&vec![b'x'; 1 << 20]).unwrap();
     let mut watch = port.guests.consoles.of(vm()).unwrap().watch();
-    watch.wait_for(|seen| seen.end == (1 << 20) + 6).await.unwrap();
+    watch.wait_for(|state| state.end == (1 << 20) + 6).await.unwrap();
     let mut ann = port
         .attach_console(v1::ConsoleDoor { position: Some(0), host: "h1".into(), ..Default::default() })
         .await
@@ -358,16 +354,16 @@ async fn invalid_tickets_are_rejected() {
         |ticket: &mut Ticket| ticket.holder = "c2".into(),
         |ticket: &mut Ticket| ticket.expires_at_ms -= 60_000,
     ] {
-        let said = refusal(Right::Console, change).await;
-        assert!(said.starts_with("BE-4004"), "{said}");
+        let message = refusal(Right::Console, change).await;
+        assert!(message.starts_with("BE-4004"), "{message}");
     }
     for right in [Right::ConsoleRead, Right::Vnc, Right::Port, Right::Agent, Right::Exec, Right::Screenshot] {
-        let said = refusal(right, |_| {}).await;
-        assert!(said.starts_with("BE-4004") && said.contains("not for the console"), "{said}");
+        let message = refusal(right, |_| {}).await;
+        assert!(message.starts_with("BE-4004") && message.contains("not for the console"), "{message}");
     }
     let exec = Operation::Exec(v1::ExecInGuest { path: "id".into(), ..Default::default() });
-    let said = port.operate(Right::Agent, exec).await.unwrap_err();
-    assert!(said.contains("it is for the guest agent and not for running programs"), "{said}");
+    let message = port.operate(Right::Agent, exec).await.unwrap_err();
+    assert!(message.contains("it is for the guest agent and not for running programs"), "{message}");
     assert!(port.attach_error(Input::Data(b"root\n".to_vec())).await.starts_with("BE-4004"));
     assert!(port.attach_error(open_input(vec![1, 2, 3], console_door(), "")).await.starts_with("BE-4004"));
 }
@@ -404,9 +400,9 @@ async fn vnc_stream_is_forwarded_until_both_sides_close() {
     assert_eq!(client.next().await, Output::Data(b"RFB 003.008\n".to_vec()));
     client.send_data(b"RFB").await;
     client.finish().await;
-    let mut heard = Vec::new();
-    qemu.read_to_end(&mut heard).unwrap();
-    assert_eq!(heard, b"RFB", "the end of the input is forwarded");
+    let mut received = Vec::new();
+    qemu.read_to_end(&mut received).unwrap();
+    assert_eq!(received, b"RFB", "the end of the input is forwarded");
     drop(qemu);
     assert_eq!(client.wait_for_end().await.0, Reason::Done);
 }
@@ -415,8 +411,9 @@ async fn vnc_stream_is_forwarded_until_both_sides_close() {
 async fn guest_program_is_started_at_most_once() {
     let mut port = TestServer::start().await;
     let exec = || Operation::Exec(v1::ExecInGuest { path: "id".into(), arguments: vec!["-u".into()], input: vec![] });
-    let tell = |answers: &[Result<&'static str, &'static str>]| *port.guests.answers.lock().unwrap() = answers.to_vec();
-    tell(&[
+    let set_answers =
+        |answers: &[Result<&'static str, &'static str>]| *port.guests.answers.lock().unwrap() = answers.to_vec();
+    set_answers(&[
         Ok(r#"{"return":{"pid":7}}"#),
         Ok(r#"{"return":{"exited":false}}"#),
         Ok(r#"{"return":{"exited":true,"exitcode":0,"out-data":"MAo="}}"#),
@@ -432,17 +429,17 @@ async fn guest_program_is_started_at_most_once() {
         (&[Ok(r#"{"return":{"pid":7}}"#), Err("AgentSilent")], "BE-6023"),
         (&[Ok("nonsense")], "BE-6023"),
     ] {
-        tell(answers);
-        let said = port.operate(Right::Exec, exec()).await.unwrap_err();
-        assert!(said.starts_with(code), "{answers:?}: {said}");
+        set_answers(answers);
+        let status = port.operate(Right::Exec, exec()).await.unwrap_err();
+        assert!(status.starts_with(code), "{answers:?}: {status}");
     }
-    let mut begun = 0;
+    let mut started = 0;
     while let Ok(command) = port.received_commands.try_recv() {
-        begun += usize::from(command.contains(r#""guest-exec""#));
+        started += usize::from(command.contains(r#""guest-exec""#));
     }
-    assert_eq!(begun, 6, "each program was started once");
-    let picture = port.operate(Right::Screenshot, Operation::Screenshot(v1::TakeScreenshot {})).await.unwrap_err();
-    assert!(picture.starts_with("BE-6022") && picture.contains("no valid image"), "{picture}");
+    assert_eq!(started, 6, "each program was started once");
+    let screenshot = port.operate(Right::Screenshot, Operation::Screenshot(v1::TakeScreenshot {})).await.unwrap_err();
+    assert!(screenshot.starts_with("BE-6022") && screenshot.contains("no valid image"), "{screenshot}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -471,9 +468,9 @@ async fn frozen_guest_is_thawed_after_daemon_restart() {
     // The daemon stops while a guest is frozen. The next one thaws the guest after the time limit.
     *port.guests.answers.lock().unwrap() = vec![Ok(r#"{"return":2}"#)];
     port.operate(Right::Agent, freeze(600_000)).await.unwrap();
-    let folder = Arc::clone(&port.dir);
+    let dir = Arc::clone(&port.dir);
     drop(port);
-    std::fs::write(folder.path().join("frozen/vm1"), "1").unwrap();
-    let mut next = TestServer::start_in_dir(folder).await;
+    std::fs::write(dir.path().join("frozen/vm1"), "1").unwrap();
+    let mut next = TestServer::start_in_dir(dir).await;
     assert!(next.received_commands.recv().await.unwrap().contains("guest-fsfreeze-thaw"));
 }

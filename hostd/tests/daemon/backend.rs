@@ -20,7 +20,7 @@ use berth_model::{Bytes, Epoch, Incarnation, PageSize, Stamp};
 const SECRET: &[u8] = b"#cloud-config\nhostname: web\n";
 
 fn create_dirs(root: &Path) -> Paths {
-    let folders = Paths {
+    let dirs = Paths {
         images: root.join("images"),
         image_scan_cache: root.join("images.json"),
         volumes: root.join("volumes"),
@@ -29,35 +29,35 @@ fn create_dirs(root: &Path) -> Paths {
         frozen_guests_dir: root.join("frozen"),
         jobs_dir: root.join("jobs"),
     };
-    for folder in [&folders.images, &folders.volumes, &folders.seeds, &folders.vnc] {
-        fs::create_dir_all(folder).unwrap();
+    for dir in [&dirs.images, &dirs.volumes, &dirs.seeds, &dirs.vnc] {
+        fs::create_dir_all(dir).unwrap();
     }
-    folders
+    dirs
 }
 
-fn open_backend(folders: &Paths) -> HostBackend {
+fn open_backend(dirs: &Paths) -> HostBackend {
     let options = Options { uri: "test:///default".into(), cluster: "lab".parse().unwrap() };
     let (net, _) = berth_hostnet::Options::new(options.cluster, "h1".parse().unwrap())
         .open(berth_hostnet::Directories::new())
         .unwrap();
-    let below = folders.frozen_guests_dir.parent().unwrap();
+    let below = dirs.frozen_guests_dir.parent().unwrap();
     let (sockets, logs) = (below.join("sockets"), below.join("logs"));
     // The runtime runs the consoles until the end of the test.
     let _inside = Box::leak(Box::new(tokio::runtime::Runtime::new().unwrap())).enter();
     let consoles =
         Consoles::open(console::Options { sockets_dir: sockets, logs_dir: logs, log_size: 1 << 20 }).unwrap();
     let confinement = Confinement { root: "/".into(), user_per_vm: true };
-    HostBackend::open(folders, LibvirtBackend::new(options), consoles, net, confinement).unwrap()
+    HostBackend::open(dirs, LibvirtBackend::new(options), consoles, net, confinement).unwrap()
 }
 
 /// Adds an image of 8 MiB, named by its digest.
-fn put_image(folder: &Path) -> Sha256Digest {
-    let path = folder.join("new");
-    let made = Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&path).arg("8M").output().unwrap();
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+fn put_image(dir: &Path) -> Sha256Digest {
+    let path = dir.join("new");
+    let status = Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&path).arg("8M").output().unwrap();
+    assert!(status.status.success(), "{}", String::from_utf8_lossy(&status.stderr));
     let sum = Command::new("sha256sum").arg(&path).output().unwrap();
     let digest = String::from_utf8(sum.stdout).unwrap().split(' ').next().unwrap().to_owned();
-    fs::rename(&path, folder.join(&digest)).unwrap();
+    fs::rename(&path, dir.join(&digest)).unwrap();
     digest.parse().unwrap()
 }
 
@@ -111,17 +111,17 @@ fn failure_reason(result: Result<(), BackendError>) -> &'static str {
 #[test]
 fn prepared_files_exist_until_removed() {
     let root = tempfile::tempdir().unwrap();
-    let folders = create_dirs(root.path());
-    let backend = open_backend(&folders);
-    let (image, vm) = (put_image(&folders.images), "vm1".parse().unwrap());
+    let dirs = create_dirs(root.path());
+    let backend = open_backend(&dirs);
+    let (image, vm) = (put_image(&dirs.images), "vm1".parse().unwrap());
     assert!(!backend.has_leftovers(vm).unwrap());
     backend.execute(&Step::Prepare(domain(image))).unwrap();
     backend.execute(&Step::Prepare(domain(image))).unwrap();
     assert!(backend.has_leftovers(vm).unwrap());
-    let seed = fs::read_dir(&folders.seeds).unwrap().next().unwrap().unwrap().path();
+    let seed = fs::read_dir(&dirs.seeds).unwrap().next().unwrap().unwrap().path();
     assert!(fs::read(seed).unwrap().windows(SECRET.len()).any(|window| window == SECRET));
     backend.execute(&Step::Remove { vm, with_disk: false }).unwrap();
-    assert_eq!(fs::read_dir(&folders.seeds).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(&dirs.seeds).unwrap().count(), 0);
     assert!(backend.has_leftovers(vm).unwrap(), "the disk stays");
     for _ in 0..2 {
         backend.execute(&Step::Remove { vm, with_disk: true }).unwrap();
@@ -132,12 +132,12 @@ fn prepared_files_exist_until_removed() {
 #[test]
 fn missing_or_altered_image_is_rejected() {
     let root = tempfile::tempdir().unwrap();
-    let folders = create_dirs(root.path());
-    let backend = open_backend(&folders);
+    let dirs = create_dirs(root.path());
+    let backend = open_backend(&dirs);
     assert_eq!(failure_reason(backend.execute(&Step::Prepare(domain(Sha256Digest([1; 32]))))), "ImageMissing");
-    let image = put_image(&folders.images);
+    let image = put_image(&dirs.images);
     assert!(matches!(backend.scan_images().unwrap()[&image], ImageOnHost::Verified { .. }));
-    let path = folders.images.join(image.to_string());
+    let path = dirs.images.join(image.to_string());
     let mut bytes = fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&path, bytes).unwrap();

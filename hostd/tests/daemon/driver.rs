@@ -124,7 +124,7 @@ impl Backend for FakeBackend {
         match step {
             Step::Prepare(domain) => assert!(domain.seed_data.user_data.is_some()),
             Step::Start(domain) => {
-                let seen = ObservedDomain {
+                let observed = ObservedDomain {
                     metadata: domain.metadata.clone(),
                     state: DomainState::Running,
                     accelerator: Accelerator::Tcg,
@@ -137,7 +137,7 @@ impl Backend for FakeBackend {
                     is_verified: true,
                     degraded: vec![],
                 };
-                domains.insert(domain.metadata.vm, seen);
+                domains.insert(domain.metadata.vm, observed);
             }
             Step::Shutdown(vm) | Step::ForceOff(vm) => {
                 if let Some(domain) = domains.get_mut(vm) {
@@ -149,9 +149,9 @@ impl Backend for FakeBackend {
                     domain.is_verified = true;
                 }
             }
-            Step::Repin { vm, affinity: floats } => {
+            Step::Repin { vm, affinity } => {
                 if let Some(domain) = domains.get_mut(vm) {
-                    domain.affinity = Some(floats.clone());
+                    domain.affinity = Some(affinity.clone());
                 }
             }
             Step::Pause(_)
@@ -179,8 +179,8 @@ struct Daemon {
 }
 
 impl Daemon {
-    async fn start(trust: &TestAuthority, folder: &Path, backend: &Arc<FakeBackend>, controllers: Vec<String>) -> Self {
-        let (store, ledger) = open_ledger(folder).await;
+    async fn start(trust: &TestAuthority, dir: &Path, backend: &Arc<FakeBackend>, controllers: Vec<String>) -> Self {
+        let (store, ledger) = open_ledger(dir).await;
         let me = Identity {
             name: "h1".parse().unwrap(),
             address: "127.0.0.1:1".into(),
@@ -188,8 +188,8 @@ impl Daemon {
             start_id: 1,
             version: "0.0.0".into(),
         };
-        let known = ControllersFile::in_dir(folder);
-        let options = Options { learned_controllers: known.load().controllers, ..Options::new(controllers) };
+        let file = ControllersFile::in_dir(dir);
+        let options = Options { learned_controllers: file.load().controllers, ..Options::new(controllers) };
         let agent = Agent::new(me, ledger, options, now(), 1);
         let credentials = trust.credentials(Role::Host, "h1");
         let writers = LedgerWriters::new(1);
@@ -197,7 +197,7 @@ impl Daemon {
             agent,
             store,
             writers,
-            controllers_file: known,
+            controllers_file: file,
             backend: Arc::clone(backend),
             credentials,
             rng_seed: 1,
@@ -232,10 +232,10 @@ impl Daemon {
 }
 
 /// Opens the ledger as soon as the previous daemon's thread has closed it.
-async fn open_ledger(folder: &Path) -> (LedgerStore, berth_host::ledger::Ledger) {
-    let folder = folder.to_owned();
+async fn open_ledger(dir: &Path) -> (LedgerStore, berth_host::ledger::Ledger) {
+    let dir = dir.to_owned();
     let wait = move || loop {
-        match LedgerStore::open(&folder, host) {
+        match LedgerStore::open(&dir, host) {
             Ok(opened) => return opened,
             Err(berth_hostd::ledger_store::StoreError::InUse { .. }) => std::thread::yield_now(),
             Err(error) => panic!("{error}"),
@@ -244,32 +244,33 @@ async fn open_ledger(folder: &Path) -> (LedgerStore, berth_host::ledger::Ledger)
     tokio::task::spawn_blocking(wait).await.unwrap()
 }
 
-pub(crate) fn is_vm_running(known: &crate::leader::ReceivedMessages, vm: VmUid) -> bool {
-    matches!(known.vms.get(&vm), Some(VmReport::Seen(observed)) if observed.state == DomainState::Running)
+pub(crate) fn is_vm_running(received: &crate::leader::ReceivedMessages, vm: VmUid) -> bool {
+    matches!(received.vms.get(&vm), Some(VmReport::Seen(observed)) if observed.state == DomainState::Running)
 }
 
 #[tokio::test]
 async fn running_vm_is_adopted_after_daemon_restart() {
-    let (trust, folder, backend) =
-        (TestAuthority::new(), tempfile::tempdir().unwrap(), Arc::new(FakeBackend::default()));
+    let (trust, dir, backend) = (TestAuthority::new(), tempfile::tempdir().unwrap(), Arc::new(FakeBackend::default()));
     let leader = Leader::start(&trust.credentials(Role::Controller, "c1"), vec![always_entry(1)]).await;
-    let daemon = Daemon::start(&trust, folder.path(), &backend, vec![leader.address.clone()]).await;
-    let known = leader.wait_until("VM 1 runs", |known| is_vm_running(known, vm(1))).await;
-    assert!(known.reports[0].full && known.reports[0].inventory.is_some());
+    let daemon = Daemon::start(&trust, dir.path(), &backend, vec![leader.address.clone()]).await;
+    let received = leader.wait_until("VM 1 runs", |received| is_vm_running(received, vm(1))).await;
+    assert!(received.reports[0].full && received.reports[0].inventory.is_some());
     assert_eq!(backend.steps(), ["prepare", "start"]);
-    assert_eq!(daemon.handle.placement(vm(1)).map(|held| held.stamp), Some(stamp()));
+    assert_eq!(daemon.handle.placement(vm(1)).map(|current| current.stamp), Some(stamp()));
     daemon.stop().await;
     assert_eq!(backend.steps(), ["prepare", "start"], "a regular stop of the daemon stops no VM");
 
-    let daemon = Daemon::start(&trust, folder.path(), &backend, vec![leader.address.clone()]).await;
-    leader.wait_until("two sessions", |known| known.reports.iter().filter(|report| report.full).count() >= 2).await;
+    let daemon = Daemon::start(&trust, dir.path(), &backend, vec![leader.address.clone()]).await;
+    leader
+        .wait_until("two sessions", |received| received.reports.iter().filter(|report| report.full).count() >= 2)
+        .await;
     assert_eq!(backend.steps(), ["prepare", "start"], "a running VM is adopted, not restarted");
     leader.set_desired_entry(absent_entry(1)).await;
-    leader.wait_until("VM 1 is gone", |known| known.vms.get(&vm(1)) == Some(&VmReport::Gone(stamp()))).await;
+    leader.wait_until("VM 1 is gone", |received| received.vms.get(&vm(1)) == Some(&VmReport::Gone(stamp()))).await;
     assert_eq!(backend.steps()[2..], ["force-off", "remove"]);
     daemon.stop().await;
 
-    for file in std::fs::read_dir(folder.path()).unwrap() {
+    for file in std::fs::read_dir(dir.path()).unwrap() {
         let bytes = std::fs::read(file.unwrap().path()).unwrap();
         assert!(!bytes.windows(6).any(|window| window == b"secret"), "user data reached the disk");
     }
@@ -277,12 +278,11 @@ async fn running_vm_is_adopted_after_daemon_restart() {
 
 #[tokio::test]
 async fn vm_start_waits_for_lease() {
-    let (trust, folder, backend) =
-        (TestAuthority::new(), tempfile::tempdir().unwrap(), Arc::new(FakeBackend::default()));
+    let (trust, dir, backend) = (TestAuthority::new(), tempfile::tempdir().unwrap(), Arc::new(FakeBackend::default()));
     let leader = Leader::start(&trust.credentials(Role::Controller, "c1"), vec![always_entry(1)]).await;
     leader.set_start_lease(Millis(0));
-    let daemon = Daemon::start(&trust, folder.path(), &backend, vec![leader.address.clone()]).await;
-    let waits = |known: &crate::leader::ReceivedMessages| match known.vms.get(&vm(1)) {
+    let daemon = Daemon::start(&trust, dir.path(), &backend, vec![leader.address.clone()]).await;
+    let waits = |received: &crate::leader::ReceivedMessages| match received.vms.get(&vm(1)) {
         Some(VmReport::Seen(observed)) => {
             observed.trouble.as_ref().is_some_and(|(reason, _)| reason == "AwaitsPermission")
         }
@@ -291,78 +291,79 @@ async fn vm_start_waits_for_lease() {
     leader.wait_until("VM 1 waits", waits).await;
     assert_eq!(backend.steps(), Vec::<&str>::new());
     leader.set_start_lease(Millis(10_000));
-    leader.wait_until("VM 1 runs", |known| is_vm_running(known, vm(1))).await;
+    leader.wait_until("VM 1 runs", |received| is_vm_running(received, vm(1))).await;
     daemon.stop().await;
 }
 
 #[tokio::test]
 async fn lost_session_moves_to_another_controller() {
-    let (trust, folder, backend) =
-        (TestAuthority::new(), tempfile::tempdir().unwrap(), Arc::new(FakeBackend::default()));
+    let (trust, dir, backend) = (TestAuthority::new(), tempfile::tempdir().unwrap(), Arc::new(FakeBackend::default()));
     let first = Leader::start(&trust.credentials(Role::Controller, "c1"), vec![always_entry(1)]).await;
     let second = Leader::start(&trust.credentials(Role::Controller, "c2"), vec![always_entry(1)]).await;
     let addresses = vec![first.address.clone(), second.address.clone()];
-    let daemon = Daemon::start(&trust, folder.path(), &backend, addresses).await;
+    let daemon = Daemon::start(&trust, dir.path(), &backend, addresses).await;
     tokio::select! {
-        _ = first.wait_until("VM 1 runs", |known| is_vm_running(known, vm(1))) => drop(first),
-        _ = second.wait_until("VM 1 runs", |known| is_vm_running(known, vm(1))) => {
+        _ = first.wait_until("VM 1 runs", |received| is_vm_running(received, vm(1))) => drop(first),
+        _ = second.wait_until("VM 1 runs", |received| is_vm_running(received, vm(1))) => {
             drop(second);
-            let known = first.wait_until("a full report", |known| is_vm_running(known, vm(1))).await;
-            assert!(known.reports[0].full);
+            let received = first.wait_until("a full report", |received| is_vm_running(received, vm(1))).await;
+            assert!(received.reports[0].full);
             assert_eq!(backend.steps(), ["prepare", "start"]);
             return daemon.stop().await;
         }
     }
-    let known = second.wait_until("a full report", |known| is_vm_running(known, vm(1))).await;
-    assert!(known.reports[0].full);
+    let received = second.wait_until("a full report", |received| is_vm_running(received, vm(1))).await;
+    assert!(received.reports[0].full);
     assert_eq!(backend.steps(), ["prepare", "start"]);
     daemon.stop().await;
 }
 
 #[tokio::test]
 async fn learned_controllers_are_used_and_persisted() {
-    let (trust, folder, backend) =
-        (TestAuthority::new(), tempfile::tempdir().unwrap(), Arc::new(FakeBackend::default()));
+    let (trust, dir, backend) = (TestAuthority::new(), tempfile::tempdir().unwrap(), Arc::new(FakeBackend::default()));
     let first = Leader::start(&trust.credentials(Role::Controller, "c1"), vec![always_entry(1)]).await;
-    let stranger =
+    let outsider =
         Leader::start(&TestAuthority::new().credentials(Role::Controller, "c2"), vec![absent_entry(1)]).await;
     let host = Leader::start(&trust.credentials(Role::Host, "c3"), vec![absent_entry(1)]).await;
     let second =
         Leader::start(&trust.credentials(Role::Controller, "c4"), vec![always_entry(1), always_entry(2)]).await;
     let configured = vec![first.address.clone()];
-    let daemon = Daemon::start(&trust, folder.path(), &backend, configured.clone()).await;
-    first.wait_until("VM 1 runs", |known| is_vm_running(known, vm(1))).await;
-    first.send_controller_addresses(&[&stranger.address, &host.address, &second.address]).await;
+    let daemon = Daemon::start(&trust, dir.path(), &backend, configured.clone()).await;
+    first.wait_until("VM 1 runs", |received| is_vm_running(received, vm(1))).await;
+    first.send_controller_addresses(&[&outsider.address, &host.address, &second.address]).await;
     // Nothing signals when the file is written.
-    let known = ControllersFile::in_dir(folder.path());
+    let received = ControllersFile::in_dir(dir.path());
     let written = async {
-        while known.load().controllers.is_empty() {
+        while received.load().controllers.is_empty() {
             tokio::task::yield_now().await;
         }
     };
     tokio::time::timeout(std::time::Duration::from_secs(60), written).await.unwrap();
     drop(first);
-    second.wait_until("VM 2 runs too", |known| is_vm_running(known, vm(1)) && is_vm_running(known, vm(2))).await;
+    second
+        .wait_until("VM 2 runs too", |received| is_vm_running(received, vm(1)) && is_vm_running(received, vm(2)))
+        .await;
     daemon.stop().await;
-    let daemon = Daemon::start(&trust, folder.path(), &backend, configured).await;
-    second.wait_until("two sessions", |known| known.reports.iter().filter(|report| report.full).count() >= 2).await;
+    let daemon = Daemon::start(&trust, dir.path(), &backend, configured).await;
+    second
+        .wait_until("two sessions", |received| received.reports.iter().filter(|report| report.full).count() >= 2)
+        .await;
     assert_eq!(backend.steps().len(), 4, "both were prepared and started, and nothing was removed");
-    for impostor in [stranger, host] {
-        impostor.wait_until("nothing", |known| known.hello.is_none()).await;
+    for impostor in [outsider, host] {
+        impostor.wait_until("nothing", |received| received.hello.is_none()).await;
     }
     daemon.stop().await;
 }
 
 #[tokio::test]
 async fn controller_of_another_ca_is_rejected() {
-    let (trust, folder, backend) =
-        (TestAuthority::new(), tempfile::tempdir().unwrap(), Arc::new(FakeBackend::default()));
-    let stranger =
+    let (trust, dir, backend) = (TestAuthority::new(), tempfile::tempdir().unwrap(), Arc::new(FakeBackend::default()));
+    let outsider =
         Leader::start(&TestAuthority::new().credentials(Role::Controller, "c1"), vec![absent_entry(1)]).await;
     let leader = Leader::start(&trust.credentials(Role::Controller, "c1"), vec![always_entry(1)]).await;
-    let addresses = vec![stranger.address.clone(), leader.address.clone()];
-    let daemon = Daemon::start(&trust, folder.path(), &backend, addresses).await;
-    leader.wait_until("VM 1 runs", |known| is_vm_running(known, vm(1))).await;
-    stranger.wait_until("nothing", |known| known.hello.is_none()).await;
+    let addresses = vec![outsider.address.clone(), leader.address.clone()];
+    let daemon = Daemon::start(&trust, dir.path(), &backend, addresses).await;
+    leader.wait_until("VM 1 runs", |received| is_vm_running(received, vm(1))).await;
+    outsider.wait_until("nothing", |received| received.hello.is_none()).await;
     daemon.stop().await;
 }

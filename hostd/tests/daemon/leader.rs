@@ -52,10 +52,10 @@ impl Leader {
     pub(crate) async fn start(credentials: &Credentials, set: Vec<DesiredEntry>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let door = credentials.acceptor_config(AllowedRoles::only([Role::Host]));
+        let acceptor = credentials.acceptor_config(AllowedRoles::only([Role::Host]));
         let incoming =
-            berth_pki::accept(listener, door, AcceptLimits::default()).map(|peer| peer.map(to_duplex_stream));
-        let (sender, known) = watch::channel(ReceivedMessages::default());
+            berth_pki::accept(listener, acceptor, AcceptLimits::default()).map(|peer| peer.map(to_duplex_stream));
+        let (sender, received) = watch::channel(ReceivedMessages::default());
         let shared = Arc::new(LeaderState {
             desired_set: Mutex::new(set),
             may_start_for: Mutex::new(Millis(10_000)),
@@ -68,7 +68,7 @@ impl Leader {
             .add_service(service)
             .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned());
         tokio::spawn(served);
-        Self { address, state: shared, received: known, stop }
+        Self { address, state: shared, received, stop }
     }
 
     pub(crate) fn set_start_lease(&self, span: Millis) {
@@ -79,7 +79,7 @@ impl Leader {
     pub(crate) async fn set_desired_entry(&self, entry: DesiredEntry) {
         {
             let mut set = self.state.desired_set.lock().unwrap();
-            set.retain(|held| held.vm() != entry.vm());
+            set.retain(|candidate| candidate.vm() != entry.vm());
             set.push(entry.clone());
         }
         let session = self.state.session.lock().unwrap().clone();
@@ -102,8 +102,8 @@ impl Leader {
         what: &str,
         holds: impl FnMut(&ReceivedMessages) -> bool,
     ) -> ReceivedMessages {
-        let mut known = self.received.clone();
-        let waited = tokio::time::timeout(Duration::from_secs(60), known.wait_for(holds)).await;
+        let mut received = self.received.clone();
+        let waited = tokio::time::timeout(Duration::from_secs(60), received.wait_for(holds)).await;
         let last = self.received.borrow().clone();
         waited.unwrap_or_else(|_| panic!("timeout while waiting for: {what}; received: {last:#?}")).unwrap().clone()
     }
@@ -130,7 +130,7 @@ impl AgentService for Service {
         let (shared, stop) = (Arc::clone(&self.0), self.1.clone());
         let mut words = request.into_inner();
         tokio::spawn(async move {
-            let converse = async {
+            let exchange = async {
                 while let Ok(Some(word)) = words.message().await {
                     for answer in shared.handle_message(ToController::try_from(word).unwrap(), &sender) {
                         if sender.send(Ok((&answer).into())).await.is_err() {
@@ -140,7 +140,7 @@ impl AgentService for Service {
                 }
             };
             tokio::select! {
-                () = converse => {}
+                () = exchange => {}
                 () = stop.cancelled() => {}
             }
         });
@@ -152,9 +152,9 @@ impl LeaderState {
     fn handle_message(&self, word: ToController, session: &mpsc::Sender<Result<v1::ToHost, Status>>) -> Vec<ToHost> {
         match word {
             ToController::Hello(hello) => {
-                self.received.send_modify(|known| {
-                    known.hosts.insert((hello.name.to_string(), hello.host));
-                    known.hello = Some(hello);
+                self.received.send_modify(|current| {
+                    current.hosts.insert((hello.name.to_string(), hello.host));
+                    current.hello = Some(hello);
                 });
                 *self.session.lock().unwrap() = Some(session.clone());
                 let cluster: ClusterId = "lab".parse().unwrap();
@@ -177,12 +177,12 @@ impl LeaderState {
             }
             ToController::Report(report) => {
                 let number = report.number;
-                self.received.send_modify(|known| {
+                self.received.send_modify(|current| {
                     if report.full {
-                        known.vms.clear();
+                        current.vms.clear();
                     }
-                    known.vms.extend(report.vms.iter().cloned());
-                    known.reports.push(*report);
+                    current.vms.extend(report.vms.iter().cloned());
+                    current.reports.push(*report);
                 });
                 vec![ToHost::ReportAck { number }]
             }

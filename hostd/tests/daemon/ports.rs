@@ -42,22 +42,22 @@ async fn half_closed_client_receives_all_data() {
     let port = TestServer::start().await;
     let (mut client, mut guest) = connect_to_guest_port(&port).await;
     let answering = tokio::spawn(async move {
-        let mut asked = Vec::new();
-        guest.read_to_end(&mut asked).await.unwrap();
+        let mut requested = Vec::new();
+        guest.read_to_end(&mut requested).await.unwrap();
         guest.write_all(&large_payload()).await.unwrap();
-        asked
+        requested
     });
     client.send_data(b"give me all").await;
     client.finish().await;
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     loop {
         match client.next().await {
-            Output::Data(bytes) => heard.extend(bytes),
+            Output::Data(bytes) => received.extend(bytes),
             last => break assert_eq!(last, Output::Finished(v1::AttachFinished {})),
         }
     }
     assert_eq!(answering.await.unwrap(), b"give me all");
-    assert!(heard == large_payload(), "received {} bytes", heard.len());
+    assert!(received == large_payload(), "received {} bytes", received.len());
     assert_eq!(client.wait_for_end().await.0, Reason::Done);
 }
 
@@ -69,7 +69,7 @@ async fn half_closed_guest_receives_all_data() {
     guest.shutdown().await.unwrap();
     assert_eq!(client.next().await, Output::Data(b"go on".to_vec()));
     assert_eq!(client.next().await, Output::Finished(v1::AttachFinished {}));
-    let taking = tokio::spawn(async move {
+    let receive_task = tokio::spawn(async move {
         let mut taken = Vec::new();
         guest.read_to_end(&mut taken).await.unwrap();
         taken
@@ -79,7 +79,7 @@ async fn half_closed_guest_receives_all_data() {
     }
     client.finish().await;
     assert_eq!(client.wait_for_end().await.0, Reason::Done);
-    assert!(taking.await.unwrap() == large_payload());
+    assert!(receive_task.await.unwrap() == large_payload());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,13 +118,13 @@ async fn closed_port_and_invalid_ticket_are_distinguished() {
     let port = TestServer::start().await;
     let refusal =
         async |number| port.attach_with_ticket(Right::Port, port_door(number), "").await.err().map(error_text).unwrap();
-    let nobody = {
+    let closed_port = {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         listener.local_addr().unwrap().port()
     };
-    let said = refusal(nobody).await;
-    let expected = format!("BE-6024: port {nobody} of VM vm1 cannot be reached: 127.0.0.2: Connection refused");
-    assert!(said.starts_with(&expected), "{said}");
+    let message = refusal(closed_port).await;
+    let expected = format!("BE-6024: port {closed_port} of VM vm1 cannot be reached: 127.0.0.2: Connection refused");
+    assert!(message.starts_with(&expected), "{message}");
     assert_eq!(refusal(0).await, "BE-1007: 0 is not a TCP port");
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -15,30 +15,30 @@ use crate::trust::TestAuthority;
 
 const HOSTD_BINARY: &str = env!("CARGO_BIN_EXE_berth-hostd");
 
-fn write_config(folder: &Path, trust: &TestAuthority, controller: &str, rest: &str) -> PathBuf {
-    let tls = folder.join("tls");
+fn write_config(dir: &Path, trust: &TestAuthority, controller: &str, rest: &str) -> PathBuf {
+    let tls = dir.join("tls");
     std::fs::create_dir_all(&tls).unwrap();
     trust.issue(Role::Host, "h1").save(&tls).unwrap();
-    let path = folder.join("hostd.toml");
-    let folder = folder.display();
+    let path = dir.join("hostd.toml");
+    let dir = dir.display();
     let text = format!(
         r#"
 name = "h1"
-data_dir = "{folder}/data"
+data_dir = "{dir}/data"
 listen = "127.0.0.1:0"
 address = "127.0.0.1:7443"
 controllers = ["{controller}"]
-images_dir = "{folder}/images"
-volumes_dir = "{folder}/volumes"
-run_dir = "{folder}/run"
-console_log_dir = "{folder}/consoles"
-libvirt_uri = "qemu+unix:///system?socket={folder}/no-libvirt-here"
+images_dir = "{dir}/images"
+volumes_dir = "{dir}/volumes"
+run_dir = "{dir}/run"
+console_log_dir = "{dir}/consoles"
+libvirt_uri = "qemu+unix:///system?socket={dir}/no-libvirt-here"
 host_cores = 0
 {rest}
 [tls]
-ca = "{folder}/tls/ca.pem"
-cert = "{folder}/tls/cert.pem"
-key = "{folder}/tls/key.pem"
+ca = "{dir}/tls/ca.pem"
+cert = "{dir}/tls/cert.pem"
+key = "{dir}/tls/key.pem"
 [lab_slice]
 cpus = "0"
 memory = "512MiB"
@@ -54,55 +54,55 @@ fn run_hostd(arguments: &[&str]) -> Output {
 
 #[test]
 fn invalid_configuration_exits_with_64() {
-    let (folder, trust) = (tempfile::tempdir().unwrap(), TestAuthority::new());
-    let path = write_config(folder.path(), &trust, "127.0.0.1:1", "hugepages_4m = 1");
+    let (dir, trust) = (tempfile::tempdir().unwrap(), TestAuthority::new());
+    let path = write_config(dir.path(), &trust, "127.0.0.1:1", "hugepages_4m = 1");
     let found = run_hostd(&["--check-config", "--config", path.to_str().unwrap()]);
-    let said = String::from_utf8(found.stderr).unwrap();
+    let output = String::from_utf8(found.stderr).unwrap();
     assert_eq!(found.status.code(), Some(64));
-    assert!(said.contains(path.to_str().unwrap()) && said.contains("unknown field `hugepages_4m`"), "{said}");
+    assert!(output.contains(path.to_str().unwrap()) && output.contains("unknown field `hugepages_4m`"), "{output}");
     let missing = run_hostd(&["--config", "/nonexistent/hostd.toml"]);
     assert_eq!(missing.status.code(), Some(64));
 }
 
 #[test]
 fn check_config_accepts_valid_file() {
-    let (folder, trust) = (tempfile::tempdir().unwrap(), TestAuthority::new());
-    let path = write_config(folder.path(), &trust, "127.0.0.1:1", "");
+    let (dir, trust) = (tempfile::tempdir().unwrap(), TestAuthority::new());
+    let path = write_config(dir.path(), &trust, "127.0.0.1:1", "");
     let found = run_hostd(&["--check-config", "--config", path.to_str().unwrap()]);
     assert_eq!(found.status.code(), Some(0));
-    assert!(!folder.path().join("data").exists());
+    assert!(!dir.path().join("data").exists());
 }
 
 #[test]
 fn preflight_prints_result() {
     let found = run_hostd(&["preflight"]);
-    let said = String::from_utf8(found.stdout).unwrap();
-    assert!(said.contains("KVM works on") || said.contains("KVM does not work on"), "{said}");
+    let output = String::from_utf8(found.stdout).unwrap();
+    assert!(output.contains("KVM works on") || output.contains("KVM does not work on"), "{output}");
 }
 
 #[tokio::test]
 async fn host_without_libvirt_reports_and_stops() {
-    let (folder, trust) = (tempfile::tempdir().unwrap(), TestAuthority::new());
+    let (dir, trust) = (tempfile::tempdir().unwrap(), TestAuthority::new());
     let leader = Leader::start(&trust.credentials(Role::Controller, "c1"), vec![]).await;
-    let path = write_config(folder.path(), &trust, &leader.address, "");
+    let path = write_config(dir.path(), &trust, &leader.address, "");
     let mut child = tokio::process::Command::new(HOSTD_BINARY)
         .args(["--config", path.to_str().unwrap(), "--log", "debug"])
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let known = leader
-        .wait_until("the host reports that it cannot read its domains", |known| {
-            known
+    let received = leader
+        .wait_until("the host reports that it cannot read its domains", |received| {
+            received
                 .reports
                 .iter()
                 .flat_map(|report| report.conditions.iter().flatten())
                 .any(|condition| condition.kind == "DomainsSeen" && condition.status == ConditionStatus::False)
-                && known.reports.iter().any(|report| report.inventory.is_some())
+                && received.reports.iter().any(|report| report.inventory.is_some())
         })
         .await;
-    assert!(known.reports.iter().all(|report| !report.full), "unknown is not absent");
-    assert_eq!(known.hosts.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["h1"]);
+    assert!(received.reports.iter().all(|report| !report.full), "unknown is not absent");
+    assert_eq!(received.hosts.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["h1"]);
     kill(Pid::from_raw(child.id().unwrap().try_into().unwrap()), Signal::SIGTERM).unwrap();
     let ended = tokio::time::timeout(Duration::from_secs(30), child.wait()).await.unwrap().unwrap();
     assert_eq!(ended.code(), Some(0));

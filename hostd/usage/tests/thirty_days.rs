@@ -102,11 +102,11 @@ fn thirty_days_of_250_vms_stay_within_limits() {
         recorder.read(subject, range, Millis(step), move |read| sender.send(read).unwrap());
         answer.recv().unwrap().unwrap()
     };
-    let (mut highest, mut making) = (0, Duration::ZERO);
+    let (mut highest, mut generation_time) = (0, Duration::ZERO);
     for minute in 0..DAYS * 24 * 60 {
-        let began = cpu_time();
+        let started = cpu_time();
         let rounds = make_minute(minute);
-        making += cpu_time().saturating_sub(began);
+        generation_time += cpu_time().saturating_sub(started);
         recorder.append(rounds);
         // Also waits until the minute is stored.
         wait(&recorder, Subject::Host, 0, 1, 10_000);
@@ -117,7 +117,7 @@ fn thirty_days_of_250_vms_stay_within_limits() {
     let month = wait(&recorder, busy, START_MS, end, 3 * 3_600_000);
     assert_eq!(month.points.len(), 240, "every step of a month has figures");
     assert_eq!(wait(&recorder, busy, end - DAY_MS, end, 2 * MINUTE_MS).points.len(), 720);
-    let (disk, cpu) = (directory_bytes(directory.path()).unwrap(), cpu_time().saturating_sub(making));
+    let (disk, cpu) = (directory_bytes(directory.path()).unwrap(), cpu_time().saturating_sub(generation_time));
     recorder.close(Duration::from_secs(60));
     println!("memory {} KiB, disk {} MiB, {} s of CPU time", highest >> 10, disk >> 20, cpu.as_secs());
     assert!(highest < 10 << 20, "{} KiB more memory", highest >> 10);

@@ -222,8 +222,8 @@ mod tests {
 
     #[test]
     fn bundle_round_trips_and_must_be_private() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("c2.bundle");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("c2.bundle");
         let bundle = bundle();
         bundle.save(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -237,8 +237,8 @@ mod tests {
 
     #[test]
     fn invalid_bundle_is_rejected_without_showing_its_content() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("c2.bundle");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("c2.bundle");
         bundle().save(&path).unwrap();
         let good = fs::read_to_string(&path).unwrap();
         let refused = |text: &str| {

@@ -467,10 +467,10 @@ mod tests {
 
     #[test]
     fn saved_authority_can_be_loaded() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let first = authority("lab");
-        first.save(folder.path()).unwrap();
-        let second = Authority::load(folder.path()).unwrap();
+        first.save(dir.path()).unwrap();
+        let second = Authority::load(dir.path()).unwrap();
         assert_eq!(second.cluster(), "lab");
         assert_eq!(second.cert_pem(), first.cert_pem());
         let issued = issue(&second, Role::Host);
@@ -483,8 +483,8 @@ mod tests {
     #[test]
     fn authority_rejects_other_clusters_and_foreign_keys() {
         let (lab, other) = (authority("lab"), authority("other"));
-        let stranger = Identity::new("other", Role::Host, "n1").unwrap();
-        let refused = lab.issue(&stranger, &[], Validity::for_days(SystemTime::now(), 1)).unwrap_err();
+        let outsider = Identity::new("other", Role::Host, "n1").unwrap();
+        let refused = lab.issue(&outsider, &[], Validity::for_days(SystemTime::now(), 1)).unwrap_err();
         assert!(matches!(refused, AuthorityError::OtherCluster { .. }));
         let refused = Authority::from_pem(lab.cert_pem(), &other.to_pem().key_pem).unwrap_err();
         assert!(matches!(refused, AuthorityError::KeyMismatch));
@@ -516,8 +516,8 @@ mod tests {
                 .is_err()
         );
         // After an interruption, it repeats the request with the same key.
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("key.pem.next");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key.pem.next");
         let hashes =
             [(); 2].map(|()| public_key_hash(CertificateRequest::load_or_generate(&path).unwrap().der()).unwrap());
         assert!(hashes[0] == hashes[1] && hashes[0] != public_key_hash(request.der()).unwrap());

@@ -126,32 +126,32 @@ mod tests {
 
     #[test]
     fn write_private_sets_mode_0600_and_replaces_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("key.pem");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key.pem");
         write_private(&path, b"a much longer first key").unwrap();
         write_private(&path, b"second").unwrap();
         assert_eq!(read_private(&path).unwrap(), b"second");
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o600);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "no temporary file stays");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file stays");
     }
 
     #[test]
     fn write_replaces_target_of_link() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("tls")).unwrap();
-        let link = folder.path().join("sealing.key");
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("tls")).unwrap();
+        let link = dir.path().join("sealing.key");
         std::os::unix::fs::symlink("tls/sealing.key", &link).unwrap();
         for key in [b"first", b"other"] {
             write_private(&link, key).unwrap();
-            assert_eq!(fs::read(folder.path().join("tls/sealing.key")).unwrap(), key);
+            assert_eq!(fs::read(dir.path().join("tls/sealing.key")).unwrap(), key);
             assert!(link.is_symlink());
         }
     }
 
     #[test]
     fn key_readable_by_others_is_rejected_with_chmod_hint() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("key.pem");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key.pem");
         for mode in [0o644, 0o640, 0o604, 0o620, 0o601] {
             write_private(&path, b"key").unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
@@ -163,10 +163,10 @@ mod tests {
 
     #[test]
     fn failed_write_names_file_and_leaves_no_temporary_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("absent/key.pem");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("absent/key.pem");
         let message = write_private(&path, b"key").unwrap_err().to_string();
         assert!(message.contains("absent/key.pem"), "{message}");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -298,8 +298,8 @@ mod tests {
 
     #[test]
     fn saved_key_keeps_its_id() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("sealing.key");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("sealing.key");
         let key = SealingKey::generate().unwrap();
         key.save(&path).unwrap();
         let loaded = SealingKey::load(&path).unwrap();
@@ -317,9 +317,9 @@ mod tests {
         let read = SealingKey::parse(both.to_text().as_bytes()).unwrap();
         assert_eq!(open_sealed(&read, &sealed, b"").unwrap().as_bytes(), b"secret");
         assert_eq!(read.keyed_hash([1; 32]), old.keyed_hash([1; 32]), "the keyed hash must not change");
-        let anew = read.seal(b"secret", b"", fresh_nonce().unwrap()).unwrap();
+        let resealed = read.seal(b"secret", b"", fresh_nonce().unwrap()).unwrap();
         let alone = read.without_former();
-        assert_eq!(open_sealed(&alone, &anew, b"").unwrap().as_bytes(), b"secret");
+        assert_eq!(open_sealed(&alone, &resealed, b"").unwrap().as_bytes(), b"secret");
         assert!(read.can_open(old.key_id()) && !alone.can_open(old.key_id()));
         assert!(matches!(open_sealed(&alone, &sealed, b""), Err(SealError::WrongKey { .. })));
     }
@@ -329,10 +329,10 @@ mod tests {
         let text = SealingKey::generate().unwrap().to_text();
         assert!(SealingKey::parse(text.as_bytes()).is_ok());
         assert!(SealingKey::parse(text.trim_end().as_bytes()).is_ok());
-        for odd in
+        for invalid in
             ["", KEY_FILE_HEADER, &text[1..], &text[..text.len() - 2], &text.to_uppercase(), &format!("{}\n", *text)]
         {
-            assert!(matches!(SealingKey::parse(odd.as_bytes()), Err(SealError::NotAKey)), "{odd:?}");
+            assert!(matches!(SealingKey::parse(invalid.as_bytes()), Err(SealError::NotAKey)), "{invalid:?}");
         }
         assert!(SealingKey::parse(&[0xff; 80]).is_err());
     }

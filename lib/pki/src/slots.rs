@@ -73,16 +73,21 @@ mod tests {
     #[test]
     fn slots_are_counted_per_ipv4_address_and_ipv6_subnet() {
         let places = ConnectionSlots::new(100, 1);
-        let mut held = Vec::new();
-        let mut takes = |address: &str| {
+        let mut slots = Vec::new();
+        let mut is_admitted = |address: &str| {
             let place = places.try_acquire(address.parse().unwrap());
             let got = place.is_some();
-            held.extend(place);
+            slots.extend(place);
             got
         };
-        assert!(takes("10.0.0.1") && takes("::ffff:10.0.0.2") && takes("2001:db8::1") && takes("2001:db8:0:1::1"));
-        assert!(!takes("::ffff:10.0.0.1") && !takes("10.0.0.2") && !takes("2001:db8::2"));
-        held.clear();
+        assert!(
+            is_admitted("10.0.0.1")
+                && is_admitted("::ffff:10.0.0.2")
+                && is_admitted("2001:db8::1")
+                && is_admitted("2001:db8:0:1::1")
+        );
+        assert!(!is_admitted("::ffff:10.0.0.1") && !is_admitted("10.0.0.2") && !is_admitted("2001:db8::2"));
+        slots.clear();
         assert!(places.try_acquire("2001:db8::2".parse().unwrap()).is_some());
     }
 }

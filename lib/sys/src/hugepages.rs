@@ -112,16 +112,16 @@ mod tests {
 
     fn machine(nodes: &[u32]) -> TempDir {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join("sys/devices/system/node");
+        let dir = root.path().join("sys/devices/system/node");
         for node in nodes {
             for size in ["hugepages-2048kB", "hugepages-1048576kB"] {
-                let pool = folder.join(format!("node{node}/hugepages/{size}"));
+                let pool = dir.join(format!("node{node}/hugepages/{size}"));
                 fs::create_dir_all(&pool).unwrap();
                 fs::write(pool.join("nr_hugepages"), "0\n").unwrap();
             }
         }
         let online: Vec<_> = nodes.iter().map(u32::to_string).collect();
-        fs::write(folder.join("online"), online.join(",")).unwrap();
+        fs::write(dir.join("online"), online.join(",")).unwrap();
         root
     }
 

@@ -118,9 +118,9 @@ mod tests {
             fs::create_dir_all(root.path().join("sys/class").join(class)).unwrap();
         }
         for (class, path) in devices {
-            let folder = root.path().join("sys/devices/pci0000:3a").join(path);
-            fs::create_dir_all(folder.join("holders")).unwrap();
-            symlink(&folder, root.path().join("sys/class").join(class).join(folder.file_name().unwrap())).unwrap();
+            let dir = root.path().join("sys/devices/pci0000:3a").join(path);
+            fs::create_dir_all(dir.join("holders")).unwrap();
+            symlink(&dir, root.path().join("sys/class").join(class).join(dir.file_name().unwrap())).unwrap();
         }
         fs::create_dir_all(root.path().join("proc/self")).unwrap();
         fs::create_dir_all(root.path().join("proc/net")).unwrap();

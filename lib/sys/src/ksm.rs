@@ -69,16 +69,16 @@ mod tests {
     fn ksm_can_be_read_started_and_stopped() {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(read(root.path()).unwrap(), None);
-        let folder = root.path().join(KSM_DIR);
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("run"), "0\n").unwrap();
-        fs::write(folder.join("pages_sharing"), "3\n").unwrap();
+        let dir = root.path().join(KSM_DIR);
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join("run"), "0\n").unwrap();
+        fs::write(dir.join("pages_sharing"), "3\n").unwrap();
         set_merging(root.path(), false).unwrap();
-        assert_eq!(fs::read_to_string(folder.join("run")).unwrap(), "0\n", "KSM was off already");
+        assert_eq!(fs::read_to_string(dir.join("run")).unwrap(), "0\n", "KSM was off already");
         set_merging(root.path(), true).unwrap();
         assert_eq!(read(root.path()).unwrap(), Some(KsmStats { is_running: true, saved_memory: Bytes(3 * 4096) }));
         set_merging(root.path(), false).unwrap();
-        assert_eq!(fs::read_to_string(folder.join("run")).unwrap(), "2", "the value 2 also splits merged pages");
+        assert_eq!(fs::read_to_string(dir.join("run")).unwrap(), "2", "the value 2 also splits merged pages");
     }
     #[test]
     fn cost_is_cpu_time_of_ksmd() {

@@ -77,13 +77,13 @@ mod tests {
     use super::*;
 
     fn add(root: &Path, address: &str, [vendor, product, class]: [&str; 3], node: &str, links: &[(&str, &str)]) {
-        let folder = root.join("sys/bus/pci/devices").join(address);
-        fs::create_dir_all(&folder).unwrap();
+        let dir = root.join("sys/bus/pci/devices").join(address);
+        fs::create_dir_all(&dir).unwrap();
         for (file, text) in [("vendor", vendor), ("device", product), ("class", class), ("numa_node", node)] {
-            fs::write(folder.join(file), format!("{text}\n")).unwrap();
+            fs::write(dir.join(file), format!("{text}\n")).unwrap();
         }
         for (link, target) in links {
-            symlink(target, folder.join(link)).unwrap();
+            symlink(target, dir.join(link)).unwrap();
         }
     }
 

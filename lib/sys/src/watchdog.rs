@@ -69,8 +69,8 @@ mod tests {
 
     #[test]
     fn non_watchdog_file_is_rejected_and_disarmed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("watchdog");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("watchdog");
         let error = Watchdog::arm(&path, Duration::from_secs(60)).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
         std::fs::write(&path, "").unwrap();

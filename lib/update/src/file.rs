@@ -171,8 +171,8 @@ mod tests {
 
     #[test]
     fn only_complete_and_signed_files_are_unpacked() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
         for (name, text) in [("berth_0.3.efi", "kernel"), ("berth_0.3.root.raw", "root")] {
             fs::write(path(name), text).unwrap();
         }

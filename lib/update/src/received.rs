@@ -162,14 +162,14 @@ mod tests {
 
     #[test]
     fn second_update_leaves_the_first_one_intact() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut first = Receiver::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut first = Receiver::open(dir.path()).unwrap();
         first.write(b"first").unwrap();
-        let refused = Receiver::open(folder.path()).unwrap_err().to_string();
+        let refused = Receiver::open(dir.path()).unwrap_err().to_string();
         assert_eq!(refused, "another update is being received");
-        assert_eq!(fs::read(folder.path().join(INCOMPLETE)).unwrap(), b"first");
+        assert_eq!(fs::read(dir.path().join(INCOMPLETE)).unwrap(), b"first");
         drop(first);
-        Receiver::open(folder.path()).unwrap();
-        assert!(fs::read(folder.path().join(INCOMPLETE)).unwrap().is_empty(), "an interrupted one is replaced");
+        Receiver::open(dir.path()).unwrap();
+        assert!(fs::read(dir.path().join(INCOMPLETE)).unwrap().is_empty(), "an interrupted one is replaced");
     }
 }

@@ -53,15 +53,15 @@ proptest! {
     }
 
     #[test]
-    fn tuning_overrides_round_trip(wishes in preference_spec()) {
-        let read = v1::Tuning::decode(v1::Tuning::from(&wishes).encode_to_vec().as_slice()).unwrap();
-        prop_assert_eq!(PreferenceSpec::try_from(read), Ok(wishes));
+    fn tuning_overrides_round_trip(overrides in preference_spec()) {
+        let read = v1::Tuning::decode(v1::Tuning::from(&overrides).encode_to_vec().as_slice()).unwrap();
+        prop_assert_eq!(PreferenceSpec::try_from(read), Ok(overrides));
     }
 
     #[test]
-    fn guest_overrides_round_trip(wishes in any_guest_overrides()) {
-        let read = v1::Guest::decode(v1::Guest::from(&wishes).encode_to_vec().as_slice()).unwrap();
-        prop_assert_eq!(super::guest_overrides_from_wire(read), Ok((wishes, Vec::new())));
+    fn guest_overrides_round_trip(overrides in any_guest_overrides()) {
+        let read = v1::Guest::decode(v1::Guest::from(&overrides).encode_to_vec().as_slice()).unwrap();
+        prop_assert_eq!(super::guest_overrides_from_wire(read), Ok((overrides, Vec::new())));
     }
 
     #[test]
@@ -86,8 +86,8 @@ proptest! {
 
 #[test]
 fn error_has_full_field_path() {
-    let seen = v1::Observed { state: 77, ..Default::default() };
-    let vm = v1::VmReport { vm: "v1".into(), report: Some(v1::vm_report::Report::Seen(seen)) };
+    let observed = v1::Observed { state: 77, ..Default::default() };
+    let vm = v1::VmReport { vm: "v1".into(), report: Some(v1::vm_report::Report::Seen(observed)) };
     let report = v1::Report { number: 1, vms: vec![vm], ..Default::default() };
     let word = v1::ToController { word: Some(v1::to_controller::Word::Report(report)) };
     let error = ToController::try_from(word).unwrap_err();
@@ -281,7 +281,8 @@ fn host_use_sums_assignments_of_that_host() {
     let none = std::iter::empty();
     let used = super::host_use(&host, &[vm("a", 11, 1, [2, 1]), vm("b", 12, 9, [2, 3])], none);
     assert_eq!((used.threads_total, used.threads_reserved, used.threads_booked, used.vms), (4, 1, 2, 1));
-    let booked: Vec<_> = used.booked.iter().map(|held| (held.thread, held.called.as_str(), held.vcpu)).collect();
+    let booked: Vec<_> =
+        used.booked.iter().map(|current| (current.thread, current.called.as_str(), current.vcpu)).collect();
     assert_eq!(booked, [(1, "default/a", 1), (2, "default/a", 0)]);
     assert_eq!((used.hugepages[0].booked, used.hugepages[0].total), (128, 512));
     assert_eq!(used.ordinary_bytes_booked, Bytes::mib(112).0);
@@ -291,8 +292,8 @@ fn host_use_sums_assignments_of_that_host() {
     let gone = Eviction { vm: VmUid(uid(13)), stamp, resources, volumes: vec![], with_disk: false };
     let host = berth_model::host::Host { evictions: vec![gone], ..host };
     let used = super::host_use(&host, &[vm("a", 11, 1, [2, 1])], std::iter::empty());
-    let roles: Vec<_> = used.booked.iter().map(|held| (held.thread, held.role())).collect();
-    let (vcpu, held) = (v1::ThreadRole::Vcpu, v1::ThreadRole::Held);
-    assert_eq!(roles, [(1, vcpu), (2, vcpu), (3, held)]);
+    let roles: Vec<_> = used.booked.iter().map(|current| (current.thread, current.role())).collect();
+    let (vcpu, current) = (v1::ThreadRole::Vcpu, v1::ThreadRole::Held);
+    assert_eq!(roles, [(1, vcpu), (2, vcpu), (3, current)]);
     assert_eq!((used.ordinary_bytes_booked, used.shared_cpu_total), (Bytes::mib(121).0, 0));
 }

@@ -87,10 +87,10 @@ impl Checker {
     }
 
     /// Records a violated invariant; only the first one is reported.
-    pub(crate) fn record_violation(&mut self, law: &str, how: fmt::Arguments<'_>) {
-        self.record_event(format_args!("VIOLATION of {law}: {how}"));
+    pub(crate) fn record_violation(&mut self, invariant: &str, details: fmt::Arguments<'_>) {
+        self.record_event(format_args!("VIOLATION of {invariant}: {details}"));
         let now = self.now_ms;
-        self.violation.get_or_insert_with(|| format!("{law} is broken at {now} ms: {how}"));
+        self.violation.get_or_insert_with(|| format!("{invariant} is broken at {now} ms: {details}"));
     }
 
     /// Records an entry that a member applied after the entry at index `before`.
@@ -144,24 +144,26 @@ impl Checker {
                 format_args!("member {member} had applied {before} and was reset to a snapshot at {index}"),
             );
         }
-        let known = self.applied.get(&index).map(|applied| applied.state_digest);
-        if index > 0 && known != Some(digest) {
+        let existing = self.applied.get(&index).map(|applied| applied.state_digest);
+        if index > 0 && existing != Some(digest) {
             self.record_violation(
                 "state machine safety",
-                format_args!("the snapshot at {index} of member {member} has digest {digest:x}, expected {known:x?}"),
+                format_args!(
+                    "the snapshot at {index} of member {member} has digest {digest:x}, expected {existing:x?}"
+                ),
             );
         }
     }
 
-    /// Records a leader; `says` is the source.
-    pub(crate) fn record_leader(&mut self, member: u64, term: u64, says: &str) {
+    /// Records a leader; `claim` is the source.
+    pub(crate) fn record_leader(&mut self, member: u64, term: u64, claim: &str) {
         match self.leaders_by_term.insert(term, member) {
-            None => self.record_event(format_args!("member {member} leads term {term}, according to {says}")),
+            None => self.record_event(format_args!("member {member} leads term {term}, according to {claim}")),
             Some(other) if other == member => {}
             Some(other) => self.record_violation(
                 "election safety",
                 format_args!(
-                    "member {member} leads term {term}, according to {says}, but member {other} also leads it"
+                    "member {member} leads term {term}, according to {claim}, but member {other} also leads it"
                 ),
             ),
         }
@@ -204,16 +206,16 @@ impl Checker {
                 let right: BTreeMap<u64, &StoredEntry> = right.iter().map(|entry| (entry.index, entry)).collect();
                 // Compare backwards: below the last common entry, everything must match.
                 let mut agreed = None;
-                for mine in left.iter().rev() {
-                    let Some(theirs) = right.get(&mine.index) else { continue };
-                    if mine.term == theirs.term {
-                        agreed = agreed.or(Some(mine.index));
+                for own in left.iter().rev() {
+                    let Some(theirs) = right.get(&own.index) else { continue };
+                    if own.term == theirs.term {
+                        agreed = agreed.or(Some(own.index));
                     }
-                    if agreed.is_some() && **theirs != *mine {
+                    if agreed.is_some() && **theirs != *own {
                         self.record_violation(
                             "log matching",
                             format_args!(
-                                "members {one} and {other} agree at {agreed:?}, but before that have {mine:?} and {theirs:?}"
+                                "members {one} and {other} agree at {agreed:?}, but before that have {own:?} and {theirs:?}"
                             ),
                         );
                     }

@@ -38,8 +38,8 @@ pub(crate) struct History {
 }
 
 impl History {
-    fn next_timestamp(&self, witness: &SharedChecker) -> u64 {
-        let now = witness.lock().now_ms * 1_000_000;
+    fn next_timestamp(&self, checker: &SharedChecker) -> u64 {
+        let now = checker.lock().now_ms * 1_000_000;
         self.last_timestamp.update(|moment| now.max(moment + 1));
         self.last_timestamp.get()
     }
@@ -56,7 +56,7 @@ impl History {
 
     /// Returns an error if the history is not linearizable.
     pub(crate) fn check_linearizability(&self) -> Option<String> {
-        let verdict = |(key, operations): (&u8, &Vec<RegisterOperation>)| match check(
+        let result = |(key, operations): (&u8, &Vec<RegisterOperation>)| match check(
             &Register,
             &resolve_unknown_outcomes(operations),
             SEARCH_LIMITS,
@@ -69,7 +69,7 @@ impl History {
                 "linearizability of register {key} is undecided: {explained} responses checked in {steps} steps"
             )),
         };
-        self.operations.borrow().iter().find_map(verdict)
+        self.operations.borrow().iter().find_map(result)
     }
 }
 
@@ -91,7 +91,7 @@ impl Client {
         plan: &mut Plan,
         history: &Rc<History>,
         roster: &Rc<Roster>,
-        witness: &SharedChecker,
+        checker: &SharedChecker,
     ) -> Self {
         Self {
             id,
@@ -100,7 +100,7 @@ impl Client {
             think_time: plan.think_time.clone(),
             rng: plan.rng.fork(),
             history: Rc::clone(history),
-            checker: witness.clone(),
+            checker: checker.clone(),
             last_versions: BTreeMap::new(),
         }
     }
@@ -140,7 +140,7 @@ impl Client {
 
     /// Sends one request to one member and records the result; `None` if there was no conclusive response.
     pub(crate) async fn send_request(&mut self, member: u64, request: Request) -> Option<Reply> {
-        let called = self.history.next_timestamp(&self.checker);
+        let invoked_at = self.history.next_timestamp(&self.checker);
         let reply = call_member(member, request).await;
         let at = self.history.next_timestamp(&self.checker);
         let id = self.id;
@@ -178,7 +178,7 @@ impl Client {
             }
         };
         let outcome = output.map_or(Outcome::Unknown, |output| Outcome::Answered { at, output });
-        let operation = RegisterOperation { client: id, invoked_at: called, input, outcome };
+        let operation = RegisterOperation { client: id, invoked_at, input, outcome };
         self.history.operations.borrow_mut().entry(key).or_default().push(operation);
         output.map(|_| reply)
     }
@@ -193,13 +193,13 @@ impl Client {
 async fn call_member(member: u64, request: Request) -> Reply {
     let connecting = TcpStream::connect(format!("member-{member}:{CLIENT_PORT}"));
     let Ok(Ok(mut stream)) = timeout(CONNECT_TIMEOUT, connecting).await else { return Reply::Refused };
-    let asking = async {
+    let request_task = async {
         stream.write_all(&request.encode()).await?;
         let mut bytes = [0; REPLY_BYTES];
         stream.read_exact(&mut bytes).await?;
         Ok::<_, std::io::Error>(Reply::decode(&bytes))
     };
-    match timeout(RESPONSE_TIMEOUT, asking).await {
+    match timeout(RESPONSE_TIMEOUT, request_task).await {
         Ok(Ok(Some(reply))) => reply,
         Ok(Ok(None) | Err(_)) | Err(_) => Reply::Unknown,
     }

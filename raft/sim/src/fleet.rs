@@ -31,8 +31,8 @@ impl Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, events, operations, trace, faults, failure } = self;
-        let verdict = if failure.is_some() { "FAILED" } else { "ok" };
-        write!(f, "seed {seed}: {verdict}, {events} events, {operations} operations, trace {trace:016x}, faults:")?;
+        let summary = if failure.is_some() { "FAILED" } else { "ok" };
+        write!(f, "seed {seed}: {summary}, {events} events, {operations} operations, trace {trace:016x}, faults:")?;
         faults.iter().try_for_each(|(kind, times)| write!(f, " {kind} {times},"))
     }
 }
@@ -48,7 +48,7 @@ struct SeedQueue {
 /// Runs the seeds and prints the results.
 pub(crate) fn run(seeds: u64, args: &Args) -> Result<ExitCode> {
     let program = std::env::current_exe().context("cannot find the path of this program")?;
-    let began = Instant::now();
+    let started = Instant::now();
     let enough = if args.plant.is_some() { 1 } else { MAX_FAILURES };
     let work = Mutex::new(SeedQueue {
         next: args.first,
@@ -77,14 +77,14 @@ pub(crate) fn run(seeds: u64, args: &Args) -> Result<ExitCode> {
             });
         }
     });
-    let took = began.elapsed();
+    let elapsed = started.elapsed();
     let SeedQueue { outcomes, failures, .. } = work.into_inner().unwrap_or_else(PoisonError::into_inner);
     let mut problems = failures;
     let ran = u64::try_from(outcomes.len()).unwrap_or(u64::MAX);
     if problems.is_empty() {
         rerun_seeds(&program, &outcomes, args)?;
     }
-    print_totals(&outcomes, took)?;
+    print_totals(&outcomes, elapsed)?;
     if problems.is_empty() && ran >= FULL_COVERAGE_SEEDS {
         problems.extend(describe_missing_faults(&outcomes));
     }
@@ -103,12 +103,12 @@ fn describe_missing_faults(outcomes: &[Outcome]) -> Option<String> {
         .then(|| format!("these faults never occurred, so this run does not test them: {}", never.join(", ")))
 }
 
-fn run_child(program: &Path, seed: u64, plant: Option<InjectedBug>) -> Result<Outcome> {
+fn run_child(program: &Path, seed: u64, bug: Option<InjectedBug>) -> Result<Outcome> {
     let mut command = Command::new(program);
     // The location of a panic is printed anyway; use the replay command for more.
     command.args(["--json", "--seed", &seed.to_string()]).env("RUST_BACKTRACE", "0");
-    if let Some(plant) = plant.and_then(|plant| plant.to_possible_value()) {
-        command.args(["--plant", plant.get_name()]);
+    if let Some(bug) = bug.and_then(|bug| bug.to_possible_value()) {
+        command.args(["--plant", bug.get_name()]);
     }
     let output = command.output().with_context(|| format!("cannot start seed {seed}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
@@ -118,8 +118,8 @@ fn run_child(program: &Path, seed: u64, plant: Option<InjectedBug>) -> Result<Ou
         Some(Outcome { failure: Some(failure), .. }) => failure,
         Some(_) | None => format!("the process ended with {}", output.status),
     };
-    let complaints = String::from_utf8_lossy(&output.stderr);
-    anyhow::bail!("seed {seed} FAILED: {reason}\n{complaints}replay: {}", replay_command(seed, plant))
+    let errors = String::from_utf8_lossy(&output.stderr);
+    anyhow::bail!("seed {seed} FAILED: {reason}\n{errors}replay: {}", replay_command(seed, bug))
 }
 
 /// Runs the first seeds again, and prints how many produced the same trace.
@@ -140,7 +140,7 @@ fn rerun_seeds(program: &Path, outcomes: &[Outcome], args: &Args) -> Result<()> 
     Ok(())
 }
 
-fn print_totals(outcomes: &[Outcome], took: Duration) -> Result<()> {
+fn print_totals(outcomes: &[Outcome], elapsed: Duration) -> Result<()> {
     let mut totals: BTreeMap<&str, u64> = expected_faults().map(|kind| (kind, 0)).collect();
     for (kind, times) in outcomes.iter().flat_map(|outcome| &outcome.faults) {
         *totals.entry(kind).or_default() += times;
@@ -148,7 +148,7 @@ fn print_totals(outcomes: &[Outcome], took: Duration) -> Result<()> {
     let events: u64 = outcomes.iter().map(|outcome| outcome.events).sum();
     let operations: usize = outcomes.iter().map(|outcome| outcome.operations).sum();
     let mut out = std::io::stdout();
-    let seconds = took.as_secs_f64();
+    let seconds = elapsed.as_secs_f64();
     writeln!(out, "{} seeds passed in {seconds:.0} s: {events} events, {operations} operations", outcomes.len())?;
     let totals: Vec<_> = totals.iter().map(|(kind, times)| format!("{kind} {times}")).collect();
     writeln!(out, "faults: {}", totals.join(", "))?;

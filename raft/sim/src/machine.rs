@@ -142,8 +142,8 @@ pub(crate) struct Registers {
 }
 
 impl Registers {
-    pub(crate) fn new(member: u64, witness: SharedChecker) -> Self {
-        Self { member, state: Arc::default(), checker: witness }
+    pub(crate) fn new(member: u64, checker: SharedChecker) -> Self {
+        Self { member, state: Arc::default(), checker }
     }
 
     /// The state after the last applied entry.
@@ -161,15 +161,15 @@ impl StateMachine for Registers {
 
     fn apply(&mut self, entries: &[Entry]) -> Vec<Bytes> {
         let mut state = State::clone(&self.state());
-        let mut witness = self.checker.lock();
+        let mut checker = self.checker.lock();
         let mut answers = Vec::with_capacity(entries.len());
         for entry in entries {
             let before = state.index;
             let reply = state.apply(entry);
-            witness.record_applied(self.member, before, entry, state.digest);
+            checker.record_applied(self.member, before, entry, state.digest);
             answers.push(Bytes::copy_from_slice(&reply.encode()));
         }
-        drop(witness);
+        drop(checker);
         self.publish(Arc::new(state));
         answers
     }

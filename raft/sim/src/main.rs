@@ -93,8 +93,8 @@ fn run_single_seed(seed: u64, args: &Args) -> Result<ExitCode> {
 }
 
 /// The command that repeats a seed and prints its events.
-fn replay_command(seed: u64, plant: Option<InjectedBug>) -> String {
+fn replay_command(seed: u64, bug: Option<InjectedBug>) -> String {
     use clap::ValueEnum;
-    let plant = plant.and_then(|plant| plant.to_possible_value()).map(|plant| format!(" --plant {}", plant.get_name()));
-    format!("cargo run -p berth-raftsim -- --seed {seed}{} -v", plant.unwrap_or_default())
+    let bug = bug.and_then(|bug| bug.to_possible_value()).map(|bug| format!(" --plant {}", bug.get_name()));
+    format!("cargo run -p berth-raftsim -- --seed {seed}{} -v", bug.unwrap_or_default())
 }

@@ -54,8 +54,8 @@ impl MembershipOperation {
             Self::Add(new) => handle.add_member(new, MEMBERSHIP_CHANGE_TIMEOUT).await,
             Self::Promote(id) => handle.promote_member(id, MEMBERSHIP_CHANGE_TIMEOUT).await,
             Self::Remove { id, force } => handle.remove_member(id, force, MEMBERSHIP_CHANGE_TIMEOUT).await,
-            Self::Replace { dead, new_member: with } => {
-                handle.replace_member(dead, with, MEMBERSHIP_CHANGE_TIMEOUT).await
+            Self::Replace { dead, new_member } => {
+                handle.replace_member(dead, new_member, MEMBERSHIP_CHANGE_TIMEOUT).await
             }
         }
     }
@@ -124,33 +124,33 @@ pub(crate) fn new_member(number: u64) -> NewMember {
 /// The initial members of a cluster of this size.
 pub(crate) fn initial_members(count: u64) -> Vec<Member> {
     let member = |id| {
-        let NewMember { name, raft_addr, api_addr, failure_domain: domain } = new_member(id);
-        Member { id, name, raft_addr, api_addr, failure_domain: domain }
+        let NewMember { name, raft_addr, api_addr, failure_domain } = new_member(id);
+        Member { id, name, raft_addr, api_addr, failure_domain }
     };
     (1..=count).map(member).collect()
 }
 
 impl SimulatedHost {
     /// Creates a host with an empty disk, for an initial member or for one that is added later.
-    pub(crate) fn new(number: u64, furnishing: &ClusterSetup) -> Arc<Self> {
+    pub(crate) fn new(number: u64, setup: &ClusterSetup) -> Arc<Self> {
         let ClusterSetup {
             members,
             snapshot_policy: snapshots,
             disk_latency: latency,
-            disk_bug: flaw,
+            disk_bug,
             skips_barrier,
-            checker: witness,
+            checker,
             root,
-        } = furnishing;
+        } = setup;
         let disk = SimulatedDisk::default();
-        disk.inject_bug(*flaw);
+        disk.inject_bug(*disk_bug);
         disk.set_latency(latency.clone());
         let first = members.iter().find(|member| member.id == number);
         Arc::new(Self {
             host_number: number,
             member: first.cloned().map_or_else(OnceLock::new, OnceLock::from),
             disk,
-            checker: witness.clone(),
+            checker: checker.clone(),
             data_dir: root.join(member_name(number)),
             initial_members: first.map(|_| members.clone()).unwrap_or_default(),
             snapshot_policy: snapshots.clone(),
@@ -203,19 +203,19 @@ impl Connector for SimConnector {
 }
 
 /// Runs a member until it is shut down or its host crashes.
-pub(crate) async fn run(seat: Arc<SimulatedHost>) -> turmoil::Result {
-    let Some(id) = seat.id() else {
+pub(crate) async fn run(host: Arc<SimulatedHost>) -> turmoil::Result {
+    let Some(id) = host.id() else {
         // The host is restarted when a member is assigned to it.
         return Ok(());
     };
-    let (handle, service, machine) = match seat.open(id).await {
+    let (handle, service, machine) = match host.open(id).await {
         Ok(opened) => opened,
         Err(error) => {
-            seat.checker.lock().record_violation("recovery", format_args!("member {id} could not start: {error}"));
+            host.checker.lock().record_violation("recovery", format_args!("member {id} could not start: {error}"));
             return Ok(());
         }
     };
-    seat.checker.lock().record_event(format_args!("member {id} started at index {}", machine.state().index));
+    host.checker.lock().record_event(format_args!("member {id} started at index {}", machine.state().index));
     let listener = TcpListener::bind(("0.0.0.0", RAFT_PORT)).await?;
     let incoming = stream::unfold(listener, async |listener| {
         let peer = listener.accept().await.map(|(stream, from)| PeerStream {
@@ -227,38 +227,38 @@ pub(crate) async fn run(seat: Arc<SimulatedHost>) -> turmoil::Result {
     tokio::spawn(service.run(incoming, std::future::pending()));
     let clients = TcpListener::bind(("0.0.0.0", CLIENT_PORT)).await?;
     let (orders, mut ordered) = mpsc::unbounded_channel();
-    seat.set_running_member(Some(RunningMember { handle: handle.clone(), machine: machine.clone(), commands: orders }));
+    host.set_running_member(Some(RunningMember { handle: handle.clone(), machine: machine.clone(), commands: orders }));
     loop {
         tokio::select! {
             biased;
             order = ordered.recv() => match order {
                 Some(MemberCommand::TransferLeadership) => {
-                    let (handle, witness) = (handle.clone(), seat.checker.clone());
+                    let (handle, checker) = (handle.clone(), host.checker.clone());
                     tokio::spawn(async move {
                         let to = handle.transfer_leadership(None, REQUEST_TIMEOUT).await;
                         let to = to.map(|member| member.id);
-                        witness.lock().record_event(format_args!("member {id} transfers the leadership: {to:?}"));
+                        checker.lock().record_event(format_args!("member {id} transfers the leadership: {to:?}"));
                     });
                 }
                 Some(MemberCommand::ChangeMembership(change, answer)) => {
-                    let (handle, witness) = (handle.clone(), seat.checker.clone());
+                    let (handle, checker) = (handle.clone(), host.checker.clone());
                     tokio::spawn(async move {
-                        let asked = format!("{change:?}");
-                        let made = change.execute(&handle).await;
-                        witness.lock().record_event(format_args!("member {id} handled {asked}: {made:?}"));
+                        let description = format!("{change:?}");
+                        let result = change.execute(&handle).await;
+                        checker.lock().record_event(format_args!("member {id} handled {description}: {result:?}"));
                         // Ignored if the requester no longer waits.
-                        let _ = answer.send(made);
+                        let _ = answer.send(result);
                     });
                 }
                 Some(MemberCommand::Shutdown) | None => {
                     handle.shutdown().await;
-                    seat.checker.lock().record_event(format_args!("member {id} has shut down"));
+                    host.checker.lock().record_event(format_args!("member {id} has shut down"));
                     return Ok(());
                 }
             },
             accepted = clients.accept() => {
                 let (stream, _) = accepted?;
-                let answering = serve_client(stream, handle.clone(), machine.clone(), seat.skips_barrier);
+                let answering = serve_client(stream, handle.clone(), machine.clone(), host.skips_barrier);
                 tokio::spawn(answering);
             }
         }

@@ -66,8 +66,8 @@ pub(crate) struct MembershipRequest {
 }
 
 impl MembershipRequest {
-    pub(crate) fn new(wish: MembershipChange) -> Self {
-        Self { change: wish, pending_response: None, not_before: 0, may_have_succeeded: false }
+    pub(crate) fn new(change: MembershipChange) -> Self {
+        Self { change, pending_response: None, not_before: 0, may_have_succeeded: false }
     }
 
     /// Sends the request or checks for its response; returns the outcome once it is known.

@@ -134,10 +134,10 @@ impl Nemesis {
     }
 
     fn advance_actions(&mut self, world: &mut World) {
-        for mut errand in std::mem::take(&mut self.membership_requests) {
-            match errand.advance(&mut self.rng, world) {
-                None => self.membership_requests.push(errand),
-                Some(fulfilment) => self.finish_membership_change(errand.change, fulfilment, world),
+        for mut request in std::mem::take(&mut self.membership_requests) {
+            match request.advance(&mut self.rng, world) {
+                None => self.membership_requests.push(request),
+                Some(result) => self.finish_membership_change(request.change, result, world),
             }
         }
         // A task may schedule others that are due immediately.
@@ -163,28 +163,28 @@ impl Nemesis {
                 let left = world.host(member).disk.unsynced_batches();
                 // An injected bug must be found by its consequences, not here.
                 if left > 0 && world.injected_bug.is_none() {
-                    let law = "an orderly stop";
-                    let how = format_args!("member {member} stopped with {left} unsynced batches");
-                    world.checker.lock().record_violation(law, how);
+                    let invariant = "an orderly stop";
+                    let details = format_args!("member {member} stopped with {left} unsynced batches");
+                    world.checker.lock().record_violation(invariant, details);
                 }
                 self.schedule(world.now_ms + down, ScheduledAction::Start { member });
             }
             ScheduledAction::AwaitShutdown { member, .. } if is_due => {
                 world.checker.lock().record_violation("an orderly stop", format_args!("member {member} does not stop"));
             }
-            ScheduledAction::AwaitNewLeader { term, old_leader: old, duration_ms: lasts } => match world
-                .elected_member(term)
-            {
-                Some((leader, true)) => self.isolate_leader_crash_voters(leader, old, lasts, world),
-                _ if is_due => self.start_member(old, world),
-                elected => {
-                    // The candidate's first message as the leader would make the others store their votes.
-                    if let Some((candidate, _)) = elected {
-                        self.block_outgoing(candidate, lasts, world);
+            ScheduledAction::AwaitNewLeader { term, old_leader: old, duration_ms } => {
+                match world.elected_member(term) {
+                    Some((leader, true)) => self.isolate_leader_crash_voters(leader, old, duration_ms, world),
+                    _ if is_due => self.start_member(old, world),
+                    elected => {
+                        // The candidate's first message as the leader would make the others store their votes.
+                        if let Some((candidate, _)) = elected {
+                            self.block_outgoing(candidate, duration_ms, world);
+                        }
+                        self.schedule(at, ScheduledAction::AwaitNewLeader { term, old_leader: old, duration_ms });
                     }
-                    self.schedule(at, ScheduledAction::AwaitNewLeader { term, old_leader: old, duration_ms: lasts });
                 }
-            },
+            }
             task if !is_due => self.schedule(at, task),
             ScheduledAction::Start { member } => self.start_member(member, world),
             ScheduledAction::RestoreLinks { links } => {
@@ -238,12 +238,12 @@ impl Nemesis {
     }
 
     /// Handles the end of a membership change.
-    fn finish_membership_change(&mut self, wish: MembershipChange, fulfilment: ChangeResult, world: &mut World) {
-        let member = match fulfilment {
+    fn finish_membership_change(&mut self, change: MembershipChange, result: ChangeResult, world: &mut World) {
+        let member = match result {
             ChangeResult::Done(member) => member,
             ChangeResult::Refused(reason) => {
-                world.checker.lock().record_event(format_args!("{wish:?} was rejected: {reason}"));
-                match wish {
+                world.checker.lock().record_event(format_args!("{change:?} was rejected: {reason}"));
+                match change {
                     MembershipChange::Replace { dead_host_number: dead, .. } => self.start_member(dead, world),
                     MembershipChange::Remove { host_number: number, .. } => drop(self.faulty_members.remove(&number)),
                     MembershipChange::Add { .. } | MembershipChange::Promote { .. } => {}
@@ -251,7 +251,7 @@ impl Nemesis {
                 return;
             }
         };
-        let kind = match wish {
+        let kind = match change {
             MembershipChange::Add { host_number: number } => {
                 if let Some(member) = member {
                     world.add_member(number, member);
@@ -268,8 +268,8 @@ impl Nemesis {
             }
             MembershipChange::Remove { host_number: number, .. } => {
                 world.remove_member(number);
-                let lasts = self.rng.within(FaultKind::Shrink.duration_range());
-                self.schedule(world.now_ms + lasts, ScheduledAction::StopRemovedMember { member: number });
+                let duration_ms = self.rng.within(FaultKind::Shrink.duration_range());
+                self.schedule(world.now_ms + duration_ms, ScheduledAction::StopRemovedMember { member: number });
                 FaultKind::Shrink
             }
             MembershipChange::Replace { dead_host_number: dead, host_number: number } => {
@@ -281,7 +281,7 @@ impl Nemesis {
                 FaultKind::Replace
             }
         };
-        world.checker.lock().record_fault(kind.name(), format_args!("{wish:?}"));
+        world.checker.lock().record_fault(kind.name(), format_args!("{change:?}"));
     }
 
     fn schedule(&mut self, at: u64, task: ScheduledAction) {
@@ -305,9 +305,9 @@ impl Nemesis {
         for other in others.iter().filter(|_| is_silent) {
             world.sim.partition(member_name(member), member_name(*other));
         }
-        let seat = world.host(member);
-        seat.mark_stopped();
-        let disk = seat.disk.clone();
+        let host = world.host(member);
+        host.mark_stopped();
+        let disk = host.disk.clone();
         world.sim.crash(member_name(member));
         for other in others.iter().filter(|_| is_silent) {
             world.sim.repair(member_name(member), member_name(*other));
@@ -333,28 +333,28 @@ impl Nemesis {
         all.filter(|link| self.faulty_links.insert(*link)).collect()
     }
 
-    fn isolate_member(&mut self, member: u64, lasts: u64, world: &mut World) -> bool {
+    fn isolate_member(&mut self, member: u64, duration_ms: u64, world: &mut World) -> bool {
         let links = self.claim_links(member, world);
         for (one, other) in &links {
             world.sim.partition(member_name(*one), member_name(*other));
         }
         let is_cut = !links.is_empty();
-        self.schedule(world.now_ms + lasts, ScheduledAction::RestoreLinks { links });
+        self.schedule(world.now_ms + duration_ms, ScheduledAction::RestoreLinks { links });
         is_cut
     }
 
     /// Blocks messages from a member on all links without an active fault.
-    fn block_outgoing(&mut self, member: u64, lasts: u64, world: &mut World) -> bool {
+    fn block_outgoing(&mut self, member: u64, duration_ms: u64, world: &mut World) -> bool {
         let others = self.claim_links_to_peers(member, world);
         for to in &others {
-            self.block_one_way(member, *to, lasts, world);
+            self.block_one_way(member, *to, duration_ms, world);
         }
         !others.is_empty()
     }
 
-    fn block_one_way(&mut self, from: u64, to: u64, lasts: u64, world: &mut World) {
+    fn block_one_way(&mut self, from: u64, to: u64, duration_ms: u64, world: &mut World) {
         world.sim.partition_oneway(member_name(from), member_name(to));
-        self.schedule(world.now_ms + lasts, ScheduledAction::RestoreOneWay { from, to });
+        self.schedule(world.now_ms + duration_ms, ScheduledAction::RestoreOneWay { from, to });
     }
 
     /// The members at the other ends of the links that [`Self::claim_links`] claims.
@@ -364,10 +364,10 @@ impl Nemesis {
     }
 
     /// The second part of [`FaultKind::CrashVotersAfterElection`].
-    fn isolate_leader_crash_voters(&mut self, leader: u64, old: u64, lasts: u64, world: &mut World) {
+    fn isolate_leader_crash_voters(&mut self, leader: u64, old: u64, duration_ms: u64, world: &mut World) {
         let what = format_args!("isolating the new leader {leader} and cutting the power of the other members");
         world.checker.lock().record_fault("succession", what);
-        self.isolate_member(leader, lasts, world);
+        self.isolate_member(leader, duration_ms, world);
         for member in world.members() {
             if member == old {
                 self.start_member(old, world);
@@ -380,7 +380,7 @@ impl Nemesis {
     /// Starts a membership change; it is counted when it is complete.
     fn start_membership_change(&mut self, kind: FaultKind, member: u64, world: &mut World) {
         let may_come = world.last_host_number() < self.plan.member_count + MAX_ADDED_MEMBERS;
-        let wish = match kind {
+        let change = match kind {
             FaultKind::Grow if may_come => MembershipChange::Add { host_number: world.add_host() },
             FaultKind::Shrink
                 if self.is_up(member, world)
@@ -402,29 +402,29 @@ impl Nemesis {
             }
             _ => return,
         };
-        world.checker.lock().record_event(format_args!("requesting {wish:?}"));
-        self.membership_requests.push(MembershipRequest::new(wish));
+        world.checker.lock().record_event(format_args!("requesting {change:?}"));
+        self.membership_requests.push(MembershipRequest::new(change));
     }
 
     fn inject_fault(&mut self, fault: Fault, world: &mut World) {
-        let Fault { starts_at: _, duration_ms: lasts, kind, target: who } = fault;
+        let Fault { starts_at: _, duration_ms, kind, target } = fault;
         let leader = world.leader();
         let present = world.members();
         let first = leader.map_or(present[0], |(_, number)| number);
         let others: Vec<u64> = present.iter().copied().filter(|number| *number != first).collect();
         let after = |count: u64| others[usize::try_from(count).unwrap_or_default() % others.len()];
-        let member = match who {
+        let member = match target {
             Target::Leader => first,
             Target::Follower(count) => after(count),
         };
-        let until = world.now_ms + lasts;
+        let until = world.now_ms + duration_ms;
         let is_at_work = match kind {
             FaultKind::Crash if self.is_up(member, world) => {
                 // Counted when the power is cut.
                 self.faulty_members.insert(member);
                 return self.schedule(
                     world.now_ms + UNSYNCED_WAIT_MS,
-                    ScheduledAction::CrashWhenUnsynced { member, downtime_ms: lasts },
+                    ScheduledAction::CrashWhenUnsynced { member, downtime_ms: duration_ms },
                 );
             }
             FaultKind::CrashVotersAfterElection if self.is_up(first, world) && leader.is_some() => {
@@ -433,13 +433,13 @@ impl Nemesis {
                 self.scheduled_actions.pop();
                 return self.schedule(
                     world.now_ms + NEW_LEADER_TIMEOUT_MS,
-                    ScheduledAction::AwaitNewLeader { term, old_leader: first, duration_ms: lasts },
+                    ScheduledAction::AwaitNewLeader { term, old_leader: first, duration_ms },
                 );
             }
             FaultKind::Blackout if present.iter().all(|&member| self.is_up(member, world)) => {
                 for member in present {
                     let spread = self.rng.within(0..200);
-                    self.cut_power(member, lasts + spread, world);
+                    self.cut_power(member, duration_ms + spread, world);
                 }
                 true
             }
@@ -447,14 +447,14 @@ impl Nemesis {
                 self.faulty_members.insert(member);
                 self.schedule(
                     world.now_ms + SHUTDOWN_TIMEOUT_MS,
-                    ScheduledAction::AwaitShutdown { member, downtime_ms: lasts },
+                    ScheduledAction::AwaitShutdown { member, downtime_ms: duration_ms },
                 );
                 world.send_command(member, MemberCommand::Shutdown)
             }
-            FaultKind::Isolate => self.isolate_member(member, lasts, world),
-            FaultKind::IsolateUntilSnapshot => self.isolate_member(after(lasts), lasts, world),
+            FaultKind::Isolate => self.isolate_member(member, duration_ms, world),
+            FaultKind::IsolateUntilSnapshot => self.isolate_member(after(duration_ms), duration_ms, world),
             FaultKind::PartitionPair | FaultKind::HoldMessages | FaultKind::Delay => {
-                let other = if member == first { after(lasts) } else { first };
+                let other = if member == first { after(duration_ms) } else { first };
                 let link = link(member, other);
                 let is_free = self.faulty_links.insert(link);
                 if is_free {
@@ -476,18 +476,18 @@ impl Nemesis {
                 }
                 is_free
             }
-            FaultKind::DropOutgoing => self.block_outgoing(member, lasts, world),
+            FaultKind::DropOutgoing => self.block_outgoing(member, duration_ms, world),
             FaultKind::DropIncoming => {
                 let others = self.claim_links_to_peers(member, world);
                 for from in &others {
-                    self.block_one_way(*from, member, lasts, world);
+                    self.block_one_way(*from, member, duration_ms, world);
                 }
                 !others.is_empty()
             }
             FaultKind::Loss => {
                 let mut links = self.claim_links(member, world);
                 if self.rng.chance(50) {
-                    links.extend(self.claim_links(after(lasts), world));
+                    links.extend(self.claim_links(after(duration_ms), world));
                 }
                 for (one, other) in &links {
                     world.sim.set_link_fail_rate(member_name(*one), member_name(*other), 0.02);
@@ -524,7 +524,10 @@ impl Nemesis {
             | FaultKind::Transfer => false,
         };
         if is_at_work {
-            world.checker.lock().record_fault(kind.name(), format_args!("{who:?}, member {member}, for {lasts} ms"));
+            world
+                .checker
+                .lock()
+                .record_fault(kind.name(), format_args!("{target:?}, member {member}, for {duration_ms} ms"));
         }
     }
 }

@@ -153,8 +153,8 @@ impl FaultKind {
 
 /// What must have occurred in a long enough run: all kinds of faults, and two of their effects.
 pub(crate) fn expected_faults() -> impl Iterator<Item = &'static str> {
-    let brought_about = ["lost unsynced", "snapshot installed"];
-    FaultKind::ALL.into_iter().map(|(kind, _)| kind.name()).chain(brought_about)
+    let provoked = ["lost unsynced", "snapshot installed"];
+    FaultKind::ALL.into_iter().map(|(kind, _)| kind.name()).chain(provoked)
 }
 
 impl Plan {
@@ -166,8 +166,8 @@ impl Plan {
         let mut at = rng.within(1000..1600);
         while at < heal - 1000 {
             let kind = random_fault_kind(&mut rng);
-            let who = if rng.chance(45) { Target::Leader } else { Target::Follower(rng.within(0..4)) };
-            faults.push(Fault { starts_at: at, duration_ms: rng.within(kind.duration_range()), kind, target: who });
+            let target = if rng.chance(45) { Target::Leader } else { Target::Follower(rng.within(0..4)) };
+            faults.push(Fault { starts_at: at, duration_ms: rng.within(kind.duration_range()), kind, target });
             at += rng.within(50..1200);
         }
         let network = *rng.pick(&[(1, 3), (1, 10), (5, 20), (1, 40)]);

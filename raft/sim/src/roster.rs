@@ -25,7 +25,7 @@ impl Roster {
 
     /// Assigns the next host number.
     pub(crate) fn assign_host_number(&self) -> u64 {
-        self.last_host_number.update(|known| known + 1);
+        self.last_host_number.update(|existing| existing + 1);
         self.last_host_number.get()
     }
 

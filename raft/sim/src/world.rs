@@ -72,15 +72,15 @@ pub(crate) struct World {
 }
 
 /// Runs the cluster that a seed selects.
-pub(crate) fn run(seed: u64, plant: Option<InjectedBug>, is_verbose: bool) -> Result<Outcome> {
+pub(crate) fn run(seed: u64, bug: Option<InjectedBug>, is_verbose: bool) -> Result<Outcome> {
     enable_simulation(seed);
     let mut plan = Plan::new(seed);
-    let witness = SharedChecker::new(is_verbose);
-    witness.lock().record_event(format_args!("{plan:?}"));
+    let checker = SharedChecker::new(is_verbose);
+    checker.lock().record_event(format_args!("{plan:?}"));
     let in_memory = Path::new("/dev/shm");
     let root = if in_memory.is_dir() { tempfile::tempdir_in(in_memory) } else { tempfile::tempdir() };
     let root = root.context("cannot create a directory for snapshots")?;
-    let mut world = World::build(seed, &plan, plant, &witness, root.path());
+    let mut world = World::build(seed, &plan, bug, &checker, root.path());
 
     let history = Rc::new(History::default());
     let is_over = Rc::new(Cell::new(false));
@@ -106,20 +106,20 @@ pub(crate) fn run(seed: u64, plant: Option<InjectedBug>, is_verbose: bool) -> Re
     }
     world.wait_until_converged()?;
 
-    let mut witness = witness.lock();
-    let failure = witness.violation.take().or_else(|| history.check_linearizability());
+    let mut checker = checker.lock();
+    let failure = checker.violation.take().or_else(|| history.check_linearizability());
     Ok(Outcome {
         seed,
-        events: witness.event_count,
+        events: checker.event_count,
         operations: history.len(),
-        trace: witness.trace_digest(),
-        faults: witness.fault_counts.iter().map(|(&kind, &times)| (kind.to_owned(), times)).collect(),
+        trace: checker.trace_digest(),
+        faults: checker.fault_counts.iter().map(|(&kind, &times)| (kind.to_owned(), times)).collect(),
         failure,
     })
 }
 
 impl World {
-    fn build(seed: u64, plan: &Plan, plant: Option<InjectedBug>, witness: &SharedChecker, root: &Path) -> Self {
+    fn build(seed: u64, plan: &Plan, bug: Option<InjectedBug>, checker: &SharedChecker, root: &Path) -> Self {
         let sim = turmoil::Builder::new()
             .rng_seed(seed)
             .epoch(SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000))
@@ -130,7 +130,7 @@ impl World {
             .tcp_capacity(4096)
             .enable_random_order()
             .build();
-        let furnishing = ClusterSetup {
+        let setup = ClusterSetup {
             members: member::initial_members(plan.member_count),
             snapshot_policy: SnapshotPolicy {
                 entries_between: plan.entries_between_snapshots,
@@ -138,25 +138,25 @@ impl World {
                 ..SnapshotPolicy::default()
             },
             disk_latency: duration_from_micros(plan.disk_latency.start)..duration_from_micros(plan.disk_latency.end),
-            disk_bug: match plant {
+            disk_bug: match bug {
                 Some(InjectedBug::LateBarrier) => DiskBug::LateBarrier,
                 Some(InjectedBug::ForgottenVote) => DiskBug::ForgottenVote,
                 Some(InjectedBug::StaleReads) | None => DiskBug::None,
             },
-            skips_barrier: plant == Some(InjectedBug::StaleReads),
-            checker: witness.clone(),
+            skips_barrier: bug == Some(InjectedBug::StaleReads),
+            checker: checker.clone(),
             root: root.to_owned(),
         };
         let roster = Rc::new(Roster::new(plan.member_count));
-        let (leading, witness) = (BTreeMap::new(), witness.clone());
+        let (leading, checker) = (BTreeMap::new(), checker.clone());
         let mut world = Self {
             sim,
             hosts: Vec::new(),
-            cluster_setup: furnishing,
+            cluster_setup: setup,
             roster,
-            checker: witness,
+            checker,
             now_ms: 0,
-            injected_bug: plant,
+            injected_bug: bug,
             current_leaders: leading,
         };
         for number in 1..=plan.member_count {
@@ -167,9 +167,9 @@ impl World {
 
     /// Creates a host that runs the member assigned to it.
     fn set_up_host(&mut self, number: u64) {
-        let seat = SimulatedHost::new(number, &self.cluster_setup);
-        self.hosts.push(Arc::clone(&seat));
-        self.sim.host(member::member_name(number), move || member::run(Arc::clone(&seat)));
+        let host = SimulatedHost::new(number, &self.cluster_setup);
+        self.hosts.push(Arc::clone(&host));
+        self.sim.host(member::member_name(number), move || member::run(Arc::clone(&host)));
     }
 
     /// Creates a host for a member that will be added.
@@ -236,29 +236,29 @@ impl World {
     fn step(&mut self) -> Result<bool> {
         let has_ended = self.sim.step().map_err(|error| anyhow::anyhow!("the simulator failed: {error}"))?;
         self.now_ms = duration_to_millis(self.sim.elapsed());
-        let mut witness = self.checker.lock();
-        witness.now_ms = self.now_ms;
-        for seat in &self.hosts {
-            let (number, Some(id)) = (seat.host_number, seat.id()) else { continue };
-            if let Some(ballot) = seat.disk.ballot()? {
-                witness.record_vote(id, ballot);
+        let mut checker = self.checker.lock();
+        checker.now_ms = self.now_ms;
+        for host in &self.hosts {
+            let (number, Some(id)) = (host.host_number, host.id()) else { continue };
+            if let Some(ballot) = host.disk.ballot()? {
+                checker.record_vote(id, ballot);
             }
-            let leads = seat.running_member().and_then(|running| {
+            let leads = host.running_member().and_then(|running| {
                 let leadership = running.handle.leadership();
                 let leadership = leadership.borrow();
                 leadership.is_leader.then_some(leadership.term)
             });
             match leads {
                 Some(term) => {
-                    witness.record_leader(id, term, "itself");
-                    if self.current_leaders.get(&number).is_none_or(|(known, _)| *known != term) {
+                    checker.record_leader(id, term, "itself");
+                    if self.current_leaders.get(&number).is_none_or(|(existing, _)| *existing != term) {
                         self.current_leaders.insert(number, (term, self.now_ms));
                     }
                 }
                 None => drop(self.current_leaders.remove(&number)),
             }
         }
-        drop(witness);
+        drop(checker);
         if (self.now_ms / duration_to_millis(TICK)).is_multiple_of(LOG_COMPARISON_TICKS) {
             self.compare_logs()?;
         }
@@ -268,19 +268,19 @@ impl World {
     /// Compares the logs on all disks.
     fn compare_logs(&mut self) -> Result<()> {
         let mut logs = Vec::new();
-        for seat in &self.hosts {
-            if let Some(id) = seat.id() {
-                logs.push((id, seat.disk.entries(0)?));
+        for host in &self.hosts {
+            if let Some(id) = host.id() {
+                logs.push((id, host.disk.entries(0)?));
             }
         }
-        let mut witness = self.checker.lock();
-        witness.compare_logs(&logs);
+        let mut checker = self.checker.lock();
+        checker.compare_logs(&logs);
         for (number, (term, since)) in &self.current_leaders {
             let id = self.host(*number).id();
             if let Some((id, log)) = logs.iter().find(|(holder, _)| Some(*holder) == id)
                 && since + LEADER_SETTLE_MS < self.now_ms
             {
-                witness.check_leader_completeness(*id, *term, *since, log);
+                checker.check_leader_completeness(*id, *term, *since, log);
             }
         }
         Ok(())
@@ -303,20 +303,20 @@ impl World {
                 && self.member_lists_match()
             {
                 self.compare_logs()?;
-                let mut witness = self.checker.lock();
-                if witness.digest_at(index) != Some(digest) {
-                    witness.record_violation(
+                let mut checker = self.checker.lock();
+                if checker.digest_at(index) != Some(digest) {
+                    checker.record_violation(
                         "state machine safety",
                         format_args!("the final states at index {index} do not match the applied entries"),
                     );
                 }
-                witness.check_final_state(index);
+                checker.check_final_state(index);
                 return Ok(());
             }
             if self.now_ms > deadline {
-                let law = "liveness";
+                let invariant = "liveness";
                 self.checker.lock().record_violation(
-                    law,
+                    invariant,
                     format_args!("the states or member lists differ after all faults were removed: {states:x?}"),
                 );
             }
@@ -333,9 +333,9 @@ impl World {
         let expected: BTreeMap<_, _> = present.iter().filter_map(place).collect();
         present.iter().filter_map(|number| self.host(*number).running_member()).all(|running| {
             let members = running.handle.status().members;
-            let known: BTreeMap<_, _> =
+            let existing: BTreeMap<_, _> =
                 members.iter().map(|one| (one.member.id, one.role == VotingRole::Voter)).collect();
-            known == expected && members.iter().all(|one| one.replaces.is_none())
+            existing == expected && members.iter().all(|one| one.replaces.is_none())
         })
     }
 
@@ -363,7 +363,7 @@ impl World {
     }
 
     pub(crate) fn host(&self, number: u64) -> &Arc<SimulatedHost> {
-        self.hosts.iter().find(|seat| seat.host_number == number).expect("the host exists")
+        self.hosts.iter().find(|host| host.host_number == number).expect("the host exists")
     }
 
     pub(crate) fn send_command(&self, number: u64, order: MemberCommand) -> bool {

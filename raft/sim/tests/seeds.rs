@@ -47,11 +47,11 @@ fn member_catches_up_after_its_entries_were_purged() {
 }
 
 /// Runs some seeds with an injected bug, of which at least one must fail with this message.
-fn assert_bug_found(plant: &str, seeds: &str, law: &str) {
-    let output = run_raftsim(&format!("{seeds} --jobs 2 --plant {plant}"));
+fn assert_bug_found(bug: &str, seeds: &str, invariant: &str) {
+    let output = run_raftsim(&format!("{seeds} --jobs 2 --plant {bug}"));
     let shown = output_text(&output);
-    assert!(!output.status.success(), "{plant} was not found: {shown}");
-    assert!(shown.contains(law) && shown.contains("replay: cargo run -p berth-raftsim -- --seed"), "{shown}");
+    assert!(!output.status.success(), "{bug} was not found: {shown}");
+    assert!(shown.contains(invariant) && shown.contains("replay: cargo run -p berth-raftsim -- --seed"), "{shown}");
 }
 
 #[test]

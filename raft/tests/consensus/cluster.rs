@@ -45,8 +45,8 @@ async fn failover_takes_under_three_seconds_and_loses_nothing() {
     expected.push("after".to_owned());
     // The proposal waits for the new leader: while there is none, it is certain that nothing was executed.
     assert_eq!(followers[0].propose("after").await.unwrap(), 51);
-    let took = killed.elapsed();
-    assert!(took < Duration::from_secs(3), "the next write took {took:?}");
+    let elapsed = killed.elapsed();
+    assert!(elapsed < Duration::from_secs(3), "the next write took {elapsed:?}");
     assert_same_payloads(&[&followers[0], &followers[1]], &expected).await;
     let back = cluster.start(dead).await;
     expected.push("rejoined".to_owned());
@@ -84,8 +84,8 @@ async fn proposal_results_are_correct_when_leaders_are_killed() {
             let mut answers = Vec::new();
             for number in 0..60 {
                 let text = format!("{round}-{writer}-{number}");
-                let patience = Duration::from_millis(if number % 7 == 0 { 20 } else { 5000 });
-                answers.push((text.clone(), node.handle.propose(Bytes::from(text), patience).await));
+                let timeout = Duration::from_millis(if number % 7 == 0 { 20 } else { 5000 });
+                answers.push((text.clone(), node.handle.propose(Bytes::from(text), timeout).await));
             }
             answers
         });
@@ -106,20 +106,20 @@ async fn proposal_results_are_correct_when_leaders_are_killed() {
         nodes = others;
         nodes.push(cluster.start(id).await);
     }
-    let mut seen = Vec::new();
+    let mut observed = Vec::new();
     for node in &nodes {
         node.handle.read_barrier(ReadMode::Index, OPERATION_TIMEOUT).await.unwrap();
-        let here = node.state_machine.payloads();
-        assert!(seen.is_empty() || seen == here, "two members differ");
-        seen = here;
+        let local_payloads = node.state_machine.payloads();
+        assert!(observed.is_empty() || observed == local_payloads, "two members differ");
+        observed = local_payloads;
     }
-    assert!(acknowledged.iter().all(|text| seen.contains(text)), "an acknowledged write is lost");
-    assert!(refused.iter().all(|text| !seen.contains(text)), "a refused write was made");
-    let mut once = seen.clone();
+    assert!(acknowledged.iter().all(|text| observed.contains(text)), "an acknowledged write is lost");
+    assert!(refused.iter().all(|text| !observed.contains(text)), "a refused write was made");
+    let mut once = observed.clone();
     once.sort();
     once.dedup();
-    assert_eq!(once.len(), seen.len(), "a write was made twice");
-    assert!(seen.len() <= acknowledged.len() + unknown);
+    assert_eq!(once.len(), observed.len(), "a write was made twice");
+    assert!(observed.len() <= acknowledged.len() + unknown);
     assert!(acknowledged.len() > 200, "only {} writes were acknowledged, {unknown} unknown", acknowledged.len());
     stop_all(nodes).await;
 }
@@ -170,10 +170,10 @@ async fn unresponsive_leader_is_replaced() {
     cluster.set_frozen(old.id, true);
     // The outcome of a proposal that was sent to the unresponsive leader is unknown, which is reported as soon as the
     // stream is closed.
-    let began = Instant::now();
+    let started = Instant::now();
     let answer = others[0].handle.propose(Bytes::from_static(b"in doubt"), OPERATION_TIMEOUT).await;
     assert!(matches!(answer, Err(ProposeError::OutcomeUnknown { .. })), "{answer:?}");
-    assert!(began.elapsed() < Duration::from_secs(6), "it took {:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(6), "it took {:?}", started.elapsed());
     others[1].propose("after").await.unwrap();
     cluster.set_frozen(old.id, false);
     let expected = ["before".to_owned(), "after".to_owned()];
@@ -186,15 +186,15 @@ async fn returning_member_does_not_depose_leader() {
     let cluster = Cluster::new(3);
     let (leader, others) = split_off_leader(cluster.start_all().await).await;
     let term = leader.handle.status().term;
-    let away = &others[0];
-    cluster.set_disconnected(away.id, true);
-    away.wait_for_leadership(|now| now.leader.is_none() || now.term == term).await;
+    let disconnected = &others[0];
+    cluster.set_disconnected(disconnected.id, true);
+    disconnected.wait_for_leadership(|now| now.leader.is_none() || now.term == term).await;
     leader.propose("meanwhile").await.unwrap();
     // Long enough for several elections, if the member could start one without a pre-vote.
     let until = Instant::now() + Duration::from_secs(4);
     wait_until("four seconds", || Instant::now() > until).await;
-    cluster.set_disconnected(away.id, false);
-    assert_same_payloads(&[away], &["meanwhile".to_owned()]).await;
+    cluster.set_disconnected(disconnected.id, false);
+    assert_same_payloads(&[disconnected], &["meanwhile".to_owned()]).await;
     assert_eq!(leader.handle.status().term, term, "the leader was not deposed");
     assert!(leader.handle.leadership().borrow().is_leader);
     stop_all(others.into_iter().chain([leader])).await;
@@ -222,9 +222,9 @@ async fn lagging_member_catches_up_by_snapshot() {
     cluster.snapshot_policy = SnapshotPolicy { entries_between: 50, entries_kept: 5, ..SnapshotPolicy::default() };
     let (leader, mut others) = split_off_leader(cluster.start_all().await).await;
     others[0].propose("first").await.unwrap();
-    let away = others.remove(0);
-    let id = away.id;
-    away.stop().await;
+    let disconnected = others.remove(0);
+    let id = disconnected.id;
+    disconnected.stop().await;
     let mut expected = vec!["first".to_owned()];
     for round in 0..300 {
         // Several hundred kilobytes in total, so that the snapshot needs several reads.
@@ -254,9 +254,9 @@ async fn interrupted_snapshot_transfer_resumes() {
     cluster.snapshot_policy = SnapshotPolicy { entries_between: 5, entries_kept: 1, ..SnapshotPolicy::default() };
     let (leader, mut others) = split_off_leader(cluster.start_all().await).await;
     others[0].propose("first").await.unwrap();
-    let away = others.remove(0);
-    let id = away.id;
-    away.stop().await;
+    let disconnected = others.remove(0);
+    let id = disconnected.id;
+    disconnected.stop().await;
     // Several dozen megabytes, so that the transfer takes a while.
     let mut expected = vec!["first".to_owned()];
     for round in 0..60 {
@@ -276,16 +276,16 @@ async fn interrupted_snapshot_transfer_resumes() {
     let received = || back.handle.status().snapshot_progress.map(|progress| progress.bytes).unwrap_or_default();
     wait_until("a part of the snapshot", || cluster.sent_bytes(id) > before + 20_000_000 && received() > 10_000_000)
         .await;
-    let told = leader.handle.status().members.iter().find(|one| one.member.id == id).unwrap().snapshot_progress;
+    let reported = leader.handle.status().members.iter().find(|one| one.member.id == id).unwrap().snapshot_progress;
     cluster.set_disconnected(id, true);
     wait_until("the break", || back.handle.status().snapshot_progress.is_none()).await;
-    assert!(told.is_none_or(|progress| progress.total_bytes > 30_000_000), "{told:?}");
+    assert!(reported.is_none_or(|progress| progress.total_bytes > 30_000_000), "{reported:?}");
     cluster.set_frozen(id, false);
     cluster.set_disconnected(id, false);
     assert_same_payloads(&[&back], &expected).await;
     // A transfer from the beginning would send all 48 MB again, in addition to the first 20 MB.
-    let carried = cluster.sent_bytes(id) - before;
-    assert!(carried < 60_000_000, "the transfer started from the beginning: {carried} bytes");
+    let transferred = cluster.sent_bytes(id) - before;
+    assert!(transferred < 60_000_000, "the transfer started from the beginning: {transferred} bytes");
     assert_eq!(leader.handle.status().term, term, "no election was needed");
     stop_all(others.into_iter().chain([back, leader])).await;
 }
@@ -296,14 +296,14 @@ async fn leadership_transfer_needs_no_election_timeout() {
     let (leader, others) = split_off_leader(cluster.start_all().await).await;
     let refusal = others[0].handle.transfer_leadership(None, OPERATION_TIMEOUT).await.unwrap_err();
     assert_eq!(refusal, TransferError::NotLeader { leader: Some(format!("member-{}", leader.id)) });
-    let nobody = leader.handle.transfer_leadership(Some(99), OPERATION_TIMEOUT).await.unwrap_err();
-    assert_eq!(nobody, TransferError::NoCandidate { to: Some(99) });
-    let began = Instant::now();
+    let unknown_target = leader.handle.transfer_leadership(Some(99), OPERATION_TIMEOUT).await.unwrap_err();
+    assert_eq!(unknown_target, TransferError::NoCandidate { to: Some(99) });
+    let started = Instant::now();
     let target = others[1].id;
     let next = leader.handle.transfer_leadership(Some(target), OPERATION_TIMEOUT).await.unwrap();
     assert_eq!(next.id, target);
     assert_eq!(leader.propose("through the new leader").await.unwrap(), 1);
-    assert!(began.elapsed() < Duration::from_secs(1), "it took {:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(1), "it took {:?}", started.elapsed());
     stop_all(others.into_iter().chain([leader])).await;
 }
 
@@ -332,12 +332,12 @@ async fn unknown_and_impersonating_peers_are_rejected() {
     let (leader, others) = split_off_leader(cluster.start_all().await).await;
     leader.propose("first").await.unwrap();
     let read = "/berth.raft.v1.Raft/ReadIndex";
-    let question = ReadIndexRequest { timeout_ms: 5000 };
+    let request = ReadIndexRequest { timeout_ms: 5000 };
     let io = cluster.connect_as("member-2", leader.id).await.unwrap();
-    let answer: ReadIndexResponse = call(io, read, question.clone()).await.unwrap();
+    let answer: ReadIndexResponse = call(io, read, request.clone()).await.unwrap();
     assert!(answer.index.is_some());
     let io = cluster.connect_as("stranger", leader.id).await.unwrap();
-    let refusal = call::<_, ReadIndexResponse>(io, read, question).await.unwrap_err();
+    let refusal = call::<_, ReadIndexResponse>(io, read, request).await.unwrap_err();
     assert_eq!(refusal.code(), Code::PermissionDenied);
 
     let term = leader.handle.status().term;

@@ -96,11 +96,14 @@ async fn member_recovers_from_full_disk() {
     wait_until("the reopening", || node.handle.status().state == ServiceState::Running).await;
     node.propose("after").await.unwrap();
     node.handle.read_barrier(ReadMode::Index, OPERATION_TIMEOUT).await.unwrap();
-    let seen = node.state_machine.payloads();
+    let observed = node.state_machine.payloads();
     for number in 0..acknowledged {
-        assert!(seen.iter().any(|one| one.starts_with(&format!("{number} "))), "acknowledged write {number} is lost");
+        assert!(
+            observed.iter().any(|one| one.starts_with(&format!("{number} "))),
+            "acknowledged write {number} is lost"
+        );
     }
-    assert!(!seen.contains(&"refused".to_owned()));
+    assert!(!observed.contains(&"refused".to_owned()));
     assert!(directory_size(&disk.path().join("member").join("snapshots")).is_ok());
     node.stop().await;
 }

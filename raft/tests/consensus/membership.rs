@@ -25,8 +25,8 @@ async fn add_voter(cluster: &Cluster, through: &Node, name: &str) -> Node {
 /// Names of the voters and of the learners, according to one member.
 fn voters_and_learners(node: &Node) -> (Vec<String>, Vec<String>) {
     let members = node.handle.status().members;
-    let with = |role| members.iter().filter(|one| one.role == role).map(|one| one.member.name.clone()).collect();
-    (with(VotingRole::Voter), with(VotingRole::Learner))
+    let new_member = |role| members.iter().filter(|one| one.role == role).map(|one| one.member.name.clone()).collect();
+    (new_member(VotingRole::Voter), new_member(VotingRole::Learner))
 }
 
 async fn wait_until_excluded(node: &Node) -> String {
@@ -138,14 +138,14 @@ async fn member_removed_while_offline_is_excluded() {
     let cluster = Cluster::new(3);
     let (leader, others) = split_off_leader(cluster.start_all().await).await;
     leader.propose("before").await.unwrap();
-    let away = &others[0];
-    cluster.set_disconnected(away.id, true);
-    leader.handle.remove_member(away.id, false, OPERATION_TIMEOUT).await.unwrap();
+    let disconnected = &others[0];
+    cluster.set_disconnected(disconnected.id, true);
+    leader.handle.remove_member(disconnected.id, false, OPERATION_TIMEOUT).await.unwrap();
     let term = leader.handle.status().term;
-    cluster.set_disconnected(away.id, false);
-    let reason = wait_until_excluded(away).await;
+    cluster.set_disconnected(disconnected.id, false);
+    let reason = wait_until_excluded(disconnected).await;
     assert!(reason.contains("was removed from the cluster"), "{reason}");
-    let answer = away.handle.propose(Bytes::from_static(b"never"), OPERATION_TIMEOUT).await;
+    let answer = disconnected.handle.propose(Bytes::from_static(b"never"), OPERATION_TIMEOUT).await;
     assert!(matches!(answer, Err(ProposeError::Stopped { .. })), "{answer:?}");
     assert_eq!((leader.handle.status().term, leader.handle.leadership().borrow().is_leader), (term, true));
     stop_all(others.into_iter().chain([leader])).await;
@@ -164,7 +164,10 @@ async fn removed_member_does_not_respond_for_a_new_one_at_its_address() {
     let new = NewMember { raft_addr: format!("raft-{}", removed.id), ..new_member(&name) };
     let member = leader.handle.add_member(new, OPERATION_TIMEOUT).await.unwrap();
     let refused = leader.handle.promote_member(member.id, Duration::from_secs(1)).await;
-    assert!(matches!(&refused, Err(MembershipError::Refused(why)) if why.kind == RefusalKind::Silent), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(MembershipError::Refused(reason)) if reason.kind == RefusalKind::Silent),
+        "{refused:?}"
+    );
     wait_until_excluded(&removed).await;
     removed.stop().await;
     let node = cluster.start_added(&member).await;
@@ -191,9 +194,9 @@ async fn member_that_lost_its_data_is_excluded() {
     let cluster = Cluster::new(3);
     let (leader, mut others) = split_off_leader(cluster.start_all().await).await;
     leader.propose("kept").await.unwrap();
-    let is_seated = || leader.handle.status().members.iter().all(|one| one.replicated_index > Some(3));
+    let has_joined = || leader.handle.status().members.iter().all(|one| one.replicated_index > Some(3));
     leader.propose("kept too").await.unwrap();
-    wait_until("the seats", is_seated).await;
+    wait_until("the seats", has_joined).await;
     let wiped = others.remove(0);
     let id = wiped.id;
     wiped.stop().await;
@@ -291,8 +294,8 @@ async fn any_member_can_transfer_leadership() {
     assert_eq!(next.id, to);
     others[1].wait_for_leadership(|now| now.is_leader).await;
     others[0].propose("after").await.unwrap();
-    let nobody = others[0].handle.request_leadership_transfer(Some(99), OPERATION_TIMEOUT).await.unwrap_err();
-    assert_eq!(nobody, TransferError::NoCandidate { to: Some(99) });
+    let unknown_target = others[0].handle.request_leadership_transfer(Some(99), OPERATION_TIMEOUT).await.unwrap_err();
+    assert_eq!(unknown_target, TransferError::NoCandidate { to: Some(99) });
     // An unresponsive member would leave the cluster without a leader for a while.
     cluster.set_disconnected(leader.id, true);
     let silent = leader.id;

@@ -140,20 +140,20 @@ async fn full_store_rejects_proposals() {
     let mut options = cluster.options(1);
     options.max_store_bytes = 40 * 1024 * 1024;
     let node = cluster.start_with(options).await.unwrap();
-    let mut made = 0;
+    let mut created = 0;
     let refusal = loop {
         match node.propose(&"x".repeat(1_000_000)).await {
-            Ok(_) => made += 1,
+            Ok(_) => created += 1,
             Err(error) => break error,
         }
-        assert!(made < 200, "the quota is never reached");
+        assert!(created < 200, "the quota is never reached");
     };
     assert!(
         matches!(&refusal, ProposeError::Full { reason } if reason.contains("limit of 41943040 bytes")),
         "{refusal}"
     );
     node.handle.read_barrier(ReadMode::Index, OPERATION_TIMEOUT).await.unwrap();
-    assert_eq!(node.state_machine.payloads().len(), made);
+    assert_eq!(node.state_machine.payloads().len(), created);
     let status = node.handle.status();
     assert_eq!((status.state, status.full_reason.is_some()), (ServiceState::Running, true));
     let new = NewMember { name: "late".to_owned(), raft_addr: "raft-late".to_owned(), ..NewMember::default() };

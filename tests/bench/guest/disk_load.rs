@@ -54,10 +54,10 @@ fn fill(file: &File, area: Area) -> io::Result<()> {
 fn rate(
     file: &File,
     area: Area,
-    lasting: Duration,
+    duration: Duration,
     operation: impl Fn(&File, &mut [u8], u64) -> io::Result<()> + Sync,
 ) -> io::Result<f64> {
-    let began = Instant::now();
+    let started = Instant::now();
     let counts = std::thread::scope(|scope| {
         let work = |thread: u64| {
             let operation = &operation;
@@ -66,7 +66,7 @@ fn rate(
                 let block = aligned(&mut space, BLOCK);
                 let mut random = thread.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
                 let mut count = 0_u32;
-                while began.elapsed() < lasting {
+                while started.elapsed() < duration {
                     // Xorshift is sufficient: the offsets must only be distributed.
                     random ^= random << 13;
                     random ^= random >> 7;
@@ -82,7 +82,7 @@ fn rate(
         let all: Vec<_> = (0..THREADS).map(work).collect();
         all.into_iter().map(|one| one.join().expect("no thread panics")).collect::<io::Result<Vec<u32>>>()
     })?;
-    Ok(counts.into_iter().map(f64::from).sum::<f64>() / began.elapsed().as_secs_f64())
+    Ok(counts.into_iter().map(f64::from).sum::<f64>() / started.elapsed().as_secs_f64())
 }
 
 /// Returns an aligned part of the buffer, as direct I/O requires.

@@ -102,7 +102,7 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    pub(crate) fn make(folder: &Path) -> Result<Self> {
+    pub(crate) fn make(dir: &Path) -> Result<Self> {
         let validity = Validity::for_days(SystemTime::now(), 2);
         let authority = Authority::generate(CLUSTER, validity)?;
         let local = [San::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST)), San::Dns("localhost".to_owned())];
@@ -111,14 +111,14 @@ impl Keys {
             .map(|(role, name)| (role, name.to_owned(), &[][..]));
         for (role, name, sans) in members.chain(others) {
             let issued = authority.issue(&Identity::new(CLUSTER, role, &name)?, sans, validity)?;
-            let own = folder.join(&name);
+            let own = dir.join(&name);
             fs::create_dir_all(&own).with_context(|| format!("cannot create {}", own.display()))?;
             issued.save(&own)?;
         }
-        SealingKey::generate()?.save(&folder.join(SEALING_KEY))?;
-        let client = wire::credentials(&folder.join("client"))?;
-        let scraper = wire::credentials(&folder.join("scraper"))?;
-        Ok(Self { folder: folder.to_owned(), authority: Arc::new(authority), validity, client, scraper })
+        SealingKey::generate()?.save(&dir.join(SEALING_KEY))?;
+        let client = wire::credentials(&dir.join("client"))?;
+        let scraper = wire::credentials(&dir.join("scraper"))?;
+        Ok(Self { folder: dir.to_owned(), authority: Arc::new(authority), validity, client, scraper })
     }
 
     /// Issues a certificate for the host of this name.
@@ -180,15 +180,15 @@ pub(crate) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     /// Starts a cluster without data in a new directory, and waits until it has a leader.
-    pub(crate) async fn start(system: System, folder: &Path, keys: &'a Keys) -> Result<Self> {
-        fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    pub(crate) async fn start(system: System, dir: &Path, keys: &'a Keys) -> Result<Self> {
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let ports = free_ports(3 * MEMBERS)?;
         let members = ports.chunks_exact(3).zip(0..).map(|(ports, number)| {
             let name = member_name(number);
-            let data = folder.join(&name);
+            let data = dir.join(&name);
             Member { name, api: ports[0], peer: ports[1], metrics: ports[2], data, child: None }
         });
-        let mut cluster = Self { system, members: members.collect(), folder: folder.to_owned(), keys };
+        let mut cluster = Self { system, members: members.collect(), folder: dir.to_owned(), keys };
         for member in 0..MEMBERS {
             cluster.spawn(member)?;
         }

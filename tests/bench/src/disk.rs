@@ -63,35 +63,39 @@ async fn measure(args: &Args, report: &mut Report) -> Result<()> {
     std::fs::write(&ours, &definition)?;
     std::fs::write(&single, single_queue(&definition))?;
     std::fs::write(&defaults, libvirt_defaults(&definition))?;
-    let mut beside = real.bare()?;
+    let mut baseline = real.bare()?;
     // The first guest fills the area, which takes longer.
-    run_guest(&mut beside, &ours, &console).await?;
+    run_guest(&mut baseline, &ours, &console).await?;
     report.progress("the test area of the disk is filled");
     let mut pairs = Vec::new();
     for pair in 0..if args.quick { 2 } else { 12 } {
         // Alternate which one runs first.
         let order = if pair % 2 == 0 { [&ours, &single] } else { [&single, &ours] };
-        let first = run_guest(&mut beside, order[0], &console).await?;
-        let second = run_guest(&mut beside, order[1], &console).await?;
+        let first = run_guest(&mut baseline, order[0], &console).await?;
+        let second = run_guest(&mut baseline, order[1], &console).await?;
         pairs.push(if pair % 2 == 0 { (first, second) } else { (second, first) });
     }
     for (what, of) in [("read", (|rates| rates.reads) as fn(&Rates) -> f64), ("write", |rates| rates.writes)] {
-        let (mine, theirs): (Series, Series) =
-            (pairs.iter().map(|(mine, _)| of(mine)).collect(), pairs.iter().map(|(_, theirs)| of(theirs)).collect());
-        let ratios: Series = pairs.iter().map(|(mine, theirs)| of(mine) / of(theirs)).collect();
-        report.progress(format_args!("{what}s per second: {mine:.0}; with one queue: {theirs:.0}; ratio {ratios:.2}"));
+        let (berth_series, theirs): (Series, Series) = (
+            pairs.iter().map(|(berth_series, _)| of(berth_series)).collect(),
+            pairs.iter().map(|(_, theirs)| of(theirs)).collect(),
+        );
+        let ratios: Series = pairs.iter().map(|(berth_series, theirs)| of(berth_series) / of(theirs)).collect();
+        report.progress(format_args!(
+            "{what}s per second: {berth_series:.0}; with one queue: {theirs:.0}; ratio {ratios:.2}"
+        ));
         report.metric(format!("disk_ratio_vs_single_queue_{what}"), ratios.median(), "ratio", Better::Higher);
-        report.metric(format!("disk_{what}s_per_s"), mine.median(), "ops/s", Better::Higher);
+        report.metric(format!("disk_{what}s_per_s"), berth_series.median(), "ops/s", Better::Higher);
     }
     let mut cold = Vec::new();
     for _ in 0..DEFAULTS {
         std::fs::write("/proc/sys/vm/drop_caches", "3").context("cannot drop the page cache")?;
-        cold.push(run_guest(&mut beside, &defaults, &console).await?);
+        cold.push(run_guest(&mut baseline, &defaults, &console).await?);
     }
     let (reads, writes): (Series, Series) =
         (cold.iter().map(|rates| rates.reads).collect(), cold.iter().map(|rates| rates.writes).collect());
     report.progress(format_args!("libvirt's defaults, cold cache: {reads:.0} reads and {writes:.0} writes per second"));
-    drop(beside);
+    drop(baseline);
     real.down().await
 }
 
@@ -160,29 +164,29 @@ fn libvirt_defaults(xml: &str) -> String {
 }
 
 /// Runs a guest with this definition and returns its results.
-async fn run_guest(beside: &mut BareLibvirt, xml: &Path, console: &Path) -> Result<Rates> {
+async fn run_guest(baseline: &mut BareLibvirt, xml: &Path, console: &Path) -> Result<Rates> {
     // The file of the previous run may still exist.
     let _ = std::fs::remove_file(console);
-    beside.create(xml).await?;
-    let began = Instant::now();
+    baseline.create(xml).await?;
+    let started = Instant::now();
     let rates = loop {
-        let said = std::fs::read(console).unwrap_or_default();
-        let said = String::from_utf8_lossy(&said);
-        if let Some(rates) = rates_of(&said) {
+        let output = std::fs::read(console).unwrap_or_default();
+        let output = String::from_utf8_lossy(&output);
+        if let Some(rates) = rates_of(&output) {
             break rates;
         }
-        if began.elapsed() > GUEST {
-            bail!("the guest printed no result; its console:\n{said}");
+        if started.elapsed() > GUEST {
+            bail!("the guest printed no result; its console:\n{output}");
         }
         sleep(Duration::from_millis(200)).await;
     };
-    beside.destroy().await?;
+    baseline.destroy().await?;
     Ok(rates)
 }
 
 /// Parses the line `disk-load: reads 1.0 writes 2.0`, once it is complete.
-fn rates_of(said: &str) -> Option<Rates> {
-    let (line, _) = said.split_once("disk-load: reads ")?.1.split_once('\n')?;
+fn rates_of(output: &str) -> Option<Rates> {
+    let (line, _) = output.split_once("disk-load: reads ")?.1.split_once('\n')?;
     let (reads, writes) = line.trim().split_once(" writes ")?;
     Some(Rates { reads: reads.parse().ok()?, writes: writes.parse().ok()? })
 }

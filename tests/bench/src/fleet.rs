@@ -53,8 +53,8 @@ pub(crate) struct Fleet {
 
 impl Fleet {
     /// Starts the given number of hosts.
-    pub(crate) fn start(cluster: &Cluster<'_>, keys: &Keys, folder: &Path, hosts: u64) -> Result<Self> {
-        let tls = folder.join("tls");
+    pub(crate) fn start(cluster: &Cluster<'_>, keys: &Keys, dir: &Path, hosts: u64) -> Result<Self> {
+        let tls = dir.join("tls");
         for number in 1..=hosts {
             let name = host_name(number);
             let own = tls.join(&name);
@@ -67,16 +67,16 @@ impl Fleet {
         let own = tls.join("{name}");
         let template = Template {
             name: "{name}",
-            data_dir: folder.join("data").join("{name}"),
+            data_dir: dir.join("data").join("{name}"),
             listen: "127.0.0.1:0",
             controllers: cluster.members.iter().map(|member| member.api.to_string()).collect(),
             tls: Tls { ca: own.join("ca.pem"), cert: own.join("cert.pem"), key: own.join("key.pem") },
         };
-        let config = folder.join("fleet.toml");
+        let config = dir.join("fleet.toml");
         fs::write(&config, toml::to_string(&template)?)
             .with_context(|| format!("cannot write {}", config.display()))?;
-        let told = folder.join("told");
-        let log = File::create(folder.join("fleet.log"))?;
+        let told = dir.join("told");
+        let log = File::create(dir.join("fleet.log"))?;
         // In reality, each host has its own machine. If the simulated hosts had to wait for CPUs that the
         // controllers use, their heartbeats would be late and they would be marked as lost. So the fleet gets a
         // higher priority. Without root, `nice` prints a warning and starts it with normal priority.
@@ -168,11 +168,11 @@ async fn known(channel: Channel) -> Result<u64> {
         let consistency = v1::Consistency::Stale.into();
         let request = v1::ListHostsRequest { consistency, page_token, ..v1::ListHostsRequest::default() };
         let page = client.list_hosts(request).await?.into_inner();
-        let tells = |host: &&v1::Host| {
+        let has_reported = |host: &&v1::Host| {
             let has_memory = host.inventory.as_ref().is_some_and(|inventory| !inventory.memory.is_empty());
             host.liveness() == v1::Liveness::Alive && has_memory && !host.images.is_empty()
         };
-        count += page.hosts.iter().filter(tells).count() as u64;
+        count += page.hosts.iter().filter(has_reported).count() as u64;
         page_token = page.next_page_token;
         if page_token.is_empty() {
             return Ok(count);

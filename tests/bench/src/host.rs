@@ -61,26 +61,26 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     report.progress(format_args!("planning {VMS} VMs: {spans:.3} ms"));
     report.metric("plan_ms_p99", spans.quantile(0.99), "ms", Better::Lower);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let held = runtime.block_on(async {
+    let result = runtime.block_on(async {
         let stop = berth_telemetry::shutdown_signal().context("cannot install signal handlers")?;
         tokio::select! {
-            held = memory(args, &report) => held,
+            result = memory(args, &report) => result,
             () = stop.cancelled() => Err(anyhow::anyhow!("interrupted")),
         }
     })?;
-    report.metric("hostd_rss_bytes", to_f64(held), "bytes", Better::Lower);
+    report.metric("hostd_rss_bytes", to_f64(result), "bytes", Better::Lower);
     report.print()
 }
 
 /// Measures the daemon's memory with all VMs running.
 async fn memory(args: &Args, report: &Report) -> Result<u64> {
-    let folder = scale::fresh(&args.folder)?;
-    let keys = Keys::make(&folder.join("tls"))?;
-    let mut cluster = Cluster::start(System::Controller, &folder.join("controllers"), &keys).await?;
+    let dir = scale::fresh(&args.folder)?;
+    let keys = Keys::make(&dir.join("tls"))?;
+    let mut cluster = Cluster::start(System::Controller, &dir.join("controllers"), &keys).await?;
     let (leader, _) = cluster.settled().await?;
     let api = cluster.members[leader].api.to_string();
     scale::make_image(&api, &keys).await?;
-    let mut fleet = Fleet::start(&cluster, &keys, &folder, 1)?;
+    let mut fleet = Fleet::start(&cluster, &keys, &dir, 1)?;
     fleet.ready(wire::channel(&api, &keys.client), 1).await?;
     let mut drive = Drive::new(&api, &keys);
     drive.create_all(0..u64::from(VMS), vms::small).await?;
@@ -93,42 +93,42 @@ async fn memory(args: &Args, report: &Report) -> Result<u64> {
     let (mut read, mut bytes) = (Vec::new(), 0);
     let until = Instant::now() + REST;
     while Instant::now() < until {
-        let began = Instant::now();
+        let started = Instant::now();
         bytes = usage::metrics_of(Role::Host, metrics, &keys.scraper).await?.len();
-        read.push(began.elapsed().as_secs_f64() * 1e3);
+        read.push(started.elapsed().as_secs_f64() * 1e3);
         sleep(READ_EVERY).await;
     }
     let read: Series = read.into_iter().collect();
     report.progress(format_args!("the daemon's metrics: {} KiB, read in {read:.1} ms", bytes >> 10));
-    let held = usage::memory(fleet.pid()?)?;
+    let usage = usage::memory(fleet.pid()?)?;
     report.progress(format_args!(
         "{VMS} VMs run on one host; its daemon uses {:.1} MiB of memory",
-        to_f64(held) / f64::from(1 << 20)
+        to_f64(usage) / f64::from(1 << 20)
     ));
     fleet.stop().await?;
     cluster.discard().await?;
-    std::fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
-    Ok(held)
+    std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
+    Ok(usage)
 }
 
 /// Measures planning times in milliseconds: for a host that has just received all its VMs, and for one where all of them run.
 fn plans(rounds: u32) -> Result<Series> {
     let host = HostUid(Uid::from_bits(1));
     let mut ledger = Ledger::new(host);
-    let told: Vec<_> = (0..VMS).map(|number| entry(host, number)).collect::<Result<_>>()?;
-    let accepted = ledger.accept_desired_set(&told);
-    ensure!(accepted.changed.len() == told.len(), "the ledger did not accept all entries");
+    let entries: Vec<_> = (0..VMS).map(|number| entry(host, number)).collect::<Result<_>>()?;
+    let accepted = ledger.accept_desired_set(&entries);
+    ensure!(accepted.changed.len() == entries.len(), "the ledger did not accept all entries");
     let images = BTreeMap::from([(image_digest()?, ImageOnHost::Verified { virtual_size: Bytes::gib(2) })]);
     let inventory = inventory();
     let now = Now { boot: BootTime::from_millis(1000), wall: Timestamp::from_millis(1_800_000_000_000) };
     let permission = StartLease { expires_at: Some(BootTime::from_millis(11_000)), desired_set_confirmed: true };
-    let domains: Vec<_> = told.iter().filter_map(running).collect();
+    let domains: Vec<_> = entries.iter().filter_map(running).collect();
     let (journals, progress) = (BTreeMap::new(), BTreeMap::new());
     let storage = ledger.entries().keys().map(|vm| (*vm, VmStorage::default())).collect();
     let seed_data = BTreeMap::new();
     let mut spans = Vec::new();
-    for (seen, steps) in [(Vec::new(), VMS as usize), (domains, 0)] {
-        let scan = Scan::new(1, Some(cluster_id()?), seen);
+    for (observed, steps) in [(Vec::new(), VMS as usize), (domains, 0)] {
+        let scan = Scan::new(1, Some(cluster_id()?), observed);
         let desired = HostDesired {
             cluster: Some(cluster_id()?),
             entries: ledger.entries(),
@@ -141,10 +141,10 @@ fn plans(rounds: u32) -> Result<Series> {
         let observed = HostObserved { scan: Some(&scan), images: Some(&images), inventory: Some(&inventory) };
         let history = History { journals: &journals, progress: &progress };
         for _ in 0..rounds {
-            let began = Instant::now();
-            let made: HostPlan = plan(&desired, &observed, &history, now);
-            spans.push(began.elapsed().as_secs_f64() * 1e3);
-            ensure!(made.steps.len() == steps, "planned {} steps, expected {steps}", made.steps.len());
+            let started = Instant::now();
+            let planned: HostPlan = plan(&desired, &observed, &history, now);
+            spans.push(started.elapsed().as_secs_f64() * 1e3);
+            ensure!(planned.steps.len() == steps, "planned {} steps, expected {steps}", planned.steps.len());
         }
     }
     Ok(spans.into_iter().collect())
@@ -232,7 +232,7 @@ fn entry(host: HostUid, number: u32) -> Result<DesiredEntry> {
 fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
     let DesiredEntry::Present(present) = entry else { return None };
     let DesiredVm { placed, stamp, .. } = &present.desired;
-    let mark = DomainMetadata {
+    let metadata = DomainMetadata {
         cluster: cluster_id().ok()?,
         vm: placed.vm,
         project: placed.project.clone(),
@@ -241,15 +241,15 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         restart_count: 0,
     };
     let (state, accelerator) = (DomainState::Running, Accelerator::Kvm);
-    let floats = SharedCpus::new(&inventory(), [], &ThreadSet::default()).affinity_for(&placed.resources);
+    let affinity = SharedCpus::new(&inventory(), [], &ThreadSet::default()).affinity_for(&placed.resources);
     Some(ObservedDomain {
-        metadata: mark,
+        metadata,
         state,
         accelerator,
         state_since: None,
         cpus: placed.cpus,
         memory: placed.memory,
-        affinity: floats,
+        affinity,
         pinned_threads: placed.resources.vcpus.iter().copied().collect(),
         devices: Vec::new(),
         is_verified: true,

@@ -145,34 +145,34 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 async fn measure(args: &Args) -> Result<()> {
-    let folder = std::path::absolute(&args.folder)?.join("kube");
-    let remove = || std::fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()));
-    if folder.exists() {
+    let dir = std::path::absolute(&args.folder)?.join("kube");
+    let remove = || std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()));
+    if dir.exists() {
         remove()?;
     }
-    let (keys, mut report) = (Keys::make(&folder.join("tls"))?, Report::of("kube", args.json));
+    let (keys, mut report) = (Keys::make(&dir.join("tls"))?, Report::of("kube", args.json));
     let stolen = usage::stolen()?;
     if args.only != Some(Part::Watchers) {
-        compare(args, &folder, &keys, &mut report).await?;
+        compare(args, &dir, &keys, &mut report).await?;
     }
     if args.only != Some(Part::Requests) {
         let vms = if args.quick { 2000 } else { 50_000 };
-        watchers::run(&folder.join("watchers"), &keys, vms, &mut report).await?;
+        watchers::run(&dir.join("watchers"), &keys, vms, &mut report).await?;
     }
     report.progress(format_args!("steal time: {:.1} s", usage::stolen()? - stolen));
     remove()?;
     report.print()
 }
 
-async fn compare(args: &Args, folder: &Path, keys: &Keys, report: &mut Report) -> Result<()> {
+async fn compare(args: &Args, dir: &Path, keys: &Keys, report: &mut Report) -> Result<()> {
     report.progress(raft::etcd_version().await?);
     let mut subjects = vec![
-        Subject::start("berth", System::Controller, None, folder, keys).await?,
-        Subject::start("etcd", System::Etcd, None, folder, keys).await?,
+        Subject::start("berth", System::Controller, None, dir, keys).await?,
+        Subject::start("etcd", System::Etcd, None, dir, keys).await?,
     ];
     if let Some(program) = &args.apiserver {
         report.progress(apiserver::version(program).await?);
-        subjects.push(Subject::start("apiserver", System::Etcd, Some(program), folder, keys).await?);
+        subjects.push(Subject::start("apiserver", System::Etcd, Some(program), dir, keys).await?);
     }
     let duration = Duration::from_millis(args.millis);
     for subject in &subjects {
@@ -223,16 +223,16 @@ impl<'a> Subject<'a> {
         name: &'static str,
         system: System,
         apiserver: Option<&Path>,
-        folder: &Path,
+        dir: &Path,
         keys: &'a Keys,
     ) -> Result<Self> {
-        let folder = folder.join(name);
-        let mut cluster = Cluster::start(system, &folder, keys).await?;
+        let dir = dir.join(name);
+        let mut cluster = Cluster::start(system, &dir, keys).await?;
         let leader = cluster.settled().await?;
         let member = cluster.members[leader.0].api;
         let (apiserver, address, protocol) = match apiserver {
             Some(program) => {
-                let (child, address) = apiserver::start(program, member, &folder, keys).await?;
+                let (child, address) = apiserver::start(program, member, &dir, keys).await?;
                 (Some(child), address, Protocol::Kubernetes)
             }
             None if system == System::Etcd => (None, member, Protocol::Etcd),
@@ -267,11 +267,11 @@ impl<'a> Subject<'a> {
             Load::Get | Load::List | Load::StaleList | Load::Watch => 1,
             Load::Create(clients) | Load::Update(clients) => clients,
         };
-        let (cpu_before, began) = (self.cpu_seconds()?, Instant::now());
-        let all = try_join_all((0..clients).map(|client| self.send_until(load, client, began + duration)));
+        let (cpu_before, started) = (self.cpu_seconds()?, Instant::now());
+        let all = try_join_all((0..clients).map(|client| self.send_until(load, client, started + duration)));
         let failed = || format!("{} of {} failed", load.metric().0, self.name);
         let latencies = timeout(duration + PATIENCE, all).await.with_context(failed)?.with_context(failed)?.concat();
-        let (seconds, requests) = (began.elapsed().as_secs_f64(), f64::from(u32::try_from(latencies.len())?));
+        let (seconds, requests) = (started.elapsed().as_secs_f64(), f64::from(u32::try_from(latencies.len())?));
         Ok(Turn {
             latencies_ms: latencies.into_iter().collect(),
             per_second: requests / seconds,
@@ -286,7 +286,7 @@ impl<'a> Subject<'a> {
         let mut latencies = Vec::new();
         while latencies.is_empty() || Instant::now() < end {
             let serial = self.serial.replace(self.serial.get() + 1);
-            let began = Instant::now();
+            let started = Instant::now();
             let request = async {
                 match load {
                     Load::Get => client.get(LISTED, serial % OBJECTS).await,
@@ -297,16 +297,16 @@ impl<'a> Subject<'a> {
                     }
                 }
             };
-            let took = match &mut events {
+            let elapsed = match &mut events {
                 Some(events) => {
-                    let arrival = async { anyhow::Ok((events.next().await?, began.elapsed())) };
-                    let ((), (event, took)) = tokio::try_join!(request, arrival)?;
+                    let delivery = async { anyhow::Ok((events.next().await?, started.elapsed())) };
+                    let ((), (event, elapsed)) = tokio::try_join!(request, delivery)?;
                     ensure!(client::has_content(&event, serial), "the event is not that of the last update");
-                    took
+                    elapsed
                 }
-                None => request.await.map(|()| began.elapsed())?,
+                None => request.await.map(|()| started.elapsed())?,
             };
-            latencies.push(took.as_secs_f64() * 1e3);
+            latencies.push(elapsed.as_secs_f64() * 1e3);
         }
         Ok(latencies)
     }

@@ -206,7 +206,7 @@ impl State {
             let [key, value, revision, created, writes, previous] = numbers(from)?;
             let (key, value) = (bytes(from, key)?, bytes(from, value)?);
             // Share one copy of each key, as when writing.
-            let key = state.latest.get_key_value(&key).map_or(key, |(known, _)| known.clone());
+            let key = state.latest.get_key_value(&key).map_or(key, |(existing, _)| existing.clone());
             state.latest.insert(key.clone(), revision);
             let version = Version { key, value, revision, created, writes, previous };
             if at < settled {

@@ -99,22 +99,22 @@ fn gigabits_per_second(path: &Path, duration: Duration) -> Result<f64> {
         let block = vec![1; BLOCK_BYTES];
         while server.write_all(&block).is_ok() {}
     });
-    let (began, mut block, mut bytes) = (Instant::now(), vec![0; BLOCK_BYTES], 0);
-    while began.elapsed() < duration {
+    let (started, mut block, mut bytes) = (Instant::now(), vec![0; BLOCK_BYTES], 0);
+    while started.elapsed() < duration {
         bytes += client.read(&mut block)? as u64;
     }
-    Ok(to_f64(bytes) * 8e-9 / began.elapsed().as_secs_f64())
+    Ok(to_f64(bytes) * 8e-9 / started.elapsed().as_secs_f64())
 }
 
 /// One thread is both ends, so that the time to wake another one does not hide the time in the network.
 fn round_trip_micros(path: &Path, duration: Duration) -> Result<f64> {
-    let (mut streams, began, mut count) = (connect(path)?, Instant::now(), 0);
-    while began.elapsed() < duration {
+    let (mut streams, started, mut count) = (connect(path)?, Instant::now(), 0);
+    while started.elapsed() < duration {
         for sender in [0, 1] {
             streams[sender].write_all(&[1])?;
             streams[1 - sender].read_exact(&mut [0])?;
         }
         count += 1;
     }
-    Ok(began.elapsed().as_secs_f64() * 1e6 / to_f64(count))
+    Ok(started.elapsed().as_secs_f64() * 1e6 / to_f64(count))
 }

@@ -135,17 +135,17 @@ impl World {
             let now = left.min(1000);
             self.create(now, vm);
             left -= now;
-            let made = plan(&self.cluster, &mut index, None, Budget { max_vms: now as usize });
-            let refused = made.results.iter().find(|(_, verdict)| matches!(verdict, PlacementResult::Refused(_)));
+            let planned = plan(&self.cluster, &mut index, None, Budget { max_vms: now as usize });
+            let refused = planned.results.iter().find(|(_, result)| matches!(result, PlacementResult::Refused(_)));
             ensure!(refused.is_none(), "cannot place a VM before the measurement: {refused:?}");
-            self.done(made.commands);
+            self.done(planned.commands);
         }
         Ok(())
     }
 
     fn measure(&mut self, case: Case, count: u32, checked: bool) -> Result<Outcome> {
         let mut index = PlannerIndex::new(&self.cluster);
-        let mut judge = if checked { PlacementChecker::new(&self.cluster) } else { PlacementChecker::default() };
+        let mut checker = if checked { PlacementChecker::new(&self.cluster) } else { PlacementChecker::default() };
         let mut outcome = Outcome::default();
         let mut shapes: BTreeMap<String, u32> = BTreeMap::new();
         let mut left = count;
@@ -158,20 +158,20 @@ impl World {
             left -= now;
             let view = self.cluster.clone();
             let processor = processor_time()?;
-            let began = Instant::now();
-            let made = plan(&view, &mut index, None, Budget { max_vms: BATCH });
-            outcome.planning += began.elapsed();
+            let started = Instant::now();
+            let planned = plan(&view, &mut index, None, Budget { max_vms: BATCH });
+            outcome.planning += started.elapsed();
             let mut published = Vec::new();
-            for commands in made.commands.chunks(COMMANDS) {
+            for commands in planned.commands.chunks(COMMANDS) {
                 self.done(commands.to_vec());
                 published.push(self.cluster.clone());
             }
             if left == 0 {
                 index.sync_to(&self.cluster);
             }
-            outcome.wall += began.elapsed();
+            outcome.wall += started.elapsed();
             outcome.processor += processor_time()?.saturating_sub(processor);
-            for body in made.commands {
+            for body in planned.commands {
                 let Body::Assign { vm, host, resources, .. } = body else {
                     outcome.unplaced += 1;
                     continue;
@@ -179,9 +179,9 @@ impl World {
                 outcome.placed += 1;
                 if checked {
                     let vm = Arc::clone(view.vms.get(&vm).context("the plan contains an unknown VM")?);
-                    let faults = judge.placement_errors(&vm, host, &resources);
+                    let faults = checker.placement_errors(&vm, host, &resources);
                     ensure!(faults.is_empty(), "the placement of {} is invalid: {faults:?}", vm.meta.name);
-                    judge.record_placement(&vm, host, resources);
+                    checker.record_placement(&vm, host, resources);
                 }
             }
         }

@@ -93,17 +93,17 @@ async fn measure(args: &Args) -> Result<()> {
     };
     ensure!(bench.rounds > 0 && bench.seconds > 0.0, "--rounds and --seconds must be greater than 0");
     bench.report.progress(etcd_version().await?);
-    let wants = |part: Part| args.parts.is_empty() || args.parts.contains(&part);
-    if wants(Part::Load) {
+    let is_selected = |part: Part| args.parts.is_empty() || args.parts.contains(&part);
+    if is_selected(Part::Load) {
         rounds::load(&mut bench).await?;
     }
-    if wants(Part::Api) {
+    if is_selected(Part::Api) {
         rounds::api(&mut bench).await?;
     }
-    if wants(Part::Failover) {
+    if is_selected(Part::Failover) {
         failover::run(&mut bench).await?;
     }
-    if wants(Part::Space) {
+    if is_selected(Part::Space) {
         space::run(&mut bench).await?;
     }
     #[expect(clippy::cast_precision_loss, reason = "a handful at most")]

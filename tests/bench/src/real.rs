@@ -162,11 +162,11 @@ impl RealCluster {
 
     /// PID of a VM's QEMU.
     pub(crate) fn qemu(uid: &str) -> Result<i32> {
-        let wanted = format!("guest=berth-{uid},");
+        let desired = format!("guest=berth-{uid},");
         for process in std::fs::read_dir("/proc")?.filter_map(Result::ok) {
             let Ok(pid) = process.file_name().to_string_lossy().parse() else { continue };
             let words = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
-            if words.windows(wanted.len()).any(|part| part == wanted.as_bytes()) {
+            if words.windows(desired.len()).any(|part| part == desired.as_bytes()) {
                 return Ok(pid);
             }
         }
@@ -184,7 +184,7 @@ impl RealCluster {
     pub(crate) async fn watch(&self) -> Result<Watch> {
         let request = v1::WatchVmsRequest::default();
         let mut watch = Watch { events: self.vms().watch_vms(request).await?.into_inner() };
-        while !matches!(watch.next().await?, Event::Bookmark(mark) if mark.initial_list_done) {}
+        while !matches!(watch.next().await?, Event::Bookmark(bookmark) if bookmark.initial_list_done) {}
         Ok(watch)
     }
 }
@@ -205,30 +205,30 @@ impl Watch {
     /// Waits until the condition holds for a VM and returns that time. The condition gets `None` if the VM does not exist.
     pub(crate) async fn until(&mut self, uid: &str, holds: impl Fn(Option<&v1::Vm>) -> bool) -> Result<Instant> {
         let mut last = None;
-        let seen = async {
+        let observed = async {
             loop {
-                let (vm, is_there) = match self.next().await? {
+                let (vm, is_present) = match self.next().await? {
                     Event::Added(vm) | Event::Modified(vm) => (vm, true),
                     Event::Deleted(vm) => (vm, false),
                     Event::Bookmark(_) => continue,
                 };
                 if vm.meta.as_ref().is_some_and(|meta| meta.uid == uid) {
-                    if holds(is_there.then_some(&vm)) {
+                    if holds(is_present.then_some(&vm)) {
                         return anyhow::Ok(Instant::now());
                     }
                     last = vm.status;
                 }
             }
         };
-        match timeout(PHASE, seen).await {
-            Ok(seen) => seen,
+        match timeout(PHASE, observed).await {
+            Ok(observed) => observed,
             Err(_) => bail!("VM {uid} did not reach the expected state in time; last state: {last:?}"),
         }
     }
 
     /// Waits until a VM is in this phase and returns that time.
-    pub(crate) async fn phase(&mut self, uid: &str, wanted: v1::VmPhase) -> Result<Instant> {
-        self.until(uid, |vm| phase_of(vm) == Some(wanted)).await
+    pub(crate) async fn phase(&mut self, uid: &str, desired: v1::VmPhase) -> Result<Instant> {
+        self.until(uid, |vm| phase_of(vm) == Some(desired)).await
     }
 }
 

@@ -117,13 +117,13 @@ pub(crate) async fn load(bench: &mut Bench) -> Result<()> {
     let loads: Vec<_> = writes.into_iter().chain([(Operation::Get, SIXTY_FOUR)]).collect();
     // Indexed by load, system and round.
     let mut turns: Vec<[Vec<Turn>; 2]> = loads.iter().map(|_| [Vec::new(), Vec::new()]).collect();
-    let folder = bench.folder.clone();
+    let dir = bench.folder.clone();
     let keys = bench.keys.clone();
     for round in 1..=bench.rounds {
         // Each round starts without data, so that all rounds are equal.
         let mut clusters = [
-            Cluster::start(System::Berth, &folder.join("berth"), &keys).await?,
-            Cluster::start(System::Etcd, &folder.join("etcd"), &keys).await?,
+            Cluster::start(System::Berth, &dir.join("berth"), &keys).await?,
+            Cluster::start(System::Etcd, &dir.join("etcd"), &keys).await?,
         ];
         for (turns, &(operation, clients)) in turns.iter_mut().zip(&loads) {
             let load = Load { operation, clients, seconds: bench.seconds, requests: None, seed: round };
@@ -234,9 +234,9 @@ impl Compared {
             "{clients} x {}: ratio of the rates {rate:.2}, of the p99 latencies {p99:.2}",
             operation.word()
         ));
-        for (at, who) in ["berth", "etcd"].into_iter().enumerate() {
+        for (at, system) in ["berth", "etcd"].into_iter().enumerate() {
             report.progress(format_args!(
-                "    {who}: {:.0} per s; p99 {:.2} ms; {:.0} us of CPU time per request in all members",
+                "    {system}: {:.0} per s; p99 {:.2} ms; {:.0} us of CPU time per request in all members",
                 rates[at], p99s[at], cpu[at]
             ));
         }

@@ -75,12 +75,12 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 async fn measure(args: &Args) -> Result<()> {
-    let folder = fresh(&args.folder)?;
-    let keys = Keys::make(&folder.join("tls"))?;
+    let dir = fresh(&args.folder)?;
+    let keys = Keys::make(&dir.join("tls"))?;
     let hosts = args.hosts.unwrap_or(if args.quick { 50 } else { 1000 });
     let vms = args.vms.unwrap_or(hosts * if args.quick { 20 } else { 50 });
     let mut scale = Scale {
-        cluster: Cluster::start(System::Controller, &folder.join("controllers"), &keys).await?,
+        cluster: Cluster::start(System::Controller, &dir.join("controllers"), &keys).await?,
         keys: &keys,
         report: Report::of("scale", args.json),
         hosts,
@@ -88,7 +88,7 @@ async fn measure(args: &Args) -> Result<()> {
         rest: if args.quick { 10 } else { 30 },
     };
     scale.empty().await?;
-    let fleet = scale.join(&folder).await?;
+    let fleet = scale.join(&dir).await?;
     scale.create(&fleet).await?;
     scale.idle().await?;
     scale.read().await?;
@@ -97,18 +97,18 @@ async fn measure(args: &Args) -> Result<()> {
     scale.failover().await?;
     fleet.stop().await?;
     scale.cluster.discard().await?;
-    std::fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
+    std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
     scale.report.print()
 }
 
 /// Creates an empty directory, and deletes an existing one first.
-pub(crate) fn fresh(folder: &Path) -> Result<PathBuf> {
-    let folder = std::path::absolute(folder)?;
-    if folder.exists() {
-        std::fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
+pub(crate) fn fresh(dir: &Path) -> Result<PathBuf> {
+    let dir = std::path::absolute(dir)?;
+    if dir.exists() {
+        std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
     }
-    std::fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    Ok(folder)
+    std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    Ok(dir)
 }
 
 /// Creates the image of all VMs in the cluster.
@@ -173,16 +173,16 @@ impl Scale<'_> {
     async fn empty(&mut self) -> Result<()> {
         sleep(EMPTY_FOR).await;
         let (leader, _) = self.cluster.settled().await?;
-        let held = usage::memory(self.cluster.members[leader].pid()?)?;
-        self.metric("leader_empty_rss_bytes", to_f64(held), "bytes", Better::Lower);
+        let memory = usage::memory(self.cluster.members[leader].pid()?)?;
+        self.metric("leader_empty_rss_bytes", to_f64(memory), "bytes", Better::Lower);
         Ok(())
     }
 
-    async fn join(&mut self, folder: &Path) -> Result<Fleet> {
+    async fn join(&mut self, dir: &Path) -> Result<Fleet> {
         let (leader, _) = self.cluster.settled().await?;
         let api = self.cluster.members[leader].api.to_string();
         make_image(&api, self.keys).await?;
-        let mut fleet = Fleet::start(&self.cluster, self.keys, folder, self.hosts)?;
+        let mut fleet = Fleet::start(&self.cluster, self.keys, dir, self.hosts)?;
         let channel = wire::channel(&api, &self.keys.client);
         fleet.ready(channel.clone(), self.hosts).await?;
         self.report.progress(format_args!("{} hosts are connected", self.hosts));
@@ -211,7 +211,7 @@ impl Scale<'_> {
             created.retries,
         ));
         let placed = drive.until_running(self.vms).await?;
-        let took = before.at.elapsed().as_secs_f64();
+        let elapsed = before.at.elapsed().as_secs_f64();
         let after = self.moment_since(&before).await?;
         let leader = self.cluster.members[before.leader].pid()?;
         let vms = to_f64(self.vms);
@@ -224,7 +224,7 @@ impl Scale<'_> {
             load_average()?,
         ));
         self.show_mix(&placed);
-        self.metric("vms_per_s", vms / took, "1/s", Better::Higher);
+        self.metric("vms_per_s", vms / elapsed, "1/s", Better::Higher);
         self.metric("commands_per_vm", to_f64(after.commands - before.commands) / vms, "count", Better::Lower);
         self.metric("log_bytes_per_vm", to_f64(after.log_bytes - before.log_bytes) / vms, "bytes", Better::Lower);
         self.metric("leader_rss_bytes", to_f64(usage::memory(leader)?), "bytes", Better::Lower);
@@ -285,17 +285,17 @@ impl Scale<'_> {
         let first = self.vms;
         let accepted = drive.paced(first..first + PACE * self.rest, PACE).await?;
         let deadline = Instant::now() + Duration::from_secs(60);
-        let told = loop {
-            let told = fleet.told()?;
-            if accepted.keys().all(|vm| told.contains_key(vm)) {
-                break told;
+        let reported = loop {
+            let reported = fleet.told()?;
+            if accepted.keys().all(|vm| reported.contains_key(vm)) {
+                break reported;
             }
             ensure!(Instant::now() < deadline, "hosts did not receive all accepted VMs in time");
             sleep(Duration::from_millis(200)).await;
         };
         let after = self.moment_since(&before).await?;
         self.say_cpu(&before, &after);
-        let millis = |(vm, at): (&String, &Duration)| told[vm].saturating_sub(*at).as_secs_f64() * 1e3;
+        let millis = |(vm, at): (&String, &Duration)| reported[vm].saturating_sub(*at).as_secs_f64() * 1e3;
         let spans: Series = accepted.iter().map(millis).collect();
         self.report
             .progress(format_args!("from the answer to the client to the synced ledger of the host: {spans:.1} ms"));

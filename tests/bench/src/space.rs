@@ -27,12 +27,12 @@ pub(crate) async fn run(bench: &mut Bench) -> Result<()> {
     let mut cluster = Cluster::start(System::Berth, &bench.folder.join("space"), &keys).await?;
     let members: Vec<_> =
         cluster.members.iter().map(|member| Ok((member.pid()?, member.data().to_owned()))).collect::<Result<_>>()?;
-    let look = || -> Result<[u64; 2]> {
-        let mut most = [0, 0];
+    let measure = || -> Result<[u64; 2]> {
+        let mut max = [0, 0];
         for (pid, data) in &members {
-            most = [most[0].max(usage::disk(data)?), most[1].max(usage::memory(*pid)?)];
+            max = [max[0].max(usage::disk(data)?), max[1].max(usage::memory(*pid)?)];
         }
-        Ok(most)
+        Ok(max)
     };
     let load =
         Load { operation: Operation::Put, clients: CLIENTS, seconds: LONGEST, requests: Some(bench.writes), seed: 1 };
@@ -45,7 +45,7 @@ pub(crate) async fn run(bench: &mut Bench) -> Result<()> {
             tokio::select! {
                 done = &mut writing => break done?,
                 () = sleep(LOOK_EVERY) => {
-                    let now = look()?;
+                    let now = measure()?;
                     peak = [peak[0].max(now[0]), peak[1].max(now[1])];
                 }
             }
@@ -53,7 +53,7 @@ pub(crate) async fn run(bench: &mut Bench) -> Result<()> {
     };
     bench.leader_changes += terms;
     ensure!(outcome.failures == 0, "writes failed: {}", outcome.failure.unwrap_or_default());
-    let after = look()?;
+    let after = measure()?;
     #[expect(clippy::cast_precision_loss, reason = "bytes stay far below 2^52")]
     let megabytes = |bytes: u64| bytes as f64 / 1e6;
     bench.report.progress(format_args!(

@@ -98,13 +98,13 @@ fn of_status(pid: u32, name: &str) -> Result<u64> {
 }
 
 /// Disk space that a directory uses, in bytes.
-pub(crate) fn disk(folder: &Path) -> Result<u64> {
+pub(crate) fn disk(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
-    let entries = match fs::read_dir(folder) {
+    let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         // The running member may delete files meanwhile.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", folder.display())),
+        Err(error) => return Err(error).with_context(|| format!("cannot read {}", dir.display())),
     };
     for entry in entries {
         let entry = entry?;

@@ -41,10 +41,10 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let mut report = Report::of("usage", args.json);
     // Long enough for every VM to have its turn, and for the first record to be stored.
     let (vms, time) = if args.quick { (25, Duration::from_secs(60)) } else { (250, Duration::from_secs(360)) };
-    let folder = std::path::absolute(scale::fresh(&args.folder)?)?;
+    let dir = std::path::absolute(scale::fresh(&args.folder)?)?;
     let program = std::env::current_exe()?;
     let binaries = Binaries::in_dir(program.parent().context("the path of this program has no directory")?);
-    let mut options = Options::new(folder.join("lab"), binaries);
+    let mut options = Options::new(dir.join("lab"), binaries);
     (options.controllers, options.hosts, options.host_slice.hugepages_2m) = (1, 1, 0);
     let lab = Lab::up(&options)?;
     lab.stop(HOST)?;
@@ -63,7 +63,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     report.metric("usage_cpu_percent", sum, "percent", Better::Lower);
     report.metric("usage_rss_bytes", to_f64(with.memory.saturating_sub(without.memory)), "bytes", Better::Lower);
     lab.down()?;
-    fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
+    fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
     report.print()
 }
 

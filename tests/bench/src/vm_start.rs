@@ -81,11 +81,11 @@ struct Start {
 }
 
 async fn starts(real: &RealCluster, rounds: u32, report: &mut Report) -> Result<()> {
-    let (mut watch, mut beside) = (real.watch().await?, real.bare()?);
+    let (mut watch, mut baseline) = (real.watch().await?, real.bare()?);
     // Warm up: libvirt checks QEMU's capabilities once, and files enter the page cache.
     let mut all = Vec::new();
     for round in 0..=rounds {
-        let (start, alone) = pair(real, &mut watch, &mut beside, format!("start-{round}")).await?;
+        let (start, alone) = pair(real, &mut watch, &mut baseline, format!("start-{round}")).await?;
         if round > 0 {
             all.push((start, alone));
         }
@@ -109,12 +109,12 @@ async fn spent(real: &RealCluster) -> Result<f64> {
     Ok(of("prepare").unwrap_or_default() + of("start").unwrap_or_default())
 }
 
-async fn pair(real: &RealCluster, watch: &mut Watch, beside: &mut BareLibvirt, name: String) -> Result<(Start, f64)> {
+async fn pair(real: &RealCluster, watch: &mut Watch, baseline: &mut BareLibvirt, name: String) -> Result<(Start, f64)> {
     let before = spent(real).await?;
-    let began = Instant::now();
+    let started = Instant::now();
     let uid = uid_of(real.vms().create_vm(request(name.clone(), v1::Performance::Standard)).await?.into_inner())?;
-    let seen = watch.phase(&uid, v1::VmPhase::Running).await?;
-    let whole = (seen - began).as_secs_f64() * 1e3;
+    let observed = watch.phase(&uid, v1::VmPhase::Running).await?;
+    let whole = (observed - started).as_secs_f64() * 1e3;
     let on_host = (spent(real).await? - before) * 1e3;
 
     let stop = v1::StopVmRequest {
@@ -127,8 +127,8 @@ async fn pair(real: &RealCluster, watch: &mut Watch, beside: &mut BareLibvirt, n
     watch.phase(&uid, v1::VmPhase::Stopped).await?;
     let file = real.folder().join("bare.xml");
     std::fs::write(&file, bare::definition(&real.definition(&uid)?)?)?;
-    let alone = beside.create(&file).await?.as_secs_f64() * 1e3;
-    beside.destroy().await?;
+    let alone = baseline.create(&file).await?.as_secs_f64() * 1e3;
+    baseline.destroy().await?;
     remove(real, watch, name, &uid).await?;
     Ok((Start { whole, on_host }, alone))
 }
@@ -170,8 +170,8 @@ async fn many(real: &RealCluster, vms: u32, report: &mut Report) -> Result<()> {
         let qemu = RealCluster::qemu(uid)?;
         let killed = Instant::now();
         kill(Pid::from_raw(qemu), Signal::SIGKILL).context("cannot kill the VM's QEMU")?;
-        let known = watch.until(uid, |vm| phase_of(vm) != Some(v1::VmPhase::Running)).await?;
-        lags.push((known - killed).as_secs_f64() * 1e3);
+        let existing = watch.until(uid, |vm| phase_of(vm) != Some(v1::VmPhase::Running)).await?;
+        lags.push((existing - killed).as_secs_f64() * 1e3);
     }
     let lags: Series = lags.into_iter().collect();
     report.progress(format_args!("a watching client sees a killed QEMU after {lags:.0} ms"));

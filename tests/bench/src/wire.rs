@@ -32,8 +32,8 @@ pub(crate) mod proto {
 }
 
 /// Loads the credentials from a directory.
-pub(crate) fn credentials(folder: &Path) -> Result<Credentials> {
-    Credentials::load(folder).with_context(|| format!("cannot load the certificate in {}", folder.display()))
+pub(crate) fn credentials(dir: &Path) -> Result<Credentials> {
+    Credentials::load(dir).with_context(|| format!("cannot load the certificate in {}", dir.display()))
 }
 
 /// Creates a channel with one connection to a member. Members of all systems have the same kind of certificate. The channel

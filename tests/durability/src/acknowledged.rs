@@ -41,9 +41,9 @@ impl fmt::Display for WriterLine {
 impl WriterLine {
     /// Parses a line; `None` if it is incomplete.
     pub(crate) fn parse(line: &str) -> Option<Self> {
-        let mut words = line.split(' ');
-        let kind = words.next()?;
-        let mut number = || words.next()?.parse::<u64>().ok();
+        let mut acknowledged_writes = line.split(' ');
+        let kind = acknowledged_writes.next()?;
+        let mut number = || acknowledged_writes.next()?.parse::<u64>().ok();
         match kind {
             "ready" => Some(Self::Ready),
             "term" => Some(Self::Term(number()?)),
@@ -81,10 +81,10 @@ mod tests {
 
     #[test]
     fn last_number_of_each_lane_is_kept() {
-        let mut said = AcknowledgedWrites::default();
+        let mut acknowledged = AcknowledgedWrites::default();
         for number in [1, 2, 3] {
-            said.record_line(WriterLine::Acknowledged { lane: 5, number });
+            acknowledged.record_line(WriterLine::Acknowledged { lane: 5, number });
         }
-        assert_eq!((said.lanes[&5], said.count), (3, 3));
+        assert_eq!((acknowledged.lanes[&5], acknowledged.count), (3, 3));
     }
 }

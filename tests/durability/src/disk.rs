@@ -15,26 +15,26 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Creates and mounts an empty disk, whose files are in `folder`.
-    pub(crate) fn create(folder: &Path, name: &str) -> anyhow::Result<Self> {
-        let image = folder.join(format!("{name}.ext4"));
+    /// Creates and mounts an empty disk, whose files are in `dir`.
+    pub(crate) fn create(dir: &Path, name: &str) -> anyhow::Result<Self> {
+        let image = dir.join(format!("{name}.ext4"));
         let file = File::create_new(&image).with_context(|| format!("cannot create {}", image.display()))?;
         file.set_len(IMAGE_BYTES).with_context(|| format!("cannot set the size of {}", image.display()))?;
         run(Command::new("mke2fs").args(["-q", "-t", "ext4", "-F"]).arg(&image))?;
-        Self::mount(folder, name, image)
+        Self::mount(dir, name, image)
     }
 
     /// Copies the current content of the disk and mounts it as a new one: the file system replays its journal, as after
     /// a power failure. The writer must be stopped, because copying the image takes time.
-    pub(crate) fn copy_after_power_cut(&self, folder: &Path, name: &str) -> anyhow::Result<Self> {
-        let image = folder.join(format!("{name}.ext4"));
+    pub(crate) fn copy_after_power_cut(&self, dir: &Path, name: &str) -> anyhow::Result<Self> {
+        let image = dir.join(format!("{name}.ext4"));
         // Keep the file sparse: most of the disk is empty.
         run(Command::new("cp").args(["--sparse=always", "--reflink=auto"]).arg(&self.image).arg(&image))?;
-        Self::mount(folder, name, image)
+        Self::mount(dir, name, image)
     }
 
-    fn mount(folder: &Path, name: &str, image: PathBuf) -> anyhow::Result<Self> {
-        let mount = folder.join(name);
+    fn mount(dir: &Path, name: &str, image: PathBuf) -> anyhow::Result<Self> {
+        let mount = dir.join(name);
         fs::create_dir(&mount).with_context(|| format!("cannot create {}", mount.display()))?;
         run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&mount))?;
         Ok(Self { image, mount })
@@ -55,7 +55,7 @@ impl Drop for Disk {
 
 fn run(command: &mut Command) -> anyhow::Result<()> {
     let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
-    let told = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?} failed ({}): {}", output.status, told.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} failed ({}): {}", output.status, stderr.trim());
     Ok(())
 }

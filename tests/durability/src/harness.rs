@@ -32,10 +32,10 @@ pub struct Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { rounds, acknowledged_writes: words, losses, took } = self;
+        let Self { rounds, acknowledged_writes, losses, took } = self;
         write!(
             formatter,
-            "{rounds} rounds, {words} acknowledged writes, {} losses, {:.1} s",
+            "{rounds} rounds, {acknowledged_writes} acknowledged writes, {} losses, {:.1} s",
             losses.len(),
             took.as_secs_f64()
         )?;
@@ -61,31 +61,35 @@ pub fn test_power_cuts(
     program: &Path,
     preload: Option<PathBuf>,
 ) -> anyhow::Result<Report> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let program = Program { path: program.to_owned(), preload };
-    let folder =
+    let dir =
         tempfile::Builder::new().prefix("berth-power-").tempdir().context("cannot create a temporary directory")?;
     let mut rng = Rng::new(seed);
     let mut report = Report::default();
-    let mut said = AcknowledgedWrites::default();
-    let mut disk = Disk::create(folder.path(), "disk-0")?;
+    let mut acknowledged = AcknowledgedWrites::default();
+    let mut disk = Disk::create(dir.path(), "disk-0")?;
     for round in 1..=rounds {
-        said.is_ready = false;
+        acknowledged.is_ready = false;
         let mut writer = Writer::start(&program, subject, &disk.path().join("store"))?;
-        writer.read_until_acknowledged(&mut said, 1 + rng.within(0..MAX_WRITES_PER_ROUND), MAX_ROUND_DURATION)?;
-        writer.pause(&mut said)?;
-        let after = disk.copy_after_power_cut(folder.path(), &format!("disk-{round}"))?;
+        writer.read_until_acknowledged(
+            &mut acknowledged,
+            1 + rng.within(0..MAX_WRITES_PER_ROUND),
+            MAX_ROUND_DURATION,
+        )?;
+        writer.pause(&mut acknowledged)?;
+        let after = disk.copy_after_power_cut(dir.path(), &format!("disk-{round}"))?;
         // Output after the copy is ignored, because it came after the power failure.
         writer.kill(&mut AcknowledgedWrites::default())?;
         disk = after;
         report.rounds = round;
-        if let Err(loss) = subject.verify(&disk.path().join("store"), &said) {
+        if let Err(loss) = subject.verify(&disk.path().join("store"), &acknowledged) {
             report.losses.push((round, format!("{loss:#}")));
             break;
         }
     }
-    report.acknowledged_writes = said.count;
-    report.took = begun.elapsed();
+    report.acknowledged_writes = acknowledged.count;
+    report.took = started.elapsed();
     Ok(report)
 }
 
@@ -94,32 +98,32 @@ pub fn test_power_cuts(
 /// # Errors
 /// If the harness itself fails.
 pub fn test_kills(subject: TestedStore, rounds: u32, seed: u64, program: &Path) -> anyhow::Result<Report> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let program = Program { path: program.to_owned(), preload: None };
-    let folder =
+    let dir =
         tempfile::Builder::new().prefix("berth-kill-").tempdir().context("cannot create a temporary directory")?;
-    let store = folder.path().join("store");
+    let store = dir.path().join("store");
     let mut rng = Rng::new(seed);
     let mut report = Report::default();
-    let mut said = AcknowledgedWrites::default();
+    let mut acknowledged = AcknowledgedWrites::default();
     for round in 1..=rounds {
-        said.is_ready = false;
+        acknowledged.is_ready = false;
         let mut writer = Writer::start(&program, subject, &store)?;
         // Many short rounds find more than a few long ones; some end while the store is being opened.
-        let words = rng.within(0..MAX_WRITES_PER_ROUND / 10);
-        if words > 10 {
-            writer.read_until_acknowledged(&mut said, words, MAX_ROUND_DURATION)?;
+        let acknowledged_writes = rng.within(0..MAX_WRITES_PER_ROUND / 10);
+        if acknowledged_writes > 10 {
+            writer.read_until_acknowledged(&mut acknowledged, acknowledged_writes, MAX_ROUND_DURATION)?;
         } else {
-            writer.read_for_duration(&mut said, Duration::from_millis(words * 4))?;
+            writer.read_for_duration(&mut acknowledged, Duration::from_millis(acknowledged_writes * 4))?;
         }
-        writer.kill(&mut said)?;
+        writer.kill(&mut acknowledged)?;
         report.rounds = round;
-        if let Err(loss) = subject.verify(&store, &said) {
+        if let Err(loss) = subject.verify(&store, &acknowledged) {
             report.losses.push((round, format!("{loss:#}")));
             break;
         }
     }
-    report.acknowledged_writes = said.count;
-    report.took = begun.elapsed();
+    report.acknowledged_writes = acknowledged.count;
+    report.took = started.elapsed();
     Ok(report)
 }

@@ -31,8 +31,8 @@ fn print_line(word: WriterLine) {
     println!("{word}");
 }
 
-pub(crate) fn write_until_killed(folder: &Path) -> anyhow::Result<()> {
-    let (mut store, mut ledger) = LedgerStore::open(folder, host_uid)?;
+pub(crate) fn write_until_killed(dir: &Path) -> anyhow::Result<()> {
+    let (mut store, mut ledger) = LedgerStore::open(dir, host_uid)?;
     print_line(WriterLine::Ready);
     let mut epoch = (0..VM_COUNT).map(|number| epoch_of(&ledger, number)).max().unwrap_or_default();
     loop {
@@ -46,9 +46,9 @@ pub(crate) fn write_until_killed(folder: &Path) -> anyhow::Result<()> {
     }
 }
 
-pub(crate) fn verify(folder: &Path, said: &AcknowledgedWrites) -> anyhow::Result<()> {
-    let (_store, ledger) = LedgerStore::open(folder, host_uid).context("cannot open the ledger")?;
-    for (&lane, &number) in &said.lanes {
+pub(crate) fn verify(dir: &Path, acknowledged: &AcknowledgedWrites) -> anyhow::Result<()> {
+    let (_store, ledger) = LedgerStore::open(dir, host_uid).context("cannot open the ledger")?;
+    for (&lane, &number) in &acknowledged.lanes {
         let found = epoch_of(&ledger, lane);
         ensure!(found >= number, "VM {lane}: epoch {number} was acknowledged, but the ledger has epoch {found}");
     }

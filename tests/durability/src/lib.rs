@@ -36,25 +36,25 @@ pub enum TestedStore {
 }
 
 impl TestedStore {
-    /// Writes to `folder` until the process is killed, and prints what was acknowledged.
+    /// Writes to `dir` until the process is killed, and prints what was acknowledged.
     ///
     /// # Errors
     /// If the store fails; the harness never stops a writer this way.
-    pub fn write_until_killed(self, folder: &Path) -> anyhow::Result<()> {
+    pub fn write_until_killed(self, dir: &Path) -> anyhow::Result<()> {
         match self {
-            Self::Log => log::write_until_killed(folder),
-            Self::Ledger => ledger::write_until_killed(folder),
+            Self::Log => log::write_until_killed(dir),
+            Self::Ledger => ledger::write_until_killed(dir),
         }
     }
 
-    /// Opens the store in `folder` and checks that it contains everything acknowledged.
+    /// Opens the store in `dir` and checks that it contains everything acknowledged.
     ///
     /// # Errors
     /// If something is missing or the store cannot be opened: both count as data loss.
-    pub fn verify(self, folder: &Path, said: &AcknowledgedWrites) -> anyhow::Result<()> {
+    pub fn verify(self, dir: &Path, acknowledged: &AcknowledgedWrites) -> anyhow::Result<()> {
         match self {
-            Self::Log => log::verify(folder, said),
-            Self::Ledger => ledger::verify(folder, said),
+            Self::Log => log::verify(dir, acknowledged),
+            Self::Ledger => ledger::verify(dir, acknowledged),
         }
     }
 

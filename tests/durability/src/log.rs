@@ -43,14 +43,14 @@ impl StateMachine for LaneStateMachine {
     type Snapshot = LaneState;
 
     fn apply(&mut self, entries: &[Entry]) -> Vec<Bytes> {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut applied = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for Entry { index, payload, .. } in entries {
-            let was = parse_payload(payload).filter(|(lane, number)| number - 1 == seen.last_numbers[*lane]);
+            let was = parse_payload(payload).filter(|(lane, number)| number - 1 == applied.last_numbers[*lane]);
             match was {
-                Some((lane, number)) => seen.last_numbers[lane] = number,
+                Some((lane, number)) => applied.last_numbers[lane] = number,
                 None => {
                     let what = format!("entry {index} is not the next one of its lane: {:?}", parse_payload(payload));
-                    seen.first_error.get_or_insert(what);
+                    applied.first_error.get_or_insert(what);
                 }
             }
         }
@@ -114,10 +114,10 @@ impl Connector for UnreachableConnector {
     }
 }
 
-async fn open(folder: &Path) -> anyhow::Result<(Handle, LaneStateMachine)> {
+async fn open(dir: &Path) -> anyhow::Result<(Handle, LaneStateMachine)> {
     let lanes = LaneStateMachine::default();
     let member = Member { id: 1, name: "m1".into(), ..Member::default() };
-    let mut options = Options::new(1, folder, vec![member], Arc::new(UnreachableConnector));
+    let mut options = Options::new(1, dir, vec![member], Arc::new(UnreachableConnector));
     // Frequent snapshots, so that some power failures happen during a compaction.
     options.snapshot_policy = SnapshotPolicy { entries_between: 500, entries_kept: 100, ..SnapshotPolicy::default() };
     let (handle, _service) = berth_raft::open(options, lanes.clone()).await?;
@@ -133,9 +133,9 @@ fn print_line(word: WriterLine) {
     println!("{word}");
 }
 
-pub(crate) fn write_until_killed(folder: &Path) -> anyhow::Result<()> {
+pub(crate) fn write_until_killed(dir: &Path) -> anyhow::Result<()> {
     Runtime::new().context("cannot start a runtime")?.block_on(async {
-        let (handle, lanes) = open(folder).await?;
+        let (handle, lanes) = open(dir).await?;
         print_line(WriterLine::Term(handle.status().term));
         print_line(WriterLine::Ready);
         let last = lanes.state().last_numbers;
@@ -153,22 +153,22 @@ pub(crate) fn write_until_killed(folder: &Path) -> anyhow::Result<()> {
     })
 }
 
-pub(crate) fn verify(folder: &Path, said: &AcknowledgedWrites) -> anyhow::Result<()> {
+pub(crate) fn verify(dir: &Path, acknowledged: &AcknowledgedWrites) -> anyhow::Result<()> {
     Runtime::new().context("cannot start a runtime")?.block_on(async {
-        let (handle, lanes) = open(folder).await?;
-        let (seen, term) = (lanes.state(), handle.status().term);
+        let (handle, lanes) = open(dir).await?;
+        let (applied, term) = (lanes.state(), handle.status().term);
         handle.shutdown().await;
-        if let Some(wrong) = seen.first_error {
+        if let Some(wrong) = applied.first_error {
             anyhow::bail!("{wrong}");
         }
-        for (lane, number) in &said.lanes {
-            let found = seen.last_numbers[usize::try_from(*lane).expect("a few lanes")];
+        for (lane, number) in &acknowledged.lanes {
+            let found = applied.last_numbers[usize::try_from(*lane).expect("a few lanes")];
             ensure!(found >= *number, "lane {lane}: number {number} was acknowledged, but the store ends at {found}");
         }
         ensure!(
-            term > said.term,
+            term > acknowledged.term,
             "the member was the leader in term {}, but restarted with term {term}: its vote is lost",
-            said.term
+            acknowledged.term
         );
         Ok(())
     })

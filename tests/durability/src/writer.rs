@@ -35,9 +35,9 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn start(program: &Program, subject: TestedStore, folder: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start(program: &Program, subject: TestedStore, dir: &Path) -> anyhow::Result<Self> {
         let mut command = Command::new(&program.path);
-        command.args(["write", subject.name()]).arg(folder).stdin(Stdio::null()).stdout(Stdio::piped());
+        command.args(["write", subject.name()]).arg(dir).stdin(Stdio::null()).stdout(Stdio::piped());
         if let Some(library) = &program.preload {
             command.env("LD_PRELOAD", library);
         }
@@ -46,23 +46,23 @@ impl Writer {
         Ok(Self { child, output, partial: Vec::new() })
     }
 
-    /// Reads output until the writer has acknowledged `words` more writes, or for `time` after it was ready.
+    /// Reads output until the writer has acknowledged `acknowledged_writes` more writes, or for `time` after it was ready.
     pub(crate) fn read_until_acknowledged(
         &mut self,
-        said: &mut AcknowledgedWrites,
-        words: u64,
+        acknowledged: &mut AcknowledgedWrites,
+        acknowledged_writes: u64,
         time: Duration,
     ) -> anyhow::Result<()> {
-        let until = said.count + words;
+        let until = acknowledged.count + acknowledged_writes;
         let mut deadline = Instant::now() + OPEN_TIMEOUT;
         let mut was_ready = false;
-        while said.count < until {
+        while acknowledged.count < until {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 ensure!(was_ready, "the writer did not open its store within {OPEN_TIMEOUT:?}");
                 return Ok(());
             }
-            if self.read_available(said, left)? && said.is_ready && !was_ready {
+            if self.read_available(acknowledged, left)? && acknowledged.is_ready && !was_ready {
                 was_ready = true;
                 deadline = Instant::now() + time;
             }
@@ -71,39 +71,43 @@ impl Writer {
     }
 
     /// Reads output for this time, whether the writer is ready or not.
-    pub(crate) fn read_for_duration(&mut self, said: &mut AcknowledgedWrites, time: Duration) -> anyhow::Result<()> {
+    pub(crate) fn read_for_duration(
+        &mut self,
+        acknowledged: &mut AcknowledgedWrites,
+        time: Duration,
+    ) -> anyhow::Result<()> {
         let deadline = Instant::now() + time;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Ok(());
             }
-            self.read_available(said, left)?;
+            self.read_available(acknowledged, left)?;
         }
     }
 
     /// Stops the process with SIGSTOP, and reads the output that it had written by then.
-    pub(crate) fn pause(&mut self, said: &mut AcknowledgedWrites) -> anyhow::Result<()> {
+    pub(crate) fn pause(&mut self, acknowledged: &mut AcknowledgedWrites) -> anyhow::Result<()> {
         let pid = self.pid();
         kill(pid, Signal::SIGSTOP).context("cannot stop the writer")?;
         match waitpid(pid, Some(WaitPidFlag::WUNTRACED)).context("cannot wait for the writer")? {
             WaitStatus::Stopped(..) => {}
             other => bail!("the writer stopped unexpectedly: {other:?}"),
         }
-        while self.read_available(said, Duration::ZERO)? {}
+        while self.read_available(acknowledged, Duration::ZERO)? {}
         Ok(())
     }
 
     /// Kills the process, and reads the output that it had written before.
-    pub(crate) fn kill(mut self, said: &mut AcknowledgedWrites) -> anyhow::Result<()> {
+    pub(crate) fn kill(mut self, acknowledged: &mut AcknowledgedWrites) -> anyhow::Result<()> {
         self.child.kill().context("cannot kill the writer")?;
         self.child.wait().context("cannot wait for the writer")?;
-        while self.read_available(said, Duration::ZERO)? {}
+        while self.read_available(acknowledged, Duration::ZERO)? {}
         Ok(())
     }
 
     /// Reads available output, waiting at most `time` for it; returns whether there was any.
-    fn read_available(&mut self, said: &mut AcknowledgedWrites, time: Duration) -> anyhow::Result<bool> {
+    fn read_available(&mut self, acknowledged: &mut AcknowledgedWrites, time: Duration) -> anyhow::Result<bool> {
         let millis = u16::try_from(time.as_millis()).unwrap_or(u16::MAX);
         let mut ready = [PollFd::new(self.output.as_fd(), PollFlags::POLLIN)];
         match poll(&mut ready, PollTimeout::from(millis)) {
@@ -129,7 +133,7 @@ impl Writer {
             let line: Vec<u8> = self.partial.drain(..=end).collect();
             let line = String::from_utf8_lossy(&line[..end]);
             let word = WriterLine::parse(&line).with_context(|| format!("invalid output of the writer: {line:?}"))?;
-            said.record_line(word);
+            acknowledged.record_line(word);
         }
         Ok(true)
     }

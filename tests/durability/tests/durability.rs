@@ -30,8 +30,8 @@ fn assert_survives_kills(subject: TestedStore) {
 
 /// A library that disables all syncs, as if every barrier were missing.
 fn sync_disabling_library() -> PathBuf {
-    let folders = ["/usr/lib/x86_64-linux-gnu", "/usr/lib/aarch64-linux-gnu", "/usr/lib"];
-    let found = folders.iter().map(|folder| Path::new(folder).join("libeatmydata.so")).find(|path| path.exists());
+    let dirs = ["/usr/lib/x86_64-linux-gnu", "/usr/lib/aarch64-linux-gnu", "/usr/lib"];
+    let found = dirs.iter().map(|dir| Path::new(dir).join("libeatmydata.so")).find(|path| path.exists());
     found.expect("the package libeatmydata1 is installed by ./x")
 }
 

@@ -131,12 +131,12 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         "CreateVm" => {
             let (caller, request) = change::<v1::CreateVmRequest>(method, request)?;
             let is_dry = request.dry_run;
-            let asked = requests::create_vm(request)?;
+            let requested = requests::create_vm(request)?;
             if is_dry {
-                control.plan_vms(&control.applied_state(), &caller.actor, &[asked])?.remove(0)?;
+                control.plan_vms(&control.applied_state(), &caller.actor, &[requested])?.remove(0)?;
                 return Ok(None);
             }
-            control.create_vm(&caller, &asked).await?
+            control.create_vm(&caller, &requested).await?
         }
         "UpdateVm" => {
             let (caller, request) = change(method, request)?;
@@ -170,8 +170,8 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
             let (caller, request) = change(method, request)?;
             let v1::AttachDiskRequest { write, project, name, disk } = request;
             let target = requests::target(write.as_ref(), &project, &name);
-            let asked = requests::disk(disk.unwrap_or_default(), "disk")?;
-            control.attach_disk(&caller, &target, &asked).await?
+            let requested = requests::disk(disk.unwrap_or_default(), "disk")?;
+            control.attach_disk(&caller, &target, &requested).await?
         }
         "DetachDisk" => on!(DetachDiskRequest, detach_disk, volume),
         "AttachNic" => {
@@ -183,16 +183,17 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         "DetachNic" => on!(DetachNicRequest, detach_nic, mac),
         "CreateVolume" => {
             let (caller, request) = change(method, request)?;
-            let asked: CreateVolume = requests::create_volume(request)?;
-            control.create_volume(&caller, &asked).await?
+            let requested: CreateVolume = requests::create_volume(request)?;
+            control.create_volume(&caller, &requested).await?
         }
         "UpdateVolume" => {
             let (caller, request) = change(method, request)?;
             let v1::UpdateVolumeRequest { write, project, name, size_bytes, iops_limit, bandwidth_limit_bytes } =
                 request;
             let target = requests::target(write.as_ref(), &project, &name);
-            let asked = admit::UpdateVolume { size: size_bytes, iops: iops_limit, bandwidth: bandwidth_limit_bytes };
-            control.update_volume(&caller, &target, &asked).await?
+            let requested =
+                admit::UpdateVolume { size: size_bytes, iops: iops_limit, bandwidth: bandwidth_limit_bytes };
+            control.update_volume(&caller, &target, &requested).await?
         }
         "DeleteVolume" => on!(DeleteVolumeRequest, delete_volume),
         "CreateImage" => {
@@ -204,8 +205,8 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         "DeleteImage" => named!(DeleteImageRequest, delete_image),
         "UpdateHost" => {
             let (caller, request) = change(method, request)?;
-            let (target, asked) = requests::update_host(request)?;
-            control.update_host(&caller, &target, &asked).await?
+            let (target, requested) = requests::update_host(request)?;
+            control.update_host(&caller, &target, &requested).await?
         }
         "ConfirmDead" => {
             let (caller, request) = change(method, request)?;
@@ -233,8 +234,8 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         "DeleteInstanceType" => named!(DeleteInstanceTypeRequest, delete_instance_type),
         "CreatePreference" => {
             let (caller, request) = change(method, request)?;
-            let (name, wishes) = requests::create_preference(request)?;
-            control.create_preference(&caller, &name, wishes).await?
+            let (name, overrides) = requests::create_preference(request)?;
+            control.create_preference(&caller, &name, overrides).await?
         }
         "DeletePreference" => named!(DeletePreferenceRequest, delete_preference),
         "CreateNetwork" => {
@@ -262,14 +263,14 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         "CreateAccount" => {
             let (caller, request) = change(method, request)?;
             let v1::CreateAccountRequest { write: _, name, labels, grants: given } = request;
-            let asked = admit::CreateAccount { name, labels, grants: grants(given) };
-            control.create_account(&caller, &asked).await?
+            let requested = admit::CreateAccount { name, labels, grants: grants(given) };
+            control.create_account(&caller, &requested).await?
         }
         "UpdateAccount" => {
             let (caller, v1::UpdateAccountRequest { write, name, give, take }) = change(method, request)?;
             let target = requests::target(write.as_ref(), "", &name);
-            let asked = admit::UpdateAccount { add_grants: grants(give), remove_grants: grants(take) };
-            control.update_account(&caller, &target, &asked).await?
+            let requested = admit::UpdateAccount { add_grants: grants(give), remove_grants: grants(take) };
+            control.update_account(&caller, &target, &requested).await?
         }
         "DeleteAccount" => on_shared!(DeleteAccountRequest, delete_account),
         "CreateRole" => {
@@ -280,7 +281,7 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         "DeleteRole" => on_shared!(DeleteRoleRequest, delete_role),
         "CreateToken" => {
             let (caller, request) = change(method, request)?;
-            let v1::CreateTokenRequest { write: _, name, hash, lasting_seconds: lasting, purpose, hosts } = request;
+            let v1::CreateTokenRequest { write: _, name, hash, lasting_seconds, purpose, hosts } = request;
             let purpose = match purpose {
                 Some(Purpose::Account(account)) => PurposeRequest::Account(account),
                 Some(Purpose::Join(_)) if hosts > 1 => PurposeRequest::JoinHosts(hosts),
@@ -288,7 +289,10 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
                 None => return Ok(None),
             };
             control
-                .create_token(&caller, &CreateToken { name, secret_hash: hash, lifetime_secs: lasting, purpose })
+                .create_token(
+                    &caller,
+                    &CreateToken { name, secret_hash: hash, lifetime_secs: lasting_seconds, purpose },
+                )
                 .await?
         }
         "DeleteToken" => on_shared!(DeleteTokenRequest, delete_token),
@@ -313,8 +317,8 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         "GetCapacity" => {
             let request = v1::GetCapacityRequest::decode(request)?;
             let v1::GetCapacityRequest { consistency: _, spec, project, labels } = request;
-            let asked = requests::vm_spec(spec.unwrap_or_default())?;
-            capacity::count_capacity(&control.applied_state(), &admit::CreateVm { project, labels, ..asked })?;
+            let requested = requests::vm_spec(spec.unwrap_or_default())?;
+            capacity::count_capacity(&control.applied_state(), &admit::CreateVm { project, labels, ..requested })?;
             return Ok(None);
         }
         "GetHostCapacity" => {

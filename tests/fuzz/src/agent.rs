@@ -53,8 +53,8 @@ fn host(words: &[u8]) {
             Ok(SessionAction::Reply(_)) => continue,
             Err(_) => return,
         };
-        let said = session::build_host_batch(session.name(), bodies, NOW);
-        let answers = controller.log.commit(&said).expect("a batch of a host is small enough");
+        let batch = session::build_host_batch(session.name(), bodies, NOW);
+        let answers = controller.log.commit(&batch).expect("a batch of a host is small enough");
         if answers.iter().any(|answer| answer.result.is_err()) {
             return;
         }

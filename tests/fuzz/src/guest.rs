@@ -14,12 +14,12 @@ pub(crate) fn take(bytes: &[u8]) {
 
 /// Parses a response as the result of every command.
 fn read(answer: &str) {
-    let said = guest::return_value(answer);
+    let parsed = guest::return_value(answer);
     let _ = (
-        guest::parse_interfaces(&said),
-        guest::parse_filesystems(&said),
-        guest::parse_users(&said),
-        guest::parse_os_info(&said),
+        guest::parse_interfaces(&parsed),
+        guest::parse_filesystems(&parsed),
+        guest::parse_users(&parsed),
+        guest::parse_os_info(&parsed),
     );
-    let _ = (guest::text_field(&said, "host-name"), guest::parse_exec_status(&said));
+    let _ = (guest::text_field(&parsed, "host-name"), guest::parse_exec_status(&parsed));
 }

@@ -52,10 +52,10 @@ fn token(text: &str) {
 
 /// Certificates are issued exactly for requests whose key can be hashed.
 fn certify(request: &[u8]) {
-    let known = public_key_hash(request).is_ok();
-    let who = Identity::new("lab", Role::Host, "h1").expect("the names are valid");
-    let issued = AUTHORITY.0.issue_for_request(request, &who, &[], validity(), 1);
-    assert_eq!(issued.is_ok(), known);
+    let is_valid = public_key_hash(request).is_ok();
+    let identity = Identity::new("lab", Role::Host, "h1").expect("the names are valid");
+    let issued = AUTHORITY.0.issue_for_request(request, &identity, &[], validity(), 1);
+    assert_eq!(issued.is_ok(), is_valid);
 }
 
 fn certificate(der: &[u8]) {

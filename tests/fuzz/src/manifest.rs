@@ -11,12 +11,12 @@ const MOST: usize = 4;
 
 pub(crate) fn take(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    let Ok(asked) = berth_cli::read_manifest("web.yaml", text) else { return };
+    let Ok(requested) = berth_cli::read_manifest("web.yaml", text) else { return };
     let controller = new_controller();
     let caller = Caller { actor: operator_actor(), request: None };
-    for request in asked.into_iter().take(MOST) {
-        if let Ok(asked) = requests::create_vm(request) {
-            let _ = run(controller.control.create_vm(&caller, &asked));
+    for request in requested.into_iter().take(MOST) {
+        if let Ok(requested) = requests::create_vm(request) {
+            let _ = run(controller.control.create_vm(&caller, &requested));
         }
     }
 }

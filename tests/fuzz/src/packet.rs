@@ -41,7 +41,7 @@ static GUESTS: LazyLock<NetworkGuests> = LazyLock::new(|| {
 pub(crate) fn take(bytes: &[u8]) {
     match bytes.split_first() {
         Some((0, frame)) => _ = (answer_frame(&GUESTS, frame), parse_neighbour_frame(frame)),
-        Some((_, question)) => _ = dns::decide_action(&[&*GUESTS], &PrivateNames::default(), question),
+        Some((_, request)) => _ = dns::decide_action(&[&*GUESTS], &PrivateNames::default(), request),
         None => {}
     }
 }

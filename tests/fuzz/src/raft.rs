@@ -29,8 +29,8 @@ pub(crate) fn take(bytes: &[u8]) {
 }
 
 /// An accepted message must be the same after encoding and decoding again.
-fn same(said: MessageKind, bytes: &[u8]) {
-    if let Ok(written) = roundtrip(said, bytes) {
-        assert_eq!(roundtrip(said, &written).expect("an encoded message can be decoded"), written);
+fn same(kind: MessageKind, bytes: &[u8]) {
+    if let Ok(written) = roundtrip(kind, bytes) {
+        assert_eq!(roundtrip(kind, &written).expect("an encoded message can be decoded"), written);
     }
 }

@@ -41,10 +41,10 @@ pub(crate) fn new_controller() -> TestController {
 }
 
 /// Runs a request to the controller until it ends. Requests here never wait for anything external.
-pub(crate) fn run<T>(asked: impl Future<Output = T>) -> T {
+pub(crate) fn run<T>(future: impl Future<Output = T>) -> T {
     thread_local! {
         static RUNTIME: tokio::runtime::Runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().build().expect("the runtime can be created");
     }
-    RUNTIME.with(|runtime| runtime.block_on(asked))
+    RUNTIME.with(|runtime| runtime.block_on(future))
 }

@@ -34,11 +34,11 @@ fn vary(rng: &mut Rng, kept: &[(PathBuf, Vec<u8>)]) -> Vec<u8> {
 }
 
 fn replay(target: &str) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
-    let files = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
+    let files = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
     let mut kept: Vec<_> = files.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
     kept.sort();
-    assert!(!kept.is_empty(), "{} is empty", folder.display());
+    assert!(!kept.is_empty(), "{} is empty", dir.display());
     for (path, bytes) in &kept {
         assert!(catch_unwind(|| take(target, bytes)).is_ok(), "{} fails", path.display());
     }
@@ -49,7 +49,7 @@ fn replay(target: &str) {
         let bytes = vary(&mut rng, &kept);
         fs::write(&last, &bytes).unwrap();
         let taken = catch_unwind(AssertUnwindSafe(|| take(target, &bytes)));
-        assert!(taken.is_ok(), "{} fails; when it is fixed, add this file to {}", last.display(), folder.display());
+        assert!(taken.is_ok(), "{} fails; when it is fixed, add this file to {}", last.display(), dir.display());
     }
     fs::remove_file(last).unwrap();
 }

@@ -19,18 +19,18 @@ fn create_test_dir() -> TempDir {
     tempfile::tempdir().unwrap()
 }
 
-fn create_fake_binaries(folder: &Path) -> Binaries {
+fn create_fake_binaries(dir: &Path) -> Binaries {
     for name in ["berth-controller", "berth-hostd"] {
-        let path = folder.join(name);
+        let path = dir.join(name);
         fs::write(&path, include_str!("stand-in.pl")).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
-    Binaries::in_dir(folder)
+    Binaries::in_dir(dir)
 }
 
 /// Each test has its own lab numbers, so that it can check for leftovers while other tests start and stop labs.
-fn options(folder: &TempDir, number: u8, controllers: u8, hosts: u8) -> Options {
-    let mut options = Options::new(folder.path().join("state"), create_fake_binaries(folder.path()));
+fn options(dir: &TempDir, number: u8, controllers: u8, hosts: u8) -> Options {
+    let mut options = Options::new(dir.path().join("state"), create_fake_binaries(dir.path()));
     options.number = Some(number);
     options.controllers = controllers;
     options.hosts = hosts;
@@ -65,8 +65,8 @@ fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
 
 #[test]
 fn up_starts_all_members_and_down_removes_everything() {
-    let folder = create_test_dir();
-    let lab = Lab::up(&options(&folder, 150, 2, 2)).unwrap();
+    let dir = create_test_dir();
+    let lab = Lab::up(&options(&dir, 150, 2, 2)).unwrap();
     let number = lab.number();
     let status = lab.status().unwrap();
     assert!(status.is_ready(), "{status}");
@@ -107,9 +107,9 @@ fn up_starts_all_members_and_down_removes_everything() {
     lab.down().unwrap();
     assert_no_leftovers(number);
     let left: Vec<_> =
-        fs::read_dir(folder.path().join("state")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        fs::read_dir(dir.path().join("state")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(left, ["logs"]);
-    let log = fs::read_to_string(folder.path().join("state/logs/c1.log")).unwrap();
+    let log = fs::read_to_string(dir.path().join("state/logs/c1.log")).unwrap();
     assert!(log.contains("c1 starts at"), "{log}");
 }
 
@@ -139,8 +139,8 @@ fn is_running(pid: i32) -> bool {
 
 #[test]
 fn vm_survives_libvirtd_restart_and_ends_with_the_lab() {
-    let folder = create_test_dir();
-    let lab = Lab::up(&options(&folder, 151, 0, 1)).unwrap();
+    let dir = create_test_dir();
+    let lab = Lab::up(&options(&dir, 151, 0, 1)).unwrap();
     let number = lab.number();
     start_vm(&lab, "h1");
     let vm = qemu_pid(&lab, "h1");
@@ -163,8 +163,8 @@ fn vm_survives_libvirtd_restart_and_ends_with_the_lab() {
 
 #[test]
 fn single_processes_can_be_killed_paused_and_started() {
-    let folder = create_test_dir();
-    let lab = Lab::up(&options(&folder, 152, 2, 0)).unwrap();
+    let dir = create_test_dir();
+    let lab = Lab::up(&options(&dir, 152, 2, 0)).unwrap();
     let (first, second) = (lab.pid("c1").unwrap().unwrap(), lab.pid("c2").unwrap().unwrap());
     assert!(matches!(lab.start("c1"), Err(Error::AlreadyRunning { pid, .. }) if pid == first));
 
@@ -217,35 +217,35 @@ fn concurrent_labs_share_the_hugepage_pool() {
 
 #[test]
 fn too_many_hugepages_fail_without_leftovers() {
-    let folder = create_test_dir();
-    let mut options = options(&folder, 155, 0, 1);
+    let dir = create_test_dir();
+    let mut options = options(&dir, 155, 0, 1);
     options.host_slice.hugepages_2m = 1 << 24;
     match Lab::up(&options) {
-        Err(Error::NotEnoughHugepages { required: wanted, provided: given }) => assert!(given < wanted),
+        Err(Error::NotEnoughHugepages { required: desired, provided: given }) => assert!(given < desired),
         other => panic!("{other:?}"),
     }
-    assert!(!folder.path().join("state/berth-lab.json").exists());
+    assert!(!dir.path().join("state/berth-lab.json").exists());
     options.host_slice.memory_mib = 1 << 30;
     assert!(matches!(Lab::up(&options), Err(Error::NotEnoughMemory { hosts: 1, .. })));
 }
 
 #[test]
 fn failed_daemon_takes_lab_down_and_error_shows_its_log() {
-    let folder = create_test_dir();
-    let options = options(&folder, 156, 2, 0);
+    let dir = create_test_dir();
+    let options = options(&dir, 156, 2, 0);
     fs::write(&options.binaries.controller, "#!/bin/sh\necho cannot bind the moon\nexit 3\n").unwrap();
     match Lab::up(&options) {
         Err(Error::NotRunning { log, .. }) => assert!(log.contains("cannot bind the moon"), "{log}"),
         other => panic!("{other:?}"),
     }
-    assert!(!folder.path().join("state/berth-lab.json").exists());
-    assert!(folder.path().join("state/logs/c1.log").exists());
+    assert!(!dir.path().join("state/berth-lab.json").exists());
+    assert!(dir.path().join("state/logs/c1.log").exists());
 }
 
 #[test]
 fn unusable_state_directory_is_rejected() {
-    let folder = create_test_dir();
-    let mut options = options(&folder, 157, 1, 0);
+    let dir = create_test_dir();
+    let mut options = options(&dir, 157, 1, 0);
     fs::create_dir(&options.state_dir).unwrap();
     fs::write(options.state_dir.join("thesis.txt"), "dear").unwrap();
     assert!(matches!(Lab::up(&options), Err(Error::InvalidStateDir { .. })));
@@ -258,11 +258,11 @@ fn unusable_state_directory_is_rejected() {
 
 #[test]
 fn client_of_a_foreign_ca_trusts_the_lab() {
-    let folder = create_test_dir();
-    let lab = Lab::up(&options(&folder, 158, 1, 0)).unwrap();
+    let dir = create_test_dir();
+    let lab = Lab::up(&options(&dir, 158, 1, 0)).unwrap();
     let valid = berth_pki::Validity::for_days(std::time::SystemTime::now(), 1);
-    let stranger = berth_pki::Authority::generate(lab.cluster(), valid).unwrap();
-    let client = lab.create_client("stranger", &stranger, berth_pki::Role::Operator, "mallory").unwrap();
+    let outsider = berth_pki::Authority::generate(lab.cluster(), valid).unwrap();
+    let client = lab.create_client("stranger", &outsider, berth_pki::Role::Operator, "mallory").unwrap();
     let ca = fs::read_to_string(client.dir.join("ca.pem")).unwrap();
     assert_eq!(ca, lab.authority().unwrap().cert_pem());
     assert!(client.config_path.exists());
@@ -273,9 +273,9 @@ fn client_of_a_foreign_ca_trusts_the_lab() {
 
 #[test]
 fn image_is_added_to_every_host_by_digest() {
-    let folder = create_test_dir();
-    let lab = Lab::up(&options(&folder, 159, 0, 1)).unwrap();
-    let file = folder.path().join("image");
+    let dir = create_test_dir();
+    let lab = Lab::up(&options(&dir, 159, 0, 1)).unwrap();
+    let file = dir.path().join("image");
     fs::write(&file, "abc").unwrap();
     let digest = lab.add_image(&file).unwrap();
     assert_eq!(digest, "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
@@ -289,25 +289,25 @@ fn lab_command(state: &Path) -> Command {
     command
 }
 
-fn lab_up_command(folder: &TempDir, number: u8) -> Command {
+fn lab_up_command(dir: &TempDir, number: u8) -> Command {
     let number = number.to_string();
-    create_fake_binaries(folder.path());
-    let mut command = lab_command(&folder.path().join("state"));
+    create_fake_binaries(dir.path());
+    let mut command = lab_command(&dir.path().join("state"));
     command.args(["up", "--controllers", "1", "--hosts", "1", "--hugepages", "8", "--number", &number]);
-    command.arg("--binaries").arg(folder.path());
+    command.arg("--binaries").arg(dir.path());
     command
 }
 
 #[test]
 fn kept_lab_outlives_its_creator_and_exists_once() {
-    let folder = create_test_dir();
-    let state = folder.path().join("state");
-    assert!(lab_up_command(&folder, 180).status().unwrap().success());
+    let dir = create_test_dir();
+    let state = dir.path().join("state");
+    assert!(lab_up_command(&dir, 180).status().unwrap().success());
     let lab = Lab::attach(&state).unwrap();
     assert!(lab.status().unwrap().is_ready());
     assert_eq!(read_greeting(&lab, "h1"), "h1");
 
-    let again = lab_up_command(&folder, 180).output().unwrap();
+    let again = lab_up_command(&dir, 180).output().unwrap();
     assert!(!again.status.success());
     assert!(String::from_utf8_lossy(&again.stderr).contains("is up; take it down first"));
     assert!(lab.status().unwrap().is_ready());
@@ -315,11 +315,11 @@ fn kept_lab_outlives_its_creator_and_exists_once() {
     // One of its processes has ended, so the lab counts as crashed and `up` creates a new one.
     let before = lab.cluster().to_owned();
     lab.kill9("c1").unwrap();
-    assert!(lab_up_command(&folder, 180).status().unwrap().success());
+    assert!(lab_up_command(&dir, 180).status().unwrap().success());
     let lab = Lab::attach(&state).unwrap();
     assert_ne!(lab.cluster(), before);
-    let said = lab_command(&state).args(["exec", "h1", "hostname"]).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&said.stdout).trim(), "h1");
+    let text = lab_command(&state).args(["exec", "h1", "hostname"]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&text.stdout).trim(), "h1");
 
     let number = lab.number();
     assert!(lab_command(&state).arg("down").status().unwrap().success());
@@ -328,8 +328,8 @@ fn kept_lab_outlives_its_creator_and_exists_once() {
 }
 
 /// Runs `up` and kills it with SIGKILL as soon as `stage` returns true.
-fn kill_during_up(folder: &TempDir, number: u8, stage: &dyn Fn() -> bool) {
-    let mut child = lab_up_command(folder, number).stderr(Stdio::null()).spawn().unwrap();
+fn kill_during_up(dir: &TempDir, number: u8, stage: &dyn Fn() -> bool) {
+    let mut child = lab_up_command(dir, number).stderr(Stdio::null()).spawn().unwrap();
     wait_for("the stage was not reached", || stage() || child.try_wait().unwrap().is_some());
     child.kill().unwrap();
     assert!(!child.wait().unwrap().success(), "'up' finished before it could be killed");
@@ -337,18 +337,18 @@ fn kill_during_up(folder: &TempDir, number: u8, stage: &dyn Fn() -> bool) {
 
 #[test]
 fn next_up_cleans_partly_started_lab() {
-    let folder = create_test_dir();
-    let state = folder.path().join("state");
-    let there = |path: String| Path::new(&path).exists();
+    let dir = create_test_dir();
+    let state = dir.path().join("state");
+    let exists = |path: String| Path::new(&path).exists();
     let stages: [(u8, &dyn Fn() -> bool); 5] = [
-        (181, &|| there("/run/berth-lab/181.json".to_owned())),
-        (182, &|| there("/run/netns/bl182-sw".to_owned())),
-        (183, &|| there("/run/netns/bl183-h1".to_owned())),
+        (181, &|| exists("/run/berth-lab/181.json".to_owned())),
+        (182, &|| exists("/run/netns/bl182-sw".to_owned())),
+        (183, &|| exists("/run/netns/bl183-h1".to_owned())),
         (184, &|| state.join("pids/h1-keeper.json").exists()),
         (185, &|| state.join("logs/c1.log").exists()),
     ];
     for (number, stage) in stages {
-        kill_during_up(&folder, number, stage);
+        kill_during_up(&dir, number, stage);
         // The `up` of another lab removes it.
         let elsewhere = self::create_test_dir();
         let lab = Lab::up(&options(&elsewhere, 186, 1, 0)).unwrap();
@@ -357,8 +357,8 @@ fn next_up_cleans_partly_started_lab() {
         lab.down().unwrap();
     }
     // `up` with the same state directory starts a new lab.
-    kill_during_up(&folder, 187, &|| state.join("pids/h1-keeper.json").exists());
-    assert!(lab_up_command(&folder, 187).status().unwrap().success());
+    kill_during_up(&dir, 187, &|| state.join("pids/h1-keeper.json").exists());
+    assert!(lab_up_command(&dir, 187).status().unwrap().success());
     let lab = Lab::attach(&state).unwrap();
     assert!(lab.status().unwrap().is_ready());
     lab.down().unwrap();
@@ -367,9 +367,9 @@ fn next_up_cleans_partly_started_lab() {
 
 #[test]
 fn next_up_cleans_lab_of_killed_owner() {
-    let folder = create_test_dir();
-    let binaries = create_fake_binaries(folder.path());
-    let mut owner = lab_command(&folder.path().join("state"))
+    let dir = create_test_dir();
+    let binaries = create_fake_binaries(dir.path());
+    let mut owner = lab_command(&dir.path().join("state"))
         .args(["run", "--controllers", "1", "--hosts", "0", "--number", "188", "--binaries"])
         .arg(binaries.controller.parent().unwrap())
         .args(["--", "sh", "-c", "echo $$; exec sleep 60"])
@@ -379,7 +379,7 @@ fn next_up_cleans_lab_of_killed_owner() {
         .unwrap();
     let mut line = String::new();
     BufReader::new(owner.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    let lab = Lab::attach(&folder.path().join("state")).unwrap();
+    let lab = Lab::attach(&dir.path().join("state")).unwrap();
     assert!(lab.status().unwrap().is_ready());
     assert!(matches!(lab.down(), Err(Error::LabInUse(188))), "only its owner can take down an owned lab");
 
@@ -404,9 +404,9 @@ fn send_datagram(lab: &Lab, from: &str, to: &str, what: &str) {
 
 #[test]
 fn partition_drops_one_direction_until_healed() {
-    let folder = create_test_dir();
-    let lab = Lab::up(&options(&folder, 161, 2, 0)).unwrap();
-    let hear = |member: &str| {
+    let dir = create_test_dir();
+    let lab = Lab::up(&options(&dir, 161, 2, 0)).unwrap();
+    let listen = |member: &str| {
         let mut command = lab.command_in(member, "perl").unwrap();
         let mut child =
             command.args(["-MIO::Socket::INET", "-e", UDP_RECEIVER_SCRIPT]).stdout(Stdio::piped()).spawn().unwrap();
@@ -415,7 +415,7 @@ fn partition_drops_one_direction_until_healed() {
         (child, lines)
     };
     lab.partition_one_way("c1", "c2").unwrap();
-    let ((mut first, mut at_c1), (mut second, mut at_c2)) = (hear("c1"), hear("c2"));
+    let ((mut first, mut at_c1), (mut second, mut at_c2)) = (listen("c1"), listen("c2"));
     send_datagram(&lab, "c2", "c1", "through");
     assert_eq!(at_c1.next().unwrap().unwrap(), "through");
     send_datagram(&lab, "c1", "c2", "lost");

@@ -23,21 +23,21 @@ const PAGE_UNIT: u64 = 32;
 fn machine() -> BoxedStrategy<Inventory> {
     let ordinary = prop_oneof![1 => Just(Bytes::mib(300)), 1 => Just(Bytes::mib(700)), 1 => Just(Bytes::gib(2))];
     (1..3_u32, 1..5_u32, 1..6_u64, ordinary, 0..3_u8)
-        .prop_map(|(nodes, cores, steps, ordinary, cards)| {
+        .prop_map(|(nodes, cores, steps, ordinary, nics)| {
             let shape = MachineShape {
                 numa_nodes: nodes,
                 hugepages_per_node: steps * PAGE_UNIT,
                 ordinary_memory_per_node: ordinary,
                 ..MachineShape::with_cores(cores)
             };
-            let card = |number: u8| PciDevice {
+            let nic = |number: u8| PciDevice {
                 address: berth_model::host::PciAddress { domain: 0, bus: number, device: 0, function: 0 },
                 kind: PHYSICAL_FUNCTION,
                 node: None,
                 iommu_group: Some(number.into()),
                 physical: None,
             };
-            Inventory { devices: (0..cards).map(card).collect(), ..shape.inventory() }
+            Inventory { devices: (0..nics).map(nic).collect(), ..shape.inventory() }
         })
         .boxed()
 }
@@ -46,10 +46,10 @@ fn spec() -> BoxedStrategy<VmSpec> {
     let kind =
         prop_oneof![3 => Just(Performance::High), 1 => Just(Performance::Standard), 1 => Just(Performance::Density)];
     (1..5_u32, 1..5_u64, kind, any::<bool>(), prop_oneof![5 => Just(0), 1 => Just(1_u32)])
-        .prop_map(|(cpus, steps, performance, single, cards)| {
+        .prop_map(|(cpus, steps, performance, single, nics)| {
             let numa = if single { NumaPolicy::Single } else { NumaPolicy::Fewest };
             let devices =
-                if cards > 0 { vec![DeviceDemand { kind: PHYSICAL_FUNCTION, count: cards }] } else { Vec::new() };
+                if nics > 0 { vec![DeviceDemand { kind: PHYSICAL_FUNCTION, count: nics }] } else { Vec::new() };
             let tuning = Tuning { numa, ..Tuning::of(performance) };
             VmSpec { performance, tuning, devices, ..vm_spec(cpus, Bytes::mib(2 * PAGE_UNIT * steps)) }
         })
@@ -62,29 +62,29 @@ type FreeNodes = Vec<(u32, u64)>;
 /// All ways to distribute the threads and pages of a VM over nodes.
 fn list_distributions(nodes: &FreeNodes, spec: &VmSpec) -> Vec<FreeNodes> {
     let pages = PageSize::Huge2M.pages_for(spec.memory);
-    let mut ways = Vec::new();
+    let mut allocations = Vec::new();
     let fits = |node: (u32, u64), threads: u32, pages: u64| node.0 >= threads && node.1 >= pages;
     if spec.tuning.numa == NumaPolicy::Single || nodes.len() == 1 {
         for (at, node) in nodes.iter().enumerate() {
             if fits(*node, spec.cpus, pages) {
                 let mut left = nodes.clone();
                 left[at] = (node.0 - spec.cpus, node.1 - pages);
-                ways.push(left);
+                allocations.push(left);
             }
         }
-        return ways;
+        return allocations;
     }
     for threads in 0..=spec.cpus {
         for first in (0..=pages).step_by(usize::try_from(PAGE_UNIT).unwrap()) {
             if fits(nodes[0], threads, first) && fits(nodes[1], spec.cpus - threads, pages - first) {
-                ways.push(vec![
+                allocations.push(vec![
                     (nodes[0].0 - threads, nodes[0].1 - first),
                     (nodes[1].0 - (spec.cpus - threads), nodes[1].1 - (pages - first)),
                 ]);
             }
         }
     }
-    ways
+    allocations
 }
 
 fn pinned_fit(nodes: &FreeNodes, vms: &[&VmSpec], shared: u64) -> bool {
@@ -100,8 +100,8 @@ fn all_fit(host: &Inventory, vms: &[&VmSpec]) -> bool {
     let small = vms.iter().filter(|spec| spec.page_size() == PageSize::Small);
     let guests: u64 = small.map(|spec| spec.booked_memory(ratios).0).sum();
     let overheads: u64 = vms.iter().map(|spec| spec.memory_overhead().0).sum();
-    let cards: u32 = vms.iter().map(|spec| spec.device_count()).sum();
-    if guests + overheads > ordinary || cards as usize > host.devices.len() {
+    let nics: u32 = vms.iter().map(|spec| spec.device_count()).sum();
+    if guests + overheads > ordinary || nics as usize > host.devices.len() {
         return false;
     }
     let node = |id: NodeId| {
@@ -124,8 +124,8 @@ fn max_placeable(hosts: &[Inventory], vms: &[VmSpec]) -> u32 {
         let mut next = best.clone();
         for (taken, count) in &best {
             for set in fitting.iter().filter(|set| *set & taken == 0) {
-                let held = next.entry(taken | set).or_default();
-                *held = (*held).max(count + set.count_ones());
+                let current = next.entry(taken | set).or_default();
+                *current = (*current).max(count + set.count_ones());
             }
         }
         best = next;
@@ -137,7 +137,7 @@ fn max_placeable(hosts: &[Inventory], vms: &[VmSpec]) -> u32 {
 fn plans_are_within_five_percent_of_optimum() {
     let mut runner = TestRunner::deterministic();
     let cases = (vec(machine(), 1..5), vec(spec(), 2..9));
-    let (mut ours, mut best, mut plain_misses) = (0, 0, 0);
+    let (mut planned, mut best, mut plain_misses) = (0, 0, 0);
     for _ in 0..400 {
         let (hosts, vms) = cases.new_tree(&mut runner).unwrap().current();
         let mut world = World::new();
@@ -147,15 +147,15 @@ fn plans_are_within_five_percent_of_optimum() {
         for (number, spec) in (1..).zip(&vms) {
             world.add_vm(number, spec.clone());
         }
-        let made = plan_and_apply(&mut world);
+        let commands = plan_and_apply(&mut world);
         let placed =
-            made.results.iter().filter(|(_, verdict)| matches!(verdict, PlacementResult::Placed { .. })).count();
-        let most = max_placeable(&hosts, &vms);
-        assert!(placed <= most as usize, "the exhaustive search missed a placement: {hosts:?} {vms:?}");
-        plain_misses += u32::from(placed < most as usize);
-        ours += placed;
-        best += most as usize;
+            commands.results.iter().filter(|(_, result)| matches!(result, PlacementResult::Placed { .. })).count();
+        let max = max_placeable(&hosts, &vms);
+        assert!(placed <= max as usize, "the exhaustive search missed a placement: {hosts:?} {vms:?}");
+        plain_misses += u32::from(placed < max as usize);
+        planned += placed;
+        best += max as usize;
     }
-    println!("{ours} of {best} placed; {plain_misses} of 400 batches below the optimum");
-    assert!(ours * 100 >= best * 95, "{ours} of {best}");
+    println!("{planned} of {best} placed; {plain_misses} of 400 batches below the optimum");
+    assert!(planned * 100 >= best * 95, "{planned} of {best}");
 }

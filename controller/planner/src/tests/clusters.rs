@@ -29,19 +29,19 @@ fn address(device: u8, function: u8) -> PciAddress {
 
 /// Cards with virtual functions; some IOMMU groups are shared, and some devices belong to none.
 fn devices() -> BoxedStrategy<Vec<PciDevice>> {
-    let card = (0..3_u8, prop::option::weighted(0.8, 0..2_u32), any::<bool>(), any::<bool>());
-    vec(card, 0..3)
-        .prop_map(|cards| {
+    let nic = (0..3_u8, prop::option::weighted(0.8, 0..2_u32), any::<bool>(), any::<bool>());
+    vec(nic, 0..3)
+        .prop_map(|nics| {
             let mut devices = Vec::new();
-            for (at, (functions, node, has_group, shares)) in (0_u8..).zip(cards) {
+            for (at, (functions, node, has_group, shares)) in (0_u8..).zip(nics) {
                 let node = node.map(NodeId);
                 let group = |function: u8| {
                     let own = u32::from(at) * 10 + if shares { 0 } else { u32::from(function) };
                     has_group.then_some(own)
                 };
-                let card = address(at, 0);
+                let nic = address(at, 0);
                 devices.push(PciDevice {
-                    address: card,
+                    address: nic,
                     kind: PHYSICAL_FUNCTION,
                     node,
                     iommu_group: group(0),
@@ -50,13 +50,7 @@ fn devices() -> BoxedStrategy<Vec<PciDevice>> {
                 for function in 1..=functions {
                     let address = address(at, function);
                     let iommu_group = group(function);
-                    devices.push(PciDevice {
-                        address,
-                        kind: VIRTUAL_FUNCTION,
-                        node,
-                        iommu_group,
-                        physical: Some(card),
-                    });
+                    devices.push(PciDevice { address, kind: VIRTUAL_FUNCTION, node, iommu_group, physical: Some(nic) });
                 }
             }
             devices
@@ -111,14 +105,14 @@ fn tunings() -> BoxedStrategy<(Performance, Tuning)> {
         let tuning = Tuning::of(Performance::High);
         (Performance::High, Tuning { pages, smt, numa, dedicated_emulator, dedicated_iothreads, ..tuning })
     });
-    let floating = prop_oneof![Just(Performance::Standard), Just(Performance::Density)];
-    prop_oneof![2 => pinned, 1 => floating.prop_map(|performance| (performance, Tuning::of(performance)))].boxed()
+    let shared_cpu = prop_oneof![Just(Performance::Standard), Just(Performance::Density)];
+    prop_oneof![2 => pinned, 1 => shared_cpu.prop_map(|performance| (performance, Tuning::of(performance)))].boxed()
 }
 
 pub(super) fn plain_specs() -> BoxedStrategy<VmSpec> {
     let demands = vec((any::<bool>(), 1..3_u32), 0..3).prop_map(|demands| {
-        let kind = |is_card| if is_card { PHYSICAL_FUNCTION } else { VIRTUAL_FUNCTION };
-        demands.into_iter().map(|(is_card, count)| DeviceDemand { kind: kind(is_card), count }).collect::<Vec<_>>()
+        let kind = |is_nic| if is_nic { PHYSICAL_FUNCTION } else { VIRTUAL_FUNCTION };
+        demands.into_iter().map(|(is_nic, count)| DeviceDemand { kind: kind(is_nic), count }).collect::<Vec<_>>()
     });
     let demands = prop_oneof![3 => Just(Vec::new()), 1 => demands];
     (1..5_u32, 32..160_u64, tunings(), demands)
@@ -179,13 +173,13 @@ pub(super) fn rules() -> BoxedStrategy<Rules> {
         prop::option::weighted(0.2, 1..50_u32),
         prop_oneof![6 => Just(0), 1 => -1..2_i32],
     );
-    let all = all.prop_map(move |(affinity, spread, hosts, tolerates, grouped, wish, priority)| Rules {
+    let all = all.prop_map(move |(affinity, spread, hosts, tolerates, grouped, preference, priority)| Rules {
         affinity,
         spread,
         hosts,
         tolerations: if tolerates { vec![toleration.clone()] } else { Vec::new() },
         host_group: grouped.then(|| name("fast")),
-        preferred_hosts: wish
+        preferred_hosts: preference
             .into_iter()
             .map(|weight| PreferredHosts { weight, hosts: label_selector("disk", "hdd") })
             .collect(),
@@ -205,8 +199,12 @@ pub(super) fn vms() -> BoxedStrategy<(VmSpec, BTreeMap<String, String>)> {
         .boxed()
 }
 
-pub(super) fn create_labelled_vm(world: &mut World, number: u32, asked: (VmSpec, BTreeMap<String, String>)) -> VmUid {
-    create_vm_in_project(world, Name::default_project(), number, asked)
+pub(super) fn create_labelled_vm(
+    world: &mut World,
+    number: u32,
+    requested: (VmSpec, BTreeMap<String, String>),
+) -> VmUid {
+    create_vm_in_project(world, Name::default_project(), number, requested)
 }
 
 pub(super) fn create_vm_in_project(
@@ -216,12 +214,12 @@ pub(super) fn create_vm_in_project(
     (spec, labels): (VmSpec, BTreeMap<String, String>),
 ) -> VmUid {
     let uid = vm_uid(u128::from(number));
-    let called = name(&format!("vm-{number}"));
+    let name_text = name(&format!("vm-{number}"));
     let annotations = BTreeMap::new();
     if !world.cluster.projects.contains_key(&project) {
         world.apply_ok(create_project_command(project.as_str(), []));
     }
-    world.apply_ok(Body::CreateVm { uid, project, name: called, labels, annotations, spec: Box::new(spec) });
+    world.apply_ok(Body::CreateVm { uid, project, name: name_text, labels, annotations, spec: Box::new(spec) });
     uid
 }
 

@@ -102,19 +102,19 @@ proptest! {
 
     #[test]
     fn explanation_matches_checker_for_every_host(
-        world in worlds(), asked in vms(),
+        world in worlds(), requested in vms(),
     ) {
         let mut world = world;
         for vm in world.cluster.waiting_vms().map(|vm| vm.uid()).collect::<Vec<_>>() {
             world.apply_ok(delete_vm_command(vm));
         }
-        let vm = create_labelled_vm(&mut world, 1, asked);
+        let vm = create_labelled_vm(&mut world, 1, requested);
         let view = world.cluster.clone();
         let explanation = explain_vm(&view, vm);
-        let judge = PlacementChecker::new(&view);
+        let checker = PlacementChecker::new(&view);
         prop_assert_eq!(explanation.hosts.len(), view.hosts.len());
         for (host, word) in &explanation.hosts {
-            let could = judge.could_take(&view.vms[&vm], view.host_by_name(host).unwrap());
+            let could = checker.could_take(&view.vms[&vm], view.host_by_name(host).unwrap());
             prop_assert_eq!(word.is_ok(), could, "{}: {:?}", host, word);
         }
         match &plan_all(&view).results[..] {
@@ -127,12 +127,12 @@ proptest! {
             for change in &changes {
                 change.apply_to(&mut changed.spec);
             }
-            let fits = |vm: &Vm| view.hosts.values().any(|host| judge.could_take(vm, host));
+            let fits = |vm: &Vm| view.hosts.values().any(|host| checker.could_take(vm, host));
             prop_assert!(fits(&changed), "{:?} does not make it fit", changes);
             // No field can be left out, and a single field changes by the smallest amount.
             for at in 0..changes.len() {
                 let mut less = Vm::clone(&view.vms[&vm]);
-                changes.iter().enumerate().filter(|(held, _)| *held != at).for_each(|(_, change)| change.apply_to(&mut less.spec));
+                changes.iter().enumerate().filter(|(candidate, _)| *candidate != at).for_each(|(_, change)| change.apply_to(&mut less.spec));
                 prop_assert!(!fits(&less), "{:?} is not needed of {:?}", changes[at], changes);
             }
             if let [SpecChange::Memory { to }] = changes[..] {
@@ -149,25 +149,25 @@ proptest! {
     }
 
     #[test]
-    fn capacity_matches_actual_placements(world in worlds(), asked in vms()) {
+    fn capacity_matches_actual_placements(world in worlds(), requested in vms()) {
         let mut world = world;
         for vm in world.cluster.waiting_vms().map(|vm| vm.uid()).collect::<Vec<_>>() {
             world.apply_ok(delete_vm_command(vm));
         }
-        let first = create_labelled_vm(&mut world, 1, asked.clone());
+        let first = create_labelled_vm(&mut world, 1, requested.clone());
         let like = Vm::clone(&world.cluster.vms[&first]);
         let before = world.cluster.clone();
-        let room = count_fitting_vms(&before, &mut PlannerIndex::default(), &like, 12);
-        prop_assert_eq!(room.count_by_host.iter().map(|(_, count)| *count).sum::<u64>(), room.total);
-        for number in 2..=u32::try_from(room.total).unwrap() + 1 {
+        let capacity = count_fitting_vms(&before, &mut PlannerIndex::default(), &like, 12);
+        prop_assert_eq!(capacity.count_by_host.iter().map(|(_, count)| *count).sum::<u64>(), capacity.total);
+        for number in 2..=u32::try_from(capacity.total).unwrap() + 1 {
             plan_and_apply(&mut world);
-            create_labelled_vm(&mut world, number, asked.clone());
+            create_labelled_vm(&mut world, number, requested.clone());
         }
         let placed = before.vms.len() as u64 - 1;
         let now = world.cluster.vms.values().filter(|vm| vm.assignment.is_some()).count() as u64;
-        prop_assert_eq!(now - before.vms.values().filter(|vm| vm.assignment.is_some()).count() as u64, room.total);
+        prop_assert_eq!(now - before.vms.values().filter(|vm| vm.assignment.is_some()).count() as u64, capacity.total);
         let _ = placed;
-        if !room.is_truncated {
+        if !capacity.is_truncated {
             plan_and_apply(&mut world);
             prop_assert!(world.cluster.waiting_vms().next().is_some(), "one more VM fits");
         }
@@ -183,8 +183,8 @@ proptest! {
         let mut index = PlannerIndex::new(&view);
         let found = simulate_each_host_loss(&view, &mut index);
         prop_assert_eq!(index.check_against_rebuild(), Vec::<String>::new(), "every change must be rolled back");
-        let carrying = view.hosts.keys().filter(|host| view.vms_on(**host).next().is_some()).count();
-        prop_assert_eq!(found.len(), carrying);
+        let occupied = view.hosts.keys().filter(|host| view.vms_on(**host).next().is_some()).count();
+        prop_assert_eq!(found.len(), occupied);
         // Without hosts, no VM can be placed.
         let all = simulate_outage(&view, &mut index, &view.hosts.keys().copied().collect());
         prop_assert_eq!((all.hosts_left, all.moved.len()), (0, 0));
@@ -195,11 +195,11 @@ proptest! {
             prop_assert!(alone.moved.iter().all(|(_, to)| *to != loss.host));
             // A VM is unschedulable only if no other host can take it.
             if let ([vm], 1) = (&loss.unschedulable[..], loss.vm_count) {
-                let mut judge = PlacementChecker::new(&view);
-                view.vms_on(loss.host).for_each(|vm| judge.remove_vm(vm.uid()));
-                judge.remove_host(loss.host);
+                let mut checker = PlacementChecker::new(&view);
+                view.vms_on(loss.host).for_each(|vm| checker.remove_vm(vm.uid()));
+                checker.remove_host(loss.host);
                 let others = view.hosts.values().filter(|host| host.uid() != loss.host);
-                let could = others.filter(|host| judge.could_take(&view.vms[vm], host)).count();
+                let could = others.filter(|host| checker.could_take(&view.vms[vm], host)).count();
                 prop_assert_eq!(could, 0);
             }
         }
@@ -221,13 +221,13 @@ proptest! {
             if moves.is_empty() {
                 return Ok(());
             }
-            let mut judge = PlacementChecker::new(&view);
+            let mut checker = PlacementChecker::new(&view);
             for one in moves {
                 let vm = view.vms[&one.vm].clone();
-                judge.remove_vm(one.vm);
-                let faults = judge.placement_errors(&vm, one.to, &one.resources);
+                checker.remove_vm(one.vm);
+                let faults = checker.placement_errors(&vm, one.to, &one.resources);
                 prop_assert!(faults.is_empty(), "{:?}: {:?}", one, faults);
-                judge.record_placement(&vm, one.to, one.resources.clone());
+                checker.record_placement(&vm, one.to, one.resources.clone());
                 view = with_moved_vm(&view, one.vm, one.to, one.resources);
             }
         }
@@ -238,8 +238,8 @@ proptest! {
 /// The view with one VM placed on another host, long ago.
 fn with_moved_vm(view: &Cluster, vm: VmUid, to: berth_model::HostUid, resources: Resources) -> Cluster {
     berth_state::testing::with_changed_vm(view, vm, |vm| {
-        let held = vm.assignment.as_mut().expect("it is placed");
-        (held.host, held.resources) = (to, resources);
+        let assignment = vm.assignment.as_mut().expect("it is placed");
+        (assignment.host, assignment.resources) = (to, resources);
     })
 }
 
@@ -253,13 +253,13 @@ fn host_capacity_lists_each_numa_node() {
     );
     let vm = world.add_vm(1, vm_spec(3, Bytes::mib(64)));
     plan_and_apply(&mut world);
-    let room = host_capacity(&world.cluster, &mut PlannerIndex::default(), host_uid(1)).unwrap();
-    assert_eq!(room.threads, (8, 2, 3, 3), "total, reserved, booked, free");
-    assert_eq!(room.vm_count, 1);
-    let free: Vec<_> = room.nodes.iter().map(|node| (node.free_threads, node.free_on_whole_cores)).collect();
+    let capacity = host_capacity(&world.cluster, &mut PlannerIndex::default(), host_uid(1)).unwrap();
+    assert_eq!(capacity.threads, (8, 2, 3, 3), "total, reserved, booked, free");
+    assert_eq!(capacity.vm_count, 1);
+    let free: Vec<_> = capacity.nodes.iter().map(|node| (node.free_threads, node.free_on_whole_cores)).collect();
     assert_eq!(free, [(2, 2), (1, 0)], "three threads of the second node are the VM's");
-    assert_eq!(room.fragmented_percent, 33);
-    assert!(room.nodes[1].threads.iter().any(|(_, held)| *held == crate::ThreadUse::Exclusive(vm)));
+    assert_eq!(capacity.fragmented_percent, 33);
+    assert!(capacity.nodes[1].threads.iter().any(|(_, candidate)| *candidate == crate::ThreadUse::Exclusive(vm)));
 }
 
 fn shared_cpu_spec(cpus: u32) -> VmSpec {
@@ -293,16 +293,19 @@ fn vm_is_moved_when_label_change_violates_its_rule() {
         world.add_host(number, MachineShape::with_cores(8).inventory());
     }
     patch_host(&mut world, 2, HostPatch { cordoned: Some(true), ..HostPatch::default() });
-    let away = VmAffinity {
+    let anti_affinity = VmAffinity {
         anti: true,
         strength: RuleStrength::Required,
         topology_key: TopologyKey::Host,
         vms: Selector::from_labels(&labels("loud")),
     };
-    let shy = create_labelled_vm(
+    let anti_affine = create_labelled_vm(
         &mut world,
         1,
-        (VmSpec { rules: Rules { affinity: vec![away], ..Rules::default() }, ..shared_cpu_spec(1) }, labels("shy")),
+        (
+            VmSpec { rules: Rules { affinity: vec![anti_affinity], ..Rules::default() }, ..shared_cpu_spec(1) },
+            labels("shy"),
+        ),
     );
     let other = create_labelled_vm(&mut world, 2, (shared_cpu_spec(1), labels("calm")));
     plan_and_apply(&mut world);
@@ -317,7 +320,7 @@ fn vm_is_moved_when_label_change_violates_its_rule() {
     });
     let moves = find_rebalancing_moves(&world.cluster, &mut PlannerIndex::default(), 100);
     assert_eq!(moves.len(), 1, "{moves:?}");
-    assert_eq!((moves[0].vm, moves[0].to, moves[0].improvement), (shy, host_uid(2), Improvement::Rules));
+    assert_eq!((moves[0].vm, moves[0].to, moves[0].improvement), (anti_affine, host_uid(2), Improvement::Rules));
 }
 
 #[test]

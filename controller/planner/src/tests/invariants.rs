@@ -25,13 +25,13 @@ fn delete_pending_vms(world: &mut World) {
 
 /// Applies a plan; the checker verifies each placement first.
 fn apply_checked_plan(world: &mut World, commands: Vec<Body>) -> Result<(), TestCaseError> {
-    let mut judge = PlacementChecker::new(&world.cluster);
+    let mut checker = PlacementChecker::new(&world.cluster);
     for body in commands {
         if let Body::Assign { vm, host, resources, .. } = &body {
             let vm = Arc::clone(&world.cluster.vms[vm]);
-            let faults = judge.placement_errors(&vm, *host, resources);
+            let faults = checker.placement_errors(&vm, *host, resources);
             prop_assert!(faults.is_empty(), "{} on {}: {:?}; {:?}", vm.meta.name, host, faults, resources);
-            judge.record_placement(&vm, *host, resources.clone());
+            checker.record_placement(&vm, *host, resources.clone());
         }
         world.apply_ok(body);
     }
@@ -42,10 +42,10 @@ fn apply_checked_plan(world: &mut World, commands: Vec<Body>) -> Result<(), Test
 fn remove_every_second_vm(world: &mut World, number: u32) {
     let placed: Vec<_> = world.cluster.vms.values().filter(|vm| vm.assignment.is_some()).step_by(2).cloned().collect();
     for vm in placed {
-        let held = world.current_assignment(vm.uid()).clone();
-        let host = (0..100).find(|number| host_uid(u128::from(*number)) == held.host).unwrap();
+        let assignment = world.current_assignment(vm.uid()).clone();
+        let host = (0..100).find(|number| host_uid(u128::from(*number)) == assignment.host).unwrap();
         world.apply_ok(delete_vm_command(vm.uid()));
-        let gone = vec![(vm.uid(), VmReport::Gone(Stamp { incarnation: Incarnation(0), epoch: held.epoch }))];
+        let gone = vec![(vm.uid(), VmReport::Gone(Stamp { incarnation: Incarnation(0), epoch: assignment.epoch }))];
         world.apply_ok(report_host_command(
             host,
             Report { number: u64::from(number) + 10, vms: gone, ..Report::default() },
@@ -56,8 +56,8 @@ fn remove_every_second_vm(world: &mut World, number: u32) {
 /// Renames a host, which can change its position in the order of names.
 fn rename_host(world: &mut World, host: usize, number: u32) {
     let facts = host_facts(u32::try_from(host).unwrap());
-    let called = if number.is_multiple_of(2) { "a" } else { "z" };
-    let facts = HostFacts { name: name(&format!("{called}{number}")), ..facts };
+    let name_text = if number.is_multiple_of(2) { "a" } else { "z" };
+    let facts = HostFacts { name: name(&format!("{name_text}{number}")), ..facts };
     world.apply_ok(Body::ReportHost {
         facts,
         report: Box::new(Report { number: u64::from(number) + 10, ..Report::default() }),
@@ -78,21 +78,21 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 75, ..ProptestConfig::default() })]
 
     #[test]
-    fn vm_is_placed_if_and_only_if_a_host_fits(world in worlds(), asked in vms()) {
+    fn vm_is_placed_if_and_only_if_a_host_fits(world in worlds(), requested in vms()) {
         let mut world = world;
         delete_pending_vms(&mut world);
-        let vm = create_labelled_vm(&mut world, 1, asked);
+        let vm = create_labelled_vm(&mut world, 1, requested);
         let view = world.cluster.clone();
-        let judge = PlacementChecker::new(&view);
+        let checker = PlacementChecker::new(&view);
         let hosts = view.hosts.values();
         let fitting: Vec<_> =
-            hosts.filter(|host| judge.could_take(&view.vms[&vm], host)).map(|host| host.meta.name.clone()).collect();
-        let made = plan_all(&view);
-        match &made.results[..] {
+            hosts.filter(|host| checker.could_take(&view.vms[&vm], host)).map(|host| host.meta.name.clone()).collect();
+        let result = plan_all(&view);
+        match &result.results[..] {
             [(planned, PlacementResult::Placed { candidate, .. })] => {
                 prop_assert_eq!(*planned, vm);
                 prop_assert!(fitting.contains(&candidate.name), "{} does not fit", candidate.name);
-                apply_checked_plan(&mut world, made.commands)?;
+                apply_checked_plan(&mut world, result.commands)?;
             }
             [(_, PlacementResult::Refused(refused))] => {
                 prop_assert!(fitting.is_empty(), "{:?} fit, and the plan says {:?}", fitting, refused);
@@ -105,16 +105,16 @@ proptest! {
     #[test]
     fn applied_plan_is_accepted_and_complete(
         world in worlds(),
-        asked in vec(vms(), 0..10),
+        requested in vec(vms(), 0..10),
     ) {
         let mut world = world;
-        for (number, asked) in (1..).zip(asked) {
-            create_labelled_vm(&mut world, number, asked);
+        for (number, requested) in (1..).zip(requested) {
+            create_labelled_vm(&mut world, number, requested);
         }
-        let made = plan_all(&world.cluster);
-        prop_assert_eq!(&made, &plan_all(&world.cluster.clone()), "the same view gives the same plan");
-        apply_checked_plan(&mut world, made.commands.clone())?;
-        prop_assert_eq!(plan_all(&world.cluster).commands, Vec::new(), "after {:?}", made.commands);
+        let planned = plan_all(&world.cluster);
+        prop_assert_eq!(&planned, &plan_all(&world.cluster.clone()), "the same view gives the same plan");
+        apply_checked_plan(&mut world, planned.commands.clone())?;
+        prop_assert_eq!(plan_all(&world.cluster).commands, Vec::new(), "after {:?}", planned.commands);
     }
 
     #[test]
@@ -129,8 +129,8 @@ proptest! {
             patch_host(&mut world, number, first.clone());
             index.sync_to(&world.cluster);
         }
-        for (number, (asked, project, what, other)) in (1..).zip(steps) {
-            let vm = create_vm_in_project(&mut world, project, number, asked);
+        for (number, (requested, project, what, other)) in (1..).zip(steps) {
+            let vm = create_vm_in_project(&mut world, project, number, requested);
             let commands = crate::plan(&world.cluster, &mut index, None, Budget::default()).commands;
             prop_assert_eq!(&commands, &plan_all(&world.cluster).commands);
             for body in commands {

@@ -54,7 +54,7 @@ fn spread(strict: bool, topology_key: TopologyKey, app: &str) -> Rules {
 fn place(world: &mut World, number: u32, rules: Rules, app: &str) -> Option<HostUid> {
     let vm = create_labelled_vm(world, number, (small_vm_spec(rules), labels(app)));
     plan_and_apply(world);
-    world.current_vm(vm).assignment.as_ref().map(|held| held.host)
+    world.current_vm(vm).assignment.as_ref().map(|assignment| assignment.host)
 }
 
 fn zone_of(world: &World, host: Option<HostUid>) -> String {
@@ -79,16 +79,16 @@ fn required_affinity_allows_first_vm_of_group() {
 #[test]
 fn required_anti_affinity_is_symmetric() {
     let mut world = world_with_zones(2);
-    let shy = place(&mut world, 1, affinity(true, RuleStrength::Required, TopologyKey::Zone, "loud"), "shy");
-    let loud = place(&mut world, 2, Rules::default(), "loud");
-    assert_ne!(zone_of(&world, shy), zone_of(&world, loud));
+    let anti_affine = place(&mut world, 1, affinity(true, RuleStrength::Required, TopologyKey::Zone, "loud"), "shy");
+    let noisy = place(&mut world, 2, Rules::default(), "loud");
+    assert_ne!(zone_of(&world, anti_affine), zone_of(&world, noisy));
     for number in 3..6 {
         let next = place(&mut world, number, Rules::default(), "loud");
-        assert_eq!(zone_of(&world, next), zone_of(&world, loud));
+        assert_eq!(zone_of(&world, next), zone_of(&world, noisy));
     }
     let late = place(&mut world, 9, affinity(true, RuleStrength::Required, TopologyKey::Host, "loud"), "late");
-    assert_eq!(late, shy);
-    assert_eq!(place(&mut world, 10, affinity(true, RuleStrength::Required, TopologyKey::Host, "shy"), "loud"), loud);
+    assert_eq!(late, anti_affine);
+    assert_eq!(place(&mut world, 10, affinity(true, RuleStrength::Required, TopologyKey::Host, "shy"), "loud"), noisy);
 }
 
 #[test]
@@ -148,11 +148,11 @@ fn strict_spread_limits_skew() {
     let host = place(&mut world, 9, spread(true, TopologyKey::Zone, "web"), "web");
     assert_eq!(zone_of(&world, host), "a", "a zone whose hosts take no VMs is not the emptiest");
     patch_host(&mut world, 2, HostPatch { cordoned: Some(false), ..HostPatch::default() });
-    let judged = berth_model::testing::host_uid(3);
-    world.set_liveness(judged, berth_model::host::Liveness::Suspect);
+    let checked_host = berth_model::testing::host_uid(3);
+    world.set_liveness(checked_host, berth_model::host::Liveness::Suspect);
     world.set_liveness(berth_model::testing::host_uid(1), berth_model::host::Liveness::Suspect);
     assert!(place(&mut world, 10, spread(true, TopologyKey::Zone, "web"), "web").is_some(), "only one zone is left");
-    world.set_liveness(judged, berth_model::host::Liveness::Alive);
+    world.set_liveness(checked_host, berth_model::host::Liveness::Alive);
     patch_host(&mut world, 2, HostPatch { set_taints: vec![], ..HostPatch::default() });
 }
 
@@ -212,8 +212,8 @@ fn higher_priority_is_placed_first() {
         })
         .into();
     world.add_host(1, MachineShape::with_cores(4).inventory());
-    let made = plan_and_apply(&mut world);
-    let turns: Vec<VmUid> = made.results.iter().map(|(vm, _)| *vm).collect();
+    let commands = plan_and_apply(&mut world);
+    let turns: Vec<VmUid> = commands.results.iter().map(|(vm, _)| *vm).collect();
     assert_eq!(turns, [vms[1], vms[0], vms[2]]);
     assert!(world.current_vm(vms[1]).assignment.is_some());
 }
@@ -264,12 +264,12 @@ fn dedicated_emulator_and_iothreads_get_own_threads() {
         .add_vm(1, pinned_vm_spec(2, |tuning| (tuning.dedicated_emulator, tuning.dedicated_iothreads) = (true, 2)));
     let emulator = world.add_vm(2, pinned_vm_spec(1, |tuning| tuning.dedicated_emulator = true));
     plan_and_apply(&mut world);
-    let held = &world.current_assignment(vm).resources;
+    let assignment = &world.current_assignment(vm).resources;
     let shown = |world: &World, vm| {
-        let held = &world.current_assignment(vm).resources;
-        (held.dedicated.to_string(), held.emulator.to_string(), held.iothread.to_string())
+        let assignment = &world.current_assignment(vm).resources;
+        (assignment.dedicated.to_string(), assignment.emulator.to_string(), assignment.iothread.to_string())
     };
-    assert_eq!(held.vcpus.len(), 2);
+    assert_eq!(assignment.vcpus.len(), 2);
     assert_eq!(shown(&world, vm), ("3-5".into(), "3".into(), "4-5".into()));
     assert_eq!(shown(&world, emulator), ("7".into(), "7".into(), "0".into()));
 }
@@ -307,13 +307,13 @@ fn single_node_vm_stays_pending_without_sufficient_node() {
 fn shared_and_pinned_vms_respect_overcommit() {
     let mut world = World::new();
     world.add_host(1, MachineShape::with_cores(4).inventory());
-    let floating = |cpus: u32, performance: Performance| VmSpec {
+    let shared_cpu = |cpus: u32, performance: Performance| VmSpec {
         performance,
         tuning: Tuning::of(performance),
         ..vm_spec(cpus, Bytes::mib(100))
     };
-    let standard = world.add_vm(1, floating(2, Performance::Standard));
-    let dense = world.add_vm(2, floating(5, Performance::Density));
+    let standard = world.add_vm(1, shared_cpu(2, Performance::Standard));
+    let dense = world.add_vm(2, shared_cpu(5, Performance::Density));
     plan_and_apply(&mut world);
     assert_eq!(world.current_assignment(standard).resources.shared_cpu, 2000);
     assert_eq!(world.current_assignment(dense).resources.shared_cpu, 1250);
@@ -326,7 +326,7 @@ fn shared_and_pinned_vms_respect_overcommit() {
     plan_and_apply(&mut world);
     assert!(world.current_vm(pinned).assignment.is_none());
     world.apply_ok(berth_state::testing::delete_vm_command(pinned));
-    world.add_vm(4, floating(1, Performance::Standard));
+    world.add_vm(4, shared_cpu(1, Performance::Standard));
     assert_eq!(only_refusal(&world.cluster), "has 0.75 free shared CPU threads, the VM needs 1");
 }
 
@@ -347,19 +347,19 @@ fn devices_are_taken_from_the_numa_node_of_the_vm() {
     let two = MachineShape { numa_nodes: 2, ..MachineShape::with_cores(4) };
     let mut world = World::new();
     world.add_host(1, Inventory { devices, ..two.inventory() });
-    let wants = |kind| VmSpec { devices: vec![DeviceDemand { kind, count: 1 }], ..vm_spec(2, Bytes::mib(64)) };
-    let function = world.add_vm(1, wants(VIRTUAL_FUNCTION));
+    let with_device = |kind| VmSpec { devices: vec![DeviceDemand { kind, count: 1 }], ..vm_spec(2, Bytes::mib(64)) };
+    let function = world.add_vm(1, with_device(VIRTUAL_FUNCTION));
     plan_and_apply(&mut world);
     assert_eq!(threads_and_pages(&world, function).0, [4, 5], "on the node with the only virtual function");
-    let card = world.add_vm(2, wants(PHYSICAL_FUNCTION));
+    let nic = world.add_vm(2, with_device(PHYSICAL_FUNCTION));
     plan_and_apply(&mut world);
     assert_eq!(
-        world.current_assignment(card).resources.devices[0].device,
+        world.current_assignment(nic).resources.devices[0].device,
         1,
         "a virtual function of the other card is in use"
     );
-    assert_eq!(threads_and_pages(&world, card).0, [0, 1]);
-    world.add_vm(3, wants(PHYSICAL_FUNCTION));
+    assert_eq!(threads_and_pages(&world, nic).0, [0, 1]);
+    world.add_vm(3, with_device(PHYSICAL_FUNCTION));
     assert_eq!(only_refusal(&world.cluster), "has 0 free PCI devices 8086:0001 of 2, the VM needs 1");
 }
 

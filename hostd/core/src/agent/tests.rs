@@ -152,7 +152,7 @@ fn restart_forces_off_after_grace_and_updates_count() {
     world.update_entry(vm(1), |epoch, _| Some(always_entry(1, epoch)));
     world.run_until_idle();
     world.update_entry(vm(1), |epoch, _| Some(restarted_entry(1, epoch, 1)));
-    let asked = world.now_millis;
+    let requested_at = world.now_millis;
     // The guest ignores every request until its grace period is over.
     while world.domains[&vm(1)].metadata.restart_count == 0 {
         world.answer_heartbeat(10_000);
@@ -160,7 +160,7 @@ fn restart_forces_off_after_grace_and_updates_count() {
         world.finish_work(0, WorkResult::GuestIgnores);
         world.advance_time(100);
     }
-    assert!(world.now_millis - asked >= berth_model::vm::VmSpec::DEFAULT_GRACE_PERIOD.0);
+    assert!(world.now_millis - requested_at >= berth_model::vm::VmSpec::DEFAULT_GRACE_PERIOD.0);
     world.run_until_idle();
     assert_eq!((world.start_count, reported_state(&world, 1)), (2, DomainState::Running));
     match &world.reported_vms[&vm(1)] {
@@ -268,14 +268,14 @@ fn host_shutdown_waits_for_no_guest_longer_than_its_grace_period() {
     let mut world = settled_world(RunStrategy::Always);
     world.lose_session(true);
     world.shut_down_host();
-    let begun = world.now_millis;
+    let started = world.now_millis;
     while !world.vms_shut_down {
         world.finish_work(0, WorkResult::GuestIgnores);
         world.advance_time(100);
     }
-    let took = world.now_millis - begun;
+    let elapsed = world.now_millis - started;
     let grace = berth_model::vm::VmSpec::DEFAULT_GRACE_PERIOD.0;
-    assert!((grace..grace + 5000).contains(&took), "{took} ms, without a controller");
+    assert!((grace..grace + 5000).contains(&elapsed), "{elapsed} ms, without a controller");
     assert!(!world.domains[&vm(1)].state.is_active());
 }
 
@@ -304,7 +304,7 @@ fn ack_with_wrong_number_is_ignored() {
 
 #[test]
 fn short_starting_state_is_not_reported() {
-    for (takes, reports) in [(500, 1), (1500, 2)] {
+    for (duration_ms, reports) in [(500, 1), (1500, 2)] {
         let mut world = World::new();
         world.run_until_idle();
         let before = world.report_count();
@@ -313,7 +313,7 @@ fn short_starting_state_is_not_reported() {
             world.answer_heartbeat(10_000);
             world.advance_time(10);
         }
-        for _ in 0..takes / 100 {
+        for _ in 0..duration_ms / 100 {
             // The agent is only woken at the times that it asked for.
             world.now_millis += 100;
             if world.wake_at.is_some_and(|at| at <= world.now_millis) {
@@ -321,12 +321,12 @@ fn short_starting_state_is_not_reported() {
             }
             world.commit_report();
         }
-        assert_eq!(world.report_count() - before, reports - 1, "while it starts for {takes} ms");
+        assert_eq!(world.report_count() - before, reports - 1, "while it starts for {duration_ms} ms");
         world.run_until_idle();
         assert_eq!(
             (world.report_count() - before, reported_state(&world, 1)),
             (reports, DomainState::Running),
-            "{takes} ms"
+            "{duration_ms} ms"
         );
     }
 }
@@ -386,9 +386,9 @@ fn run_strategy_decides_restart_after_end() {
 
 #[test]
 fn stop_reason_survives_daemon_restart() {
-    for seen in [true, false] {
+    for is_observed in [true, false] {
         let mut world = settled_world(RunStrategy::RerunOnFailure);
-        if seen {
+        if is_observed {
             world.guest_stops(vm(1), false);
             world.run_until_idle();
             world.kill_and_restart_daemon(0);
@@ -400,7 +400,7 @@ fn stop_reason_survives_daemon_restart() {
         assert_eq!(
             (world.start_count, reported_state(&world, 1)),
             (1, DomainState::Stopped(StopReason::GuestShutdown)),
-            "{seen}"
+            "{is_observed}"
         );
     }
 }

@@ -81,7 +81,7 @@ fn session_of_other_cluster_or_lower_term_is_rejected() {
 
 #[test]
 fn lower_term_needs_majority_override() {
-    let overriding = |term, held| Welcome { overrides: Some(Term(held)), ..welcome(term) };
+    let overriding = |term, overridden| Welcome { overrides: Some(Term(overridden)), ..welcome(term) };
     let mut ledger = empty_ledger();
     ledger.accept_session(&welcome(7)).unwrap();
     ledger.accept_desired_set(&[always_entry(1, 5)]);
@@ -146,22 +146,22 @@ fn any_desired_message() -> BoxedStrategy<(bool, Vec<DesiredEntry>, Vec<u8>)> {
 proptest! {
     #[test]
     fn stamps_only_increase_and_replay_is_lossless(
-        said in proptest::collection::vec(any_desired_message(), 1..12)
+        messages in proptest::collection::vec(any_desired_message(), 1..12)
     ) {
         let mut ledger = empty_ledger();
         let mut written = Vec::new();
-        for (whole, entries, forgotten) in said {
+        for (whole, entries, forgotten) in messages {
             let before = ledger.entries().clone();
             let forgotten: Vec<_> = forgotten.into_iter().map(vm).collect();
             let accepted = if whole { ledger.accept_desired_set(&entries) } else { ledger.accept_desired_delta(&entries, &forgotten) };
-            for (vm, held) in &before {
+            for (vm, previous) in &before {
                 match ledger.entries().get(vm) {
-                    Some(entry) => prop_assert!(entry.stamp() >= held.stamp()),
+                    Some(entry) => prop_assert!(entry.stamp() >= previous.stamp()),
                     None => prop_assert!(accepted.unlisted.contains(vm)),
                 }
-                let ended = matches!(held, LedgerEntry::Absent(Absent { .. }));
+                let ended = matches!(previous, LedgerEntry::Absent(Absent { .. }));
                 if let Some(LedgerEntry::Present(desired_vm)) = ledger.entries().get(vm) {
-                    prop_assert!(!ended || desired_vm.stamp > held.stamp());
+                    prop_assert!(!ended || desired_vm.stamp > previous.stamp());
                 }
             }
             written.extend(ledger.take_unsaved());

@@ -144,8 +144,8 @@ fn domain_without_entry_is_only_an_orphan() {
 
 #[test]
 fn vm_with_unknown_state_gets_no_steps() {
-    let blind = Host { scan: None, ..Host::new(&[always_entry(1, 5), absent_entry(2, 5)], vec![]) };
-    assert_eq!(blind.step_names(), Vec::<&str>::new());
+    let without_scan = Host { scan: None, ..Host::new(&[always_entry(1, 5), absent_entry(2, 5)], vec![]) };
+    assert_eq!(without_scan.step_names(), Vec::<&str>::new());
     let stale = VmProgress { last_stale_scan: 10, ..VmProgress::default() };
     assert_eq!(
         Host::new(&[absent_entry(1, 5)], vec![running_domain(1, 5)]).with_progress(stale).step_names(),
@@ -214,8 +214,8 @@ fn removal_completes_after_leftover_check() {
         ["remove"],
         "the domain exists again"
     );
-    let look = host(vec![], removed(None)).plan();
-    assert_eq!((look.leftover_checks, look.removed_vms), (vec![vm(1)], vec![]));
+    let check_plan = host(vec![], removed(None)).plan();
+    assert_eq!((check_plan.leftover_checks, check_plan.removed_vms), (vec![vm(1)], vec![]));
     assert_eq!(host(vec![], removed(Some(true))).step_names(), ["remove"]);
     assert_eq!(host(vec![], removed(Some(false))).plan().removed_vms, [vm(1)]);
 }
@@ -261,13 +261,13 @@ fn unusable_image_blocks_start() {
 
 /// The shared-CPU VM, running, with its virtual CPUs on these threads.
 fn shared_cpu_domain(vcpus: &str) -> ObservedDomain {
-    let floats = CpuAffinity { vcpus: vcpus.parse().unwrap(), qemu_threads: "0".parse().unwrap() };
-    ObservedDomain { affinity: Some(floats), ..running_domain(SHARED_CPU_VM, 5) }
+    let affinity = CpuAffinity { vcpus: vcpus.parse().unwrap(), qemu_threads: "0".parse().unwrap() };
+    ObservedDomain { affinity: Some(affinity), ..running_domain(SHARED_CPU_VM, 5) }
 }
 
 fn repin_targets(host: &Host) -> Vec<String> {
     let repin = |step: &Step| match step {
-        Step::Repin { vm: moved, affinity: floats } if *moved == vm(SHARED_CPU_VM) => Some(floats.vcpus.to_string()),
+        Step::Repin { vm: moved, affinity } if *moved == vm(SHARED_CPU_VM) => Some(affinity.vcpus.to_string()),
         _ => None,
     };
     host.plan().steps.iter().filter_map(repin).collect()
@@ -277,11 +277,11 @@ fn repin_targets(host: &Host) -> Vec<String> {
 fn shared_cpu_vm_is_moved_off_pinned_threads() {
     let alone = Host::new(&[always_entry(SHARED_CPU_VM, 5)], vec![shared_cpu_domain("1-3")]);
     assert_eq!(alone.plan(), HostPlan::default());
-    let beside = Host::new(
+    let with_neighbour = Host::new(
         &[always_entry(SHARED_CPU_VM, 5), always_entry(3, 6)],
         vec![shared_cpu_domain("1-3"), running_domain(3, 6)],
     );
-    assert_eq!(repin_targets(&beside), ["1-2"]);
+    assert_eq!(repin_targets(&with_neighbour), ["1-2"]);
     let down = Host::new(&[always_entry(SHARED_CPU_VM, 5), halted_entry(3, 6)], vec![shared_cpu_domain("1-3")]);
     assert_eq!(repin_targets(&down), ["1-2"], "a stopped VM may start at any time");
     let left = Host::new(&[always_entry(SHARED_CPU_VM, 5)], vec![shared_cpu_domain("1-2")]);
@@ -329,8 +329,8 @@ fn vm_with_too_few_resources_grows() {
 /// The ledger may come from an older copy, and the addresses of its NICs may belong to other VMs by now.
 #[test]
 fn devices_are_attached_only_after_a_controller_confirmed_them() {
-    let bare = ObservedDomain { devices: vec![], ..running_domain(1, 5) };
-    let mut host = Host::new(&[always_entry(1, 5)], vec![bare]);
+    let without_devices = ObservedDomain { devices: vec![], ..running_domain(1, 5) };
+    let mut host = Host::new(&[always_entry(1, 5)], vec![without_devices]);
     assert_eq!(host.step_names(), ["plug"]);
     host.start_lease.desired_set_confirmed = false;
     assert_eq!((host.step_names(), host.note_reason()), (vec![], Some("AwaitsPermission")));
@@ -338,19 +338,18 @@ fn devices_are_attached_only_after_a_controller_confirmed_them() {
 
 #[test]
 fn volume_in_use_by_another_domain_is_not_attached() {
-    let (volume, called) = (volume_uid(1), "data".parse().unwrap());
-    let disk =
-        Disk { volume, name: called, bus: DiskBus::Virtio, read_only: false, spec: empty_volume_spec(Bytes::gib(1)) };
-    let mut heir = desired_vm(1, 5);
-    heir.placed.disks = vec![disk.clone()];
-    let entries = [present_entry(heir), always_entry(3, 5)];
+    let (volume, name) = (volume_uid(1), "data".parse().unwrap());
+    let disk = Disk { volume, name, bus: DiskBus::Virtio, read_only: false, spec: empty_volume_spec(Bytes::gib(1)) };
+    let mut successor = desired_vm(1, 5);
+    successor.placed.disks = vec![disk.clone()];
+    let entries = [present_entry(successor), always_entry(3, 5)];
     let device = Device::Disk(disk);
     let mut has_it = running_domain(3, 5);
     has_it.devices.insert(0, device.as_observed());
-    for (mine, step) in [(running_domain(1, 5), "plug"), (stopped_domain(1, 5), "prepare")] {
-        let waits = Host::new(&entries, vec![mine.clone(), has_it.clone()]);
+    for (domain, step) in [(running_domain(1, 5), "plug"), (stopped_domain(1, 5), "prepare")] {
+        let waits = Host::new(&entries, vec![domain.clone(), has_it.clone()]);
         assert_eq!((waits.step_names(), waits.note_reason()), (vec!["unplug"], Some("DeviceInUse")));
-        let mut free = Host::new(&entries, vec![mine, running_domain(3, 5)]);
+        let mut free = Host::new(&entries, vec![domain, running_domain(3, 5)]);
         assert_eq!(free.step_names(), [step]);
         // The other VM may have the volume already: no scan was made since the step that attaches it.
         let plugging = HotplugState { attaching: [device.key()].into(), ..HotplugState::default() };

@@ -42,11 +42,11 @@ fn first_report_is_full_and_later_ones_are_changes() {
 
 #[test]
 fn host_without_scan_sends_partial_then_full_report() {
-    let blind = HostSnapshot { vms: None, ..full_snapshot() };
-    assert_eq!(blind.build_report(1, None, false), None);
-    let report = blind.build_report(1, None, true).unwrap();
+    let without_scan = HostSnapshot { vms: None, ..full_snapshot() };
+    assert_eq!(without_scan.build_report(1, None, false), None);
+    let report = without_scan.build_report(1, None, true).unwrap();
     assert!(!report.full && report.inventory.is_some(), "unknown is not absent");
-    let report = full_snapshot().build_report(2, Some(&blind), true).unwrap();
+    let report = full_snapshot().build_report(2, Some(&without_scan), true).unwrap();
     assert!(report.full && report.inventory.is_some() && !report.images.is_empty());
 }
 
@@ -104,11 +104,11 @@ fn domain_of_earlier_placement_is_degraded() {
 #[test]
 fn never_started_and_requested_stop_are_distinct() {
     let progress = VmProgress::default();
-    let asked = VmJournal {
+    let requested = VmJournal {
         run_state: RunState::Stopped { reason: StopReason::GuestShutdown, since: Timestamp::default() },
         ..VmJournal::default()
     };
-    for (journal, reason) in [(VmJournal::default(), StopReason::NeverStarted), (asked, StopReason::Asked)] {
+    for (journal, reason) in [(VmJournal::default(), StopReason::NeverStarted), (requested, StopReason::Asked)] {
         let entry = accept_entry(&halted_entry(1, 5));
         let evidence = VmEvidence {
             entry: &entry,
@@ -128,7 +128,7 @@ fn never_started_and_requested_stop_are_distinct() {
 #[test]
 fn gone_is_reported_only_for_the_current_stamp() {
     let (progress, entry) = (VmProgress::default(), accept_entry(&absent_entry(1, 5)));
-    for (gone, told_gone) in [(Some(stamp(5)), true), (Some(stamp(4)), false), (None, false)] {
+    for (gone, reported_gone) in [(Some(stamp(5)), true), (Some(stamp(4)), false), (None, false)] {
         let journal = VmJournal { gone_stamp: gone, ..VmJournal::default() };
         let report = build_vm_report(VmEvidence {
             entry: &entry,
@@ -141,6 +141,6 @@ fn gone_is_reported_only_for_the_current_stamp() {
             addresses: &[],
             now: Timestamp::default(),
         });
-        assert_eq!(report == VmReport::Gone(stamp(5)), told_gone);
+        assert_eq!(report == VmReport::Gone(stamp(5)), reported_gone);
     }
 }

@@ -49,8 +49,8 @@ fn receive_message(
     at: u64,
 ) -> (Option<SessionEvent>, Vec<Effect>) {
     let mut effects = vec![];
-    let heard = session.handle_message(connection, message, boot_millis(at), 0, &mut effects);
-    (heard, effects)
+    let event = session.handle_message(connection, message, boot_millis(at), 0, &mut effects);
+    (event, effects)
 }
 
 /// A session that is open since `at`.
@@ -156,8 +156,8 @@ fn unexpected_message_ends_session() {
     let delta = ToHost::DesiredDelta { revision: Revision(1), entries: vec![], forgotten: vec![] };
     for word in [delta, ToHost::Welcome(welcome(2))] {
         let (mut session, connection) = open_session(0);
-        let (heard, effects) = receive_message(&mut session, connection, word, 1);
-        assert_eq!(heard, None);
+        let (event, effects) = receive_message(&mut session, connection, word, 1);
+        assert_eq!(event, None);
         assert!(effects.contains(&Effect::Close { connection }));
     }
     let mut session = session();
@@ -210,7 +210,7 @@ fn session_without_heartbeat_ack_increases_backoff() {
 
 #[test]
 fn reconnects_are_spread_over_two_seconds() {
-    let comeback = |entropy| {
+    let reconnect_time = |entropy| {
         let (mut session, connection) = open_session(0);
         tick(&mut session, 0);
         receive_message(&mut session, connection, heartbeat_ack(1, 1000), 0);
@@ -221,7 +221,7 @@ fn reconnects_are_spread_over_two_seconds() {
         assert!(connect_target(&tick(&mut session, at.as_millis())).is_some());
         at
     };
-    let hosts: Vec<_> = (0..=2000).step_by(100).map(comeback).collect();
+    let hosts: Vec<_> = (0..=2000).step_by(100).map(reconnect_time).collect();
     assert!(hosts.is_sorted_by(|one, next| next.since(*one) == Millis(100)), "{hosts:?}");
     assert_eq!((hosts[0], hosts[20]), (boot_millis(1500), boot_millis(3500)));
 }
@@ -244,8 +244,8 @@ fn controllers_message(addresses: &[&str]) -> ToHost {
 #[test]
 fn learned_controllers_are_tried_before_configured_ones() {
     let (mut session, connection) = open_session(0);
-    let heard = receive_message(&mut session, connection, controllers_message(&["c3:1", "c4:1"]), 1).0;
-    assert_eq!(heard, Some(SessionEvent::Controllers(vec!["c3:1".into(), "c4:1".into()])));
+    let event = receive_message(&mut session, connection, controllers_message(&["c3:1", "c4:1"]), 1).0;
+    assert_eq!(event, Some(SessionEvent::Controllers(vec!["c3:1".into(), "c4:1".into()])));
     assert_eq!(
         receive_message(&mut session, connection, controllers_message(&["c3:1", "c4:1"]), 2).0,
         None,
@@ -264,10 +264,10 @@ fn learned_controllers_are_tried_before_configured_ones() {
         learned_controllers: vec!["c3:1".into(), "c1".into()],
         ..Options::new(vec!["c1".into(), "c2".into()])
     };
-    for (entropy, wanted) in [(0, ["c3:1", "c1", "c2"]), (1, ["c1", "c3:1", "c2"])] {
+    for (entropy, desired) in [(0, ["c3:1", "c1", "c2"]), (1, ["c1", "c3:1", "c2"])] {
         let mut session = Session::new(options.clone(), entropy);
         let effects = tick(&mut session, 0);
-        assert_eq!(tried_addresses(&mut session, effects, 0), wanted);
+        assert_eq!(tried_addresses(&mut session, effects, 0), desired);
     }
 }
 
@@ -277,8 +277,8 @@ fn invalid_controller_addresses_are_ignored() {
     for nothing in [controllers_message(&[]), controllers_message(&["", "c1", ":1", "c1:0", "c1:70000"])] {
         assert_eq!(receive_message(&mut session, connection, nothing, 1).0, None);
     }
-    let heard = receive_message(&mut session, connection, controllers_message(&["c1", "[::1]:7440"]), 1).0;
-    assert_eq!(heard, Some(SessionEvent::Controllers(vec!["[::1]:7440".into()])));
+    let event = receive_message(&mut session, connection, controllers_message(&["c1", "[::1]:7440"]), 1).0;
+    assert_eq!(event, Some(SessionEvent::Controllers(vec!["[::1]:7440".into()])));
     let many: Vec<String> = (1..100).map(|number| format!("c{number}:1")).collect();
     let Some(SessionEvent::Controllers(kept)) =
         receive_message(&mut session, connection, ToHost::Controllers { addresses: many }, 1).0
@@ -293,8 +293,8 @@ fn controller_list_before_welcome_is_rejected() {
     let mut session = session();
     let connection = connect_target(&tick(&mut session, 0)).map(|(connection, _)| connection).unwrap();
     session.handle_connected(connection, hello(), boot_millis(0), &mut vec![]);
-    let (heard, effects) = receive_message(&mut session, connection, controllers_message(&["c9:1"]), 1);
-    assert_eq!(heard, None);
+    let (event, effects) = receive_message(&mut session, connection, controllers_message(&["c9:1"]), 1);
+    assert_eq!(event, None);
     assert!(!tried_addresses(&mut session, effects, 1).contains(&"c9:1".to_owned()));
 }
 

@@ -285,7 +285,7 @@ mod tests {
         let nth = |count: usize| {
             let mut taken: Vec<String> = Vec::new();
             for _ in 0..count {
-                let next = free_target(DiskBus::Virtio, |name| taken.iter().any(|held| held == name));
+                let next = free_target(DiskBus::Virtio, |name| taken.iter().any(|candidate| candidate == name));
                 taken.push(next);
             }
             taken.pop().unwrap()

@@ -37,16 +37,17 @@ impl LibvirtRelease {
 }
 
 pub(crate) fn recorded_answers(release: LibvirtRelease, accelerator: Accelerator) -> ProbeAnswers {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(release.directory());
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(release.directory());
     let kind = crate::capabilities::domain_type(accelerator);
-    let read = |path: PathBuf| std::fs::read_to_string(&path).unwrap_or_else(|why| panic!("{}: {why}", path.display()));
+    let read =
+        |path: PathBuf| std::fs::read_to_string(&path).unwrap_or_else(|reason| panic!("{}: {reason}", path.display()));
     let trials: BTreeMap<_, _> = FeatureProbe::ALL
         .into_iter()
-        .map(|trial| (trial, read(folder.join(kind).join(format!("{trial:?}.txt")))))
+        .map(|trial| (trial, read(dir.join(kind).join(format!("{trial:?}.txt")))))
         .collect();
-    let host = read(folder.parent().unwrap().join("host-two-nodes.xml"));
+    let host = read(dir.parent().unwrap().join("host-two-nodes.xml"));
     ProbeAnswers {
-        domain_capabilities: read(folder.join(kind).join("domain.xml")),
+        domain_capabilities: read(dir.join(kind).join("domain.xml")),
         host_capabilities: host,
         command_lines: trials,
     }
@@ -149,16 +150,16 @@ pub(crate) fn files() -> VmFiles {
 /// A pinned VM with four vCPUs and two NICs, and its files.
 pub(crate) fn two_nic_spec(accelerator: Accelerator) -> (DomainSpec, VmFiles) {
     let mut spec = pinned_spec(accelerator, &[4, 5, 6, 7], &[(0, 1024)]);
-    let card = |index: u32, number: u8| {
+    let nic = |index: u32, number: u8| {
         let network = host_network(number);
         let v4 = std::net::Ipv4Addr::from(u32::from(network.spec.v4.network()) + 2);
         let mac = MacAddress([0x52, 0x54, 0, 128, number, 2]);
         let address = NicAddress { mac, v4, v6: network.spec.v6_address_for(v4) };
-        let card = DesiredNic { index, address, network: network.clone() };
+        let nic = DesiredNic { index, address, network: network.clone() };
         let queues = if index == 0 { 4 } else { 1 };
-        Device::Nic(network, card.to_host_nic(spec.metadata.vm, &spec.metadata.name, &spec.dns, queues))
+        Device::Nic(network, nic.to_host_nic(spec.metadata.vm, &spec.metadata.name, &spec.dns, queues))
     };
-    spec.devices = vec![card(0, 1), card(3, 2)];
+    spec.devices = vec![nic(0, 1), nic(3, 2)];
     let names = ["bt-cdefghjk.0", "bt-cdefghjk.3"].map(|name| (name.to_owned(), 1450)).to_vec();
     (spec, VmFiles { taps: super::TapDevices { names_and_mtus: names, vhost: true }, ..files() })
 }

@@ -14,8 +14,8 @@ fn assert_golden(release: LibvirtRelease, name: &str, text: &str) {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, text).unwrap();
     }
-    let kept = std::fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(kept, text, "{} differs; if the change is intended, run with UPDATE_GOLDEN=1", path.display());
+    let golden = std::fs::read_to_string(&path).unwrap_or_default();
+    assert_eq!(golden, text, "{} differs; if the change is intended, run with UPDATE_GOLDEN=1", path.display());
 }
 
 #[test]
@@ -37,8 +37,8 @@ fn windows_guest_matches_golden_file() {
     let lacking = Capabilities { hyperv: Some(["relaxed".to_owned()].into()), ..host.clone() };
     let xml = render(&windows, &files, &lacking).unwrap().xml;
     assert!(xml.contains("<relaxed") && !xml.contains("<stimer") && !xml.contains("hypervclock"), "{xml}");
-    let bare = capabilities(LibvirtRelease::Libvirt9Qemu7, Accelerator::Kvm);
-    let refused = render(&windows, &files, &bare).unwrap_err().to_string();
+    let minimal = capabilities(LibvirtRelease::Libvirt9Qemu7, Accelerator::Kvm);
+    let refused = render(&windows, &files, &minimal).unwrap_err().to_string();
     assert!(refused.starts_with("this host has no UEFI firmware for guests: install"), "{refused}");
 }
 
@@ -118,11 +118,11 @@ fn growable_vm_has_maximum_cpus_and_memory() {
 
 #[test]
 fn missing_vhost_net_is_reported_only_with_kvm() {
-    for (accelerator, told) in [(Accelerator::Kvm, true), (Accelerator::Tcg, false)] {
+    for (accelerator, expected) in [(Accelerator::Kvm, true), (Accelerator::Tcg, false)] {
         let (spec, mut files) = two_nic_spec(accelerator);
         files.taps.vhost = false;
         let rendered = render(&spec, &files, &capabilities(LibvirtRelease::Libvirt11Qemu10, accelerator)).unwrap();
-        assert_eq!(rendered.degraded.iter().any(|sentence| sentence.contains("vhost_net")), told);
+        assert_eq!(rendered.degraded.iter().any(|sentence| sentence.contains("vhost_net")), expected);
         assert!(rendered.xml.contains("<driver name=\"qemu\" queues=\"4\"/>"), "{}", rendered.xml);
     }
     let (spec, _) = two_nic_spec(Accelerator::Kvm);
@@ -146,11 +146,11 @@ fn two_iothreads_match_golden_file() {
     for release in LibvirtRelease::ALL {
         let spec = two_iothread_spec(Accelerator::Kvm);
         let rendered = render(&spec, &files(), &capabilities(release, Accelerator::Kvm)).unwrap();
-        let lacks = release == LibvirtRelease::Libvirt9Qemu7;
-        assert_eq!(rendered.degraded.len(), usize::from(lacks), "{:#?}", rendered.degraded);
+        let is_unsupported = release == LibvirtRelease::Libvirt9Qemu7;
+        assert_eq!(rendered.degraded.len(), usize::from(is_unsupported), "{:#?}", rendered.degraded);
         assert_eq!(
             rendered.degraded.iter().any(|sentence| sentence.contains("needs libvirt 10.0 and QEMU 9.0")),
-            lacks
+            is_unsupported
         );
         assert_golden(release, "two-iothreads-kvm.xml", &rendered.xml);
     }
@@ -228,8 +228,8 @@ fn unsupported_features_are_omitted_and_reported() {
     let rendered = render(&pinned_spec(Accelerator::Kvm, &[2, 3], &[(0, 128)]), &files(), &lacking).unwrap();
     assert_eq!(rendered.degraded.len(), 7, "{:#?}", rendered.degraded);
     for absent in ["<rng", "<graphics", "<channel", "queues=", "iothread", "native", "host-passthrough"] {
-        let without_mark: String = rendered.xml.lines().filter(|line| !line.contains("<berth:degraded>")).collect();
-        assert!(!without_mark.contains(absent), "{absent} in {}", rendered.xml);
+        let without_metadata: String = rendered.xml.lines().filter(|line| !line.contains("<berth:degraded>")).collect();
+        assert!(!without_metadata.contains(absent), "{absent} in {}", rendered.xml);
     }
     let document = roxmltree::Document::parse(&rendered.xml).unwrap();
     let marked = StoredMetadata::read(document.root_element()).unwrap().unwrap();
@@ -267,8 +267,8 @@ fn invalid_spec_or_path_is_rejected() {
     assert_eq!(render(&spec, &files()), Err(RenderError::NoThreads("IOThread")));
     let relative = VmFiles { disk: "volumes/x.qcow2".into(), ..files() };
     assert_eq!(render(&good, &relative), Err(RenderError::InvalidPath("volumes/x.qcow2".into())));
-    let odd = VmFiles { disk: "/tmp/a\u{1}".into(), ..files() };
-    assert!(matches!(render(&good, &odd), Err(RenderError::ForbiddenCharacter(_))));
+    let unexpected = VmFiles { disk: "/tmp/a\u{1}".into(), ..files() };
+    assert!(matches!(render(&good, &unexpected), Err(RenderError::ForbiddenCharacter(_))));
 }
 
 #[test]

@@ -90,8 +90,8 @@ impl TestLibvirt {
     fn create_root() -> PathBuf {
         remove_leftovers();
         let root = PathBuf::from(format!("{ROOT_PREFIX}{}", std::process::id()));
-        for folder in ["hugepages", "files"] {
-            fs::create_dir_all(root.join(folder)).unwrap();
+        for dir in ["hugepages", "files"] {
+            fs::create_dir_all(root.join(dir)).unwrap();
         }
         let hugepages = root.join("hugepages");
         mount(Some("hugetlbfs"), &hugepages, Some("hugetlbfs"), MsFlags::empty(), Some("pagesize=2M"))
@@ -120,12 +120,12 @@ impl TestLibvirt {
         let base = self.root.join("files").join(format!("{vm}.img"));
         fs::write(&base, boot_disk()).unwrap();
         let disk = self.root.join("files").join(format!("{vm}.qcow2"));
-        let made = Command::new("qemu-img")
+        let status = Command::new("qemu-img")
             .args(["create", "-q", "-f", "qcow2", "-F", "raw", "-b"])
             .args([&base, &disk])
             .output()
             .unwrap();
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        assert!(status.status.success(), "{}", String::from_utf8_lossy(&status.stderr));
         let seed = self.root.join("files").join(format!("{vm}.seed"));
         fs::write(&seed, [0; 2048]).unwrap();
         let files = VmFiles {
@@ -267,9 +267,14 @@ impl TestVm {
     pub(crate) fn start(&self) {
         let rendered = self.backend.start(&self.spec, &self.files, &self.host.capabilities).unwrap();
         assert_eq!(rendered.degraded, Vec::<String>::new());
-        let seen =
-            self.backend.scan().unwrap().into_iter().find(|seen| seen.metadata.vm == self.uid()).expect("it is there");
-        assert_eq!((seen.is_verified, seen.degraded), (true, vec![]), "the domain matches its definition");
+        let observed = self
+            .backend
+            .scan()
+            .unwrap()
+            .into_iter()
+            .find(|observed| observed.metadata.vm == self.uid())
+            .expect("it is there");
+        assert_eq!((observed.is_verified, observed.degraded), (true, vec![]), "the domain matches its definition");
     }
 }
 
@@ -314,15 +319,15 @@ fn enter_private_mounts() {
     if INSIDE.replace(true) {
         return;
     }
-    let mut made = false;
+    let mut is_mounted = false;
     let namespace = MOUNT_NAMESPACE.get_or_init(|| {
-        made = true;
+        is_mounted = true;
         unshare(CloneFlags::CLONE_NEWNS).expect("these tests run as root");
         let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
         mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
         fs::File::open("/proc/thread-self/ns/mnt").unwrap()
     });
-    if !made {
+    if !is_mounted {
         // A thread can change its mount namespace only if it shares no working directory with other threads.
         unshare(CloneFlags::CLONE_FS).unwrap();
         setns(namespace, CloneFlags::CLONE_NEWNS).unwrap();
@@ -337,8 +342,8 @@ fn remove_leftovers() {
             continue;
         }
         // Paths of the embedded driver and of a libvirtd.
-        let folders = ["run/qemu", "run/libvirt/qemu"].map(|folder| fs::read_dir(path.join(folder)));
-        for file in folders.into_iter().flatten().flatten().filter_map(Result::ok) {
+        let dirs = ["run/qemu", "run/libvirt/qemu"].map(|dir| fs::read_dir(path.join(dir)));
+        for file in dirs.into_iter().flatten().flatten().filter_map(Result::ok) {
             if file.path().extension().is_some_and(|extension| extension == "pid") {
                 kill_qemu(&file.path(), &path);
             }

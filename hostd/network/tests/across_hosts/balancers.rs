@@ -87,7 +87,7 @@ fn connections_are_spread_over_healthy_endpoints() {
     let mut hosts = hosts::<2>(&lan);
     let [near, far, fixed, near_client, far_client] =
         [2, 3, 5, 6, 7].map(|at| hosts[usize::from(at % 2)].add_guest(&network, at));
-    let (stranger, client) = (hosts[0].add_guest(&other, 2), lan.add_machine(99));
+    let (outsider, client) = (hosts[0].add_guest(&other, 2), lan.add_machine(99));
     connect_hosts(&mut hosts[..1], &other);
     let mut directory = connect_hosts(&mut hosts, &network);
     add_to_group(&mut directory, WEB, &[&near, &far]);
@@ -104,7 +104,7 @@ fn connections_are_spread_over_healthy_endpoints() {
         (address, network.spec.address_like(balancer(&network, family).inner_address, address))
     });
     for (address, inner) in cases {
-        for client in [&client, &near_client.namespace, &far_client.namespace, &stranger.namespace, &far.namespace] {
+        for client in [&client, &near_client.namespace, &far_client.namespace, &outsider.namespace, &far.namespace] {
             assert_eq!(answers(client, address), expected(&[&near, &far, &fixed], inner));
         }
         let mut inboxes = [&near, &far, &fixed].map(|guest| Inbox::open(&guest.namespace, 5353));
@@ -181,12 +181,12 @@ fn preserved_clients_reach_local_endpoints_only() {
 fn policies_see_the_client_behind_a_load_balancer() {
     let (lan, network) = (Lan::default(), network(1));
     let mut hosts = hosts::<2>(&lan);
-    let (web, [friend, enemy]) = (hosts[1].add_guest(&network, 2), [98, 99].map(|number| lan.add_machine(number)));
+    let (web, [allowed, denied]) = (hosts[1].add_guest(&network, 2), [98, 99].map(|number| lan.add_machine(number)));
     let mut directory = connect_hosts(&mut hosts, &network);
     add_to_group(&mut directory, WEB, &[&web]);
-    let from_friend =
+    let from_allowed =
         rule(&[], lan_addresses(98).map(Into::into).into(), &[(Protocol::Udp, 5353, 5353), (Protocol::Tcp, 7, 7)]);
-    directory.rules.policies = vec![policy(WEB, Some(vec![from_friend]), Some(Vec::new()))];
+    directory.rules.policies = vec![policy(WEB, Some(vec![from_allowed]), Some(Vec::new()))];
     directory.rules.announcements =
         announcements(&hosts[0], 1, |family| AnnouncedTarget::Balancer(balancer(&network, family)));
     program(&mut hosts, &directory);
@@ -194,9 +194,9 @@ fn policies_see_the_client_behind_a_load_balancer() {
     serve_echo(&web.namespace, 7);
     let mut inbox = Inbox::open(&web.namespace, 5353);
     for address in lan_addresses(80) {
-        send(&enemy, (address, 53), "enemy");
-        assert_echoes(&mut connect(&friend, (address, 7)));
-        send(&friend, (address, 53), address.to_string());
+        send(&denied, (address, 53), "enemy");
+        assert_echoes(&mut connect(&allowed, (address, 7)));
+        send(&allowed, (address, 53), address.to_string());
         inbox.wait_for(&address.to_string());
     }
     assert_eq!(inbox.sender_of("enemy"), None);

@@ -14,11 +14,11 @@ use crate::{
 };
 
 fn resolve(guest: &Guest, name: &str, kind: RecordType) -> Vec<IpAddr> {
-    let mut question = Message::query();
-    question.add_query(Query::query(name.parse().unwrap(), kind));
+    let mut request = Message::query();
+    request.add_query(Query::query(name.parse().unwrap(), kind));
     let socket = guest.namespace.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
     socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-    socket.send_to(&question.to_vec().unwrap(), (guest.network.spec.gateway_v4(), 53)).unwrap();
+    socket.send_to(&request.to_vec().unwrap(), (guest.network.spec.gateway_v4(), 53)).unwrap();
     let mut answer = [0; 512];
     let length = socket.recv(&mut answer).unwrap();
     Message::from_vec(&answer[..length]).unwrap().answers.iter().filter_map(|record| record.data.ip_addr()).collect()
@@ -95,7 +95,7 @@ fn tunnel_takes_only_its_hosts_and_members() {
     let (lan, [network, other]) = (Lan::default(), [1, 2].map(network));
     let mut hosts = hosts::<3>(&lan);
     let [target, neighbour] = [2, 4].map(|position| hosts[0].add_guest(&network, position));
-    let [remote, stranger] = [&network, &other].map(|network| hosts[1].add_guest(network, 3));
+    let [remote, outsider] = [&network, &other].map(|network| hosts[1].add_guest(network, 3));
     hosts[2].add_guest(&other, 5);
     connect_hosts(&mut hosts[..2], &network);
     connect_hosts(&mut hosts[1..], &other);
@@ -109,7 +109,7 @@ fn tunnel_takes_only_its_hosts_and_members() {
         let forbidden = [
             ("another machine", &outside, (mac, address)),
             ("a host of another network", &hosts[2].namespace, (mac, address)),
-            ("a guest of a host of the network", &stranger.namespace, (mac, address)),
+            ("a guest of a host of the network", &outsider.namespace, (mac, address)),
             ("a guest of the same host", &neighbour.namespace, (mac, address)),
             ("another MAC address", &hosts[1].namespace, (MacAddress([2; 6]), address)),
             ("the address of another guest", &hosts[1].namespace, (mac, neighbour.addresses()[family])),
@@ -117,12 +117,12 @@ fn tunnel_takes_only_its_hosts_and_members() {
             ("the gateway", &hosts[1].namespace, (berth_hostnet::gateway_mac(1), gateway)),
         ];
         // Guests may use VXLAN themselves. This also resolves the addresses, so that later packets do not wait.
-        send(&stranger.namespace, (lan_addresses(99)[family], 4789), address.to_string());
+        send(&outsider.namespace, (lan_addresses(99)[family], 4789), address.to_string());
         outside_inbox.wait_for(&address.to_string());
         for (what, sender, inner) in forbidden {
             send(sender, tunnel, tunnel_packet(inner, &target, what));
         }
-        send(&stranger.namespace, (lan_addresses(1)[family], WIREGUARD_PORT), "a guest");
+        send(&outsider.namespace, (lan_addresses(1)[family], WIREGUARD_PORT), "a guest");
         send(&hosts[1].namespace, tunnel, tunnel_packet((mac, address), &target, &address.to_string()));
         assert_eq!(inbox.wait_for(&address.to_string()), address);
         assert_eq!(inbox.received.len(), family + 1, "{:?}", inbox.received);

@@ -36,8 +36,8 @@ fn parse_udp_packet(frame: &[u8]) -> Option<(IpAddr, u16, u16, Vec<u8>)> {
 /// Sends a router solicitation and waits for the advertisement. The gateway sends it only when its other services are
 /// ready.
 fn solicit_router(port: &Port) -> Vec<u8> {
-    let everybody = (MacAddress([0x33, 0x33, 0, 0, 0, 2]), Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2));
-    port.send(&icmp6((port.mac, LINK_LOCAL), everybody, 133, &[]));
+    let all_routers = (MacAddress([0x33, 0x33, 0, 0, 0, 2]), Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2));
+    port.send(&icmp6((port.mac, LINK_LOCAL), all_routers, 133, &[]));
     port.wait_for("a router", |frame| (frame[12..14] == [0x86, 0xdd] && frame[54] == 134).then(|| frame.to_vec())).0
 }
 
@@ -49,9 +49,9 @@ fn build_dns_query(id: u16, name: &str) -> Vec<u8> {
 }
 
 /// Sends a DNS query to the gateway in one packet.
-fn send_dns_query(port: &Port, nic: &HostNic, gateway: IpAddr, question: &[u8]) {
-    let mine = addresses(nic)[usize::from(gateway.is_ipv6())];
-    port.send(&udp((port.mac, mine, 5353), (gateway_mac(1), gateway, 53), question));
+fn send_dns_query(port: &Port, nic: &HostNic, gateway: IpAddr, request: &[u8]) {
+    let own = addresses(nic)[usize::from(gateway.is_ipv6())];
+    port.send(&udp((port.mac, own, 5353), (gateway_mac(1), gateway, 53), request));
 }
 
 fn wait_for_dns_response(port: &Port, id: u16) -> Message {
@@ -71,24 +71,24 @@ fn guest_gets_address_by_dhcp_v4_and_v6() {
     assert_eq!(solicit_router(&port)[21], 255, "no router has forwarded it");
 
     let none = Ipv4Addr::UNSPECIFIED;
-    let mut wanted = None;
-    for (asked, expected) in
+    let mut desired = None;
+    for (requested, expected) in
         [(v4::MessageType::Discover, v4::MessageType::Offer), (v4::MessageType::Request, v4::MessageType::Ack)]
     {
         let mut message = v4::Message::new_with_id(7, none, none, none, none, &mac.0);
-        message.opts_mut().insert(v4::DhcpOption::MessageType(asked));
-        if let Some(address) = wanted {
+        message.opts_mut().insert(v4::DhcpOption::MessageType(requested));
+        if let Some(address) = desired {
             message.opts_mut().insert(v4::DhcpOption::RequestedIpAddress(address));
         }
-        let everybody = (MacAddress([0xff; 6]), Ipv4Addr::BROADCAST.into(), 67);
-        port.send(&udp((mac, none.into(), 68), everybody, &message.to_vec().unwrap()));
+        let broadcast = (MacAddress([0xff; 6]), Ipv4Addr::BROADCAST.into(), 67);
+        port.send(&udp((mac, none.into(), 68), broadcast, &message.to_vec().unwrap()));
         let ((from, payload), _) = port.wait_for("a DHCP response", |frame| {
             parse_udp_packet(frame).filter(|found| found.2 == 68).map(|(from, _, _, payload)| (from, payload))
         });
         let answer = v4::Message::decode(&mut dhcproto::Decoder::new(&payload)).unwrap();
         assert_eq!(from, IpAddr::from(network(1).spec.gateway_v4()));
         assert_eq!((answer.opts().msg_type(), answer.yiaddr()), (Some(expected), me.address.v4));
-        wanted = Some(answer.yiaddr());
+        desired = Some(answer.yiaddr());
     }
 
     let mut message = v6::Message::new_with_id(v6::MessageType::Solicit, [1, 2, 3]);
@@ -120,10 +120,10 @@ fn dns_answers_guests_forwards_and_ignores_outsiders() {
 
     // The host forwards unknown names with another transaction ID, and drops forged responses.
     send_dns_query(&port, &me, gateways[0], &build_dns_query(77, "example.com."));
-    let ((hosts_port, asked), _) = world.uplink_port.wait_for("the forwarded query", |frame| {
+    let ((hosts_port, requested), _) = world.uplink_port.wait_for("the forwarded query", |frame| {
         parse_udp_packet(frame).filter(|found| found.2 == 53).map(|(_, hosts_port, _, payload)| (hosts_port, payload))
     });
-    let mut message = Message::from_vec(&asked).unwrap().into_response();
+    let mut message = Message::from_vec(&requested).unwrap().into_response();
     let name = Name::from_ascii("example.com.").unwrap();
     let right = message.metadata.id;
     for (id, address) in [(right.wrapping_add(1), Ipv4Addr::new(6, 6, 6, 6)), (right, Ipv4Addr::new(93, 184, 0, 1))] {
@@ -168,17 +168,17 @@ fn later_nic_gets_the_ipv6_route_when_it_becomes_first() {
 #[test]
 fn gateway_resolves_names_of_all_networks_of_a_vm() {
     let world = TestHost::new();
-    let (me, neighbour, friend) = (nic(1, 1), nic(1, 2), nic(2, 2));
+    let (me, neighbour, other_guest) = (nic(1, 1), nic(1, 2), nic(2, 2));
     let my_second = HostNic { vm: me.vm, index: 1, has_default_route: false, ..nic(2, 1) };
     world
         .net
-        .reconcile(&[network(1), network(2)], &[me.clone(), my_second, neighbour.clone(), friend.clone()])
+        .reconcile(&[network(1), network(2)], &[me.clone(), my_second, neighbour.clone(), other_guest.clone()])
         .unwrap();
-    for (asker, expected) in [(&me, vec![RData::A(A(friend.address.v4))]), (&neighbour, Vec::new())] {
-        let port = Port::of(asker);
+    for (requester, expected) in [(&me, vec![RData::A(A(other_guest.address.v4))]), (&neighbour, Vec::new())] {
+        let port = Port::of(requester);
         solicit_router(&port);
-        populate_neighbours(&port, asker, 1);
-        send_dns_query(&port, asker, network(1).spec.gateway_v4().into(), &build_dns_query(1, "guest-2-2."));
+        populate_neighbours(&port, requester, 1);
+        send_dns_query(&port, requester, network(1).spec.gateway_v4().into(), &build_dns_query(1, "guest-2-2."));
         let answers: Vec<RData> = wait_for_dns_response(&port, 1).answers.into_iter().map(|found| found.data).collect();
         assert_eq!(answers, expected);
     }
@@ -191,12 +191,12 @@ fn dns_works_over_tcp() {
     world.net.reconcile(&[network(1)], std::slice::from_ref(&me)).unwrap();
     solicit_router(&Port::of(&me));
     // A TCP connection needs a kernel at the other end, so a veth pair connects the bridge with another network namespace.
-    let (told, thread) = mpsc::channel();
+    let (sender, thread) = mpsc::channel();
     let (plugged, is_plugged) = mpsc::channel::<()>();
     let address = me.address.v4;
     let guest = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
-        told.send(nix::unistd::gettid()).unwrap();
+        sender.send(nix::unistd::gettid()).unwrap();
         is_plugged.recv().unwrap();
         run_ip(&format!("addr add {address}/16 dev eth0"));
         run_ip("link set eth0 up");
@@ -204,9 +204,9 @@ fn dns_works_over_tcp() {
         connection.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         let mut codes = Vec::new();
         for (id, name) in [(1, "guest-1-1."), (2, "guest-1-9.")] {
-            let question = build_dns_query(id, name);
-            connection.write_all(&u16::try_from(question.len()).unwrap().to_be_bytes()).unwrap();
-            connection.write_all(&question).unwrap();
+            let request = build_dns_query(id, name);
+            connection.write_all(&u16::try_from(request.len()).unwrap().to_be_bytes()).unwrap();
+            connection.write_all(&request).unwrap();
             let mut length = [0; 2];
             connection.read_exact(&mut length).unwrap();
             let mut answer = vec![0; u16::from_be_bytes(length).into()];

@@ -44,7 +44,7 @@ fn spoofed_frames_are_dropped() {
     let (from, to) = (Port::of(&me), Port::of(&other));
     let ([v4, v6], [other_v4, other_v6]) = (addresses(&me), addresses(&other));
     let mac = me.address.mac;
-    let stranger = MacAddress([2, 0, 0, 0, 0, 0x99]);
+    let outsider = MacAddress([2, 0, 0, 0, 0, 0x99]);
     let to_other = |from_mac, from, port, to_port| {
         let to = if matches!(from, IpAddr::V4(_)) { other_v4 } else { other_v6 };
         udp((from_mac, from, port), (other.address.mac, to, to_port), b"hello")
@@ -69,8 +69,8 @@ fn spoofed_frames_are_dropped() {
     }
 
     let refused = [
-        ("IPv4 from another MAC address", to_other(stranger, v4, 1000, 2000)),
-        ("IPv6 from another MAC address", to_other(stranger, v6, 1000, 2000)),
+        ("IPv4 from another MAC address", to_other(outsider, v4, 1000, 2000)),
+        ("IPv6 from another MAC address", to_other(outsider, v6, 1000, 2000)),
         ("IPv4 from the other guest's address", to_other(mac, other_v4, 1000, 2000)),
         ("IPv6 from the other guest's address", to_other(mac, other_v6, 1000, 2000)),
         ("IPv4 from the gateway's address", to_other(mac, gateway.into(), 1000, 2000)),
@@ -80,7 +80,7 @@ fn spoofed_frames_are_dropped() {
         ("IPv6 from an outside address", to_other(mac, INTERNET_SERVER_ADDRESSES[1], 1000, 2000)),
         ("ARP for the gateway", arp(mac, (mac, gateway), other.address.v4, true)),
         ("ARP for the other guest", arp(mac, (mac, other.address.v4), gateway, false)),
-        ("ARP for another MAC address", arp(mac, (stranger, me.address.v4), other.address.v4, true)),
+        ("ARP for another MAC address", arp(mac, (outsider, me.address.v4), other.address.v4, true)),
         ("a neighbour advertisement for the gateway", neighbour(me.address.v6, 136, network(1).spec.gateway_v6())),
         (
             "a neighbour advertisement for the gateway's link-local address",
@@ -141,10 +141,9 @@ fn guests_reach_outside_but_no_blocked_address() {
     host.set_nonblocking(true).unwrap();
 
     // To the outside and back, with the host's address as source.
-    for (mine, (far, hosts)) in
-        addresses(&me).into_iter().zip(INTERNET_SERVER_ADDRESSES.into_iter().zip(HOST_ADDRESSES))
+    for (own, (far, hosts)) in addresses(&me).into_iter().zip(INTERNET_SERVER_ADDRESSES.into_iter().zip(HOST_ADDRESSES))
     {
-        from.send(&udp((from.mac, mine, 1000), (gateway, far, 2000), b"out"));
+        from.send(&udp((from.mac, own, 1000), (gateway, far, 2000), b"out"));
         let (out, _) = world.uplink_port.wait_for_text("out");
         let packet = etherparse::SlicedPacket::from_ethernet(&out).unwrap();
         let Some(etherparse::TransportSlice::Udp(ports)) = packet.transport else { panic!("{packet:?}") };
@@ -159,7 +158,7 @@ fn guests_reach_outside_but_no_blocked_address() {
     // Blocked addresses: the host, its own networks, other projects and the controllers.
     let [other_v4, other_v6] = addresses(&other);
     let (their_gateways, my_gateways) = (gateways(2), gateways(1));
-    let closed: [(&str, IpAddr); 13] = [
+    let blocked: [(&str, IpAddr); 13] = [
         ("the host's own IPv4 address", HOST_ADDRESSES[0]),
         ("the host's own IPv6 address", HOST_ADDRESSES[1]),
         ("another port of the gateway", my_gateways[0]),
@@ -174,39 +173,39 @@ fn guests_reach_outside_but_no_blocked_address() {
         ("the host's loopback", "127.0.0.1".parse().unwrap()),
         ("the gateway on the link", GATEWAY_LINK_LOCAL.into()),
     ];
-    for (what, address) in closed {
-        let mine = addresses(&me)[usize::from(address.is_ipv6())];
-        from.send(&udp((from.mac, mine, 1000), (gateway, address, 7777), what.as_bytes()));
+    for (what, address) in blocked {
+        let own = addresses(&me)[usize::from(address.is_ipv6())];
+        from.send(&udp((from.mac, own, 1000), (gateway, address, 7777), what.as_bytes()));
         if address == their_gateways[0] || address == their_gateways[1] {
             // The gateway of the other project does not answer DNS queries either.
-            from.send(&udp((from.mac, mine, 1000), (gateway, address, 53), what.as_bytes()));
+            from.send(&udp((from.mac, own, 1000), (gateway, address, 53), what.as_bytes()));
         }
     }
     ping_gateway(&from, &me, 1);
     let reached = ping_gateway(&elsewhere, &other, 2);
-    let heard = host.recv(&mut [0; 100]).map_err(|error| error.kind());
-    assert_eq!(heard, Err(ErrorKind::WouldBlock), "the host received a packet of a guest");
+    let received = host.recv(&mut [0; 100]).map_err(|error| error.kind());
+    assert_eq!(received, Err(ErrorKind::WouldBlock), "the host received a packet of a guest");
     let got_out: Vec<Vec<u8>> = world.uplink_port.received_frames().into_iter().chain(reached).collect();
-    for (what, _) in closed {
+    for (what, _) in blocked {
         assert!(!got_out.iter().any(|frame| contains_text(frame, what)), "{what} was reached");
     }
 
     // The host itself can reach its guests and receives their answers.
     host.set_nonblocking(false).unwrap();
     host.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-    for mine in addresses(&me) {
-        host.send_to(b"anybody home?", SocketAddr::new(to_ipv6_mapped(mine), 4444)).unwrap();
+    for own in addresses(&me) {
+        host.send_to(b"anybody home?", SocketAddr::new(to_ipv6_mapped(own), 4444)).unwrap();
         from.wait_for_text("anybody home?");
-        let asked_by = my_gateways[usize::from(mine.is_ipv6())];
-        from.send(&udp((from.mac, mine, 4444), (gateway, asked_by, 7777), b"yes"));
+        let asked_by = my_gateways[usize::from(own.is_ipv6())];
+        from.send(&udp((from.mac, own, 4444), (gateway, asked_by, 7777), b"yes"));
         let mut answer = [0; 100];
         assert_eq!(host.recv(&mut answer).unwrap(), 3);
     }
 
     // The outside cannot open connections to guests, even if a route exists.
-    for mine in addresses(&me) {
-        let far = INTERNET_SERVER_ADDRESSES[usize::from(mine.is_ipv6())];
-        world.uplink_port.send(&udp((ROUTER_MAC, far, 2000), (UPLINK_MAC, mine, 22), b"let me in"));
+    for own in addresses(&me) {
+        let far = INTERNET_SERVER_ADDRESSES[usize::from(own.is_ipv6())];
+        world.uplink_port.send(&udp((ROUTER_MAC, far, 2000), (UPLINK_MAC, own, 22), b"let me in"));
     }
     assert!(!ping_gateway(&from, &me, 1).iter().any(|frame| contains_text(frame, "let me in")));
 }
@@ -224,9 +223,10 @@ fn populate_and_check_neighbours(world: &TestHost, port: &Port, nic: &HostNic) {
     populate_neighbours(port, nic, 1);
     run_ip(&format!("neigh del {} dev berth1", nic.address.v4));
     port.send(&arp(port.mac, (port.mac, nic.address.v4), network(1).spec.gateway_v4(), false));
-    let seen = world.net.neighbours().unwrap();
-    let seen: Vec<_> = seen.iter().filter(|seen| seen.address == IpAddr::from(nic.address.v4)).collect();
-    let [seen] = seen[..] else { panic!("{seen:?}") };
-    assert_eq!((seen.network, seen.mac, seen.source), (nic.network, port.mac, NeighbourSource::Arp));
+    let observed = world.net.neighbours().unwrap();
+    let observed: Vec<_> =
+        observed.iter().filter(|observed| observed.address == IpAddr::from(nic.address.v4)).collect();
+    let [observed] = observed[..] else { panic!("{observed:?}") };
+    assert_eq!((observed.network, observed.mac, observed.source), (nic.network, port.mac, NeighbourSource::Arp));
     populate_neighbours(port, nic, 1);
 }

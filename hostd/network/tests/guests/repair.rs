@@ -23,7 +23,7 @@ fn restarted_daemon_keeps_running_nics_and_cleans_up() {
     let mut world = TestHost::new();
     let (running, idle, new) = (nic(1, 1), nic(2, 1), nic(1, 2));
     world.net.reconcile(&[network(1), network(2)], &[running.clone(), idle.clone()]).unwrap();
-    let card = Port::of(&running);
+    let each_nic = Port::of(&running);
     // A bridge whose daemon died before it could set the alias.
     run_ip("link add berth9 address 02:be:00:00:00:09 type bridge");
     run_ip("link add storage type bridge");
@@ -45,7 +45,7 @@ fn restarted_daemon_keeps_running_nics_and_cleans_up() {
         (vec!["berth1".into(), "bt-vm-1-1.0".into(), "storage".into()], list_devices_and_tables().1)
     );
     assert_eq!(list_devices_and_tables().1, "table bridge berth\ntable inet berth\n");
-    drop(card);
+    drop(each_nic);
     assert_eq!(world.net.reconcile(&[], &[]).unwrap(), ReconcileResult::default());
     assert_eq!(list_devices_and_tables(), (vec!["storage".into()], String::new()));
 }
@@ -127,14 +127,14 @@ fn foreign_device_is_untouched_and_reported() {
 #[test]
 fn multiqueue_tap_opens_once_per_queue() {
     let world = TestHost::new();
-    let mut card = nic(1, 1);
-    world.net.reconcile(&[network(1)], &[card.clone()]).unwrap();
-    card.queues = 3;
-    world.net.reconcile(&[network(1)], &[card.clone()]).unwrap();
-    let queues: Vec<Port> = (0..3).map(|_| Port::of(&card)).collect();
+    let mut each_nic = nic(1, 1);
+    world.net.reconcile(&[network(1)], &[each_nic.clone()]).unwrap();
+    each_nic.queues = 3;
+    world.net.reconcile(&[network(1)], &[each_nic.clone()]).unwrap();
+    let queues: Vec<Port> = (0..3).map(|_| Port::of(&each_nic)).collect();
     drop(queues);
-    drop(Port::of(&card));
-    assert_eq!(world.net.scan_nics().unwrap(), [card]);
+    drop(Port::of(&each_nic));
+    assert_eq!(world.net.scan_nics().unwrap(), [each_nic]);
 }
 
 /// The sets and chains that the kernel has, without run-time changes and without their seal.

@@ -253,8 +253,8 @@ pub(crate) fn populate_neighbours(port: &Port, nic: &HostNic, number: u8) {
     port.send(&arp(port.mac, (port.mac, nic.address.v4), spec.gateway_v4(), false));
     let gateway = gateway_mac(number.into());
     port.wait_for("the ARP reply", |frame| (frame[12..14] == [8, 6] && frame[22..28] == gateway.0).then_some(()));
-    let question = [&spec.gateway_v6().octets()[..], &[1, 1], &port.mac.0].concat();
-    port.send(&icmp6((port.mac, nic.address.v6), (gateway, spec.gateway_v6()), 135, &question));
+    let request = [&spec.gateway_v6().octets()[..], &[1, 1], &port.mac.0].concat();
+    port.send(&icmp6((port.mac, nic.address.v6), (gateway, spec.gateway_v6()), 135, &request));
     port.wait_for("the neighbour advertisement", |frame| {
         (frame[12..14] == [0x86, 0xdd] && frame[54] == 136).then_some(())
     });

@@ -179,8 +179,8 @@ fn damaged_database_does_not_prevent_new_figures() {
         let read = answer.recv_timeout(Duration::from_secs(20)).expect("the recorder responds").unwrap();
         assert!(!read.points.is_empty(), "damage {number}");
         // Without any readable record, the files are kept for an examination.
-        let is_aside = directory.path().join(format!("damaged-{day}")).exists();
-        assert!(is_aside || ![0, 1, 3, 24].contains(&number), "damage {number}");
+        let is_moved_aside = directory.path().join(format!("damaged-{day}")).exists();
+        assert!(is_moved_aside || ![0, 1, 3, 24].contains(&number), "damage {number}");
         recorder.close(Duration::from_secs(20));
     }
 }

@@ -91,9 +91,9 @@ fn ticket_valid_for_over_a_minute_is_rejected() {
 #[test]
 fn signer_of_another_ca_is_rejected() {
     let TicketFixture { signed_ticket: bytes, now_ms: now, .. } = ticket_fixture();
-    for stranger in [authority("lab"), authority("other")] {
+    for outsider in [authority("lab"), authority("other")] {
         assert!(matches!(
-            verify(&bytes, &trust(&stranger), now),
+            verify(&bytes, &trust(&outsider), now),
             Err(TicketError::UntrustedSigner(TrustError::InvalidChain(_)))
         ));
     }
@@ -220,15 +220,15 @@ fn resigned_ticket_with_same_nonce_is_rejected() {
 
 #[test]
 fn full_memory_of_used_tickets_rejects_new_ones() {
-    let mut seen = UsedTickets::new(3);
+    let mut used = UsedTickets::new(3);
     for nonce in 0..3 {
-        seen.mark_used(&ticket(nonce, 1_000 + u64::from(nonce)), 500).unwrap();
+        used.mark_used(&ticket(nonce, 1_000 + u64::from(nonce)), 500).unwrap();
     }
-    assert_eq!(seen.mark_used(&ticket(3, 2_000), 1_000 + MAX_CLOCK_SKEW_MS), Err(TicketError::TooManyTickets));
-    assert_eq!(seen.mark_used(&ticket(0, 1_000), 1_000 + MAX_CLOCK_SKEW_MS), Err(TicketError::AlreadyUsed));
+    assert_eq!(used.mark_used(&ticket(3, 2_000), 1_000 + MAX_CLOCK_SKEW_MS), Err(TicketError::TooManyTickets));
+    assert_eq!(used.mark_used(&ticket(0, 1_000), 1_000 + MAX_CLOCK_SKEW_MS), Err(TicketError::AlreadyUsed));
     // The first has expired; its slot is free.
-    seen.mark_used(&ticket(3, 2_000), 1_001 + MAX_CLOCK_SKEW_MS).unwrap();
-    assert_eq!(seen.mark_used(&ticket(4, 2_000), 1_001 + MAX_CLOCK_SKEW_MS), Err(TicketError::TooManyTickets));
+    used.mark_used(&ticket(3, 2_000), 1_001 + MAX_CLOCK_SKEW_MS).unwrap();
+    assert_eq!(used.mark_used(&ticket(4, 2_000), 1_001 + MAX_CLOCK_SKEW_MS), Err(TicketError::TooManyTickets));
 }
 
 #[test]

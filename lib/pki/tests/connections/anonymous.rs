@@ -36,25 +36,25 @@ async fn anonymous_client_is_limited_until_authorised() {
 
     // Too much data.
     let mut client = dial().await;
-    let mut visitor = next().await;
+    let mut anonymous = next().await;
     let sending = tokio::spawn(async move { client.write_all(&vec![0; 200_000]).await });
     let mut got = Vec::new();
-    let refused = visitor.io.read_to_end(&mut got).await.unwrap_err();
+    let refused = anonymous.io.read_to_end(&mut got).await.unwrap_err();
     assert_eq!(refused.kind(), io::ErrorKind::QuotaExceeded, "{refused}");
     assert!(got.len() <= 80_000, "{}", got.len());
-    drop(visitor);
+    drop(anonymous);
     let _ = sending.await;
 
     // The slot is free again; an authorised client leaves its slot to the next one and stays connected.
     let mut first = dial().await;
-    let mut vouched = next().await;
-    vouched.peer.as_ref().unwrap_err().authorise();
+    let mut authorised = next().await;
+    authorised.peer.as_ref().unwrap_err().authorise();
     first.write_all(&vec![1; 100_000]).await.unwrap();
-    vouched.io.read_exact(&mut vec![0; 100_000]).await.unwrap();
+    authorised.io.read_exact(&mut vec![0; 100_000]).await.unwrap();
     let _second = dial().await;
     let _other = next().await;
     first.write_all(b"x").await.unwrap();
-    vouched.io.read_exact(&mut [0]).await.unwrap();
+    authorised.io.read_exact(&mut [0]).await.unwrap();
 
     // A certificate is checked as usual.
     let (intruder, host) = (issue(&authority("lab"), Role::Operator, "eve"), credentials(&lab, Role::Host, "h1"));
@@ -75,8 +75,8 @@ async fn silent_anonymous_client_is_disconnected() {
     )
     .await;
     let _client = connect(&address.to_string(), pinned_client_config(lab.fingerprint()), TEST_TIMEOUT).await.unwrap();
-    let mut visitor = incoming.next().await.unwrap().unwrap();
-    let refused = visitor.io.read(&mut [0]).await.unwrap_err();
+    let mut anonymous = incoming.next().await.unwrap().unwrap();
+    let refused = anonymous.io.read(&mut [0]).await.unwrap_err();
     assert_eq!(refused.kind(), io::ErrorKind::TimedOut, "{refused}");
 }
 

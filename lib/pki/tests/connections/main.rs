@@ -152,18 +152,18 @@ fn capture_log() -> (mpsc::UnboundedReceiver<String>, tracing::subscriber::Defau
 
 /// Reads the log until a line contains all of these texts.
 async fn wait_for_log_line(lines: &mut mpsc::UnboundedReceiver<String>, words: &[&str]) {
-    let mut seen = String::new();
+    let mut received = String::new();
     let found = async {
         loop {
             let line = lines.recv().await.unwrap();
             if words.iter().all(|word| line.contains(word)) {
                 return;
             }
-            seen.push_str(&line);
+            received.push_str(&line);
         }
     };
     let in_time = tokio::time::timeout(TEST_TIMEOUT, found).await;
-    assert!(in_time.is_ok(), "no line with {words:?} in:\n{seen}");
+    assert!(in_time.is_ok(), "no line with {words:?} in:\n{received}");
 }
 
 /// Checks that the server still accepts a valid client.
@@ -186,8 +186,8 @@ async fn peers_of_one_cluster_see_each_others_identity() {
         let (_, tls) = client.get_ref();
         assert_eq!(tls.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_3));
         assert_eq!(tls.alpn_protocol(), Some(&b"h2"[..]));
-        let seen = Identity::from_certificate(&tls.peer_certificates().unwrap()[0]).unwrap();
-        assert_eq!(seen.to_string(), "berth://lab/controller/c1");
+        let received = Identity::from_certificate(&tls.peer_certificates().unwrap()[0]).unwrap();
+        assert_eq!(received.to_string(), "berth://lab/controller/c1");
 
         client.write_all(b"ping").await.unwrap();
         client.flush().await.unwrap();
@@ -207,7 +207,7 @@ async fn early_server_data_is_not_lost() {
     let lab = authority("lab");
     let (mut incoming, address) = serve(&lab, AllowedRoles::AnyRole, AcceptLimits::default()).await;
     let config = credentials(&lab, Role::Host, "h1").client_config(expect_controller());
-    let speaking = tokio::spawn(async move {
+    let server_task = tokio::spawn(async move {
         let mut server = next_connection(&mut incoming).await;
         server.write_all(&[7; 10_000]).await.unwrap();
         server.shutdown().await.unwrap();
@@ -219,7 +219,7 @@ async fn early_server_data_is_not_lost() {
     client.read_to_end(&mut all).await.unwrap();
     assert_eq!(all, [7; 10_000]);
     drop(client);
-    speaking.await.unwrap();
+    server_task.await.unwrap();
 }
 
 #[tokio::test]
@@ -263,12 +263,12 @@ async fn client_and_server_reject_another_cluster() {
     let (mut lines, _guard) = capture_log();
     let (lab, other) = (authority("lab"), authority("other"));
     let (mut incoming, address) = serve(&lab, AllowedRoles::AnyRole, AcceptLimits::default()).await;
-    let stranger = issue(&other, Role::Operator, "eve");
+    let outsider = issue(&other, Role::Operator, "eve");
 
-    let honest = Credentials::from_issued(&stranger).unwrap().client_config(expect_controller());
+    let honest = Credentials::from_issued(&outsider).unwrap().client_config(expect_controller());
     assert_eq!(connection_problem(address, honest).await, ConnectionProblem::ServerCaUnknown);
     assert_eq!(
-        connection_problem(address, config_trusting_any_server(Some(&stranger), TLS13)).await,
+        connection_problem(address, config_trusting_any_server(Some(&outsider), TLS13)).await,
         ConnectionProblem::CertificateCaUnknown
     );
 
@@ -316,8 +316,8 @@ async fn disallowed_role_is_rejected_in_the_handshake() {
         let found = connection_problem(address, client).await;
         assert_eq!(found, ConnectionProblem::RoleRefused);
         assert!(found.to_string().contains("another role"), "{found}");
-        let who = format!("berth://lab/{role}/x1");
-        wait_for_log_line(&mut lines, &["client certificate refused", &who, "expected controller"]).await;
+        let uri = format!("berth://lab/{role}/x1");
+        wait_for_log_line(&mut lines, &["client certificate refused", &uri, "expected controller"]).await;
     }
     assert_still_serves(&mut incoming, address, &lab).await;
 }
@@ -354,8 +354,8 @@ async fn expired_certificate_is_rejected() {
     let (mut incoming, address) = serve(&lab, AllowedRoles::AnyRole, AcceptLimits::default()).await;
     let identity = Identity::new("lab", Role::Operator, "late").unwrap();
     let hour = Duration::from_secs(3600);
-    let past = Validity::for_duration(SystemTime::now() - 2 * hour, hour);
-    let expired = lab.issue(&identity, &[], past).unwrap();
+    let expired = Validity::for_duration(SystemTime::now() - 2 * hour, hour);
+    let expired = lab.issue(&identity, &[], expired).unwrap();
     assert_eq!(
         connection_problem(address, config_trusting_any_server(Some(&expired), TLS13)).await,
         ConnectionProblem::CertificateExpired
@@ -372,7 +372,7 @@ async fn tls_1_2_and_plain_text_are_rejected() {
     let (mut incoming, address) = serve(&lab, AllowedRoles::AnyRole, AcceptLimits::default()).await;
     let old = config_trusting_any_server(Some(&issue(&lab, Role::Operator, "old")), &[&rustls::version::TLS12]);
     let found = connection_problem(address, old).await;
-    assert!(matches!(&found, ConnectionProblem::Tls(why) if why.contains("ProtocolVersion")), "{found:?}");
+    assert!(matches!(&found, ConnectionProblem::Tls(reason) if reason.contains("ProtocolVersion")), "{found:?}");
 
     let mut plain = TcpStream::connect(address).await.unwrap();
     plain.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
@@ -508,8 +508,8 @@ async fn connect_errors_are_distinguished() {
     assert_eq!(connection_problem(address, config()).await, ConnectionProblem::Refused);
     let unknown = connect("no-such-host.invalid:1", config(), TEST_TIMEOUT).await.unwrap_err();
     assert!(matches!(unknown.problem, ConnectionProblem::Unreachable(_)), "{unknown:?}");
-    let odd = connect("no port", config(), TEST_TIMEOUT).await.unwrap_err();
-    assert!(matches!(odd.problem, ConnectionProblem::Unreachable(_)), "{odd:?}");
+    let error = connect("no port", config(), TEST_TIMEOUT).await.unwrap_err();
+    assert!(matches!(error.problem, ConnectionProblem::Unreachable(_)), "{error:?}");
 }
 
 #[tokio::test]

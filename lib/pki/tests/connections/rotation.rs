@@ -20,17 +20,17 @@ use crate::{
     expect_controller, issue, next_connection, serve, serve_with,
 };
 
-fn save_and_load(folder: &Path, issued: &IssuedCertificate) -> Credentials {
-    issued.save(folder).unwrap();
-    Credentials::load(folder).unwrap()
+fn save_and_load(dir: &Path, issued: &IssuedCertificate) -> Credentials {
+    issued.save(dir).unwrap();
+    Credentials::load(dir).unwrap()
 }
 
 #[tokio::test]
 async fn reload_replaces_certificate_and_keeps_connections() {
-    let (server_folder, client_folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (server_dir, client_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let old = authority("lab");
-    let server = save_and_load(server_folder.path(), &issue(&old, Role::Controller, "c1"));
-    let client = save_and_load(client_folder.path(), &issue(&old, Role::Host, "h1"));
+    let server = save_and_load(server_dir.path(), &issue(&old, Role::Controller, "c1"));
+    let client = save_and_load(client_dir.path(), &issue(&old, Role::Host, "h1"));
     let (mut incoming, address) = serve_with(&server, AllowedRoles::AnyRole, AcceptLimits::default()).await;
     let config = client.client_config(expect_controller());
     let (address, own) = (address.to_string(), |tls: &tokio_rustls::client::TlsStream<TcpStream>| {
@@ -42,7 +42,7 @@ async fn reload_replaces_certificate_and_keeps_connections() {
     assert!(!server.reload().unwrap(), "nothing was replaced");
 
     // A new certificate of the same CA.
-    issue(&old, Role::Controller, "c1").save(server_folder.path()).unwrap();
+    issue(&old, Role::Controller, "c1").save(server_dir.path()).unwrap();
     assert!(server.reload().unwrap());
     let second = connect(&address, config.clone(), TEST_TIMEOUT).await.unwrap();
     assert_ne!(own(&first), own(&second));
@@ -54,10 +54,10 @@ async fn reload_replaces_certificate_and_keeps_connections() {
 
 #[tokio::test]
 async fn ca_can_be_replaced_in_any_order() {
-    let (server_folder, client_folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (server_dir, client_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let old = authority("lab");
-    let server = save_and_load(server_folder.path(), &issue(&old, Role::Controller, "c1"));
-    let client = save_and_load(client_folder.path(), &issue(&old, Role::Host, "h1"));
+    let server = save_and_load(server_dir.path(), &issue(&old, Role::Controller, "c1"));
+    let client = save_and_load(client_dir.path(), &issue(&old, Role::Host, "h1"));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let mut incoming = accept_any(listener, server.acceptor_config_with_anonymous(), AcceptLimits::default());
@@ -105,30 +105,30 @@ async fn ca_can_be_replaced_in_any_order() {
 
 #[tokio::test]
 async fn failed_reload_keeps_old_credentials() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (lab, other) = (authority("lab"), authority("lab"));
     let good = issue(&lab, Role::Controller, "c1");
-    let server = save_and_load(folder.path(), &good);
+    let server = save_and_load(dir.path(), &good);
     let (mut incoming, address) = serve_with(&server, AllowedRoles::AnyRole, AcceptLimits::default()).await;
     let refused = |what: &str| {
         let message = server.reload().unwrap_err().to_string();
         assert!(message.contains(what), "{message}");
-        good.save(folder.path()).unwrap();
+        good.save(dir.path()).unwrap();
     };
-    issue(&lab, Role::Controller, "c2").save(folder.path()).unwrap();
+    issue(&lab, Role::Controller, "c2").save(dir.path()).unwrap();
     refused("berth://lab/controller/c2");
-    std::fs::write(folder.path().join("ca.pem"), other.cert_pem()).unwrap();
+    std::fs::write(dir.path().join("ca.pem"), other.cert_pem()).unwrap();
     refused("not issued by this cluster's CA");
-    std::fs::write(folder.path().join("key.pem"), issue(&lab, Role::Controller, "c1").key_pem.as_bytes()).unwrap();
+    std::fs::write(dir.path().join("key.pem"), issue(&lab, Role::Controller, "c1").key_pem.as_bytes()).unwrap();
     refused("the key does not belong to the certificate");
-    std::fs::write(folder.path().join("cert.pem"), "nonsense").unwrap();
+    std::fs::write(dir.path().join("cert.pem"), "nonsense").unwrap();
     refused("the certificate is not usable");
-    std::fs::remove_file(folder.path().join("key.pem")).unwrap();
+    std::fs::remove_file(dir.path().join("key.pem")).unwrap();
     refused("key.pem");
     {
         use std::os::unix::fs::PermissionsExt;
         let open = std::fs::Permissions::from_mode(0o644);
-        std::fs::set_permissions(folder.path().join("key.pem"), open).unwrap();
+        std::fs::set_permissions(dir.path().join("key.pem"), open).unwrap();
     }
     refused("chmod 600");
     assert!(!server.reload().unwrap());
@@ -179,10 +179,10 @@ async fn revocation_closes_connections_and_rejects_new_ones() {
 
 #[tokio::test]
 async fn server_of_removed_ca_fails_check_on_open_connection() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let old = authority("lab");
     let (new, _) = old.create_successor(Validity::for_days(SystemTime::now(), 5)).unwrap();
-    let client = save_and_load(folder.path(), &issue(&old, Role::Host, "h1"));
+    let client = save_and_load(dir.path(), &issue(&old, Role::Host, "h1"));
     let (_incoming, address) = serve(&old, AllowedRoles::AnyRole, AcceptLimits::default()).await;
     let stream = connect(&address.to_string(), client.client_config(expect_controller()), TEST_TIMEOUT).await.unwrap();
     let mut server = ServerCertificate::from_stream(&stream, &client);
@@ -219,43 +219,43 @@ async fn connection_ends_when_its_certificate_expires() {
 
 #[test]
 fn interrupted_renewal_leaves_matching_files() {
-    let (lab, folder) = (authority("lab"), tempfile::tempdir().unwrap());
-    issue(&lab, Role::Host, "h1").save(folder.path()).unwrap();
-    let credentials = Credentials::load(folder.path()).unwrap();
+    let (lab, dir) = (authority("lab"), tempfile::tempdir().unwrap());
+    issue(&lab, Role::Host, "h1").save(dir.path()).unwrap();
+    let credentials = Credentials::load(dir.path()).unwrap();
     assert!(!credentials.needs_renewal(SystemTime::now()));
     assert!(credentials.needs_renewal(SystemTime::now() + Duration::from_secs(20 * 3600)));
-    let read = |name: &str| std::fs::read(folder.path().join(name)).unwrap();
+    let read = |name: &str| std::fs::read(dir.path().join(name)).unwrap();
     let (old_key, old_certificate) = (read("key.pem"), read("cert.pem"));
     credentials.renew(&issue(&lab, Role::Host, "h1")).unwrap();
     let (new_key, new_certificate) = (read("key.pem"), read("cert.pem"));
     assert!(old_key != new_key && old_certificate != new_certificate);
-    assert!(!folder.path().join("key.pem.next").exists());
+    assert!(!dir.path().join("key.pem.next").exists());
 
-    let next = folder.path().join("key.pem.next");
+    let next = dir.path().join("key.pem.next");
     for (certificate, key) in [(&old_certificate, &old_key), (&new_certificate, &old_key), (&new_certificate, &new_key)]
     {
         berth_pki::write_private(&next, &new_key).unwrap();
-        berth_pki::write_private(&folder.path().join("key.pem"), key).unwrap();
-        std::fs::write(folder.path().join("cert.pem"), certificate).unwrap();
-        Credentials::load(folder.path()).unwrap();
+        berth_pki::write_private(&dir.path().join("key.pem"), key).unwrap();
+        std::fs::write(dir.path().join("cert.pem"), certificate).unwrap();
+        Credentials::load(dir.path()).unwrap();
     }
     std::fs::remove_file(&next).unwrap();
-    std::fs::write(folder.path().join("cert.pem"), &old_certificate).unwrap();
-    assert!(Credentials::load(folder.path()).unwrap_err().to_string().contains("does not belong"));
+    std::fs::write(dir.path().join("cert.pem"), &old_certificate).unwrap();
+    assert!(Credentials::load(dir.path()).unwrap_err().to_string().contains("does not belong"));
     // Credentials of another identity are rejected.
     assert!(credentials.renew(&issue(&lab, Role::Host, "h2")).is_err());
 }
 
 #[test]
 fn concurrent_load_and_renew_see_matching_files() {
-    let (lab, folder) = (authority("lab"), tempfile::tempdir().unwrap());
-    let credentials = save_and_load(folder.path(), &issue(&lab, Role::Operator, "bo"));
+    let (lab, dir) = (authority("lab"), tempfile::tempdir().unwrap());
+    let credentials = save_and_load(dir.path(), &issue(&lab, Role::Operator, "bo"));
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let reading = scope.spawn(|| {
             let mut reads = 0;
             while !over.load(Ordering::Relaxed) {
-                Credentials::load(folder.path()).unwrap();
+                Credentials::load(dir.path()).unwrap();
                 reads += 1;
             }
             reads

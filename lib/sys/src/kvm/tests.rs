@@ -80,10 +80,10 @@ fn wrong_result_or_step_order_is_a_failure() {
 /// Proves that the program itself is correct, on any processor. A failing KVM cannot show that.
 #[test]
 fn tcg_passes_all_steps() {
-    let folder = tempfile::tempdir().unwrap();
-    let memory = folder.path().join("memory");
-    let firmware = folder.path().join("firmware");
-    let words = folder.path().join("words");
+    let dir = tempfile::tempdir().unwrap();
+    let memory = dir.path().join("memory");
+    let firmware = dir.path().join("firmware");
+    let words = dir.path().join("words");
     std::fs::write(&memory, guest::memory_image(guest::PROGRAM)).unwrap();
     // A firmware that only jumps to the program, from the reset vector 16 bytes before its end.
     let mut rom = vec![0xf4; 64 << 10];
@@ -102,15 +102,15 @@ fn tcg_passes_all_steps() {
         .spawn()
         .expect("qemu-system-x86_64 is installed");
     let until = Instant::now() + Duration::from_secs(30);
-    let mut said = Vec::new();
-    while said.len() < PreflightStep::REPORTED_BY_GUEST.len()
+    let mut messages = Vec::new();
+    while messages.len() < PreflightStep::REPORTED_BY_GUEST.len()
         && Instant::now() < until
         && qemu.try_wait().unwrap().is_none()
     {
         std::thread::sleep(Duration::from_millis(10));
-        said = std::fs::read(&words).unwrap_or_default();
+        messages = std::fs::read(&words).unwrap_or_default();
     }
     qemu.kill().unwrap();
     qemu.wait().unwrap();
-    assert_eq!(said, PreflightStep::REPORTED_BY_GUEST.map(|(number, _)| number));
+    assert_eq!(messages, PreflightStep::REPORTED_BY_GUEST.map(|(number, _)| number));
 }

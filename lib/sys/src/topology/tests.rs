@@ -107,8 +107,8 @@ fn errors_name_the_file() {
     assert!(missing.contains("cpu1/topology/physical_package_id"), "{missing}");
     fs::write(&package, "0\n").unwrap();
     fs::write(root.path().join("sys/devices/system/node/node0/cpulist"), "0\n").unwrap();
-    let homeless = read(root.path()).unwrap_err().to_string();
-    assert!(homeless.contains("CPU 1") && homeless.contains("sys/devices/system/node"), "{homeless}");
+    let error = read(root.path()).unwrap_err().to_string();
+    assert!(error.contains("CPU 1") && error.contains("sys/devices/system/node"), "{error}");
 }
 
 #[test]

@@ -117,13 +117,13 @@ pub(super) fn inventory() -> BoxedStrategy<Inventory> {
         };
         devices.into_iter().map(device).collect()
     });
-    let room = (bytes(), bytes()).prop_map(|(capacity, free)| StoragePool { capacity, free });
+    let space = (bytes(), bytes()).prop_map(|(capacity, free)| StoragePool { capacity, free });
     (
         topology,
         thread_set(),
         vec(memory, 0..3),
         vec(pool, 0..3),
-        (devices, room),
+        (devices, space),
         report,
         (vec(text(), 0..3), guest_support()),
         any::<bool>(),
@@ -216,22 +216,22 @@ fn image_ref() -> BoxedStrategy<ImageRef> {
 }
 
 pub(super) fn guest() -> BoxedStrategy<Guest> {
-    (any_guest_overrides(), vec(image_ref(), 0..3)).prop_map(|(wishes, media)| wishes.resolve(media)).boxed()
+    (any_guest_overrides(), vec(image_ref(), 0..3)).prop_map(|(overrides, media)| overrides.resolve(media)).boxed()
 }
 
 pub(super) fn tuning() -> BoxedStrategy<Tuning> {
     (preference_spec(), performance())
-        .prop_map(|(wishes, performance)| {
+        .prop_map(|(overrides, performance)| {
             let base = Tuning::of(performance);
             Tuning {
-                pages: wishes.pages.unwrap_or(base.pages),
-                smt: wishes.smt.unwrap_or(base.smt),
-                numa: wishes.numa.unwrap_or(base.numa),
-                dedicated_emulator: wishes.dedicated_emulator.unwrap_or(base.dedicated_emulator),
-                dedicated_iothreads: wishes.dedicated_iothreads.unwrap_or(base.dedicated_iothreads),
-                cpu_shape: wishes.cpu_shape.unwrap_or(base.cpu_shape),
-                max_cpus: wishes.max_cpus.unwrap_or(base.max_cpus),
-                max_memory: wishes.max_memory.unwrap_or(base.max_memory),
+                pages: overrides.pages.unwrap_or(base.pages),
+                smt: overrides.smt.unwrap_or(base.smt),
+                numa: overrides.numa.unwrap_or(base.numa),
+                dedicated_emulator: overrides.dedicated_emulator.unwrap_or(base.dedicated_emulator),
+                dedicated_iothreads: overrides.dedicated_iothreads.unwrap_or(base.dedicated_iothreads),
+                cpu_shape: overrides.cpu_shape.unwrap_or(base.cpu_shape),
+                max_cpus: overrides.max_cpus.unwrap_or(base.max_cpus),
+                max_memory: overrides.max_memory.unwrap_or(base.max_memory),
             }
         })
         .boxed()
@@ -259,7 +259,7 @@ pub(super) fn any_taint_effect() -> BoxedStrategy<TaintEffect> {
 }
 
 pub(super) fn rules() -> BoxedStrategy<Rules> {
-    let domain = || {
+    let topology_key = || {
         prop_oneof![
             Just(TopologyKey::Host),
             Just(TopologyKey::Rack),
@@ -270,12 +270,12 @@ pub(super) fn rules() -> BoxedStrategy<Rules> {
     let strength = prop_oneof![Just(RuleStrength::Required), any::<u32>().prop_map(RuleStrength::Preferred)];
     let toleration = (option::of(text()), option::of(text()), option::of(any_taint_effect()))
         .prop_map(|(key, value, effect)| Toleration { key, value, effect });
-    let affinity = (any::<bool>(), strength, domain(), selector())
-        .prop_map(|(anti, strength, domain, vms)| VmAffinity { anti, strength, topology_key: domain, vms });
+    let affinity = (any::<bool>(), strength, topology_key(), selector())
+        .prop_map(|(anti, strength, topology_key, vms)| VmAffinity { anti, strength, topology_key, vms });
     let when = prop_oneof![Just(WhenUnsatisfiable::DoNotSchedule), Just(WhenUnsatisfiable::ScheduleAnyway)];
-    let spread = (domain(), any::<u32>(), when, selector()).prop_map(|(domain, max_skew, when_unsatisfiable, vms)| {
-        Spread { topology_key: domain, max_skew, when_unsatisfiable, vms }
-    });
+    let spread = (topology_key(), any::<u32>(), when, selector()).prop_map(
+        |(topology_key, max_skew, when_unsatisfiable, vms)| Spread { topology_key, max_skew, when_unsatisfiable, vms },
+    );
     (
         vec(selector(), 0..3),
         vec((any::<u32>(), selector()).prop_map(|(weight, hosts)| PreferredHosts { weight, hosts }), 0..3),
@@ -285,9 +285,9 @@ pub(super) fn rules() -> BoxedStrategy<Rules> {
         vec(spread, 0..3),
         any::<i32>(),
     )
-        .prop_map(|(hosts, host_wishes, host_group, tolerations, affinity, spread, priority)| Rules {
+        .prop_map(|(hosts, preferred_hosts, host_group, tolerations, affinity, spread, priority)| Rules {
             hosts,
-            preferred_hosts: host_wishes,
+            preferred_hosts,
             host_group,
             tolerations,
             affinity,
@@ -327,7 +327,7 @@ pub(super) fn observed() -> BoxedStrategy<Observed> {
     )
         .prop_map(
             |((epoch, plug_count, plugged), state, accelerator, restart_count, failures, trouble, degraded, since)| {
-                let nic = seen_address(failures).map(|seen| DeviceKey::Nic(seen.mac));
+                let nic = seen_address(failures).map(|observed| DeviceKey::Nic(observed.mac));
                 Observed {
                     epoch: Epoch(epoch),
                     state,
@@ -357,21 +357,19 @@ pub(super) fn image_on_host() -> BoxedStrategy<ImageOnHost> {
 }
 
 pub(super) fn orphan() -> BoxedStrategy<Orphan> {
-    (uid(), text(), any::<bool>())
-        .prop_map(|(vm, called, running)| Orphan { vm: VmUid(vm), name: called, running })
-        .boxed()
+    (uid(), text(), any::<bool>()).prop_map(|(vm, name, running)| Orphan { vm: VmUid(vm), name, running }).boxed()
 }
 
 pub(super) fn placed_vm() -> BoxedStrategy<PlacedVm> {
-    let who = (uid().prop_map(VmUid), name(), name(), any::<u32>(), bytes(), name());
-    let how = (performance(), tuning(), guest(), device_demands(), disks());
+    let identity = (uid().prop_map(VmUid), name(), name(), any::<u32>(), bytes(), name());
+    let settings = (performance(), tuning(), guest(), device_demands(), disks());
     let what = (digest(), bytes(), run_strategy(), resources(), any::<u64>(), vec(desired_nic(), 0..3), guest_dns());
-    (who, how, what)
+    (identity, settings, what)
         .prop_map(
             |(
                 (vm, project, name, cpus, memory, image_name),
                 (performance, tuning, guest, devices, disks),
-                (image, disk_size, run, resources, restart_count, cards, dns),
+                (image, disk_size, run, resources, restart_count, nics, dns),
             )| PlacedVm {
                 vm,
                 project,
@@ -389,7 +387,7 @@ pub(super) fn placed_vm() -> BoxedStrategy<PlacedVm> {
                 run,
                 resources,
                 restart_count,
-                nics: cards,
+                nics,
                 dns,
             },
         )
@@ -408,7 +406,7 @@ pub(super) fn report() -> BoxedStrategy<Report> {
         option::of(vec(orphan(), 0..3)),
         vec(placed_vm(), 0..3),
     )
-        .prop_map(|(number, full, inventory, conditions, images, vms, orphans, holdings)| Report {
+        .prop_map(|(number, full, inventory, conditions, images, vms, orphans, orphan_placements)| Report {
             number,
             full,
             inventory,
@@ -416,7 +414,7 @@ pub(super) fn report() -> BoxedStrategy<Report> {
             images,
             vms,
             orphans,
-            orphan_placements: holdings,
+            orphan_placements,
         })
         .boxed()
 }
@@ -618,7 +616,7 @@ pub(super) fn to_host() -> BoxedStrategy<ToHost> {
         any::<u64>().prop_map(|number| ToHost::ReportAck { number }),
         vec(text(), 0..4).prop_map(|addresses| ToHost::Controllers { addresses }),
         (text(), vec((text(), any::<u64>().prop_map(Revision)), 0..3))
-            .prop_map(|(authorities, ended)| ToHost::Trust(Trust { authorities, revoked: ended })),
+            .prop_map(|(authorities, revoked)| ToHost::Trust(Trust { authorities, revoked })),
     ]
     .boxed()
 }

@@ -37,13 +37,13 @@ impl StateMachine for RecordingStateMachine {
     type Snapshot = Arc<Vec<String>>;
 
     fn apply(&mut self, entries: &[Entry]) -> Vec<Bytes> {
-        let mut seen = self.0.lock().unwrap();
-        let seen = Arc::make_mut(&mut seen);
+        let mut observed = self.0.lock().unwrap();
+        let observed = Arc::make_mut(&mut observed);
         entries
             .iter()
             .map(|entry| {
-                seen.push(String::from_utf8(entry.payload.to_vec()).unwrap());
-                Bytes::from(seen.len().to_string())
+                observed.push(String::from_utf8(entry.payload.to_vec()).unwrap());
+                Bytes::from(observed.len().to_string())
             })
             .collect()
     }
@@ -82,9 +82,9 @@ struct SimulatedNetwork {
 impl SimulatedNetwork {
     /// Counts bytes that are about to be sent to a member; returns whether the stream still carries data.
     fn try_transfer(&mut self, from: &str, to: &str, bytes: u64) -> bool {
-        let carried = self.sent_bytes.entry(to.to_owned()).or_default();
-        *carried += bytes;
-        if self.freeze_after_bytes.get(to).is_some_and(|limit| *carried > *limit) {
+        let transferred = self.sent_bytes.entry(to.to_owned()).or_default();
+        *transferred += bytes;
+        if self.freeze_after_bytes.get(to).is_some_and(|limit| *transferred > *limit) {
             self.freeze_after_bytes.remove(to);
             self.frozen_members.insert(to.to_owned());
         }
@@ -101,32 +101,32 @@ struct MemberConnector {
 impl Connector for MemberConnector {
     fn connect(&self, member: &Member) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
         let (from, to) = (self.client_name.clone(), member.name.clone());
-        let board = Arc::clone(&self.network);
+        let network = Arc::clone(&self.network);
         let watched = Arc::clone(&self.network);
         Box::pin(async move {
             let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, "connection refused");
             let (ours, near) = tokio::io::duplex(64 * 1024);
             let (far, theirs) = tokio::io::duplex(64 * 1024);
             let is_frozen = {
-                let mut board = board.lock().unwrap();
-                *board.connect_attempts.entry(to.clone()).or_default() += 1;
-                board.frozen_members.contains(&from) || board.frozen_members.contains(&to)
+                let mut network = network.lock().unwrap();
+                *network.connect_attempts.entry(to.clone()).or_default() += 1;
+                network.frozen_members.contains(&from) || network.frozen_members.contains(&to)
             };
             if is_frozen {
                 return std::future::pending().await;
             }
-            let door = {
-                let mut board = board.lock().unwrap();
-                if board.disconnected_members.contains(&from) || board.disconnected_members.contains(&to) {
+            let listener = {
+                let mut network = network.lock().unwrap();
+                if network.disconnected_members.contains(&from) || network.disconnected_members.contains(&to) {
                     return Err(refused());
                 }
-                let door = board.listeners.get(&to).cloned().ok_or_else(refused)?;
+                let listener = network.listeners.get(&to).cloned().ok_or_else(refused)?;
                 let copying =
                     tokio::spawn(copy_until_frozen(near, far, from.clone(), to.clone(), Arc::clone(&watched)));
-                board.streams.push((from.clone(), to, copying.abort_handle()));
-                door
+                network.streams.push((from.clone(), to, copying.abort_handle()));
+                listener
             };
-            door.send(Ok(PeerStream { io: Box::new(theirs), peer: from })).await.map_err(|_| refused())?;
+            listener.send(Ok(PeerStream { io: Box::new(theirs), peer: from })).await.map_err(|_| refused())?;
             Ok(Box::new(ours) as Box<dyn ByteStream>)
         })
     }
@@ -139,7 +139,7 @@ async fn copy_until_frozen(
     far: DuplexStream,
     from: String,
     to: String,
-    board: Arc<Mutex<SimulatedNetwork>>,
+    network: Arc<Mutex<SimulatedNetwork>>,
 ) {
     let (near_read, near_write) = tokio::io::split(near);
     let (far_read, far_write) = tokio::io::split(far);
@@ -150,7 +150,7 @@ async fn copy_until_frozen(
         let mut bytes = vec![0; 16 * 1024];
         loop {
             let read = reader.read(&mut bytes).await?;
-            if !board.lock().unwrap().try_transfer(from, to, read as u64) {
+            if !network.lock().unwrap().try_transfer(from, to, read as u64) {
                 std::future::pending::<()>().await;
             }
             if read == 0 {
@@ -209,8 +209,8 @@ impl Cluster {
     pub fn options(&self, id: u64) -> Options {
         let line = MemberConnector { client_name: self.member_name(id), network: Arc::clone(&self.network) };
         let is_late = self.added_members.lock().unwrap().contains_key(&id);
-        let bootstrap = if is_late { Vec::new() } else { self.members.clone() };
-        let mut options = Options::new(id, self.data_dir(id), bootstrap, Arc::new(line));
+        let initial_members = if is_late { Vec::new() } else { self.members.clone() };
+        let mut options = Options::new(id, self.data_dir(id), initial_members, Arc::new(line));
         options.snapshot_policy = self.snapshot_policy.clone();
         options
     }
@@ -256,8 +256,8 @@ impl Cluster {
                 return Err(error);
             }
         };
-        let (door, incoming) = mpsc::channel(16);
-        self.network.lock().unwrap().listeners.insert(self.member_name(id), door);
+        let (listener, incoming) = mpsc::channel(16);
+        self.network.lock().unwrap().listeners.insert(self.member_name(id), listener);
         let (stop, stopped) = oneshot::channel::<()>();
         let serving = runtime.spawn(service.run(ReceiverStream::new(incoming), async {
             let _ = stopped.await;
@@ -280,16 +280,16 @@ impl Cluster {
     /// Disconnects a member from all others, or reconnects it.
     pub fn set_disconnected(&self, id: u64, cut: bool) {
         let name = self.member_name(id);
-        let mut board = self.network.lock().unwrap();
+        let mut network = self.network.lock().unwrap();
         if cut {
-            for (from, to, stream) in &board.streams {
+            for (from, to, stream) in &network.streams {
                 if *from == name || *to == name {
                     stream.abort();
                 }
             }
-            board.disconnected_members.insert(name);
+            network.disconnected_members.insert(name);
         } else {
-            board.disconnected_members.remove(&name);
+            network.disconnected_members.remove(&name);
         }
     }
 
@@ -302,11 +302,11 @@ impl Cluster {
     /// affects only new streams.
     pub fn set_frozen(&self, id: u64, frozen: bool) {
         let name = self.member_name(id);
-        let mut board = self.network.lock().unwrap();
+        let mut network = self.network.lock().unwrap();
         if frozen {
-            board.frozen_members.insert(name);
+            network.frozen_members.insert(name);
         } else {
-            board.frozen_members.remove(&name);
+            network.frozen_members.remove(&name);
         }
     }
 
@@ -333,9 +333,9 @@ impl Cluster {
         let id = node.id;
         let name = self.member_name(id);
         {
-            let mut board = self.network.lock().unwrap();
-            board.listeners.remove(&name);
-            board.streams.retain(|(from, to, stream)| {
+            let mut network = self.network.lock().unwrap();
+            network.listeners.remove(&name);
+            network.streams.retain(|(from, to, stream)| {
                 let gone = *from == name || *to == name;
                 if gone {
                     stream.abort();
@@ -365,9 +365,9 @@ impl Node {
         Ok(std::str::from_utf8(&answer).unwrap().parse().unwrap())
     }
 
-    pub async fn wait_for_leadership(&self, wanted: impl Fn(&Leadership) -> bool) -> Leadership {
+    pub async fn wait_for_leadership(&self, desired: impl Fn(&Leadership) -> bool) -> Leadership {
         let mut leadership = self.handle.leadership();
-        let found = tokio::time::timeout(OPERATION_TIMEOUT, leadership.wait_for(|now| wanted(now))).await;
+        let found = tokio::time::timeout(OPERATION_TIMEOUT, leadership.wait_for(|now| desired(now))).await;
         found.expect("the expected leadership was not reached").unwrap().clone()
     }
 
@@ -390,19 +390,19 @@ impl Drop for Node {
 
 /// Polls a condition until it is true; fails after [`OPERATION_TIMEOUT`].
 pub async fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let looking = async {
+    let poll = async {
         while !is_so() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(tokio::time::timeout(OPERATION_TIMEOUT, looking).await.is_ok(), "timed out while waiting for {what}");
+    assert!(tokio::time::timeout(OPERATION_TIMEOUT, poll).await.is_ok(), "timed out while waiting for {what}");
 }
 
 /// Returns the leader and the other members, after all agree on the leader.
 pub async fn split_off_leader(mut nodes: Vec<Node>) -> (Node, Vec<Node>) {
     let leader = nodes[0].wait_for_leadership(|now| now.leader.is_some()).await.leader.unwrap().id;
     for node in &nodes {
-        node.wait_for_leadership(|now| now.leader.as_ref().is_some_and(|known| known.id == leader)).await;
+        node.wait_for_leadership(|now| now.leader.as_ref().is_some_and(|existing| existing.id == leader)).await;
     }
     let position = nodes.iter().position(|node| node.id == leader).unwrap();
     (nodes.remove(position), nodes)

@@ -40,7 +40,7 @@ pub struct VoteResponse {
 }
 
 /// Sends a request to a member over a stream.
-pub async fn call<Q, A>(io: Box<dyn ByteStream>, method: &'static str, question: Q) -> Result<A, tonic::Status>
+pub async fn call<Q, A>(io: Box<dyn ByteStream>, method: &'static str, request: Q) -> Result<A, tonic::Status>
 where
     Q: prost::Message + Send + Sync + 'static,
     A: prost::Message + Default + Send + Sync + 'static,
@@ -56,5 +56,5 @@ where
     client.ready().await.unwrap();
     let path = method.parse().unwrap();
     let codec = tonic_prost::ProstCodec::<Q, A>::default();
-    client.unary(tonic::Request::new(question), path, codec).await.map(tonic::Response::into_inner)
+    client.unary(tonic::Request::new(request), path, codec).await.map(tonic::Response::into_inner)
 }

@@ -28,8 +28,8 @@ pub(super) async fn version(program: &Path) -> Result<String> {
 }
 
 /// Returns the process and its address when it is ready. Dropping the process ends it.
-pub(super) async fn start(program: &Path, etcd: SocketAddr, folder: &Path, keys: &Keys) -> Result<(Child, SocketAddr)> {
-    let (address, tls, log_path) = (free_ports(1)?[0], keys.member_folder(0), folder.join("apiserver.log"));
+pub(super) async fn start(program: &Path, etcd: SocketAddr, dir: &Path, keys: &Keys) -> Result<(Child, SocketAddr)> {
+    let (address, tls, log_path) = (free_ports(1)?[0], keys.member_folder(0), dir.join("apiserver.log"));
     let mut command = Command::new(program);
     command.args([
         format!("--etcd-servers=https://{etcd}"),

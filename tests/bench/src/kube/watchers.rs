@@ -32,10 +32,10 @@ const DECAY: Duration = Duration::from_secs(11);
 const PATIENCE: Duration = Duration::from_secs(60);
 const VMS: &str = "/apis/kubevirt.io/v1/virtualmachines";
 
-pub(super) async fn run(folder: &Path, keys: &Keys, vms: u64, report: &mut Report) -> Result<()> {
+pub(super) async fn run(dir: &Path, keys: &Keys, vms: u64, report: &mut Report) -> Result<()> {
     let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files).context("cannot raise the limit of open files")?;
-    let mut cluster = Cluster::start(System::Controller, folder, keys).await?;
+    let mut cluster = Cluster::start(System::Controller, dir, keys).await?;
     rounds::image(&mut cluster, keys).await?;
     let (leader, _) = cluster.settled().await?;
     report.progress(format_args!("creating {vms} halted VMs"));

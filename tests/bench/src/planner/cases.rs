@@ -132,8 +132,8 @@ impl Case {
     pub(super) fn vm(self, number: u32) -> VmRequest {
         let at = number % GROUPS;
         let group = format!("{self}-{at}").replace('_', "-");
-        let mut asked = VmRequest { labels: labels(&group), ..ordinary(number) };
-        let rules = &mut asked.spec.rules;
+        let mut requested = VmRequest { labels: labels(&group), ..ordinary(number) };
+        let rules = &mut requested.spec.rules;
         match self {
             Self::Plain => {}
             Self::NodeAffinity => rules.hosts = vec![zones(at)],
@@ -158,9 +158,9 @@ impl Case {
                 pinned.tuning.smt = if number.is_multiple_of(2) { SmtPolicy::WholeCores } else { SmtPolicy::Siblings };
                 pinned.tuning.dedicated_emulator = true;
                 pinned.tuning.dedicated_iothreads = number % 3;
-                asked.spec = pinned;
+                requested.spec = pinned;
             }
         }
-        asked
+        requested
     }
 }

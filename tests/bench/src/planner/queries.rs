@@ -33,12 +33,12 @@ fn milliseconds(time: Duration) -> f64 {
 pub(super) fn measure(world: &World, suffix: &str, report: &mut Report) -> Result<()> {
     let explained = explained(&mut world.clone())?;
     report.metric(format!("explain_ms{suffix}"), milliseconds(explained), "ms", Better::Lower);
-    let began = Instant::now();
+    let started = Instant::now();
     let losses = simulate_each_host_loss(&world.cluster, &mut PlannerIndex::new(&world.cluster));
-    let homeless: usize = losses.iter().map(|loss| loss.unschedulable.len()).sum();
-    report.metric(format!("survives_s{suffix}"), began.elapsed().as_secs_f64(), "s", Better::Lower);
+    let unplaced: usize = losses.iter().map(|loss| loss.unschedulable.len()).sum();
+    report.metric(format!("survives_s{suffix}"), started.elapsed().as_secs_f64(), "s", Better::Lower);
     report
-        .progress(format_args!("loss of each of {} hosts: {homeless} VMs could not be placed elsewhere", losses.len()));
+        .progress(format_args!("loss of each of {} hosts: {unplaced} VMs could not be placed elsewhere", losses.len()));
     let (time, moves) = rebalanced(&mut world.clone());
     report.metric(format!("rebalance_s{suffix}"), time.as_secs_f64(), "s", Better::Lower);
     report.progress(format_args!("{moves} moves proposed, before and after adding 5 % new hosts"));
@@ -59,9 +59,9 @@ fn explained(world: &mut World) -> Result<Duration> {
     for name in vms {
         let vm =
             world.cluster.vm_by_name(&berth_model::Name::default_project(), &name).context("the VM does not exist")?;
-        let began = Instant::now();
+        let started = Instant::now();
         let explanation = explain(&world.cluster, &mut PlannerIndex::new(&world.cluster), vm);
-        slowest = slowest.max(began.elapsed());
+        slowest = slowest.max(started.elapsed());
         let fits = explanation.best_candidate().is_some();
         ensure!(fits == vm.assignment.is_some(), "the explanation of {name} contradicts its placement");
         ensure!(
@@ -74,22 +74,22 @@ fn explained(world: &mut World) -> Result<Duration> {
 
 /// Normal VMs that could be placed if one or two fields were different.
 fn too_large(number: u32) -> VmRequest {
-    let mut asked = VmRequest { spec: spec(Performance::High, 4, Bytes::gib(4)), ..ordinary(number) };
+    let mut requested = VmRequest { spec: spec(Performance::High, 4, Bytes::gib(4)), ..ordinary(number) };
     let nowhere = Requirement { key: "zone".into(), operator: Operator::In, values: BTreeSet::from(["moon".into()]) };
     match number % 3 {
-        0 => asked.spec.cpus = 200,
-        1 => asked.spec.memory = Bytes::gib(1000),
-        _ => asked.spec.rules.hosts = vec![Selector(vec![nowhere])],
+        0 => requested.spec.cpus = 200,
+        1 => requested.spec.memory = Bytes::gib(1000),
+        _ => requested.spec.rules.hosts = vec![Selector(vec![nowhere])],
     }
     if number % 2 == 1 {
-        asked.spec.rules.affinity = vec![VmAffinity {
+        requested.spec.rules.affinity = vec![VmAffinity {
             anti: false,
             strength: RuleStrength::Required,
             topology_key: TopologyKey::Zone,
             vms: Selector::from_labels(&BTreeMap::from([("app".into(), "nobody".into())])),
         }];
     }
-    asked
+    requested
 }
 
 /// Longest search for better placements, and the number of moves found: in the current cluster, and after adding 5 % new hosts.
@@ -97,17 +97,17 @@ fn rebalanced(world: &mut World) -> (Duration, usize) {
     // Advance the time so that all VMs may be moved again.
     world.at = world.at.plus(Millis(2 * MIN_PLACEMENT_AGE.0));
     world.create(1, &ordinary);
-    let looked = |world: &World| {
-        let began = Instant::now();
+    let measure = |world: &World| {
+        let started = Instant::now();
         let moves = find_rebalancing_moves(&world.cluster, &mut PlannerIndex::new(&world.cluster), Proposal::MAX);
-        (began.elapsed(), moves.len())
+        (started.elapsed(), moves.len())
     };
-    let (as_it_is, few) = looked(world);
+    let (as_it_is, few) = measure(world);
     let hosts = u32::try_from(world.cluster.hosts.len()).unwrap_or(u32::MAX);
     for number in hosts..hosts + hosts / 20 {
         world.done(cluster::host(number).into());
     }
-    let (grown, many) = looked(world);
+    let (grown, many) = measure(world);
     (as_it_is.max(grown), few + many)
 }
 
@@ -117,18 +117,18 @@ fn worst(world: &mut World) -> Result<Duration> {
     let mut slowest = Duration::ZERO;
     for number in 0..SAMPLES {
         world.create(1, &|_| VmRequest { spec: largest_rules(number), ..ordinary(number) });
-        let began = Instant::now();
-        let made = plan(&world.cluster, &mut index, None, Budget { max_vms: 1 });
-        slowest = slowest.max(began.elapsed());
-        ensure!(made.next.is_none() && made.results.len() == 1, "more than one VM was unplaced");
-        world.done(made.commands);
+        let started = Instant::now();
+        let planned = plan(&world.cluster, &mut index, None, Budget { max_vms: 1 });
+        slowest = slowest.max(started.elapsed());
+        ensure!(planned.next.is_none() && planned.results.len() == 1, "more than one VM was unplaced");
+        world.done(planned.commands);
     }
     Ok(slowest)
 }
 
 /// Rules of maximum number and size. The planner must evaluate every condition, and none is in its index.
 fn largest_rules(number: u32) -> berth_model::vm::VmSpec {
-    let mut asked = spec(Performance::Standard, 1, Bytes::gib(1));
+    let mut requested = spec(Performance::Standard, 1, Bytes::gib(1));
     // 64 selectors of 16 conditions of 16 bytes are 16 KiB, the limit of admission.
     let conditions = |of: &str| {
         let condition = |at: usize| Requirement {
@@ -139,7 +139,7 @@ fn largest_rules(number: u32) -> berth_model::vm::VmSpec {
         Selector((0..Rules::MAX_REQUIREMENTS).map(condition).collect())
     };
     let all = || 0..Rules::MAX;
-    asked.rules = Rules {
+    requested.rules = Rules {
         hosts: all().map(|at| conditions(&format!("h{at:02}"))).collect(),
         preferred_hosts: all()
             .map(|at| PreferredHosts { weight: 1, hosts: conditions(&format!("w{at:02}")) })
@@ -162,5 +162,5 @@ fn largest_rules(number: u32) -> berth_model::vm::VmSpec {
             .collect(),
         ..Rules::default()
     };
-    asked
+    requested
 }

@@ -66,8 +66,8 @@ pub(crate) fn replaced(text: &str, from: &str, to: &str, by: &str) -> Result<Str
 
 /// Removes all attributes of this name from the text.
 pub(crate) fn without_attribute(text: &str, name: &str) -> String {
-    let mark = format!(" {name}='");
-    let mut parts = text.split(&mark);
+    let prefix = format!(" {name}='");
+    let mut parts = text.split(&prefix);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |kept, part| kept + part.split_once('\'').map_or("", |(_, rest)| rest))
 }

@@ -67,7 +67,7 @@ impl Placed {
             v1::Performance::High | v1::Performance::Unspecified => &mut self.high,
         } += 1;
         self.with_rules += u64::from(spec.rules.is_some_and(|rules| rules != v1::Rules::default()));
-        if let Some(held) = &vm.assignment {
+        if let Some(assignment) = &vm.assignment {
             let bytes = |part: &v1::NodePages| {
                 part.count
                     * match part.page() {
@@ -76,8 +76,8 @@ impl Placed {
                         v1::PageSize::PageSize4k | v1::PageSize::Unspecified => 4 << 10,
                     }
             };
-            self.booked += held.memory.iter().map(bytes).sum::<u64>() + held.overhead_bytes;
-            *self.on_host.entry(held.host.clone()).or_default() += 1;
+            self.booked += assignment.memory.iter().map(bytes).sum::<u64>() + assignment.overhead_bytes;
+            *self.on_host.entry(assignment.host.clone()).or_default() += 1;
         }
     }
 
@@ -153,51 +153,51 @@ impl Drive {
 
     /// Reads this number of pages sequentially. Returns the durations in milliseconds and the size of the largest page in bytes.
     pub(crate) async fn list(&mut self, pages: u64) -> Result<(Series, usize)> {
-        let (mut took, mut token, mut bytes) = (Vec::new(), String::new(), 0);
-        while (took.len() as u64) < pages {
-            let began = Instant::now();
+        let (mut elapsed, mut token, mut bytes) = (Vec::new(), String::new(), 0);
+        while (elapsed.len() as u64) < pages {
+            let started = Instant::now();
             let page = self.page(v1::Consistency::Linearizable, token).await?;
             let vms = page.vms().try_fold(0, |count, vm| vm.map(|_| count + 1))?;
             // Ignore the last page of a list, which is shorter.
             if vms == PAGE {
-                took.push(began.elapsed().as_secs_f64() * 1e3);
+                elapsed.push(started.elapsed().as_secs_f64() * 1e3);
             }
-            anyhow::ensure!(!took.is_empty(), "there are fewer than {PAGE} VMs, too few for one page");
+            anyhow::ensure!(!elapsed.is_empty(), "there are fewer than {PAGE} VMs, too few for one page");
             bytes = bytes.max(page.encoded_len());
             token = page.next_page_token;
         }
-        Ok((took.into_iter().collect(), bytes))
+        Ok((elapsed.into_iter().collect(), bytes))
     }
 
     /// Reads this number of single VMs sequentially, and returns the durations in milliseconds.
     pub(crate) async fn get(&mut self, reads: u64, vms: u64) -> Result<Series> {
-        let mut took = Vec::new();
+        let mut elapsed = Vec::new();
         for read in 0..reads {
             // Spread over all VMs, in an order that does not favour caches.
             let name = vms::name(read.wrapping_mul(0x9e37_79b9_7f4a_7c15) % vms);
             let request = v1::GetVmRequest { name, ..v1::GetVmRequest::default() };
-            let began = Instant::now();
+            let started = Instant::now();
             self.clients[0].get_vm(request).await?;
-            took.push(began.elapsed().as_secs_f64() * 1e3);
+            elapsed.push(started.elapsed().as_secs_f64() * 1e3);
         }
-        Ok(took.into_iter().collect())
+        Ok(elapsed.into_iter().collect())
     }
 
     /// Creates the VMs with these numbers at a fixed rate, without waiting for earlier ones. Returns when each was accepted,
     /// by the clock of [`fleet::now`].
     pub(crate) async fn paced(&mut self, numbers: Range<u64>, a_second: u64) -> Result<HashMap<String, Duration>> {
         let mut ticks = interval(Duration::from_secs(1) / u32::try_from(a_second)?);
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for number in numbers {
             ticks.tick().await;
-            let made = create(self.client(number), vms::vm(number));
-            asked.spawn(async move {
-                let (vm, _) = made.await?;
+            let request = create(self.client(number), vms::vm(number));
+            requests.spawn(async move {
+                let (vm, _) = request.await?;
                 anyhow::Ok((vm, fleet::now()?))
             });
         }
         let mut accepted = HashMap::new();
-        while let Some(answer) = asked.join_next().await {
+        while let Some(answer) = requests.join_next().await {
             let (vm, at) = answer??;
             accepted.insert(vm, at);
         }
@@ -238,18 +238,18 @@ const PATIENCE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_s
 pub(crate) async fn next_placement(survivors: &[Client], killed: Instant, first: u64) -> Result<(f64, f64)> {
     let placed = async {
         let mut ticks = interval(ASK_EVERY);
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         let mut turns = survivors.iter().cycle();
         let number = 'accepted: {
             for number in first.. {
                 let mut client = turns.next().expect("two members survive").clone();
-                asked.spawn(async move {
+                requests.spawn(async move {
                     let answer = timeout(PATIENCE.0, client.create_vm(vms::vm(number))).await;
                     matches!(answer, Ok(Ok(_))).then_some(number)
                 });
                 tokio::select! {
                     _ = ticks.tick() => {}
-                    Some(Ok(Some(number))) = asked.join_next() => break 'accepted number,
+                    Some(Ok(Some(number))) = requests.join_next() => break 'accepted number,
                 }
             }
             unreachable!("the range of numbers is unlimited")

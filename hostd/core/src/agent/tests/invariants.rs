@@ -103,7 +103,7 @@ fn apply_change(desired: &mut DesiredVm, word: VmChange) {
         VmChange::ToggleNic(number) => {
             let other = DesiredNic { index: u32::from(number) + 1, ..desired_nic(number + 10) };
             let before = desired.placed.nics.len();
-            desired.placed.nics.retain(|card| card.index != other.index);
+            desired.placed.nics.retain(|nic| nic.index != other.index);
             if desired.placed.nics.len() == before {
                 desired.placed.nics.push(other);
             }
@@ -114,7 +114,7 @@ fn apply_change(desired: &mut DesiredVm, word: VmChange) {
 
 /// The devices that a VM should have.
 fn desired_devices(desired: &DesiredVm) -> BTreeSet<DeviceKey> {
-    let nics = desired.placed.nics.iter().map(|card| DeviceKey::Nic(card.address.mac));
+    let nics = desired.placed.nics.iter().map(|nic| DeviceKey::Nic(nic.address.mac));
     desired.placed.disks.iter().map(|disk| DeviceKey::Disk(disk.volume)).chain(nics).collect()
 }
 
@@ -128,7 +128,7 @@ fn any_action() -> BoxedStrategy<TestAction> {
     ];
     prop_oneof![
         4 => prop_oneof![1_u64..2000, Just(31_000_u64)].prop_map(TestAction::AdvanceTime),
-        30 => (0_usize..4, ending).prop_map(|(which, ending)| TestAction::FinishWork(which, ending)),
+        30 => (0_usize..4, ending).prop_map(|(index, ending)| TestAction::FinishWork(index, ending)),
         3 => Just(TestAction::SendWelcome),
         3 => Just(TestAction::SendDesiredSet),
         6 => prop::sample::select(vec![0_u64, 300, 3000, 20_000]).prop_map(TestAction::AnswerHeartbeat),
@@ -147,17 +147,17 @@ fn any_action() -> BoxedStrategy<TestAction> {
     .boxed()
 }
 
-fn run_action(world: &mut World, happening: TestAction) {
-    match happening {
+fn run_action(world: &mut World, action: TestAction) {
+    match action {
         TestAction::AdvanceTime(millis) => world.advance_time(millis),
-        TestAction::FinishWork(which, ending) => world.finish_work(which, ending),
+        TestAction::FinishWork(index, ending) => world.finish_work(index, ending),
         TestAction::SendWelcome => world.send_welcome(),
         TestAction::SendDesiredSet => world.send_desired_set(),
         TestAction::AnswerHeartbeat(may_start_for) => world.answer_heartbeat(may_start_for),
         TestAction::CommitReport => world.commit_report(),
         TestAction::LoseSession(new_term) => world.lose_session(new_term),
-        TestAction::UpdateEntry(number, kind) => world.update_entry(vm(number), |epoch, held| {
-            let Some(DesiredEntry::Present(present)) = held else { return Some(always_entry(number, epoch)) };
+        TestAction::UpdateEntry(number, kind) => world.update_entry(vm(number), |epoch, current| {
+            let Some(DesiredEntry::Present(present)) = current else { return Some(always_entry(number, epoch)) };
             let mut present = present.clone();
             let desired = &mut present.desired;
             match kind {
@@ -171,24 +171,24 @@ fn run_action(world: &mut World, happening: TestAction) {
         TestAction::RemoveEntry(number) => {
             world.remove_entry(vm(number));
         }
-        TestAction::ChangeVm(number, said) => {
+        TestAction::ChangeVm(number, change) => {
             let is_of_another =
-                matches!(said, VmChange::ToggleDisk(disk, _) if is_attached_elsewhere(world, vm(number), disk));
+                matches!(change, VmChange::ToggleDisk(disk, _) if is_attached_elsewhere(world, vm(number), disk));
             if !is_of_another {
-                world.change_desired_vm(vm(number), |held| apply_change(held, said));
+                world.change_desired_vm(vm(number), |current| apply_change(current, change));
             }
         }
         TestAction::GuestPanics(number) => world.guest_panics(vm(number)),
         TestAction::SendStaleEntries(number) => {
-            let held = world.agent.ledger().entries().contains_key(&vm(number));
-            if held {
+            let current = world.agent.ledger().entries().contains_key(&vm(number));
+            if current {
                 world.send_delta(vec![absent_entry(number, 0), halted_entry(number, 0)], vec![]);
             }
         }
         TestAction::GuestStops(number, crashed) => world.guest_stops(vm(number), crashed),
-        TestAction::KillDaemon(fates) => world.kill_and_restart_daemon(fates),
+        TestAction::KillDaemon(outcomes) => world.kill_and_restart_daemon(outcomes),
         TestAction::ShutDownHost => world.shut_down_host(),
-        TestAction::Reboot(fates) => world.reboot(fates),
+        TestAction::Reboot(outcomes) => world.reboot(outcomes),
     }
 }
 
@@ -210,8 +210,8 @@ fn waits_for_volume(world: &World, desired: &DesiredVm, observed: &Observed) -> 
     let holds_on =
         |vm, domain: &ObservedDomain| !world.desired_set.contains_key(vm) || domain.state == DomainState::Paused;
     let others = world.domains.iter().filter(|(vm, domain)| **vm != desired.placed.vm && holds_on(vm, domain));
-    let mut holding = others.filter(|(_, domain)| domain.state.is_active() && domain.devices.iter().any(is_wanted));
-    observed.trouble.as_ref().is_some_and(|(reason, _)| reason == "DeviceInUse") && holding.next().is_some()
+    let mut holders = others.filter(|(_, domain)| domain.state.is_active() && domain.devices.iter().any(is_wanted));
+    observed.trouble.as_ref().is_some_and(|(reason, _)| reason == "DeviceInUse") && holders.next().is_some()
 }
 
 /// What the run strategies promise, written independently of the code that decides.
@@ -254,7 +254,7 @@ fn check_desired_state(world: &World) {
                 let kept = domain.filter(|domain| domain.state == DomainState::Paused);
                 let kept = kept.iter().flat_map(|domain| &domain.devices).map(ObservedDevice::key);
                 let expected: BTreeSet<_> = desired_devices(desired).into_iter().chain(kept).collect();
-                let taps = world.taps.iter().filter(|(held, _)| held == vm).map(|(_, device)| *device);
+                let taps = world.taps.iter().filter(|(candidate, _)| candidate == vm).map(|(_, device)| *device);
                 let nics = expected.iter().copied().filter(|device| device.mac().is_some());
                 assert!(newer || taps.eq(nics), "{vm} has one tap for each NIC and no others");
                 if let Some(domain) = domain.filter(|domain| !newer && domain.state.is_active()) {
@@ -299,9 +299,10 @@ fn check_cpu_affinity(world: &World) {
         let stamp = world.desired_set.get(vm).map(DesiredEntry::stamp);
         let is_kept = matches!(world.desired_set.get(vm), Some(DesiredEntry::Present(present)) if present.desired.placed.run == RunStrategy::Always);
         assert!(!is_kept || domain.is_verified || domain.state != DomainState::Running, "{vm} was never verified");
-        let obeyed = stamp.is_some_and(|stamp| domain.metadata.stamp <= stamp);
-        if let Some(floats) = domain.affinity.as_ref().filter(|_| obeyed && domain.state == DomainState::Running) {
-            assert_eq!(floats.vcpus.iter().find(|thread| promised(*thread)), None, "{vm} runs on a reserved thread");
+        let is_current = stamp.is_some_and(|stamp| domain.metadata.stamp <= stamp);
+        if let Some(affinity) = domain.affinity.as_ref().filter(|_| is_current && domain.state == DomainState::Running)
+        {
+            assert_eq!(affinity.vcpus.iter().find(|thread| promised(*thread)), None, "{vm} runs on a reserved thread");
         }
     }
 }
@@ -311,11 +312,11 @@ proptest! {
 
     #[test]
     fn random_faults_keep_invariants_and_converge(
-        happenings in proptest::collection::vec(any_action(), 1..250)
+        actions in proptest::collection::vec(any_action(), 1..250)
     ) {
         let mut world = World::new();
-        for happening in happenings {
-            run_action(&mut world, happening);
+        for action in actions {
+            run_action(&mut world, action);
         }
         if world.host_shuts_down {
             world.reboot(0);

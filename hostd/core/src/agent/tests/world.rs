@@ -171,10 +171,11 @@ impl World {
                 Output::SyncTaps(changes) => {
                     self.expected_nics.apply(changes);
                     // Taps that running guests use stay.
-                    let held = self.domains.iter().filter(|(_, domain)| domain.state.is_active());
-                    let held = held.flat_map(|(vm, domain)| domain.devices.iter().map(|device| (*vm, device.key())));
-                    let wanted = self.expected_nics.iter().map(|(_, nic)| (nic.vm, DeviceKey::Nic(nic.address.mac)));
-                    self.taps = held.filter(|(_, device)| device.mac().is_some()).chain(wanted).collect();
+                    let current = self.domains.iter().filter(|(_, domain)| domain.state.is_active());
+                    let current =
+                        current.flat_map(|(vm, domain)| domain.devices.iter().map(|device| (*vm, device.key())));
+                    let desired = self.expected_nics.iter().map(|(_, nic)| (nic.vm, DeviceKey::Nic(nic.address.mac)));
+                    self.taps = current.filter(|(_, device)| device.mac().is_some()).chain(desired).collect();
                 }
                 Output::VmsShutDown => self.vms_shut_down = true,
                 Output::Log(_) | Output::SaveControllers { .. } | Output::SetTrust(_) => {}
@@ -193,7 +194,7 @@ impl World {
         assert!(!self.busy_vms.contains(&vm), "{step:?} while another step of the VM is in progress");
         let scan = self.last_successful_scan.expect("a step although the last scan failed or there was none");
         assert!(
-            self.last_stale_scan.get(&vm).is_none_or(|begun| scan > *begun),
+            self.last_stale_scan.get(&vm).is_none_or(|started| scan > *started),
             "Unknown is not absent: {step:?} based on a scan that began before the last step ended"
         );
         let durable = Ledger::replay(self.stored_records.iter().cloned()).expect("a ledger is on disk before any step");
@@ -239,9 +240,9 @@ impl World {
             }
             (Step::ForceOff(_), LedgerEntry::Present(desired_vm)) => {
                 self.check_stop(step, desired_vm);
-                let asked =
+                let requested =
                     self.shutdown_requested_at.get(&vm).copied().expect("forced off without a shutdown request");
-                assert!(self.now_millis >= asked + desired_vm.grace.0, "forced off within its grace period");
+                assert!(self.now_millis >= requested + desired_vm.grace.0, "forced off within its grace period");
             }
             (Step::ForceOff(_), LedgerEntry::Absent(_)) => {}
             (Step::ReadBack(_), LedgerEntry::Present(desired_vm)) => {
@@ -265,17 +266,18 @@ impl World {
                 );
             }
             (Step::Unplug { device, .. }, LedgerEntry::Present(desired_vm)) => {
-                let seen = self.domains.get(&vm).into_iter().flat_map(|domain| &domain.devices);
-                let as_asked = |held: &ObservedDevice| {
-                    devices_of(&desired_vm.placed).iter().any(|device| device.as_observed() == *held)
+                let observed = self.domains.get(&vm).into_iter().flat_map(|domain| &domain.devices);
+                let is_as_requested = |device_found: &ObservedDevice| {
+                    devices_of(&desired_vm.placed).iter().any(|device| device.as_observed() == *device_found)
                 };
-                let mut others = seen.filter(|held| held.key() == *device && as_asked(held));
+                let mut others =
+                    observed.filter(|device_found| device_found.key() == *device && is_as_requested(device_found));
                 assert_eq!(others.next(), None, "Absence is not a command: {step:?} of a desired device");
             }
-            (Step::Repin { affinity: floats, .. }, LedgerEntry::Present(desired_vm)) => {
+            (Step::Repin { affinity, .. }, LedgerEntry::Present(desired_vm)) => {
                 assert_ne!(desired_vm.effective_run_strategy(), RunStrategy::Halted, "{step:?} of a halted VM");
                 assert!(desired_vm.placed.resources.vcpus.is_empty(), "{step:?} of a pinned VM");
-                self.check_affinity(floats);
+                self.check_affinity(affinity);
             }
             (Step::Remove { with_disk, .. }, LedgerEntry::Absent(absent)) => assert_eq!(*with_disk, absent.with_disk),
             (step, entry) => panic!("Absence is not a command: {step:?} for {entry:?}"),
@@ -283,12 +285,13 @@ impl World {
     }
 
     /// A shared-CPU VM gets no thread that the stored ledger reserves for another VM.
-    fn check_affinity(&self, floats: &CpuAffinity) {
+    fn check_affinity(&self, affinity: &CpuAffinity) {
         let durable = Ledger::replay(self.stored_records.iter().cloned()).expect("a ledger is on disk before any step");
         for entry in durable.entries().values() {
             let LedgerEntry::Present(desired_vm) = entry else { continue };
-            let shared = desired_vm.placed.resources.exclusive_threads().find(|thread| floats.vcpus.contains(*thread));
-            assert_eq!(shared, None, "{floats:?} although a thread is reserved for {}", desired_vm.placed.vm);
+            let shared =
+                desired_vm.placed.resources.exclusive_threads().find(|thread| affinity.vcpus.contains(*thread));
+            assert_eq!(shared, None, "{affinity:?} although a thread is reserved for {}", desired_vm.placed.vm);
         }
     }
 
@@ -318,9 +321,9 @@ impl World {
 
     fn check_stop(&self, step: &Step, desired_vm: &DesiredVm) {
         if !self.host_shuts_down && desired_vm.effective_run_strategy() != RunStrategy::Halted {
-            let mark = &self.domains[&desired_vm.placed.vm].metadata;
+            let metadata = &self.domains[&desired_vm.placed.vm].metadata;
             assert!(
-                mark.restart_count < desired_vm.placed.restart_count,
+                metadata.restart_count < desired_vm.placed.restart_count,
                 "Absence is not a command: {step:?} of a VM that should run"
             );
             self.check_start_lease(step, None);
@@ -347,8 +350,8 @@ impl World {
                     "VMs were reported before the first full report"
                 );
                 assert!(!(report.full && whole_before), "a second full report in one session");
-                for (vm, told) in &report.vms {
-                    if let VmReport::Gone(stamp) = told {
+                for (vm, reported) in &report.vms {
+                    if let VmReport::Gone(stamp) = reported {
                         self.check_gone_report(*vm, *stamp);
                     }
                 }
@@ -386,11 +389,11 @@ impl World {
     }
 
     /// Finishes one piece of pending work.
-    pub(super) fn finish_work(&mut self, which: usize, ending: WorkResult) {
+    pub(super) fn finish_work(&mut self, index: usize, ending: WorkResult) {
         if self.pending.is_empty() {
             return;
         }
-        match self.pending.remove(which % self.pending.len()) {
+        match self.pending.remove(index % self.pending.len()) {
             PendingWork::Connect(connection) => {
                 if ending == WorkResult::Failed {
                     self.send_input(Input::Disconnected(connection, "refused".into()));
@@ -453,7 +456,7 @@ impl World {
                 self.overlays.insert(domain.metadata.vm);
             }
             Step::Start(domain) => {
-                let running = self.domains.get(&domain.metadata.vm).is_some_and(|seen| seen.state.is_active());
+                let running = self.domains.get(&domain.metadata.vm).is_some_and(|observed| observed.state.is_active());
                 assert!(!running, "started although it is running");
                 self.start_count += 1;
                 *self.starts_by_placement.entry((domain.metadata.vm, domain.metadata.stamp)).or_default() += 1;
@@ -476,8 +479,8 @@ impl World {
                 );
             }
             Step::Shutdown(vm) => {
-                let hears = self.domains.get(vm).is_some_and(|domain| domain.state == DomainState::Running);
-                if ending != WorkResult::GuestIgnores && hears {
+                let is_listening = self.domains.get(vm).is_some_and(|domain| domain.state == DomainState::Running);
+                if ending != WorkResult::GuestIgnores && is_listening {
                     self.stop_domain(*vm, StopReason::GuestShutdown);
                 }
             }
@@ -487,20 +490,20 @@ impl World {
                     domain.is_verified = true;
                 }
             }
-            Step::Repin { vm, affinity: floats } => {
+            Step::Repin { vm, affinity } => {
                 if let Some(domain) = self.domains.get_mut(vm) {
-                    domain.affinity = Some(floats.clone());
+                    domain.affinity = Some(affinity.clone());
                 }
             }
             Step::Plug { vm, device, .. } => {
                 if let Some(domain) = self.domains.get_mut(vm).filter(|domain| domain.state.is_active()) {
-                    assert!(domain.devices.iter().all(|held| held.key() != device.key()), "plugged twice");
+                    assert!(domain.devices.iter().all(|candidate| candidate.key() != device.key()), "plugged twice");
                     domain.devices.push(device.as_observed());
                 }
             }
             Step::Unplug { vm, device } => {
                 if let Some(domain) = self.domains.get_mut(vm).filter(|_| ending != WorkResult::GuestIgnores) {
-                    domain.devices.retain(|held| held.key() != *device);
+                    domain.devices.retain(|candidate| candidate.key() != *device);
                 }
             }
             Step::Grow { vm, cpus, memory } => {
@@ -512,7 +515,10 @@ impl World {
             Step::Resume { vm, .. } => self.change_state(*vm, DomainState::Paused, DomainState::Running),
             Step::Adjust { .. } | Step::Reset { .. } => {}
             Step::Remove { vm, with_disk } => {
-                assert!(self.domains.get(vm).is_none_or(|seen| !seen.state.is_active()), "removed while it is running");
+                assert!(
+                    self.domains.get(vm).is_none_or(|observed| !observed.state.is_active()),
+                    "removed while it is running"
+                );
                 self.domains.remove(vm);
                 // With `GuestIgnores`, the disk is left behind although the step succeeds.
                 if *with_disk && ending != WorkResult::GuestIgnores {
@@ -586,13 +592,13 @@ impl World {
                 self.reported_vms.clear();
             }
             self.orphans = report.orphans.unwrap_or_else(|| self.orphans.clone());
-            for (vm, told) in report.vms {
-                if matches!(told, VmReport::Gone(_))
+            for (vm, reported) in report.vms {
+                if matches!(reported, VmReport::Gone(_))
                     && matches!(self.desired_set.get(&vm), Some(DesiredEntry::Absent(_)))
                 {
                     self.desired_set.remove(&vm);
                 }
-                self.reported_vms.insert(vm, told);
+                self.reported_vms.insert(vm, reported);
             }
             self.send_to_host(ToHost::ReportAck { number });
         }
@@ -622,16 +628,16 @@ impl World {
         vm: VmUid,
         make: impl FnOnce(u64, Option<&DesiredEntry>) -> Option<DesiredEntry>,
     ) {
-        let held = self.desired_set.get(&vm);
-        let epoch = match held {
-            Some(DesiredEntry::Present(..)) => held.map(|entry| entry.stamp().epoch.0).unwrap_or_default(),
+        let current = self.desired_set.get(&vm);
+        let epoch = match current {
+            Some(DesiredEntry::Present(..)) => current.map(|entry| entry.stamp().epoch.0).unwrap_or_default(),
             Some(DesiredEntry::Absent(_)) => return,
             None => {
                 self.next_epoch += 1;
                 self.next_epoch
             }
         };
-        if let Some(entry) = make(epoch, held) {
+        if let Some(entry) = make(epoch, current) {
             self.desired_set.insert(vm, entry.clone());
             self.send_delta(vec![entry], vec![]);
         }
@@ -646,7 +652,7 @@ impl World {
 
     /// The leader changes the entry of a VM that should exist.
     pub(super) fn change_desired_vm(&mut self, vm: VmUid, change: impl FnOnce(&mut DesiredVm)) {
-        self.update_entry(vm, |_, held| match held {
+        self.update_entry(vm, |_, current| match current {
             Some(DesiredEntry::Present(present)) => {
                 let mut present = present.clone();
                 change(&mut present.desired);
@@ -663,14 +669,14 @@ impl World {
         }
     }
 
-    /// Kills the daemon. `fates` decides which pending work is finished.
-    pub(super) fn kill_and_restart_daemon(&mut self, fates: u64) {
+    /// Kills the daemon. `outcomes` decides which pending work is finished.
+    pub(super) fn kill_and_restart_daemon(&mut self, outcomes: u64) {
         for (at, pending) in std::mem::take(&mut self.pending).into_iter().enumerate() {
-            let done = fates >> (at % 64) & 1 == 1;
+            let done = outcomes >> (at % 64) & 1 == 1;
             match pending {
                 // An interrupted write leaves its first records.
                 PendingWork::Persist(_, records) => {
-                    let kept = usize::try_from(fates % (records.len() as u64 + 1)).unwrap();
+                    let kept = usize::try_from(outcomes % (records.len() as u64 + 1)).unwrap();
                     self.stored_records.extend(records.into_iter().take(kept));
                 }
                 PendingWork::Execute(step) if done => {
@@ -699,11 +705,11 @@ impl World {
     }
 
     /// Reboots the machine: the boot clock restarts at zero, and no VM runs.
-    pub(super) fn reboot(&mut self, fates: u64) {
+    pub(super) fn reboot(&mut self, outcomes: u64) {
         self.boot_count += 1;
         let running: Vec<_> = self.domains.keys().copied().collect();
         self.now_millis = 0;
-        self.kill_and_restart_daemon(fates);
+        self.kill_and_restart_daemon(outcomes);
         self.taps.clear();
         for vm in running {
             self.stop_domain(vm, StopReason::Unknown);
@@ -712,7 +718,7 @@ impl World {
 
     /// Runs without faults until nothing happens any more.
     pub(super) fn run_until_idle(&mut self) {
-        let mut quiet = 0;
+        let mut idle_rounds = 0;
         for _ in 0..4000 {
             let before = self.step_count;
             for _ in 0..40 {
@@ -727,9 +733,9 @@ impl World {
             }
             self.answer_heartbeat(10_000);
             self.commit_report();
-            quiet = if self.step_count == before { quiet + 1 } else { 0 };
+            idle_rounds = if self.step_count == before { idle_rounds + 1 } else { 0 };
             // Longer than the longest backoff.
-            if quiet > 360 {
+            if idle_rounds > 360 {
                 return;
             }
             self.advance_time(900);
