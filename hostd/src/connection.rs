@@ -69,8 +69,12 @@ async fn run_session(
         controller.check().map_err(|reason| format!("its certificate is no longer trusted: {reason}"))?;
         let word = ToHost::try_from(word).map_err(|error| format!("it sent an invalid message: {error}"))?;
         if matches!(word, ToHost::Welcome(_)) {
-            syncing
-                .get_or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(directories.clone().run(channel.clone()))));
+            syncing.get_or_insert_with(|| {
+                AbortOnDropHandle::new(berth_telemetry::tasks::spawn(
+                    "directories",
+                    directories.clone().run(channel.clone()),
+                ))
+            });
         }
         inputs.send(Input::Received(connection, word)).await.map_err(|_| ended())?;
     }

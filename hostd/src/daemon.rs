@@ -107,7 +107,7 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
         });
         let (placements, all_placements) = (handle.clone(), handle.clone());
         let (usage, usage_task) = (config.usage_days > 0)
-            .then(|| UsageMonitor::start(config, Arc::clone(&backend) as Arc<dyn VmStatsSource>, stop.clone()))
+            .then(|| UsageMonitor::start(config, Arc::clone(&backend) as Arc<dyn VmStatsSource>, &stop))
             .unzip();
         let options = access::Options {
             host: config.name.to_string(),
@@ -129,8 +129,8 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
             }),
             updates_dir: config.data_dir.join("updates"),
         };
-        let serving = tokio::spawn(access::serve(listener, options, stop.clone()));
-        let driving = tokio::spawn(driver.run(stop.clone()));
+        let serving = berth_telemetry::tasks::spawn("server", access::serve(listener, options, stop.clone()));
+        let driving = berth_telemetry::tasks::spawn_until(&stop, "agent", driver.run(stop.clone()));
         Ok(Self { backend, handle, metrics, credentials, driver_task: driving, server_task: serving, usage_task, stop })
     }
 

@@ -268,7 +268,7 @@ impl<B: Backend> Driver<B> {
                     self.input_sender.clone(),
                     self.directories.clone(),
                 );
-                let task = tokio::spawn(connection_task).abort_handle();
+                let task = berth_telemetry::tasks::spawn("session", connection_task).abort_handle();
                 self.connections.insert(connection, Connection { message_sender: words, task });
             }
             Output::Send { connection, message } => {

@@ -111,7 +111,7 @@ impl ControllersFile {
     /// within a tokio runtime.
     pub(crate) fn start_writer(self) -> watch::Sender<ControllerInfo> {
         let (sender, mut updates) = watch::channel(self.load());
-        tokio::spawn(async move {
+        berth_telemetry::tasks::spawn("list of controllers", async move {
             while updates.changed().await.is_ok() {
                 loop {
                     let newest = updates.borrow_and_update().clone();

@@ -45,6 +45,7 @@ impl LedgerWriters {
         for _ in 0..threads {
             let waiting = Arc::clone(&waiting);
             let work = move || {
+                let _guard = berth_telemetry::tasks::ExitOnPanic::new("ledger");
                 loop {
                     let next = waiting.lock().unwrap_or_else(PoisonError::into_inner).recv();
                     let Ok(write) = next else { return };

@@ -4,7 +4,6 @@
 //! the whole machine is shutting down are its VMs shut down first.
 
 use std::fs::Permissions;
-use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::pin::pin;
@@ -18,12 +17,12 @@ use berth_model::host::StoragePool;
 use berth_model::vm::Accelerator;
 use berth_pki::Credentials;
 use berth_telemetry::supervisor;
+use berth_telemetry::tasks::Tasks;
 use ipnet::{IpNet, Ipv4Net};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::HostBackend;
 use crate::clock::now;
@@ -88,52 +87,38 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
     })
     .await?;
     let (backend, handle) = (Arc::clone(&daemon.backend), daemon.handle.clone());
-    tokio::spawn(stop_after_vms(shutdown, handle.clone(), stop.clone()));
+    let mut tasks = Tasks::until(&stop);
+    tasks.spawn("shutdown", stop_after_vms(shutdown, handle.clone(), stop.clone()));
     let watch = watch_libvirt(uri, &backend, &handle);
     let (watchdog, watchdog_condition) =
         config.watchdog.as_ref().map(|config| watchdog::arm(config, handle.loop_monitor(), now().wall)).unzip();
-    let facts_task =
+    let facts =
         report_facts(config.clone(), watchdog_condition, Arc::clone(&backend), handle.clone(), daemon.metrics.clone());
-    let gathering = tokio::spawn(facts_task);
-    let programming = network_service.as_ref().map(|service| {
+    tasks.spawn_endless("facts", facts);
+    if let Some(service) = network_service {
         let program = directories::program::run(sync, backend.networks().clone(), service.findings(), directories_file);
-        AbortOnDropHandle::new(tokio::spawn(program))
-    });
-    let network_service = network_service.map(|service| tokio::spawn(service.run(stop)));
-    let neighbours_task = tokio::spawn(neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
-    let disk_faults = tokio::spawn(storage::disk_faults::watch(Arc::clone(backend.storage()), handle.clone()));
-    let guarding = needed_addresses::watch(backend.networks().clone(), handle.clone(), config.controllers.clone());
-    let guarding = AbortOnDropHandle::new(tokio::spawn(guarding));
-    let images_task = tokio::spawn(images::watch_images(Arc::clone(&backend), handle));
-    let reloading = tokio::spawn(reload_credentials_on_sighup(daemon.credentials.clone()));
-    let watchdog_condition = daemon.handle.controllers();
-    let address = config.advertised_address(config.listen);
-    let renewing = renewal::maintain_certificates(
-        daemon.credentials.clone(),
-        address,
-        watchdog_condition,
-        config.controllers.clone(),
-    );
-    let renewing = tokio::spawn(renewing);
+        tasks.spawn_endless("networks", program);
+        tasks.spawn_endless("services for guests", service.run(stop));
+    }
+    tasks.spawn_endless("neighbours", neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
+    tasks.spawn("disk faults", storage::disk_faults::watch(Arc::clone(backend.storage()), handle.clone()));
+    let needed = needed_addresses::watch(backend.networks().clone(), handle.clone(), config.controllers.clone());
+    tasks.spawn("needed addresses", needed);
+    tasks.spawn_endless("images", images::watch_images(Arc::clone(&backend), handle));
+    tasks.spawn_endless("reloading of certificates", reload_credentials_on_sighup(daemon.credentials.clone()));
+    let (address, controllers) = (config.advertised_address(config.listen), daemon.handle.controllers());
+    let renewal =
+        renewal::maintain_certificates(daemon.credentials.clone(), address, controllers, config.controllers.clone());
+    tasks.spawn_endless("certificate", renewal);
     supervisor::notify_ready(vec![("agent", daemon.handle.loop_monitor())]);
     let served = daemon.wait_until_stopped().await;
     supervisor::notify_stopping();
     if let Some(watchdog) = watchdog.flatten() {
         watchdog.disarm().await;
     }
-    drop((watch, programming, guarding));
+    drop((watch, tasks));
     backend.storage().stop().await;
-    disk_faults.abort();
-    gathering.abort();
-    images_task.abort();
-    neighbours_task.abort();
-    reloading.abort();
-    renewing.abort();
     daemon.shut_down().await;
-    if let Some(network_service) = network_service {
-        // It got the stop signal and has nothing to finish.
-        network_service.abort();
-    }
     served
 }
 
@@ -181,15 +166,14 @@ async fn query_capabilities(backend: Arc<HostBackend>, accelerator: Accelerator)
 const LIBVIRT_SOCKET: &str = "/run/libvirt/libvirt-sock";
 
 /// Reloads the certificates at each SIGHUP, so that they can be replaced without a restart.
-async fn reload_credentials_on_sighup(credentials: Credentials) -> io::Result<()> {
-    let mut hangups = signal(SignalKind::hangup())?;
+async fn reload_credentials_on_sighup(credentials: Credentials) {
+    let mut hangups = signal(SignalKind::hangup()).expect("the runtime listens for other signals already");
     while hangups.recv().await.is_some() {
         match credentials.reload() {
             Ok(changed) => tracing::info!(changed, "reloaded the certificates"),
             Err(error) => tracing::error!(%error, "cannot reload the certificates; keeping the old ones"),
         }
     }
-    Ok(())
 }
 
 /// Creates the daemon's directories. Other users cannot list the runtime directory, because it contains user data and
@@ -237,7 +221,7 @@ async fn report_facts(
 ) {
     let preflight = spawn_blocking(|| berth_hostsys::kvm::preflight(berth_hostsys::kvm::PREFLIGHT_TIMEOUT)).await;
     let Ok(preflight) = preflight else {
-        tracing::error!("BE-9001: the KVM preflight panicked; this host starts no VMs until berth-hostd is restarted");
+        tracing::error!("BE-9001: the KVM preflight panicked");
         return;
     };
     let mut facts = loop {
@@ -252,9 +236,7 @@ async fn report_facts(
                 );
             }
             Err(_) => {
-                tracing::error!(
-                    "BE-9001: reading this host's hardware panicked; this host starts no VMs until berth-hostd is restarted"
-                );
+                tracing::error!("BE-9001: reading this host's hardware panicked");
                 return;
             }
         }

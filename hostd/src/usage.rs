@@ -52,7 +52,7 @@ impl UsageMonitor {
     pub(crate) fn start(
         config: &Config,
         backend: Arc<dyn VmStatsSource>,
-        stop: CancellationToken,
+        stop: &CancellationToken,
     ) -> (Self, JoinHandle<()>) {
         let (sender, current) = watch::channel(None);
         let (timeline_sender, timeline) = watch::channel(Timeline::default());
@@ -68,7 +68,8 @@ impl UsageMonitor {
             None
         });
         let sampler = Sampler::new(config.sysfs_root.clone(), backend, config.usage_vms_per_turn.into());
-        let task = tokio::spawn(measure_until_stopped(sampler, sender, timeline_sender, recorder.clone(), stop));
+        let measure = measure_until_stopped(sampler, sender, timeline_sender, recorder.clone(), stop.clone());
+        let task = berth_telemetry::tasks::spawn_until(stop, "usage", measure);
         (Self { current, timeline, recorder }, task)
     }
 

@@ -51,7 +51,10 @@ pub(crate) fn arm(
                 tracing::error!(%error, "cannot feed the watchdog; it may reset this machine");
             }
         };
-        let feeding = tokio::spawn(supervisor::feed_while_running(watchdog.timeout(), vec![("agent", pulse)], feed));
+        let feeding = berth_telemetry::tasks::spawn(
+            "watchdog",
+            supervisor::feed_while_running(watchdog.timeout(), vec![("agent", pulse)], feed),
+        );
         ArmedWatchdog { watchdog, feeder_task: feeding }
     });
     (armed, condition)

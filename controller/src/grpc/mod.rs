@@ -179,7 +179,7 @@ pub(crate) async fn serve(
     let (limit, rate_limits) =
         (MAX_OPERATOR_REQUEST_BYTES, limits::RateLimitLayer::with_access_log(context.access_log.clone()));
     let kube = kube::Server::new(context.clone(), journal, by_token.clone(), rate_limits.clone());
-    let _page_expiry = AbortOnDropHandle::new(tokio::spawn(kube.api().drop_expired_pages()));
+    let _page_expiry = AbortOnDropHandle::new(tasks::spawn("expiry of pages", kube.api().drop_expired_pages()));
     Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))

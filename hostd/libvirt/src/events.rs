@@ -82,7 +82,11 @@ impl EventSubscription {
             message_tx: signals.clone(),
             message_rx: received,
         };
-        if let Err(error) = thread::Builder::new().name("libvirt-watch".to_owned()).spawn(move || watcher.run()) {
+        let run = move || {
+            let _guard = berth_telemetry::tasks::ExitOnPanic::new("events of libvirt");
+            watcher.run();
+        };
+        if let Err(error) = thread::Builder::new().name("libvirt-watch".to_owned()).spawn(run) {
             tracing::error!(%error, "cannot start the thread for libvirt events; only scans will notice changes");
         }
         Self { message_tx: signals }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use berth_hostsys::tap::frame_socket;
 use berth_model::NetworkUid;
 use berth_model::network::{HostNic, MacAddress};
+use berth_telemetry::tasks;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
@@ -82,14 +83,12 @@ impl Service {
     pub async fn run(mut self, stop: CancellationToken) {
         let (host, networks, findings) = (&self.options.host, &self.networks, &self.findings);
         let _tasks = [
-            tokio::spawn(self.filter_guard.clone().run()),
-            tokio::spawn(Announcer::run(host.clone(), networks.clone(), findings.clone())),
-            tokio::spawn(health::check_endpoints(
-                self.filter_guard.0.clone(),
-                host.clone(),
-                networks.clone(),
-                findings.clone(),
-            )),
+            tasks::spawn("guard of the filter", self.filter_guard.clone().run()),
+            tasks::spawn("announcer", Announcer::run(host.clone(), networks.clone(), findings.clone())),
+            tasks::spawn(
+                "health checks",
+                health::check_endpoints(self.filter_guard.0.clone(), host.clone(), networks.clone(), findings.clone()),
+            ),
         ]
         .map(AbortOnDropHandle::new);
         let mut running: BTreeMap<NetworkUid, (Arc<NetworkGuests>, JoinHandle<()>)> = BTreeMap::new();

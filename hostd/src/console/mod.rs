@@ -205,6 +205,7 @@ impl Drop for Consoles {
 impl Shared {
     /// Writes logs until the consoles are dropped. If the disk hangs, only this thread waits, and no guest.
     fn write_logs(&self) {
+        let _guard = berth_telemetry::tasks::ExitOnPanic::new("console logs");
         let mut fails = false;
         while let Some(vm) = self.pending_logs.wait_for_next() {
             // Locked before the lookup of the console, so that a deleted log is not created again.

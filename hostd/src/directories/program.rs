@@ -30,7 +30,7 @@ pub(crate) async fn run(sync: DirectorySync, net: HostNet, mut findings: watch::
         };
         let (received, net, path) = (changes.borrow_and_update().clone(), net.clone(), path.clone());
         let Ok(programmed) = spawn_blocking(move || program(&net, &received, &path, is_repair)).await else {
-            return tracing::error!("BE-9001: programming networks panicked; restart berth-hostd");
+            return tracing::error!("BE-9001: programming networks panicked");
         };
         if !programmed.problem.is_empty() {
             if programmed.problem != report.problem {

@@ -4,6 +4,7 @@
 //! advanced twice from the same state.
 
 use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use berth_control::leader::{Duty, Step};
 use berth_control::{Control, Draft};
@@ -87,12 +88,14 @@ impl Reconciliation {
             && let Some(key) = self.remaining.pop_first()
         {
             let mut draft = self.control.draft(step.view);
-            match advance(&mut draft, &key, Mode::Background) {
-                Ok(()) => self.commit(&mut draft, Some(key), step),
-                Err(status) => {
+            // Users write these objects. If a bug on one of them ended the process, it would end that of every next leader too.
+            match catch_unwind(AssertUnwindSafe(|| advance(&mut draft, &key, Mode::Background))) {
+                Ok(Ok(())) => self.commit(&mut draft, Some(key), step),
+                Ok(Err(status)) => {
                     tracing::debug!("cannot reconcile {key}, retrying: {}", status.message);
                     self.retries.push(key);
                 }
+                Err(_) => tracing::error!("BE-9001: the reconciliation of {key} panicked; other objects continue"),
             }
         }
         if self.pending_commits == 0 && step.now >= self.next_clean_up {
