@@ -33,7 +33,7 @@ pub(crate) use retry::{AttemptError, RequestKind, RetryDecision, classify};
 pub(crate) const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 /// Timeout of one attempt, after which the next controller is tried. An election takes less time, and a slower controller is
-/// practically unavailable.
+/// practically unavailable. It grows after a round in which none has answered in time.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for connecting, within an attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -122,13 +122,15 @@ impl Client {
         let mut has_noted_wait = false;
         let mut history = AttemptLog::default();
         let mut pause = MIN_RETRY_DELAY;
+        let mut attempt_timeout = ATTEMPT_TIMEOUT;
         loop {
+            let round_started = Instant::now();
             for _ in 0..self.endpoints.len() {
                 let left = end.saturating_duration_since(Instant::now());
                 if left.is_zero() {
                     return Err(history.into_failure(request_kind, self.timeout));
                 }
-                let timeout = left.min(ATTEMPT_TIMEOUT);
+                let timeout = left.min(attempt_timeout);
                 let error = match self.attempt(timeout, request.clone(), &call).await {
                     Ok(answer) => return Ok(answer),
                     Err(error) => error,
@@ -145,6 +147,10 @@ impl Client {
                     }
                 }
                 self.use_next_controller();
+            }
+            // A request that needs longer than one attempt would otherwise be started again and again, and never be answered.
+            if round_started.elapsed() >= attempt_timeout {
+                attempt_timeout *= 3;
             }
             // A controller that is not trusted now will not be trusted a second later.
             if history.is_trust_failure() || Instant::now() + pause >= end {
