@@ -1,8 +1,10 @@
 //! A sparse file stands for a thin device: both allocate the zeros that are written to them.
 
+use std::io::{Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::UnixStream;
 
-use berth_backup::copy_to_device;
+use berth_backup::{ConnectionKeeper, copy_to_device};
 
 use super::*;
 
@@ -48,4 +50,30 @@ fn restore_writes_no_zeros_to_an_empty_device() {
     server.stop().unwrap();
     let written = fs::read(&device).unwrap().into_iter().filter(|byte| *byte != 9).count();
     assert_eq!(written, (64 << 10) + (1 << 20));
+}
+
+#[derive(Debug)]
+struct Keeper(std::sync::mpsc::Sender<UnixStream>);
+
+impl ConnectionKeeper for Keeper {
+    fn keep(&self, connection: &UnixStream) -> Result<(), String> {
+        self.0.send(connection.try_clone().unwrap()).map_err(|error| error.to_string())
+    }
+}
+
+#[test]
+fn kept_connection_outlives_its_client() {
+    let disk = Disk::new("64M", &["-P 1 0 1M", "-P 2 40M 4k"]);
+    let (device, server) = (empty_device(&disk.0), disk.serve(Access::ReadOnly { bitmap: None }).unwrap());
+    let (sender, connections) = std::sync::mpsc::channel();
+    let (socket, keeper) = (server.export().socket.clone(), Box::new(Keeper(sender)));
+    let export = berth_backup::Export { socket, name: String::new(), keeper: Some(keeper) };
+    copy_to_device(&export, None, &device, CONTROL).unwrap();
+
+    // After a request to disconnect, the server would not answer this read of 512 bytes.
+    let mut connection = connections.recv().unwrap();
+    connection.write_all(&[&0x2560_9513_u32.to_be_bytes()[..], &[0; 20], &512_u32.to_be_bytes()].concat()).unwrap();
+    connection.read_exact(&mut [0; 512]).unwrap();
+    server.stop().unwrap();
+    run_qemu_img(&["compare", &disk.path(), device.to_str().unwrap()]);
 }
