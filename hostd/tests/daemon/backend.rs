@@ -37,9 +37,8 @@ fn create_dirs(root: &Path) -> Paths {
 
 fn open_backend(dirs: &Paths) -> HostBackend {
     let options = Options { uri: "test:///default".into(), cluster: "lab".parse().unwrap() };
-    let (net, _) = berth_hostnet::Options::new(options.cluster, "h1".parse().unwrap())
-        .open(berth_hostnet::Directories::new())
-        .unwrap();
+    let network_options = berth_hostnet::Options::new(options.cluster, "h1".parse().unwrap());
+    let (net, _) = berth_hostnet::open(network_options, berth_hostnet::Directories::new()).unwrap();
     let below = dirs.frozen_guests_dir.parent().unwrap();
     let (sockets, logs) = (below.join("sockets"), below.join("logs"));
     // The runtime runs the consoles until the end of the test.

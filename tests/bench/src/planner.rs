@@ -143,9 +143,9 @@ impl World {
         Ok(())
     }
 
-    fn measure(&mut self, case: Case, count: u32, checked: bool) -> Result<Outcome> {
+    fn measure(&mut self, case: Case, count: u32, is_verified: bool) -> Result<Outcome> {
         let mut index = PlannerIndex::new(&self.cluster);
-        let mut checker = if checked { PlacementChecker::new(&self.cluster) } else { PlacementChecker::default() };
+        let mut checker = if is_verified { PlacementChecker::new(&self.cluster) } else { PlacementChecker::default() };
         let mut outcome = Outcome::default();
         let mut shapes: BTreeMap<String, u32> = BTreeMap::new();
         let mut left = count;
@@ -177,7 +177,7 @@ impl World {
                     continue;
                 };
                 outcome.placed += 1;
-                if checked {
+                if is_verified {
                     let vm = Arc::clone(view.vms.get(&vm).context("the plan contains an unknown VM")?);
                     let faults = checker.placement_errors(&vm, host, &resources);
                     ensure!(faults.is_empty(), "the placement of {} is invalid: {faults:?}", vm.meta.name);
@@ -186,7 +186,7 @@ impl World {
             }
         }
         ensure!(shapes.len() >= 50, "{case} has only {} different specs", shapes.len());
-        let differences = if checked { index.check_against_rebuild() } else { Vec::new() };
+        let differences = if is_verified { index.check_against_rebuild() } else { Vec::new() };
         ensure!(differences.is_empty(), "the planner's index differs from the view: {differences:?}");
         Ok(outcome)
     }

@@ -271,7 +271,8 @@ fn killed_backup_is_absent_and_can_be_deleted() {
 fn interrupted_backup_has_no_manifest() {
     let ((_dir, repository), disk) = (directory(), Disk::new("16M", &["-P 1 0 16M"]));
     let server = disk.serve(Access::ReadOnly { bitmap: None }).unwrap();
-    let (export, cancel) = (server.export().clone(), AtomicBool::new(false));
+    let export = berth_backup::Export { socket: server.export().socket.clone(), name: String::new(), keeper: None };
+    let cancel = AtomicBool::new(false);
     let control = Control { cancel: &cancel, progress: &|_, _| cancel.store(true, Ordering::SeqCst) };
     assert_fails(repository.backup(id("a"), &export, None, None, control), "cancelled");
     let server = std::sync::Mutex::new(Some(server));
