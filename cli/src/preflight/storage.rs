@@ -34,7 +34,9 @@ pub(super) fn check_lvm() -> Finding {
 
 /// `settings` is the section `devices` of LVM's configuration. LVM ignores `use_devicesfile` while there is no such file.
 fn lvm_finding(settings: &str, has_devices_file: bool) -> Finding {
-    let rejects_devices = |line: &str| line.starts_with("global_filter=") && line.contains("\"r");
+    // The LVM of Debian 12 does not know the links in /dev/disk when it activates a device that has just appeared.
+    let rejects_devices =
+        |line: &str| line.starts_with("global_filter=") && line.contains("\"r") && !line.contains("/dev/disk/");
     let lists_devices = |line: &str| line == "use_devicesfile=1" && has_devices_file;
     if settings.lines().map(str::trim).any(|line| rejects_devices(line) || lists_devices(line)) {
         return Finding::passed("lvm", "looks only at chosen devices");
@@ -42,7 +44,7 @@ fn lvm_finding(settings: &str, has_devices_file: bool) -> Finding {
     Finding::warning(
         "lvm",
         "looks at all devices; it would activate the volume groups of guests on LUNs, which then cannot be used",
-        "if this host gets a pool of LUNs, hide them with global_filter in /etc/lvm/lvmlocal.conf",
+        "if this host gets a pool of LUNs, give LVM a devices file (use_devicesfile = 1), as the manual's page on pools describes",
     )
 }
 
@@ -68,6 +70,7 @@ mod tests {
             (r#"global_filter="a|.*|""#, false, Verdict::Warning),
             (r#"filter=["r|.*|"]"#, false, Verdict::Warning),
             (r#"global_filter=["a|^/dev/sda3$|","r|.*|"]"#, false, Verdict::Passed),
+            (r#"global_filter=["r|^/dev/disk/by-id/wwn-0x6|"]"#, false, Verdict::Warning),
             ("use_devicesfile=1", false, Verdict::Warning),
             ("use_devicesfile=1", true, Verdict::Passed),
         ] {

@@ -137,8 +137,8 @@ fn describe_use(path: &Path, sysfs: &Path) -> String {
     match find_logical_volume(sysfs, device.file_name().unwrap_or_default()) {
         Some(volume) => format!(
             "is used by this host, whose LVM has activated {volume} on it; if that belongs to a guest, end it with \
-             `dmsetup remove {volume}`, and hide the LUN from LVM with global_filter = [\"r|^{}$|\"] in /etc/lvm/lvmlocal.conf",
-            path.display()
+             `dmsetup remove {volume}`, and hide the LUN from LVM with a devices file (use_devicesfile = 1), as the manual's \
+             page on pools describes"
         ),
         None => "is used by this host: it is mounted, used for swap, or part of a RAID or multipath device".to_owned(),
     }
@@ -196,6 +196,6 @@ mod tests {
         write("dm-3/dm/uuid", "LVM-abc\n");
         write("dm-3/dm/name", "guest-root\n");
         let text = describe_use(&lun, sysfs.path());
-        assert!(text.contains("dmsetup remove guest-root`") && text.contains("global_filter"), "{text}");
+        assert!(text.contains("dmsetup remove guest-root`") && text.contains("use_devicesfile"), "{text}");
     }
 }

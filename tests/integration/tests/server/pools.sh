@@ -46,7 +46,9 @@ vgcreate guest "$lun"
 lvcreate --size 8M --name root guest
 refused 'dmsetup remove guest-root' berth pool create san --kind block --device "$lun"
 dmsetup remove guest-root
-echo "devices { global_filter = [\"r|^$lun\$|\"] }" > /etc/lvm/lvmlocal.conf
+mkdir -p /etc/lvm/devices && touch /etc/lvm/devices/system.devices
+echo 'devices { use_devicesfile = 1 }' > /etc/lvm/lvmlocal.conf
+lvm vgimportdevices group
 udevadm trigger --action add --settle "$lun"
 findings=$(berth preflight 2>&1 || true)
 grep 'looks only at chosen devices' <<< "$findings"
