@@ -1,7 +1,7 @@
 //! Runs the tasks that controllers send, each once, and remembers their results.
 //!
 //! A task is a series of attempts, each of which starts from what is on disk. One that lacks something, such as an image or
-//! the rest of an upload, ends with [`Outcome::Waiting`] and gives up its slot. So waiting takes no thread, and the code that
+//! the rest of an upload, ends with `Outcome::Waiting` and gives up its slot. So waiting takes no thread, and the code that
 //! continues after a crash is the code that runs every day.
 
 use std::collections::{BTreeMap, HashMap};

@@ -30,9 +30,10 @@ impl Background {
             run("doc tests".to_owned(), "fix the examples above", super::in_workspace(&mut doc_tests()));
             for package in simulations {
                 run(package.to_owned(), "each failure above shows the command that replays it", &simulation(package));
-                let selection = ["--profile", "simulation", "--package", package];
-                run(format!("doc tests of {package}"), "fix the examples above", doc_tests().args(selection));
             }
+            // The other simulation is only a program, and has no doc tests.
+            let selection = ["--profile", "simulation", "--package", "berth-sim"];
+            run("doc tests of berth-sim".to_owned(), "fix the examples above", doc_tests().args(selection));
             (finished, reports)
         }))
     }
@@ -70,7 +71,7 @@ fn simulation(package: &str) -> Command {
 
 fn doc_tests() -> Command {
     let mut cargo = checkout::cargo();
-    cargo.args(["test", "--doc", "--quiet"]);
+    cargo.args(["test", "--doc", "--quiet", "--no-fail-fast"]);
     cargo
 }
 
