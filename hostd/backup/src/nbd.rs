@@ -332,3 +332,28 @@ fn disk_error(error: &io::Error) -> BackupError {
         _ => BackupError::Disk(error.to_string()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The length in the first request that `call` sends on a kept connection. The server answers nothing.
+    fn first_request_bytes(call: impl FnOnce(&mut Disk)) -> u32 {
+        let (stream, mut server) = UnixStream::pair().unwrap();
+        server.shutdown(std::net::Shutdown::Write).unwrap();
+        call(&mut Disk { stream, size: 1 << 30, allocation: Some(1), bitmap: None, cookie: 0, is_kept: true });
+        let mut header = [0; 28];
+        server.read_exact(&mut header).unwrap();
+        (&header[24..]).get_u32()
+    }
+
+    #[test]
+    fn replies_on_a_kept_connection_fit_into_the_socket() {
+        // Linux's default is 208 KiB, of which it uses some for its own records.
+        const BUFFER_BYTES: u32 = 160 << 10;
+        assert!(first_request_bytes(|disk| drop(disk.read(0, 4 << 20))) <= BUFFER_BYTES);
+        let range = first_request_bytes(|disk| drop(disk.status(Layout::new(1 << 30), &AtomicBool::new(false))));
+        let (smallest_extent, bytes_per_extent) = (4096, 8);
+        assert!(range / smallest_extent * bytes_per_extent <= BUFFER_BYTES);
+    }
+}
