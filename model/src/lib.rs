@@ -17,6 +17,7 @@ pub mod image;
 pub mod instancetype;
 pub mod kube;
 pub mod meta;
+pub mod mobility;
 pub mod name;
 pub mod network;
 pub mod placement;

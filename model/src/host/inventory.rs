@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{NodeId, PciAddress, PciDevice, ThreadSet, Topology};
-use crate::vm::{Accelerator, GuestSupport};
+use crate::vm::{Accelerator, GuestSupport, MachineSupport};
 use crate::{Bytes, PageSize};
 
 /// Ordinary memory for VMs on one NUMA node.
@@ -69,6 +69,9 @@ pub struct Inventory {
     pub versions: Vec<String>,
     /// Only in the lab: other hosts on the same machine use the same threads.
     pub overlap: bool,
+    pub machines: MachineSupport,
+    /// `address:port` of its daemon on the network for migrations, if it has one.
+    pub migration_address: Option<String>,
 }
 
 impl Inventory {

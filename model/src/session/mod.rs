@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::{Inventory, Orphan};
 use crate::image::{ImageOnHost, Sha256Digest};
+use crate::mobility::MigrationReport;
 use crate::network::{HostNetwork, HostNic, NicAddress};
 use crate::vm::{GuestDns, Observed};
 use crate::{BootId, ClusterId, Condition, HostUid, Incarnation, Millis, Name, Revision, Stamp, Term, VmUid};
@@ -250,6 +251,8 @@ pub struct Report {
     pub orphans: Option<Vec<Orphan>>,
     /// What the host remembers of its orphans. Complete whenever `orphans` is present.
     pub orphan_placements: Vec<PlacedVm>,
+    /// Migrations whose stage or figures have changed; in a full report, all that the host remembers.
+    pub migrations: Vec<MigrationReport>,
 }
 
 /// Message from a host to a controller.

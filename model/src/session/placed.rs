@@ -4,9 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{DesiredNic, SeedData};
 use crate::image::Sha256Digest;
+use crate::mobility::MigrationOrder;
 use crate::network::{HostNetwork, HostNic};
 use crate::storage::VmStorage;
-use crate::vm::{DeviceDemand, Guest, GuestDns, Performance, Power, Resources, RunStrategy, Tuning, budget};
+use crate::vm::{DeviceDemand, Guest, GuestDns, Machine, Performance, Power, Resources, RunStrategy, Tuning, budget};
 use crate::volume::Disk;
 use crate::{Bytes, HostUid, Millis, Name, Stamp, VmUid};
 
@@ -40,6 +41,7 @@ pub struct PlacedVm {
     /// Each NIC with its whole network, so that the host needs no further answer to create it.
     pub nics: Vec<DesiredNic>,
     pub dns: GuestDns,
+    pub machine: Machine,
 }
 
 impl PlacedVm {
@@ -78,6 +80,8 @@ pub struct DesiredVm {
     pub power: Power,
     /// Number of changes to the attached devices so far.
     pub plug_count: u64,
+    /// While it has one, the host starts no domain of the VM by itself.
+    pub migration: Option<MigrationOrder>,
 }
 
 impl DesiredVm {

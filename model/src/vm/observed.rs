@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DeviceKey, RunEnd, SeenAddress};
+use super::{DeviceKey, Machine, RunEnd, SeenAddress};
 use crate::{Epoch, Timestamp};
 
 /// How guest code is executed.
@@ -97,4 +97,7 @@ pub struct Observed {
     pub addresses: Vec<SeenAddress>,
     /// When the domain entered this state, by the host's clock.
     pub since: Timestamp,
+    /// The hardware of the running domain, with its exact machine type. None while it does not run, and from a host
+    /// that cannot migrate.
+    pub machine: Option<Machine>,
 }

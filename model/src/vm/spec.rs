@@ -4,9 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Guest, GuestDns, GuestSupport, NicSpec, Performance, Tuning};
+use super::{Guest, GuestDns, GuestSupport, Machine, NicSpec, Performance, Tuning};
 use crate::host::{Overcommit, PciId};
 use crate::image::ImageRef;
+use crate::mobility::VmMobility;
 use crate::placement::Rules;
 use crate::volume::Disk;
 use crate::{Bytes, Millis, Name, PageSize, Sealed};
@@ -82,6 +83,9 @@ pub struct VmSpec {
     pub grace: Millis,
     /// Sealed user data. Its format is in `guest`.
     pub user_data: Option<Sealed>,
+    /// Takes effect at the next start; [`super::Observed::machine`] has what the guest runs on.
+    pub machine: Machine,
+    pub mobility: VmMobility,
 }
 
 impl VmSpec {
