@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::placement::Selector;
-use crate::{HostUid, Meta, Timestamp, VmUid};
+use crate::{HostUid, Meta, Timestamp, Uid, VmUid};
 
 /// What a drain may do with a running VM.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -52,6 +52,12 @@ pub struct DrainedVm {
     pub evacuation: Option<Evacuation>,
     /// Number of migrations that the drain has requested for it.
     pub attempts: u32,
+    /// Number of cold moves that the drain has begun for it.
+    pub cold_moves: u32,
+    /// The job of the present cold move; none while the VM shuts down.
+    pub job: Option<Uid>,
+    /// Entry time and reason of the last attempt that failed.
+    pub last_failure: Option<(Timestamp, String)>,
     /// Whether the drain has stopped it, and so must start it again.
     pub is_stopped_by_drain: bool,
     /// What it waits for, as a sentence; otherwise empty.
@@ -64,6 +70,8 @@ pub struct Drain {
     /// Has the name of the host, and belongs to no project.
     pub meta: Meta,
     pub host: HostUid,
+    /// Whether it concerns only the VMs that were evicted one by one, through the Kubernetes API.
+    pub is_partial: bool,
     /// No further VM is disturbed after this entry time.
     pub deadline: Timestamp,
     pub state: DrainState,
