@@ -8,6 +8,7 @@ use prost::Message;
 const PROTO_FILES: &[&str] = &[
     "common",
     "guest",
+    "mobility",
     "rules",
     "network",
     "network_object",

@@ -11,7 +11,7 @@ use berth_hostsys::kvm::Preflight;
 use berth_hostsys::{hugepages, ksm, memory, pci, topology};
 use berth_model::condition::{Condition, ConditionStatus};
 use berth_model::host::{HugepagePool, Inventory, NodeMemory, StoragePool, Topology};
-use berth_model::vm::{Accelerator, GuestSupport};
+use berth_model::vm::{Accelerator, GuestSupport, MachineSupport};
 use berth_model::{PageSize, Timestamp};
 
 use crate::config::{Config, LabSlice};
@@ -79,6 +79,8 @@ pub fn gather(config: &Config, preflight: &Preflight, now: Timestamp) -> Result<
             Inventory::daemon_version(berth_telemetry::BUILD_INFO.version),
         ],
         overlap: config.lab_slice.is_some(),
+        machines: MachineSupport::default(),
+        migration_address: None,
     };
     Ok(Facts { inventory, conditions })
 }

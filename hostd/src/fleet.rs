@@ -24,7 +24,7 @@ use berth_model::host::{
     AcceleratorReport, CoreId, HugepagePool, Inventory, NodeId, NodeMemory, StoragePool, Thread, ThreadId, Topology,
 };
 use berth_model::image::{ImageOnHost, Sha256Digest};
-use berth_model::vm::{Accelerator, DomainState, GuestSupport};
+use berth_model::vm::{Accelerator, DomainState, GuestSupport, MachineSupport};
 use berth_model::{Bytes, PageSize, VmUid};
 use berth_simhost::{SimBackend, SimMachine};
 use tokio::task::JoinSet;
@@ -273,6 +273,8 @@ fn inventory() -> Inventory {
         guests: GuestSupport::default(),
         versions: vec!["a simulated machine".into(), Inventory::daemon_version(berth_telemetry::BUILD_INFO.version)],
         overlap: false,
+        machines: MachineSupport::default(),
+        migration_address: None,
     }
 }
 

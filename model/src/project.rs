@@ -141,6 +141,8 @@ impl Usage {
             run: _,
             grace: _,
             user_data: _,
+            machine: _,
+            mobility: _,
         } = spec;
         let own = u64::from(*cpus) + u64::from(tuning.dedicated_emulator) + u64::from(tuning.dedicated_iothreads);
         Self::from_amounts([

@@ -183,7 +183,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                     history::show_at_revision(session, v1::ObjectKind::Vm, name, revision).await
                 }
                 vm_args::Verb::Adopt { uid, host, request_id } => vm::adopt::run(session, uid, host, request_id).await,
-                vm_args::Verb::Start(change) => vm::start::run(session, change).await,
+                vm_args::Verb::Start(change) => Box::pin(vm::start::run(session, change)).await,
                 vm_args::Verb::Stop(change) => vm::stop::run(session, change).await,
                 vm_args::Verb::Restart(change) => vm::restart::run(session, change).await,
                 vm_args::Verb::Rename(rename) => vm::rename::run(session, rename).await,

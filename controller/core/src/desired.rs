@@ -186,6 +186,8 @@ fn build_entry(view: &Cluster, vm: &Vm, incarnation: Incarnation, seal: &dyn Sea
         run,
         grace,
         user_data: _,
+        machine,
+        mobility: _,
     } = &vm.spec;
     let placed = PlacedVm {
         vm: vm.uid(),
@@ -206,8 +208,10 @@ fn build_entry(view: &Cluster, vm: &Vm, incarnation: Incarnation, seal: &dyn Sea
         restart_count: vm.restart_count,
         nics: build_nics(view, vm),
         dns: dns.clone(),
+        machine: machine.clone(),
     };
-    let desired = DesiredVm { placed, stamp, grace: *grace, power: vm.power, plug_count: vm.plug_count };
+    let desired =
+        DesiredVm { placed, stamp, grace: *grace, power: vm.power, plug_count: vm.plug_count, migration: None };
     Ok(DesiredEntry::Present(Box::new(Present {
         host: assignment.host,
         desired,

@@ -175,6 +175,7 @@ mod tests {
             degraded: Vec::new(),
             addresses: Vec::new(),
             since: Timestamp::from_millis(1),
+            machine: None,
         };
         let reasons = |before: Option<&Observed>, after: &Observed| -> Vec<String> {
             observed_events(before, Some(after)).into_iter().map(|(reason, _)| reason).collect()

@@ -81,6 +81,8 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
         user_data_secret,
         vendor_data,
         network_config,
+        machine: _,
+        mobility: _,
     } = spec;
     if has_user_data || !image_sha256.is_empty() || image_virtual_size_bytes != 0 {
         let message = "spec.has_user_data, spec.image_sha256 and spec.image_virtual_size_bytes are read-only";

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use berth_model::image::ImageRef;
+use berth_model::mobility::VmMobility;
 use berth_model::placement::Rules;
-use berth_model::vm::{Guest, GuestDns, Performance, RunStrategy, Tuning, VmSpec};
+use berth_model::vm::{Guest, GuestDns, Machine, Performance, RunStrategy, Tuning, VmSpec};
 use berth_model::{Actor, ActorRole, Bytes, Millis, Name, Timestamp, Uid, VmUid};
 use berth_state::{Batch, Body, Cluster, Command, Precondition, apply, record};
 
@@ -49,6 +50,8 @@ fn main() {
         run: RunStrategy::Always,
         grace: VmSpec::DEFAULT_GRACE_PERIOD,
         user_data: None,
+        machine: Machine::default(),
+        mobility: VmMobility::default(),
     };
     let vm = |number: u64| VmUid(Uid::from_bits(u128::from(number) * 0x9e37_79b9_7f4a_7c15_f39c_c060));
     for number in 0..VM_COUNT {

@@ -3,7 +3,7 @@
 //! Calls block; the daemon makes them on a bounded thread pool. A backend makes no decisions.
 
 use berth_model::host::ThreadSet;
-use berth_model::vm::{Accelerator, DomainState};
+use berth_model::vm::{Accelerator, DomainState, Machine};
 use berth_model::{Bytes, Timestamp, VmUid};
 
 use crate::device::ObservedDevice;
@@ -36,6 +36,8 @@ pub struct ObservedDomain {
     /// What the definition lacks because this host's libvirt or QEMU does not support it, and how the running domain
     /// differs from its definition; one sentence each.
     pub degraded: Vec<String>,
+    /// With its exact machine type; none if the backend cannot migrate. Meaningless if the domain does not run.
+    pub machine: Option<Machine>,
 }
 
 /// Reason of a [`BackendError::Failed`] for a domain that does not run. Callers act on it, so it has a name.

@@ -248,6 +248,7 @@ mod tests {
             devices: vec![],
             is_verified: true,
             degraded: vec![],
+            machine: None,
         }
     }
 

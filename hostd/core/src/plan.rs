@@ -497,6 +497,7 @@ impl VmContext<'_> {
             devices: devices_of(&desired_vm.placed),
             accelerator: inventory.accelerator.accelerator,
             seed_data: self.desired.seed_data.get(&desired_vm.placed.vm).cloned().unwrap_or_default(),
+            machine: desired_vm.placed.machine.clone(),
         });
         if self.progress.prepared_domain.as_ref() != Some(&domain) {
             plan.steps.push(Step::Prepare(domain));

@@ -96,6 +96,7 @@ impl HostSnapshot {
                 .collect(),
             orphans: orphans.clone().filter(|_| orphans_changed),
             orphan_placements: if orphans_changed { orphan_placements.clone() } else { Vec::new() },
+            migrations: Vec::new(),
         }
     }
 }
@@ -200,6 +201,11 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
         degraded,
         addresses: if active { addresses.to_vec() } else { Vec::new() },
         since,
+        machine: match observed_domain {
+            Some(observed_domain) if active => observed_domain.machine.clone(),
+            None if active => before.and_then(|before| before.machine.clone()),
+            Some(_) | None => None,
+        },
     })
 }
 

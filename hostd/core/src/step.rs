@@ -8,7 +8,7 @@ use berth_model::image::Sha256Digest;
 use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::SeedData;
 use berth_model::storage::DiskLocation;
-use berth_model::vm::{Accelerator, CpuShape, DeviceKey, Guest, GuestDns, Performance, Resources};
+use berth_model::vm::{Accelerator, CpuShape, DeviceKey, Guest, GuestDns, Machine, Performance, Resources};
 use berth_model::volume::Disk;
 use berth_model::{Bytes, ClusterId, Name, PageSize, Stamp, VmUid, VolumeUid};
 
@@ -57,6 +57,7 @@ pub struct DomainSpec {
     /// KVM or QEMU's emulation.
     pub accelerator: Accelerator,
     pub seed_data: SeedData,
+    pub machine: Machine,
 }
 
 impl DomainSpec {

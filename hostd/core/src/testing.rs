@@ -11,8 +11,8 @@ use berth_model::session::{
 use berth_model::storage::VmStorage;
 use berth_model::testing::host_network;
 use berth_model::vm::{
-    Accelerator, DomainState, Guest, GuestDns, GuestSupport, NodePages, Performance, Power, Resources, RunStrategy,
-    StopReason, Tuning, VmSpec,
+    Accelerator, DomainState, Guest, GuestDns, GuestSupport, Machine, MachineSupport, NodePages, Performance, Power,
+    Resources, RunStrategy, StopReason, Tuning, VmSpec,
 };
 use berth_model::{
     BootId, Bytes, ClusterId, Epoch, HostUid, Incarnation, Millis, PageSize, Stamp, Term, Timestamp, VmUid,
@@ -128,6 +128,7 @@ fn pinned_vm(number: u8, epoch: u64) -> DesiredVm {
         restart_count: 0,
         nics: vec![desired_nic(number)],
         dns: GuestDns::default(),
+        machine: Machine::default(),
     };
     DesiredVm {
         placed,
@@ -135,6 +136,7 @@ fn pinned_vm(number: u8, epoch: u64) -> DesiredVm {
         grace: VmSpec::DEFAULT_GRACE_PERIOD,
         power: Power::default(),
         plug_count: 0,
+        migration: None,
     }
 }
 
@@ -182,6 +184,7 @@ pub(crate) fn observed_domain(number: u8, epoch: u64, state: DomainState) -> Obs
         devices: vec![ObservedDevice::Nic(desired_nic(number).address.mac)],
         is_verified: true,
         degraded: vec![],
+        machine: None,
     }
 }
 
@@ -211,5 +214,7 @@ pub(crate) fn inventory() -> Inventory {
         guests: GuestSupport::default(),
         versions: vec![],
         overlap: false,
+        machines: MachineSupport::default(),
+        migration_address: None,
     }
 }

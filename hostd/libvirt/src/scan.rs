@@ -224,6 +224,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 devices,
                 is_verified: is_read_back,
                 degraded,
+                machine: None,
             }))
         }
     }

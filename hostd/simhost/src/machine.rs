@@ -180,6 +180,7 @@ impl SimMachine {
             devices: to_observed_devices(&domain.spec.devices),
             is_verified: domain.is_verified,
             degraded: Vec::new(),
+            machine: None,
         };
         Ok(self.domains.values().map(observed).collect())
     }
@@ -544,6 +545,7 @@ mod tests {
             accelerator: Accelerator::Kvm,
             locations: berth_host::step::DiskLocations::new(),
             seed_data: SeedData::default(),
+            machine: berth_model::vm::Machine::default(),
         })
     }
 

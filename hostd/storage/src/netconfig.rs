@@ -71,6 +71,7 @@ mod tests {
     use berth_model::session::{DesiredNic, SeedData};
     use berth_model::testing::{cluster_id, digest, host_network, name, vm_spec, vm_uid};
     use berth_model::vm::Accelerator;
+    use berth_model::vm::Machine;
     use berth_model::{Bytes, Stamp};
 
     use super::*;
@@ -109,6 +110,7 @@ mod tests {
             accelerator: Accelerator::Tcg,
             locations: berth_host::step::DiskLocations::new(),
             seed_data: SeedData::default(),
+            machine: Machine::default(),
         }
     }
 

@@ -14,7 +14,7 @@ use berth_libvirt::{LibvirtBackend, Options};
 use berth_model::host::{NodeId, ThreadId};
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::{SeedData, UserData};
-use berth_model::vm::{Accelerator, CpuShape, Guest, GuestDns, NodePages, Performance, Resources};
+use berth_model::vm::{Accelerator, CpuShape, Guest, GuestDns, Machine, NodePages, Performance, Resources};
 use berth_model::{Bytes, Epoch, Incarnation, PageSize, Stamp};
 
 const SECRET: &[u8] = b"#cloud-config\nhostname: web\n";
@@ -97,6 +97,7 @@ fn domain(image: Sha256Digest) -> Box<DomainSpec> {
         accelerator: Accelerator::Tcg,
         locations: berth_host::step::DiskLocations::new(),
         seed_data: SeedData { user_data: Some(UserData(SECRET.to_vec())), ..SeedData::default() },
+        machine: Machine::default(),
     })
 }
 

@@ -20,8 +20,8 @@ use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::{Absent, DesiredEntry, DesiredVm, PlacedVm, Present, SeedData, UserData, VmReport};
 use berth_model::storage::VmStorage;
 use berth_model::vm::{
-    Accelerator, DomainState, Guest, GuestDns, GuestSupport, NodePages, Performance, Resources, RunStrategy,
-    StopReason, Tuning, VmSpec,
+    Accelerator, DomainState, Guest, GuestDns, GuestSupport, Machine, MachineSupport, NodePages, Performance,
+    Resources, RunStrategy, StopReason, Tuning, VmSpec,
 };
 use berth_model::{BootId, Bytes, Epoch, HostUid, Incarnation, Millis, PageSize, Stamp, VmUid};
 use berth_pki::Role;
@@ -79,9 +79,17 @@ pub(crate) fn entry_on(host: HostUid, number: u8, run: RunStrategy) -> DesiredEn
         restart_count: 0,
         nics: Vec::new(),
         dns: GuestDns::default(),
+        machine: Machine::default(),
     };
     let power = berth_model::vm::Power::default();
-    let desired = DesiredVm { placed, stamp: stamp(), grace: VmSpec::DEFAULT_GRACE_PERIOD, power, plug_count: 0 };
+    let desired = DesiredVm {
+        placed,
+        stamp: stamp(),
+        grace: VmSpec::DEFAULT_GRACE_PERIOD,
+        power,
+        plug_count: 0,
+        migration: None,
+    };
     let seed_data = SeedData { user_data: Some(UserData(b"secret of the guest".to_vec())), ..SeedData::default() };
     DesiredEntry::Present(Box::new(Present { host, desired, seed_data, storage: VmStorage::default() }))
 }
@@ -136,6 +144,7 @@ impl Backend for FakeBackend {
                     devices: vec![],
                     is_verified: true,
                     degraded: vec![],
+                    machine: None,
                 };
                 domains.insert(domain.metadata.vm, observed);
             }
@@ -218,6 +227,8 @@ impl Daemon {
             versions: vec![],
             pool: berth_model::host::StoragePool::default(),
             overlap: false,
+            machines: MachineSupport::default(),
+            migration_address: None,
         };
         handle.send(Input::Inventory(Box::new(inventory))).await;
         let images = [(image(), ImageOnHost::Verified { virtual_size: Bytes::mib(64) })].into();

@@ -270,6 +270,8 @@ impl From<v1::Host> for HostView {
             devices: pci,
             guests,
             pool,
+            machines: _,
+            migration_address: _,
         } = inventory.unwrap_or_default();
         let v1::Overcommit { cpu_percent, memory_percent } = overcommit.unwrap_or_default();
         let v1::HostUse {

@@ -280,6 +280,8 @@ impl From<v1::VmSpec> for VmSpecView {
             nics,
             dns,
             disks,
+            machine: _,
+            mobility: _,
         } = wire;
         Self {
             instance_type,
@@ -369,6 +371,7 @@ impl From<v1::Observed> for ObservedView {
             plug_count,
             plugged,
             plugged_nics,
+            machine: _,
         } = wire;
         Self {
             state: enum_name::<v1::DomainState>(state),

@@ -227,6 +227,7 @@ pub enum ToHost {
 
 /// Report about one VM.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "nearly all reports are of the large kind")]
 pub enum VmReport {
     /// The VM exists on the host.
     Seen(Observed),

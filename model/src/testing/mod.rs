@@ -11,12 +11,13 @@ use crate::host::{
     Thread, ThreadId, ThreadSet, Topology,
 };
 use crate::image::{Image, ImageOnHost, ImageRef, ImageSpec, Sha256Digest};
+use crate::mobility::VmMobility;
 use crate::network::{DnsConfig, HostNetwork, NetworkSpec};
 use crate::placement::Rules;
 use crate::session::Report;
 use crate::vm::{
-    Accelerator, DomainState, Guest, GuestDns, GuestSupport, NodePages, Observed, Performance, Resources, RunStrategy,
-    Tuning, Vm, VmSpec,
+    Accelerator, DomainState, Guest, GuestDns, GuestSupport, Machine, MachineSupport, NodePages, Observed, Performance,
+    Resources, RunStrategy, Tuning, Vm, VmSpec,
 };
 use crate::volume::{IoLimits, VolumeSource, VolumeSpec};
 use crate::{
@@ -129,6 +130,8 @@ impl MachineShape {
             guests: GuestSupport { uefi: true, secure_boot: true, tpm: true },
             versions: vec!["libvirt 11.3.0".into(), "QEMU 10.0.2".into()],
             overlap: false,
+            machines: MachineSupport::default(),
+            migration_address: None,
         }
     }
 }
@@ -184,6 +187,8 @@ pub fn vm_spec(cpus: u32, memory: Bytes) -> VmSpec {
         run: RunStrategy::Always,
         grace: VmSpec::DEFAULT_GRACE_PERIOD,
         user_data: None,
+        machine: Machine::default(),
+        mobility: VmMobility::default(),
     }
 }
 
@@ -242,6 +247,7 @@ pub fn observed(epoch: Epoch, state: DomainState) -> Observed {
         degraded: Vec::new(),
         addresses: Vec::new(),
         since: NOW,
+        machine: None,
     }
 }
 
@@ -256,5 +262,6 @@ pub fn full_report(inventory: Inventory) -> Report {
         vms: Vec::new(),
         orphans: Some(Vec::new()),
         orphan_placements: Vec::new(),
+        migrations: Vec::new(),
     }
 }

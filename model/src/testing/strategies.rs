@@ -13,12 +13,14 @@ use crate::host::{
     PciId, StoragePool, Thread, ThreadId, ThreadSet, Topology,
 };
 use crate::image::ImageOnHost;
+use crate::mobility::VmMobility;
 use crate::network::MacAddress;
 use crate::placement::Rules;
 use crate::session::{Report, VmReport};
 use crate::vm::{
-    Accelerator, CpuShape, DeviceKey, DomainState, Firmware, Guest, GuestDns, GuestSupport, NicSpec, NodePages,
-    NumaPolicy, Observed, Performance, Resources, RunEnd, RunStrategy, SmtPolicy, StopReason, Tuning, VmSpec,
+    Accelerator, CpuShape, DeviceKey, DomainState, Firmware, Guest, GuestDns, GuestSupport, Machine, MachineSupport,
+    NicSpec, NodePages, NumaPolicy, Observed, Performance, Resources, RunEnd, RunStrategy, SmtPolicy, StopReason,
+    Tuning, VmSpec,
 };
 use crate::volume::{Disk, DiskBus, VolumeSpec};
 use crate::{
@@ -210,6 +212,8 @@ pub fn inventories() -> BoxedStrategy<Inventory> {
                     guests,
                     versions,
                     overlap,
+                    machines: MachineSupport::default(),
+                    migration_address: None,
                 }
             },
         )
@@ -287,6 +291,8 @@ pub fn vm_specs() -> BoxedStrategy<VmSpec> {
                 run,
                 grace: VmSpec::DEFAULT_GRACE_PERIOD,
                 user_data,
+                machine: Machine::default(),
+                mobility: VmMobility::default(),
             },
         )
         .boxed()
@@ -345,6 +351,7 @@ pub fn observations() -> BoxedStrategy<Observed> {
                 degraded,
                 addresses: Vec::new(),
                 since,
+                machine: None,
             }
         })
         .boxed()
@@ -396,6 +403,7 @@ pub fn reports() -> BoxedStrategy<Report> {
             vms,
             orphans,
             orphan_placements: Vec::new(),
+            migrations: Vec::new(),
         })
         .boxed()
 }

@@ -197,6 +197,7 @@ mod tests {
             degraded: Vec::new(),
             addresses: Vec::new(),
             since: Timestamp::default(),
+            machine: None,
         };
         assert_eq!(should_start(RunStrategy::Once, 0, RunHistory::from_observed(&observed)), Ok(()));
         observed.last_end = Some(RunEnd { reason: Asked, at: Timestamp::default() });

@@ -6,6 +6,7 @@ use berth_model::storage::VmStorage;
 use berth_model::vm::Assignment;
 use berth_model::{Bytes, Millis, Timestamp};
 
+use super::mobility::unless_default;
 use super::{ConvertError, convert_each, convert_optional, convert_required, each_to_wire, enums, parse_field};
 use crate::v1;
 use crate::v1::desired_entry::Entry;
@@ -37,7 +38,7 @@ impl From<&Present> for v1::Present {
         let Present { host, desired, seed_data, storage } = present;
         let SeedData { user_data, vendor_data, network_config } = seed_data;
         let to_bytes = |data: &Option<UserData>| data.as_ref().map(|UserData(bytes)| bytes.clone());
-        let DesiredVm { placed, stamp, grace, power, plug_count } = desired;
+        let DesiredVm { placed, stamp, grace, power, plug_count, migration } = desired;
         let PlacedVm {
             vm,
             project,
@@ -57,6 +58,7 @@ impl From<&Present> for v1::Present {
             restart_count,
             nics,
             dns,
+            machine,
         } = placed;
         // A host does not need the reasons for the placement, so their fields stay empty.
         let spec = v1::DesiredSpec {
@@ -95,6 +97,8 @@ impl From<&Present> for v1::Present {
             vendor_data: to_bytes(vendor_data),
             network_config: to_bytes(network_config),
             storage: (*storage != VmStorage::default()).then(|| storage.into()),
+            machine: unless_default(machine),
+            migration: migration.as_ref().map(Into::into),
         }
     }
 }
@@ -118,6 +122,8 @@ impl TryFrom<v1::Present> for Present {
             vendor_data,
             network_config,
             storage,
+            machine,
+            migration,
         } = wire;
         let Assignment { host, epoch: _, resources, at: _ } = convert_required(assignment, "assignment")?;
         let v1::DesiredSpec {
@@ -161,6 +167,7 @@ impl TryFrom<v1::Present> for Present {
             restart_count,
             nics: convert_each(cards, "cards")?,
             dns: convert_required(dns, "dns").map_err(of_spec)?,
+            machine: machine.map(Into::into).unwrap_or_default(),
         };
         let desired = DesiredVm {
             placed,
@@ -168,6 +175,7 @@ impl TryFrom<v1::Present> for Present {
             grace: Millis(grace_ms),
             power: power.map(Into::into).unwrap_or_default(),
             plug_count,
+            migration: convert_optional(migration, "migration")?,
         };
         let seed_data = SeedData {
             user_data: user_data.map(UserData),

@@ -2,6 +2,7 @@
 //! value that a newer one sent.
 
 use berth_model::host::Liveness;
+use berth_model::mobility::{EvictionStrategy, MigrationMethod, MigrationRole, MigrationState, StallAction};
 use berth_model::placement::{Operator, TaintEffect, WhenUnsatisfiable};
 use berth_model::vm::{
     Accelerator, AddressSource, CpuShape, DnsPolicy, Firmware, GuestSystem, NumaPolicy, Performance, RunStrategy,
@@ -46,6 +47,17 @@ enums! {
     Firmware <=> Firmware as firmware { Bios = Bios, Uefi = Uefi, SecureBoot = SecureBoot }
     SeedFormat <=> SeedFormat as seed_format {
         NoCloud = NoCloud, ConfigDrive = ConfigDrive, Ignition = Ignition, Unattended = Unattended,
+    }
+    MigrationState <=> MigrationState as migration_state {
+        Queued = Queued, Booked = Booked, Prepared = Prepared, Copying = Copying, Switched = Switched, Done = Done,
+        Aborting = Aborting, Aborted = Aborted,
+    }
+    MigrationMethod <=> MigrationMethod as migration_method { Live = Live, Paused = Paused }
+    MigrationRole <=> MigrationRole as migration_role { Source = Source, Target = Target }
+    StallAction <=> StallAction as stall_action { Abort = Abort, Pause = Pause }
+    EvictionStrategy <=> EvictionStrategy as eviction_strategy {
+        Migrate = Migrate, MigrateOrPause = MigrateOrPause, MigrateOrRestart = MigrateOrRestart, Restart = Restart,
+        Stop = Stop, External = External,
     }
     Operator <=> Operator as operator {
         In = In, NotIn = NotIn, Exists = Exists, DoesNotExist = DoesNotExist, Gt = Gt, Lt = Lt,
@@ -108,4 +120,9 @@ pub fn taint_effect_from_wire(number: i32, field: &str) -> Result<Option<TaintEf
 /// The run strategy in a request; `None` if unspecified, then the server chooses.
 pub fn run_strategy_from_wire(number: i32, field: &str) -> Result<Option<RunStrategy>, ConvertError> {
     if number == 0 { Ok(None) } else { exact_run_strategy(number, field).map(Some) }
+}
+
+/// Converts an eviction strategy that a request may leave out.
+pub fn eviction_strategy_from_wire(number: i32, field: &str) -> Result<Option<EvictionStrategy>, ConvertError> {
+    (number != 0).then(|| eviction_strategy(number, field)).transpose()
 }

@@ -6,13 +6,26 @@ use berth_model::host::{
     Topology,
 };
 
+use super::mobility::unless_default;
 use super::{ConvertError, convert_each, convert_required, each_to_wire, enums, parse_field};
 use crate::v1;
 
 impl From<&Inventory> for v1::Inventory {
     fn from(inventory: &Inventory) -> Self {
-        let Inventory { topology, reserve, memory, hugepages, devices, pool, accelerator, guests, versions, overlap } =
-            inventory;
+        let Inventory {
+            topology,
+            reserve,
+            memory,
+            hugepages,
+            devices,
+            pool,
+            accelerator,
+            guests,
+            versions,
+            overlap,
+            machines,
+            migration_address,
+        } = inventory;
         let StoragePool { capacity, free } = pool;
         Self {
             topology: Some(topology.into()),
@@ -25,6 +38,8 @@ impl From<&Inventory> for v1::Inventory {
             overlap: *overlap,
             devices: each_to_wire(devices),
             pool: Some(v1::Pool { capacity_bytes: capacity.0, free_bytes: free.0 }),
+            machines: unless_default(machines),
+            migration_address: migration_address.clone(),
         }
     }
 }
@@ -44,6 +59,8 @@ impl TryFrom<v1::Inventory> for Inventory {
             overlap,
             devices,
             pool,
+            machines,
+            migration_address,
         } = wire;
         let v1::Pool { capacity_bytes, free_bytes } = pool.unwrap_or_default();
         let devices: Vec<PciDevice> = convert_each(devices, "devices")?;
@@ -62,6 +79,8 @@ impl TryFrom<v1::Inventory> for Inventory {
             guests: guests.map(Into::into).unwrap_or_default(),
             versions,
             overlap,
+            machines: machines.map(Into::into).unwrap_or_default(),
+            migration_address,
         })
     }
 }

@@ -22,6 +22,7 @@ impl From<&Observed> for v1::Observed {
             degraded,
             addresses,
             since,
+            machine,
         } = observed;
         let (state, stop_reason) = state_to_wire(*state);
         Self {
@@ -42,6 +43,7 @@ impl From<&Observed> for v1::Observed {
             degraded: degraded.clone(),
             addresses: each_to_wire(addresses),
             since_ms: since.as_millis(),
+            machine: machine.as_ref().map(Into::into),
         }
     }
 }
@@ -66,6 +68,7 @@ impl TryFrom<v1::Observed> for Observed {
             plug_count,
             plugged,
             plugged_nics,
+            machine,
         } = wire;
         let volumes = parse_each(&plugged, "plugged")?.into_iter().map(DeviceKey::Disk);
         let nics = parse_each(&plugged_nics, "plugged_nics")?.into_iter().map(DeviceKey::Nic);
@@ -83,6 +86,7 @@ impl TryFrom<v1::Observed> for Observed {
             degraded,
             addresses: convert_each(addresses, "addresses")?,
             since: Timestamp::from_millis(since_ms),
+            machine: machine.map(Into::into),
         })
     }
 }

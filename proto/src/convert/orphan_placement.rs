@@ -5,6 +5,7 @@ use berth_model::host::{NodeId, ThreadId};
 use berth_model::session::PlacedVm;
 use berth_model::vm::{NodePages, Resources};
 
+use super::mobility::unless_default;
 use super::{ConvertError, convert_each, convert_required, each_to_wire, enums, parse_each, parse_field};
 use crate::v1;
 
@@ -40,6 +41,7 @@ impl From<&PlacedVm> for v1::Holding {
             restart_count,
             nics,
             dns,
+            machine,
         } = placement;
         Self {
             vm: vm.to_string(),
@@ -75,6 +77,7 @@ impl From<&PlacedVm> for v1::Holding {
             cards: each_to_wire(nics),
             dns: Some(dns.into()),
             disks: each_to_wire(disks),
+            machine: unless_default(machine),
         }
     }
 }
@@ -110,6 +113,7 @@ impl TryFrom<v1::Holding> for PlacedVm {
             cards,
             dns,
             disks,
+            machine,
         } = wire;
         Ok(Self {
             vm: parse_field(&vm, "vm")?,
@@ -140,6 +144,7 @@ impl TryFrom<v1::Holding> for PlacedVm {
             restart_count,
             nics: convert_each(cards, "cards")?,
             dns: convert_required(dns, "dns")?,
+            machine: machine.map(Into::into).unwrap_or_default(),
         })
     }
 }

@@ -10,7 +10,8 @@ use crate::v1::vm_report::Report as Word;
 
 impl From<&Report> for v1::Report {
     fn from(report: &Report) -> Self {
-        let Report { number, full, inventory, conditions, images, vms, orphans, orphan_placements } = report;
+        let Report { number, full, inventory, conditions, images, vms, orphans, orphan_placements, migrations } =
+            report;
         Self {
             number: *number,
             full: *full,
@@ -26,6 +27,7 @@ impl From<&Report> for v1::Report {
             vms: vms.iter().map(|(vm, report)| vm_to_wire(*vm, report)).collect(),
             orphans: orphans.as_ref().map(|items| v1::Orphans { items: each_to_wire(items) }),
             holdings: each_to_wire(orphan_placements),
+            migrations: each_to_wire(migrations),
         }
     }
 }
@@ -34,7 +36,7 @@ impl TryFrom<v1::Report> for Report {
     type Error = ConvertError;
 
     fn try_from(wire: v1::Report) -> Result<Self, ConvertError> {
-        let v1::Report { number, full, inventory, conditions, images, vms, orphans, holdings } = wire;
+        let v1::Report { number, full, inventory, conditions, images, vms, orphans, holdings, migrations } = wire;
         Ok(Self {
             number,
             full,
@@ -56,6 +58,7 @@ impl TryFrom<v1::Report> for Report {
                 .collect::<Result<_, _>>()?,
             orphans: orphans.map(|v1::Orphans { items }| convert_each(items, "orphans.items")).transpose()?,
             orphan_placements: convert_each(holdings, "holdings")?,
+            migrations: convert_each(migrations, "migrations")?,
         })
     }
 }

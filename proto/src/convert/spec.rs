@@ -4,6 +4,7 @@ use berth_model::image::ImageRef;
 use berth_model::vm::VmSpec;
 
 use super::each_to_wire;
+use super::mobility::unless_default;
 use super::nic::nics_to_wire;
 use crate::v1;
 
@@ -27,6 +28,8 @@ impl From<&VmSpec> for v1::VmSpec {
             run,
             grace,
             user_data,
+            machine,
+            mobility,
         } = spec;
         let ImageRef { name, sha256, virtual_size } = image;
         Self {
@@ -53,6 +56,8 @@ impl From<&VmSpec> for v1::VmSpec {
             rules: (!rules.is_empty()).then(|| rules.into()),
             grace_ms: Some(grace.0),
             disks: each_to_wire(disks),
+            machine: unless_default(machine),
+            mobility: unless_default(mobility),
         }
     }
 }

@@ -7,11 +7,12 @@ use berth_model::host::{
 };
 use berth_model::image::{ImageRef, Sha256Digest};
 use berth_model::instancetype::PreferenceSpec;
+use berth_model::mobility::VmMobility;
 use berth_model::placement::{Rules, Taint};
 use berth_model::session::{ToController, ToHost};
 use berth_model::vm::{
-    Accelerator, Assignment, Guest, GuestDns, GuestSupport, NicSpec, NodePages, Performance, Power, Resources,
-    RunStrategy, Tuning, VmSpec,
+    Accelerator, Assignment, Guest, GuestDns, GuestSupport, Machine, MachineSupport, NicSpec, NodePages, Performance,
+    Power, Resources, RunStrategy, Tuning, VmSpec,
 };
 use berth_model::{BootId, Bytes, Epoch, HostUid, Incarnation, Name, PageSize, Revision, Stamp, Timestamp, Uid, VmUid};
 use proptest::prelude::*;
@@ -225,6 +226,8 @@ fn host_use_sums_assignments_of_that_host() {
             guests: GuestSupport::default(),
             versions: vec![],
             overlap: false,
+            machines: MachineSupport::default(),
+            migration_address: None,
         },
         conditions: vec![],
         images: std::collections::BTreeMap::new(),
@@ -256,6 +259,8 @@ fn host_use_sums_assignments_of_that_host() {
             run: RunStrategy::Always,
             grace: VmSpec::DEFAULT_GRACE_PERIOD,
             user_data: None,
+            machine: Machine::default(),
+            mobility: VmMobility::default(),
         },
         restart_count: 0,
         power: Power::default(),

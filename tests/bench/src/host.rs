@@ -20,8 +20,8 @@ use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::{DesiredEntry, DesiredVm, PlacedVm, Present, SeedData};
 use berth_model::storage::VmStorage;
 use berth_model::vm::{
-    Accelerator, DomainState, Guest, GuestDns, GuestSupport, NodePages, Performance, Power, Resources, RunStrategy,
-    Tuning, VmSpec,
+    Accelerator, DomainState, Guest, GuestDns, GuestSupport, Machine, MachineSupport, NodePages, Performance, Power,
+    Resources, RunStrategy, Tuning, VmSpec,
 };
 use berth_model::{Bytes, ClusterId, Epoch, HostUid, Name, PageSize, Stamp, Timestamp, Uid, VmUid};
 use berth_pki::Role;
@@ -169,6 +169,8 @@ fn inventory() -> Inventory {
         versions: Vec::new(),
         pool: berth_model::host::StoragePool::default(),
         overlap: false,
+        machines: MachineSupport::default(),
+        migration_address: None,
     }
 }
 
@@ -216,10 +218,17 @@ fn entry(host: HostUid, number: u32) -> Result<DesiredEntry> {
         restart_count: 0,
         nics: Vec::new(),
         dns: GuestDns::default(),
+        machine: Machine::default(),
     };
     let stamp = Stamp { epoch: Epoch(u64::from(number) + 10), ..Stamp::default() };
-    let desired =
-        DesiredVm { placed, stamp, grace: VmSpec::DEFAULT_GRACE_PERIOD, power: Power::default(), plug_count: 0 };
+    let desired = DesiredVm {
+        placed,
+        stamp,
+        grace: VmSpec::DEFAULT_GRACE_PERIOD,
+        power: Power::default(),
+        plug_count: 0,
+        migration: None,
+    };
     Ok(DesiredEntry::Present(Box::new(Present {
         host,
         desired,
@@ -254,6 +263,7 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         devices: Vec::new(),
         is_verified: true,
         degraded: Vec::new(),
+        machine: None,
     })
 }
 

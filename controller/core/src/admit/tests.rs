@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use berth_model::image::ImageSpec;
+use berth_model::mobility::VmMobility;
 use berth_model::placement::Rules;
 use berth_model::testing::{IMAGE_SIZE, MachineShape, digest, image_ref, name, vm_uid};
-use berth_model::vm::{Guest, GuestDns, NicSpec, Performance, RunStrategy, Tuning, VmSpec};
+use berth_model::vm::{Guest, GuestDns, Machine, NicSpec, Performance, RunStrategy, Tuning, VmSpec};
 use berth_model::{Bytes, ImageUid, Uid};
 use berth_state::testing::World;
 use berth_state::{Body, Cluster};
@@ -56,6 +57,8 @@ fn defaults_are_expanded_into_the_spec() {
         run: RunStrategy::Always,
         grace: VmSpec::DEFAULT_GRACE_PERIOD,
         user_data: None,
+        machine: Machine::default(),
+        mobility: VmMobility::default(),
     };
     let body = create_vm(&view(), &request, 7, &ReversingSeal).unwrap();
     let Body::CreateVm { uid, project, name: name_text, labels, annotations, spec } = body else { panic!("{body:?}") };

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use berth_model::image::ImageRef;
 use berth_model::instancetype::PreferenceSpec;
+use berth_model::mobility::VmMobility;
 use berth_model::placement::Rules;
-use berth_model::vm::{Performance, RunStrategy, Vm, VmSpec};
+use berth_model::vm::{Machine, Performance, RunStrategy, Vm, VmSpec};
 use berth_model::volume::VolumeSource;
 use berth_model::{Bytes, Meta, Name, Uid, VmUid};
 use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
@@ -115,6 +116,8 @@ fn build_spec(view: &Cluster, request: &CreateVm, image: ImageRef) -> Result<VmS
         run: request.run_strategy.unwrap_or(RunStrategy::Always),
         grace: spec::resolve_grace_period(request.grace_period_ms)?,
         user_data: None,
+        machine: Machine::default(),
+        mobility: VmMobility::default(),
     };
     validate_spec(view, &spec)?;
     Ok(spec)

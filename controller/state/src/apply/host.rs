@@ -36,7 +36,8 @@ pub(super) fn apply_report(
 /// Whether a report may change the host object. Most reports do not, which saves copying it with all its threads.
 fn could_change_host(current: &Host, facts: &HostFacts, report: &Report) -> bool {
     let HostFacts { uid: _, name, address, boot_id } = facts;
-    let Report { number: _, full, inventory, conditions, images, vms: _, orphans, orphan_placements: _ } = report;
+    let Report { number: _, full, inventory, conditions, images, vms: _, orphans, orphan_placements: _, migrations: _ } =
+        report;
     let is_unchanged = current.meta.name == *name
         && current.address == *address
         && current.boot == *boot_id

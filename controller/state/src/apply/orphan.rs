@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use berth_model::host::{Eviction, Host, Orphan};
 use berth_model::image::{ImageRef, Sha256Digest};
+use berth_model::mobility::VmMobility;
 use berth_model::placement::Rules;
 use berth_model::session::PlacedVm;
 use berth_model::vm::{
-    Assignment, DetachingDevice, Guest, GuestDns, Performance, Resources, RunStrategy, Tuning, Vm, VmSpec,
+    Assignment, DetachingDevice, Guest, GuestDns, Machine, Performance, Resources, RunStrategy, Tuning, Vm, VmSpec,
 };
 use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid};
 
@@ -268,6 +269,7 @@ fn vm_from_orphan(cluster: &Cluster, placement: &PlacedVm, at: Timestamp) -> Vm 
         restart_count,
         nics: _,
         dns,
+        machine,
     } = placement;
     let same = cluster.images.values().find(|existing| existing.spec.sha256 == *image);
     let virtual_size = same.map_or(*disk_size, |existing| existing.spec.virtual_size);
@@ -289,6 +291,8 @@ fn vm_from_orphan(cluster: &Cluster, placement: &PlacedVm, at: Timestamp) -> Vm 
         run: *run,
         grace: VmSpec::DEFAULT_GRACE_PERIOD,
         user_data: None,
+        machine: machine.clone(),
+        mobility: VmMobility::default(),
     };
     Vm { restart_count: *restart_count, ..Vm::new(Meta::new(project.clone(), name.clone(), vm.0, at), spec) }
 }
@@ -317,6 +321,8 @@ fn placeholder_vm(uid: VmUid, domain_name: &str, at: Timestamp) -> Vm {
         run: RunStrategy::Halted,
         grace: VmSpec::DEFAULT_GRACE_PERIOD,
         user_data: None,
+        machine: Machine::default(),
+        mobility: VmMobility::default(),
     };
     Vm::new(Meta::new(project, name, uid.0, at), spec)
 }

@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use berth_model as model;
 use berth_model::image::Sha256Digest;
-use berth_model::{Bytes, Millis, Name, Timestamp, VmUid};
+use berth_model::{Bytes, HostUid, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
+use berth_stored::layout::mobility::{MigrationMethod, MigrationSettings, MigrationState};
 use berth_stored::layout::network::{DesiredNic, GuestDns};
 use berth_stored::layout::vm::{
     DeviceDemand, Disk, Guest, Performance, PlacedVm, Power, Resources, RunEnd, RunStrategy, Stamp, StopReason, Tuning,
@@ -27,12 +28,28 @@ stored_enum! {
         Running { since: Timestamp, since_boot_time: Option<BootTime> },
         Stopped { reason: StopReason, since: Timestamp },
     }
+    MigrationRole = model::mobility::MigrationRole { Source, Target }
     LedgerEntry = ledger::LedgerEntry { Present(desired: Box<FlatDesiredVm>), Absent(absent: Absent) }
 }
 
 stored_struct! {
     // Its frozen fields are stored in the order of `FlatDesiredVm`.
-    DesiredVm = model::session::DesiredVm { placed: PlacedVm, stamp: Stamp, grace: Millis, power: Power, plug_count: u64 }
+    DesiredVm = model::session::DesiredVm {
+        placed: PlacedVm, stamp: Stamp, grace: Millis, power: Power, plug_count: u64;
+        #[tag(2000, since = 3)] migration: Option<MigrationOrder>,
+    }
+    MigrationPeer = model::mobility::MigrationPeer { host: HostUid, name: Name, address: String }
+    MigrationOrder = model::mobility::MigrationOrder {
+        migration: Uid,
+        role: MigrationRole,
+        state: MigrationState,
+        peer: MigrationPeer,
+        method: MigrationMethod,
+        settings: MigrationSettings,
+        local_disks: Vec<VolumeUid>,
+        running_since: Timestamp,
+        is_source_outdated: bool,
+    }
     Absent = model::session::Absent { vm: VmUid, stamp: Stamp, with_disk: bool }
     VmJournal = journal::VmJournal {
         last_restart_count: u64,

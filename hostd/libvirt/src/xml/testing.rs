@@ -11,7 +11,7 @@ use berth_model::image::Sha256Digest;
 use berth_model::network::{MacAddress, NicAddress};
 use berth_model::session::{DesiredNic, SeedData};
 use berth_model::testing::host_network;
-use berth_model::vm::{Accelerator, CpuShape, Guest, GuestDns, NodePages, Performance, Resources};
+use berth_model::vm::{Accelerator, CpuShape, Guest, GuestDns, Machine, NodePages, Performance, Resources};
 use berth_model::{Bytes, Epoch, Incarnation, PageSize, Stamp};
 
 use super::disk::HostIoSupport;
@@ -101,6 +101,7 @@ pub(crate) fn pinned_spec(accelerator: Accelerator, threads: &[u32], memory: &[(
         accelerator,
         locations: berth_host::step::DiskLocations::new(),
         seed_data: SeedData::default(),
+        machine: Machine::default(),
     }
 }
 

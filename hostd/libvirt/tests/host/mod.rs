@@ -24,7 +24,7 @@ use berth_libvirt::{
 use berth_model::host::{NodeId, ThreadId};
 use berth_model::image::Sha256Digest;
 use berth_model::session::SeedData;
-use berth_model::vm::{Accelerator, CpuShape, Guest, GuestDns, NodePages, Performance, Resources};
+use berth_model::vm::{Accelerator, CpuShape, Guest, GuestDns, Machine, NodePages, Performance, Resources};
 use berth_model::{Bytes, ClusterId, Epoch, Incarnation, PageSize, Stamp, VmUid};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
@@ -239,6 +239,7 @@ fn spec(vm: VmUid) -> DomainSpec {
         accelerator: Accelerator::Tcg,
         locations: berth_host::step::DiskLocations::new(),
         seed_data: SeedData::default(),
+        machine: Machine::default(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Layouts that the replicated state and the ledger of a host share, so that a new field of these types has one tag.
 
+pub mod mobility;
 pub mod network;
 pub mod vm;
 

@@ -6,6 +6,7 @@ use berth_model::image::Sha256Digest;
 use berth_model::{Bytes, Epoch, Incarnation, Name, Timestamp, VmUid, VolumeUid};
 
 use super::Tags;
+use super::mobility::Machine;
 use super::network::{DesiredNic, GuestDns};
 use crate::{stored_enum, stored_struct};
 
@@ -78,6 +79,7 @@ stored_struct! {
         resources: Resources,
         restart_count: u64,
         nics: Vec<DesiredNic>,
-        dns: GuestDns,
+        dns: GuestDns;
+        #[tag(1, since = 3)] machine: Machine,
     }
 }

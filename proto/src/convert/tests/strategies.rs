@@ -17,8 +17,8 @@ use berth_model::session::{
 };
 use berth_model::vm::{
     Accelerator, AddressSource, CpuShape, DeviceDemand, DeviceKey, DnsPolicy, DomainState, Firmware, Guest, GuestDns,
-    GuestOverrides, GuestSupport, GuestSystem, NicSpec, NodePages, NumaPolicy, Observed, Performance, Power, Resources,
-    RunEnd, RunStrategy, SeedFormat, SeenAddress, SmtPolicy, StopReason, Tuning,
+    GuestOverrides, GuestSupport, GuestSystem, Machine, MachineSupport, NicSpec, NodePages, NumaPolicy, Observed,
+    Performance, Power, Resources, RunEnd, RunStrategy, SeedFormat, SeenAddress, SmtPolicy, StopReason, Tuning,
 };
 use berth_model::volume::{Disk, DiskBus, IoLimits, VolumeSource, VolumeSpec};
 use berth_model::{
@@ -141,6 +141,8 @@ pub(super) fn inventory() -> BoxedStrategy<Inventory> {
                     guests,
                     versions,
                     overlap,
+                    machines: MachineSupport::default(),
+                    migration_address: None,
                 }
             },
         )
@@ -342,6 +344,7 @@ pub(super) fn observed() -> BoxedStrategy<Observed> {
                     addresses: degraded.iter().filter_map(|_| seen_address(failures)).collect(),
                     degraded,
                     since,
+                    machine: None,
                 }
             },
         )
@@ -389,6 +392,7 @@ pub(super) fn placed_vm() -> BoxedStrategy<PlacedVm> {
                 restart_count,
                 nics,
                 dns,
+                machine: Machine::default(),
             },
         )
         .boxed()
@@ -415,6 +419,7 @@ pub(super) fn report() -> BoxedStrategy<Report> {
             vms,
             orphans,
             orphan_placements,
+            migrations: Vec::new(),
         })
         .boxed()
 }
@@ -571,6 +576,7 @@ pub(super) fn desired_entry() -> BoxedStrategy<DesiredEntry> {
             grace: Millis(grace),
             power,
             plug_count,
+            migration: None,
         },
     );
     let data = || option::of(vec(any::<u8>(), 0..16).prop_map(UserData));

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use berth_model::Bytes;
+use berth_model::mobility::VmMobility;
 use berth_model::placement::{
     Operator, Requirement, RuleStrength, Rules, Selector, Spread, TopologyKey, VmAffinity, WhenUnsatisfiable,
 };
-use berth_model::vm::{Guest, GuestDns, NumaPolicy, Performance, RunStrategy, SmtPolicy, Tuning, VmSpec};
+use berth_model::vm::{Guest, GuestDns, Machine, NumaPolicy, Performance, RunStrategy, SmtPolicy, Tuning, VmSpec};
 
 use super::cluster::image;
 
@@ -85,6 +86,8 @@ pub(super) fn spec(performance: Performance, cpus: u32, memory: Bytes) -> VmSpec
         run: RunStrategy::Always,
         grace: VmSpec::DEFAULT_GRACE_PERIOD,
         user_data: None,
+        machine: Machine::default(),
+        mobility: VmMobility::default(),
     }
 }
 

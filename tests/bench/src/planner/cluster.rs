@@ -7,7 +7,7 @@ use berth_model::host::{
 };
 use berth_model::image::{ImageOnHost, ImageRef, ImageSpec, Sha256Digest};
 use berth_model::session::Report;
-use berth_model::vm::{Accelerator, GuestSupport};
+use berth_model::vm::{Accelerator, GuestSupport, MachineSupport};
 use berth_model::{Actor, ActorRole, BootId, Bytes, HostUid, ImageUid, Name, PageSize, Timestamp, Uid, VmUid};
 use berth_state::{Body, Cluster, HostFacts, HostPatch, Precondition};
 
@@ -61,6 +61,8 @@ fn inventory() -> Inventory {
         versions: vec!["libvirt 11.3.0".into(), "QEMU 10.0.2".into()],
         pool: StoragePool::default(),
         overlap: false,
+        machines: MachineSupport::default(),
+        migration_address: None,
     }
 }
 

@@ -4,7 +4,7 @@ use berth_model::host::{Liveness, Orphan};
 use berth_model::network::{MacAddress, NicAddress};
 use berth_model::session::{DesiredNic, PlacedVm, Report, VmReport};
 use berth_model::testing::{self, MachineShape, digest, full_report, host_network, host_uid, name, vm_spec, vm_uid};
-use berth_model::vm::{Guest, GuestDns, NicSpec, Performance, Resources, RunStrategy, Tuning, VmSpec};
+use berth_model::vm::{Guest, GuestDns, Machine, NicSpec, Performance, Resources, RunStrategy, Tuning, VmSpec};
 use berth_model::{Bytes, Epoch, HostUid, Incarnation, Name, Stamp, VmUid};
 
 use crate::command::{Body, Precondition};
@@ -38,6 +38,7 @@ pub(super) fn orphan_placement(resources: Resources) -> PlacedVm {
         restart_count: 4,
         nics: vec![nic_in_unknown_network()],
         dns: GuestDns::default(),
+        machine: Machine::default(),
     }
 }
 

@@ -12,6 +12,7 @@ use berth_stored::{stored_enum, stored_struct};
 use super::Tags;
 use super::catalog::ImageOnHost;
 use super::meta::{Condition, Meta};
+use super::mobility::{MachineSupport, MigrationReport};
 use super::placement::{Taint, TaintEffect};
 use super::vm::{Accelerator, GuestSupport, Observed};
 
@@ -46,7 +47,9 @@ stored_struct! {
         accelerator: AcceleratorReport,
         guests: GuestSupport,
         versions: Vec<String>,
-        overlap: bool,
+        overlap: bool;
+        #[tag(1005, since = 3)] machines: MachineSupport,
+        #[tag(1006, since = 3)] migration_address: Option<String>,
     }
     Overcommit = model::host::Overcommit { cpu_percent: OvercommitPercent, memory_percent: OvercommitPercent }
     HostSpec = model::host::HostSpec {
@@ -96,6 +99,7 @@ stored_struct! {
         conditions: Option<Vec<Condition>>,
         images: Vec<(Sha256Digest, Option<ImageOnHost>)>,
         vms: Vec<(VmUid, VmReport)>,
-        orphans: Option<Vec<Orphan>>,
+        orphans: Option<Vec<Orphan>>;
+        #[tag(1007, since = 3)] migrations: Vec<MigrationReport>,
     }
 }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use berth_model as model;
 use berth_model::{Bytes, Epoch, HostUid, Millis, Name, NetworkUid, Timestamp, VolumeUid};
+use berth_stored::layout::mobility::Machine;
 use berth_stored::layout::network::{GuestDns, NicAddress};
 use berth_stored::layout::vm::{
     DeviceDemand, Disk, Firmware, Guest, GuestSystem, ImageRef, Performance, Power, Resources, RunEnd, RunStrategy,
@@ -13,6 +14,7 @@ use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
 use super::meta::{Meta, Sealed};
+use super::mobility::VmMobility;
 use super::placement::Rules;
 use crate::record::wording::Text;
 
@@ -48,7 +50,9 @@ stored_struct! {
         disks: Vec<Disk>,
         run: RunStrategy,
         grace: Millis,
-        user_data: Option<Sealed>,
+        user_data: Option<Sealed>;
+        #[tag(1002, since = 3)] machine: Machine,
+        #[tag(1003, since = 3)] mobility: VmMobility,
     }
     Assignment = model::vm::Assignment { host: HostUid, epoch: Epoch, resources: Resources, at: Timestamp }
     Unplaced = model::vm::Unplaced { since: Timestamp, hosts: u32, refusals: Vec<(Name, Text)> }
@@ -65,7 +69,8 @@ stored_struct! {
         trouble: Option<(String, String)>,
         degraded: Vec<String>,
         addresses: Vec<SeenAddress>,
-        since: Timestamp,
+        since: Timestamp;
+        #[tag(1004, since = 3)] machine: Option<Machine>,
     }
     Vm = model::vm::Vm {
         meta: Meta,

@@ -32,9 +32,9 @@ use berth_model::testing::{
 };
 use berth_model::vm::{
     Accelerator, AddressSource, Assignment, CpuShape, DetachingDevice, DeviceDemand, DeviceKey, DnsPolicy, DomainState,
-    Firmware, Guest, GuestDns, GuestOverrides, GuestSystem, Nic, NicSpec, NodePages, NumaPolicy, Observed, Performance,
-    Power, Resources, RunEnd, RunStrategy, SeedFormat, SeenAddress, SmtPolicy, StopReason, Tuning, Unplaced, Vm,
-    VmSpec,
+    Firmware, Guest, GuestDns, GuestOverrides, GuestSystem, Machine, Nic, NicSpec, NodePages, NumaPolicy, Observed,
+    Performance, Power, Resources, RunEnd, RunStrategy, SeedFormat, SeenAddress, SmtPolicy, StopReason, Tuning,
+    Unplaced, Vm, VmSpec,
 };
 use berth_model::volume::{Disk, DiskBus, IoLimits, Volume, VolumeSource, VolumeSpec};
 use berth_model::{
@@ -338,6 +338,7 @@ fn report() -> Report {
         vms: observations.chain([(vm_uid(99), gone)]).collect(),
         orphans: Some(vec![Orphan { vm: vm_uid(50), name: "default/old".into(), running: true }]),
         orphan_placements: Vec::new(),
+        migrations: Vec::new(),
     }
 }
 
@@ -361,6 +362,7 @@ fn orphan_placement() -> PlacedVm {
         restart_count: 300,
         nics: vec![desired_nic()],
         dns: guest_dns(),
+        machine: Machine::default(),
     }
 }
 

@@ -475,6 +475,7 @@ impl World {
                         devices: domain.devices.iter().map(Device::as_observed).collect(),
                         is_verified: ending == WorkResult::Success,
                         degraded: vec![],
+                        machine: None,
                     },
                 );
             }
