@@ -28,6 +28,8 @@ pub enum KubeKind {
     ClusterInstancetype,
     ClusterPreference,
     Namespace,
+    Migration,
+    MigrationPolicy,
 }
 
 /// What a client does to an object, which decides the rights that it needs.
@@ -41,7 +43,7 @@ pub enum KubeAction {
 impl KubeKind {
     /// Whether its objects are in a namespace.
     pub const fn is_namespaced(self) -> bool {
-        !matches!(self, Self::ClusterInstancetype | Self::ClusterPreference | Self::Namespace)
+        !matches!(self, Self::ClusterInstancetype | Self::ClusterPreference | Self::Namespace | Self::MigrationPolicy)
     }
 
     /// Rights for an action: in the object's project, or in the whole cluster for kinds without a namespace.
@@ -70,6 +72,8 @@ impl KubeKind {
                 vec![Right::ProjectDelete, Right::VmDelete, Right::VolumeDelete, Right::SecretUpdate]
             }
             Self::Namespace => by_action(Right::ProjectCreate, Right::ProjectUpdate, Right::ProjectDelete),
+            Self::Migration => vec![Right::VmUpdate],
+            Self::MigrationPolicy => vec![Right::HostUpdate],
         }
     }
 
@@ -90,6 +94,8 @@ impl KubeKind {
             Self::ClusterInstancetype => "clusterinstancetype",
             Self::ClusterPreference => "clusterpreference",
             Self::Namespace => "namespace",
+            Self::Migration => "vmim",
+            Self::MigrationPolicy => "migrationpolicy",
         }
     }
 }
@@ -135,6 +141,8 @@ pub struct KubeProgress {
     pub applied_size: Option<(u32, Bytes)>,
     /// What it waits for: a reason in UpperCamelCase, and a sentence.
     pub obstacle: Option<(String, String)>,
+    /// Whether the VM has got the eviction strategy of its object. Below cluster version 3, that is only stored.
+    pub is_eviction_applied: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

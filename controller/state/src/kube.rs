@@ -71,6 +71,8 @@ pub struct KubeObjects {
     unsettled: OrdSet<KubeKey>,
     /// Index: objects by the UIDs of their owners.
     by_owner: OrdMap<String, OrdSet<KubeKey>>,
+    /// Index: the objects that stand for migrations, by UID. A migration does not know the name that a client gave it.
+    migrations: OrdMap<Uid, KubeKey>,
     /// Index: total size in each project, without its Namespace.
     bytes_by_project: OrdMap<Name, u64>,
 }
@@ -109,6 +111,11 @@ impl KubeObjects {
         self.by_owner.get(owner_uid).into_iter().flatten().filter_map(|key| self.get(key))
     }
 
+    /// The object that stands for a migration, if a client has written one.
+    pub fn of_migration(&self, migration: Uid) -> Option<&Arc<KubeObject>> {
+        self.get(self.migrations.get(&migration)?)
+    }
+
     pub fn has_dependents(&self) -> bool {
         !self.by_owner.is_empty()
     }
@@ -143,6 +150,12 @@ impl KubeObjects {
         }
         for owner in after.iter().flat_map(|object| &object.owner_uids) {
             self.by_owner.entry(owner.clone()).or_default().insert(key.clone());
+        }
+        if key.kind == KubeKind::Migration {
+            if let Some(before) = &before {
+                self.migrations.remove(&before.meta.uid);
+            }
+            self.migrations.extend(after.map(|after| (after.meta.uid, key.clone())));
         }
         let size = |object: Option<&Arc<KubeObject>>| {
             // A project with a size counts as not empty, and its Namespace must not keep it from being deleted.

@@ -11,6 +11,8 @@ stored_enum! {
     KubeKind = model::kube::KubeKind {
         VirtualMachine, DataVolume, PersistentVolumeClaim, Secret, ConfigMap, Event, ServiceAccount, Role, RoleBinding,
         Instancetype, Preference, ClusterInstancetype, ClusterPreference, Namespace,
+        #[since(3)] Migration,
+        #[since(3)] MigrationPolicy,
     }
     KubeAction = model::kube::KubeAction { Create, Update, Delete }
     KubeCommand = crate::kube::KubeCommand {
@@ -27,7 +29,8 @@ stored_struct! {
         pending_fields: Vec<String>,
         is_restarting: bool,
         applied_size: Option<(u32, Bytes)>,
-        obstacle: Option<(String, String)>,
+        obstacle: Option<(String, String)>;
+        #[tag(1090, since = 3)] is_eviction_applied: bool,
     }
     KubeObject = model::kube::KubeObject {
         meta: Meta,

@@ -21,6 +21,7 @@ fn object(kind: KubeKind) -> KubeObject {
         is_restarting: false,
         applied_size: Some((2, Bytes::mib(64))),
         obstacle: Some(("Reason".into(), "why".into())),
+        is_eviction_applied: false,
     };
     KubeObject {
         meta: Meta::new(Name::default_project(), name(kind.name()), Uid::from_bits(kind as u128 + 1), NOW),
