@@ -36,6 +36,8 @@ const PROTO_FILES: &[&str] = &[
     "pool",
     "snapshot",
     "host_storage",
+    "migration",
+    "drain",
 ];
 
 fn main() {

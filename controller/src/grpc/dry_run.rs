@@ -84,6 +84,10 @@ impl Service {
             Step::DetachDisk(request) => call!(vm::Service::new(context), detach_disk, request),
             Step::AttachNic(request) => call!(vm::Service::new(context), attach_nic, request),
             Step::DetachNic(request) => call!(vm::Service::new(context), detach_nic, request),
+            Step::CreateMigrationPolicy(_)
+            | Step::UpdateMigrationPolicy(_)
+            | Step::CreateDisruptionBudget(_)
+            | Step::UpdateDisruptionBudget(_) => Err(Status::unimplemented("this step cannot be checked")),
         }
     }
 

@@ -249,6 +249,6 @@ impl VmService for Service {
         let vm = Vm::clone(admit::find_vm(view, &target).map_err(error::status)?);
         let (wire, revision) = (Some(to_wire(view, &vm)), view.revision.0);
         let explanation = Some(placement::explain_placement(Arc::clone(view), vm).await?);
-        Ok(Response::new(v1::ExplainVmResponse { vm: wire, explanation, revision }))
+        Ok(Response::new(v1::ExplainVmResponse { vm: wire, explanation, revision, migration: None }))
     }
 }
