@@ -18,6 +18,24 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     if millis == 0 { Err("the duration must be longer than zero".into()) } else { Ok(Duration::from_millis(millis)) }
 }
 
+pub(crate) fn to_millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A measured time in milliseconds: `45ms`, `12.3s`, `4m05s`.
+pub(crate) fn format_measured(millis: u64) -> String {
+    match millis {
+        0..1000 => format!("{millis}ms"),
+        1000..120_000 => format!("{}.{}s", millis / 1000, millis % 1000 / 100),
+        _ => format!("{}m{:02}s", millis / 60_000, millis / 1000 % 60),
+    }
+}
+
+/// An estimate in milliseconds, rounded up: `5s`, `3m`.
+pub(crate) fn format_estimate(millis: u64) -> String {
+    if millis < 120_000 { format!("{}s", millis.div_ceil(1000)) } else { format!("{}m", millis.div_ceil(60_000)) }
+}
+
 /// How long ago something was, in its largest unit: `5s`, `3m`, `4h`, `12d`.
 pub(crate) fn format_age(span: berth_model::Millis) -> String {
     let seconds = span.0 / 1000;

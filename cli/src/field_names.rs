@@ -35,6 +35,9 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("devices", &["device"]),
     ("media", &["cd"]),
     ("grace_ms", &["grace"]),
+    ("max_downtime_ms", &["max-downtime"]),
+    ("bandwidth_bytes_per_second", &["bandwidth"]),
+    ("deadline_ms", &["deadline"]),
     ("freeze_ms", &["freeze"]),
     ("thaw_after_ms", &["thaw-after"]),
     ("virtual_size", &["size"]),
@@ -79,7 +82,16 @@ pub(crate) fn as_in_manifest(failure: Failure) -> Failure {
 
 /// The API writes `target_port` and `size_bytes` where a manifest has `targetPort` and `size`.
 pub(crate) fn manifest_field(field: &str) -> String {
-    let field = field.replace("grace_ms", "grace_seconds");
+    let renamed = [
+        ("grace_ms", "grace_seconds"),
+        ("machine.", ""),
+        ("mobility.eviction", "eviction_strategy"),
+        ("mobility.", ""),
+        ("settings.", "migration."),
+        ("_bytes_per_second", ""),
+    ];
+    let field =
+        renamed.iter().fold(field.to_owned(), |field, (in_api, in_manifest)| field.replace(in_api, in_manifest));
     let mut words = field.trim_end_matches("_bytes").split('_');
     let mut name = words.next().unwrap_or_default().to_owned();
     for (first, rest) in words.filter_map(|word| word.split_at_checked(1)) {

@@ -46,15 +46,20 @@ impl<'a> Progress<'a> {
 
     /// For messages that may alternate for hours: without a terminal, each is printed only the first time.
     pub(crate) fn update_once(&mut self, text: &str) {
-        if self.spinner.is_some() || self.printed.insert(text.to_owned()) {
+        if self.is_redrawn() || self.printed.insert(text.to_owned()) {
             self.update(single_line(text));
         }
     }
 
     /// Shows amount and speed on a terminal, and otherwise only the phase.
     pub(crate) fn update_transfer(&mut self, subject: &str, state: &ProgressView) {
-        let text = if self.spinner.is_some() { render::job::progress(state) } else { state.phase.clone() };
+        let text = if self.is_redrawn() { render::job::progress(state) } else { state.phase.clone() };
         self.update_once(&format!("{subject}: {text}"));
+    }
+
+    /// Whether each message replaces the one before it.
+    pub(crate) const fn is_redrawn(&self) -> bool {
+        self.spinner.is_some()
     }
 
     pub(crate) fn last_message(&self) -> &str {

@@ -53,6 +53,10 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("backup create x1 --vm x1 --no-wait", ""),
     ("backup list", ""),
     ("backup show x1", ""),
+    ("budget create x1 -l x1 --min-available 1", ""),
+    ("budget list", ""),
+    ("budget show x1", ""),
+    ("budget update x1 --max-unavailable 1", ""),
     ("capacity --instancetype x1", ""),
     ("capacity --survives", ""),
     ("cluster backup {dir}/backup --verify", ""),
@@ -85,6 +89,8 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("host capacity", ""),
     ("host confirm-dead x1 --yes-i-am-sure x1", ""),
     ("host cordon x1", ""),
+    ("host drain x1 --cancel", ""),
+    ("host drain x1 --dry-run", ""),
     ("host list", ""),
     ("host orphans", ""),
     ("host remove-orphan x1 x1 --yes", ""),
@@ -102,6 +108,14 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("job list", ""),
     ("job show x1", ""),
     ("lb list", ""),
+    ("migration cancel x1 --no-wait", ""),
+    ("migration list", ""),
+    ("migration policy create x1", ""),
+    ("migration policy list", ""),
+    ("migration policy show x1", ""),
+    ("migration policy update x1 --streams 1", ""),
+    ("migration settings", ""),
+    ("migration show x1", ""),
     ("network create x1", ""),
     ("network list", ""),
     ("network policy list", ""),
@@ -120,6 +134,7 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("project show x1", ""),
     ("project update x1 --quota vms=1", ""),
     ("proposals", ""),
+    ("proposals --execute --no-wait", ""),
     ("role create x1 --right x1", ""),
     ("role list", ""),
     ("role update x1 --right x1", ""),
@@ -150,6 +165,8 @@ const JSON_COMMANDS: &[(&str, &str)] = &[
     ("vm explain x1", ""),
     ("vm label x1 x1=x1", ""),
     ("vm list", ""),
+    ("vm migrate x1 --dry-run", ""),
+    ("vm migrate x1 --no-wait", ""),
     ("vm move x1 --no-wait", ""),
     ("vm rename x1 x1", ""),
     ("vm nic attach x1 --no-wait", ""),
@@ -275,7 +292,7 @@ fn command_key(command: &str, matches: &ArgMatches) -> String {
         name = format!("{name} {verb}");
         inner = next;
     }
-    let flags = ["--dry-run", "--revision", "--survives"];
+    let flags = ["--dry-run", "--execute", "--revision", "--survives"];
     command.split(' ').filter(|word| flags.contains(word)).fold(name, |name, flag| format!("{name} {flag}"))
 }
 

@@ -67,6 +67,20 @@ pub(crate) struct JobWaitArgs {
     pub(crate) wait_timeout: Option<Duration>,
 }
 
+// Options of a command that follows migrations or a drain.
+#[derive(Args, Debug, Clone, Copy)]
+pub(crate) struct FollowArgs {
+    /// Wait until the cluster has finished; this is the default
+    #[arg(long, overrides_with = "wait")]
+    pub(crate) wait: bool,
+    /// Return as soon as the cluster has accepted the request
+    #[arg(long, conflicts_with = "wait")]
+    pub(crate) no_wait: bool,
+    /// Maximum time to wait; the cluster continues after it [default: no limit]
+    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse)]
+    pub(crate) wait_timeout: Option<Duration>,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum LabelChange {
     Set(String, String),

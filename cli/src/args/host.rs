@@ -4,6 +4,7 @@ use berth_view::spec::Effect;
 use clap::{Args, Subcommand};
 
 use super::common::{LabelChange, ObjectArgs, SelectorArgs, parse_label_change};
+use super::drain::Drain;
 use super::placement::split_effect;
 use super::token::JoinTokenArgs;
 use super::usage::UsageArgs;
@@ -37,6 +38,12 @@ pub(crate) enum HostVerb {
     Cordon(ObjectArgs),
     /// Mark a host as schedulable again
     Uncordon(ObjectArgs),
+    /// Cordon a host and move its running VMs away, each by its eviction strategy
+    ///
+    /// The command prints the plan, and asks for confirmation if the cluster would lose a majority without the machine. It
+    /// follows the drain, and exits with 1 if VMs stay. The drain goes on if the command ends; repeat it to follow it
+    /// again. No VM is deleted.
+    Drain(Drain),
     /// Confirm that a host is dead, so that its VMs are started on other hosts
     #[command(long_about = CONFIRM_DEAD)]
     ConfirmDead {

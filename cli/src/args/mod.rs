@@ -6,10 +6,12 @@ pub(crate) mod catalog;
 pub(crate) mod clone;
 pub(crate) mod cluster;
 pub(crate) mod common;
+pub(crate) mod drain;
 pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod image;
 pub(crate) mod job;
+pub(crate) mod migration;
 pub(crate) mod network;
 pub(crate) mod network_object;
 pub(crate) mod placement;
@@ -29,7 +31,7 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Args as ClapArgs, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+use clap::{ArgGroup, ArgMatches, Args as ClapArgs, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 
 /// Manage virtual machines and the Berth cluster that runs them
 #[derive(Parser, Debug)]
@@ -140,7 +142,7 @@ pub(crate) enum Command {
     /// Create the objects of manifests, and update those that differ
     ///
     /// Fields that a manifest does not set stay as they are; to remove the values of a field, set it to an empty value,
-    /// such as `devices: []`. Only the specs of policies, load balancers and address pools are replaced as a whole. After a
+    /// such as `devices: []`. Only the specs of policies, budgets, load balancers and address pools are replaced as a whole. After a
     /// failure, the command continues with the next object, and exits with 1 at the end; it stops only if no controller is
     /// available. It can be repeated.
     Apply(Apply),
@@ -245,8 +247,24 @@ pub(crate) enum Command {
     Capacity(Box<catalog::Capacity>),
     /// List the VMs that use most CPU, memory, disk or network now, and their hosts
     Top(top::TopArgs),
-    /// List moves of VMs that would improve the cluster; Berth does not execute them
-    Proposals,
+    /// List moves of VMs that would improve the cluster, or execute them
+    #[command(group = ArgGroup::new("execution").args(["request_id", "wait", "no_wait", "wait_timeout"]).multiple(true).requires("execute"))]
+    Proposals {
+        /// Migrate the VMs as proposed, within their disruption budgets; exits with 1 if a migration is aborted
+        #[arg(long)]
+        execute: bool,
+        #[command(flatten)]
+        waiting: common::FollowArgs,
+        /// Request ID, a UUIDv7; requests with the same ID are executed only once
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<String>,
+    },
+    /// Show and cancel migrations of running VMs, and manage their settings
+    #[command(subcommand)]
+    Migration(migration::Verb),
+    /// Manage disruption budgets, which limit how many VMs of a group move at once
+    #[command(subcommand)]
+    Budget(drain::BudgetVerb),
     /// Manage controllers, backups of their state, and the cluster version
     #[command(subcommand)]
     Cluster(cluster::Verb),
@@ -342,6 +360,8 @@ pub(crate) enum EditableKind {
     Network,
     Policy,
     Lb,
+    Budget,
+    MigrationPolicy,
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::access::{Agent, Console, PortForward, Screenshot, Ssh, Vnc};
 use super::clone::{CloneArgs, RunStrategy};
 use super::common::{JobWaitArgs, LabelChange, ListArgs, ObjectArgs, WaitArgs, parse_key_value, parse_label_change};
+use super::migration::{Migrate, MobilityArgs};
 use super::network::{NicArgs, NicVerb};
 use super::placement::PlacementArgs;
 use super::usage::UsageArgs;
@@ -29,6 +30,11 @@ pub(crate) enum Verb {
     },
     /// Move a stopped VM with its local disks to another host
     Move(Move),
+    /// Migrate a running VM with its local disks to another host
+    ///
+    /// The command shows the progress, and then the duration and how long the guest was paused. If the migration is aborted,
+    /// the VM stays where it is, and the command exits with 1.
+    Migrate(Migrate),
     /// List VMs
     #[command(alias = "ls")]
     List(ListArgs),
@@ -68,7 +74,7 @@ pub(crate) enum Verb {
     /// Each option replaces all earlier values of its kind. Some options are one kind: --near and --apart; the CPU and
     /// memory settings from --pages to --max-memory, which --performance and --preference reset too; the guest settings
     /// from --system to --seed, and --cd; the DNS options. To remove the values of a kind, use --drop. Placement rules
-    /// apply when the VM is placed the next time.
+    /// apply when the VM is placed the next time, --cpu-model and --machine-type when it is started the next time.
     #[command(after_help = super::common::UPDATE_HELP)]
     Update(Box<Update>),
     /// Adopt an orphan, which runs on a host but is unknown to the cluster, as a VM
@@ -146,6 +152,8 @@ pub(crate) struct Create {
     pub(crate) placement: PlacementArgs,
     #[command(flatten)]
     pub(crate) nics: NicArgs,
+    #[command(flatten)]
+    pub(crate) mobility: MobilityArgs,
     /// Show where the VM would be placed and why not on other hosts, without creating it
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -250,6 +258,8 @@ pub(crate) struct Update {
     /// Accepted while the VM waits for a host or is stopped.
     #[command(flatten)]
     pub(crate) nics: NicArgs,
+    #[command(flatten)]
+    pub(crate) mobility: MobilityArgs,
     /// KEY=VALUE sets a label, KEY- removes it; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE|KEY-", value_parser = parse_label_change)]
     pub(crate) labels: Vec<LabelChange>,
@@ -299,14 +309,11 @@ pub(crate) enum ResetField {
     Spread,
     /// --priority
     Priority,
+    /// --max-downtime, --on-stall, --auto-converge and --compression
+    Migration,
 }
 
 impl ResetField {
-    /// The value of `--drop`.
-    pub(crate) fn keyword(self) -> String {
-        self.to_possible_value().expect("no value is skipped").get_name().to_owned()
-    }
-
     /// Name of the field in the API.
     pub(crate) const fn field_name(self) -> &'static str {
         match self {
@@ -322,6 +329,7 @@ impl ResetField {
             Self::Affinity => "rules.affinity",
             Self::Spread => "rules.spread",
             Self::Priority => "rules.priority",
+            Self::Migration => "mobility.migration",
         }
     }
 }

@@ -12,7 +12,8 @@ use super::apply::{network_object_kind, project_of, title};
 use super::confirm::{can_ask, confirm};
 use super::request::{none_if_not_found, plain_write, send};
 use super::{
-    Session, account, image, instancetype, network, network_object, pool, preference, project, secret, vm, volume,
+    Session, account, host, image, instancetype, migration, network, network_object, pool, preference, project, secret,
+    vm, volume,
 };
 use crate::args::{Delete, Output};
 use crate::exit::ExitStatus;
@@ -176,6 +177,14 @@ async fn request_deletion(session: &mut Session<'_>, object: &Object, entry: &De
         }
         Object::VirtualMachine(_) => {
             delete!(vm::service_client, delete_vm, v1::DeleteVmRequest { write, project, name })
+        }
+        Object::MigrationPolicy(_) => {
+            let request = v1::DeleteMigrationPolicyRequest { write, name };
+            delete!(migration::service_client, delete_migration_policy, request)
+        }
+        Object::DisruptionBudget(_) => {
+            let request = v1::DeleteDisruptionBudgetRequest { write, project, name };
+            delete!(host::drain::service_client, delete_disruption_budget, request)
         }
         Object::AddressPool(_) | Object::NetworkPolicy(_) | Object::LoadBalancer(_) | Object::ExternalAddress(_) => {
             let kind = network_object_kind(object).unwrap_or_default().into();

@@ -9,7 +9,7 @@ use berth_view::{AccountView, NetworkView, ProjectView, RoleView, VolumeView};
 use serde_json::Value;
 
 use super::apply::{self, Change, Options};
-use super::{Session, account, network, network_object, project, require_field, vm, volume};
+use super::{Session, account, budget, migration, network, network_object, project, require_field, vm, volume};
 use crate::args::EditableKind;
 use crate::client::RequestKind;
 use crate::exit::ExitStatus;
@@ -76,6 +76,8 @@ async fn fetch_manifest(session: &mut Session<'_>, kind: EditableKind, name: &st
         EditableKind::Lb => {
             serde_json::to_value(network_object::get(session, v1::NetworkObjectKind::LoadBalancer, name).await?)
         }
+        EditableKind::Budget => serde_json::to_value(budget::get(session, name).await?),
+        EditableKind::MigrationPolicy => serde_json::to_value(migration::policy::get(session, name).await?),
         EditableKind::Volume => {
             let request = v1::GetVolumeRequest { consistency, project: owner, name: requested };
             let call = |channel, request| async move { volume::service_client(channel).get_volume(request).await };
@@ -163,7 +165,8 @@ async fn apply_file(
             .hint("'berth vm rename' changes the name of a VM, 'berth apply' creates objects"));
     }
     let edited: Value = yaml::parse_one(yaml::Source::file(&source), &text)?;
-    let replaces_spec = matches!(kind, EditableKind::Policy | EditableKind::Lb);
+    let replaces_spec =
+        matches!(kind, EditableKind::Policy | EditableKind::Lb | EditableKind::Budget | EditableKind::MigrationPolicy);
     if let Some(removed) = removed_field(original, &edited, replaces_spec) {
         return Err(Failure::failed(format!("the field {removed} was removed, which has no effect"))
             .hint("write an empty value instead, such as `devices: []`; 'update NAME --label KEY-' removes a label"));

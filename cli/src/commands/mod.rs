@@ -4,12 +4,14 @@ mod account;
 mod apply;
 mod audit;
 mod authority;
+mod budget;
 mod capacity;
 mod cluster;
 mod completion;
 mod confirm;
 mod delete;
 mod edit;
+mod follow;
 mod history;
 mod host;
 mod image;
@@ -19,6 +21,9 @@ mod kubeconfig;
 mod labels;
 mod login;
 mod man;
+mod migration;
+#[cfg(test)]
+mod migration_tests;
 mod network;
 mod network_object;
 mod pool;
@@ -177,6 +182,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                     Box::pin(vm::clone::run(session, vm::clone::Source::Vm(source), clone)).await
                 }
                 vm_args::Verb::Move(args) => Box::pin(vm::relocate::run(session, args)).await,
+                vm_args::Verb::Migrate(args) => Box::pin(migration::start::run(session, args)).await,
                 vm_args::Verb::List(list) => vm::list::run(session, list).await,
                 vm_args::Verb::Show { name, revision: None } => vm::show::run(session, name).await,
                 vm_args::Verb::Show { name, revision: Some(revision) } => {
@@ -218,6 +224,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                 HostVerb::Update(update) => Box::pin(host::update::run(session, *update)).await,
                 HostVerb::Cordon(object) => host::update::set_cordoned(session, object, true).await,
                 HostVerb::Uncordon(object) => host::update::set_cordoned(session, object, false).await,
+                HostVerb::Drain(args) => Box::pin(host::drain::run(session, args)).await,
                 HostVerb::ConfirmDead { host: object, yes_i_am_sure } => {
                     host::confirm_dead::run(session, object, yes_i_am_sure).await
                 }
@@ -273,7 +280,12 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
             Box::pin(capacity::show_capacity(Session::open(global, printer)?, *capacity_args)).await
         }
         Command::Top(args) => Box::pin(top::run(Session::open(global, printer)?, args)).await,
-        Command::Proposals => capacity::list_proposals(Session::open(global, printer)?).await,
+        Command::Proposals { execute: false, .. } => capacity::list_proposals(Session::open(global, printer)?).await,
+        Command::Proposals { execute: true, waiting, request_id } => {
+            Box::pin(migration::rebalance::run(Session::open(global, printer)?, request_id, waiting)).await
+        }
+        Command::Migration(verb) => Box::pin(migration::run(Session::open(global, printer)?, verb)).await,
+        Command::Budget(verb) => Box::pin(budget::run(Session::open(global, printer)?, verb)).await,
         Command::History(verb) => {
             let session = Session::open(global, printer)?;
             match verb {

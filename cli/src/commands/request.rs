@@ -1,6 +1,7 @@
 //! Shorthands for requests.
 
 use berth_proto::v1;
+use berth_view::MetaView;
 
 use super::WriteOptions;
 use crate::args::common::ObjectArgs;
@@ -48,6 +49,20 @@ pub(super) fn object_write(object: &ObjectArgs, check: String) -> (Option<v1::Wr
     let ObjectArgs { name: _, expected_uid, expected_revision, request_id } = object;
     let WriteOptions { write, request_kind } =
         WriteOptions::new(request_id.as_deref(), expected_uid.clone(), *expected_revision, check);
+    (Some(write), request_kind)
+}
+
+/// A change that replaces a spec which was read as `current`, and so must not undo a change made since then. With a given
+/// request ID, only the UID is checked, because a repetition reads another revision and has to send the same request.
+pub(super) fn replacing_write(
+    object: &ObjectArgs,
+    current: &MetaView,
+    check: String,
+) -> (Option<v1::Write>, RequestKind) {
+    let ObjectArgs { name: _, expected_uid, expected_revision, request_id } = object;
+    let uid = expected_uid.clone().unwrap_or_else(|| current.uid.clone());
+    let revision = expected_revision.or_else(|| request_id.is_none().then_some(current.revision));
+    let WriteOptions { write, request_kind } = WriteOptions::new(request_id.as_deref(), Some(uid), revision, check);
     (Some(write), request_kind)
 }
 

@@ -40,6 +40,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
             "berth vm usage web-1 --last 7d --step 1h -o csv",
         ],
     ),
+    ("berth vm migrate", &["berth vm migrate web-1 --dry-run", "berth vm migrate web-1 --to h2"]),
     ("berth apply", &["berth apply -f shop/ --dry-run", "berth apply -f network.yaml -f vms.yaml --wait"]),
     ("berth delete", &["berth delete -f shop/", "berth delete -f vms.yaml --yes"]),
     ("berth edit", &["berth edit vm web-1 --restart"]),
@@ -47,6 +48,30 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "berth host",
         &["berth host add h4", "berth host update h4 --zone east --label gpu=a100", "berth host list -l gpu"],
     ),
+    (
+        "berth host drain",
+        &["berth host drain h1 --dry-run", "berth host drain h1 --deadline 30m", "berth host drain h1 --cancel"],
+    ),
+    ("berth migration", &["berth migration list -A", "berth migration show web-1", "berth migration cancel web-1"]),
+    (
+        "berth migration settings",
+        &[
+            "berth migration settings --max-per-host 4 --bandwidth 500MiB",
+            "berth migration settings --rebalance automatic --busy-cpu 80%",
+        ],
+    ),
+    (
+        "berth migration policy",
+        &[
+            "berth migration policy create databases -l app=db --max-downtime 100ms --streams 8",
+            "berth migration policy update databases --on-stall pause --drop streams",
+        ],
+    ),
+    (
+        "berth budget",
+        &["berth budget create web -l app=web --max-unavailable 1", "berth budget update web --min-available 75%"],
+    ),
+    ("berth proposals", &["berth proposals", "berth proposals --execute"]),
     ("berth host usage", &["berth host usage h1 --last 1d", "berth host usage h1 --last 7d --step 1h -o csv"]),
     ("berth history", &["berth history vm web-1", "berth history vm web-1 --revision 120"]),
     ("berth audit", &["berth audit list --actor ada", "berth audit verify"]),

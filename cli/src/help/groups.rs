@@ -12,7 +12,8 @@ const PROGRAM: &[Group] = &[
     ("Manifests", &["apply", "delete", "edit"]),
     ("Storage", &["image", "volume", "snapshot", "backup", "pool", "storageclass", "job"]),
     ("Networks", &["network", "lb", "address"]),
-    ("Hosts and controllers", &["host", "cluster", "capacity", "top", "proposals", "preflight"]),
+    ("Hosts and controllers", &["host", "cluster", "capacity", "top", "preflight"]),
+    ("Moving VMs", &["migration", "budget", "proposals"]),
     ("Projects and access", &["login", "auth", "project", "account", "role", "token", "authority", "kubeconfig"]),
     ("History", &["history", "audit"]),
     ("This program", &["completion", "man", "version"]),
@@ -22,7 +23,7 @@ const VM: &[Group] = &[
     ("Create and delete", &["create", "clone", "adopt", "delete"]),
     ("Inspect", &["list", "show", "events", "usage", "explain", "watch"]),
     ("Start and stop", &["start", "stop", "restart", "reboot", "reset", "pause", "resume"]),
-    ("Change", &["update", "label", "rename", "move", "disk", "nic"]),
+    ("Change", &["update", "label", "rename", "move", "migrate", "disk", "nic"]),
     ("Connect", &["console", "ssh", "port-forward", "vnc", "screenshot", "agent"]),
 ];
 

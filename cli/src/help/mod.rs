@@ -28,6 +28,8 @@ fn kind_of(path: &str) -> Option<Kind> {
         "backup" => Kind("a backup", "backups"),
         "pool" => Kind("a pool", "pools"),
         "storageclass" => Kind("a storage class", "storage classes"),
+        "migration policy" => Kind("a migration policy", "migration policies"),
+        "budget" => Kind("a disruption budget", "disruption budgets"),
         "job" => Kind("a job", "jobs"),
         "instancetype" => Kind("an instance type", "instance types"),
         "preference" => Kind("a preference", "preferences"),

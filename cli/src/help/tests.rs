@@ -52,10 +52,10 @@ fn selectors_have_one_option() {
     for (path, command) in all_commands() {
         for arg in command.get_arguments() {
             let takes_selector = arg.get_value_names().is_some_and(|names| names == ["SELECTOR"]);
-            // Hosts are selected beside the objects that a command is about.
-            let is_about_hosts = arg.get_long() == Some("on-hosts");
+            // Hosts and projects are selected beside the objects that a command is about.
+            let is_about_others = matches!(arg.get_long(), Some("on-hosts" | "projects"));
             let is_selector = arg.get_long() == Some("selector");
-            assert_eq!(takes_selector, is_selector || is_about_hosts, "{path}: {}", arg.get_id());
+            assert_eq!(takes_selector, is_selector || is_about_others, "{path}: {}", arg.get_id());
             assert_eq!(arg.get_short() == Some('l'), is_selector, "{path}: {}", arg.get_id());
         }
     }

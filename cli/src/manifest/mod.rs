@@ -32,8 +32,9 @@ use crate::{input, sizes};
 pub(crate) use network_objects::NetworkObjectSpec;
 use network_objects::{AddressPoolManifest, ExternalAddressManifest, LoadBalancerManifest, NetworkPolicyManifest};
 pub(crate) use objects::{
-    AccountManifest, ImageManifest, ImageSpec, InstanceTypeManifest, NetworkManifest, PoolManifest, PreferenceManifest,
-    ProjectManifest, RoleManifest, SecretManifest, StorageClassManifest, VolumeManifest,
+    AccountManifest, BudgetManifest, ImageManifest, ImageSpec, InstanceTypeManifest, MigrationPolicyManifest,
+    NetworkManifest, PoolManifest, PreferenceManifest, ProjectManifest, RoleManifest, SecretManifest,
+    StorageClassManifest, VolumeManifest,
 };
 pub(crate) use vm::VmManifest;
 use yaml::outline::{Content, Node, Outline};
@@ -118,6 +119,8 @@ kinds! {
     // Before the VMs, so that none starts without its restrictions.
     NetworkPolicy NetworkPolicyList NetworkPolicyManifest,
     LoadBalancer LoadBalancerList LoadBalancerManifest,
+    MigrationPolicy MigrationPolicyList MigrationPolicyManifest,
+    DisruptionBudget DisruptionBudgetList BudgetManifest,
     Volume VolumeList VolumeManifest,
     VirtualMachine VirtualMachineList VmManifest,
     ExternalAddress ExternalAddressList ExternalAddressManifest,
@@ -130,6 +133,7 @@ impl Object {
             | Self::Network(_)
             | Self::NetworkPolicy(_)
             | Self::LoadBalancer(_)
+            | Self::DisruptionBudget(_)
             | Self::Volume(_)
             | Self::VirtualMachine(_)
             | Self::ExternalAddress(_) => true,
@@ -141,6 +145,7 @@ impl Object {
             | Self::Pool(_)
             | Self::StorageClass(_)
             | Self::Image(_)
+            | Self::MigrationPolicy(_)
             | Self::AddressPool(_) => false,
         }
     }
@@ -244,6 +249,7 @@ fn size_warnings(source: &str, text: &str) -> Vec<String> {
         "spec.maxSize",
         "spec.bandwidthLimit",
         ".maxMemory",
+        "migration.bandwidth",
         "quota.memory",
         "quota.storage",
     ];

@@ -8,7 +8,9 @@ use berth_model::project::QuotaResource;
 use berth_proto::v1;
 use berth_view::network::ProviderView;
 use berth_view::pool::{PoolSpecView, StorageClassSpecView, StorageClassStatusView};
-use berth_view::spec::{AsText, ByteAmount, GuestSettings, Numa, Pages, Shape, Smt, Tuning};
+use berth_view::spec::{
+    AsText, BudgetSpec, ByteAmount, GuestSettings, MigrationPolicySpec, Numa, Pages, Shape, Smt, Tuning,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Ignored, Metadata, manifests};
@@ -79,6 +81,16 @@ manifests! {
         binary_data: Option<String>,
         #[serde(rename = "size")]
         _size: Ignored,
+    }
+    /// Settings for the migrations of a group of VMs.
+    MigrationPolicyManifest {
+        spec: MigrationPolicySpec,
+    }
+    /// Limits how many VMs of a group are disturbed at once.
+    BudgetManifest {
+        spec: BudgetSpec,
+        #[serde(rename = "status")]
+        _status: Ignored,
     }
     /// A disk that exists independently of VMs.
     VolumeManifest {

@@ -6,10 +6,13 @@ use berth_model::network::MacAddress;
 use berth_model::{Bytes, Name};
 use berth_proto::v1;
 use berth_view::keywords;
-use berth_view::spec::{ByteAmount, Device, GuestSettings, PerformanceTemplate, RulesSpec, Tuning};
+use berth_view::spec::{
+    ByteAmount, Device, EvictionWord, GuestSettings, MigrationOptions, PerformanceTemplate, RulesSpec, Tuning,
+};
 use serde::Deserialize;
 
 use super::{Ignored, Metadata, manifests};
+use crate::args::migration::{machine_request, mobility_request};
 use crate::cloud_config::syntax_warning;
 
 manifests! {
@@ -52,6 +55,10 @@ pub(crate) struct VmSpec {
     disks: Option<Vec<Disk>>,
     run_strategy: Option<RunStrategy>,
     grace_seconds: Option<u64>,
+    cpu_model: Option<String>,
+    machine_type: Option<String>,
+    eviction_strategy: Option<EvictionWord>,
+    migration: Option<MigrationOptions>,
     user_data: Option<String>,
     user_data_secret: Option<Name>,
     vendor_data: Option<String>,
@@ -202,6 +209,10 @@ impl VmManifest {
             ("disks", "disks", spec.disks.is_some()),
             ("runStrategy", "run_strategy", spec.run_strategy.is_some()),
             ("graceSeconds", "grace_ms", spec.grace_seconds.is_some()),
+            ("cpuModel", "machine.cpu_model", spec.cpu_model.is_some()),
+            ("machineType", "machine.machine_type", spec.machine_type.is_some()),
+            ("evictionStrategy", "mobility.eviction", spec.eviction_strategy.is_some()),
+            ("migration", "mobility.migration", spec.migration.is_some()),
         ];
         fields.into_iter().filter(|(.., is_set)| *is_set).map(|(name, in_api, _)| (name, in_api)).collect()
     }
@@ -228,6 +239,10 @@ impl VmManifest {
             disks,
             run_strategy,
             grace_seconds,
+            cpu_model,
+            machine_type,
+            eviction_strategy,
+            migration,
             user_data,
             user_data_secret,
             vendor_data,
@@ -271,6 +286,8 @@ impl VmManifest {
                 }
                 .into(),
                 grace_ms: grace_seconds.map(|seconds| seconds.saturating_mul(1000)),
+                machine: machine_request(cpu_model, machine_type),
+                mobility: mobility_request(eviction_strategy, migration.unwrap_or_default()),
                 user_data: user_data.map(String::into_bytes),
                 user_data_secret: user_data_secret.map(|name| name.to_string()).unwrap_or_default(),
                 vendor_data: vendor_data.map(String::into_bytes),

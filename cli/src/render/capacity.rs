@@ -46,6 +46,9 @@ pub(crate) fn explanation(view: &ExplanationView, style: Style) -> String {
     if unlisted > 0 {
         let _ = writeln!(text, "  and {unlisted} more hosts");
     }
+    if let Some(forecast) = &view.migration {
+        let _ = write!(text, "\n{}", super::migration::forecast(forecast, style));
+    }
     text
 }
 

@@ -1,7 +1,7 @@
 //! Hosts as text, with a picture of their threads.
 
 use berth_view::HostView;
-use berth_view::host::{AcceleratorView, HugepagesView, OrphanOnHost, PoolView, ThreadUse, ThreadView};
+use berth_view::host::{AcceleratorView, HugepagesView, MachinesView, OrphanOnHost, PoolView, ThreadUse, ThreadView};
 
 use super::table::{Cell, Table, Tone};
 use super::{
@@ -23,8 +23,11 @@ pub(crate) fn list(hosts: &[HostView], style: Style) -> String {
             .iter()
             .map(|pool| format!("{}/{} of {}", pool.total.saturating_sub(pool.booked), pool.total, pool.page_size))
             .collect();
-        let liveness =
-            if host.spec.cordoned { format!("{}, cordoned", status.liveness) } else { status.liveness.clone() };
+        let liveness = match (&status.drain, host.spec.cordoned) {
+            (Some(drain), _) if drain.is_running() => format!("{}, draining", status.liveness),
+            (_, true) => format!("{}, cordoned", status.liveness),
+            (_, false) => status.liveness.clone(),
+        };
         let tone = match status.liveness.as_str() {
             "Alive" => Tone::Good,
             "Suspect" => Tone::Waiting,
@@ -71,6 +74,7 @@ pub(crate) fn show(host: &HostView, style: Style) -> String {
         head.push(("Labels", key_value_list(&metadata.labels)));
     }
     let mut text = fields(&head);
+    text.extend(status.drain.as_ref().map(|drain| super::drain::details(drain, style)));
 
     let (total, reserved, booked, free) = host.thread_counts();
     let _ =
@@ -89,6 +93,9 @@ pub(crate) fn show(host: &HostView, style: Style) -> String {
         rounded_size(*free)
     );
     text.push_str(&section("Disk", &[("Volumes", volumes)]));
+    if let Some(machines) = &status.machines {
+        text.push_str(&machines_section(machines, &status.migration_address));
+    }
 
     if !status.devices.is_empty() {
         let mut table = Table::new(["ADDRESS", "KIND", "NODE", "GROUP", "FUNCTION OF", "VM"]);
@@ -150,6 +157,24 @@ pub(crate) fn show(host: &HostView, style: Style) -> String {
     }
     text.push_str(&conditions(&status.conditions, style));
     text
+}
+
+/// QEMU offers dozens of machine types and CPU models; `--output yaml` has them all.
+fn machines_section(machines: &MachinesView, migration_address: &str) -> String {
+    let first_few = |names: &[String]| match names.split_at_checked(3) {
+        Some((first, others)) if !others.is_empty() => format!("{} and {} more", first.join(", "), others.len()),
+        _ => text_or_dash(&names.join(", ")).to_owned(),
+    };
+    let mut rows = vec![
+        ("Host CPU", text_or_dash(&machines.host_cpu).to_owned()),
+        ("CPU models", first_few(&machines.cpu_models)),
+        ("Machine types", first_few(&machines.machine_types)),
+        ("Compression", yes_or_no(machines.can_compress).to_owned()),
+    ];
+    if !migration_address.is_empty() {
+        rows.push(("Address", migration_address.to_owned()));
+    }
+    section("Migration", &rows)
 }
 
 pub(crate) fn orphans(orphans: &[OrphanOnHost], style: Style) -> String {

@@ -5,6 +5,7 @@ pub(crate) mod capacity;
 pub(crate) mod chart;
 pub(crate) mod cluster;
 pub(crate) mod csv;
+pub(crate) mod drain;
 pub(crate) mod event;
 pub(crate) mod guest;
 pub(crate) mod history;
@@ -12,6 +13,7 @@ pub(crate) mod host;
 pub(crate) mod image;
 pub(crate) mod instancetype;
 pub(crate) mod job;
+pub(crate) mod migration;
 pub(crate) mod network;
 pub(crate) mod network_object;
 pub(crate) mod pool;
@@ -129,6 +131,11 @@ fn rounded_size(Bytes(bytes): Bytes) -> String {
 /// The same for amounts of data, which may be small.
 pub(crate) fn data_size(bytes: u64) -> String {
     if (1 << 10..1 << 20).contains(&bytes) { format!("{}KiB", bytes >> 10) } else { rounded_size(Bytes(bytes)) }
+}
+
+/// The value of an option as users write it.
+pub(crate) fn keyword(value: &impl clap::ValueEnum) -> String {
+    value.to_possible_value().expect("no value is skipped").get_name().to_owned()
 }
 
 fn yes_or_no(value: bool) -> &'static str {

@@ -1,7 +1,9 @@
 //! VMs as text.
 
 use super::table::{Cell, Table, Tone};
-use super::{Style, conditions, fields, indented, key_value_list, section, short_digest, text_or_dash, time_with_age};
+use super::{
+    Style, conditions, fields, indented, key_value_list, keyword, section, short_digest, text_or_dash, time_with_age,
+};
 use crate::duration::format_age;
 use berth_model::host::ThreadSet;
 use berth_view::VmView;
@@ -94,6 +96,10 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
     }
     head.extend(status.addresses.iter().map(|address| ("Address", address.to_string())));
     head.extend(status.external_addresses.iter().map(|address| ("External address", address.clone())));
+    if let Some(migration) = &status.migration {
+        let label = if migration.has_ended() { "Last migration" } else { "Migration" };
+        head.push((label, super::migration::summary(migration).trim_end().to_owned()));
+    }
     head.push(("Created", time_with_age(metadata.created_at, style)));
     if let Some(deleted_at) = metadata.deleted_at {
         head.push(("Deleting", time_with_age(deleted_at, style)));
@@ -135,6 +141,13 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
     if !guest.is_empty() {
         spec_rows.push(("Guest", guest.join(", ")));
     }
+    let mobility = [
+        ("CPU model", spec.cpu_model.clone()),
+        ("Machine type", spec.machine_type.clone()),
+        ("Eviction", spec.eviction_strategy.as_ref().map(keyword).unwrap_or_default()),
+        ("Migration", super::migration::options(&spec.migration)),
+    ];
+    spec_rows.extend(mobility.into_iter().filter(|(_, text)| !text.is_empty()));
     spec_rows.extend(spec.nics.iter().map(|nic| {
         let mac = if nic.mac.is_empty() { String::new() } else { format!(" with MAC address {}", nic.mac) };
         ("Network", format!("{}{mac}", nic.network))
@@ -277,6 +290,8 @@ fn observed_section(observed: &ObservedView, asked_restarts: u64, style: Style) 
         last_end,
         trouble,
         degraded,
+        machine_type,
+        cpu_model,
         since,
     } = observed;
     let state = match stop_reason {
@@ -287,6 +302,9 @@ fn observed_section(observed: &ObservedView, asked_restarts: u64, style: Style) 
     if let Some(accelerator) = accelerator {
         let remark = if accelerator == "TCG" { " (slow: the host's KVM is not usable)" } else { "" };
         rows.push(("Accelerator", format!("{accelerator}{remark}")));
+    }
+    if !machine_type.is_empty() {
+        rows.push(("Machine", format!("{machine_type}, CPU {cpu_model}")));
     }
     rows.push(("Epoch", epoch.to_string()));
     if asked_restarts > 0 || *restart_count > 0 {

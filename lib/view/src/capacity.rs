@@ -4,6 +4,7 @@ use berth_model::{Bytes, Timestamp};
 use berth_proto::v1;
 use serde::Serialize;
 
+use super::migration::ForecastView;
 use super::{API_VERSION, page_size_name, serialize_bytes, serialize_time};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -21,6 +22,9 @@ pub struct ExplanationView {
     pub looked_at: u32,
     pub hosts: Vec<HostResultView>,
     pub smallest_change: Vec<FieldChangeView>,
+    /// Only for a VM that runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migration: Option<ForecastView>,
     pub revision: u64,
 }
 
@@ -72,6 +76,7 @@ impl ExplanationView {
                 .into_iter()
                 .map(|v1::FieldChange { field, advice }| FieldChangeView { field, advice })
                 .collect(),
+            migration: None,
             revision,
         }
     }

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::capacity::thread_role_name;
 use super::{
-    API_VERSION, ConditionView, MetaView, accelerator_name, enum_name, page_size_name, serialize_bytes,
+    API_VERSION, ConditionView, DrainView, MetaView, accelerator_name, enum_name, page_size_name, serialize_bytes,
     serialize_optional_bytes, serialize_time,
 };
 
@@ -71,7 +71,36 @@ pub struct HostStatusView {
     /// Placements that were ended without a report of this host.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub evictions: Vec<EvictionView>,
+    /// None: it cannot migrate VMs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machines: Option<MachinesView>,
+    /// On the network for migrations, if it has one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub migration_address: String,
+    /// Its last drain. The API reports it as an object of its own, so only a client that has asked for it fills it in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<DrainView>,
     pub conditions: Vec<ConditionView>,
+}
+
+/// The virtual hardware that a host offers.
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct MachinesView {
+    /// Newest first.
+    pub machine_types: Vec<String>,
+    /// Best first.
+    pub cpu_models: Vec<String>,
+    pub host_cpu: String,
+    pub cpu_features: Vec<String>,
+    pub can_compress: bool,
+}
+
+impl From<v1::MachineSupport> for MachinesView {
+    fn from(wire: v1::MachineSupport) -> Self {
+        let v1::MachineSupport { machine_types, cpu_models, host_cpu, cpu_features, can_compress } = wire;
+        Self { machine_types, cpu_models, host_cpu, cpu_features, can_compress }
+    }
 }
 
 /// A PCI device that VMs can use.
@@ -270,8 +299,8 @@ impl From<v1::Host> for HostView {
             devices: pci,
             guests,
             pool,
-            machines: _,
-            migration_address: _,
+            machines,
+            migration_address,
         } = inventory.unwrap_or_default();
         let v1::Overcommit { cpu_percent, memory_percent } = overcommit.unwrap_or_default();
         let v1::HostUse {
@@ -345,6 +374,9 @@ impl From<v1::Host> for HostView {
                         EvictionView { vm, called, epoch, threads, with_disk }
                     })
                     .collect(),
+                machines: machines.map(Into::into),
+                migration_address: migration_address.unwrap_or_default(),
+                drain: None,
                 conditions: conditions.into_iter().map(Into::into).collect(),
             },
         }

@@ -6,6 +6,7 @@
 pub mod account;
 pub mod capacity;
 pub mod cluster;
+pub mod drain;
 pub mod event;
 pub mod guest;
 pub mod history;
@@ -14,6 +15,7 @@ pub mod image;
 pub mod instancetype;
 pub mod job;
 pub mod meta;
+pub mod migration;
 pub mod network;
 pub mod network_object;
 pub mod pool;
@@ -33,12 +35,14 @@ use serde::{Serialize, Serializer};
 
 pub use account::{AccountView, AuthorityStatusView, AuthorityView, RoleView, TokenView, WhoAmIView};
 pub use cluster::ClusterView;
+pub use drain::{BudgetView, DrainView};
 pub use history::{AccessView, ChainView, ChangeView, HistoryView};
 pub use host::HostView;
 pub use image::ImageView;
 pub use instancetype::InstanceTypeView;
 pub use job::JobView;
 pub use meta::MetaView;
+pub use migration::{MigrationPolicyView, MigrationView};
 pub use network::NetworkView;
 pub use pool::{PoolView, StorageClassView};
 pub use preference::{PreferenceSpecView, PreferenceView};
@@ -121,6 +125,12 @@ wire_enums! {
     VolumePhase = "VOLUME_PHASE_";
     DiskBus = "DISK_BUS_";
     JobPhase = "JOB_PHASE_";
+    MigrationState = "MIGRATION_STATE_";
+    MigrationCause = "MIGRATION_CAUSE_";
+    MigrationMethod = "MIGRATION_METHOD_";
+    RebalanceMode = "REBALANCE_MODE_";
+    DrainState = "DRAIN_STATE_";
+    Evacuation = "EVACUATION_";
 }
 
 /// The name of an enum value in UpperCamelCase; an unknown value stays a number.

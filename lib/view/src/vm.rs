@@ -4,12 +4,12 @@ use berth_model::{Bytes, Timestamp};
 use berth_proto::v1;
 use serde::Serialize;
 
-use crate::spec::{Device, GuestSettings, RulesSpec, Tuning};
+use crate::spec::{Device, EvictionWord, GuestSettings, MigrationOptions, RulesSpec, Tuning};
 
 use super::network::{AddressView, GuestDnsView, NicView};
 use super::volume::DiskView;
 use super::{
-    API_VERSION, ConditionView, MetaView, accelerator_name, enum_name, page_size_name, performance_name,
+    API_VERSION, ConditionView, MetaView, MigrationView, accelerator_name, enum_name, page_size_name, performance_name,
     serialize_bytes, serialize_time,
 };
 
@@ -59,6 +59,16 @@ pub struct VmSpecView {
     pub disks: Vec<DiskView>,
     pub run_strategy: String,
     pub grace_seconds: u64,
+    /// This and `machine_type` are empty for a VM that has the CPU and the newest machine type of its host.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cpu_model: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub machine_type: String,
+    /// None: the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub eviction_strategy: Option<EvictionWord>,
+    #[serde(skip_serializing_if = "MigrationOptions::is_empty")]
+    pub migration: MigrationOptions,
 }
 
 #[expect(clippy::ref_option, reason = "serde passes references")]
@@ -104,6 +114,9 @@ pub struct VmStatusView {
     pub unplaced: Option<UnplacedView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed: Option<ObservedView>,
+    /// Its last migration; like `external_addresses`, only if the client has asked for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migration: Option<Box<MigrationView>>,
     pub conditions: Vec<ConditionView>,
 }
 
@@ -184,6 +197,11 @@ pub struct ObservedView {
     pub trouble: Option<ProblemView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub degraded: Vec<String>,
+    /// This and `cpu_model` are what the guest runs on; empty while it does not run, and from a host that cannot migrate.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub machine_type: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cpu_model: String,
     #[serde(serialize_with = "serialize_time")]
     pub since: Timestamp,
 }
@@ -240,6 +258,7 @@ impl From<v1::Vm> for VmView {
                 placement: assignment.map(Into::into),
                 unplaced: unplaced.map(Into::into),
                 observed: observed.map(Into::into),
+                migration: None,
                 conditions: conditions.into_iter().map(Into::into).collect(),
             },
         }
@@ -280,9 +299,11 @@ impl From<v1::VmSpec> for VmSpecView {
             nics,
             dns,
             disks,
-            machine: _,
-            mobility: _,
+            machine,
+            mobility,
         } = wire;
+        let v1::Machine { machine_type, cpu_model } = machine.unwrap_or_default();
+        let v1::VmMobility { eviction, migration } = mobility.unwrap_or_default();
         Self {
             instance_type,
             cpus: cpus.unwrap_or_default(),
@@ -302,6 +323,10 @@ impl From<v1::VmSpec> for VmSpecView {
             disks: disks.into_iter().map(DiskView::from).collect(),
             run_strategy: enum_name::<v1::RunStrategy>(run_strategy),
             grace_seconds: grace_ms.unwrap_or_default() / 1000,
+            cpu_model,
+            machine_type,
+            eviction_strategy: EvictionWord::from_wire(eviction),
+            migration: migration.unwrap_or_default().into(),
         }
     }
 }
@@ -371,8 +396,9 @@ impl From<v1::Observed> for ObservedView {
             plug_count,
             plugged,
             plugged_nics,
-            machine: _,
+            machine,
         } = wire;
+        let v1::Machine { machine_type, cpu_model } = machine.unwrap_or_default();
         Self {
             state: enum_name::<v1::DomainState>(state),
             stop_reason: (stop_reason != 0).then(|| enum_name::<v1::StopReason>(stop_reason)),
@@ -390,6 +416,8 @@ impl From<v1::Observed> for ObservedView {
             }),
             trouble: trouble.map(|v1::Trouble { reason, message }| ProblemView { reason, message }),
             degraded,
+            machine_type,
+            cpu_model,
             since: Timestamp::from_millis(since_ms),
         }
     }

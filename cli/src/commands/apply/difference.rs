@@ -1,5 +1,7 @@
 //! What a manifest wants to be different.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 use serde_json::Value;
 
@@ -35,6 +37,18 @@ pub(super) fn differences(path: &str, desired: &Value, current: &Value) -> Vec<D
         _ if desired == current || is_empty_value(desired) && is_empty_value(current) => Vec::new(),
         _ => vec![Difference { field: path.to_owned(), from: current.clone(), to: desired.clone() }],
     }
+}
+
+/// For a spec that is replaced as a whole: also the fields that only `current` has. An empty list differs from none.
+pub(super) fn spec_differences(desired: &Value, current: &Value) -> Vec<Difference> {
+    let fields: BTreeSet<_> =
+        [desired, current].into_iter().filter_map(Value::as_object).flatten().map(|(key, _)| key).collect();
+    let difference = |key: &String| Difference {
+        field: format!("spec.{key}"),
+        from: current[key].clone(),
+        to: desired[key].clone(),
+    };
+    fields.into_iter().map(difference).filter(|change| change.from != change.to).collect()
 }
 
 /// Outputs omit empty values.

@@ -4,6 +4,7 @@
 
 mod difference;
 mod dry_run;
+mod mobility;
 mod network_objects;
 mod objects;
 mod storage;
@@ -261,6 +262,8 @@ pub(super) async fn apply_object(
         Object::ExternalAddress(manifest) => {
             network_objects::apply(session, options, manifest.metadata, manifest.spec).await
         }
+        Object::MigrationPolicy(manifest) => Box::pin(mobility::apply_policy(session, options, *manifest)).await,
+        Object::DisruptionBudget(manifest) => Box::pin(mobility::apply_budget(session, options, *manifest)).await,
         Object::Secret(manifest) => objects::apply_secret(session, options, *manifest).await,
         Object::Volume(manifest) => objects::apply_volume(session, options, *manifest).await,
         Object::VirtualMachine(manifest) => Box::pin(vm::apply(session, options, *manifest)).await,

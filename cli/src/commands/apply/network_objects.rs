@@ -2,13 +2,10 @@
 //!
 //! A manifest replaces the whole spec. No value could stand for "a direction is no longer restricted": `[]` allows nothing.
 
-use std::collections::BTreeSet;
-
 use berth_proto::{ConvertError, v1};
 use berth_view::network_object::{kind_name, spec_to_json};
-use serde_json::Value;
 
-use super::difference::Difference;
+use super::difference::{Difference, spec_differences};
 use super::dry_run::change;
 use super::objects::{label_differences, unchanged_or_error};
 use super::{Change, Options};
@@ -81,16 +78,4 @@ pub(super) async fn apply<S: Spec + Clone>(
         network_object::warn_of_removals(session, &name, &before, &spec);
     }
     Ok(change)
-}
-
-/// Also the fields that only `current` has. An empty list differs from none.
-fn spec_differences(desired: &Value, current: &Value) -> Vec<Difference> {
-    let fields: BTreeSet<_> =
-        [desired, current].into_iter().filter_map(Value::as_object).flatten().map(|(key, _)| key).collect();
-    let difference = |key: &String| Difference {
-        field: format!("spec.{key}"),
-        from: current[key].clone(),
-        to: desired[key].clone(),
-    };
-    fields.into_iter().map(difference).filter(|change| change.from != change.to).collect()
 }

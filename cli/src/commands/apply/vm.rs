@@ -3,6 +3,7 @@
 use berth_proto::v1;
 use berth_view::VmView;
 use berth_view::network::NicView;
+use berth_view::spec::EvictionWord;
 use berth_view::vm::VmSpecView;
 use serde_json::{Value, json};
 
@@ -13,7 +14,7 @@ use super::{Change, Options};
 use crate::client::RequestKind;
 use crate::commands::request::{command_in, none_if_not_found, send};
 use crate::commands::vm::{service_client, update};
-use crate::commands::{Session, WriteOptions, pool, require_field, volume};
+use crate::commands::{Session, WriteOptions, migration, pool, require_field, volume};
 use crate::failure::Failure;
 use crate::manifest::{Metadata, VmManifest};
 use crate::wait;
@@ -58,6 +59,9 @@ pub(super) async fn apply(
         if request.boot_disk.is_some() {
             pool::require_support(session).await?;
         }
+        if migration::needs_support(&request) {
+            migration::require_support(session).await?;
+        }
         let WriteOptions { write, request_kind } =
             WriteOptions::new(None, None, None, wait::check_command(&project, &name));
         let query = v1::CreateVmRequest { write: Some(write), ..request };
@@ -72,6 +76,9 @@ pub(super) async fn apply(
     let changes = compare(&fields, &metadata, &spec, &current)?;
     if changes == VmChanges::default() {
         return Ok(Change::Unchanged);
+    }
+    if migration::update_needs_support(&changes.fields) {
+        migration::require_support(session).await?;
     }
     Box::pin(execute(session, options, &current, &changes, &metadata, spec)).await?;
     Ok(Change::Updated(changes.differences))
@@ -135,6 +142,14 @@ fn compare(
             "tuning" | "guest" => differences(&path, desired, existing),
             // "network" is the default.
             "dns" if requested.dns.is_default() && current.spec.dns.is_default() => Vec::new(),
+            "cpuModel" if has_cpu_model(&current.spec, &requested.cpu_model) => Vec::new(),
+            // The cluster has replaced it by a version, which must not change whenever hosts are upgraded.
+            "machineType" if requested.machine_type == "q35" => Vec::new(),
+            "evictionStrategy"
+                if requested.eviction_strategy == current.spec.eviction_strategy.or(Some(EvictionWord::Migrate)) =>
+            {
+                Vec::new()
+            }
             _ if desired == existing => Vec::new(),
             _ => vec![Difference { field: path, from: existing.clone(), to: desired.clone() }],
         };
@@ -151,6 +166,17 @@ fn compare(
         }
     }
     Ok(changes)
+}
+
+/// The cluster replaces `cluster` by a model, which must not change whenever a host joins. It reports none for a VM that has
+/// the CPU and the newest machine type of its host.
+fn has_cpu_model(current: &VmSpecView, requested: &str) -> bool {
+    let has_host_cpu = matches!(current.cpu_model.as_str(), "" | "host");
+    match requested {
+        "host" => has_host_cpu,
+        "cluster" => !has_host_cpu,
+        model => model == current.cpu_model,
+    }
 }
 
 /// The order of NICs does not matter, because guests find them by their MAC addresses.
@@ -336,6 +362,19 @@ mod tests {
         let same = "cpus: 2, memory: 1024MiB, performance: density, dns: {}, rules: {}, disks: [{ name: data }], \
                     nics: [{ network: lan, ip: 10.20.0.9 }, { network: lan }]";
         assert_eq!(changes(same), VmChanges::default());
+    }
+
+    #[test]
+    fn defaults_of_machine_and_eviction_are_no_differences() {
+        let defaults = "cpuModel: host, machineType: q35, evictionStrategy: Migrate, migration: {}";
+        assert_eq!(changes(defaults), VmChanges::default());
+        let others =
+            "cpuModel: cluster, machineType: pc-q35-7.2, evictionStrategy: stop, migration: { onStall: pause }";
+        let fields = ["machine.cpu_model", "machine.machine_type", "mobility.eviction", "mobility.migration"];
+        assert_eq!(changes(others).fields, fields);
+        let named = VmSpecView { cpu_model: "EPYC-Rome".into(), ..current().spec };
+        let is_met = ["cluster", "EPYC-Rome", "EPYC", "host"].map(|requested| has_cpu_model(&named, requested));
+        assert_eq!(is_met, [true, true, false, false]);
     }
 
     #[test]

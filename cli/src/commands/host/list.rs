@@ -4,7 +4,7 @@ use berth_proto::v1;
 use berth_view::{HostView, ListView};
 
 use super::super::Session;
-use super::service_client;
+use super::{drain, service_client};
 use crate::args::Output;
 use crate::args::common::SelectorArgs;
 use crate::client::RequestKind;
@@ -22,6 +22,11 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, filter: SelectorA
         session.printer.print_note("no hosts have joined the cluster yet");
     }
     retain_selected(&mut session, &filter, &mut hosts, |object| &object.metadata)?;
+    for drain in drain::fetch_all(&mut session).await? {
+        if let Some(host) = hosts.iter_mut().find(|host| host.metadata.name == drain.metadata.name) {
+            host.status.drain = Some(drain);
+        }
+    }
     let list = ListView::new("Host", revision, hosts);
     session.print(&list, |style| render::host::list(&list.items, style))?;
     Ok(ExitStatus::Ok)

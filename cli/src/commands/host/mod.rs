@@ -2,6 +2,7 @@
 
 pub(super) mod capacity;
 pub(super) mod confirm_dead;
+pub(super) mod drain;
 pub(super) mod list;
 pub(super) mod orphans;
 pub(super) mod remove;

@@ -4,8 +4,9 @@ use berth_proto::v1;
 use berth_view::HostView;
 
 use super::super::{Session, require_field};
-use super::service_client;
+use super::{drain, service_client};
 use crate::client::RequestKind;
+use crate::commands::request::none_if_rejected;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
@@ -19,7 +20,8 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, name: String) -> 
                 service_client(channel).get_host(request).await
             })
             .await?;
-    let host = HostView::from(require_field(answer.host, "host")?);
+    let mut host = HostView::from(require_field(answer.host, "host")?);
+    host.status.drain = none_if_rejected(drain::get(&mut session, &host.metadata.name).await)?.flatten();
     session.print(&host, |style| render::host::show(&host, style))?;
     Ok(ExitStatus::Ok)
 }

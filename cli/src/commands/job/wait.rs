@@ -1,7 +1,5 @@
 //! Waits for jobs, through any outage of the controllers. However the wait ends, the job is not affected.
 
-use std::time::Duration;
-
 use berth_proto::v1;
 use berth_view::{JobView, MetaView};
 use tokio::time::Instant;
@@ -10,16 +8,14 @@ use super::{from_answer, get, service_client};
 use crate::args::common::JobWaitArgs;
 use crate::client::{Attempt, Client};
 use crate::commands::Session;
+use crate::commands::follow::{MIN_POLL_INTERVAL, until_interrupted};
 use crate::commands::request::{command_in, none_if_not_found, none_if_rejected};
-use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::render::table::single_line;
 
 /// How often progress is read. The end of a job is reported at once.
 const PROGRESS_INTERVAL_MS: u32 = 1000;
-/// Prevents a tight loop if a controller answers early.
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the job when it has succeeded, or with `--no-wait` as it is.
 pub(in crate::commands) async fn finish(
@@ -57,25 +53,15 @@ pub(super) async fn until_ended(
     if waiting.no_wait || !job.is_running() {
         return Ok(job);
     }
-    let unfinished = |status, cause: &str| {
-        let command = |verb| command_in(&job.metadata.project, &format!("job {verb} {}", job.metadata.uid));
-        Failure::new(status, format!("{cause}; the cluster continues to {}", job.spec.description)).hint(format!(
-            "wait with '{}', or end it with '{}'",
-            command("wait"),
-            command("cancel")
-        ))
-    };
-    let limit = waiting.wait_timeout.unwrap_or(Duration::MAX);
+    let command = |verb| command_in(&job.metadata.project, &format!("job {verb} {}", job.metadata.uid));
+    let hint = format!("wait with '{}', or end it with '{}'", command("wait"), command("cancel"));
     let is_terminal = session.printer.is_terminal();
     let mut progress = Progress::new(session.printer);
     if is_terminal {
         progress.update_once(&job.spec.description);
     }
-    tokio::select! {
-        result = Box::pin(follow(&mut session.client, &mut progress, &job)) => result,
-        () = tokio::time::sleep(limit) => Err(unfinished(ExitStatus::Failed, &format!("timed out after {} s", limit.as_secs_f32()))),
-        _ = tokio::signal::ctrl_c() => Err(unfinished(ExitStatus::Interrupted, "interrupted")),
-    }
+    let following = follow(&mut session.client, &mut progress, &job);
+    until_interrupted(following, waiting.wait_timeout, &job.spec.description, hint).await
 }
 
 async fn follow(client: &mut Client, progress: &mut Progress<'_>, job: &JobView) -> Result<JobView, Failure> {

@@ -10,6 +10,7 @@ use berth_view::guest::GuestView;
 
 use super::super::Session;
 use crate::args::access::{Agent, AgentVerb, Screenshot};
+use crate::duration::to_millis;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::input;
@@ -127,10 +128,6 @@ fn unexpected_answer() -> Failure {
     Failure::failed("the host answered another question than the one that was asked")
         .code("BE-9001")
         .hint("its version may differ from this program's: 'berth version', 'berth host show'")
-}
-
-fn to_millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn read_program_input(path: &Path) -> Result<Vec<u8>, Failure> {

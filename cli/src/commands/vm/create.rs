@@ -9,12 +9,13 @@ use berth_view::capacity::ExplanationView;
 use berth_view::{ListView, MetaView, VmView};
 use tokio::time::Instant;
 
-use super::super::{Session, WriteOptions, capacity, job, pool, require_field};
+use super::super::{Session, WriteOptions, capacity, job, migration, pool, require_field};
 use super::{ready, service_client, status_line, wait_for_effect};
 use crate::args::common::JobWaitArgs;
 use crate::args::vm::{Create, VmSpecArgs};
 use crate::client::RequestKind;
 use crate::cloud_config::syntax_warning;
+use crate::duration::to_millis;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::input;
@@ -27,11 +28,12 @@ pub(in crate::commands) fn build_requests(
     create: &Create,
     project: &str,
 ) -> Result<(Vec<v1::CreateVmRequest>, Vec<String>), Failure> {
+    let has_options = !create.placement.specified_fields().is_empty()
+        || !create.nics.specified_fields().is_empty()
+        || !create.mobility.specified_fields().is_empty();
     match (&create.file, &create.name) {
-        (Some(_), _)
-            if !(create.placement.specified_fields().is_empty() && create.nics.specified_fields().is_empty()) =>
-        {
-            Err(Failure::usage("--file cannot be combined with resource, network and placement options")
+        (Some(_), _) if has_options => {
+            Err(Failure::usage("--file cannot be combined with resource, network, placement and migration options")
                 .hint("set them in the manifest, or create the VM without one"))
         }
         (Some(file), _) => {
@@ -50,10 +52,6 @@ pub(in crate::commands) fn build_requests(
             Ok((vec![request], warnings))
         }
     }
-}
-
-pub(in crate::commands) fn to_millis(span: std::time::Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn build_request(name: String, project: &str, create: &Create) -> Result<v1::CreateVmRequest, Failure> {
@@ -99,6 +97,7 @@ fn build_request(name: String, project: &str, create: &Create) -> Result<v1::Cre
     };
     create.placement.put_into(&mut requested);
     create.nics.put_into(&mut requested);
+    create.mobility.put_into(&mut requested);
     let protection = create.protect.then(|| (Meta::DELETE_PROTECTION_LABEL.to_owned(), "true".to_owned()));
     let boot_disk = v1::BootDiskOptions {
         storage_class: class.clone().unwrap_or_default(),
@@ -142,6 +141,9 @@ pub(in crate::commands) async fn run(
     print_warnings(&mut session, &warnings);
     if requests.iter().any(|request| request.boot_disk.is_some()) {
         pool::require_support(&mut session).await?;
+    }
+    if requests.iter().any(migration::needs_support) {
+        migration::require_support(&mut session).await?;
     }
     if create.dry_run {
         return dry_run(session, requests).await;

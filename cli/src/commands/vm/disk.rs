@@ -36,7 +36,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, verb: DiskVerb) -
         }
     };
     let has_disk = |vm: &VmView| vm.spec.disks.iter().any(|disk| disk.name == volume);
-    wait_for_devices(session, answer, waiting, has_disk, &format!("volume {volume}")).await
+    Box::pin(wait_for_devices(session, answer, waiting, has_disk, &format!("volume {volume}"))).await
 }
 
 /// Waits until the VM has exactly the requested devices, and prints whether `what` is one of them.

@@ -3,6 +3,7 @@
 use berth_proto::v1;
 use berth_view::VmView;
 use berth_view::capacity::ExplanationView;
+use berth_view::migration::ForecastView;
 
 use super::super::{Session, require_field};
 use super::service_client;
@@ -22,7 +23,8 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, name: String) -> 
         .await?;
     let vm = VmView::from(require_field(answer.vm, "VM")?);
     let explanation = require_field(answer.explanation, "explanation")?;
-    let view = ExplanationView::new(vm.metadata.name, vm.status.host, explanation, answer.revision);
+    let mut view = ExplanationView::new(vm.metadata.name.clone(), vm.status.host, explanation, answer.revision);
+    view.migration = answer.migration.map(|forecast| ForecastView::new(vm.metadata.name, forecast));
     session.print(&view, |style| render::capacity::explanation(&view, style))?;
     Ok(ExitStatus::Ok)
 }

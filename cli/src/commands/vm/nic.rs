@@ -47,5 +47,5 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, verb: NicVerb) ->
         }
     };
     let has_nic = |vm: &VmView| vm.status.macs.contains(&mac);
-    disk::wait_for_devices(session, answer, waiting, has_nic, &format!("NIC {mac}{addresses}")).await
+    Box::pin(disk::wait_for_devices(session, answer, waiting, has_nic, &format!("NIC {mac}{addresses}"))).await
 }

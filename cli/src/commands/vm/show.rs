@@ -6,7 +6,7 @@ use berth_view::VmView;
 use berth_view::guest::GuestView;
 use serde::Serialize;
 
-use super::super::{Session, network_object, volume};
+use super::super::{Session, migration, network_object, volume};
 use super::{agent, events, get};
 use crate::args::Output;
 use crate::exit::ExitStatus;
@@ -34,6 +34,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, name: String) -> 
         vm.spec.add_boot_disk(&disk);
     }
     vm.status.external_addresses = network_object::external_addresses_of(&mut session, &vm.metadata.name).await?;
+    vm.status.migration = migration::last_of(&mut session, &vm).await?.map(Box::new);
     // With --stale, the guest is not asked, because that needs a ticket from the leader.
     let guest = if vm.status.phase == "Running" && !session.global.stale {
         let response = agent::request_guest_info(&mut session, vm.metadata.name.clone(), Some(GUEST_INFO_TIMEOUT));

@@ -6,21 +6,35 @@ use berth_proto::v1;
 use berth_view::VmView;
 use berth_view::vm::VmSpecView;
 
-use super::super::{Session, WriteOptions, require_field};
+use super::super::{Session, WriteOptions, migration, require_field};
 use super::{get, label, service_client, start, stop, wait_for_effect};
 use crate::args::common::WaitArgs;
 use crate::args::vm::{Label, Update, VmChangeArgs};
 use crate::client::RequestKind;
 use crate::commands::labels::split_changes;
 use crate::commands::request::none_if_rejected;
+use crate::duration::to_millis;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
+use crate::render::keyword;
 use crate::wait::{self, Goal};
 
 /// Builds the new spec, and the list of fields that change.
 fn build_spec_update(update: &Update) -> Result<(v1::VmSpec, Vec<String>), Failure> {
-    let Update { instancetype, cpus, memory, image, disk_size, run_strategy, grace, placement, nics, drop, .. } =
-        update;
+    let Update {
+        instancetype,
+        cpus,
+        memory,
+        image,
+        disk_size,
+        run_strategy,
+        grace,
+        placement,
+        nics,
+        mobility,
+        drop,
+        ..
+    } = update;
     let mut spec = v1::VmSpec {
         instance_type: instancetype.clone().unwrap_or_default(),
         cpus: *cpus,
@@ -28,11 +42,12 @@ fn build_spec_update(update: &Update) -> Result<(v1::VmSpec, Vec<String>), Failu
         image: image.clone().unwrap_or_default(),
         disk_size_bytes: disk_size.map(|size| size.0),
         run_strategy: run_strategy.map_or(v1::RunStrategy::Unspecified, Into::into).into(),
-        grace_ms: grace.map(super::create::to_millis),
+        grace_ms: grace.map(to_millis),
         ..v1::VmSpec::default()
     };
     placement.put_into(&mut spec);
     nics.put_into(&mut spec);
+    mobility.put_into(&mut spec);
     let sizes = [
         ("instance_type", instancetype.is_some()),
         ("cpus", cpus.is_some()),
@@ -46,11 +61,12 @@ fn build_spec_update(update: &Update) -> Result<(v1::VmSpec, Vec<String>), Failu
         sizes.into_iter().filter(|(_, given)| *given).map(|(field, _)| field.to_owned()).collect();
     fields.extend(placement.specified_fields());
     fields.extend(nics.specified_fields());
+    fields.extend(mobility.specified_fields());
     for dropped in drop {
         let field = dropped.field_name();
-        let of_rules = field == "rules" && fields.iter().any(|given| given.starts_with("rules."));
-        if of_rules || fields.iter().any(|given| given == field) {
-            return Err(Failure::usage(format!("--drop {} removes what other options set", dropped.keyword()))
+        let part_prefix = format!("{field}.");
+        if fields.iter().any(|given| given == field || given.starts_with(&part_prefix)) {
+            return Err(Failure::usage(format!("--drop {} removes what other options set", keyword(dropped)))
                 .hint("either set it or drop it"));
         }
         fields.push(field.to_owned());
@@ -185,6 +201,9 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, update: Update) -
         // Contradictory labels must fail before the spec is changed.
         (false, _) => drop(split_changes(labels.clone())?),
     }
+    if migration::update_needs_support(&fields) {
+        migration::require_support(&mut session).await?;
+    }
     let WriteOptions { write, request_kind } =
         WriteOptions::new(request_id.as_deref(), expected_uid, expected_revision, wait::check_command(&project, &name));
     let before = if fields.iter().any(|field| FIELDS_OF_SEVERAL_OPTIONS.contains(&field.as_str())) {
@@ -214,7 +233,11 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, update: Update) -
         } else {
             ""
         };
-        format!("updated VM {} (spec generation {}){when}\n", vm.metadata.name, vm.metadata.generation)
+        let changes_machine = fields.iter().any(|field| field.starts_with("machine."));
+        let is_running = matches!(vm.status.phase.as_str(), "Running" | "Paused");
+        let restart =
+            if changes_machine && is_running { "; CPU model and machine type apply at its next start" } else { "" };
+        format!("updated VM {} (spec generation {}){when}{restart}\n", vm.metadata.name, vm.metadata.generation)
     })?;
     Ok(ExitStatus::Ok)
 }

@@ -24,6 +24,14 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("graceSeconds", "30"),
     ("runStrategy", "Always"),
     ("performance", "standard"),
+    ("cpuModel", "cluster"),
+    ("machineType", "pc-q35-7.2"),
+    ("evictionStrategy", "migrate-or-restart"),
+    ("migration", "{ maxDowntimeMs: 100, onStall: pause }"),
+    ("maxDowntimeMs", "300"),
+    ("bandwidth", "500MiB"),
+    ("minAvailable", "2"),
+    ("maxUnavailable", "25%"),
     ("tuning", "{ pages: 2MiB }"),
     ("firmware", "uefi"),
     ("tpm", "true"),
@@ -65,6 +73,22 @@ const FOREIGN_FIELDS: &[(&[&str], &str, &str)] = &[
     (&["cpu", "cores", "sockets", "threads", "vcpus"], "cpus", "write `cpus: 2`"),
     (&["resources", "requests", "limits"], "cpus", "write `cpus: 2` and `memory: 4GiB`"),
     (&["instancetype"], "instanceType", "write `instanceType: standard-2`"),
+    (&["model"], "cpuModel", "write `cpuModel: cluster`, `cpuModel: host`, or a model of QEMU"),
+    (&["machine"], "machineType", "write `machineType: pc-q35-7.2`"),
+    (&["selectors"], "migration", "write `vms: app=web` and `projects: team=ops`"),
+    (&["virtualMachineInstanceSelector"], "vms", "write `vms: app=web`"),
+    (&["allowAutoConverge"], "migration", "write `migration: { autoConverge: true }`"),
+    (&["bandwidthPerMigration"], "migration", "write `migration: { bandwidth: 500MiB }` in a MigrationPolicy"),
+    (
+        &["allowPostCopy", "allowWorkloadDisruption"],
+        "migration",
+        "write `migration: { onStall: pause }`; Berth has no post-copy",
+    ),
+    (
+        &["completionTimeoutPerGiB"],
+        "migration",
+        "remove it: a migration that cannot finish ends as `migration.onStall` says",
+    ),
     (&["dedicatedCpuPlacement"], "performance", "write `performance: high`"),
     (&["hugepages"], "tuning", "write `tuning: { pages: 2MiB }`"),
     (&["isolateEmulatorThread"], "tuning", "write `tuning: { dedicatedEmulator: true }`"),
@@ -100,6 +124,15 @@ const FOREIGN_FIELDS: &[(&[&str], &str, &str)] = &[
     (&["stringData"], "binaryData", "write `data` for text, or `binaryData` for Base64"),
 ];
 
+/// Values of KubeVirt and Kubernetes; a value of Berth that shows for which field the advice applies; the advice.
+const FOREIGN_VALUES: &[(&str, &str, &str)] = &[
+    ("LiveMigrate", "migrate", "write `migrate`"),
+    ("LiveMigrateIfPossible", "migrate", "write `migrate-or-restart`"),
+    ("None", "migrate", "write `restart`, or `stop`"),
+    ("PodDisruptionBudget", "DisruptionBudget", "write `DisruptionBudget`"),
+    ("VirtualMachineInstanceMigration", "VirtualMachine", "a migration has no manifest; use 'berth vm migrate'"),
+];
+
 /// The name of the innermost field of a path such as `spec.nics[0]`.
 fn name_of(path: &str) -> &str {
     let last = path.rsplit('.').next().unwrap_or(path);
@@ -128,7 +161,8 @@ pub(super) fn for_value(value: &str, expected: &[&str]) -> String {
         return "write `berth/v1` with the fields of Berth, or apply this file with kubectl: see 'berth kubeconfig'"
             .into();
     }
-    guess(value, expected)
+    let foreign = FOREIGN_VALUES.iter().find(|(name, sibling, _)| *name == value && expected.contains(sibling));
+    foreign.map_or_else(|| guess(value, expected), |(.., advice)| (*advice).to_owned())
 }
 
 fn guess(word: &str, known: &[&str]) -> String {

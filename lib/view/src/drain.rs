@@ -1,0 +1,163 @@
+//! Drains, their plans, and disruption budgets.
+
+use berth_model::Timestamp;
+use berth_proto::v1;
+use serde::Serialize;
+
+use super::{API_VERSION, MetaView, enum_name, serialize_time};
+use crate::spec::BudgetSpec;
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct DrainView {
+    api_version: &'static str,
+    kind: &'static str,
+    /// Has the name of the host.
+    pub metadata: MetaView,
+    pub spec: DrainSpecView,
+    pub status: DrainStatusView,
+}
+
+#[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DrainSpecView {
+    #[serde(serialize_with = "serialize_time")]
+    pub deadline: Timestamp,
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct DrainStatusView {
+    pub state: String,
+    #[serde(serialize_with = "serialize_time")]
+    pub state_since: Timestamp,
+    /// Number of VMs that have left the host or were stopped.
+    pub evacuated: u32,
+    pub remaining: Vec<DrainedVmView>,
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct DrainedVmView {
+    /// `project/name`.
+    pub vm: String,
+    /// None while it waits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub evacuation: Option<String>,
+    pub attempts: u32,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub waits_for: String,
+}
+
+fn evacuation_name(number: i32) -> Option<String> {
+    (number != 0).then(|| enum_name::<v1::Evacuation>(number))
+}
+
+impl DrainView {
+    pub fn is_running(&self) -> bool {
+        self.status.state == "Running"
+    }
+}
+
+impl From<v1::Drain> for DrainView {
+    fn from(wire: v1::Drain) -> Self {
+        let v1::Drain { meta, deadline_at_ms, state, state_since_ms, remaining, evacuated } = wire;
+        let to_view = |v1::DrainedVm { project, name, evacuation, attempts, waits_for }| DrainedVmView {
+            vm: format!("{project}/{name}"),
+            evacuation: evacuation_name(evacuation),
+            attempts,
+            waits_for,
+        };
+        Self {
+            api_version: API_VERSION,
+            kind: "Drain",
+            metadata: meta.into(),
+            spec: DrainSpecView { deadline: Timestamp::from_millis(deadline_at_ms) },
+            status: DrainStatusView {
+                state: enum_name::<v1::DrainState>(state),
+                state_since: Timestamp::from_millis(state_since_ms),
+                evacuated,
+                remaining: remaining.into_iter().map(to_view).collect(),
+            },
+        }
+    }
+}
+
+/// What a drain of a host would do.
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct DrainPlanView {
+    api_version: &'static str,
+    kind: &'static str,
+    pub host: String,
+    /// In the order in which they would leave.
+    pub vms: Vec<PlannedVmView>,
+    pub duration_ms: u64,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct PlannedVmView {
+    /// `project/name`.
+    pub vm: String,
+    /// None: it cannot leave.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub evacuation: Option<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub target: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+    pub duration_ms: u64,
+}
+
+impl DrainPlanView {
+    pub fn new(host: String, wire: v1::DrainPlan) -> Self {
+        let v1::DrainPlan { vms, duration_ms, warnings } = wire;
+        let to_view =
+            |v1::PlannedEvacuation { project, name, evacuation, target, reason, duration_ms }| PlannedVmView {
+                vm: format!("{project}/{name}"),
+                evacuation: evacuation_name(evacuation),
+                target,
+                reason,
+                duration_ms,
+            };
+        let vms = vms.into_iter().map(to_view).collect();
+        Self { api_version: API_VERSION, kind: "DrainPlan", host, vms, duration_ms, warnings }
+    }
+
+    /// Number of VMs that cannot leave.
+    pub fn stuck_count(&self) -> usize {
+        self.vms.iter().filter(|vm| vm.evacuation.is_none()).count()
+    }
+}
+
+#[derive(Serialize, Debug, Clone, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub struct BudgetView {
+    api_version: &'static str,
+    kind: &'static str,
+    pub metadata: MetaView,
+    pub spec: BudgetSpec,
+    pub status: BudgetStatusView,
+}
+
+#[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct BudgetStatusView {
+    pub selected: u32,
+    pub available: u32,
+    pub disruptions_allowed: u32,
+}
+
+impl From<v1::DisruptionBudget> for BudgetView {
+    fn from(v1::DisruptionBudget { meta, spec, status }: v1::DisruptionBudget) -> Self {
+        let v1::DisruptionBudgetStatus { selected, available, disruptions_allowed } = status.unwrap_or_default();
+        Self {
+            api_version: API_VERSION,
+            kind: "DisruptionBudget",
+            metadata: meta.into(),
+            spec: spec.unwrap_or_default().into(),
+            status: BudgetStatusView { selected, available, disruptions_allowed },
+        }
+    }
+}
