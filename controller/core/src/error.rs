@@ -167,6 +167,12 @@ impl From<Rejection> for Error {
                 .hint("'berth volume show' and 'berth pool show' show where data is stored"),
             Rejection::JobRunning { job, .. } => Self::new(ErrorKind::Precondition, "BE-2033", message)
                 .hint(format!("'berth job wait {job}' waits for it, 'berth job cancel {job}' ends it")),
+            Rejection::VmMigrating { migration, .. } => Self::new(ErrorKind::Precondition, "BE-2060", message)
+                .hint(format!("'berth migration show {migration}' shows it, 'berth migration cancel {migration}' ends it")),
+            Rejection::MigrationRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2061", message)
+                .hint("'berth vm explain' shows whether and where it can move"),
+            Rejection::MigrationSwitched { .. } => Self::new(ErrorKind::Precondition, "BE-2062", message)
+                .hint("wait for its end, then migrate the VM back with 'berth vm migrate'"),
             Rejection::ProjectNotFound { ref name } => {
                 let create = format!("'berth project list' shows the existing ones; 'berth project create {name}' creates it");
                 Self::new(ErrorKind::NotFound, "BE-2050", message).hint(create)

@@ -71,7 +71,12 @@ impl Answer {
             Outcome::Vm(uid) => {
                 self.view.vms.get(&uid).map(|vm| (Arc::clone(vm), status::derive_vm_status(&self.view, vm)))
             }
-            Outcome::Done | Outcome::Image(_) | Outcome::Host(_) | Outcome::Volume(_) | Outcome::Job(_) => None,
+            Outcome::Done
+            | Outcome::Image(_)
+            | Outcome::Host(_)
+            | Outcome::Volume(_)
+            | Outcome::Job(_)
+            | Outcome::Migration(_) => None,
         }
     }
 
@@ -79,7 +84,12 @@ impl Answer {
     pub fn host(&self) -> Option<&Arc<Host>> {
         match self.outcome {
             Outcome::Host(uid) => self.view.hosts.get(&uid),
-            Outcome::Done | Outcome::Image(_) | Outcome::Vm(_) | Outcome::Volume(_) | Outcome::Job(_) => None,
+            Outcome::Done
+            | Outcome::Image(_)
+            | Outcome::Vm(_)
+            | Outcome::Volume(_)
+            | Outcome::Job(_)
+            | Outcome::Migration(_) => None,
         }
     }
 }

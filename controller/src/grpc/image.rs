@@ -33,7 +33,12 @@ fn to_wire(view: &Cluster, name: &str) -> Option<v1::Image> {
 fn image_answer(answer: &Answer, request_id: String) -> Response<v1::ImageAnswer> {
     let image = match answer.outcome {
         Outcome::Image(uid) => answer.view.images.values().find(|image| image.meta.uid == uid.0),
-        Outcome::Done | Outcome::Vm(_) | Outcome::Host(_) | Outcome::Volume(_) | Outcome::Job(_) => None,
+        Outcome::Done
+        | Outcome::Vm(_)
+        | Outcome::Host(_)
+        | Outcome::Volume(_)
+        | Outcome::Job(_)
+        | Outcome::Migration(_) => None,
     };
     let image = image.and_then(|image| to_wire(&answer.view, image.meta.name.as_str()));
     Response::new(v1::ImageAnswer { image, revision: answer.revision.0, request_id })

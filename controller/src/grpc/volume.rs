@@ -42,7 +42,7 @@ fn answer(answer: &Answer, request_id: String) -> Response<v1::VolumeAnswer> {
     let volume = match answer.outcome {
         // A boot disk grows by a change of its VM.
         Outcome::Volume(VolumeUid(uid)) | Outcome::Vm(VmUid(uid)) => answer.view.volume(VolumeUid(uid)),
-        Outcome::Done | Outcome::Host(_) | Outcome::Image(_) | Outcome::Job(_) => None,
+        Outcome::Done | Outcome::Host(_) | Outcome::Image(_) | Outcome::Job(_) | Outcome::Migration(_) => None,
     };
     let volume = volume.map(|volume| to_wire(&answer.view, &volume));
     Response::new(v1::VolumeAnswer { volume, revision: answer.revision.0, request_id })

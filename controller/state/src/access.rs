@@ -131,6 +131,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         Body::Storage(command) => command.required_rights(cluster)?,
         Body::Kube(command) => command.required_rights(cluster)?,
         Body::Network(command) => command.required_rights(cluster)?,
+        Body::Migration(command) => command.required_rights(cluster)?,
         Body::CreateVm { project, .. } => in_project(Right::VmCreate, Some(project)),
         // The run strategy needs another right than the rest of the spec.
         Body::SetSpec { vm, spec, .. } | Body::ResizeVm { vm, spec, .. }
@@ -142,6 +143,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::ResizeVm { vm, .. }
         | Body::RenameVm { vm, .. }
         | Body::SetLabels { vm, .. }
+        | Body::SetVmMobility { vm, .. }
         | Body::AttachDisk { vm, .. }
         | Body::DetachDisk { vm, .. }
         | Body::AttachNic { vm, .. }

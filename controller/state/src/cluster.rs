@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use berth_model::access::{Account, Role};
 use berth_model::credential::{AccessLogHead, Authority, Token};
-use berth_model::host::{Host, Liveness};
+use berth_model::host::{Eviction, Host, Liveness};
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::network::{Network, NetworkObject, NetworkObjectKey};
@@ -14,7 +14,7 @@ use berth_model::placement::Proposal;
 use berth_model::project::{Project, Usage};
 use berth_model::secret::Secret;
 use berth_model::session::PlacedVm;
-use berth_model::vm::Vm;
+use berth_model::vm::{Resources, Vm};
 use berth_model::volume::Volume;
 use berth_model::{Bytes, ClusterId, HostUid, Incarnation, Name, NetworkUid, Revision, Timestamp, VmUid, VolumeUid};
 use imbl::{OrdMap, OrdSet, Vector};
@@ -26,6 +26,7 @@ use crate::ipam::Ipam;
 use crate::kinds::ObjectVersions;
 use crate::kube::KubeObjects;
 use crate::ledger::HostBookings;
+use crate::mobility::Mobility;
 use crate::outcome::Change;
 use crate::record;
 use crate::requests::IdempotencyCache;
@@ -82,6 +83,7 @@ pub struct Cluster {
     pub volumes: OrdMap<VolumeUid, Arc<Volume>>,
     pub storage: Storage,
     pub kube: KubeObjects,
+    pub mobility: Mobility,
     /// What hosts remember of their orphans, by host and VM.
     pub orphan_placements: OrdMap<(HostUid, VmUid), Arc<PlacedVm>>,
     /// Moves that would improve the cluster, in the planner's order.
@@ -107,7 +109,7 @@ pub struct Cluster {
     pub(crate) volume_bytes_by_host: OrdMap<HostUid, Bytes>,
     /// Index: host by name.
     pub(crate) host_uids_by_name: OrdMap<Name, HostUid>,
-    /// Index: sum of the assignments on each host (invariant: No double booking).
+    /// Index: sum of the assignments on each host, and of the second bookings of migrations (invariant: No double booking).
     pub(crate) bookings: OrdMap<HostUid, Arc<HostBookings>>,
     /// Index: VMs that wait for a placement.
     pub(crate) waiting_vms: OrdMap<VmUid, ()>,
@@ -229,7 +231,7 @@ impl Cluster {
     /// Why this VM cannot be placed on any host: it might run twice (invariant: One host per VM).
     ///
     /// A host without heartbeats from which the VM was evicted is no reason: an operator has confirmed that it does not
-    /// run there.
+    /// run there. Nor is the host that has lost a migration of the VM.
     pub fn unfenced_reason(&self, vm: VmUid) -> Option<UnfencedReason> {
         let hosts = |uids: Option<&OrdSet<HostUid>>| {
             uids.into_iter().flatten().filter_map(|host| self.hosts.get(host)).cloned().collect::<Vec<_>>()
@@ -238,7 +240,9 @@ impl Cluster {
             if host.orphans.iter().any(|orphan| orphan.vm == vm) {
                 return Some(UnfencedReason::Orphan(host));
             }
-            (host.liveness == Liveness::Alive).then_some(UnfencedReason::Evicted(host))
+            let may_run = |eviction: &Eviction| eviction.vm == vm && !self.is_inert_eviction(host.uid(), eviction);
+            (host.liveness == Liveness::Alive && host.evictions.iter().any(may_run))
+                .then_some(UnfencedReason::Evicted(host))
         });
         listed.or_else(|| {
             let created = self.vms.get(&vm)?.meta.created_at;
@@ -292,7 +296,10 @@ impl Cluster {
 
     /// VMs that are assigned to a host, in ascending order of UID.
     pub fn vms_on(&self, host: HostUid) -> impl Iterator<Item = &Arc<Vm>> {
-        self.bookings.get(&host).into_iter().flat_map(|bookings| bookings.vms()).filter_map(|uid| self.vms.get(&uid))
+        let booked = self.bookings.get(&host).into_iter().flat_map(|bookings| bookings.vms());
+        // A migrating VM is booked on two hosts.
+        let is_assigned = move |vm: &&Arc<Vm>| vm.assignment.as_ref().is_some_and(|assignment| assignment.host == host);
+        booked.filter_map(|uid| self.vms.get(&uid)).filter(is_assigned)
     }
 
     /// VMs that wait for a placement, in ascending order of UID.
@@ -465,6 +472,18 @@ impl Cluster {
         self.digest_sum.add(DigestTag::NEXT_ADDRESS, &[key.as_str().as_bytes(), &next.octets()]);
     }
 
+    pub(crate) fn book_on_host(&mut self, host: HostUid, vm: VmUid, resources: &Resources) {
+        Arc::make_mut(self.bookings.entry(host).or_default()).book(vm, resources);
+    }
+
+    pub(crate) fn release_on_host(&mut self, host: HostUid, vm: VmUid, resources: &Resources) {
+        let bookings = self.bookings.entry(host).or_default();
+        Arc::make_mut(bookings).release(vm, resources);
+        if bookings.is_empty() {
+            self.bookings.remove(&host);
+        }
+    }
+
     /// Updates the indices after a VM changed.
     pub(crate) fn index_vm<'a>(&mut self, before: Option<&'a Vm>, after: Option<&'a Vm>) {
         let nics = |vm: Option<&'a Vm>| vm.into_iter().flat_map(Vm::all_nics);
@@ -489,14 +508,10 @@ impl Cluster {
         let (old, new) = (before.and_then(assignment), after.and_then(assignment));
         if old != new {
             if let Some((uid, placement)) = old {
-                let bookings = self.bookings.entry(placement.host).or_default();
-                Arc::make_mut(bookings).release(uid, &placement.resources);
-                if bookings.is_empty() {
-                    self.bookings.remove(&placement.host);
-                }
+                self.release_on_host(placement.host, uid, &placement.resources);
             }
             if let Some((uid, placement)) = new {
-                Arc::make_mut(self.bookings.entry(placement.host).or_default()).book(uid, &placement.resources);
+                self.book_on_host(placement.host, uid, &placement.resources);
             }
         }
         // Changed only when a name is added or removed: views share this index, and each change copies a part of it.

@@ -7,11 +7,12 @@ use berth_model::credential::{AccessLogHead, FormerIssuer, Issuer, ResealedValue
 use berth_model::host::{Liveness, Overcommit};
 use berth_model::image::ImageSpec;
 use berth_model::instancetype::{InstanceTypeSpec, PreferenceSpec};
+use berth_model::mobility::VmMobility;
 use berth_model::network::{DnsConfig, MacAddress, Transport};
 use berth_model::placement::{Taint, TaintEffect};
 use berth_model::project::{Quota, QuotaResource};
 use berth_model::session::{PlacedVm, Report};
-use berth_model::vm::{NicSpec, Resources, RunStrategy, VmSpec};
+use berth_model::vm::{Machine, NicSpec, Resources, RunStrategy, VmSpec};
 use berth_model::volume::{DiskBus, IoLimits, VolumeSpec};
 use berth_model::{
     Actor, BootId, Bytes, ClusterId, Generation, HostUid, ImageUid, Name, NetworkUid, RequestId, Revision, Sealed,
@@ -20,6 +21,7 @@ use berth_model::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::kube::KubeCommand;
+use crate::mobility::MigrationCommand;
 use crate::network_objects::NetworkCommand;
 use crate::storage::StorageCommand;
 
@@ -503,6 +505,14 @@ pub enum Body {
     Storage(Box<StorageCommand>),
     Kube(Box<KubeCommand>),
     Network(Box<NetworkCommand>),
+    Migration(Box<MigrationCommand>),
+    /// An operator changes how a VM is moved, and its hardware from its next start on. Also while it is placed.
+    SetVmMobility {
+        vm: VmUid,
+        mobility: VmMobility,
+        machine: Machine,
+        expect: Precondition,
+    },
     /// A controller executes all of these, or none. Each needs the rights of its own actor.
     Transaction {
         steps: Vec<Command>,
@@ -604,6 +614,8 @@ impl Body {
             Self::Storage(command) => command.name(),
             Self::Kube(command) => command.name(),
             Self::Network(command) => command.name(),
+            Self::Migration(command) => command.name(),
+            Self::SetVmMobility { .. } => "SetVmMobility",
             Self::Transaction { .. } => "Transaction",
         }
     }
@@ -611,9 +623,10 @@ impl Body {
     /// The precondition of a command that writes a whole object as admission has read it.
     pub fn precondition_mut(&mut self) -> Option<&mut Precondition> {
         match self {
-            Self::SetSpec { expect, .. } | Self::ResizeVm { expect, .. } | Self::UpdateVolume { expect, .. } => {
-                Some(expect)
-            }
+            Self::SetSpec { expect, .. }
+            | Self::ResizeVm { expect, .. }
+            | Self::SetVmMobility { expect, .. }
+            | Self::UpdateVolume { expect, .. } => Some(expect),
             Self::Kube(command) => {
                 let (KubeCommand::Put { expect, .. }
                 | KubeCommand::NoteProgress { expect, .. }

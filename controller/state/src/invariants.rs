@@ -1,15 +1,18 @@
 //! Checks of the invariants of the replicated state, for tests and simulations.
 
+mod migrations;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_model::network::{AddressAssignment, Network, NicAddress};
-use berth_model::vm::Vm;
+use berth_model::vm::{Resources, Vm};
 use berth_model::{HostUid, VmUid, VolumeUid};
 
 use crate::cluster::{self, Cluster};
 use crate::ipam::Ipam;
 use crate::ledger::HostBookings;
+use crate::mobility::{second_booking, spare_files};
 
 /// Returns a sentence for each violated invariant; empty if all hold.
 ///
@@ -47,18 +50,12 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
         if assignment.epoch.0 > vm.meta.revision.0 {
             broken.push(format!("VM {uid} has an epoch later than its revision"));
         }
-        let indexed = bookings.entry(assignment.host).or_default();
-        for thread in assignment.resources.exclusive_threads() {
-            if let Some(other) = indexed.thread_owner(thread) {
-                broken.push(format!("thread {thread} of host {} is booked by {other} and {uid}", assignment.host));
-            }
+        add_booking(&mut bookings, *uid, (assignment.host, &assignment.resources), &mut broken);
+    }
+    for migration in cluster.mobility.migrations.values() {
+        if let Some(booking) = second_booking(migration) {
+            add_booking(&mut bookings, migration.vm, booking, &mut broken);
         }
-        for device in &assignment.resources.devices {
-            if let Some(other) = indexed.device_owner(*device) {
-                broken.push(format!("device {device} of host {} is booked by {other} and {uid}", assignment.host));
-            }
-        }
-        indexed.book(*uid, &assignment.resources);
     }
     if cluster.vm_uids_by_name.len() != cluster.vms.len() {
         broken.push(format!(
@@ -74,6 +71,7 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     check_networks(cluster, &mut broken);
     check_volumes(cluster, &mut broken);
     check_storage(cluster, &mut broken);
+    migrations::check(cluster, &mut broken);
     check_requests(cluster, &mut broken);
     check_versions(cluster, &mut broken);
     let mut grants = cluster.accounts.values().flat_map(|account| &account.grants);
@@ -97,6 +95,26 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
         broken.push("the ledger differs from the sum of the assignments".into());
     }
     broken
+}
+
+fn add_booking(
+    bookings: &mut BTreeMap<HostUid, HostBookings>,
+    vm: VmUid,
+    (host, resources): (HostUid, &Resources),
+    broken: &mut Vec<String>,
+) {
+    let indexed = bookings.entry(host).or_default();
+    for thread in resources.exclusive_threads() {
+        if let Some(other) = indexed.thread_owner(thread) {
+            broken.push(format!("thread {thread} of host {host} is booked by {other} and {vm}"));
+        }
+    }
+    for device in &resources.devices {
+        if let Some(other) = indexed.device_owner(*device) {
+            broken.push(format!("device {device} of host {host} is booked by {other} and {vm}"));
+        }
+    }
+    indexed.book(vm, resources);
 }
 
 /// Members of an earlier release would halt at a snapshot with such an object (invariant: Cluster version decides formats).
@@ -242,7 +260,8 @@ fn check_storage(cluster: &Cluster, broken: &mut Vec<String>) {
     let snapshots = cluster.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks).map(|disk| &disk.file);
     let removed = cluster.running_jobs().filter(|job| job.copies.is_empty()).flat_map(|job| job.files());
     let mut unique = std::collections::BTreeSet::new();
-    for file in volumes.chain(snapshots.chain(removed).cloned()) {
+    let spare = cluster.migrations_under_way().flat_map(|migration| spare_files(migration));
+    for file in volumes.chain(snapshots.chain(removed).chain(spare).cloned()) {
         if cluster.pool(&file.pool).is_none() || !unique.insert(file.device.unwrap_or_else(|| file.id.to_string())) {
             broken.push(format!("disk {} has no pool, has two owners, or is removed while it is in use", file.id));
         }

@@ -8,6 +8,7 @@ use berth_model::host::Host;
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::kube::KubeObject;
+use berth_model::mobility::{ClusterMobility, Migration, MigrationPolicy};
 use berth_model::network::{Network, NetworkObject, NetworkObjectKind};
 use berth_model::project::{Project, Usage};
 use berth_model::secret::Secret;
@@ -190,6 +191,30 @@ generate::object_kinds! {
         all: cluster.network_objects.values(),
         find: cluster.network_object(kind, project, name),
         insert: cluster.replace_network_object(&object.key(), Some(&object)),
+    }
+    Migration = Migration {
+        name: "migration", in_project: true, digest: 32, record: 0x0220, layout: layout::migration::Migration,
+        all: cluster.mobility.migrations.values(),
+        // The name of a migration is its UID.
+        find: {
+            let migration = name.as_str().parse::<Uid>().ok().and_then(|uid| cluster.mobility.migrations.get(&uid));
+            migration.filter(|migration| migration.meta.project == *project)
+        },
+        insert: cluster.insert_migration(object),
+    }
+    MigrationPolicy = MigrationPolicy {
+        name: "migrationpolicy", in_project: false,
+        digest: 33, record: 0x0221, layout: layout::migration::MigrationPolicy,
+        all: cluster.mobility.policies.values(),
+        find: cluster.mobility.policies.get(name),
+        insert: cluster.mobility.policies.insert(object.meta.name.clone(), object),
+    }
+    ClusterMobility = ClusterMobility {
+        name: "clustermobility", in_project: false,
+        digest: 34, record: 0x0222, layout: layout::migration::ClusterMobility,
+        all: cluster.mobility.settings.iter(),
+        find: cluster.mobility.settings.as_ref().filter(|settings| settings.meta.name == *name),
+        insert: cluster.mobility.settings.replace(object),
     }
 }
 

@@ -21,6 +21,7 @@ pub mod ipam;
 mod kinds;
 pub mod kube;
 pub mod ledger;
+pub mod mobility;
 pub mod network_objects;
 pub mod outcome;
 mod projects;

@@ -24,6 +24,7 @@ pub enum Outcome {
     Host(HostUid),
     Volume(VolumeUid),
     Job(Uid),
+    Migration(Uid),
 }
 
 /// Why a command was rejected; the same on every member.
@@ -236,6 +237,12 @@ pub enum Rejection {
     /// A setting of a network or of a network object conflicts with other objects.
     #[error("{field}: {reason}")]
     NetworkRefused { field: String, reason: String },
+    #[error("VM {name:?} is being migrated: migration {migration} must end first")]
+    VmMigrating { name: String, migration: Uid },
+    #[error("VM {name:?} cannot be migrated: {reason}")]
+    MigrationRefused { name: String, reason: String },
+    #[error("migration {migration} cannot be cancelled: VM {vm:?} has already been handed to the target")]
+    MigrationSwitched { migration: Uid, vm: String },
 }
 
 fn scope_text(project: Option<&Name>) -> String {

@@ -94,6 +94,8 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::Join { .. }
         | Body::NoteAccesses { .. }
         | Body::Kube(_)
+        | Body::Migration(_)
+        | Body::SetVmMobility { .. }
         | Body::Transaction { .. }
         | Body::RaiseClusterVersion { .. } => None,
     }

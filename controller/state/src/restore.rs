@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use berth_model::credential::{Authority, Token, TokenPurpose};
 use berth_model::host::{Host, Inventory, Liveness, Topology};
+use berth_model::mobility::{Migration, MigrationState};
 use berth_model::{Incarnation, Revision, Timestamp};
 use imbl::{OrdMap, Vector};
 
@@ -54,6 +55,7 @@ pub fn start_next_incarnation(cluster: &Cluster, now: Timestamp, random: u64, at
         renewed.index_host(Some(before), Some(&host));
         renewed.hosts.insert(*uid, Arc::new(host));
     }
+    end_migrations(&mut renewed, at);
     renewed.orphan_placements = OrdMap::new();
     // Join tokens may have been used since the backup, and controllers start new access logs.
     let is_account_token = |token: &Arc<Token>| matches!(token.purpose, TokenPurpose::Account { .. });
@@ -76,6 +78,18 @@ pub fn start_next_incarnation(cluster: &Cluster, now: Timestamp, random: u64, at
     }
     renewed.digest_sum = renewed.recompute_digest();
     renewed
+}
+
+/// Ends all migrations where the backup has the VM, without an eviction and without removing a file: each may have had
+/// either outcome since.
+fn end_migrations(cluster: &mut Cluster, at: Timestamp) {
+    for uid in cluster.active_migrations().map(|migration| migration.meta.uid).collect::<Vec<_>>() {
+        let Some(before) = cluster.take_migration(uid) else { continue };
+        let has_switched = before.state == MigrationState::Switched;
+        let state = if has_switched { MigrationState::Done } else { MigrationState::Aborted };
+        let message = "the cluster was restored from a backup, so its outcome is not known".into();
+        cluster.insert_migration(Arc::new(Migration { state, state_since: at, message, ..Migration::clone(&before) }));
+    }
 }
 
 fn reset_host(host: &Host, at: Timestamp) -> Host {

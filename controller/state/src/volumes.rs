@@ -153,7 +153,9 @@ impl Cluster {
     pub fn may_have_stale_writer(&self, host: &Host, volume: VolumeUid, but: Option<VmUid>) -> bool {
         let is_other = |vm: VmUid| Some(vm) != but;
         let is_evicted = |eviction: &Eviction| {
-            is_other(eviction.vm) && (eviction.vm.0 == volume.0 || eviction.volumes.contains(&volume))
+            is_other(eviction.vm)
+                && (eviction.vm.0 == volume.0 || eviction.volumes.contains(&volume))
+                && !self.is_inert_eviction(host.uid(), eviction)
         };
         let orphaned = |eviction: &Arc<PlacedVm>| {
             is_other(eviction.vm)

@@ -346,6 +346,9 @@ pub(crate) const fn rejection_name(rejection: &Rejection) -> &'static str {
         Rejection::NetworkRefused { .. } => "NetworkRefused",
         Rejection::StorageRefused { .. } => "StorageRefused",
         Rejection::JobRunning { .. } => "JobRunning",
+        Rejection::VmMigrating { .. } => "VmMigrating",
+        Rejection::MigrationRefused { .. } => "MigrationRefused",
+        Rejection::MigrationSwitched { .. } => "MigrationSwitched",
     }
 }
 

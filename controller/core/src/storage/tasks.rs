@@ -33,6 +33,7 @@ pub(crate) fn job_task<'a>(
             let management_subnets = view.reserved_subnets.iter().copied().chain(hosts.map(Into::into)).collect();
             return Some((host, Work::Import { source, checksum, management_subnets }));
         }
+        JobAction::Delete { file } if view.is_file_of_evicted_domain(file) => return None,
         JobAction::Delete { file } => return Some((host, Work::Delete(view.locate(file)?))),
         JobAction::Snapshot { freeze } => CopyMode::PointInTime { freeze: *freeze },
         JobAction::Fill { .. } => CopyMode::PointInTime { freeze: Job::DEFAULT_FREEZE },

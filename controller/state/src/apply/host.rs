@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::host::{Host, HostSpec, Inventory, Liveness};
 use berth_model::session::{Report, VmReport};
-use berth_model::vm::{Observed, Vm};
+use berth_model::vm::{DomainState, Observed, StopReason, Vm};
 use berth_model::{HostUid, Meta, Name, Stamp, Timestamp, VmUid};
 
+use super::migration;
 use crate::cluster::Cluster;
 use crate::command::HostFacts;
 use crate::outcome::{Change, Outcome, Rejection};
@@ -26,6 +27,8 @@ pub(super) fn apply_report(
     if cluster.hosts.get(&facts.uid).is_none_or(|current| could_change_host(current, facts, report)) {
         apply_host_report(cluster, changes, at, facts, report)?;
     }
+    // First, because a migration may change where the reported VM is placed.
+    migration::apply_reports(cluster, changes, facts.uid, &report.migrations);
     apply_vm_reports(cluster, changes, facts.uid, report);
     if let Some(orphans) = &report.orphans {
         super::orphan::prune_orphan_placements(cluster, facts.uid, orphans);
@@ -166,14 +169,21 @@ fn apply_vm_reports(cluster: &mut Cluster, changes: &mut Vec<Change>, host: Host
         let stamp = Stamp { incarnation, epoch: assignment.epoch };
         match vm_report {
             VmReport::Seen(observed) => {
-                if observed.epoch == assignment.epoch && vm.observed.as_ref() != Some(observed) {
+                // The target of a migration has not started the guest, but it was started.
+                let is_arriving = migration::is_switched(cluster, *uid)
+                    && matches!(observed.state, DomainState::Starting | DomainState::Stopped(StopReason::NeverStarted));
+                if observed.epoch == assignment.epoch && vm.observed.as_ref() != Some(observed) && !is_arriving {
                     let mut vm = Vm { observed: Some(observed.clone()), ..Vm::clone(vm) };
                     super::hotplug::release_detached_devices(cluster, changes, &mut vm);
                     cluster.put_vm(changes, |_| vm);
+                    if !matches!(observed.state, DomainState::Running | DomainState::Paused) {
+                        migration::abort_for_vm(cluster, changes, *uid, "the guest no longer runs");
+                    }
                 }
             }
             VmReport::Gone(gone_stamp) => {
                 if *gone_stamp == stamp && vm.meta.is_deleting() {
+                    migration::complete_for_vm(cluster, changes, *uid);
                     super::storage::remove_vm(cluster, changes, *uid);
                 }
             }
@@ -189,7 +199,9 @@ fn clear_unreported_vm_states(cluster: &mut Cluster, changes: &mut Vec<Change>, 
     let mentioned: BTreeSet<VmUid> = report.vms.iter().map(|(uid, _)| *uid).collect();
     let silent: Vec<Vm> = cluster
         .vms_on(host)
-        .filter(|vm| !mentioned.contains(&vm.uid()) && vm.observed.is_some())
+        .filter(|vm| {
+            !mentioned.contains(&vm.uid()) && vm.observed.is_some() && !migration::is_switched(cluster, vm.uid())
+        })
         .map(|vm| Vm { observed: None::<Observed>, ..Vm::clone(vm) })
         .collect();
     for vm in silent {

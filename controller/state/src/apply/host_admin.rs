@@ -13,9 +13,10 @@ use berth_model::vm::{Assignment, Vm};
 use berth_model::{Actor, ActorRole, HostUid, Meta, Stamp, Timestamp, VmUid};
 use imbl::Vector;
 
-use super::{check_revision, credential};
+use super::{check_revision, credential, migration};
 use crate::cluster::Cluster;
 use crate::command::{HostPatch, MoveProposal, Precondition};
+use crate::mobility::involves;
 use crate::outcome::{Change, Outcome, Rejection};
 
 fn find_host(cluster: &Cluster, uid: HostUid, expect: Precondition) -> Result<Host, Rejection> {
@@ -94,12 +95,15 @@ pub(super) fn confirm_dead(
     uid: HostUid,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let mut host = find_host(cluster, uid, expect)?;
+    let host = find_host(cluster, uid, expect)?;
     if host.liveness == Liveness::Alive {
         let (name, liveness) = (host.meta.name.to_string(), host.liveness.to_string());
         return Err(Rejection::HostAlive { name, liveness });
     }
     super::storage::abandon_host(cluster, changes, &host);
+    migration::abandon_host(cluster, changes, uid, &host.meta.name);
+    // Its migrations may have left evictions on it.
+    let mut host = find_host(cluster, uid, Precondition::default())?;
     let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
     let vms: Vec<Vm> = cluster.vms_on(uid).map(|vm| Vm::clone(vm)).collect();
     if vms.is_empty() && host.liveness == Liveness::Lost && host.awaiting_report_since.is_none() {
@@ -173,6 +177,8 @@ pub(super) fn remove(
     let files = host.evictions.iter().filter(|eviction| eviction.is_for_volume()).count();
     let reason = if placed_count > 0 {
         format!("{placed_count} VMs are placed on it")
+    } else if let Some(active) = cluster.active_migrations().find(|active| involves(active, uid)) {
+        format!("migration {} of VM {} has not ended", active.meta.uid, active.vm_name)
     } else if never_returns {
         String::new()
     } else if host.awaiting_report_since.is_some() {
@@ -198,6 +204,7 @@ pub(super) fn remove(
     for vm in remembered {
         cluster.remove_orphan_placement(uid, vm);
     }
+    migration::abort_requests_for(cluster, changes, uid, &format!("host {name} was removed"));
     cluster.remove_host(changes, uid);
     super::storage::forget_host(cluster, changes, &host);
     credential::revoke_identity(cluster, changes, at, &Actor { role: ActorRole::Host, name })?;

@@ -8,6 +8,7 @@ mod host_admin;
 mod hotplug;
 mod kube;
 mod labels;
+mod migration;
 mod network;
 mod network_object;
 mod orphan;
@@ -167,6 +168,10 @@ fn dispatch(
         Body::Storage(command) => storage::execute(cluster, changes, command),
         Body::Kube(command) => kube::execute(cluster, changes, command),
         Body::Network(command) => network_object::execute(cluster, changes, at, command),
+        Body::Migration(command) => migration::execute(cluster, changes, command),
+        Body::SetVmMobility { vm, mobility, machine, expect } => {
+            migration::set_vm_mobility(cluster, changes, *vm, (*mobility, machine), *expect)
+        }
         Body::Transaction { steps } => execute_steps(cluster, steps, at, changes),
         Body::SetRun { vm, run, expect } => power::set_run_strategy(cluster, changes, *vm, *run, *expect),
         Body::RestartVm { vm, force, expect } => power::restart(cluster, changes, *vm, *force, *expect),

@@ -17,7 +17,7 @@ use berth_model::vm::{
 };
 use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid};
 
-use super::{check_revision, hotplug, network, vm, volume};
+use super::{check_revision, hotplug, migration, network, storage, vm, volume};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::outcome::{Change, Outcome, Rejection};
@@ -72,7 +72,27 @@ fn find_orphan(
     }
 }
 
+/// Adopts an orphan. A VM that has migrated to it since the backup first leaves the host that the backup knew.
 pub(super) fn adopt(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    at: Timestamp,
+    host: HostUid,
+    uid: VmUid,
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
+    if !cluster.has_migrated_since_backup(uid, host) {
+        return adopt_unplaced(cluster, changes, at, host, uid, expect);
+    }
+    let (before, first_change) = (cluster.clone(), changes.len());
+    storage::leave_host(cluster, changes, uid, None, false);
+    adopt_unplaced(cluster, changes, at, host, uid, expect).inspect_err(|_| {
+        *cluster = before;
+        changes.truncate(first_change);
+    })
+}
+
+fn adopt_unplaced(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     at: Timestamp,
@@ -158,6 +178,7 @@ pub(super) fn remove(
         .and_then(|existing| existing.assignment.as_ref())
         .is_some_and(|assignment| assignment.host != host)
     {
+        migration::check_not_migrating(cluster, uid)?;
         evict_duplicate(cluster, changes, &target, uid);
         return Ok(Outcome::Vm(uid));
     }

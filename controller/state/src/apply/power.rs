@@ -7,8 +7,8 @@ use berth_model::VmUid;
 use berth_model::host::Liveness;
 use berth_model::vm::{DomainState, NotStartedReason, Observed, Power, RunHistory, RunStrategy, Vm, should_start};
 
-use super::hotplug;
 use super::vm::find_undeleted_vm;
+use super::{hotplug, migration};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::outcome::{Change, Outcome, Rejection};
@@ -35,7 +35,7 @@ pub(super) fn set_run_strategy(
         vm.spec.run = run;
         vm.meta.generation = vm.meta.generation.next();
         request_confirmation(cluster, &current, &mut vm);
-        cluster.put_vm(changes, |_| vm);
+        put_vm_that_may_stop(cluster, changes, vm);
     }
     Ok(Outcome::Vm(uid))
 }
@@ -107,7 +107,7 @@ pub(super) fn stop(
     unpause(&mut vm);
     request_confirmation(cluster, &current, &mut vm);
     if vm != *current {
-        cluster.put_vm(changes, |_| vm);
+        put_vm_that_may_stop(cluster, changes, vm);
     }
     Ok(Outcome::Vm(uid))
 }
@@ -134,6 +134,7 @@ pub(super) fn restart(
     unpause(&mut vm);
     request_run(&mut vm);
     cluster.put_vm(changes, |_| vm);
+    migration::abort_for_vm(cluster, changes, uid, "the VM was restarted");
     Ok(Outcome::Vm(uid))
 }
 
@@ -148,6 +149,7 @@ pub(super) fn reset(
     if vm.power.paused {
         return Err(invalid_vm_state_error(&vm, "reset", "it is paused; 'berth vm resume' resumes it"));
     }
+    migration::check_not_migrating(cluster, uid)?;
     vm.power.reset_count = vm.power.reset_count.saturating_add(1);
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))
@@ -164,6 +166,7 @@ pub(super) fn pause(
         return Ok(Outcome::Vm(uid));
     }
     check_running(cluster, &vm, "paused")?;
+    migration::check_not_migrating(cluster, uid)?;
     vm.power.paused = true;
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))
@@ -180,10 +183,20 @@ pub(super) fn resume(
     if !vm.power.paused && !is_paused {
         return Err(invalid_vm_state_error(&vm, "resumed", "it is not paused"));
     }
+    migration::check_not_migrating(cluster, uid)?;
     vm.power.paused = false;
     vm.power.resume_count = vm.power.resume_count.saturating_add(1);
     cluster.put_vm(changes, |_| vm);
     Ok(Outcome::Vm(uid))
+}
+
+/// Stores a VM, and aborts its migration if it must no longer run.
+pub(super) fn put_vm_that_may_stop(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: Vm) {
+    let (uid, must_stop) = (vm.uid(), vm.effective_run_strategy() == RunStrategy::Halted);
+    cluster.put_vm(changes, |_| vm);
+    if must_stop {
+        migration::abort_for_vm(cluster, changes, uid, "the VM was stopped");
+    }
 }
 
 /// A paused guest cannot shut itself down, so it is resumed first.

@@ -93,6 +93,7 @@ pub(super) fn delete(
     }
     super::account::remove_project_grants(cluster, changes, name);
     super::storage::forget_project(cluster, changes, name);
+    super::migration::forget_project(cluster, changes, name);
     let namespace = KubeKey::new(KubeKind::Namespace, name, name.as_str());
     if cluster.kube.get(&namespace).is_some() {
         cluster.set_kube_object(changes, &namespace, None);

@@ -10,7 +10,7 @@ use berth_model::{Timestamp, VmUid};
 
 use super::power::{check_confirmed_down, power_under_strategy};
 use super::vm::{check_resources_match_spec, find_undeleted_vm};
-use super::{network, storage};
+use super::{migration, network, storage};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::ledger::HostBookings;
@@ -36,6 +36,7 @@ pub(super) fn resize(
             reason: reason.into(),
         })
     };
+    migration::check_not_migrating(cluster, uid)?;
     check_confirmed_down(&vm, "resized")?;
     if spec.image != vm.spec.image || spec.guest != vm.spec.guest {
         return Err(Rejection::NotChangeableWhilePlaced { name: vm.meta.name.to_string() });

@@ -8,7 +8,7 @@ use berth_model::kube::KubeKind;
 use berth_model::vm::{Assignment, NodePages, NumaPolicy, Resources, SmtPolicy, Unplaced, Vm, VmSpec};
 use berth_model::{Epoch, Generation, HostUid, Meta, Name, Timestamp, VmUid, VolumeUid};
 
-use super::{check_revision, network, storage, volume};
+use super::{check_revision, migration, network, storage, volume};
 use crate::cluster::{Cluster, UnfencedReason};
 use crate::command::Precondition;
 use crate::ledger::HostBookings;
@@ -80,6 +80,7 @@ pub(super) fn rename(
         let reason = "it is managed through the Kubernetes API, where names never change".into();
         return Err(Rejection::InvalidVmState { name: vm.meta.name.to_string(), action: "renamed".into(), reason });
     }
+    migration::check_not_migrating(cluster, uid)?;
     super::power::check_confirmed_down(&vm, "renamed")?;
     vm.meta.name = name.clone();
     vm.meta.generation = vm.meta.generation.next();
@@ -102,8 +103,8 @@ fn find_vm(cluster: &Cluster, uid: VmUid) -> Result<Arc<Vm>, Rejection> {
 }
 
 /// Changes the spec of a VM. Before placement, everything can change. Afterwards only these can: the rules, which count
-/// for the next placement, run strategy and grace period, and CPUs and memory, which can grow within the limits that
-/// the VM was started with. Volumes have commands of their own.
+/// for the next placement, run strategy, grace period and mobility, the machine of its next start, and CPUs and memory,
+/// which can grow within the limits that the VM was started with. Volumes have commands of their own.
 pub(super) fn set_spec(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
@@ -121,9 +122,13 @@ pub(super) fn set_spec(
     if vm.spec == *spec && has_nics {
         return Ok(Outcome::Vm(uid));
     }
-    let VmSpec { rules, run, grace, instance_type, cpus, memory, .. } = vm.spec.clone();
+    let VmSpec { rules, run, grace, instance_type, cpus, memory, machine, mobility, .. } = vm.spec.clone();
+    if (VmSpec { run, grace, mobility, ..spec.clone() }) != vm.spec || !has_nics {
+        migration::check_not_migrating(cluster, uid)?;
+    }
     if let Some(assignment) = &vm.assignment {
-        let is_same_otherwise = VmSpec { rules, run, grace, instance_type, cpus, memory, ..spec.clone() } == vm.spec;
+        let is_same_otherwise =
+            VmSpec { rules, run, grace, instance_type, cpus, memory, machine, mobility, ..spec.clone() } == vm.spec;
         let is_resized = (spec.cpus, spec.memory) != (cpus, memory);
         // The threads and pages of a pinned VM were chosen together.
         if !is_same_otherwise || !has_nics || is_resized && spec.performance.is_pinned() {
@@ -144,7 +149,7 @@ pub(super) fn set_spec(
     vm.meta.generation = vm.meta.generation.next();
     super::power::request_confirmation(cluster, &before, &mut vm);
     storage::follow_size(cluster, changes, &vm);
-    cluster.put_vm(changes, |_| vm);
+    super::power::put_vm_that_may_stop(cluster, changes, vm);
     Ok(Outcome::Vm(uid))
 }
 
@@ -233,6 +238,7 @@ pub(super) fn delete(
     }
     check_revision("VM", &vm.meta.name, vm.meta.revision, expect)?;
     storage::check_no_job(cluster, VolumeUid(uid.0))?;
+    migration::end_for_vm(cluster, changes, uid, "the VM was deleted");
     super::host_admin::delete_disks_after_eviction(cluster, changes, uid);
     if vm.assignment.is_none() {
         super::storage::remove_vm(cluster, changes, uid);
@@ -267,27 +273,10 @@ pub(super) fn assign(
         };
         return Err(Rejection::PlacementBlockedByHost { name: elsewhere.meta.name.to_string(), reason: reason.into() });
     }
-    check_resources_match_spec(&vm.spec, target, Some(target.spec.overcommit), resources)?;
-    let booked = cluster.bookings.get(&host).cloned().unwrap_or_default();
-    let blocked =
-        |reason: &str| Rejection::PlacementBlockedByHost { name: target.meta.name.to_string(), reason: reason.into() };
-    if target.spec.cordoned {
-        return Err(blocked("it is cordoned"));
-    }
-    if target.liveness != Liveness::Alive {
-        return Err(blocked("it sends no heartbeats"));
-    }
-    if cluster.has_unconfirmed_eviction(host, uid) {
-        return Err(blocked(UNCONFIRMED_EVICTION_REASON));
-    }
-    if let Some(reason) = booked.overbooked_reason(&target.inventory) {
-        return Err(blocked(&format!("it is overbooked: {reason}")));
-    }
-    if let Some(shortage) = cluster.occupied_resources(host).shortage(&target.inventory, resources) {
-        return Err(Rejection::DoesNotFit(shortage));
-    }
+    check_host_takes(cluster, &vm, target, resources)?;
     if let Some(obstacle) = cluster.volume_obstacle(&vm, target) {
-        return Err(blocked(&format!("it {obstacle}")));
+        let (name, reason) = (target.meta.name.to_string(), format!("it {obstacle}"));
+        return Err(Rejection::PlacementBlockedByHost { name, reason });
     }
     let mut vm = Vm::clone(&*vm);
     vm.unplaced = None;
@@ -302,6 +291,36 @@ pub(super) fn assign(
         vm
     });
     Ok(Outcome::Vm(uid))
+}
+
+/// Checks that a host takes new VMs, and that these resources are right for this one and free there.
+pub(super) fn check_host_takes(
+    cluster: &Cluster,
+    vm: &Vm,
+    target: &Host,
+    resources: &Resources,
+) -> Result<(), Rejection> {
+    let host = target.uid();
+    check_resources_match_spec(&vm.spec, target, Some(target.spec.overcommit), resources)?;
+    let booked = cluster.bookings.get(&host).cloned().unwrap_or_default();
+    let blocked =
+        |reason: &str| Rejection::PlacementBlockedByHost { name: target.meta.name.to_string(), reason: reason.into() };
+    if target.spec.cordoned {
+        return Err(blocked("it is cordoned"));
+    }
+    if target.liveness != Liveness::Alive {
+        return Err(blocked("it sends no heartbeats"));
+    }
+    if cluster.has_unconfirmed_eviction(host, vm.uid()) {
+        return Err(blocked(UNCONFIRMED_EVICTION_REASON));
+    }
+    if let Some(reason) = booked.overbooked_reason(&target.inventory) {
+        return Err(blocked(&format!("it is overbooked: {reason}")));
+    }
+    if let Some(shortage) = cluster.occupied_resources(host).shortage(&target.inventory, resources) {
+        return Err(Rejection::DoesNotFit(shortage));
+    }
+    Ok(())
 }
 
 /// Checks that the resources match the spec exactly: own CPU threads or a share of the common ones, pages for all

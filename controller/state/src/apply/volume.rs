@@ -10,7 +10,7 @@ use berth_model::vm::{DetachingDevice, Vm};
 use berth_model::volume::{Disk, DiskBus, IoLimits, Volume, VolumeSpec};
 use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
 
-use super::{check_revision, hotplug, storage, vm};
+use super::{check_revision, hotplug, migration, storage, vm};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::outcome::{Change, Outcome, Rejection};
@@ -93,6 +93,9 @@ pub(super) fn update(
             "changed",
             "it is a boot disk, whose size is a setting of its VM".into(),
         ));
+    }
+    if let Some(holder) = current.holder {
+        migration::check_not_migrating(cluster, holder)?;
     }
     let more = spec.size.saturating_sub(current.spec.size);
     if cluster.has_storage_jobs() {
@@ -185,6 +188,7 @@ pub(super) fn attach(
         ));
     }
     storage::check_no_job(cluster, VolumeUid(uid.0))?;
+    migration::check_not_migrating(cluster, uid)?;
     let disk = disk_from_volume(cluster, uid, &vm.meta.project, request)?;
     vm.spec.disks.push(disk);
     if let Some(excess) = vm.spec.exceeded_machine_limit() {
@@ -224,6 +228,7 @@ pub(super) fn detach(
         return Err(Rejection::NotFound { kind: format!("disk of VM {}", vm.meta.name), name });
     };
     storage::check_no_job(cluster, VolumeUid(uid.0))?;
+    migration::check_not_migrating(cluster, uid)?;
     vm.spec.disks.remove(at);
     hotplug::count_device_change(&mut vm);
     if vm.assignment.is_some() {

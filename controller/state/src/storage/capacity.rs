@@ -1,12 +1,14 @@
 //! What is booked in pools, and whether a pool takes more.
 
 use berth_model::host::{Host, Liveness, StoragePool};
+use berth_model::mobility::Migration;
 use berth_model::storage::{Pool, PoolKind, PoolOnHost, PoolSpec};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Name};
 
 use super::StorageIndex;
+use crate::mobility::spare_files;
 use crate::{Cluster, VolumeObstacle};
 
 impl StorageIndex {
@@ -21,6 +23,13 @@ impl StorageIndex {
 
     pub(crate) fn book_volume(&mut self, volume: &Volume, change: fn(u64, u64) -> u64) {
         self.book(volume.host, volume.storage.pool_name(), volume.spec.size, change);
+    }
+
+    /// While its VM migrates, a local volume has two files.
+    pub(crate) fn book_migration(&mut self, migration: &Migration, change: fn(u64, u64) -> u64) {
+        for file in spare_files(migration) {
+            self.book(file.host, &file.pool, file.size, change);
+        }
     }
 
     /// For a VM whose boot disk has no record.

@@ -21,6 +21,7 @@ pub use command::{BootContent, BootDisk, NewObject, PresentDisk, SnapshotSource,
 use crate::cluster::{Cluster, iter_by_name};
 use crate::digest::DigestTag;
 use crate::kinds::ObjectVersions;
+use crate::mobility::spare_files;
 use crate::outcome::Change;
 use crate::record;
 
@@ -193,6 +194,8 @@ impl Cluster {
         let elsewhere = self.stored_volumes_of(vm).filter(|volume| !volume.storage.is_at_default_location());
         let location = |volume: &Volume| Some((volume.uid(), self.locate(&self.volume_file(volume)?)?));
         let job = self.job_of_volume(VolumeUid(vm.meta.uid)).map(|job| job.meta.uid);
+        // Hosts of every release start no VM that has a job. No job has the UID of a VM.
+        let job = job.or_else(|| self.may_have_migrated_since_backup(vm).then_some(vm.meta.uid));
         VmStorage { locations: elsewhere.filter_map(location).collect(), job }
     }
 
@@ -203,11 +206,13 @@ impl Cluster {
         })
     }
 
-    /// Every file that a volume with a record, a snapshot or a running job refers to. Visits all of them.
+    /// Every file that a volume with a record, a snapshot, a running job or a migration refers to. Visits all of them.
     pub fn all_files(&self) -> impl Iterator<Item = DiskFile> {
         let volumes = self.volumes.values().filter_map(|volume| self.volume_file(volume));
         let snapshots = self.storage.snapshots.values().flat_map(|snapshot| &snapshot.disks).map(|disk| &disk.file);
-        volumes.chain(snapshots.chain(self.running_jobs().flat_map(|job| job.files())).cloned())
+        let of_jobs = self.running_jobs().flat_map(|job| job.files());
+        let of_migrations = self.migrations_under_way().flat_map(|migration| spare_files(migration));
+        volumes.chain(snapshots.chain(of_jobs).chain(of_migrations).cloned())
     }
 
     pub fn snapshot(&self, project: &Name, name: &Name) -> Option<&Arc<Snapshot>> {
@@ -308,6 +313,7 @@ impl Cluster {
         self.volumes.values().for_each(|volume| index.book_volume(volume, u64::wrapping_add));
         self.storage.snapshots.values().for_each(|snapshot| index.update_snapshot(None, Some(snapshot)));
         self.storage.jobs.values().for_each(|job| index.update_job(None, Some(job)));
+        self.mobility.migrations.values().for_each(|migration| index.book_migration(migration, u64::wrapping_add));
         self.hosts.values().for_each(|host| index.update_images(None, Some(host)));
         index
     }

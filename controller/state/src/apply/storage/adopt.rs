@@ -8,8 +8,8 @@ use berth_model::vm::{DomainState, Vm};
 use berth_model::{HostUid, VmUid, VolumeUid};
 
 use super::{check_no_job, find_volume, job, not_found, pool, refused};
-use crate::apply::hotplug;
 use crate::apply::vm::find_undeleted_vm;
+use crate::apply::{hotplug, migration};
 use crate::storage::PresentDisk;
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
 
@@ -25,6 +25,7 @@ pub(super) fn disks(
     for holder in holders {
         let vm = find_undeleted_vm(cluster, holder, Precondition::default())?;
         check_no_job(cluster, VolumeUid(holder.0))?;
+        migration::check_not_migrating(cluster, holder)?;
         match new_host(cluster, &vm, disks) {
             Some(host) => job::leave_host(cluster, changes, holder, Some(host), false),
             None => detach_distant_volumes(cluster, changes, Vm::clone(&vm)),

@@ -10,6 +10,7 @@ use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Name, VolumeUid};
 
 use super::{check_no_job, derive_uid, pool, refused};
+use crate::apply::migration::check_not_migrating;
 use crate::apply::vm::find_undeleted_vm;
 use crate::{Cluster, Precondition, Rejection};
 
@@ -47,6 +48,7 @@ pub(super) fn claim(cluster: &Cluster, job: &mut Job, volume: &Volume) -> Result
     if let Some(holder) = volume.holder {
         let vm = find_undeleted_vm(cluster, holder, Precondition::default())?;
         check_no_job(cluster, VolumeUid(holder.0))?;
+        check_not_migrating(cluster, holder)?;
         if vm.detaching.iter().any(|device| device.key().volume() == Some(volume.uid())) {
             return Err(refused(format!("VM {} has not released volume {label} yet", vm.meta.name)));
         }

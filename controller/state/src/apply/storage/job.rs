@@ -190,13 +190,14 @@ fn switch_volumes(cluster: &mut Cluster, changes: &mut Vec<Change>, job: &Job, d
 }
 
 /// Ends the placement of a moved VM. It is placed on the next host once the old one has reported it gone.
-pub(super) fn leave_host(
+pub(in crate::apply) fn leave_host(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     vm: VmUid,
     next_host: Option<HostUid>,
     with_disk: bool,
 ) {
+    crate::apply::migration::end_for_vm(cluster, changes, vm, "the VM was moved to another host");
     let Some(mut vm) = cluster.vms.get(&vm).map(|vm| Vm::clone(vm)) else { return };
     if let Some(boot_disk) = cluster.volume(VolumeUid(vm.meta.uid)) {
         let mut boot_disk = boot_disk.into_owned();

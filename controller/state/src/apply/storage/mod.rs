@@ -19,7 +19,7 @@ use berth_model::{Uid, VolumeUid};
 pub(super) use boot_disk::{check_spec_change, follow_size};
 pub(super) use copy::check_growth;
 pub(super) use import::forget as forget_import;
-pub(super) use job::{abandon_host, delete_file, forget_host, forget_project, remove_vm};
+pub(super) use job::{abandon_host, delete_file, forget_host, forget_project, leave_host, remove_vm};
 
 use super::check_revision;
 use crate::hash::sha256;
@@ -108,7 +108,7 @@ fn refused(reason: impl Into<String>) -> Rejection {
 }
 
 /// A further UID that is as unique as `seed`, and the same on every member.
-fn derive_uid(seed: Uid, purpose: &str, number: usize) -> Uid {
+pub(super) fn derive_uid(seed: Uid, purpose: &str, number: usize) -> Uid {
     let hash = sha256(|hasher| hasher.update(format!("{seed}/{purpose}/{number}").as_bytes()));
     Uid::from_bits(u128::from_le_bytes(hash.as_chunks::<16>().0[0]))
 }

@@ -23,6 +23,7 @@ stored_enum! {
     Outcome = crate::outcome::Outcome {
         Done, Vm(uid: VmUid), Image(uid: ImageUid), Host(uid: HostUid), Volume(uid: VolumeUid),
         #[since(2)] Job(uid: Uid),
+        #[since(3)] Migration(uid: Uid),
     }
     Rejection = crate::outcome::Rejection {
         AlreadyBootstrapped,
@@ -72,6 +73,9 @@ stored_enum! {
         #[since(2)] StorageRefused { reason: String },
         #[since(2)] JobRunning { job: Uid, description: String },
         #[since(2)] NetworkRefused { field: String, reason: String },
+        #[since(3)] VmMigrating { name: String, migration: Uid },
+        #[since(3)] MigrationRefused { name: String, reason: String },
+        #[since(3)] MigrationSwitched { migration: Uid, vm: String },
     }
 }
 

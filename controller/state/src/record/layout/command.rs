@@ -6,6 +6,7 @@ use berth_model as model;
 use berth_model::{
     Bytes, ClusterId, Generation, HostUid, ImageUid, Name, NetworkUid, RequestId, Timestamp, Uid, VmUid, VolumeUid,
 };
+use berth_stored::layout::mobility::Machine;
 use berth_stored::layout::network::{DnsConfig, Transport};
 use berth_stored::layout::vm::{DiskBus, IoLimits, PlacedVm, Resources, RunStrategy, VolumeSpec};
 use berth_stored::{ExtensionReader, ExtensionWriter, StoredForm, stored_enum, stored_struct};
@@ -18,6 +19,8 @@ use super::catalog::{ImageSpec, InstanceTypeSpec, PreferenceSpec};
 use super::host::{HostFacts, HostPatch, Liveness, Report};
 use super::kube::KubeCommand;
 use super::meta::{Actor, LabelChanges, Precondition, Sealed};
+use super::migration::MigrationCommand;
+use super::mobility::VmMobility;
 use super::network::{NetworkCommand, NewNetwork};
 use super::placement::MoveProposal;
 use super::storage::StorageCommand;
@@ -118,6 +121,8 @@ stored_enum! {
         #[since(3)] UpdateNetwork {
             network: NetworkUid, labels: LabelChanges, dns: Option<DnsConfig>, expect: Precondition,
         },
+        #[since(3)] Migration(command: Box<MigrationCommand>),
+        #[since(3)] SetVmMobility { vm: VmUid, mobility: VmMobility, machine: Machine, expect: Precondition },
     }
 }
 

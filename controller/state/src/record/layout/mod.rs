@@ -10,6 +10,7 @@ pub(crate) mod command;
 pub(crate) mod host;
 pub(crate) mod kube;
 pub(crate) mod meta;
+pub(crate) mod migration;
 pub(crate) mod mobility;
 pub(crate) mod network;
 pub(crate) mod placement;

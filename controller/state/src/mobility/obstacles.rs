@@ -1,0 +1,152 @@
+//! Why a VM cannot migrate, not now, or not to one host. The planner and `apply` both ask here, and so always agree.
+
+use std::collections::BTreeMap;
+
+use berth_model::host::{Host, Liveness};
+use berth_model::vm::{CpuModel, DomainState, Machine, MachineSupport, RunStrategy, Vm};
+use berth_model::{Bytes, HostUid, Name, VolumeUid};
+
+use crate::cluster::{Cluster, UnfencedReason};
+use crate::volumes::VolumeObstacle;
+
+/// A refusal names at most this many CPU features, because CPUs of different generations differ in dozens.
+const MAX_NAMED_FEATURES: usize = 8;
+
+impl Cluster {
+    /// Why a VM cannot migrate to any host, however long it waits. A clause with the VM as its subject.
+    pub fn migration_obstacle(&self, vm: &Vm) -> Option<String> {
+        if vm.meta.is_deleting() {
+            return Some("it is being deleted".into());
+        }
+        let source = self.host_of(vm);
+        let observed = vm.observed.as_ref().filter(|observed| {
+            matches!(observed.state, DomainState::Running | DomainState::Paused)
+                && observed.restart_count >= vm.restart_count
+                && vm.effective_run_strategy() != RunStrategy::Halted
+        });
+        let Some((source, observed)) = source.zip(observed) else {
+            return Some("it is not running, or is shutting down; 'berth vm move' moves a stopped VM".into());
+        };
+        if let Some(device) = vm.assignment.as_ref().and_then(|assignment| assignment.resources.devices.first()) {
+            return Some(format!("it has the PCI device {device} of its host"));
+        }
+        if !source.inventory.machines.can_migrate() || observed.machine.is_none() {
+            return Some(format!("its host {} cannot migrate VMs; upgrade its daemon", source.meta.name));
+        }
+        let is_local = |uid: VolumeUid| self.volumes.get(&uid).is_some_and(|volume| volume.host.is_some());
+        let read_only = vm.spec.disks.iter().find(|disk| disk.read_only && is_local(disk.volume))?;
+        Some(format!(
+            "its volume {} is local and read-only, which libvirt cannot copy; detach it or move it to a shared pool",
+            read_only.name
+        ))
+    }
+
+    /// What a VM must wait for before it can migrate. A clause with the VM as its subject.
+    pub fn migration_delay(&self, vm: &Vm) -> Option<String> {
+        if let Some(source) = self.host_of(vm).filter(|source| source.liveness != Liveness::Alive) {
+            return Some(format!("its host {} sends no heartbeats", source.meta.name));
+        }
+        if let Some(job) = self.job_of_volume(VolumeUid(vm.meta.uid)) {
+            return Some(format!("it waits for job {} ({})", job.meta.uid, job.description));
+        }
+        let is_confirmed = vm.observed.as_ref().is_some_and(|observed| observed.plug_count >= vm.plug_count);
+        if !is_confirmed || !vm.detaching.is_empty() {
+            return Some("it waits until its disks and NICs are attached or detached".into());
+        }
+        self.unfenced_reason(vm.uid()).map(|reason| match reason {
+            UnfencedReason::Orphan(host) | UnfencedReason::Evicted(host) => {
+                format!("it may still have a domain on host {}", host.meta.name)
+            }
+            UnfencedReason::AwaitingReport(host) => {
+                format!("it waits for host {}, which has not reported since a backup was restored", host.meta.name)
+            }
+        })
+    }
+
+    /// The limit that one more migration would exceed, as a clause. Without a target, only cluster and source count.
+    pub fn migration_limit_reason(&self, source: HostUid, target: Option<HostUid>) -> Option<String> {
+        let limits = self.mobility_spec().limits;
+        let (mut all, mut leaving, mut arriving) = (0, 0, 0);
+        for migration in self.migrations_under_way() {
+            all += 1;
+            leaving += u32::from(migration.source == source);
+            arriving += u32::from(migration.target.as_ref().map(|booked| booked.host) == target);
+        }
+        if all >= limits.per_cluster {
+            Some(format!("the cluster has reached its limit of {} migrations at once", limits.per_cluster))
+        } else if leaving >= limits.per_host {
+            Some(format!("the source has reached its limit of {} outgoing migrations", limits.per_host))
+        } else if arriving >= limits.per_host {
+            Some(format!("the target has reached its limit of {} incoming migrations", limits.per_host))
+        } else {
+            None
+        }
+    }
+
+    /// Why a host cannot continue this running guest or hold its disks. A clause with the host as its subject.
+    ///
+    /// What every placement needs, such as heartbeats and free memory, is not checked here.
+    pub fn migration_target_obstacle(&self, vm: &Vm, target: &Host) -> Option<String> {
+        let source = self.host_of(vm)?;
+        if source.uid() == target.uid() {
+            return Some("already runs the VM".into());
+        }
+        if !target.inventory.machines.can_migrate() {
+            return Some("cannot migrate VMs; upgrade its daemon".into());
+        }
+        if self.has_unconfirmed_eviction(target.uid(), vm.uid()) {
+            return Some("has not removed an earlier domain of the VM yet".into());
+        }
+        let machine = vm.observed.as_ref().and_then(|observed| observed.machine.as_ref());
+        machine
+            .and_then(|machine| machine_obstacle(machine, &source.inventory.machines, &target.inventory.machines))
+            .or_else(|| self.arriving_disks_obstacle(vm, target).map(|obstacle| obstacle.to_string()))
+    }
+
+    /// The target needs every pool of the VM, the LUNs of its shared disks, and space for its local ones.
+    fn arriving_disks_obstacle(&self, vm: &Vm, target: &Host) -> Option<VolumeObstacle> {
+        let mut needs: BTreeMap<Name, Bytes> = BTreeMap::new();
+        for (_, file) in self.disk_files_of(vm) {
+            if let Some(device) = &file.device
+                && self.device_size(self.pool(&file.pool)?, target.uid(), device).is_none()
+            {
+                let reason = format!("it does not see LUN {device}");
+                return Some(VolumeObstacle::PoolUnavailable { pool: file.pool, reason });
+            }
+            let copied = if file.host.is_some() { file.size } else { Bytes(0) };
+            let sum = needs.entry(file.pool).or_default();
+            *sum = sum.saturating_add(copied);
+        }
+        needs.into_iter().find_map(|(pool, size)| self.check_pool(self.pool(&pool)?, target, size).err())
+    }
+
+    fn host_of(&self, vm: &Vm) -> Option<&Host> {
+        self.hosts.get(&vm.assignment.as_ref()?.host).map(AsRef::as_ref)
+    }
+}
+
+fn machine_obstacle(machine: &Machine, source: &MachineSupport, target: &MachineSupport) -> Option<String> {
+    if let Some(machine_type) = machine.machine_type.as_ref().filter(|name| !target.machine_types.contains(name)) {
+        return Some(format!("does not offer the machine type {machine_type}; its QEMU is older"));
+    }
+    match &machine.cpu {
+        CpuModel::Named(model) if target.cpu_models.contains(model) => None,
+        CpuModel::Named(model) => Some(format!("cannot run the CPU model {model}")),
+        CpuModel::Host => host_cpu_obstacle(source, target),
+    }
+}
+
+/// A guest that sees the CPU of its host may use every feature of it.
+fn host_cpu_obstacle(source: &MachineSupport, target: &MachineSupport) -> Option<String> {
+    let is_missing = |feature: &&String| !target.cpu_features.contains(feature);
+    let missing: Vec<&str> = source.cpu_features.iter().filter(is_missing).map(String::as_str).collect();
+    if !missing.is_empty() {
+        let named = missing[..missing.len().min(MAX_NAMED_FEATURES)].join(", ");
+        return Some(match missing.len().saturating_sub(MAX_NAMED_FEATURES) {
+            0 => format!("lacks CPU features that the guest sees: {named}"),
+            more => format!("lacks CPU features that the guest sees: {named} and {more} more"),
+        });
+    }
+    (source.host_cpu != target.host_cpu)
+        .then(|| format!("has the CPU {}, but the guest sees the {} of its host", target.host_cpu, source.host_cpu))
+}

@@ -1,0 +1,54 @@
+//! VMs that may have migrated after the backup from which the cluster was restored (invariant: One host per VM).
+//!
+//! The restored state assigns such a VM to a host that it has left, which would start it a second time.
+
+use berth_model::host::Host;
+use berth_model::vm::{DomainState, StopReason, Vm};
+use berth_model::{HostUid, VmUid};
+
+use crate::cluster::Cluster;
+
+impl Cluster {
+    /// Whether the host of a VM must not start it, because it runs as an orphan on another host, or may do so on one that
+    /// has not reported yet. A guest that runs is left alone.
+    pub fn may_have_migrated_since_backup(&self, vm: &Vm) -> bool {
+        let Some(assigned) = vm.assignment.as_ref().map(|assignment| assignment.host) else { return false };
+        let is_possible_target = |host: &&Host| host.uid() != assigned && host.inventory.machines.can_migrate();
+        let listing = self.unfenced_hosts.get(&vm.uid()).into_iter().flatten();
+        let mut listing = listing.filter_map(|host| self.hosts.get(host)).map(AsRef::as_ref).filter(is_possible_target);
+        if listing.any(|host| runs_as_orphan(host, vm.uid())) {
+            return true;
+        }
+        let silent = self.hosts_awaiting_report.iter().filter_map(|host| self.hosts.get(host)).map(AsRef::as_ref);
+        let had_the_vm = |host: &Host| host.awaiting_report_since.is_some_and(|until| vm.meta.created_at <= until);
+        !self.is_known_to_its_host(vm) && silent.filter(is_possible_target).any(had_the_vm)
+    }
+
+    /// Whether a VM runs as an orphan on this host with the disks that the state knows, and not on its assigned host.
+    /// Local disks are new files there, which the leader must find first.
+    pub fn has_migrated_since_backup(&self, vm: VmUid, host: HostUid) -> bool {
+        let Some(vm) = self.vms.get(&vm).filter(|vm| !vm.meta.is_deleting()) else { return false };
+        let Some(assigned) = vm.assignment.as_ref().map(|assignment| assignment.host) else { return false };
+        let is_down = vm.observed.as_ref().is_some_and(|observed| !observed.state.is_active());
+        self.has_migrations()
+            && assigned != host
+            && is_down
+            && !self.hosts_awaiting_report.contains(&assigned)
+            && self.hosts.get(&host).is_some_and(|host| runs_as_orphan(host, vm.uid()))
+            && self.may_have_migrated_since_backup(vm)
+            && self.disk_files_of(vm).all(|(_, file)| file.host.is_none())
+            && self.job_of_volume(self.boot_disk(vm).uid()).is_none()
+            && self.active_migration(vm.uid()).is_none()
+    }
+
+    /// Whether its host has reported a run of the VM since the restore. A host forgets the runs of a VM that has left it.
+    pub fn is_known_to_its_host(&self, vm: &Vm) -> bool {
+        let has_reported = vm.assignment.as_ref().is_some_and(|at| !self.hosts_awaiting_report.contains(&at.host));
+        let never_started = DomainState::Stopped(StopReason::NeverStarted);
+        has_reported && vm.observed.as_ref().is_some_and(|observed| observed.state != never_started)
+    }
+}
+
+fn runs_as_orphan(host: &Host, vm: VmUid) -> bool {
+    host.orphans.iter().any(|orphan| orphan.vm == vm && orphan.running)
+}
