@@ -128,6 +128,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::Transaction { .. }
         | Body::ReportHost { .. }
         | Body::NoteHoldings { .. } => return None,
+        Body::Drain(command) => command.required_rights()?,
         Body::Storage(command) => command.required_rights(cluster)?,
         Body::Kube(command) => command.required_rights(cluster)?,
         Body::Network(command) => command.required_rights(cluster)?,

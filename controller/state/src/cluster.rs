@@ -9,6 +9,7 @@ use berth_model::credential::{AccessLogHead, Authority, Token};
 use berth_model::host::{Eviction, Host, Liveness};
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
+use berth_model::mobility::{DisruptionBudget, Drain};
 use berth_model::network::{Network, NetworkObject, NetworkObjectKey};
 use berth_model::placement::Proposal;
 use berth_model::project::{Project, Usage};
@@ -80,6 +81,10 @@ pub struct Cluster {
     pub access_log_heads: OrdMap<String, AccessLogHead>,
     /// By project and name.
     pub secrets: OrdMap<(Name, Name), Arc<Secret>>,
+    /// The last drain of each host that had one.
+    pub drains: OrdMap<HostUid, Arc<Drain>>,
+    /// By project and name.
+    pub budgets: OrdMap<(Name, Name), Arc<DisruptionBudget>>,
     pub volumes: OrdMap<VolumeUid, Arc<Volume>>,
     pub storage: Storage,
     pub kube: KubeObjects,

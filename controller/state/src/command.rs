@@ -20,6 +20,7 @@ use berth_model::{
 };
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
+use crate::drains::DrainCommand;
 use crate::kube::KubeCommand;
 use crate::mobility::MigrationCommand;
 use crate::network_objects::NetworkCommand;
@@ -502,6 +503,7 @@ pub enum Body {
         /// Hash of the public key for the certificate.
         public_key_hash: Sha256Hash,
     },
+    Drain(Box<DrainCommand>),
     Storage(Box<StorageCommand>),
     Kube(Box<KubeCommand>),
     Network(Box<NetworkCommand>),
@@ -611,6 +613,7 @@ impl Body {
             Self::Join { .. } => "Join",
             Self::NoteAccesses { .. } => "NoteAccesses",
             Self::RaiseClusterVersion { .. } => "RaiseClusterVersion",
+            Self::Drain(command) => command.name(),
             Self::Storage(command) => command.name(),
             Self::Kube(command) => command.name(),
             Self::Network(command) => command.name(),

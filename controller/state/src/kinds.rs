@@ -8,7 +8,7 @@ use berth_model::host::Host;
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::kube::KubeObject;
-use berth_model::mobility::{ClusterMobility, Migration, MigrationPolicy};
+use berth_model::mobility::{ClusterMobility, DisruptionBudget, Drain, Migration, MigrationPolicy};
 use berth_model::network::{Network, NetworkObject, NetworkObjectKind};
 use berth_model::project::{Project, Usage};
 use berth_model::secret::Secret;
@@ -215,6 +215,18 @@ generate::object_kinds! {
         all: cluster.mobility.settings.iter(),
         find: cluster.mobility.settings.as_ref().filter(|settings| settings.meta.name == *name),
         insert: cluster.mobility.settings.replace(object),
+    }
+    Drain = Drain {
+        name: "drain", in_project: false, digest: 35, record: 0x0223, layout: layout::drain::Drain,
+        all: cluster.drains.values(),
+        find: cluster.host_by_name(name).and_then(|host| cluster.drain_of(host.uid())),
+        insert: cluster.drains.insert(object.host, object),
+    }
+    DisruptionBudget = DisruptionBudget {
+        name: "budget", in_project: true, digest: 36, record: 0x0224, layout: layout::drain::DisruptionBudget,
+        all: cluster.budgets.values(),
+        find: cluster.budget(project, name),
+        insert: cluster.budgets.insert((object.meta.project.clone(), object.meta.name.clone()), object),
     }
 }
 

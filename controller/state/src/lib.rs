@@ -11,9 +11,11 @@
 mod access;
 pub mod apply;
 pub mod backup;
+pub mod budgets;
 pub mod cluster;
 pub mod command;
 pub mod digest;
+pub mod drains;
 mod hash;
 pub mod history;
 pub mod invariants;

@@ -92,6 +92,7 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::CreateToken { .. }
         | Body::DeleteToken { .. }
         | Body::Join { .. }
+        | Body::Drain(_)
         | Body::NoteAccesses { .. }
         | Body::Kube(_)
         | Body::Migration(_)

@@ -1,5 +1,6 @@
 //! A small cluster for tests. All invariants are checked after each command.
 
+pub mod drain;
 pub mod network;
 pub mod storage;
 

@@ -19,7 +19,7 @@ use crate::command::{HostPatch, MoveProposal, Precondition};
 use crate::mobility::involves;
 use crate::outcome::{Change, Outcome, Rejection};
 
-fn find_host(cluster: &Cluster, uid: HostUid, expect: Precondition) -> Result<Host, Rejection> {
+pub(super) fn find_host(cluster: &Cluster, uid: HostUid, expect: Precondition) -> Result<Host, Rejection> {
     let host =
         cluster.hosts.get(&uid).ok_or_else(|| Rejection::NotFound { kind: "host".into(), name: uid.to_string() })?;
     check_revision("host", &host.meta.name, host.meta.revision, expect)?;
@@ -54,6 +54,9 @@ pub(super) fn update(
     if host != before {
         host.meta.generation = host.meta.generation.next();
         cluster.put_host(changes, host);
+    }
+    if before.spec.cordoned && patch.cordoned == Some(false) {
+        super::drain::cancel(cluster, changes, uid);
     }
     Ok(Outcome::Host(uid))
 }
@@ -205,6 +208,7 @@ pub(super) fn remove(
         cluster.remove_orphan_placement(uid, vm);
     }
     migration::abort_requests_for(cluster, changes, uid, &format!("host {name} was removed"));
+    super::drain::forget_host(cluster, changes, uid);
     cluster.remove_host(changes, uid);
     super::storage::forget_host(cluster, changes, &host);
     credential::revoke_identity(cluster, changes, at, &Actor { role: ActorRole::Host, name })?;

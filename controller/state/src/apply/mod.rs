@@ -1,8 +1,10 @@
 //! [`apply`], the only function that changes the replicated state.
 
 mod account;
+mod budget;
 mod catalog;
 mod credential;
+mod drain;
 mod host;
 mod host_admin;
 mod hotplug;
@@ -165,6 +167,7 @@ fn dispatch(
         Body::CreateVm { uid, project, name, labels, annotations, spec } => {
             vm::create(cluster, changes, at, &vm::NewVm { uid: *uid, project, name, labels, annotations, spec })
         }
+        Body::Drain(command) => drain::execute(cluster, changes, command),
         Body::Storage(command) => storage::execute(cluster, changes, command),
         Body::Kube(command) => kube::execute(cluster, changes, command),
         Body::Network(command) => network_object::execute(cluster, changes, at, command),

@@ -52,7 +52,8 @@ pub(super) fn start(
         return Err(invalid_vm_state_error(&vm, "started", "it is paused; 'berth vm resume' resumes it"));
     }
     match vm.spec.run {
-        RunStrategy::Always => {}
+        // Only a cold move turns such a VM off.
+        RunStrategy::Always => vm.power.off = false,
         RunStrategy::Halted => {
             vm.spec.run = RunStrategy::Always;
             vm.meta.generation = vm.meta.generation.next();
@@ -109,7 +110,17 @@ pub(super) fn stop(
     if vm != *current {
         put_vm_that_may_stop(cluster, changes, vm);
     }
+    super::drain::leave_stopped(cluster, changes, uid);
     Ok(Outcome::Vm(uid))
+}
+
+/// Unlike [`stop`], this keeps the run strategy `Always`: the spec stays the owner's, and the VM is started again soon.
+pub(super) fn stop_for_cold_move(cluster: &mut Cluster, changes: &mut Vec<Change>, current: &Vm) {
+    let mut vm = current.clone();
+    (vm.power.off, vm.power.forced) = (true, false);
+    unpause(&mut vm);
+    request_confirmation(cluster, current, &mut vm);
+    cluster.put_vm(changes, |_| vm);
 }
 
 pub(super) fn restart(

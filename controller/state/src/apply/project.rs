@@ -86,6 +86,7 @@ pub(super) fn delete(
     if *name == Name::default_project() {
         return Err(Rejection::BuiltIn { kind: "project".into(), name: name.to_string() });
     }
+    super::budget::forget_project(cluster, changes, name);
     super::network_object::forget_project(cluster, changes, name);
     let networks: Vec<_> = cluster.networks_by_name(Some(name), None).map(|network| network.uid()).collect();
     for network in networks {

@@ -3,6 +3,7 @@
 mod accounts;
 mod authorization;
 mod credentials;
+mod drains;
 mod host_admin;
 mod hosts;
 mod invariants;

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::Tags;
 use super::access::{AccessLogHead, FormerIssuer, Grant, Issuer, QuotaResource, ResealedValue, Right, TokenPurpose};
 use super::catalog::{ImageSpec, InstanceTypeSpec, PreferenceSpec};
+use super::drain::DrainCommand;
 use super::host::{HostFacts, HostPatch, Liveness, Report};
 use super::kube::KubeCommand;
 use super::meta::{Actor, LabelChanges, Precondition, Sealed};
@@ -123,6 +124,7 @@ stored_enum! {
         },
         #[since(3)] Migration(command: Box<MigrationCommand>),
         #[since(3)] SetVmMobility { vm: VmUid, mobility: VmMobility, machine: Machine, expect: Precondition },
+        #[since(3)] Drain(command: Box<DrainCommand>),
     }
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod access;
 pub(crate) mod answer;
 pub(crate) mod catalog;
 pub(crate) mod command;
+pub(crate) mod drain;
 pub(crate) mod host;
 pub(crate) mod kube;
 pub(crate) mod meta;

@@ -1,0 +1,48 @@
+//! The commands of drains and budgets, and what hosts do for them.
+
+use berth_model::mobility::{BudgetLimit, Drain, DrainedVm};
+use berth_model::placement::Selector;
+use berth_model::session::{Report, VmReport};
+use berth_model::testing::{host_uid, name};
+use berth_model::{Millis, Name, VmUid};
+
+use super::storage::new_object;
+use super::{World, report_host_command};
+use crate::drains::DrainCommand;
+use crate::{Body, Precondition};
+
+/// Deadline of [`start_drain`].
+pub const DEADLINE: Millis = Millis::seconds(600);
+
+/// Command that drains host number `host`.
+pub fn start_drain(host: u32) -> Body {
+    let (uid, expect) = (new_object(&format!("drain-{host}")).uid, Precondition::default());
+    DrainCommand::Start { host: host_uid(host.into()), uid, deadline: DEADLINE, expect }.into()
+}
+
+pub fn cancel_drain(host: u32) -> Body {
+    DrainCommand::Cancel { host: host_uid(host.into()), expect: Precondition::default() }.into()
+}
+
+/// Command that creates a budget for all VMs of the default project.
+pub fn create_budget(object_name: &str, limit: BudgetLimit) -> Body {
+    let (uid, project) = (new_object(object_name).uid, Name::default_project());
+    DrainCommand::CreateBudget { uid, project, name: name(object_name), vms: Selector::default(), limit }.into()
+}
+
+impl World {
+    pub fn drain(&self, host: u32) -> &Drain {
+        self.cluster.drain_of(host_uid(host.into())).expect("the host has a drain")
+    }
+
+    pub fn drained_vm(&self, host: u32, vm: VmUid) -> &DrainedVm {
+        self.drain(host).remaining.iter().find(|entry| entry.vm == vm).expect("the drain lists the VM")
+    }
+
+    /// Host number `host` reports that it has removed the domains of all VMs that have left it.
+    pub fn remove_old_domains(&mut self, host: u32) {
+        let evictions = &self.cluster.hosts[&host_uid(host.into())].evictions;
+        let vms = evictions.iter().map(|eviction| (eviction.vm, VmReport::Gone(eviction.stamp))).collect();
+        self.apply_ok(report_host_command(host, Report { number: 2, vms, ..Report::default() }));
+    }
+}
