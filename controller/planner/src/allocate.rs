@@ -176,7 +176,7 @@ pub(crate) fn allocate(
     })
 }
 
-fn check_totals(
+pub(crate) fn check_totals(
     host: &Host,
     layout: &Layout,
     free: &FreeResources,
@@ -353,7 +353,7 @@ fn distribute_pages(chosen: &[FreeNumaNode], by_node: &[(FreeNumaNode, u32)], pa
     parts.into_iter().filter(|(_, count)| *count > 0).map(|(node, count)| (node.index, count)).collect()
 }
 
-fn build_resources(
+pub(crate) fn build_resources(
     layout: &Layout,
     demand: &Demand<'_>,
     taken: ThreadSelection,

@@ -16,6 +16,7 @@ use berth_model::{HostUid, Name};
 use crate::allocate::{Allocation, Demand, allocate};
 use crate::index::{HostFit, HostRow, OrderKey, PlannerIndex, filter_host};
 use crate::layout::{HostClass, HostSummary, page_size_index};
+use crate::migration::{Departure, TargetRefusal};
 use crate::refusal::Refusal;
 use crate::rules::{Cost, RuleCosts};
 
@@ -82,12 +83,32 @@ pub(crate) struct PreparedVm<'a> {
     demand: Demand<'a>,
     equivalence_class: usize,
     pub(crate) rules: RuleCosts,
+    /// Present if the VM leaves its host with its disks.
+    pub(crate) departure: Option<Departure<'a>>,
 }
 
 impl<'a> PreparedVm<'a> {
     pub(crate) fn of(index: &mut PlannerIndex, vm: &'a Vm) -> Self {
         let equivalence_class = index.equivalence_class_index(&vm.spec);
-        Self { demand: Demand::of(&vm.spec), equivalence_class, rules: RuleCosts::of(index, vm, equivalence_class) }
+        let rules = RuleCosts::of(index, vm, equivalence_class);
+        Self { demand: Demand::of(&vm.spec), equivalence_class, rules, departure: None }
+    }
+
+    fn allocate(&self, row: &HostRow) -> Result<Allocation, Refusal> {
+        match self.departure.as_ref().and_then(|departure| departure.shape.as_ref()) {
+            Some(shape) => shape.allocate(row, &self.demand),
+            None => allocate(&row.host, &row.layout, &row.free, &self.demand),
+        }
+    }
+
+    /// Checks what only the target of a move needs.
+    fn check_target(&self, index: &PlannerIndex, vm: &Vm, host: &Host) -> Result<(), Refusal> {
+        let Some(departure) = &self.departure else { return Ok(()) };
+        departure.check_target(&index.view, vm, host).map_err(Refusal::Target)
+    }
+
+    fn is_busy(&self, host: &Host) -> bool {
+        self.departure.as_ref().is_some_and(|departure| departure.busy_hosts.contains(&host.uid()))
     }
 }
 
@@ -191,7 +212,7 @@ struct HostSearch<'a> {
 impl<'a> HostSearch<'a> {
     /// None if there is no host, or if the rules exclude all topology domains.
     fn new(index: &'a PlannerIndex, vm: &Vm, prepared: &'a PreparedVm<'a>, mode: TieBreaker) -> Option<Self> {
-        let PreparedVm { demand, equivalence_class, rules } = prepared;
+        let PreparedVm { demand, equivalence_class, rules, .. } = prepared;
         let equivalence_class = index.equivalence_class_at(*equivalence_class);
         let cost = rules.min_cost()?;
         let (taints, unmet) = equivalence_class.min_cost();
@@ -298,8 +319,12 @@ fn compute_exact_score(
     key: ScoreKey,
 ) -> Option<(ScoreKey, Allocation)> {
     let row = &index.rows[key.row];
-    let must_fetch_image = check_storage(index, vm, &row.host).ok()?;
-    let allocation = allocate(&row.host, &row.layout, &row.free, &prepared.demand).ok()?;
+    if prepared.is_busy(&row.host) {
+        return None;
+    }
+    prepared.check_target(index, vm, &row.host).ok()?;
+    let must_fetch_image = check_storage(index, vm, prepared, &row.host).ok()?;
+    let allocation = prepared.allocate(row).ok()?;
     let balance = tie_break_values(mode, index.summaries[key.row].vm_count, must_fetch_image, allocation.leftover_cpu);
     Some((
         ScoreKey {
@@ -315,9 +340,13 @@ fn compute_exact_score(
 }
 
 /// Checks that the VM can have its images and disks on this host. Returns whether the host must fetch an image.
-fn check_storage(index: &PlannerIndex, vm: &Vm, host: &Host) -> Result<bool, Refusal> {
+fn check_storage(index: &PlannerIndex, vm: &Vm, prepared: &PreparedVm<'_>, host: &Host) -> Result<bool, Refusal> {
     let (view, mut must_fetch) = (&index.view, false);
-    if let Some(obstacle) = view.volume_obstacle(vm, host) {
+    let obstacle = match &prepared.departure {
+        Some(departure) => departure.disk_obstacle(view, vm, host),
+        None => view.volume_obstacle(vm, host),
+    };
+    if let Some(obstacle) = obstacle {
         return Err(Refusal::Volumes(obstacle));
     }
     for image in view.required_images(vm) {
@@ -377,13 +406,18 @@ pub(crate) fn evaluate_host(
     prepared: &PreparedVm<'_>,
     row: usize,
 ) -> Result<(Allocation, Candidate), Refusal> {
-    let HostRow { host, layout, free, overbooked_reason: overbooked, .. } = &index.rows[row];
+    let HostRow { host, overbooked_reason: overbooked, .. } = &index.rows[row];
+    prepared.check_target(index, vm, host)?;
     filter_host(host, overbooked.as_ref(), &vm.spec)?;
-    let must_fetch_image = check_storage(index, vm, host)?;
+    let must_fetch_image = check_storage(index, vm, prepared, host)?;
     if let Some(refusal) = prepared.rules.refusal(index, row) {
         return Err(refusal);
     }
-    let allocation = allocate(host, layout, free, &prepared.demand)?;
+    let allocation = prepared.allocate(&index.rows[row])?;
+    // Last, so that this reason means that the VM only has to wait for its turn.
+    if prepared.is_busy(host) {
+        return Err(Refusal::Target(TargetRefusal::Busy));
+    }
     let cost = prepared.rules.cost(index, row).unwrap_or_default();
     let preference_cost = index.equivalence_class_at(prepared.equivalence_class).host_fits[row].unmet_preferences;
     let cost = Cost { unmet_preferences: cost.unmet_preferences.saturating_add(preference_cost), ..cost };

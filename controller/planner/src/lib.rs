@@ -12,6 +12,7 @@ mod explain;
 mod host_loss;
 mod index;
 mod layout;
+pub mod migration;
 mod on_host;
 mod plan;
 mod rebalance;
@@ -27,11 +28,14 @@ pub use capacity::{FittingVms, HostCapacity, NumaNodeCapacity, ThreadUse, count_
 pub use choose::Candidate;
 pub use explain::{Explanation, explain};
 pub use host_loss::{HostLossImpact, OutageImpact, simulate_each_host_loss, simulate_outage};
-pub use index::PlannerIndex;
+pub use index::{PlannerIndex, is_permitted_by_rules};
 pub use on_host::allocate_on_host;
 pub use plan::{Budget, PlacementResult, Plan, QueuePosition, Unschedulable, plan};
-pub use rebalance::{Improvement, LOAD_MARGIN, MIN_PLACEMENT_AGE, Move, find_rebalancing_moves};
-pub use refusal::{Refusal, permanent_refusal};
+pub use rebalance::{
+    CpuUse, Improvement, LOAD_MARGIN, MIN_PLACEMENT_AGE, MeasuredLoad, Move, find_moves_with_load,
+    find_rebalancing_moves,
+};
+pub use refusal::{Refusal, machine_refusal, permanent_refusal};
 pub use spec_change::SpecChange;
 
 #[cfg(test)]

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use berth_model::host::{Host, Inventory, NodeId, PciId};
 use berth_model::placement::{Selector, Taint, TopologyKey};
-use berth_model::vm::VmSpec;
+use berth_model::vm::{CpuModel, Machine, VmSpec};
 use berth_model::{Bytes, Name, PageSize};
 use berth_state::{HostBookings, MilliCpus, UnfencedReason, VolumeObstacle};
 
 use crate::allocate::{Demand, allocate};
 use crate::layout::{FreeResources, Layout};
+use crate::migration::TargetRefusal;
 
 /// Why one host cannot run one VM: the first reason that applies, in the order of these variants.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,6 +23,8 @@ pub enum Refusal {
     Evicted,
     /// The cluster was restored, and the host has not yet reported whether it has a domain of this VM.
     Awaited,
+    /// Only for a VM that is moved: the host cannot be its target.
+    Target(TargetRefusal),
     /// The host is not alive; the text is its liveness.
     NotAlive(&'static str),
     /// An operator has cordoned the host.
@@ -41,6 +44,10 @@ pub enum Refusal {
     },
     /// The host cannot provide a feature that the guest needs.
     Guest(&'static str),
+    /// The host's QEMU does not have the machine type of the VM.
+    MachineType(String),
+    /// The host cannot run the CPU model of the VM.
+    CpuModel(String),
     /// The host cannot provide the VM's volumes.
     Volumes(VolumeObstacle),
     /// The labels of the host match none of the VM's selectors.
@@ -192,6 +199,9 @@ impl Refusal {
             Self::ImageRefused(_) => "ImageRefused",
             Self::ImageSize { .. } => "ImageSize",
             Self::Guest(_) => "Guest",
+            Self::MachineType(_) => "MachineType",
+            Self::CpuModel(_) => "CpuModel",
+            Self::Target(_) => "Target",
             Self::Volumes(_) => "Volumes",
             Self::NotAskedFor(_) => "NotAskedFor",
             Self::NotInGroup(_) => "NotInGroup",
@@ -250,6 +260,9 @@ impl fmt::Display for Refusal {
                 write!(f, "has the image with a virtual size of {found}, not {expected}")
             }
             Self::Guest(what) => write!(f, "has no {what}"),
+            Self::MachineType(name) => write!(f, "does not offer the machine type {name}"),
+            Self::CpuModel(name) => write!(f, "does not offer the CPU model {name}"),
+            Self::Target(refusal) => refusal.fmt(f),
             Self::Volumes(VolumeObstacle::NoSpace { requested, free, capacity }) => {
                 write!(f, "has {free} of {capacity} free for volumes, the VM needs {requested}")
             }
@@ -328,6 +341,18 @@ impl fmt::Display for Refusal {
             }
         }
     }
+}
+
+/// Why the host cannot start a VM with this machine type and CPU model; none if it can.
+pub fn machine_refusal(host: &Host, machine: &Machine) -> Option<Refusal> {
+    let offered = &host.inventory.machines;
+    if let CpuModel::Named(model) = &machine.cpu
+        && !offered.cpu_models.contains(model)
+    {
+        return Some(Refusal::CpuModel(model.clone()));
+    }
+    let missing_type = machine.machine_type.as_ref().filter(|name| !offered.machine_types.contains(name));
+    missing_type.map(|name| Refusal::MachineType(name.clone()))
 }
 
 /// Why the host could not run the VM even if it were empty, alive and had the image, whatever the rules; none if it

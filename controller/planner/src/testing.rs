@@ -9,7 +9,7 @@ use std::sync::Arc;
 use berth_model::host::{Host, Liveness, NodeId, PciAddress, Thread, ThreadId};
 use berth_model::image::ImageOnHost;
 use berth_model::placement::{Operator, RuleStrength, Selector, TaintEffect, TopologyKey, WhenUnsatisfiable};
-use berth_model::vm::{GuestSupport, NumaPolicy, Resources, SmtPolicy, Vm, VmSpec};
+use berth_model::vm::{CpuModel, GuestSupport, NumaPolicy, Resources, SmtPolicy, Vm, VmSpec};
 use berth_model::{Bytes, HostUid, PageSize, VmUid};
 use berth_state::Cluster;
 
@@ -152,6 +152,13 @@ impl PlacementChecker {
         }
         if let Some(what) = host.inventory.guests.first_missing_feature(GuestSupport::required_by(&vm.spec.guest)) {
             broken.push(format!("the host has no {what}"));
+        }
+        let (machine, offered) = (&vm.spec.machine, &host.inventory.machines);
+        if machine.machine_type.iter().any(|name| !offered.machine_types.contains(name)) {
+            broken.push("the host does not offer the machine type".to_owned());
+        }
+        if matches!(&machine.cpu, CpuModel::Named(name) if !offered.cpu_models.contains(name)) {
+            broken.push("the host does not offer the CPU model".to_owned());
         }
         if self.unfenced_vms.contains(&vm.uid()) {
             broken.push("the VM may run on another host".to_owned());

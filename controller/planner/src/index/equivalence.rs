@@ -1,5 +1,5 @@
 //! How well hosts fit VMs with the same constraints, as far as bookings do not matter: labels, group, taints, image,
-//! liveness, cordon.
+//! machine type, CPU model, liveness, cordon.
 //!
 //! Many VMs have the same constraints. The fit of each host is computed once for all of them, and again when the host
 //! changes.
@@ -10,17 +10,18 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use berth_model::host::{Host, Liveness};
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::placement::{PreferredHosts, Rules, Selector, TaintEffect, Toleration, TopologyKey};
-use berth_model::vm::{GuestSupport, VmSpec};
+use berth_model::vm::{CpuModel, GuestSupport, Machine, VmSpec};
 use berth_model::{Bytes, Name};
 
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, machine_refusal};
 
 /// Constraints of VMs on hosts, apart from capacity.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Debug)]
 struct HostConstraints {
     /// Images of the boot disk and of the CDs.
     images: Vec<(Sha256Digest, Bytes)>,
     guest: GuestSupport,
+    machine: Machine,
     hosts: Vec<Selector>,
     group: Option<Name>,
     tolerations: Vec<Toleration>,
@@ -32,6 +33,7 @@ impl HostConstraints {
         let rules = &spec.rules;
         required_images(spec).eq(self.images.iter().copied())
             && self.guest == GuestSupport::required_by(&spec.guest)
+            && self.machine == spec.machine
             && self.hosts == rules.hosts
             && self.group == rules.host_group
             && self.tolerations == rules.tolerations
@@ -46,6 +48,10 @@ impl HostConstraints {
             virtual_size.hash(&mut hasher);
         }
         GuestSupport::required_by(&spec.guest).hash(&mut hasher);
+        spec.machine.machine_type.hash(&mut hasher);
+        if let CpuModel::Named(model) = &spec.machine.cpu {
+            model.hash(&mut hasher);
+        }
         rules.hosts.hash(&mut hasher);
         rules.host_group.hash(&mut hasher);
         rules.tolerations.hash(&mut hasher);
@@ -131,6 +137,7 @@ impl EquivalenceCache {
         let constraints = HostConstraints {
             images: required_images(spec).collect(),
             guest: GuestSupport::required_by(&spec.guest),
+            machine: spec.machine.clone(),
             hosts: rules.hosts.clone(),
             group: rules.host_group.clone(),
             tolerations: rules.tolerations.clone(),
@@ -217,6 +224,7 @@ fn host_fit(host: &Host, constraints: &HostConstraints) -> HostFit {
         is_eligible: counts,
         is_schedulable: counts
             && check_guest_support(host, constraints.guest).is_ok()
+            && machine_refusal(host, &constraints.machine).is_none()
             && constraints.images.iter().all(|image| check_image(host, *image).is_ok()),
         untolerated_taints: u32::try_from(untolerated(TaintEffect::PreferNoSchedule)).unwrap_or(u32::MAX),
         unmet_preferences: unmet.fold(0, u32::saturating_add),
@@ -280,6 +288,11 @@ fn check_constraints(
         .map_or(Ok(()), |taint| Err(Refusal::Tainted(taint.clone())))
 }
 
+/// Whether the labels, groups and taints of the host permit a VM with these rules.
+pub fn is_permitted_by_rules(host: &Host, rules: &Rules) -> bool {
+    check_constraints(host, &rules.hosts, rules.host_group.as_ref(), &rules.tolerations).is_ok()
+}
+
 /// Checks everything but capacity and rules about other VMs.
 pub(crate) fn filter_host(host: &Host, overbooked: Option<&String>, spec: &VmSpec) -> Result<(), Refusal> {
     check_schedulable(host)?;
@@ -288,6 +301,7 @@ pub(crate) fn filter_host(host: &Host, overbooked: Option<&String>, spec: &VmSpe
     }
     required_images(spec).try_for_each(|image| check_image(host, image))?;
     check_guest_support(host, GuestSupport::required_by(&spec.guest))?;
+    machine_refusal(host, &spec.machine).map_or(Ok(()), Err)?;
     let Rules { hosts, host_group, tolerations, .. } = &spec.rules;
     check_constraints(host, hosts, host_group.as_ref(), tolerations)
 }

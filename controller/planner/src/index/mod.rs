@@ -7,6 +7,8 @@
 //!
 //! A plan tries placements on the index itself and rolls them back. Real changes come with the next view.
 
+mod arrivals;
+mod check;
 mod counts;
 mod equivalence;
 mod labels;
@@ -25,6 +27,7 @@ use berth_state::{Cluster, HostBookings};
 use imbl::ordmap::DiffItem;
 
 pub(crate) use counts::{AntiAffinityTerm, CountKey, Counter};
+pub use equivalence::is_permitted_by_rules;
 pub(crate) use equivalence::{EquivalenceClass, HostFit, check_schedulable, filter_host};
 pub(crate) use matcher::SelectorIndex;
 pub(crate) use order::OrderKey;
@@ -98,6 +101,8 @@ pub struct PlannerIndex {
     pub(crate) topology_domains: Vec<TopologyDomains>,
     counts: VmCounts,
     label_index: LabelIndex,
+    /// Each migrating VM, with the row of the host to which it is not assigned.
+    arrivals: Vec<(Arc<Vm>, usize)>,
     equivalence_classes: EquivalenceCache,
     journal: Vec<Undo>,
     call_number: u64,
@@ -178,6 +183,7 @@ impl PlannerIndex {
             };
             self.apply_vm_change(before, after, recount, &mut dirty);
         }
+        self.sync_arrivals(&previous, recount, &mut dirty);
         for row in dirty {
             let bookings = view.occupied_resources(self.rows[row].host.uid());
             self.replace_bookings(row, bookings);
@@ -292,6 +298,9 @@ impl PlannerIndex {
                 self.update_counts(vm, row, true);
             }
         }
+        for (vm, row) in self.arrivals.clone() {
+            self.update_counts(&vm, row, true);
+        }
     }
 
     /// Replaces the bookings of a host and returns its previous state.
@@ -369,12 +378,22 @@ impl PlannerIndex {
             return;
         }
         // Placements that are only tried are in the journal and not in the view.
-        let mut tried: BTreeMap<_, Option<(&Vm, usize)>> = BTreeMap::new();
+        let mut tried: BTreeMap<_, Vec<(&Vm, usize)>> = BTreeMap::new();
         for undo in &self.journal {
-            if let Undo::Count { vm, row, was_added } = undo {
-                tried.insert(vm.uid(), was_added.then_some((&**vm, *row)));
+            let Undo::Count { vm, row, was_added } = undo else { continue };
+            let places = tried.entry(vm.uid()).or_insert_with(|| {
+                let stored = self.view.vms.get(&vm.uid());
+                let place = stored.and_then(|vm| Some((&**vm, *self.row_by_host.get(&vm.assignment.as_ref()?.host)?)));
+                place.into_iter().collect()
+            });
+            if *was_added {
+                places.push((&**vm, *row));
+            } else {
+                places.retain(|(_, place)| place != row);
             }
         }
+        let arriving = self.arrivals.iter().map(|(vm, row)| (&**vm, *row));
+        let further: Vec<(&Vm, usize)> = tried.values().flatten().copied().chain(arriving).collect();
         let placed = |vm: &'_ Arc<Vm>| {
             let row = self.row_by_host.get(&vm.assignment.as_ref()?.host)?;
             (tried.is_empty() || !tried.contains_key(&vm.uid())).then_some(*row)
@@ -390,11 +409,11 @@ impl PlannerIndex {
             };
             let of_view =
                 candidates.filter_map(|uid| self.view.vms.get(&uid)).filter_map(|vm| Some((&**vm, placed(vm)?)));
-            self.counts.fill_counter(number, of_view.chain(tried.values().copied().flatten()), of_row);
+            self.counts.fill_counter(number, of_view.chain(further.iter().copied()), of_row);
         }
         if !walked.is_empty() {
             let of_view = self.view.vms.values().filter_map(|vm| Some((&**vm, placed(vm)?)));
-            self.counts.fill_counters(&walked, of_view.chain(tried.values().copied().flatten()), of_row);
+            self.counts.fill_counters(&walked, of_view.chain(further.iter().copied()), of_row);
         }
     }
 
@@ -460,8 +479,7 @@ impl PlannerIndex {
     /// Tries to place a VM on a host.
     pub(crate) fn try_placing(&mut self, vm: &Arc<Vm>, row: usize, resources: &Resources) {
         self.try_booking(row, |bookings| bookings.book(vm.uid(), resources));
-        self.update_counts(vm, row, true);
-        self.journal.push(Undo::Count { vm: Arc::clone(vm), row, was_added: true });
+        self.try_counting(vm, row);
     }
 
     /// Tries to remove a VM and its bookings from a host.
@@ -475,6 +493,12 @@ impl PlannerIndex {
     pub(crate) fn try_uncounting(&mut self, vm: &Arc<Vm>, row: usize) {
         self.update_counts(vm, row, false);
         self.journal.push(Undo::Count { vm: Arc::clone(vm), row, was_added: false });
+    }
+
+    /// Adds a VM to the counts, without bookings.
+    pub(crate) fn try_counting(&mut self, vm: &Arc<Vm>, row: usize) {
+        self.update_counts(vm, row, true);
+        self.journal.push(Undo::Count { vm: Arc::clone(vm), row, was_added: true });
     }
 
     /// Treats these hosts as if they did not exist, until the next call.
@@ -506,104 +530,5 @@ impl PlannerIndex {
                 None => {}
             }
         }
-    }
-
-    /// Compares the index with one that is built from its view, which is slow. Returns the differences; empty if it
-    /// is correct.
-    pub fn check_against_rebuild(&self) -> Vec<String> {
-        let mut differences = Vec::new();
-        let mut rebuilt = Self::new(&self.view);
-        if rebuilt.label_index != self.label_index {
-            differences.push("the labels of VMs differ".to_owned());
-        }
-        if rebuilt.pending_vms != self.pending_vms {
-            differences.push("the waiting VMs differ".to_owned());
-        }
-        if rebuilt.rows.len() != self.rows.len() || self.rows_by_name.len() != self.rows.len() {
-            differences.push(format!("{} hosts instead of {}", self.rows.len(), rebuilt.rows.len()));
-            return differences;
-        }
-        if self.host_order != HostOrder::of(&self.summaries, &self.name_ranks) {
-            differences.push("the order of hosts differs".to_owned());
-        }
-        for (own, other) in self.rows_by_name.iter().zip(rebuilt.rows_by_name.clone()) {
-            let (row, right) = (&self.rows[*own], &rebuilt.rows[other]);
-            let name = &right.host.meta.name;
-            if row.host != right.host
-                || row.bookings != right.bookings
-                || row.overbooked_reason != right.overbooked_reason
-            {
-                differences.push(format!("host {name} or its bookings differ"));
-            }
-            if row.layout != right.layout || row.free != right.free || self.summaries[*own] != rebuilt.summaries[other]
-            {
-                differences.push(format!("the free capacity of host {name} differs"));
-            }
-        }
-        for kind in &self.topology_domains {
-            let number = rebuilt.topology_key_index(&kind.topology_key);
-            for (own, other) in self.rows_by_name.iter().zip(&rebuilt.rows_by_name) {
-                let named = |parts: &TopologyDomains, row: usize| parts.names[parts.domain_by_row[row]].clone();
-                if named(kind, *own) != named(&rebuilt.topology_domains[number], *other) {
-                    differences.push(format!("the {} of a host differs", kind.topology_key));
-                }
-            }
-        }
-        for counter in &self.counts.counters {
-            let (what, kind) = (&counter.key, &self.topology_domains[counter.key.topology_key_index]);
-            let right = rebuilt.topology_key_index(&kind.topology_key);
-            let mut right_one = VmCounts::default();
-            let placed = self.view.vms.values().filter_map(|vm| {
-                let row = rebuilt.row_by_host.get(&vm.assignment.as_ref()?.host)?;
-                (vm.meta.project == what.project && what.vms.matches(&vm.meta.labels)).then_some((&**vm, *row))
-            });
-            right_one.add_counter(CountKey { topology_key_index: right, ..what.clone() }, 0);
-            right_one.fill_counters(&[0], placed, |kind, row| rebuilt.topology_domains[kind].domain_by_row[row]);
-            let by_name = |counter: &Counter, parts: &TopologyDomains| -> BTreeMap<String, u32> {
-                let counts = parts
-                    .names
-                    .iter()
-                    .enumerate()
-                    .skip(1)
-                    .map(|(part, name)| (name.clone(), counter.count_in_domain(part)));
-                counts.filter(|(_, count)| *count > 0).collect()
-            };
-            let right_one = &right_one.counters[0];
-            if counter.total != right_one.total
-                || by_name(counter, kind) != by_name(right_one, &rebuilt.topology_domains[right])
-            {
-                differences.push(format!("the counts of VMs with {} by {} differ", what.vms, kind.topology_key));
-            }
-        }
-        let guards = |index: &Self| -> Vec<String> {
-            let named = index.counts.anti_affinity_by_name(&index.topology_domains);
-            named
-                .into_iter()
-                .map(|((domain, what), counts)| format!("{domain} {} {} {counts:?}", what.project, what.vms))
-                .collect()
-        };
-        let (mut own, mut other) = (guards(self), guards(&rebuilt));
-        own.sort();
-        other.sort();
-        if own != other {
-            differences.push(format!("the anti-affinity rules differ: {own:?} instead of {other:?}"));
-        }
-        for shape in &self.equivalence_classes.classes {
-            let (taints, unmet) = shape.min_cost();
-            if shape
-                .host_fits
-                .iter()
-                .any(|fit| fit.is_schedulable && (fit.untolerated_taints < taints || fit.unmet_preferences < unmet))
-            {
-                differences.push("a host is better for some VMs than the recorded minimum".to_owned());
-            }
-            let fits: Vec<&HostFit> = self.rows_by_name.iter().map(|row| &shape.host_fits[*row]).collect();
-            let right: Vec<HostFit> =
-                rebuilt.rows_by_name.iter().map(|row| shape.fit_of(&rebuilt.rows[*row].host)).collect();
-            if fits.into_iter().ne(&right) {
-                differences.push("the fit of a host differs for some VMs".to_owned());
-            }
-        }
-        differences
     }
 }

@@ -1,6 +1,7 @@
 //! Migrations and their settings in the replicated state, with their indices (decision 19).
 
 mod command;
+mod hardware;
 mod obstacles;
 mod restored;
 mod storage;
@@ -16,6 +17,7 @@ use berth_model::{Epoch, HostUid, Millis, Name, Revision, Timestamp, Uid, VmUid}
 use imbl::{OrdMap, OrdSet};
 
 pub use command::MigrationCommand;
+pub use hardware::HardwareMismatch;
 pub(crate) use storage::spare_files;
 
 use crate::cluster::Cluster;

@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 
 use berth_model::host::{Host, Liveness};
-use berth_model::vm::{CpuModel, DomainState, Machine, MachineSupport, RunStrategy, Vm};
+use berth_model::vm::{DomainState, RunStrategy, Vm};
 use berth_model::{Bytes, HostUid, Name, VolumeUid};
 
+use super::hardware::{HardwareMismatch, find_mismatch};
 use crate::cluster::{Cluster, UnfencedReason};
 use crate::volumes::VolumeObstacle;
-
-/// A refusal names at most this many CPU features, because CPUs of different generations differ in dozens.
-const MAX_NAMED_FEATURES: usize = 8;
 
 impl Cluster {
     /// Why a VM cannot migrate to any host, however long it waits. A clause with the VM as its subject.
@@ -91,20 +89,30 @@ impl Cluster {
         if source.uid() == target.uid() {
             return Some("already runs the VM".into());
         }
-        if !target.inventory.machines.can_migrate() {
-            return Some("cannot migrate VMs; upgrade its daemon".into());
+        if let Some(mismatch) = self.hardware_mismatch(vm, target) {
+            return Some(mismatch.to_string());
         }
         if self.has_unconfirmed_eviction(target.uid(), vm.uid()) {
             return Some("has not removed an earlier domain of the VM yet".into());
         }
-        let machine = vm.observed.as_ref().and_then(|observed| observed.machine.as_ref());
-        machine
-            .and_then(|machine| machine_obstacle(machine, &source.inventory.machines, &target.inventory.machines))
-            .or_else(|| self.arriving_disks_obstacle(vm, target).map(|obstacle| obstacle.to_string()))
+        self.arriving_disks_obstacle(vm, target, |_| Bytes(0)).map(|obstacle| obstacle.to_string())
     }
 
-    /// The target needs every pool of the VM, the LUNs of its shared disks, and space for its local ones.
-    fn arriving_disks_obstacle(&self, vm: &Vm, target: &Host) -> Option<VolumeObstacle> {
+    /// Compares a host with what the running guest sees. Its spec may name another machine, for its next start.
+    pub fn hardware_mismatch(&self, vm: &Vm, target: &Host) -> Option<HardwareMismatch> {
+        let (source, observed) = (&self.host_of(vm)?.inventory, vm.observed.as_ref()?);
+        let accelerator = observed.accelerator.unwrap_or(source.accelerator.accelerator);
+        find_mismatch(observed.machine.as_ref()?, accelerator, source, &target.inventory)
+    }
+
+    /// The target needs every pool of the VM, the LUNs of its shared disks, and space for its local ones. `planned` is
+    /// the space in a pool that moves need which are not booked yet.
+    pub fn arriving_disks_obstacle(
+        &self,
+        vm: &Vm,
+        target: &Host,
+        planned: impl Fn(&Name) -> Bytes,
+    ) -> Option<VolumeObstacle> {
         let mut needs: BTreeMap<Name, Bytes> = BTreeMap::new();
         for (_, file) in self.disk_files_of(vm) {
             if let Some(device) = &file.device
@@ -117,36 +125,12 @@ impl Cluster {
             let sum = needs.entry(file.pool).or_default();
             *sum = sum.saturating_add(copied);
         }
-        needs.into_iter().find_map(|(pool, size)| self.check_pool(self.pool(&pool)?, target, size).err())
+        needs.into_iter().find_map(|(pool, size)| {
+            self.check_pool(self.pool(&pool)?, target, size.saturating_add(planned(&pool))).err()
+        })
     }
 
     fn host_of(&self, vm: &Vm) -> Option<&Host> {
         self.hosts.get(&vm.assignment.as_ref()?.host).map(AsRef::as_ref)
     }
-}
-
-fn machine_obstacle(machine: &Machine, source: &MachineSupport, target: &MachineSupport) -> Option<String> {
-    if let Some(machine_type) = machine.machine_type.as_ref().filter(|name| !target.machine_types.contains(name)) {
-        return Some(format!("does not offer the machine type {machine_type}; its QEMU is older"));
-    }
-    match &machine.cpu {
-        CpuModel::Named(model) if target.cpu_models.contains(model) => None,
-        CpuModel::Named(model) => Some(format!("cannot run the CPU model {model}")),
-        CpuModel::Host => host_cpu_obstacle(source, target),
-    }
-}
-
-/// A guest that sees the CPU of its host may use every feature of it.
-fn host_cpu_obstacle(source: &MachineSupport, target: &MachineSupport) -> Option<String> {
-    let is_missing = |feature: &&String| !target.cpu_features.contains(feature);
-    let missing: Vec<&str> = source.cpu_features.iter().filter(is_missing).map(String::as_str).collect();
-    if !missing.is_empty() {
-        let named = missing[..missing.len().min(MAX_NAMED_FEATURES)].join(", ");
-        return Some(match missing.len().saturating_sub(MAX_NAMED_FEATURES) {
-            0 => format!("lacks CPU features that the guest sees: {named}"),
-            more => format!("lacks CPU features that the guest sees: {named} and {more} more"),
-        });
-    }
-    (source.host_cpu != target.host_cpu)
-        .then(|| format!("has the CPU {}, but the guest sees the {} of its host", target.host_cpu, source.host_cpu))
 }
