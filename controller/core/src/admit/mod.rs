@@ -10,6 +10,8 @@ mod fields;
 mod find;
 mod host;
 mod import;
+mod machine;
+mod mobility;
 mod needed_addresses;
 mod network;
 mod network_config;
@@ -46,6 +48,7 @@ pub use fields::{is_label_key, is_label_word, parse_name, parse_project};
 pub use find::{Target, find_secret, find_snapshot, find_snapshot_disk, find_vm, find_volume};
 pub use host::{HostTarget, UpdateHost, confirm_dead, find_host, remove_host, update_host};
 pub use import::{ImportImage, import_image};
+pub use mobility::{check_cluster_mobility, check_migration_overrides, check_migration_policy};
 pub use needed_addresses::{check_controller_address, keep_needed_addresses};
 pub use network::{
     CreateNetwork, FixedSettings, UpdateNetwork, attach_nic, create_network, delete_network, detach_nic, find_network,

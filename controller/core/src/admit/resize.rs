@@ -26,10 +26,10 @@ pub(super) fn name_earlier_code(mut error: Error, from: &VmSpec, to: &VmSpec) ->
     error
 }
 
-/// Whether nothing differs but rules, run settings, CPUs and memory.
+/// Whether nothing differs but rules, run settings, CPUs, memory, mobility and the machine of the next start.
 pub(super) fn differs_only_in_live_settings(from: &VmSpec, to: &VmSpec) -> bool {
-    let VmSpec { rules, run, grace, instance_type, cpus, memory, .. } = to.clone();
-    VmSpec { rules, run, grace, instance_type, cpus, memory, ..from.clone() } == *to
+    let VmSpec { rules, run, grace, instance_type, cpus, memory, machine, mobility, .. } = to.clone();
+    VmSpec { rules, run, grace, instance_type, cpus, memory, machine, mobility, ..from.clone() } == *to
 }
 
 /// Chooses resources on the VM's host, which has its disk.

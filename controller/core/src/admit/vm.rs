@@ -15,8 +15,9 @@ use berth_state::{Body, Cluster, Precondition};
 use super::disk::resolve_disks;
 use super::fields::{check_labels, parse_name, parse_project, truncated};
 use super::find::{Target, find_class, find_vm, find_volume};
+use super::machine::MachineChoice;
 use super::vm_request::{BootDiskRequest, CreateVm};
-use super::{network, resize, rules, seed_data, spec};
+use super::{mobility, network, resize, rules, seed_data, spec};
 use crate::error::{Error, ErrorKind};
 use crate::ports::Seal;
 
@@ -98,7 +99,7 @@ fn build_spec(view: &Cluster, request: &CreateVm, image: ImageRef) -> Result<VmS
         spec::resolve_size(view, request.instance_type.as_deref(), request.cpus, request.memory)?;
     let performance = request.performance.unwrap_or(Performance::High);
     let preference = spec::find_preference(view, request.preference.as_deref())?;
-    let spec = VmSpec {
+    let mut spec = VmSpec {
         instance_type,
         cpus,
         memory,
@@ -117,9 +118,13 @@ fn build_spec(view: &Cluster, request: &CreateVm, image: ImageRef) -> Result<VmS
         grace: spec::resolve_grace_period(request.grace_period_ms)?,
         user_data: None,
         machine: Machine::default(),
-        mobility: VmMobility::default(),
+        mobility: VmMobility { eviction: request.eviction.unwrap_or_default(), migration: request.migration },
     };
     validate_spec(view, &spec)?;
+    let choice = MachineChoice::new(view, &request.rules, None);
+    spec.machine.cpu = choice.cpu_model(request.cpu_model.as_deref())?;
+    spec.machine.machine_type = choice.machine_type(request.machine_type.as_deref())?;
+    choice.check_together(&spec.machine)?;
     Ok(spec)
 }
 
@@ -131,6 +136,7 @@ fn validate_spec(view: &Cluster, spec: &VmSpec) -> Result<(), Error> {
     spec::check_devices(&spec.devices, spec.performance)?;
     spec::check_device_budget(spec)?;
     network::check_guest_dns(&spec.dns)?;
+    mobility::check_vm_mobility(&spec.mobility)?;
     rules::validate_rules(&spec.rules)?;
     rules::check_against_hosts(view, &spec.rules)
 }
@@ -151,7 +157,7 @@ impl std::fmt::Debug for UpdateVm {
 }
 
 /// Fields that can be changed. User data is missing because the guest reads it only at its first boot.
-const UPDATABLE_FIELDS: [&str; 22] = [
+const UPDATABLE_FIELDS: [&str; 30] = [
     "instance_type",
     "cpus",
     "memory_bytes",
@@ -174,6 +180,14 @@ const UPDATABLE_FIELDS: [&str; 22] = [
     "rules.affinity",
     "rules.spread",
     "rules.priority",
+    "machine.cpu_model",
+    "machine.machine_type",
+    "mobility.eviction",
+    "mobility.migration",
+    "mobility.migration.max_downtime_ms",
+    "mobility.migration.compression",
+    "mobility.migration.auto_converge",
+    "mobility.migration.on_stall",
 ];
 
 /// Admits the deletion of a VM unless its label protects it.
@@ -274,9 +288,14 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
         spec.disk_size = spec::resolve_disk_size(requested_size, &spec.image)?;
     }
     replace_rules(&requested_fields, &new_values.rules, &mut spec.rules);
+    mobility::replace_mobility(&requested_fields, new_values, &mut spec.mobility);
     validate_spec(view, &spec)?;
+    update_machine(view, vm, &requested_fields, new_values, &mut spec)?;
     // The full spec is written, so it must still be the one that was read here.
     let expect = Precondition { revision: Some(target.precondition().revision.unwrap_or(vm.meta.revision)) };
+    if requested_fields.iter().all(|field| field.starts_with("machine.") || field.starts_with("mobility.")) {
+        return Ok(Body::SetVmMobility { vm: vm.uid(), mobility: spec.mobility, machine: spec.machine, expect });
+    }
     match &vm.assignment {
         None => spec::check_fits_some_host(view, &spec)?,
         Some(current) if !applies_in_place(&vm.spec, &spec) => {
@@ -289,7 +308,7 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     Ok(Body::SetSpec { vm: vm.uid(), spec: Box::new(spec), expect })
 }
 
-/// Whether a VM takes a new spec without a restart: other rules and run settings, and more CPUs and memory up to its maximum,
+/// Whether a VM takes a new spec without a restart: other rules, run and migration settings, and more CPUs and memory up to its maximum,
 /// unless it is pinned.
 fn applies_in_place(from: &VmSpec, to: &VmSpec) -> bool {
     let (cpus, memory) = (to.cpus, to.memory);
@@ -298,6 +317,28 @@ fn applies_in_place(from: &VmSpec, to: &VmSpec) -> bool {
         && (memory.0 - from.memory.0).is_multiple_of(VmSpec::MEMORY_STEP.0)
         && !to.performance.is_pinned();
     resize::differs_only_in_live_settings(from, to) && ((cpus, memory) == (from.cpus, from.memory) || grows)
+}
+
+/// The machine stays unless the request names it, even if the hosts have changed since it was chosen.
+fn update_machine(
+    view: &Cluster,
+    vm: &Vm,
+    requested_fields: &BTreeSet<&str>,
+    new_values: &CreateVm,
+    spec: &mut VmSpec,
+) -> Result<(), Error> {
+    if !requested_fields.iter().any(|field| field.starts_with("machine.")) {
+        return Ok(());
+    }
+    let own_host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
+    let choice = MachineChoice::new(view, &spec.rules, own_host.map(AsRef::as_ref));
+    if requested_fields.contains("machine.cpu_model") {
+        spec.machine.cpu = choice.cpu_model(new_values.cpu_model.as_deref())?;
+    }
+    if requested_fields.contains("machine.machine_type") {
+        spec.machine.machine_type = choice.machine_type(new_values.machine_type.as_deref())?;
+    }
+    choice.check_together(&spec.machine)
 }
 
 fn update_size(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::instancetype::PreferenceSpec;
+use berth_model::mobility::{EvictionStrategy, MigrationOverrides};
 use berth_model::placement::Rules;
 use berth_model::vm::{DeviceDemand, GuestDns, NicSpec, Performance, RunStrategy};
 
@@ -55,6 +56,13 @@ pub struct CreateVm {
     pub vendor_data: Option<Vec<u8>>,
     /// Network configuration for cloud-init.
     pub network_config: Option<Vec<u8>>,
+    /// `host`, `cluster` or the name of a model. None: the model that all hosts offer, or else the host's own CPU.
+    pub cpu_model: Option<String>,
+    /// None or `q35`: the newest that all hosts offer.
+    pub machine_type: Option<String>,
+    /// The default is `Migrate`.
+    pub eviction: Option<EvictionStrategy>,
+    pub migration: MigrationOverrides,
 }
 
 /// Where the boot disk of a new VM is stored.
