@@ -14,6 +14,7 @@ use berth_model::{Bytes, Meta, Name, Uid, VmUid};
 use berth_planner::PlannerIndex;
 use berth_state::Cluster;
 
+pub use berth_planner::migration::forecast as forecast_migration;
 pub use berth_planner::{
     Candidate, Explanation, FittingVms, HostCapacity, HostLossImpact, NumaNodeCapacity, Refusal, SpecChange, ThreadUse,
 };

@@ -15,6 +15,7 @@ mod directories;
 mod duty;
 mod images;
 mod jobs;
+mod migrations;
 mod placement;
 mod pools;
 mod rebalance;
@@ -38,6 +39,7 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
     vec![
         AnyDuty::new(placement::Placement::new(cluster, management, now)),
         AnyDuty::new(rebalance::Rebalance),
+        AnyDuty::new(migrations::MigrationQueue::default()),
         AnyDuty::new(pools::Pools::default()),
         AnyDuty::new(jobs::Jobs::default()),
         AnyDuty::new(images::Images::default()),
