@@ -1,11 +1,14 @@
 //! Computes what one host must run or remove, from the replicated state.
 
+mod migration;
+
 use std::collections::BTreeSet;
 
-use berth_model::host::Eviction;
+use berth_model::host::{Eviction, Host};
 use berth_model::session::{Absent, DesiredEntry, DesiredNic, DesiredVm, PlacedVm, Present, SeedData};
-use berth_model::vm::{Nic, Vm, VmSpec};
-use berth_model::{HostUid, Incarnation, Stamp, VmUid};
+use berth_model::storage::VmStorage;
+use berth_model::vm::{Nic, Resources, Vm, VmSpec};
+use berth_model::{Epoch, HostUid, Incarnation, Stamp, VmUid};
 use berth_state::record::decode_seed_data;
 use berth_state::{Change, Cluster, ObjectVersions};
 
@@ -32,6 +35,14 @@ impl ChangedVms {
             (Self::All, _) => {}
         }
     }
+}
+
+/// What a VM has on one host.
+struct Placement<'a> {
+    host: HostUid,
+    epoch: Epoch,
+    resources: &'a Resources,
+    storage: VmStorage,
 }
 
 /// The VMs that were sent to one host: all that the cluster placed on it or removed from it. Only changed VMs are
@@ -71,18 +82,21 @@ impl SentSet {
         let is_known = incarnation == self.incarnation;
         self.incarnation = incarnation;
         let evictions = view.hosts.get(&host).map_or(&[][..], |host| &host.evictions);
-        let evicted = || evictions.iter().map(|ended| ended.vm).chain(view.vms_on(host).map(|vm| vm.uid()));
+        let all = || {
+            let migrating = view.migrations_under_way_on(host).map(|migration| migration.vm);
+            evictions.iter().map(|ended| ended.vm).chain(view.vms_on(host).map(|vm| vm.uid())).chain(migrating)
+        };
         let unopened = std::mem::take(&mut self.unreadable);
         let vms: BTreeSet<VmUid> = match changed_vms {
             ChangedVms::Some(vms) if is_known => vms.iter().copied().chain(unopened).collect(),
-            ChangedVms::Some(_) | ChangedVms::All => evicted().chain(self.vms.iter().copied()).collect(),
+            ChangedVms::Some(_) | ChangedVms::All => all().chain(self.vms.iter().copied()).collect(),
         };
         let mut delta = DesiredSetDelta::default();
         for vm in vms {
             // No VM is placed on a host that may still run it because of an eviction.
-            let placed = view.vms.get(&vm).filter(|vm| assigned_host(vm) == Some(host));
+            let placed = view.vms.get(&vm).and_then(|vm| Some((vm, placement_on(view, vm, host)?)));
             let entry = match (placed, evictions.iter().find(|ended| ended.vm == vm)) {
-                (Some(vm), _) => build_entry(view, vm, incarnation, seal).map(Some),
+                (Some((vm, placement)), _) => build_entry(view, vm, placement, incarnation, seal).map(Some),
                 (None, Some(Eviction { vm, stamp, resources: _, volumes: _, with_disk })) => {
                     let with_disk = *with_disk && !view.keeps_boot_disk(*vm, host);
                     Ok(Some(DesiredEntry::Absent(Absent { vm: *vm, stamp: *stamp, with_disk })))
@@ -108,13 +122,14 @@ impl SentSet {
 
 /// The hosts whose desired sets this change may affect, each with the affected VMs. `view` shows the change.
 pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedVms)> {
-    let mut vms = BTreeSet::new();
+    let (mut vms, mut migrations) = (BTreeSet::new(), Vec::new());
     let hosts = match &change.object {
         ObjectVersions::Vm { before, after } => match (before.as_deref(), after.as_deref()) {
             (Some(before), Some(after)) if host_relevant_fields(before) == host_relevant_fields(after) => [None, None],
             (before, after) => {
                 let (left, entered) = (before.and_then(assigned_host), after.and_then(assigned_host));
                 vms.extend(before.or(after).map(Vm::uid));
+                migrations.extend(vms.iter().filter_map(|vm| view.active_migration(*vm)));
                 [left, entered.filter(|_| entered != left)]
             }
         },
@@ -124,8 +139,17 @@ pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedV
             let (old, new) = (before.as_deref().map_or(&[][..], |host| &host.evictions), &after.evictions[..]);
             let ended = new.iter().filter(|ended| !old.contains(ended));
             vms.extend(ended.chain(old.iter().filter(|ended| !new.contains(ended))).map(|ended| ended.vm));
+            if before.as_deref().is_some_and(|before| peer_relevant_fields(before) != peer_relevant_fields(after)) {
+                migrations.extend(view.migrations_under_way_on(after.uid()));
+            }
             let has_same_liveness = before.as_deref().is_some_and(|host| host.liveness == after.liveness);
             [(!vms.is_empty() || !has_same_liveness).then(|| after.uid()), None]
+        }
+        ObjectVersions::Migration { before, after }
+            if migration::concerns_hosts(before.as_deref(), after.as_deref()) =>
+        {
+            migrations.extend(after.as_ref().or(before.as_ref()));
+            [None, None]
         }
         // A job holds its VM, and its end changes where the disks are. Their adoption changes the VM itself.
         ObjectVersions::Job { after: Some(job), .. } => {
@@ -136,13 +160,23 @@ pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedV
         ObjectVersions::Network { before: Some(before), after: Some(after) } if before.spec != after.spec => {
             let in_project = view.vms_by_name(Some(&after.meta.project), None);
             let connected = in_project.filter(|vm| vm.nics.iter().any(|nic| nic.network == after.uid()));
-            return connected
-                .filter_map(|vm| Some((assigned_host(vm)?, ChangedVms::Some([vm.uid()].into()))))
-                .collect();
+            let mut hosts = Vec::new();
+            for vm in connected {
+                hosts.extend(assigned_host(vm).map(|host| (host, ChangedVms::Some([vm.uid()].into()))));
+                hosts
+                    .extend(view.active_migration(vm.uid()).into_iter().flat_map(|found| migration::both_hosts(found)));
+            }
+            return hosts;
         }
         _ => [None, None],
     };
-    hosts.into_iter().flatten().map(|host| (host, ChangedVms::Some(vms.clone()))).collect()
+    let hosts = hosts.into_iter().flatten().map(|host| (host, ChangedVms::Some(vms.clone())));
+    hosts.chain(migrations.into_iter().flat_map(|found| migration::both_hosts(found))).collect()
+}
+
+/// The parts of a host that the other host of a migration is told.
+fn peer_relevant_fields(host: &Host) -> impl PartialEq {
+    (&host.meta.name, &host.address, &host.inventory.migration_address)
 }
 
 /// The parts of a VM that are sent to its host. What the host reported changes most often and is not one of them.
@@ -157,11 +191,24 @@ fn assigned_host(vm: &Vm) -> Option<HostUid> {
     vm.assignment.as_ref().map(|current| current.host)
 }
 
-fn build_entry(view: &Cluster, vm: &Vm, incarnation: Incarnation, seal: &dyn Seal) -> Result<DesiredEntry, String> {
-    let assignment = vm.assignment.as_ref().expect("a VM in a host's bookings has an assignment");
-    let stamp = Stamp { incarnation, epoch: assignment.epoch };
-    if vm.meta.is_deleting() {
-        let with_disk = !view.keeps_boot_disk(vm.uid(), assignment.host);
+fn placement_on<'a>(view: &'a Cluster, vm: &'a Vm, host: HostUid) -> Option<Placement<'a>> {
+    let Some(assignment) = vm.assignment.as_ref().filter(|assignment| assignment.host == host) else {
+        return migration::second_placement(view, vm, host);
+    };
+    Some(Placement { host, epoch: assignment.epoch, resources: &assignment.resources, storage: view.vm_storage(vm) })
+}
+
+fn build_entry(
+    view: &Cluster,
+    vm: &Vm,
+    Placement { host, epoch, resources, storage }: Placement<'_>,
+    incarnation: Incarnation,
+    seal: &dyn Seal,
+) -> Result<DesiredEntry, String> {
+    let stamp = Stamp { incarnation, epoch };
+    // A switched migration must end first: only its hosts know which of them has the guest and the disks.
+    if vm.meta.is_deleting() && view.active_migration(vm.uid()).is_none() {
+        let with_disk = !view.keeps_boot_disk(vm.uid(), host);
         return Ok(DesiredEntry::Absent(Absent { vm: vm.uid(), stamp, with_disk }));
     }
     let seed_data = match &vm.spec.user_data {
@@ -204,20 +251,15 @@ fn build_entry(view: &Cluster, vm: &Vm, incarnation: Incarnation, seal: &dyn Sea
         disk_size: *disk_size,
         disks: disks.clone(),
         run: *run,
-        resources: assignment.resources.clone(),
+        resources: resources.clone(),
         restart_count: vm.restart_count,
         nics: build_nics(view, vm),
         dns: dns.clone(),
         machine: machine.clone(),
     };
-    let desired =
-        DesiredVm { placed, stamp, grace: *grace, power: vm.power, plug_count: vm.plug_count, migration: None };
-    Ok(DesiredEntry::Present(Box::new(Present {
-        host: assignment.host,
-        desired,
-        seed_data,
-        storage: view.vm_storage(vm),
-    })))
+    let migration = migration::build_order(view, vm, host);
+    let desired = DesiredVm { placed, stamp, grace: *grace, power: vm.power, plug_count: vm.plug_count, migration };
+    Ok(DesiredEntry::Present(Box::new(Present { host, desired, seed_data, storage })))
 }
 
 /// The NICs of a VM, each with the network settings that the host needs.
@@ -229,5 +271,7 @@ fn build_nics(view: &Cluster, vm: &Vm) -> Vec<DesiredNic> {
     vm.nics.iter().filter_map(desired_nic).collect()
 }
 
+#[cfg(test)]
+mod migration_tests;
 #[cfg(test)]
 mod tests;

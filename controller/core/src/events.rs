@@ -3,8 +3,9 @@
 //! Nothing is stored for them. A change that means nothing to people, such as another reason for still being pending,
 //! has no event.
 
+use berth_model::mobility::{Migration, MigrationState};
 use berth_model::vm::{Assignment, DomainState, Observed, Vm};
-use berth_model::{Actor, ActorRole, Revision, Timestamp};
+use berth_model::{Actor, ActorRole, Revision, Timestamp, VmUid};
 use berth_state::Cluster;
 use berth_state::history::VmChange;
 
@@ -24,8 +25,41 @@ pub struct VmEvent {
     pub actor: Actor,
 }
 
+/// The events of a VM, newest first: those of its `changes`, which are in that order, and those of the migrations that
+/// the state remembers. `has_older`: the changes are not all, so older migrations are left out too.
+pub fn list_events(view: &Cluster, changes: &[VmChange], has_older: bool) -> Vec<VmEvent> {
+    let Some(oldest) = changes.last().map(|change| &change.record) else { return Vec::new() };
+    let mut events: Vec<_> = changes.iter().rev().flat_map(|change| events_of_change(view, change)).collect();
+    let migrations = view.migrations_of(VmUid(oldest.uid));
+    let of_migrations = migrations.flat_map(|migration| migration_events(view, migration));
+    events.extend(of_migrations.filter(|event| !has_older || event.revision > oldest.revision));
+    events.sort_by_key(|event| event.revision);
+    events.reverse();
+    events
+}
+
+/// The start and the end of a migration. Neither changes the VM, so they are not in its history.
+fn migration_events(view: &Cluster, migration: &Migration) -> Vec<VmEvent> {
+    let event = |time, revision, reason: &str, message| {
+        let actor = Actor { role: ActorRole::Controller, name: "leader".into() };
+        VmEvent { time, revision, reason: reason.to_owned(), message, actor }
+    };
+    let mut events = Vec::new();
+    if let (Some(target), Some(time)) = (&migration.target, migration.started_at) {
+        let route = status::migration_route(view, migration);
+        events.push(event(time, Revision(target.epoch.0), "MigrationStarted", route));
+    }
+    if migration.state.has_ended() {
+        let reason = if migration.state == MigrationState::Done { "Migrated" } else { "MigrationAborted" };
+        let downtime = migration.figures.downtime.map(|time| format!("; its guest was paused for {} ms", time.0));
+        let message = status::migration_text(view, migration) + &downtime.unwrap_or_default();
+        events.push(event(migration.state_since, migration.meta.revision, reason, message));
+    }
+    events
+}
+
 /// The events of one change, in order; empty if it means nothing to people.
-pub fn events_of_change(view: &Cluster, change: &VmChange) -> Vec<VmEvent> {
+fn events_of_change(view: &Cluster, change: &VmChange) -> Vec<VmEvent> {
     let VmChange { record, before, after } = change;
     let events = match (before.as_deref(), after.as_deref()) {
         (None, None) => Vec::new(),
@@ -62,21 +96,18 @@ fn size_text(vm: &Vm) -> String {
     format!("with {} CPUs, {} of memory and image {}", vm.spec.cpus, vm.spec.memory, vm.spec.image.name)
 }
 
-fn host_name(view: &Cluster, assignment: &Assignment) -> String {
-    view.hosts.get(&assignment.host).map_or_else(|| assignment.host.to_string(), |host| host.meta.name.to_string())
-}
-
 fn placement_event(view: &Cluster, assignment: &Assignment) -> ReasonAndMessage {
-    ("Placed".to_owned(), format!("on host {}", host_name(view, assignment)))
+    ("Placed".to_owned(), format!("on host {}", status::host_name(view, assignment.host)))
 }
 
 fn placement_change_event(view: &Cluster, before: &Vm, after: &Vm) -> Option<ReasonAndMessage> {
     match (&before.assignment, &after.assignment) {
         (Some(old), Some(new)) if old.epoch == new.epoch => None,
         (_, Some(new)) => Some(placement_event(view, new)),
-        (Some(old), None) => {
-            Some(("LostBerth".to_owned(), format!("it lost its placement on host {}", host_name(view, old))))
-        }
+        (Some(old), None) => Some((
+            "LostBerth".to_owned(),
+            format!("it lost its placement on host {}", status::host_name(view, old.host)),
+        )),
         (None, None) if before.unplaced.is_none() && after.unplaced.is_some() => {
             Some(("NoHostFits".to_owned(), status::pending_message(after)))
         }
@@ -139,7 +170,7 @@ mod tests {
         let (changes, more) =
             vm_changes(&world.cluster, &berth_model::Name::default_project(), &name("vm-1"), 100).unwrap();
         assert!(!more);
-        let events = changes.iter().rev().flat_map(|change| events_of_change(&world.cluster, change));
+        let events = list_events(&world.cluster, &changes, more).into_iter().rev();
         events.map(|event| (event.reason, event.message)).collect()
     }
 

@@ -206,6 +206,11 @@ impl Control {
                             if matches!(message, ToController::Heartbeat { .. }) {
                                 self.last_heartbeats.answered_heartbeats.fetch_add(1, Ordering::Relaxed);
                             }
+                            // Checked at heartbeats, so that the hosts do not all reconnect at the same moment.
+                            if session.needs_full_report(&self.applied_state()) {
+                                send(outbound, ToHost::Redirect { leader: leadership_at_start.leader_api.clone() }).await;
+                                return Ok(());
+                            }
                             match session.handle(message)? {
                                 SessionAction::Reply(reply) => send(outbound, reply).await,
                                 SessionAction::Propose { report_number, bodies } => {

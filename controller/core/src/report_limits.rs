@@ -7,7 +7,9 @@
 
 use berth_model::host::ThreadSet;
 use berth_model::image::ImageOnHost;
+use berth_model::mobility::MigrationStage;
 use berth_model::session::{Hello, Report, VmReport};
+use berth_model::vm::{CpuModel, Machine, MachineSupport};
 
 /// Maximum length of a text in bytes; longer ones are truncated.
 const MAX_TEXT_BYTES: usize = 4096;
@@ -15,15 +17,17 @@ const MAX_TEXT_BYTES: usize = 4096;
 const MAX_SHORT_TEXT_BYTES: usize = 256;
 /// Maximum number of messages of one kind: conditions of a host, versions, problems of a VM.
 const MAX_MESSAGES: usize = 64;
-/// Maximum number of VMs, of orphans and of images.
+/// Maximum number of VMs, of orphans, of images and of migrations.
 const MAX_OBJECTS: usize = 10_000;
 /// Maximum number of memory nodes and of hugepage pools.
 const MAX_NUMA_NODES: usize = 1024;
+/// Maximum number of machine types, of CPU models and of CPU features. QEMU knows a few hundred of each.
+const MAX_MACHINE_NAMES: usize = 1024;
 
 /// Checks whether the fields of a Hello can be stored.
 pub(crate) fn check_hello(hello: &Hello) -> Result<(), String> {
     let texts = [("address", &hello.address), ("boot ID", &hello.boot.0), ("version", &hello.version)];
-    match texts.iter().find(|(_, text)| text.len() > MAX_SHORT_TEXT_BYTES || text.contains(char::is_control)) {
+    match texts.iter().find(|(_, text)| !is_short_text(text)) {
         Some((field, text)) => Err(format!(
             "the host's {field} can have at most {MAX_SHORT_TEXT_BYTES} bytes and no control characters; it has {} bytes",
             text.len()
@@ -40,6 +44,10 @@ pub(crate) fn truncate_report(report: &mut Report) -> Result<(), String> {
         ("VMs", report.vms.len(), MAX_OBJECTS),
         ("images", report.images.len(), MAX_OBJECTS),
         ("orphans", report.orphans.as_ref().map_or(0, Vec::len), MAX_OBJECTS),
+        ("migrations", report.migrations.len(), MAX_OBJECTS),
+        ("machine types", inventory.map_or(0, |found| found.machines.machine_types.len()), MAX_MACHINE_NAMES),
+        ("CPU models", inventory.map_or(0, |found| found.machines.cpu_models.len()), MAX_MACHINE_NAMES),
+        ("CPU features", inventory.map_or(0, |found| found.machines.cpu_features.len()), MAX_MACHINE_NAMES),
         ("orphan placements", report.orphan_placements.len(), MAX_OBJECTS),
         (
             "CPU threads of an orphan placement",
@@ -57,6 +65,17 @@ pub(crate) fn truncate_report(report: &mut Report) -> Result<(), String> {
     ];
     if let Some((field, count, max)) = counts.iter().find(|(_, count, max)| count > max) {
         return Err(format!("the host reports {count} {field}, at most {max} are allowed"));
+    }
+    check_names(report)?;
+    for migration in &mut report.migrations {
+        match &mut migration.stage {
+            MigrationStage::Stayed { reason }
+            | MigrationStage::Refused { reason }
+            | MigrationStage::Lost { reason } => {
+                sanitise_text(reason);
+            }
+            MigrationStage::Sending | MigrationStage::Sent | MigrationStage::Ready | MigrationStage::Arrived => {}
+        }
     }
     if let Some(inventory) = &mut report.inventory {
         truncate_texts(&mut inventory.versions);
@@ -87,6 +106,57 @@ pub(crate) fn truncate_report(report: &mut Report) -> Result<(), String> {
     Ok(())
 }
 
+/// Removes what only cluster version 3 can store, because apply would reject the whole report. Returns whether the report
+/// had any of it.
+pub(crate) fn leave_out_migration_fields(report: &mut Report) -> bool {
+    let mut had_any = !std::mem::take(&mut report.migrations).is_empty();
+    if let Some(inventory) = &mut report.inventory {
+        had_any |= std::mem::take(&mut inventory.machines) != MachineSupport::default();
+        had_any |= inventory.migration_address.take().is_some();
+    }
+    for (_, vm_report) in &mut report.vms {
+        if let VmReport::Seen(observed) = vm_report {
+            had_any |= observed.machine.take().is_some();
+        }
+    }
+    for placed in &mut report.orphan_placements {
+        had_any |= std::mem::take(&mut placed.machine) != Machine::default();
+    }
+    had_any
+}
+
+/// Other hosts get these texts in their desired sets, and a truncated one would mean something else.
+fn check_names(report: &Report) -> Result<(), String> {
+    let mut names: Vec<&String> = Vec::new();
+    if let Some(inventory) = &report.inventory {
+        let machines = &inventory.machines;
+        names.extend(machines.machine_types.iter().chain(&machines.cpu_models).chain(&machines.cpu_features));
+        names.extend(inventory.migration_address.iter().chain([&machines.host_cpu]));
+    }
+    let observed = report.vms.iter().filter_map(|(_, vm_report)| match vm_report {
+        VmReport::Seen(observed) => observed.machine.as_ref(),
+        VmReport::Gone(_) => None,
+    });
+    for Machine { machine_type, cpu } in observed.chain(report.orphan_placements.iter().map(|placed| &placed.machine)) {
+        names.extend(machine_type);
+        if let CpuModel::Named(name) = cpu {
+            names.push(name);
+        }
+    }
+    match names.into_iter().find(|name| !is_short_text(name)) {
+        Some(name) => Err(format!(
+            "a machine type, a CPU model, a CPU feature and the address for migrations can have at most \
+             {MAX_SHORT_TEXT_BYTES} bytes and no control characters; the host reports one with {} bytes",
+            name.len()
+        )),
+        None => Ok(()),
+    }
+}
+
+fn is_short_text(text: &str) -> bool {
+    text.len() <= MAX_SHORT_TEXT_BYTES && !text.contains(char::is_control)
+}
+
 fn truncate_texts(texts: &mut Vec<String>) {
     texts.truncate(MAX_MESSAGES);
     texts.iter_mut().for_each(sanitise_text);
@@ -106,6 +176,7 @@ fn sanitise_text(text: &mut String) {
 #[cfg(test)]
 mod tests {
     use berth_model::host::Orphan;
+    use berth_model::mobility::{MigrationFigures, MigrationReport};
     use berth_model::testing::{MachineShape, full_report, observed, vm_uid};
     use berth_model::vm::DomainState;
     use berth_model::{BootId, Epoch};
@@ -131,6 +202,25 @@ mod tests {
         let message = &observation.trouble.as_ref().unwrap().1;
         assert!(message.len() <= MAX_TEXT_BYTES && message.len() > MAX_TEXT_BYTES - 5 && message.starts_with("ß€ß"));
         assert_eq!((observation.degraded.len(), &observation.degraded[0][..]), (MAX_MESSAGES, "a [2Jb c"));
+    }
+
+    #[test]
+    fn reason_of_a_migration_becomes_one_line() {
+        let report_with = |reason: &str| {
+            let (stage, figures) = (MigrationStage::Stayed { reason: reason.into() }, MigrationFigures::default());
+            let migration = MigrationReport { migration: vm_uid(2).0, vm: vm_uid(1), stage, figures };
+            Report { migrations: vec![migration], ..Report::default() }
+        };
+        let mut report = report_with("link\ndown");
+        truncate_report(&mut report).unwrap();
+        assert_eq!(report, report_with("link down"));
+    }
+
+    #[test]
+    fn overlong_cpu_model_is_rejected() {
+        let mut inventory = MachineShape::with_cores(2).inventory();
+        inventory.machines.cpu_models.push("x".repeat(257));
+        assert!(truncate_report(&mut full_report(inventory)).unwrap_err().ends_with("one with 257 bytes"));
     }
 
     #[test]

@@ -127,6 +127,15 @@ pub fn build_host_batch(host: &Name, bodies: Vec<Body>, at: Timestamp) -> Batch 
     Batch { proposed_at: at, commands }
 }
 
+/// What becomes of the fields of reports that need cluster version 3.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum MigrationFields {
+    Stored,
+    /// The version is lower, and the host has reported none of them so far.
+    Unsupported,
+    LeftOut,
+}
+
 #[derive(Debug)]
 pub struct HostSession {
     facts: HostFacts,
@@ -136,6 +145,7 @@ pub struct HostSession {
     has_skipped_view: bool,
     /// Whether the host was alive in the last view.
     is_alive: bool,
+    migration_fields: MigrationFields,
     sent_controller_addresses: Vec<String>,
     /// The authority as it was last sent to the host.
     sent_authority: Option<Arc<Authority>>,
@@ -192,6 +202,7 @@ impl HostSession {
                 last_sent_set: None,
                 has_skipped_view: false,
                 is_alive: false,
+                migration_fields: MigrationFields::Unsupported,
                 sent_controller_addresses: Vec::new(),
                 sent_authority: None,
                 last_report_number: 0,
@@ -245,6 +256,9 @@ impl HostSession {
         }
         let is_alive = |host: &Arc<Host>| host.liveness == Liveness::Alive;
         self.is_alive = view.hosts.get(&self.host()).is_some_and(is_alive);
+        if self.migration_fields == MigrationFields::Unsupported && view.has_migrations() {
+            self.migration_fields = MigrationFields::Stored;
+        }
         let (host, is_first) = (self.host(), self.last_sent_set.is_none());
         let is_behind = std::mem::take(&mut self.has_skipped_view);
         let changed_vms = if is_first || is_behind { &ChangedVms::All } else { changed_vms };
@@ -260,6 +274,12 @@ impl HostSession {
             Some(ToHost::DesiredDelta { revision, entries, forgotten })
         };
         (message, unopened)
+    }
+
+    /// Whether the session must end, because the cluster version was raised and can now store what was left out of the
+    /// host's reports. A host reports only changes, but begins each session with everything.
+    pub fn needs_full_report(&self, view: &Cluster) -> bool {
+        self.migration_fields == MigrationFields::LeftOut && view.has_migrations()
     }
 
     /// A message with the controllers' addresses if they have changed since the last one.
@@ -306,6 +326,11 @@ impl HostSession {
             ToController::Report(report) => {
                 let (number, mut report) = (report.number, *report);
                 report_limits::truncate_report(&mut report).map_err(|reason| Error::invalid("BE-1009", reason))?;
+                if self.migration_fields != MigrationFields::Stored
+                    && report_limits::leave_out_migration_fields(&mut report)
+                {
+                    self.migration_fields = MigrationFields::LeftOut;
+                }
                 let holdings = std::mem::take(&mut report.orphan_placements);
                 let out_of_turn = || Error::invalid("BE-1007", format!("report {number} is out of sequence"));
                 let mut bodies = vec![self.accept_report(report).ok_or_else(out_of_turn)?];

@@ -2,20 +2,27 @@
 //! show the same at the same revision (invariant: Same status everywhere).
 
 use berth_model::host::{Host, Liveness};
+use berth_model::mobility::{Migration, MigrationState};
 use berth_model::storage::{CopyMethod, JobAction, Provenance};
 use berth_model::vm::{
     Accelerator, AddressSource, Assignment, DetachingDevice, DeviceKey, DomainState, GuestAddress, NotStartedReason,
     Observed, RunEnd, RunHistory, RunStrategy, SeenAddress, StopReason, Vm, VmPhase, VmStatus, should_start,
 };
 use berth_model::volume::Volume;
-use berth_model::{Condition, ConditionStatus, Timestamp};
+use berth_model::{Condition, ConditionStatus, HostUid, Timestamp};
 use berth_state::Cluster;
 
 pub fn derive_vm_status(view: &Cluster, vm: &Vm) -> VmStatus {
-    vm_status_on(vm, vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host)).map(AsRef::as_ref))
+    let host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
+    let mut status = vm_status_on(vm, host.map(AsRef::as_ref));
+    if let Some(migration) = view.active_migration(vm.uid()) {
+        status.conditions.push(migrating_condition(view, migration));
+        status.conditions.sort_by(|a, b| a.kind.cmp(&b.kind));
+    }
+    status
 }
 
-/// The status of a VM that is placed on this host, or on none.
+/// The status of a VM that is placed on this host, or on none, without the condition `Migrating`.
 pub fn vm_status_on(vm: &Vm, host: Option<&Host>) -> VmStatus {
     let (phase, message) = phase_and_message(vm, host);
     let mut conditions = vec![placed_condition(vm), ready_condition(vm, phase, &message)];
@@ -270,6 +277,32 @@ fn ready_condition(vm: &Vm, phase: VmPhase, message: &str) -> Condition {
         | VmPhase::Deleting => ConditionStatus::False,
     };
     condition("Ready", status, &phase.to_string(), message, since)
+}
+
+/// It has no figures, because every change of it is an event for all who watch the VM.
+fn migrating_condition(view: &Cluster, migration: &Migration) -> Condition {
+    let is_queued = migration.state == MigrationState::Queued;
+    let status = if is_queued { ConditionStatus::False } else { ConditionStatus::True };
+    condition("Migrating", status, migration.state.name(), migration_text(view, migration), migration.state_since)
+}
+
+/// From where to where a migration leads, and what it waits for or why it is aborted.
+pub(crate) fn migration_text(view: &Cluster, migration: &Migration) -> String {
+    let route = migration_route(view, migration);
+    if migration.message.is_empty() { route } else { format!("{route}: {}", migration.message) }
+}
+
+pub(crate) fn migration_route(view: &Cluster, migration: &Migration) -> String {
+    let source = host_name(view, migration.source);
+    match migration.target.as_ref().map(|target| target.host).or(migration.requested_host) {
+        Some(target) => format!("from host {source} to host {}", host_name(view, target)),
+        None => format!("from host {source}"),
+    }
+}
+
+/// The UID of a host that was removed.
+pub(crate) fn host_name(view: &Cluster, host: HostUid) -> String {
+    view.hosts.get(&host).map_or_else(|| host.to_string(), |host| host.meta.name.to_string())
 }
 
 /// Software emulation is always shown, because it is much slower.

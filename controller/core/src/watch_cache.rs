@@ -62,19 +62,26 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
             ObjectVersions::Host { before: Some(before), after: Some(after) } if affects_vm_status(before, after) => {
                 // A VM that changes later in this list has its own event there, which may be its first.
                 for vm in view.vms_on(after.uid()).filter(|vm| vm.meta.revision < revision) {
-                    let status = Arc::new(status::derive_vm_status(view, vm));
-                    events.push(WatchEvent {
-                        revision,
-                        kind: WatchEventKind::Modified(strip_user_data(vm), status),
-                        relabelled_from: None,
-                    });
+                    events.push(status_event(view, vm, revision));
                 }
+            }
+            ObjectVersions::Migration { before, after: Some(after) }
+                if before.as_ref().is_none_or(|old| old.state != after.state || old.message != after.message) =>
+            {
+                let vm = view.vms.get(&after.vm).filter(|vm| vm.meta.revision < revision);
+                events.extend(vm.map(|vm| status_event(view, vm, revision)));
             }
             // No other object is part of the status of a VM.
             _ => {}
         }
     }
     events
+}
+
+/// The event of a VM whose status has changed with another object.
+fn status_event(view: &Cluster, vm: &Arc<Vm>, revision: Revision) -> WatchEvent {
+    let status = Arc::new(status::derive_vm_status(view, vm));
+    WatchEvent { revision, kind: WatchEventKind::Modified(strip_user_data(vm), status), relabelled_from: None }
 }
 
 /// A VM without its user data. Watchers learn only that there is some: the encrypted data can have a megabyte, and a

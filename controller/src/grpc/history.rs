@@ -241,9 +241,9 @@ impl HistoryService for Service {
         let history_reader = reader.clone();
         let (events, more) = run_query(view, move |view| {
             let (mut changes, more) = history::vm_changes(view, &project, &queries, limit)?;
+            let count = changes.len();
             changes.retain(|change| history_reader.may_read_history(Right::VmRead, &project, change.record.changed_at));
-            // Events of one change are in the order in which they occurred; the list starts with the newest.
-            let events = changes.iter().flat_map(|change| events::events_of_change(view, change).into_iter().rev());
+            let events = events::list_events(view, &changes, more || changes.len() < count).into_iter();
             Ok((events.map(event_to_wire).collect::<Vec<_>>(), more))
         })
         .await?;

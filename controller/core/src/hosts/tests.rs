@@ -243,3 +243,28 @@ async fn slow_host_does_not_block_others() {
     let mut other = member.connect(2).await;
     assert!(matches!(other.next_message().await, ToHost::Welcome(_)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn host_reports_again_after_the_version_is_raised() {
+    let member = Member::of(World::with_version(2));
+    let mut report = first_report();
+    let inventory = report.inventory.as_mut().unwrap();
+    inventory.machines.machine_types = vec!["pc-q35-7.2".into()];
+    inventory.migration_address = Some("10.9.0.1:7443".into());
+    let can_migrate = || member.committed_state().hosts[&host_uid(1)].inventory.machines.can_migrate();
+
+    let mut host = connect_host(&member).await;
+    host.report(report.clone()).await;
+    assert_eq!(host.next_message().await, ToHost::ReportAck { number: 1 });
+    assert!(!can_migrate());
+    member.commit_through_other_member(berth_state::Body::RaiseClusterVersion { version: 3 });
+    host.sender.send(ToController::Heartbeat { number: 1 }).await.unwrap();
+    assert!(matches!(host.next_message().await, ToHost::Redirect { leader: Some(_) }));
+
+    let mut host = connect_host(&member).await;
+    host.report(report).await;
+    assert_eq!(host.next_message().await, ToHost::ReportAck { number: 1 });
+    assert!(can_migrate());
+    host.sender.send(ToController::Heartbeat { number: 1 }).await.unwrap();
+    assert!(matches!(host.next_message().await, ToHost::HeartbeatAck { .. }));
+}

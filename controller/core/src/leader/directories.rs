@@ -11,12 +11,12 @@ use super::streams::{DirectoryInbox, DirectoryLink, Streams};
 use crate::network::{self, Directories, HostReports};
 use crate::reconcile;
 
-/// Changes within this time are sent together.
+/// Changes within this time are sent together, unless they are urgent.
 const SEND_INTERVAL: Millis = Millis::seconds(1);
 /// Each message costs the leader about 0.1 ms. With more than 500 hosts in a network that keeps changing, it sends less
 /// often than once a second.
 const PAUSE_PER_MESSAGE: Millis = Millis(2);
-/// Minimum pause between two looks.
+/// Minimum pause between two looks, unless a migration may switch.
 const BATCH_DELAY: Millis = Millis(50);
 /// Some inputs change without notice: streams end, controllers get other addresses, and the time after a restore runs out.
 const IDLE_INTERVAL: Millis = Millis::seconds(1);
@@ -93,7 +93,7 @@ impl<L: DirectoryLink> Duty for DirectorySync<L> {
         self.has_new_reports |= !reports.is_empty();
         self.reports.extend(reports);
         let may_have_changed = self.has_new_reports || self.directories.revision() != step.view.revision;
-        if may_have_changed && step.now >= self.next_send_at {
+        if may_have_changed && (step.now >= self.next_send_at || self.directories.lack_urgent_change(step.view)) {
             self.send_changes(step);
         }
         for (host, stream) in opened {
@@ -125,7 +125,7 @@ impl<L: DirectoryLink> Duty for DirectorySync<L> {
         self.is_proposing
     }
 
-    fn pause(&self, _view: &Cluster) -> Millis {
-        BATCH_DELAY
+    fn pause(&self, view: &Cluster) -> Millis {
+        if view.migrations_under_way().next().is_some() { Millis(0) } else { BATCH_DELAY }
     }
 }

@@ -5,7 +5,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use berth_model::host::Host;
-use berth_model::network::{Directory, DirectoryChange, Member, Network, Transport, TunnelEnd};
+use berth_model::mobility::{Migration, MigrationState};
+use berth_model::network::{Directory, DirectoryChange, Member, Network, NetworkObject, Transport, TunnelEnd};
 use berth_model::{Name, NetworkUid, Revision, VmUid};
 use berth_state::Cluster;
 use imbl::ordmap::DiffItem;
@@ -23,7 +24,7 @@ pub struct Directories {
 #[derive(Debug)]
 pub struct NetworkDirectory {
     pub directory: Directory,
-    /// The hosts with a member or an announcement, also those that cannot use a directory.
+    /// The hosts with a member, an announcement or a part in the migration of a member, also those that cannot use a directory.
     pub carriers: BTreeSet<Name>,
     /// Equal on all leaders for equal directories, so a host that has the right one is not sent it again.
     pub digest: u64,
@@ -33,6 +34,8 @@ pub struct NetworkDirectory {
     /// Sum over the members.
     members_digest: u64,
     members_by_host: BTreeMap<Name, u32>,
+    /// Sources and targets. Either may run the guest next, and must have its policies and be known to its peers by then.
+    migrating_hosts: BTreeSet<Name>,
     groups: Groups,
 }
 
@@ -57,6 +60,29 @@ impl Directories {
             .map(|(uid, network)| (*uid, network))
     }
 
+    /// Whether a newer state has a change that must not wait for others, because running guests lose packets until the
+    /// hosts have it, or soon would: a migration has got or changed its hosts, or an outside address has moved.
+    pub fn lack_urgent_change(&self, view: &Cluster) -> bool {
+        let route = |migration: &Migration| {
+            let has_switched = matches!(migration.state, MigrationState::Switched | MigrationState::Done);
+            (migration.target.is_some(), has_switched)
+        };
+        let is_new_route = |item: DiffItem<'_, '_, _, Arc<Migration>>| match item {
+            DiffItem::Add(_, new) => new.target.is_some(),
+            DiffItem::Update { old: (_, old), new: (_, new) } => route(old) != route(new),
+            DiffItem::Remove(..) => false,
+        };
+        let announcer = |object: &NetworkObject| object.assignment.as_ref()?.host;
+        let is_moved = |item: DiffItem<'_, '_, _, Arc<NetworkObject>>| match item {
+            DiffItem::Update { old: (_, old), new: (_, new) } => {
+                announcer(old).zip(announcer(new)).is_some_and(|(old, new)| old != new)
+            }
+            DiffItem::Add(..) | DiffItem::Remove(..) => false,
+        };
+        self.view.mobility.migrations.diff(&view.mobility.migrations).any(is_new_route)
+            || self.view.network_objects.diff(&view.network_objects).any(is_moved)
+    }
+
     /// Brings them up to a newer state, and returns the changes. `reports` have the keys of the hosts.
     pub fn update(&mut self, view: &Arc<Cluster>, reports: &HostReports) -> BTreeMap<NetworkUid, DirectoryChange> {
         let before = std::mem::replace(&mut self.view, Arc::clone(view));
@@ -76,12 +102,16 @@ impl Directories {
             changes.insert(network.uid(), DirectoryChange { rules, ..DirectoryChange::default() });
         }
         let mut candidates = self.candidates(&before, &vms);
+        let mut migrating_hosts = migrating_hosts(view);
         changes.retain(|uid, change| {
             let entry = self.networks.get_mut(uid).expect("it was inserted above");
             let members = candidates.remove(uid).unwrap_or_default().into_iter();
             change.members =
                 members.filter(|(address, new)| entry.directory.members.get(address) != new.as_ref()).collect();
             let is_encrypted = entry.directory.rules.network.spec.link.transport == Transport::EncryptedOverlay;
+            let migrating = migrating_hosts.remove(uid).unwrap_or_default();
+            let have_hosts_changed = have_hosts_changed || migrating != entry.migrating_hosts;
+            entry.migrating_hosts = migrating;
             if *change != DirectoryChange::default() || have_hosts_changed || is_encrypted {
                 entry.apply(
                     change,
@@ -115,6 +145,19 @@ impl Directories {
     }
 }
 
+/// Both hosts of each migration that is under way, by the networks of its VM.
+fn migrating_hosts(view: &Cluster) -> BTreeMap<NetworkUid, BTreeSet<Name>> {
+    let mut by_network: BTreeMap<NetworkUid, BTreeSet<Name>> = BTreeMap::new();
+    for migration in view.migrations_under_way() {
+        let hosts = migration.target.iter().map(|target| target.host).chain([migration.source]);
+        let names = hosts.filter_map(|host| view.hosts.get(&host)).map(|host| host.meta.name.clone());
+        for nic in view.vms.get(&migration.vm).into_iter().flat_map(|vm| vm.all_nics()) {
+            by_network.entry(nic.network).or_default().extend(names.clone());
+        }
+    }
+    by_network
+}
+
 /// The VMs whose members may have changed, and whether a host has changed in a way that matters.
 fn changed_vms(before: &Cluster, after: &Cluster) -> (BTreeSet<VmUid>, bool) {
     let key = |item| match item {
@@ -144,6 +187,7 @@ impl NetworkDirectory {
             generations_digest: 0,
             members_digest: 0,
             members_by_host: BTreeMap::new(),
+            migrating_hosts: BTreeSet::new(),
             groups: Groups::default(),
         }
     }
@@ -168,7 +212,7 @@ impl NetworkDirectory {
         self.members_by_host.retain(|_, count| *count > 0);
         self.directory.apply(change.clone());
         let announcers = self.directory.rules.announcements.iter().map(|announcement| &announcement.host);
-        self.carriers = self.members_by_host.keys().chain(announcers).cloned().collect();
+        self.carriers = self.members_by_host.keys().chain(announcers).chain(&self.migrating_hosts).cloned().collect();
 
         // A host of release 0.1 would let its guests send into the tunnels of others.
         let capable = self.carriers.iter().filter_map(|name| view.host_by_name(name));

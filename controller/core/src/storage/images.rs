@@ -37,7 +37,7 @@ pub(crate) struct MissingImages {
 }
 
 impl MissingImages {
-    /// Every image that a host should fetch: for its VMs, for its jobs, and as the second copy of an import.
+    /// Every image that a host should fetch: for its VMs, for those that migrate to it, for its jobs, and as the second copy of an import.
     pub(crate) fn update(&mut self, view: &Arc<Cluster>) -> BTreeSet<(HostUid, Sha256Digest)> {
         let before = std::mem::replace(&mut self.last_view, Arc::clone(view));
         for item in before.vms.diff(&view.vms) {
@@ -68,6 +68,7 @@ impl MissingImages {
         for job in view.running_jobs().filter(|job| !job.copies.is_empty()) {
             missing.extend(job.files().filter_map(|file| job.host.zip(file.image)).filter(lacks));
         }
+        missing.extend(view.images_of_migrations().filter(lacks));
         missing.extend(second_copies(view));
         missing
     }

@@ -48,6 +48,15 @@ impl Cluster {
         boot.into_iter().chain(&vm.spec.guest.media).chain(volumes)
     }
 
+    /// Images that both hosts of each migration under way need: the VM may end up on either.
+    pub fn images_of_migrations(&self) -> impl Iterator<Item = (HostUid, Sha256Digest)> {
+        self.migrations_under_way().flat_map(|migration| {
+            let hosts = migration.target.iter().map(|target| target.host).chain([migration.source]);
+            let images = self.vms.get(&migration.vm).into_iter().flat_map(|vm| self.required_images(vm));
+            images.flat_map(move |image| hosts.clone().map(|host| (host, image.sha256)))
+        })
+    }
+
     /// Images that anything on this host uses; without a host: anything in the cluster. Visits all objects.
     pub fn used_images(&self, host: Option<HostUid>) -> BTreeSet<Sha256Digest> {
         let is_on_host = |place: Option<HostUid>| host.is_none() || place == host;
@@ -57,6 +66,7 @@ impl Cluster {
             vms.flat_map(|vm| self.required_images(vm)).chain(volumes.filter_map(|volume| volume.required_image()));
         let mut used: BTreeSet<_> = images.map(|image| image.sha256).collect();
         used.extend(self.all_files().filter(|file| is_on_host(file.host)).filter_map(|file| file.image));
+        used.extend(self.images_of_migrations().filter(|(place, _)| is_on_host(Some(*place))).map(|(_, image)| image));
         let jobs = self.running_jobs().filter(|job| is_on_host(job.host));
         used.extend(jobs.flat_map(|job| job.files()).filter_map(|file| file.image));
         for (_, orphan) in self.orphan_placements.iter().filter(|((place, _), _)| is_on_host(Some(*place))) {
