@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_model::network::{HostNetwork, HostNic, MacAddress, NeededAddress};
+use berth_model::network::{HostNetwork, HostNic, NeededAddress};
 use berth_model::{NetworkUid, VmUid};
 
 use crate::Error;
@@ -104,10 +104,6 @@ impl DesiredNetworks {
         if self.networks.contains_key(&network.uid) {
             self.overlays.insert(network.uid, overlay);
         }
-    }
-
-    pub(crate) fn local_macs(&self, network: NetworkUid) -> BTreeSet<MacAddress> {
-        self.nics.values().filter(|nic| nic.network == network).map(|nic| nic.address.mac).collect()
     }
 
     /// Whether a NIC may reach only its gateway, because the policies for it are not known yet.

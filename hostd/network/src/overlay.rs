@@ -130,19 +130,17 @@ impl Overlay {
         self.directory.lists(nic.address)
     }
 
-    /// The members that the tunnel leads to, with their hosts' addresses. A NIC that is here already may still be listed
-    /// on its previous host.
-    pub(crate) fn remote_members<'a>(
-        &'a self,
-        local_macs: &'a BTreeSet<MacAddress>,
-    ) -> impl Iterator<Item = (Ipv4Addr, MacAddress, IpAddr)> {
-        let remote = self.directory.members.iter().filter(|(_, member)| !local_macs.contains(&member.mac));
-        remote.filter_map(|(v4, member)| Some((*v4, member.mac, *self.tunnel.as_ref()?.peers.get(&member.host)?)))
+    /// The members that the tunnel leads to, with their hosts' addresses. A tap on this host does not count against
+    /// that, because a migrating VM has taps on two hosts. If a guest runs here while it is still listed elsewhere, its first
+    /// frame moves the entry of the bridge.
+    pub(crate) fn remote_members(&self) -> impl Iterator<Item = (Ipv4Addr, MacAddress, IpAddr)> {
+        let members = self.directory.members.iter();
+        members.filter_map(|(v4, member)| Some((*v4, member.mac, *self.tunnel.as_ref()?.peers.get(&member.host)?)))
     }
 
-    pub(crate) fn tunnel_entries(&self, local_macs: &BTreeSet<MacAddress>) -> TunnelEntries {
+    pub(crate) fn tunnel_entries(&self) -> TunnelEntries {
         let mut entries = TunnelEntries::default();
-        for (v4, mac, host) in self.remote_members(local_macs) {
+        for (v4, mac, host) in self.remote_members() {
             entries.hosts.insert(mac, host);
             entries.neighbours.extend([(v4.into(), mac), (self.spec().v6_address_for(v4).into(), mac)]);
         }

@@ -70,7 +70,7 @@ impl Uplinks {
                     })),
                     (None, Some(overlay @ Overlay { tunnel: Some(tunnel), .. }), _) => {
                         pass.ensure_tunnel(network, tunnel).and_then(|index| {
-                            let desired = overlay.tunnel_entries(&values.local_macs(*uid));
+                            let desired = overlay.tunnel_entries();
                             pass.netlink
                                 .set_tunnel_entries(index, previous.remove(&index), &desired)
                                 .map_err(failed(&tunnel_name(network.number), "setting its entries", "module vxlan"))?;

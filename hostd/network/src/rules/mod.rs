@@ -99,7 +99,7 @@ fn bridge_table(values: &DesiredNetworks, has_br_netfilter: bool) -> Table {
         nic::add_nic(&mut table, values, nic);
     }
     for overlay in values.overlays.values().filter(|overlay| overlay.tunnel.is_some()) {
-        tunnel::add_frame_checks(&mut table, values, overlay);
+        tunnel::add_frame_checks(&mut table, overlay);
     }
     translation::add_frame_rewriting(&mut table, values);
     let nothing = DesiredNetworks::default();

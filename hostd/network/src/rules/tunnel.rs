@@ -10,10 +10,9 @@ use crate::tables::Table;
 use crate::wireguard;
 
 /// Adds to the table `bridge` that a tunnel passes only frames with the MAC and IP address of one remote member.
-pub(super) fn add_frame_checks(table: &mut Table, values: &DesiredNetworks, overlay: &Overlay) {
+pub(super) fn add_frame_checks(table: &mut Table, overlay: &Overlay) {
     let (name, rules) = (tunnel_name(overlay.number()), &overlay.directory.rules);
-    let local_macs = values.local_macs(rules.network.uid);
-    let members = overlay.remote_members(&local_macs);
+    let members = overlay.remote_members();
     let members = members.flat_map(|(v4, mac, _)| overlay.addresses_of(v4).map(move |address| (mac, address)));
     let inner: Vec<_> =
         rules.balancers().map(|(own, balancer)| (balancer.mac(), overlay.inner_address(own, balancer))).collect();

@@ -46,6 +46,27 @@ fn guests_reach_each_other_wherever_they_run() {
     }
 }
 
+/// As during a migration. The copy on the other host is paused, and so sends nothing.
+#[test]
+fn directory_says_which_of_two_taps_has_the_guest() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<3>(&lan);
+    let clients = [0, 1, 2].map(|index| hosts[usize::from(index)].add_guest(&network, index + 4));
+    let copies = [0, 1].map(|index| hosts[index].add_guest(&network, 3));
+    let mut directory = directory_of(&network, &hosts, 0);
+    let address = copies[0].nic.address.v4;
+    copies.iter().for_each(|copy| serve_echo(&copy.namespace, 80));
+    for (running, paused) in [(0, 1), (1, 0), (0, 1)] {
+        copies[paused].namespace.command("nft add table netdev paused; add chain netdev paused in { type filter hook ingress device eth0 priority 0; policy drop; }");
+        copies[running].namespace.command("nft flush ruleset");
+        directory.members.get_mut(&address).unwrap().host = hosts[running].name().clone();
+        program(&mut hosts, &directory);
+        for client in &clients {
+            assert_echoes(&mut connect(&client.namespace, (address, 80)));
+        }
+    }
+}
+
 #[test]
 fn connection_survives_restart_and_lost_entries() {
     let (lan, network) = (Lan::default(), network(1));
