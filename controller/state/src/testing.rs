@@ -1,6 +1,7 @@
 //! A small cluster for tests. All invariants are checked after each command.
 
 pub mod drain;
+pub mod migration;
 pub mod network;
 pub mod storage;
 

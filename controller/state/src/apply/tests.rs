@@ -7,6 +7,7 @@ mod drains;
 mod host_admin;
 mod hosts;
 mod invariants;
+mod migrations;
 mod network_objects;
 mod networks;
 mod orphans;

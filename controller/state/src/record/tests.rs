@@ -3,6 +3,7 @@
 mod drains;
 mod extensions;
 mod kube;
+mod migration;
 mod network;
 pub(super) mod samples;
 mod storage;
@@ -330,7 +331,7 @@ proptest! {
         let _ = decode_batch(&framed(kind::BATCH));
         let _ = decode_command_answers(&framed(kind::ANSWERS));
         let head = parse_golden(GOLDEN_SNAPSHOT).next().unwrap().1;
-        for kind in 0x0202..=0x021b {
+        for kind in 0x0202..=0x0224 {
             let _ = decode_snapshot(&[head.clone(), framed(kind)].concat());
         }
     }

@@ -2,6 +2,8 @@
 //!
 //! A migration under way freezes its VM: the target builds its domain from the spec and the disks as they were booked.
 //! So other changes are rejected, except those that end the run, which abort the migration unless it has switched.
+//!
+//! The reasons that are stored in a migration are part of the digest, so they cannot be reworded after a release.
 
 mod book;
 mod report;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use berth_model::access::{Grant, Right};
 use berth_model::host::{Liveness, NodeId, Overcommit, OvercommitPercent};
 use berth_model::image::ImageSpec;
+use berth_model::mobility::{ClusterMobilitySpec, MigrationLimits, VmMobility};
 use berth_model::network::{DnsConfig, MacAddress};
 use berth_model::project::QuotaResource;
 use berth_model::session::{Report, VmReport};
@@ -21,7 +22,7 @@ use berth_model::vm::{DeviceKey, DomainState, NicSpec, Observed, RunStrategy, Vm
 use berth_model::volume::DiskBus;
 use berth_model::{
     BootId, Bytes, Epoch, Generation, Incarnation, Millis, Name, PageSize, RequestId, Revision, Sealed, Stamp,
-    Timestamp, VmUid,
+    Timestamp, Uid, VmUid,
 };
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
@@ -31,8 +32,10 @@ use crate::apply::apply;
 use crate::cluster::{Cluster, ClusterInfo};
 use crate::command::{Batch, Body, Command, HostFacts, HostPatch, NewNetwork, Precondition};
 use crate::invariants::check_invariants;
+use crate::mobility::MigrationCommand;
 use crate::outcome::Change;
 use crate::record;
+use crate::testing::migration::{request_migration, running_machine};
 use crate::testing::{actor_for, create_vm_command, create_volume_command, host_facts};
 
 /// A step of a history. Its effect depends on the current state.
@@ -201,6 +204,25 @@ fn power_command(vm: VmUid, choice: u8, expect: Precondition) -> Body {
     }
 }
 
+/// Few of these succeed here. The histories in `migrations` lead migrations through their states.
+fn migration_commands() -> BoxedStrategy<Body> {
+    let uids = || (0..3_u128).prop_map(Uid::from_bits);
+    let booked = (uids(), host_uids(), resources()).prop_map(|(migration, host, resources)| {
+        MigrationCommand::Book { migration, host, resources, file_ids_from: migration }.into()
+    });
+    let limited = (0..3_u32, preconditions()).prop_map(|(per_host, expect)| {
+        let spec = ClusterMobilitySpec { limits: MigrationLimits { per_cluster: 2, per_host }, ..Default::default() };
+        MigrationCommand::SetClusterMobility { spec, expect }.into()
+    });
+    let changed = (vm_uids(), preconditions()).prop_map(|(vm, expect)| Body::SetVmMobility {
+        vm,
+        mobility: VmMobility::default(),
+        machine: running_machine(),
+        expect,
+    });
+    prop_oneof![(uids(), vm_uids()).prop_map(|(uid, vm)| request_migration(uid, vm)), booked, limited, changed].boxed()
+}
+
 /// Every command with arbitrary values.
 pub(super) fn command_bodies() -> BoxedStrategy<Body> {
     let labels = || btree_map("[a-b]", "[a-z]{0,3}", 0..2);
@@ -318,6 +340,7 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
         1 => projects,
         1 => secrets,
         1 => account_commands(),
+        1 => migration_commands(),
         5 => volumes,
         2 => nic,
         1 => (vm_uids(), mac(), preconditions()).prop_map(|(vm, mac, expect)| Body::DetachNic { vm, mac, expect }),

@@ -21,13 +21,13 @@ use crate::{Body, Cluster, Precondition, record};
 const ANY: Precondition = Precondition { revision: None };
 const POOLS: [&str; 4] = ["local", "fast", "nfs", "san"];
 
-fn pick<T>(items: impl IntoIterator<Item = T>, number: usize) -> Option<T> {
+pub(super) fn pick<T>(items: impl IntoIterator<Item = T>, number: usize) -> Option<T> {
     let mut items: Vec<_> = items.into_iter().collect();
     number.checked_rem(items.len()).map(|index| items.swap_remove(index))
 }
 
 /// The command of this kind for the objects that `a` and `b` select. `serial` is unique in the history.
-fn command(world: &World, serial: u32, kind: u8, a: usize, b: usize) -> Option<Body> {
+pub(super) fn command(world: &World, serial: u32, kind: u8, a: usize, b: usize) -> Option<Body> {
     let (cluster, object_name) = (&world.cluster, format!("n{serial}"));
     let (vm, volume) = (pick(cluster.vms.values(), a), pick(cluster.volumes.keys().copied(), b));
     let any_disk = pick(cluster.volumes.keys().copied().chain(cluster.vms.keys().map(|vm| VolumeUid(vm.0))), a);

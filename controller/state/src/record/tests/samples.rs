@@ -243,7 +243,7 @@ pub(super) fn resize_vm() -> Body {
     Body::ResizeVm { vm: vm_uid(1), spec: Box::new(spec()), resources: Box::new(resources()), expect }
 }
 
-fn resources() -> Resources {
+pub(super) fn resources() -> Resources {
     let part = |node, page, count| NodePages { node: NodeId(node), page, count };
     Resources {
         vcpus: vec![ThreadId(4), ThreadId(5)],
