@@ -141,6 +141,18 @@ pub(super) async fn show_at_revision(
             let job = JobView::from(job);
             session.print(&job, |style| render::job::show(&job, style))?;
         }
+        Object::Migration(migration) => {
+            let migration = berth_view::MigrationView::from(migration);
+            session.print(&migration, |style| render::migration::show(&migration, style))?;
+        }
+        Object::MigrationPolicy(policy) => {
+            let policy = berth_view::MigrationPolicyView::from(policy);
+            session.print(&policy, |style| render::migration::policy(&policy, style))?;
+        }
+        Object::ClusterMobility(spec) => {
+            let settings = berth_view::migration::MigrationSettingsView::from(spec);
+            session.print(&settings, |_| render::migration::settings(&settings))?;
+        }
         Object::StorageClass(class) => {
             let class = StorageClassView::from(class);
             session.print(&class, |style| render::pool::classes(std::slice::from_ref(&class), style))?;

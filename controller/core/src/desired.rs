@@ -1,6 +1,7 @@
 //! Computes what one host must run or remove, from the replicated state.
 
 mod migration;
+mod restored;
 
 use std::collections::BTreeSet;
 
@@ -171,7 +172,8 @@ pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedV
         _ => [None, None],
     };
     let hosts = hosts.into_iter().flatten().map(|host| (host, ChangedVms::Some(vms.clone())));
-    hosts.chain(migrations.into_iter().flat_map(|found| migration::both_hosts(found))).collect()
+    let of_migrations = migrations.into_iter().flat_map(|found| migration::both_hosts(found));
+    hosts.chain(of_migrations).chain(restored::hosts_with_changed_holds(view, change)).collect()
 }
 
 /// The parts of a host that the other host of a migration is told.

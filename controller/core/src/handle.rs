@@ -5,6 +5,7 @@ mod catalog;
 mod draft;
 mod dry_run;
 mod host;
+mod migration;
 mod network;
 mod project;
 mod secret;

@@ -46,6 +46,8 @@ write_requests! {
     v1::CreatePoolRequest, v1::UpdatePoolRequest, v1::DeletePoolRequest, v1::CreateStorageClassRequest,
     v1::UpdateStorageClassRequest, v1::DeleteStorageClassRequest, v1::ImportImageRequest, v1::MoveVolumeRequest,
     v1::ProtectVolumeRequest, v1::CloneVmRequest, v1::MoveVmRequest, v1::CreateSnapshotRequest,
+    v1::MigrateVmRequest, v1::CancelMigrationRequest, v1::PutMigrationPolicyRequest, v1::DeleteMigrationPolicyRequest,
+    v1::UpdateClusterMobilityRequest,
     v1::RestoreSnapshotRequest, v1::DeleteSnapshotRequest, v1::CancelJobRequest,
     v1::PutNetworkObjectRequest, v1::DeleteNetworkObjectRequest, v1::AllowAddressRequest,
 }
@@ -118,6 +120,8 @@ read_requests! {
     v1::ListRolesRequest, v1::WhoAmIRequest, v1::VerifyHistoryRequest,
     v1::ListTokensRequest, v1::GetAuthorityRequest, v1::ListAccessesRequest, v1::ListSecretsRequest,
     v1::GetPoolRequest, v1::ListPoolsRequest, v1::ListStorageClassesRequest, v1::GetSnapshotRequest,
+    v1::GetMigrationRequest, v1::ListMigrationsRequest, v1::GetMigrationPolicyRequest, v1::ListMigrationPoliciesRequest,
+    v1::GetClusterMobilityRequest,
     v1::ListSnapshotsRequest, v1::ExportSnapshotRequest, v1::GetJobRequest, v1::ListJobsRequest,
     v1::GetNetworkObjectRequest, v1::ListNetworkObjectsRequest, v1::TraceConnectionRequest,
 }

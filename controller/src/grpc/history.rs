@@ -84,6 +84,9 @@ const fn kind_to_wire(kind: ObjectKind) -> v1::ObjectKind {
         ObjectKind::Snapshot => v1::ObjectKind::Snapshot,
         ObjectKind::Job => v1::ObjectKind::Job,
         ObjectKind::Kube => v1::ObjectKind::Kube,
+        ObjectKind::Migration => v1::ObjectKind::Migration,
+        ObjectKind::MigrationPolicy => v1::ObjectKind::MigrationPolicy,
+        ObjectKind::ClusterMobility => v1::ObjectKind::ClusterMobility,
         ObjectKind::NetworkObject(NetworkObjectKind::Policy) => v1::ObjectKind::NetworkPolicy,
         ObjectKind::NetworkObject(NetworkObjectKind::LoadBalancer) => v1::ObjectKind::LoadBalancer,
         ObjectKind::NetworkObject(NetworkObjectKind::ExternalAddress) => v1::ObjectKind::ExternalAddress,
@@ -324,6 +327,9 @@ impl HistoryService for Service {
             StoredObject::StorageClass(class) => {
                 Object::StorageClass(super::pool::class_to_wire(&class.meta, &class.spec))
             }
+            StoredObject::Migration(migration) => Object::Migration(super::migration::to_wire(view, &migration)),
+            StoredObject::MigrationPolicy(policy) => Object::MigrationPolicy((&*policy).into()),
+            StoredObject::ClusterMobility(settings) => Object::ClusterMobility(settings.spec.into()),
             StoredObject::Kube(_) => return Err(kube_history_error()),
             StoredObject::Volume(stored) => Object::Volume(volume::to_wire(&Cluster::default(), &stored)),
         };

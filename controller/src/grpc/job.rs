@@ -1,5 +1,6 @@
 //! API service for jobs. Progress is not replicated: the controller that answers asks the host.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_control::Answer;
@@ -36,6 +37,19 @@ pub(super) async fn with_progress(context: &ServiceContext, view: &Cluster, job:
     v1::Job { progress, ..to_wire(view, job) }
 }
 
+/// The state once `is_reached` holds, the time is over, or this controller shuts down.
+pub(super) async fn wait_for_state(
+    context: &ServiceContext,
+    wait_ms: u32,
+    is_reached: impl Fn(&Cluster) -> bool,
+) -> Arc<Cluster> {
+    let mut states = context.cluster_handle.state_changes();
+    let reached = states.wait_for(|view| is_reached(view));
+    let wait = Duration::from_millis(wait_ms.into()).min(MAX_WAIT);
+    drop(context.shutdown.run_until_cancelled(tokio::time::timeout(wait, reached)).await);
+    context.cluster_handle.applied_state()
+}
+
 pub(super) fn answer(answer: &Answer, request_id: String) -> Response<v1::JobAnswer> {
     let job = if let Outcome::Job(uid) = answer.outcome { answer.view.storage.jobs.get(&uid) } else { None };
     Response::new(v1::JobAnswer {
@@ -50,11 +64,8 @@ impl JobService for Service {
     async fn get_job(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::JobAnswer>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;
         let (_, first) = reader.find_job(&request.project, &request.name).map_err(error::status)?;
-        let mut states = self.0.cluster_handle.state_changes();
-        let ended = states.wait_for(|view| view.storage.jobs.get(&first.meta.uid).is_none_or(|job| !job.is_running()));
-        let wait = Duration::from_millis(request.wait_ms.into()).min(MAX_WAIT);
-        drop(self.0.shutdown.run_until_cancelled(tokio::time::timeout(wait, ended)).await);
-        let view = self.0.cluster_handle.applied_state();
+        let has_ended = |view: &Cluster| view.storage.jobs.get(&first.meta.uid).is_none_or(|job| !job.is_running());
+        let view = wait_for_state(&self.0, request.wait_ms, has_ended).await;
         let job = match view.storage.jobs.get(&first.meta.uid) {
             Some(job) => with_progress(&self.0, &view, job).await,
             None => to_wire(&view, &forgotten_job(&view, first)),

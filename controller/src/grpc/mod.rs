@@ -26,6 +26,7 @@ mod instancetype;
 mod job;
 mod kube;
 mod limits;
+mod migration;
 mod network;
 mod network_object;
 mod page;
@@ -63,6 +64,7 @@ use berth_proto::v1::host_service_server::HostServiceServer;
 use berth_proto::v1::image_service_server::ImageServiceServer;
 use berth_proto::v1::instance_type_service_server::InstanceTypeServiceServer;
 use berth_proto::v1::job_service_server::JobServiceServer;
+use berth_proto::v1::migration_service_server::MigrationServiceServer;
 use berth_proto::v1::network_object_service_server::NetworkObjectServiceServer;
 use berth_proto::v1::network_service_server::NetworkServiceServer;
 use berth_proto::v1::peer_service_server::PeerServiceServer;
@@ -193,6 +195,7 @@ pub(crate) async fn serve(
         .add_service(guarded!(PoolServiceServer, pool::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(SnapshotServiceServer, snapshot::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(JobServiceServer, job::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(MigrationServiceServer, migration::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(HostServiceServer, host::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(ImageServiceServer, image::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(InstanceTypeServiceServer, instancetype::Service(context.clone()), OPERATOR_ROLES, limit))

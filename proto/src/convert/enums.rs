@@ -2,7 +2,9 @@
 //! value that a newer one sent.
 
 use berth_model::host::Liveness;
-use berth_model::mobility::{EvictionStrategy, MigrationMethod, MigrationRole, MigrationState, StallAction};
+use berth_model::mobility::{
+    EvictionStrategy, MigrationMethod, MigrationRole, MigrationState, RebalanceMode, StallAction,
+};
 use berth_model::placement::{Operator, TaintEffect, WhenUnsatisfiable};
 use berth_model::vm::{
     Accelerator, AddressSource, CpuShape, DnsPolicy, Firmware, GuestSystem, NumaPolicy, Performance, RunStrategy,
@@ -54,6 +56,7 @@ enums! {
     }
     MigrationMethod <=> MigrationMethod as migration_method { Live = Live, Paused = Paused }
     MigrationRole <=> MigrationRole as migration_role { Source = Source, Target = Target }
+    RebalanceMode <=> RebalanceMode as rebalance_mode { Manual = Manual, Automatic = Automatic }
     StallAction <=> StallAction as stall_action { Abort = Abort, Pause = Pause }
     EvictionStrategy <=> EvictionStrategy as eviction_strategy {
         Migrate = Migrate, MigrateOrPause = MigrateOrPause, MigrateOrRestart = MigrateOrRestart, Restart = Restart,

@@ -11,6 +11,7 @@ mod find;
 mod host;
 mod import;
 mod machine;
+mod migration;
 mod mobility;
 mod needed_addresses;
 mod network;
@@ -48,6 +49,10 @@ pub use fields::{is_label_key, is_label_word, parse_name, parse_project};
 pub use find::{Target, find_secret, find_snapshot, find_snapshot_disk, find_vm, find_volume};
 pub use host::{HostTarget, UpdateHost, confirm_dead, find_host, remove_host, update_host};
 pub use import::{ImportImage, import_image};
+pub use migration::{
+    MigrateVm, MigrationPolicyRequest, cancel_migration, create_migration_policy, delete_migration_policy,
+    find_migration, find_migration_policy, migrate_vm, set_cluster_mobility, update_migration_policy,
+};
 pub use mobility::{check_cluster_mobility, check_migration_overrides, check_migration_policy};
 pub use needed_addresses::{check_controller_address, keep_needed_addresses};
 pub use network::{

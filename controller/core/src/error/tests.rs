@@ -48,6 +48,9 @@ fn rejections_map_to_kind_code_and_hint() {
         (Rejection::NetworkInUse { name: name("a"), vm: text() }, ErrorKind::Precondition, "BE-2042", true),
         (Rejection::NoSubnetLeft { pool: text() }, ErrorKind::Exhausted, "BE-2043", true),
         (Rejection::HostNameTaken { name: name("h1"), owner: host_uid(1) }, ErrorKind::AlreadyExists, "BE-2001", true),
+        (Rejection::VmMigrating { name: text(), migration: vm_uid(1).0 }, ErrorKind::Precondition, "BE-2060", true),
+        (Rejection::MigrationRefused { name: text(), reason: text() }, ErrorKind::Precondition, "BE-2061", true),
+        (Rejection::MigrationSwitched { migration: vm_uid(1).0, vm: text() }, ErrorKind::Precondition, "BE-2062", true),
         (Rejection::ProjectNotFound { name: name("a") }, ErrorKind::NotFound, "BE-2050", true),
         (Rejection::ProjectInUse { name: name("a"), contents: text() }, ErrorKind::Precondition, "BE-2051", true),
         (

@@ -58,7 +58,8 @@ pub(crate) fn disk_adoptions(view: &Cluster, listings: &BTreeMap<HostUid, DiskLi
     by_holder.into_values().map(|disks| StorageCommand::AdoptDisks { disks }).collect()
 }
 
-/// Commands that adopt the domains of VMs which have followed their disks to another host.
+/// Commands that adopt the domains of VMs which have followed their disks to another host, or have migrated there with
+/// shared ones.
 pub(crate) fn moved_orphans(view: &Cluster) -> Vec<Body> {
     let is_awaited = |host: HostUid, vm: VmUid| {
         let may_still_run =
@@ -66,7 +67,9 @@ pub(crate) fn moved_orphans(view: &Cluster) -> Vec<Body> {
         view.volumes.get(&VolumeUid(vm.0)).is_some_and(|boot_disk| boot_disk.storage.next_host == Some(host))
             && !view.hosts.values().any(|old| may_still_run(old))
     };
-    let orphans = view.orphan_placements.keys().filter(|(host, vm)| is_awaited(*host, *vm));
+    let has_moved =
+        |(host, vm): &&(HostUid, VmUid)| is_awaited(*host, *vm) || view.has_migrated_since_backup(*vm, *host);
+    let orphans = view.orphan_placements.keys().filter(has_moved);
     orphans.map(|&(host, vm)| Body::AdoptOrphan { host, vm, expect: Precondition::default() }).collect()
 }
 

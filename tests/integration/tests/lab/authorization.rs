@@ -189,6 +189,30 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
         row!("JobService/GetJob", Readers, GetJobRequest { project: project.clone(), name: job.clone() }),
         row!("JobService/ListJobs", Readers, ListJobsRequest { project: project.clone() }),
         row!("JobService/CancelJob", Operators, CancelJobRequest { project: project.clone(), name: job.clone() }),
+        of_vm!("MigrationService/MigrateVm", Operators, MigrateVmRequest),
+        row!("MigrationService/GetMigration", Readers, GetMigrationRequest { project: project.clone(), name: new() }),
+        row!("MigrationService/ListMigrations", Readers, ListMigrationsRequest { project: project.clone() }),
+        of_vm!("MigrationService/CancelMigration", Operators, CancelMigrationRequest),
+        row!(
+            "MigrationService/CreateMigrationPolicy",
+            ClusterOperators,
+            PutMigrationPolicyRequest { name: new(), spec: Some(v1::MigrationPolicySpec::default()) }
+        ),
+        row!("MigrationService/GetMigrationPolicy", ClusterReaders, GetMigrationPolicyRequest { name: new() }),
+        row!("MigrationService/ListMigrationPolicies", ClusterReaders, ListMigrationPoliciesRequest {}),
+        row!(
+            "MigrationService/UpdateMigrationPolicy",
+            ClusterOperators,
+            PutMigrationPolicyRequest { name: new(), spec: Some(v1::MigrationPolicySpec::default()) }
+        ),
+        row!("MigrationService/DeleteMigrationPolicy", ClusterOperators, DeleteMigrationPolicyRequest { name: new() }),
+        row!("MigrationService/GetClusterMobility", ClusterReaders, GetClusterMobilityRequest {}),
+        // Limits of 0 are invalid, so nothing changes.
+        row!(
+            "MigrationService/UpdateClusterMobility",
+            ClusterOperators,
+            UpdateClusterMobilityRequest { spec: Some(v1::ClusterMobilitySpec::default()) }
+        ),
         row!("PoolService/CreatePool", ClusterAdmins, CreatePoolRequest { spec: Some(v1::StoragePoolSpec::default()) }),
         row!("PoolService/GetPool", ClusterReaders, GetPoolRequest { name: "local".to_owned() }),
         row!("PoolService/ListPools", ClusterReaders, ListPoolsRequest {}),
