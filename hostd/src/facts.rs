@@ -79,6 +79,7 @@ pub fn gather(config: &Config, preflight: &Preflight, now: Timestamp) -> Result<
             Inventory::daemon_version(berth_telemetry::BUILD_INFO.version),
         ],
         overlap: config.lab_slice.is_some(),
+        // Read from libvirt later.
         machines: MachineSupport::default(),
         migration_address: None,
     };

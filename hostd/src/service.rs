@@ -277,10 +277,9 @@ async fn report_facts(
     facts.conditions.push(qemu_confined_condition(capabilities.sandbox, &users, since));
     facts.conditions.extend(facts::libvirt_closed_condition(Path::new(LIBVIRT_SOCKET), since));
     handle.send(Input::Conditions(facts.conditions)).await;
-    if capabilities.guest_support != facts.inventory.guests {
-        facts.inventory.guests = capabilities.guest_support;
-        handle.send(Input::Inventory(Box::new(facts.inventory.clone()))).await;
-    }
+    facts.inventory.guests = capabilities.guest_support;
+    facts.inventory.machines = capabilities.machines.clone();
+    handle.send(Input::Inventory(Box::new(facts.inventory.clone()))).await;
     loop {
         tokio::time::sleep(POOL_CHECK_INTERVAL).await;
         let now = query_pool(&backend).await;

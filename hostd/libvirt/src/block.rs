@@ -14,9 +14,10 @@ use serde_json::{Value, json};
 use virt::domain::Domain;
 use virt_sys as sys;
 
-use crate::execute::{LibvirtBackend, find_domain};
+use crate::execute::{LibvirtBackend, find_domain, is_running};
 use crate::ffi::block as ffi;
 use crate::inspect::{DomainAccessError, Qmp, array_items};
+use crate::live_xml;
 use crate::metadata::child;
 use crate::xml::disk::{self, DiskKind, VolumeFile};
 
@@ -39,7 +40,7 @@ pub struct LiveDisk {
     pub mirror: Option<PathBuf>,
     /// Whether that mirror has copied everything once.
     pub is_mirror_ready: bool,
-    /// Name of its device in QEMU.
+    /// Name of its device in QEMU; may be empty while the domain receives a migration.
     alias: String,
 }
 
@@ -153,7 +154,7 @@ impl LibvirtBackend {
                 message: "it is not running".into(),
             };
             let domain = find_domain(connection, &link, cluster, vm, &operation)?.ok_or_else(not_running)?.domain;
-            let has_stopped = || matches!(domain.is_active(), Ok(false));
+            let has_stopped = || matches!(is_running(&domain), Ok(false));
             if has_stopped() {
                 return Err(not_running());
             }
@@ -169,7 +170,7 @@ pub(crate) fn unexpected(error: impl std::fmt::Display) -> DomainAccessError {
 }
 
 pub(crate) fn read_disks(domain: &Domain) -> Result<Vec<LiveDisk>, DomainAccessError> {
-    let xml = domain.get_xml_desc(0)?;
+    let xml = live_xml::read(domain)?;
     let document = Document::parse(&xml).map_err(unexpected)?;
     let devices = child(document.root_element(), "devices").into_iter().flat_map(|devices| devices.children());
     Ok(devices.filter(|device| device.has_tag_name("disk")).filter_map(parse_disk).collect())
@@ -190,7 +191,7 @@ fn parse_disk(disk: Node<'_, '_>) -> Option<LiveDisk> {
         is_read_only: child(disk, "readonly").is_some(),
         mirror: mirror.and_then(path_of),
         is_mirror_ready: mirror.is_some_and(|mirror| mirror.attribute("ready") == Some("yes")),
-        alias: child(disk, "alias")?.attribute("name")?.into(),
+        alias: child(disk, "alias").and_then(|alias| alias.attribute("name")).unwrap_or_default().into(),
     })
 }
 

@@ -6,18 +6,22 @@
 //! line, because libvirt before version 10 silently drops a virtqueue mapping. Reading the answers has no side effects
 //! ([`Capabilities::from_answers`]), so tests can use recorded answers of other versions.
 
+mod machine;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_host::backend::BackendError;
 use berth_model::host::{NodeId, ThreadId, ThreadSet};
-use berth_model::vm::{Accelerator, GuestSupport};
+use berth_model::vm::{Accelerator, GuestSupport, MachineSupport};
 use roxmltree::{Document, Node};
 
 use crate::connection::LazyConnection;
 use crate::element::Element;
 use crate::metadata::child;
 use crate::user::QemuUser;
+
+pub use machine::FirmwareFiles;
 
 /// The first query makes a new libvirt probe QEMU, which took 8 s when it was measured.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -44,8 +48,11 @@ pub struct Capabilities {
     pub accelerator: Accelerator,
     /// Path of the QEMU program.
     pub emulator: String,
-    /// Exact machine type, such as `pc-q35-10.0`.
+    /// Exact machine type of a VM that names none, such as `pc-q35-10.0`.
     pub machine: String,
+    pub machines: MachineSupport,
+    /// The installed builds of the UEFI firmware.
+    pub firmware: Vec<FirmwareFiles>,
     /// Maximum number of vCPUs of a domain.
     pub max_vcpus: u32,
     /// CPU mode `host-passthrough`: the guest gets the host's CPU model.
@@ -152,7 +159,7 @@ pub enum CapabilitiesError {
 }
 
 /// libvirt's answers to all queries.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ProbeAnswers {
     /// Domain capabilities for the machine type q35, as XML.
     pub domain_capabilities: String,
@@ -160,6 +167,12 @@ pub struct ProbeAnswers {
     pub host_capabilities: String,
     /// QEMU command line of each probe; a rejected probe is missing.
     pub command_lines: BTreeMap<FeatureProbe, String>,
+    /// The named model that is closest to the host's CPU, with all its features, as XML; empty if there is none.
+    pub closest_cpu_model: String,
+    /// Such as 9,000,000 for 9.0.0.
+    pub libvirt_version: u32,
+    /// The JSON files that describe the installed firmware.
+    pub firmware_descriptors: Vec<String>,
 }
 
 impl Capabilities {
@@ -190,12 +203,20 @@ impl Capabilities {
             answers.command_lines.get(&trial).is_some_and(|line| line.contains(trial.expected_argument()))
         };
         let os = child(root, "os").filter(is_supported);
-        let HostCapabilities { numa_nodes: nodes, page_sizes_kib, qemu_user: user } =
-            parse_host_capabilities(&answers.host_capabilities)?;
+        let host = parse("host", &answers.host_capabilities)?;
+        let HostCapabilities { numa_nodes: nodes, page_sizes_kib, qemu_user: user } = parse_host_capabilities(&host);
+        let closest_model = Document::parse(&answers.closest_cpu_model).ok();
+        let closest_model = closest_model.as_ref().map(Document::root_element);
         Ok(Self {
             accelerator,
             emulator: text_of("path")?.to_owned(),
             machine: text_of("machine")?.to_owned(),
+            machines: machine::support(root, host.root_element(), closest_model, answers.libvirt_version),
+            firmware: answers
+                .firmware_descriptors
+                .iter()
+                .filter_map(|text| FirmwareFiles::from_descriptor(text))
+                .collect(),
             max_vcpus: child(root, "vcpu")
                 .and_then(|vcpu| vcpu.attribute("max")?.parse().ok())
                 .ok_or(CapabilitiesError::MissingElement("vcpu"))?,
@@ -255,7 +276,24 @@ impl ProbeAnswers {
                     Err(error) => tracing::info!(?trial, %error, "libvirt or QEMU does not support this feature"),
                 }
             }
-            Ok(Self { domain_capabilities: domain, host_capabilities: host, command_lines: trials })
+            let model = Document::parse(&domain).ok().and_then(|domain| machine::closest_model(domain.root_element()));
+            let expand = virt_sys::VIR_CONNECT_BASELINE_CPU_EXPAND_FEATURES;
+            let closest_cpu_model = match model.map(|model| connection.baseline_cpu(&[&model], expand)).transpose() {
+                Ok(model) => model.unwrap_or_default(),
+                Err(error) if crate::connection::is_connection_loss(&error) => return Err(failed(error)),
+                Err(error) => {
+                    tracing::info!(%error, "libvirt does not list the features of this host's CPU model");
+                    String::new()
+                }
+            };
+            Ok(Self {
+                domain_capabilities: domain,
+                host_capabilities: host,
+                command_lines: trials,
+                closest_cpu_model,
+                libvirt_version: connection.get_lib_version().map_err(failed)?,
+                firmware_descriptors: machine::read_firmware_descriptors(),
+            })
         })
     }
 }
@@ -311,8 +349,7 @@ struct HostCapabilities {
     qemu_user: Option<QemuUser>,
 }
 
-fn parse_host_capabilities(text: &str) -> Result<HostCapabilities, CapabilitiesError> {
-    let document = parse("host", text)?;
+fn parse_host_capabilities(document: &Document<'_>) -> HostCapabilities {
     let host = child(document.root_element(), "host");
     let page_sizes = host
         .and_then(|host| child(host, "cpu"))
@@ -340,7 +377,7 @@ fn parse_host_capabilities(text: &str) -> Result<HostCapabilities, CapabilitiesE
         .flat_map(|host| host.children().filter(|node| node.has_tag_name("secmodel")))
         .filter(|model| child(*model, "model").and_then(|name| name.text()) == Some("dac"))
         .find_map(|model| QemuUser::parse(child(model, "baselabel")?.text()?));
-    Ok(HostCapabilities { numa_nodes: nodes, page_sizes_kib: page_sizes, qemu_user: user })
+    HostCapabilities { numa_nodes: nodes, page_sizes_kib: page_sizes, qemu_user: user }
 }
 
 #[cfg(test)]
@@ -404,11 +441,7 @@ mod tests {
 
     #[test]
     fn invalid_xml_is_rejected() {
-        let answers = ProbeAnswers {
-            domain_capabilities: "no".to_owned(),
-            host_capabilities: String::new(),
-            command_lines: BTreeMap::new(),
-        };
+        let answers = ProbeAnswers { domain_capabilities: "no".to_owned(), ..ProbeAnswers::default() };
         let error = Capabilities::from_answers(Accelerator::Tcg, &answers).unwrap_err();
         assert!(matches!(error, CapabilitiesError::NotXml { document: "domain", .. }));
     }

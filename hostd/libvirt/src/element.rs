@@ -67,6 +67,63 @@ impl Element {
         self
     }
 
+    /// Copies an attribute of another element, if it has it.
+    pub(crate) fn attr_from(self, other: Option<&Self>, name: &'static str) -> Self {
+        match other.and_then(|other| other.attribute(name)) {
+            Some(value) => self.attr(name, value),
+            None => self,
+        }
+    }
+
+    pub(crate) fn without_attr(mut self, name: &str) -> Self {
+        self.attributes.retain(|(candidate, _)| *candidate != name);
+        self
+    }
+
+    pub(crate) fn without_content(&self) -> Self {
+        Self { attributes: self.attributes.clone(), ..Self::new(self.name) }
+    }
+
+    pub(crate) const fn name(&self) -> &'static str {
+        self.name
+    }
+
+    pub(crate) fn attribute(&self, name: &str) -> Option<&str> {
+        self.attributes.iter().find(|(candidate, _)| *candidate == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Its children.
+    pub(crate) fn elements(&self) -> &[Self] {
+        match &self.content {
+            Content::Children(children) => children,
+            Content::Text(_) => &[],
+        }
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<&Self> {
+        self.elements().iter().find(|child| child.name == name)
+    }
+
+    pub(crate) fn find_all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Self> {
+        self.elements().iter().filter(move |child| child.name == name)
+    }
+
+    /// Copies of its children with these names.
+    pub(crate) fn copies_of(&self, names: &[&str]) -> Vec<Self> {
+        self.elements().iter().filter(|child| names.contains(&child.name)).cloned().collect()
+    }
+
+    pub(crate) fn attribute_of(&self, child: &str, name: &str) -> Option<&str> {
+        self.find(child)?.attribute(name)
+    }
+
+    pub(crate) fn text_of(&self, child: &str) -> Option<&str> {
+        match &self.find(child)?.content {
+            Content::Text(text) => Some(text),
+            Content::Children(_) => None,
+        }
+    }
+
     /// The XML of this element and its content, indented by two spaces.
     pub(crate) fn render(&self) -> Result<String, ForbiddenCharacter> {
         self.check_characters()?;

@@ -19,13 +19,14 @@ use crate::connection::{Connection, LazyConnection, init_libvirt};
 use crate::ffi;
 use crate::inspect::{DomainAccessError, read_facts};
 use crate::killpoint::reached;
+use crate::live_xml;
 use crate::metadata::{self, StoredMetadata};
 use crate::scan::{self, DomainOwnership};
 use crate::verify;
 use crate::xml::{self, RenderedDomain, VmFiles};
 
 /// At the start, every hugepage is written once. That takes a second for a few gigabytes, and minutes for a large VM.
-const START_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// libvirt waits up to 15 s for QEMU to end, then kills it and waits up to 30 s more.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
@@ -296,7 +297,7 @@ impl LibvirtBackend {
                 return Ok(());
             };
             let failed = |error: &Error| link.backend_error(reason, &what, error);
-            if !domain.is_active().map_err(|error| failed(&error))? {
+            if !is_running(&domain).map_err(|error| failed(&error))? {
                 return Ok(());
             }
             match act(&domain).map_err(Into::into) {
@@ -306,12 +307,20 @@ impl LibvirtBackend {
                 }
                 Err(DomainAccessError::Libvirt(error)) if error.code() == ErrorNumber::NoDomain => Ok(()),
                 // If the domain stopped in the meantime, there is nothing left to do.
-                Err(DomainAccessError::Libvirt(error)) => match domain.is_active() {
+                Err(DomainAccessError::Libvirt(error)) => match is_running(&domain) {
                     Ok(false) => Ok(()),
                     _ => Err(failed(&error)),
                 },
             }
         })
+    }
+}
+
+/// A transient domain vanishes when it stops.
+pub(crate) fn is_running(domain: &Domain) -> Result<bool, Error> {
+    match domain.is_active() {
+        Err(error) if error.code() == ErrorNumber::NoDomain => Ok(false),
+        other => other,
     }
 }
 
@@ -372,7 +381,7 @@ pub(crate) fn find_domain(
 ) -> Result<Option<FoundDomain>, BackendError> {
     let read_state = || {
         let domain = Domain::lookup_by_uuid_string(connection, &metadata::domain_uuid(cluster, vm))?;
-        let xml = domain.get_xml_desc(0)?;
+        let xml = live_xml::read(&domain)?;
         Ok((domain, xml))
     };
     let (domain, xml) = match read_state() {

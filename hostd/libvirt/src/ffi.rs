@@ -17,7 +17,7 @@ use virt::domain::Domain;
 use virt::error::Error;
 use virt_sys as sys;
 
-pub(crate) use stats::{RawStats, RawValue, query_all_stats, query_stats, start_dirty_rate_measurement};
+pub(crate) use stats::{RawStats, RawValue, query_all_stats, query_job, query_stats, start_dirty_rate_measurement};
 
 /// A lifecycle event with libvirt's numbers.
 #[derive(Clone, Debug)]
@@ -299,6 +299,14 @@ pub(crate) fn set_disk_limits(domain: &Domain, target: &str, bytes: u64, iops: u
         sys::virDomainSetBlockIoTune(domain.as_ptr(), target.as_ptr(), parameters.as_mut_ptr(), 2, flags as c_uint)
     };
     if outcome < 0 { Err(Error::last_error()) } else { Ok(()) }
+}
+
+/// The version of the daemon that has this domain, such as 9,000,000 for 9.0.0.
+pub(crate) fn daemon_version(domain: &Domain) -> Result<u64, Error> {
+    let mut version = 0;
+    // SAFETY: the domain is valid and keeps its connection alive, of which no reference is taken.
+    let outcome = unsafe { sys::virConnectGetLibVersion(sys::virDomainGetConnect(domain.as_ptr()), &raw mut version) };
+    if outcome < 0 { Err(Error::last_error()) } else { Ok(version) }
 }
 
 unsafe extern "C" {

@@ -89,6 +89,8 @@ pub struct CpuFacts {
 pub struct DomainFacts {
     /// Accelerator that QEMU uses.
     pub accelerator: Accelerator,
+    /// Such as `pc-q35-10.0`.
+    pub machine_type: String,
     /// CPU threads of each vCPU according to libvirt, in the order of vCPUs.
     pub vcpu_affinity: Vec<ThreadSet>,
     pub cpu: CpuFacts,
@@ -171,6 +173,7 @@ pub(crate) fn read_facts(domain: &Domain) -> Result<DomainFacts, DomainAccessErr
     iothreads.sort_unstable();
     Ok(DomainFacts {
         accelerator: qmp.accelerator().map_err(unexpected)?,
+        machine_type: qmp.machine_type(),
         vcpu_affinity: ffi::vcpu_pins(domain, vcpus).map_err(failed)?.into_iter().map(to_thread_set).collect(),
         cpu: qmp.cpu(&observed, &threads_of_vcpus).map_err(unexpected)?,
         emulator_affinity: to_thread_set(ffi::emulator_pins(domain).map_err(failed)?),
@@ -213,6 +216,11 @@ impl Qmp<'_> {
         let kvm = self.execute("query-kvm", &json!({}))?;
         let is_kvm = kvm.get("enabled").and_then(Value::as_bool).ok_or("QEMU does not report whether it uses KVM")?;
         Ok(if is_kvm { Accelerator::Kvm } else { Accelerator::Tcg })
+    }
+
+    fn machine_type(&self) -> String {
+        let name = self.property("/machine", "type").unwrap_or_default();
+        name.as_str().unwrap_or_default().trim_end_matches("-machine").to_owned()
     }
 
     /// `observed` is the answer to `query-cpus-fast`.

@@ -2,7 +2,7 @@
 //!
 //! Pure functions decide how a domain looks ([`xml::render`], [`metadata`], [`scan::read_domain`]) and compare a running
 //! VM with its definition ([`verify`]). What libvirt and QEMU support is probed ([`capabilities`]), never derived from
-//! versions. The modules [`execute`], [`hotplug`], [`events`], [`guest`] and [`inspect`] call libvirt. Functions that the
+//! versions. The modules [`execute`], [`hotplug`], [`events`], [`guest`], [`inspect`] and [`migration`] call libvirt. Functions that the
 //! `virt` crate lacks are in the only module that may use `unsafe`.
 //!
 //! A domain without Berth's metadata, or with that of another cluster, is never shown, changed or stopped (invariant:
@@ -21,7 +21,9 @@ pub mod hotplug;
 pub mod inspect;
 pub mod killpoint;
 pub mod latency;
+mod live_xml;
 pub mod metadata;
+pub mod migration;
 mod overlay;
 pub mod scan;
 pub mod stats;

@@ -7,7 +7,7 @@ use berth_host::backend::{BackendError, ObservedDomain};
 use berth_host::device::ObservedDevice;
 use berth_host::shared_cpus::CpuAffinity;
 use berth_model::host::ThreadSet;
-use berth_model::vm::{Accelerator, DomainState, StopReason};
+use berth_model::vm::{Accelerator, CpuModel, DomainState, Machine, StopReason};
 use berth_model::volume::DiskBus;
 use berth_model::{Bytes, ClusterId};
 use roxmltree::{Document, Node, ParsingOptions};
@@ -16,20 +16,22 @@ use virt::error::{Error, ErrorNumber};
 use virt_sys as sys;
 
 use crate::connection::{Connection, LazyConnection};
+use crate::live_xml;
 use crate::metadata::{self, StoredMetadata};
 use crate::xml::{disk, nic};
 
 /// Maximum length of a definition in bytes. Ours have a few kilobytes; only foreign metadata can make one longer.
-const MAX_XML_BYTES: usize = 1 << 20;
+pub(crate) const MAX_XML_BYTES: usize = 1 << 20;
 
 /// Maximum number of XML nodes in a definition.
-const MAX_XML_NODES: u32 = 50_000;
+pub(crate) const MAX_XML_NODES: u32 = 50_000;
 
 /// A domain of this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnDomain {
     pub stored_metadata: StoredMetadata,
     pub accelerator: Accelerator,
+    pub machine: Machine,
     /// Current number of vCPUs.
     pub cpus: u32,
     /// Current memory, including memory that was added while the VM was running.
@@ -82,12 +84,25 @@ pub fn read_domain(cluster: ClusterId, xml: &str) -> DomainOwnership {
     DomainOwnership::Own(Box::new(OwnDomain {
         stored_metadata: marked,
         accelerator,
+        machine: read_machine(domain),
         cpus,
         memory,
         pinned_threads: if affinity.is_none() { read_pinned_threads(domain) } else { ThreadSet::default() },
         affinity,
         devices,
     }))
+}
+
+pub(crate) fn read_machine(domain: Node<'_, '_>) -> Machine {
+    let os_type = metadata::child(domain, "os").and_then(|os| metadata::child(os, "type"));
+    // In a running domain, `host-model` has become a named model with a vendor and further features.
+    let named = metadata::child(domain, "cpu")
+        .filter(|cpu| cpu.attribute("mode") == Some("custom") && metadata::child(*cpu, "vendor").is_none());
+    let model = named.and_then(|cpu| metadata::child(cpu, "model")?.text());
+    Machine {
+        machine_type: os_type.and_then(|os_type| os_type.attribute("machine")).map(str::to_owned),
+        cpu: model.map_or(CpuModel::Host, |model| CpuModel::Named(model.to_owned())),
+    }
 }
 
 /// The current number of vCPUs and memory of a domain.
@@ -155,7 +170,7 @@ pub fn domain_state(state: u32, reason: i32) -> DomainState {
         sys::VIR_DOMAIN_CRASHED => DomainState::Panicked,
         sys::VIR_DOMAIN_SHUTOFF => DomainState::Stopped(match reason {
             sys::VIR_DOMAIN_SHUTOFF_SHUTDOWN => StopReason::GuestShutdown,
-            sys::VIR_DOMAIN_SHUTOFF_DESTROYED => StopReason::Asked,
+            sys::VIR_DOMAIN_SHUTOFF_DESTROYED | sys::VIR_DOMAIN_SHUTOFF_MIGRATED => StopReason::Asked,
             // `DAEMON`: QEMU was no longer running when libvirtd restarted.
             sys::VIR_DOMAIN_SHUTOFF_CRASHED | sys::VIR_DOMAIN_SHUTOFF_DAEMON => StopReason::Crashed,
             sys::VIR_DOMAIN_SHUTOFF_FAILED => StopReason::StartFailed,
@@ -193,7 +208,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
     }
     // Read the state first. If the domain stops in between, it is reported as running, and its event causes another scan.
     let (state, reason) = domain.get_state()?;
-    match read_domain(cluster, &domain.get_xml_desc(0)?) {
+    match read_domain(cluster, &live_xml::read(domain)?) {
         DomainOwnership::Foreign => Ok(None),
         DomainOwnership::InvalidMetadata(reason) => {
             tracing::warn!(domain = name, why = reason, "ignoring a domain with invalid Berth metadata");
@@ -203,6 +218,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
             let OwnDomain {
                 stored_metadata: StoredMetadata { metadata, mut degraded, differences },
                 accelerator,
+                machine,
                 cpus,
                 memory,
                 affinity,
@@ -224,7 +240,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 devices,
                 is_verified: is_read_back,
                 degraded,
-                machine: None,
+                machine: Some(machine),
             }))
         }
     }

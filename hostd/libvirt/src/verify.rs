@@ -20,6 +20,9 @@ pub fn find_differences(definition: &str, facts: &DomainFacts) -> Result<Vec<Str
     let document = Document::parse(definition)?;
     let domain = document.root_element();
     let mut found = Differences::default();
+    if let Some(machine_type) = crate::scan::read_machine(domain).machine_type {
+        found.compare("The machine type", &machine_type, &facts.machine_type);
+    }
     compare_cpus(domain, facts, &mut found);
     compare_threads(domain, facts, &mut found);
     compare_memory(domain, facts, &mut found);
@@ -248,6 +251,7 @@ mod tests {
         };
         DomainFacts {
             accelerator: spec.accelerator,
+            machine_type: "pc-q35-10.0".to_owned(),
             vcpu_affinity: pins.clone(),
             cpu: CpuFacts {
                 model: "host".to_owned(),
@@ -306,7 +310,8 @@ mod tests {
     #[test]
     fn differences_of_pinned_vm_are_reported() {
         let other = || [ThreadId(3)].into_iter().collect::<ThreadSet>();
-        let cases: [(&str, FactsChange); 14] = [
+        let cases: [(&str, FactsChange); 15] = [
+            ("The machine type", Box::new(|facts| facts.machine_type = "pc-q35-7.2".to_owned())),
             ("CPU thread IDs of vCPU 2 in libvirt", Box::new(move |facts| facts.vcpu_affinity[2] = other())),
             ("CPU thread IDs of vCPU 7 in the kernel", Box::new(move |facts| facts.cpu.allowed_threads[7] = other())),
             ("CPU thread IDs of the emulator", Box::new(move |facts| facts.emulator_affinity = other())),

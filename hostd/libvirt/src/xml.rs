@@ -22,7 +22,9 @@ use std::path::{Path, PathBuf};
 
 use berth_host::step::DomainSpec;
 use berth_model::host::{NodeId, PciAddress};
-use berth_model::vm::{Accelerator, CpuShape, Firmware, GuestSupport, NodePages, Performance};
+use berth_model::vm::{
+    Accelerator, CpuModel, CpuShape, Firmware, GuestSupport, Machine, MachineSupport, NodePages, Performance,
+};
 use berth_model::volume::DiskBus;
 use berth_model::{Bytes, PageSize};
 
@@ -132,6 +134,8 @@ pub enum RenderError {
     /// The guest needs a feature that this host does not support.
     #[error("this host has no {0}")]
     Unsupported(&'static str),
+    #[error("this host does not offer the {what} {name}")]
+    NotOffered { what: &'static str, name: String },
     /// The number of tap devices differs from the number of NICs.
     #[error("the VM has {nics} NICs, but {taps} tap devices")]
     TapCount { nics: usize, taps: usize },
@@ -144,7 +148,18 @@ pub enum RenderError {
 
 /// Renders the domain XML of a VM.
 pub fn render(spec: &DomainSpec, files: &VmFiles, capabilities: &Capabilities) -> Result<RenderedDomain, RenderError> {
+    let (domain, degraded) = domain(spec, files, capabilities)?;
+    Ok(RenderedDomain { xml: domain.render()?, degraded })
+}
+
+/// The element of a VM's domain, and [`RenderedDomain::degraded`].
+pub(crate) fn domain(
+    spec: &DomainSpec,
+    files: &VmFiles,
+    capabilities: &Capabilities,
+) -> Result<(Element, Vec<String>), RenderError> {
     validate_spec(spec)?;
+    validate_machine(&spec.machine, &capabilities.machines)?;
     if let Some(what) = capabilities.guest_support.first_missing_feature(GuestSupport::required_by(&spec.guest)) {
         return Err(RenderError::Unsupported(what));
     }
@@ -188,7 +203,19 @@ pub fn render(spec: &DomainSpec, files: &VmFiles, capabilities: &Capabilities) -
         )
         .child(devices)
         .children(files.qemu_user.map(QemuUser::to_seclabel));
-    Ok(RenderedDomain { xml: domain.render()?, degraded: marked.degraded })
+    Ok((domain, marked.degraded))
+}
+
+fn validate_machine(machine: &Machine, offered: &MachineSupport) -> Result<(), RenderError> {
+    if let Some(name) = machine.machine_type.as_ref().filter(|name| !offered.machine_types.contains(name)) {
+        return Err(RenderError::NotOffered { what: "machine type", name: name.clone() });
+    }
+    match &machine.cpu {
+        CpuModel::Named(name) if !offered.cpu_models.contains(name) => {
+            Err(RenderError::NotOffered { what: "CPU model", name: name.clone() })
+        }
+        CpuModel::Named(_) | CpuModel::Host => Ok(()),
+    }
 }
 
 fn validate_spec(spec: &DomainSpec) -> Result<(), RenderError> {
@@ -379,8 +406,9 @@ fn features(spec: &DomainSpec, capabilities: &Capabilities) -> Element {
     // Paravirtual spinlocks do not help a guest with dedicated CPU threads. QEMU accepts the hint only with
     // host-passthrough.
     let dedicated = Element::new("kvm").child(Element::new("hint-dedicated").attr("state", "on"));
-    let owns_threads =
-        spec.accelerator == Accelerator::Kvm && capabilities.cpu_host_passthrough && !spec.resources.vcpus.is_empty();
+    let is_passthrough =
+        spec.accelerator == Accelerator::Kvm && capabilities.cpu_host_passthrough && spec.machine.cpu == CpuModel::Host;
+    let owns_threads = is_passthrough && !spec.resources.vcpus.is_empty();
     Element::new("features")
         .child(Element::new("acpi"))
         .child(Element::new("apic"))
@@ -390,8 +418,8 @@ fn features(spec: &DomainSpec, capabilities: &Capabilities) -> Element {
         .child(Element::new("vmport").attr("state", "off"))
 }
 
-fn cpu(spec: &DomainSpec, cells: &[GuestNumaCell], capabilities: &Capabilities, degraded: &mut Vec<String>) -> Element {
-    let cpu = match spec.accelerator {
+fn host_cpu(accelerator: Accelerator, capabilities: &Capabilities, degraded: &mut Vec<String>) -> Element {
+    match accelerator {
         Accelerator::Kvm if capabilities.cpu_host_passthrough => {
             Element::new("cpu").attr("mode", "host-passthrough").attr("check", "none").attr("migratable", "on")
         }
@@ -407,6 +435,28 @@ fn cpu(spec: &DomainSpec, cells: &[GuestNumaCell], capabilities: &Capabilities, 
             .attr("mode", "custom")
             .attr("match", "exact")
             .child(Element::with_text("model", "qemu64").attr("fallback", "forbid")),
+    }
+}
+
+/// Libvirt's own check is off, because QEMU has said that the model is usable. A migration checks every feature.
+fn named_cpu(model: &str, max_memory: Bytes) -> Element {
+    /// The width of physical addresses in every named model.
+    const DEFAULT_ADDRESS_BITS: u32 = 40;
+    // Devices and memory slots get as many addresses as the memory.
+    let bits = max_memory.0.next_power_of_two().trailing_zeros() + 1;
+    let addresses = Element::new("maxphysaddr").attr("mode", "emulate").attr("bits", bits);
+    Element::new("cpu")
+        .attr("mode", "custom")
+        .attr("match", "exact")
+        .attr("check", "none")
+        .child(Element::with_text("model", model).attr("fallback", "forbid"))
+        .children((bits > DEFAULT_ADDRESS_BITS).then_some(addresses))
+}
+
+fn cpu(spec: &DomainSpec, cells: &[GuestNumaCell], capabilities: &Capabilities, degraded: &mut Vec<String>) -> Element {
+    let cpu = match &spec.machine.cpu {
+        CpuModel::Host => host_cpu(spec.accelerator, capabilities, degraded),
+        CpuModel::Named(model) => named_cpu(model, spec.max_memory),
     };
     // One socket per vCPU if requested; otherwise one per guest node if the vCPUs divide evenly, else a single one.
     let even = cells.windows(2).all(|pair| pair[0].vcpus.len() == pair[1].vcpus.len());

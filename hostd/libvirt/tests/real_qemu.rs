@@ -6,9 +6,7 @@
 mod host;
 
 use std::io::{Read as _, Write as _};
-use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -30,7 +28,7 @@ use virt::connect::Connect;
 use virt::domain::Domain;
 use virt_sys as sys;
 
-use host::{TestLibvirt, TestVm, node_pages};
+use host::{Tap, TestLibvirt, TestVm, node_pages, read_until};
 
 /// Much longer than any operation takes, even on a busy machine. Only a failing test waits this long.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -80,18 +78,6 @@ impl VmEvents {
             }
         }
     }
-}
-
-/// Reads until the output contains `desired`.
-fn read_until(mut console: &UnixStream, desired: &[u8]) -> Vec<u8> {
-    let mut read = Vec::new();
-    let mut buffer = [0; 1024];
-    while !read.windows(desired.len()).any(|window| window == desired) {
-        let count = console.read(&mut buffer).unwrap();
-        assert!(count > 0, "the console ended after {:?}", String::from_utf8_lossy(&read));
-        read.extend(&buffer[..count]);
-    }
-    read
 }
 
 #[test]
@@ -346,33 +332,11 @@ fn differences_are_stored_in_domain_metadata() {
     connect.close().unwrap();
 }
 
-/// A tap device that is deleted when the value is dropped.
-struct Tap(String);
-
-impl Tap {
-    fn new() -> Self {
-        let name = format!("btt{}", std::process::id());
-        Self::run_ip(&["tuntap", "add", "dev", &name, "mode", "tap", "vnet_hdr"]);
-        Self(name)
-    }
-
-    fn run_ip(words: &[&str]) {
-        let done = Command::new("ip").args(words).output().unwrap();
-        assert!(done.status.success(), "ip {words:?}: {}", String::from_utf8_lossy(&done.stderr));
-    }
-}
-
-impl Drop for Tap {
-    fn drop(&mut self) {
-        Self::run_ip(&["link", "delete", &self.0]);
-    }
-}
-
 /// This guest never releases a device.
 #[test]
 fn nic_hotplug_is_idempotent() {
     let host = TestLibvirt::embedded();
-    let tap = Tap::new();
+    let tap = Tap::new("");
     let vm = host.prepare_vm("card");
     vm.start();
     let (mac, network) = ("52:54:00:80:00:03".parse().unwrap(), host_network(1));

@@ -1,5 +1,6 @@
-//! Reads the statistics of many domains in one call.
+//! Reads the statistics of many domains in one call, and those of a domain's job.
 
+use std::collections::BTreeMap;
 use std::ffi::{CStr, c_int, c_uint};
 use std::ptr;
 
@@ -47,6 +48,27 @@ pub(crate) fn query_stats(domains: &[Domain], groups: u32) -> Result<Vec<RawStat
     }
 }
 
+/// The numbers about the job of a domain, such as a migration, by their names in libvirt; empty if it has none.
+pub(crate) fn query_job(domain: &Domain) -> Result<BTreeMap<String, u64>, Error> {
+    let (mut kind, mut parameters, mut count) = (0, ptr::null_mut(), 0);
+    // SAFETY: the domain is valid; libvirt stores an array that it allocated, and its length.
+    if unsafe { sys::virDomainGetJobStats(domain.as_ptr(), &raw mut kind, &raw mut parameters, &raw mut count, 0) } < 0
+    {
+        return Err(Error::last_error());
+    }
+    // SAFETY: both are the results of that call, and the array is freed once, after it was copied.
+    let values = unsafe {
+        let values = copy_parameters(parameters, count);
+        sys::virTypedParamsFree(parameters, count);
+        values
+    };
+    let number = |(name, value)| match value {
+        RawValue::Number(number) => Some((name, number)),
+        RawValue::Text(_) => None,
+    };
+    Ok(values.into_iter().filter_map(number).collect())
+}
+
 /// Copies and frees the records.
 ///
 /// # Safety
@@ -72,12 +94,20 @@ unsafe fn take_records(records: *mut sys::virDomainStatsRecordPtr, count: c_int)
 unsafe fn copy_record(record: &sys::virDomainStatsRecord) -> RawStats {
     // SAFETY: the record's domain is valid, and its name lives as long as it does.
     let name = unsafe { read_c_string(sys::virDomainGetName(record.dom)) };
-    let length = usize::try_from(record.nparams).unwrap_or(0);
-    let stats = if record.params.is_null() || length == 0 {
+    // SAFETY: the count is the record's own.
+    (name, unsafe { copy_parameters(record.params, record.nparams) })
+}
+
+/// # Safety
+///
+/// The array must come from libvirt with this count, and must not be freed yet.
+unsafe fn copy_parameters(parameters: sys::virTypedParameterPtr, count: c_int) -> Vec<(String, RawValue)> {
+    let length = usize::try_from(count).unwrap_or(0);
+    let stats = if parameters.is_null() || length == 0 {
         &[][..]
     } else {
-        // SAFETY: the length is the record's own number of parameters.
-        unsafe { std::slice::from_raw_parts(record.params, length) }
+        // SAFETY: guaranteed by the caller.
+        unsafe { std::slice::from_raw_parts(parameters, length) }
     };
     let stat = |stat: &sys::virTypedParameter| {
         // SAFETY: the name of every parameter from libvirt is a C string.
@@ -86,7 +116,7 @@ unsafe fn copy_record(record: &sys::virDomainStatsRecord) -> RawStats {
         let value = unsafe { read_value(stat) }?;
         Some((name.to_string_lossy().into_owned(), value))
     };
-    (name, stats.iter().filter_map(stat).collect())
+    stats.iter().filter_map(stat).collect()
 }
 
 /// # Safety

@@ -74,11 +74,14 @@ impl DiskKind {
 
 /// Renders the target of a mirror. QEMU needs the size of the source, so only `length` bytes of a larger device are used.
 pub(crate) fn mirror_target(file: &VolumeFile, length: Option<u64>) -> Result<String, RenderError> {
-    let slice = |length| Element::new("slice").attr("type", "storage").attr("offset", 0).attr("size", length);
-    let source =
-        file.kind.source(&file.path)?.children(length.map(|length| Element::new("slices").child(slice(length))));
+    let source = file.kind.source(&file.path)?.children(length.map(slices));
     let driver = Element::new("driver").attr("type", file.kind.format());
     Ok(file.kind.disk().child(driver).child(source).child(backing(file.base_image.as_ref())?).render()?)
+}
+
+/// Limits the source of a disk to its first `length` bytes.
+pub(crate) fn slices(length: u64) -> Element {
+    Element::new("slices").child(Element::new("slice").attr("type", "storage").attr("offset", 0).attr("size", length))
 }
 
 /// I/O features that work on this host.

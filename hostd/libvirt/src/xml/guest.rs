@@ -14,7 +14,7 @@ use crate::element::Element;
 
 /// Machine type and firmware.
 pub(super) fn os(spec: &DomainSpec, files: &VmFiles, capabilities: &Capabilities) -> Result<Element, RenderError> {
-    let machine = os_type(&capabilities.machine);
+    let machine = os_type(spec.machine.machine_type.as_ref().unwrap_or(&capabilities.machine));
     let signed = match spec.guest.firmware {
         Firmware::Bios => return Ok(Element::new("os").child(machine)),
         Firmware::Uefi => "no",

@@ -50,6 +50,7 @@ pub(crate) fn recorded_answers(release: LibvirtRelease, accelerator: Accelerator
         domain_capabilities: read(dir.join(kind).join("domain.xml")),
         host_capabilities: host,
         command_lines: trials,
+        ..ProbeAnswers::default()
     }
 }
 

@@ -10,6 +10,8 @@
 
 use std::cell::Cell;
 use std::fs;
+use std::io::Read as _;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -50,7 +52,7 @@ impl TestLibvirt {
         static HOST: OnceLock<TestLibvirt> = OnceLock::new();
         enter_private_mounts();
         HOST.get_or_init(|| {
-            let root = Self::create_root();
+            let root = Self::create_root("");
             fs::create_dir(root.join("etc")).unwrap();
             fs::write(root.join("etc/qemu.conf"), qemu_conf(&root)).unwrap();
             std::os::unix::fs::symlink(cache_dir(), root.join("cache")).unwrap();
@@ -63,18 +65,26 @@ impl TestLibvirt {
     /// Starts a libvirtd with its usual paths. Only one per process.
     pub(crate) fn with_libvirtd() -> (&'static Self, Libvirtd) {
         enter_private_mounts();
-        let root = Self::create_root();
-        for (name, usual) in
-            [("run", "/run"), ("lib", "/var/lib/libvirt"), ("log", "/var/log/libvirt"), ("etc", "/etc/libvirt")]
-        {
-            fs::create_dir(root.join(name)).unwrap();
-            bind_mount(&root.join(name), usual);
-        }
-        bind_mount(&cache_dir(), "/var/cache/libvirt");
-        fs::write("/etc/libvirt/qemu.conf", qemu_conf(&root)).unwrap();
-        fs::write("/etc/libvirt/libvirtd.conf", "auth_unix_rw = \"none\"\n").unwrap();
-        let libvirtd = Libvirtd::start();
-        let uri = "qemu:///system".to_owned();
+        let root = Self::create_root("");
+        mount_libvirt_directories(&root);
+        Self::once_listening(root, "qemu:///system".to_owned(), Libvirtd::start(None))
+    }
+
+    /// Starts the libvirtd of one of several hosts, which alone sees its usual paths.
+    pub(crate) fn with_separate_libvirtd(name: &str) -> (&'static Self, Libvirtd) {
+        enter_private_mounts();
+        let root = Self::create_root(&format!(".{name}"));
+        let enter = || {
+            unshare(CloneFlags::CLONE_NEWNS).unwrap();
+            mount_libvirt_directories(&root);
+            fs::File::open("/proc/thread-self/ns/mnt").unwrap()
+        };
+        let mounts = std::thread::scope(|scope| scope.spawn(enter).join().unwrap());
+        let uri = format!("qemu+unix:///system?socket={}/run/libvirt/libvirt-sock", root.display());
+        Self::once_listening(root, uri, Libvirtd::start(Some(mounts)))
+    }
+
+    fn once_listening(root: PathBuf, uri: String, libvirtd: Libvirtd) -> (&'static Self, Libvirtd) {
         let answered = || Capabilities::probe(&uri, Accelerator::Tcg);
         // Nothing signals when it listens.
         let deadline = Instant::now() + Duration::from_secs(60);
@@ -87,9 +97,9 @@ impl TestLibvirt {
         (Box::leak(Box::new(Self { root, uri, capabilities, added_hugepages: Mutex::new(0) })), libvirtd)
     }
 
-    fn create_root() -> PathBuf {
+    fn create_root(suffix: &str) -> PathBuf {
         remove_leftovers();
-        let root = PathBuf::from(format!("{ROOT_PREFIX}{}", std::process::id()));
+        let root = PathBuf::from(format!("{ROOT_PREFIX}{}{suffix}", std::process::id()));
         for dir in ["hugepages", "files"] {
             fs::create_dir_all(root.join(dir)).unwrap();
         }
@@ -150,27 +160,31 @@ impl TestLibvirt {
 }
 
 /// A libvirtd for one test, which is killed when the value is dropped. As usual, its VMs keep running.
-pub(crate) struct Libvirtd(Child);
+pub(crate) struct Libvirtd {
+    process: Child,
+    /// Its mount namespace, unless that is the one of the test.
+    mounts: Option<fs::File>,
+}
 
 impl Libvirtd {
-    fn start() -> Self {
+    fn start(mounts: Option<fs::File>) -> Self {
         // Ends together with the thread that started it, even if the test is killed.
-        let child = Command::new("setpriv")
-            .args(["--pdeathsig", "KILL", "libvirtd"])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        Self(child.expect("setpriv of util-linux"))
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL"]);
+        if let Some(mounts) = &mounts {
+            command.arg("nsenter").arg(format!("--mount=/proc/{}/fd/{}", std::process::id(), mounts.as_raw_fd()));
+        }
+        let process = command.arg("libvirtd").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        Self { process: process.expect("setpriv of util-linux"), mounts }
     }
 
     pub(crate) fn kill(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
+        self.process.kill().unwrap();
+        self.process.wait().unwrap();
     }
 
     pub(crate) fn restart(&mut self) {
-        *self = Self::start();
+        *self = Self::start(self.mounts.take());
     }
 }
 
@@ -180,10 +194,23 @@ impl Drop for Libvirtd {
     }
 }
 
+fn mount_libvirt_directories(root: &Path) {
+    for (name, usual) in
+        [("run", "/run"), ("lib", "/var/lib/libvirt"), ("log", "/var/log/libvirt"), ("etc", "/etc/libvirt")]
+    {
+        fs::create_dir(root.join(name)).unwrap();
+        bind_mount(&root.join(name), usual);
+    }
+    bind_mount(&cache_dir(), "/var/cache/libvirt");
+    fs::write("/etc/libvirt/qemu.conf", qemu_conf(root)).unwrap();
+    fs::write("/etc/libvirt/libvirtd.conf", "auth_unix_rw = \"none\"\n").unwrap();
+}
+
 fn qemu_conf(root: &Path) -> String {
     format!(
         "stdio_handler = \"file\"\nuser = \"root\"\ngroup = \"root\"\nsecurity_driver = \"none\"\nnamespaces = []\n\
-         cgroup_controllers = []\nremember_owner = 0\nhugetlbfs_mount = \"{}\"\n",
+         cgroup_controllers = []\nremember_owner = 0\nswtpm_user = \"root\"\nswtpm_group = \"root\"\n\
+         hugetlbfs_mount = \"{}\"\n",
         root.join("hugepages").display()
     )
 }
@@ -289,6 +316,40 @@ impl Drop for TestVm {
     }
 }
 
+/// Reads until the output contains `desired`.
+pub(crate) fn read_until(mut console: &UnixStream, desired: &[u8]) -> Vec<u8> {
+    let mut read = Vec::new();
+    let mut buffer = [0; 1024];
+    while !read.windows(desired.len()).any(|window| window == desired) {
+        let count = console.read(&mut buffer).unwrap();
+        assert!(count > 0, "the console ended after {:?}", String::from_utf8_lossy(&read));
+        read.extend(&buffer[..count]);
+    }
+    read
+}
+
+/// A tap device that is deleted when the value is dropped.
+pub(crate) struct Tap(pub(crate) String);
+
+impl Tap {
+    pub(crate) fn new(suffix: &str) -> Self {
+        let name = format!("btt{}{suffix}", std::process::id());
+        Self::run_ip(&["tuntap", "add", "dev", &name, "mode", "tap", "vnet_hdr"]);
+        Self(name)
+    }
+
+    fn run_ip(words: &[&str]) {
+        let done = Command::new("ip").args(words).output().unwrap();
+        assert!(done.status.success(), "ip {words:?}: {}", String::from_utf8_lossy(&done.stderr));
+    }
+}
+
+impl Drop for Tap {
+    fn drop(&mut self) {
+        Self::run_ip(&["link", "delete", &self.0]);
+    }
+}
+
 pub(crate) struct AddedHugepages {
     host: &'static TestLibvirt,
     count: u64,
@@ -339,6 +400,7 @@ fn remove_leftovers() {
     for entry in fs::read_dir("/tmp").unwrap().filter_map(Result::ok) {
         let path = entry.path();
         let Some(owner) = path.to_str().and_then(|path| path.strip_prefix(ROOT_PREFIX)) else { continue };
+        let owner = owner.split_once('.').map_or(owner, |(process, _host)| process);
         if owner.parse::<u32>().is_err() || Path::new("/proc").join(owner).exists() {
             continue;
         }

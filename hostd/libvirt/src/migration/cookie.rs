@@ -1,0 +1,58 @@
+//! Cookies, in which the libvirt daemons of a migration tell each other what the domain's XML lacks.
+
+use std::time::{Duration, SystemTime};
+
+use berth_model::{ClusterId, Millis, VmUid};
+
+use super::DiskCopy;
+use super::allowed::{self, Rejection};
+use crate::element::Element;
+use crate::metadata;
+
+/// Berth's own element in the target's cookie, for [`DiskCopy::Whole`].
+pub(super) const WHOLE_DISKS: &str = "berth-whole-disks";
+
+/// Libvirt refuses a cookie with the UUID of its own machine, which hosts of the same make or template can share.
+const OTHER_HOST_UUID: &str = "62657274-6820-8065-8572-20686f737421";
+
+/// The allowed parts of a cookie.
+pub(super) struct Cookie(pub(super) Element);
+
+impl Cookie {
+    pub(super) fn read(bytes: &[u8]) -> Result<Self, Rejection> {
+        allowed::cookie(bytes).map(Self)
+    }
+
+    pub(super) fn disk_copy(&self) -> DiskCopy {
+        if self.0.find(WHOLE_DISKS).is_some() { DiskCopy::Whole } else { DiskCopy::Incremental }
+    }
+
+    /// The target's answer to an offer.
+    pub(super) fn into_answer(self, copy: DiskCopy) -> Vec<u8> {
+        render(&self.0.children((copy == DiskCopy::Whole).then(|| Element::new(WHOLE_DISKS)))).into_bytes()
+    }
+
+    /// The cookie for this host's libvirt.
+    pub(super) fn for_libvirt(&self, cluster: ClusterId, vm: VmUid) -> String {
+        let cookie = Element::new("qemu-migration")
+            .child(Element::with_text("name", metadata::domain_name(vm)))
+            .child(Element::with_text("uuid", metadata::domain_uuid(cluster, vm)))
+            .child(Element::with_text("hostname", "peer"))
+            .child(Element::with_text("hostuuid", OTHER_HOST_UUID))
+            .children(self.0.elements().iter().filter(|part| part.name() != WHOLE_DISKS).cloned());
+        render(&cookie)
+    }
+}
+
+/// Takes the cookie of this host's Perform. None if the migration has not paused the guest.
+pub(super) fn time_since_pause(cookie: &[u8], now: SystemTime) -> Option<Millis> {
+    let document = allowed::parse(str::from_utf8(cookie).ok()?).ok()?;
+    let stopped = metadata::child(metadata::child(document.root_element(), "statistics")?, "stopped")?;
+    let stopped = stopped.text()?.parse().ok().filter(|millis| *millis > 0)?;
+    let since = now.duration_since(SystemTime::UNIX_EPOCH + Duration::from_millis(stopped)).ok()?;
+    u64::try_from(since.as_millis()).ok().map(Millis)
+}
+
+fn render(cookie: &Element) -> String {
+    cookie.render().expect("the values of an allowed cookie are words")
+}

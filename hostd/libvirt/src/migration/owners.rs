@@ -1,0 +1,58 @@
+//! Keeps shared disks with the user of their VM while one of its two domains ends.
+//!
+//! Libvirt leaves them alone on the shared file systems that it knows, such as NFS. On others it gives them back to root, and
+//! the remaining QEMU, which opens its disks again when it continues, would fail.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, chown};
+use std::path::PathBuf;
+
+use roxmltree::Document;
+use virt::domain::Domain;
+
+use crate::block::{LiveDisk, read_disks, unexpected};
+use crate::inspect::DomainAccessError;
+use crate::live_xml;
+use crate::metadata::child;
+use crate::user::QemuUser;
+use crate::xml::disk::DiskKind;
+
+/// The owner that each volume file of a domain must have.
+#[derive(Debug)]
+pub(super) struct DiskOwners(Vec<(PathBuf, QemuUser)>);
+
+impl DiskOwners {
+    /// The owners that the files have now.
+    pub(super) fn present(disks: Vec<LiveDisk>) -> Self {
+        let with_owner = |path| {
+            let file = fs::metadata(&path).ok()?;
+            Some((path, QemuUser { uid: file.uid(), gid: file.gid() }))
+        };
+        Self(volume_files(disks).filter_map(with_owner).collect())
+    }
+
+    /// The user of a running domain.
+    pub(super) fn required_by(domain: &Domain) -> Result<Self, DomainAccessError> {
+        let xml = live_xml::read(domain)?;
+        let document = Document::parse(&xml).map_err(unexpected)?;
+        let label = document.root_element().children().find(|node| node.attribute("model") == Some("dac"));
+        let user = label.and_then(|label| QemuUser::parse(child(label, "label")?.text()?));
+        Ok(Self(volume_files(read_disks(domain)?).filter_map(|path| Some((path, user?))).collect()))
+    }
+
+    /// A failure is only logged: where root cannot change an owner, libvirt has not changed it either.
+    pub(super) fn restore(self) {
+        for (path, QemuUser { uid, gid }) in self.0 {
+            if fs::metadata(&path).is_ok_and(|file| file.uid() != uid)
+                && let Err(error) = chown(&path, Some(uid), Some(gid))
+            {
+                tracing::warn!(path = %path.display(), %error, "cannot give a disk back to the user of its VM");
+            }
+        }
+    }
+}
+
+/// Each host has its own node for a shared device.
+fn volume_files(disks: Vec<LiveDisk>) -> impl Iterator<Item = PathBuf> {
+    disks.into_iter().filter(|disk| disk.kind == DiskKind::Qcow2File && disk.volume.is_some()).map(|disk| disk.path)
+}
