@@ -326,6 +326,11 @@ impl Backend for HostBackend {
             Step::Resume { vm, .. } => self.storage.resume(*vm),
             Step::Reset { vm, .. } => self.libvirt.reset(*vm),
             Step::Remove { vm, with_disk } => self.remove(*vm, *with_disk),
+            Step::Migration { vm, .. } => Err(BackendError::Failed {
+                reason: "MigrationFailed",
+                operation: format!("migrating VM {vm}"),
+                message: "this host cannot migrate VMs".into(),
+            }),
         };
         reached(step.name());
         outcome

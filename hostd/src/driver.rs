@@ -305,6 +305,7 @@ impl<B: Backend> Driver<B> {
                 });
                 self.credentials.add_revocations(&self.controller_list.borrow().revocations());
             }
+            Output::AnswerPromise { migration, is_given } => tracing::debug!(%migration, is_given, "promise answered"),
             Output::VmsShutDown => self.vms_shut_down.cancel(),
             Output::WakeAt(moment) => {
                 let pause = moment.since(now().boot);
@@ -366,6 +367,9 @@ impl<B: Backend> Driver<B> {
             LogEvent::EntryRefused(refusal) => tracing::warn!(%refusal, "rejected an entry of the desired set"),
             LogEvent::StepFailed { vm, step, error } => tracing::warn!(vm.id = %vm, step, error, "step failed"),
             LogEvent::VmRemoved(vm) => tracing::info!(vm.id = %vm, "VM removed from this host"),
+            LogEvent::MigrationAdvanced { vm, migration, stage } => {
+                tracing::info!(vm.id = %vm, %migration, ?stage, "migration advanced");
+            }
         }
     }
 }

@@ -273,6 +273,7 @@ fn inventory() -> Inventory {
         guests: GuestSupport::default(),
         versions: vec!["a simulated machine".into(), Inventory::daemon_version(berth_telemetry::BUILD_INFO.version)],
         overlap: false,
+        // Nothing carries a guest from one simulated machine to another.
         machines: MachineSupport::default(),
         migration_address: None,
     }

@@ -5,7 +5,8 @@
 //! 1. Accepted entries are on disk before the host acts on them or reports them. During a write, no step and no report
 //!    leaves; there is at most one write at a time.
 //! 2. Each step is followed by a scan, and the next step for the same VM waits for a scan that began after the step.
-//!    Only the preparation of a start needs none: it creates files and taps and does not change the domain.
+//!    Only the preparation of a start needs none: it creates files and taps and does not change the domain. Steps of a
+//!    migration wait for a scan only where they depend on its result, because the guest may be paused.
 //! 3. At most one report is unacknowledged. The content of a report counts as known to the leader only after its
 //!    acknowledgement, and a new session starts with a full report.
 //!
@@ -14,6 +15,7 @@
 
 mod host_shutdown;
 mod io;
+mod migrations;
 mod reporting;
 mod scan_results;
 mod step_results;
@@ -26,6 +28,7 @@ use std::sync::Arc;
 use berth_model::condition::{self, Condition};
 use berth_model::host::{Inventory, Orphan};
 use berth_model::image::{ImageOnHost, Sha256Digest};
+use berth_model::mobility::MigrationReport;
 use berth_model::session::{DesiredEntry, Hello, SUPPORTED_PROTOCOLS, SeedData, VmReport};
 use berth_model::storage::VmStorage;
 use berth_model::vm::SeenAddress;
@@ -36,6 +39,7 @@ use crate::clock::{BootTime, Now};
 use crate::history::{History, StepKind, VmProgress};
 use crate::hotplug::RepeatedRequest;
 use crate::ledger::{EntryChanges, Ledger, LedgerEntry};
+use crate::migration::{ActionKind, MigrationProgress};
 use crate::plan::{self, HostDesired, HostObserved, HostPlan, Scan};
 use crate::report::HostSnapshot;
 use crate::session::{Effect, Options, Session, SessionEvent};
@@ -85,6 +89,7 @@ impl ScanState {
 #[derive(Clone, Debug)]
 pub struct Agent {
     identity: Identity,
+    started_at: BootTime,
     ledger: Ledger,
     session: Session,
     seed_data: BTreeMap<VmUid, SeedData>,
@@ -93,6 +98,10 @@ pub struct Agent {
     storage_jobs: BTreeMap<VmUid, Uid>,
     progress: BTreeMap<VmUid, VmProgress>,
     in_flight_steps: BTreeMap<VmUid, InFlightStep>,
+    /// For each migration in the ledger.
+    migration_progress: BTreeMap<Uid, MigrationProgress>,
+    /// Promises that are given when they are on disk.
+    unanswered_promises: Vec<Uid>,
 
     pending_persist: Option<u64>,
     last_persist_number: u64,
@@ -109,6 +118,7 @@ pub struct Agent {
     acked_report: Option<HostSnapshot>,
     pending_report: Option<(u64, HostSnapshot)>,
     vm_reports: Option<BTreeMap<VmUid, Arc<VmReport>>>,
+    migration_reports: BTreeMap<Uid, MigrationReport>,
     /// VMs in a transient state, and since when.
     transient_since: BTreeMap<VmUid, BootTime>,
     orphans: Option<Vec<Orphan>>,
@@ -139,8 +149,12 @@ impl Agent {
     pub fn new(identity: Identity, mut ledger: Ledger, options: Options, now: Now, entropy: u64) -> Self {
         ledger.update_boot_id(&identity.boot_id, now);
         let needs_planning = ledger.entries().keys().map(|vm| (*vm, false)).collect();
-        Self {
+        let vms: Vec<_> = ledger.entries().keys().copied().collect();
+        let migration_progress =
+            ledger.migrations().iter().map(|(uid, journal)| (*uid, MigrationProgress::new(journal.figures))).collect();
+        let mut agent = Self {
             identity,
+            started_at: now.boot,
             ledger,
             session: Session::new(options, entropy),
             seed_data: BTreeMap::new(),
@@ -148,6 +162,8 @@ impl Agent {
             storage_jobs: BTreeMap::new(),
             progress: BTreeMap::new(),
             in_flight_steps: BTreeMap::new(),
+            migration_progress,
+            unanswered_promises: Vec::new(),
             pending_persist: None,
             last_persist_number: 0,
             scans: ScanState {
@@ -167,6 +183,7 @@ impl Agent {
             acked_report: None,
             pending_report: None,
             vm_reports: None,
+            migration_reports: BTreeMap::new(),
             transient_since: BTreeMap::new(),
             orphans: None,
             unlisted_domains: None,
@@ -179,7 +196,12 @@ impl Agent {
             previous_shared_cpus: None,
             has_changes: true,
             report_at: None,
+        };
+        // A write may have been interrupted between an order and its journal.
+        for vm in vms {
+            agent.begin_migration(vm);
         }
+        agent
     }
 
     pub fn ledger(&self) -> &Ledger {
@@ -266,6 +288,9 @@ impl Agent {
                     self.progress.entry(vm).or_default().disk_fault = Some(fault);
                     self.vms_to_plan.insert(vm, false);
                 }
+            }
+            Input::Migration { vm, migration, event } => {
+                self.handle_migration_event(vm, migration, event, now, outputs);
             }
             Input::HostShutdown => self.begin_host_shutdown(now),
             Input::Drain => {
@@ -381,6 +406,7 @@ impl Agent {
                 progress.reset_errors();
             }
             self.vms_to_plan.insert(*vm, false);
+            self.begin_migration(*vm);
         }
         for vm in &unlisted {
             self.vms_to_plan.remove(vm);
@@ -458,9 +484,11 @@ impl Agent {
     /// Writes, plans, reports and scans as far as the current state needs it, in the order that the module documentation
     /// gives.
     fn reconcile(&mut self, now: Now, outputs: &mut Vec<Output>) {
+        let migrations = self.advance_migrations(now, outputs);
         self.persist(outputs);
-        let mut wake_at = self.session.next_tick_at();
+        let mut wake_at = earliest(self.session.next_tick_at(), migrations.wake_at);
         if self.pending_persist.is_none() {
+            self.answer_promises(outputs);
             if !self.draining {
                 self.sync_taps(outputs);
             }
@@ -478,6 +506,10 @@ impl Agent {
             } else if plan.removed_vms.is_empty() {
                 wake_at = earliest(wake_at, plan.wake_at);
                 if !self.draining {
+                    // A step before the first scan would outdate it, and leave the VM without a state to report.
+                    if self.scans.latest.is_some() || self.vm_reports.is_some() {
+                        self.start_steps(migrations.steps, Vec::new(), now, outputs);
+                    }
                     self.start_steps(plan.steps, plan.leftover_checks, now, outputs);
                 }
                 wake_at = earliest(wake_at, self.send_report(&plan.notes, now, outputs));
@@ -535,14 +567,20 @@ impl Agent {
         }
     }
 
-    fn plan(&self, now: Now) -> (HostPlan, Vec<VmUid>) {
-        let observed = HostObserved {
+    fn observed(&self) -> HostObserved<'_> {
+        HostObserved {
             scan: self.scans.latest.as_ref(),
             images: self.images.as_deref(),
             inventory: self.inventory.as_deref(),
-        };
-        let history = History { journals: self.ledger.journals(), progress: &self.progress };
-        let desired = self.desired();
+        }
+    }
+
+    fn history(&self) -> History<'_> {
+        History { journals: self.ledger.journals(), migrations: self.ledger.migrations(), progress: &self.progress }
+    }
+
+    fn plan(&self, now: Now) -> (HostPlan, Vec<VmUid>) {
+        let (desired, observed, history) = (self.desired(), self.observed(), self.history());
         let unsettled = self.vms_to_plan.keys().filter_map(|vm| desired.entries.get_key_value(vm));
         let shared = self.shared_cpus.clone().map_or_else(OnceCell::new, OnceCell::from);
         let (plan, resting) = plan::plan_for(unsettled, &shared, &desired, &observed, &history, now);
@@ -578,6 +616,12 @@ impl Agent {
                     let leaving = progress.hotplug.detaching.entry(*device);
                     leaving.or_insert(RepeatedRequest { first: now.boot, last: now.boot }).last = now.boot;
                     None
+                }
+                Step::Migration { migration, action, .. } => {
+                    if let Some(progress) = self.migration_progress.get_mut(migration) {
+                        progress.record_start(action.kind(), now.boot);
+                    }
+                    permitted_until.filter(|_| action.kind() == ActionKind::Finish)
                 }
                 Step::Pause(_)
                 | Step::Repin { .. }

@@ -33,6 +33,8 @@ pub struct ObservedDomain {
     pub devices: Vec<ObservedDevice>,
     /// Whether it was checked since the start how far the domain runs as defined; meaningless if the domain does not run.
     pub is_verified: bool,
+    /// Whether a migration has paused the domain: it has not arrived yet, or it has left.
+    pub is_held_by_migration: bool,
     /// What the definition lacks because this host's libvirt or QEMU does not support it, and how the running domain
     /// differs from its definition; one sentence each.
     pub degraded: Vec<String>,

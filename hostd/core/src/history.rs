@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 
 use berth_model::vm::{DomainState, RunHistory, RunStrategy, should_start};
-use berth_model::{Millis, Stamp, VmUid, VolumeUid};
+use berth_model::{Millis, Stamp, Uid, VmUid, VolumeUid};
 
 use crate::backend::ObservedDomain;
 use crate::clock::BootTime;
 use crate::hotplug::{HotplugState, RepeatedRequest};
 use crate::journal::{VmJournal, backoff};
 use crate::ledger::LedgerEntry;
+use crate::migration::MigrationJournal;
 use crate::step::{DomainSpec, Step};
 
 /// Kind of a step in progress.
@@ -21,8 +22,8 @@ pub enum StepKind {
     Starting,
     /// [`Step::Shutdown`] or [`Step::ForceOff`].
     Stopping,
-    /// [`Step::Repin`], [`Step::ReadBack`], [`Step::Plug`], [`Step::Unplug`], [`Step::Adjust`] or
-    /// [`Step::Grow`].
+    /// [`Step::Repin`], [`Step::ReadBack`], [`Step::Plug`], [`Step::Unplug`], [`Step::Adjust`],
+    /// [`Step::Grow`] or [`Step::Migration`].
     Updating,
     /// Only [`Step::Remove`]: definition and files are being deleted.
     Removing,
@@ -40,7 +41,8 @@ impl StepKind {
             | Step::Plug { .. }
             | Step::Unplug { .. }
             | Step::Adjust { .. }
-            | Step::Grow { .. } => Self::Updating,
+            | Step::Grow { .. }
+            | Step::Migration { .. } => Self::Updating,
             Step::Remove { .. } => Self::Removing,
             Step::Pause(_) | Step::Resume { .. } | Step::Reset { .. } => Self::PowerControl,
         }
@@ -178,6 +180,8 @@ impl VmProgress {
 pub struct History<'a> {
     /// Survives a restart of the daemon.
     pub journals: &'a BTreeMap<VmUid, VmJournal>,
+    /// Survives it too.
+    pub migrations: &'a BTreeMap<Uid, MigrationJournal>,
     /// Does not survive a restart of the daemon.
     pub progress: &'a BTreeMap<VmUid, VmProgress>,
 }

@@ -4,7 +4,7 @@
 //! because the journal knows that the domain was running before, even if the daemon was down in between.
 
 use berth_model::vm::{DomainState, RunEnd, RunHistory, StopReason};
-use berth_model::{Millis, Stamp, Timestamp};
+use berth_model::{Epoch, Millis, Stamp, Timestamp};
 
 use crate::backend::ObservedDomain;
 use crate::clock::{BootTime, Now};
@@ -56,6 +56,8 @@ pub struct VmJournal {
     pub last_end: Option<RunEnd>,
     /// Stamp of the `Absent` entry for which the VM was found gone.
     pub gone_stamp: Option<Stamp>,
+    /// The epoch with which an aborted migration has returned the VM. Its domain has an older one, but the same resources.
+    pub returned_epoch: Option<Epoch>,
 }
 
 /// Delay after `failures` consecutive failures: one second, doubled each time, at most five minutes.
@@ -152,6 +154,23 @@ impl VmJournal {
         self.may_have_run = true;
         self.last_restart_count = self.last_restart_count.max(restart_count);
         self.next_try = None;
+        self.returned_epoch = None;
+        self
+    }
+
+    /// Call this when a guest that has run `since` then on another host has continued here, or was lost in the attempt.
+    #[must_use]
+    pub fn after_arrival(mut self, since: Timestamp, observed: Option<&ObservedDomain>, now: Now) -> Self {
+        self.run_state = RunState::Running { since, since_boot_time: Some(now.boot) };
+        self.may_have_run = true;
+        let has_continued = |domain: &ObservedDomain| {
+            domain.state.is_active() || domain.state == DomainState::Stopped(StopReason::GuestShutdown)
+        };
+        if observed.is_some_and(has_continued) {
+            return self.after_scan(observed, false, now);
+        }
+        self.run_state = RunState::Stopped { reason: StopReason::Crashed, since: now.wall };
+        self.last_end = Some(RunEnd { reason: StopReason::Crashed, at: now.wall });
         self
     }
 
@@ -247,6 +266,7 @@ mod tests {
             pinned_threads: berth_model::host::ThreadSet::default(),
             devices: vec![],
             is_verified: true,
+            is_held_by_migration: false,
             degraded: vec![],
             machine: None,
         }

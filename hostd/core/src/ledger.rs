@@ -12,12 +12,14 @@
 
 use std::collections::BTreeMap;
 
+use berth_model::mobility::MigrationOrder;
 use berth_model::session::{Absent, DesiredEntry, DesiredVm, Welcome};
-use berth_model::{BootId, ClusterId, HostUid, Incarnation, Stamp, Term, VmUid};
+use berth_model::{BootId, ClusterId, HostUid, Incarnation, Stamp, Term, Uid, VmUid};
 
 use crate::clock::Now;
 use crate::device::{Device, devices_of};
 use crate::journal::VmJournal;
+use crate::migration::MigrationJournal;
 
 /// An accepted entry of the desired set.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,6 +43,13 @@ impl LedgerEntry {
         match self {
             Self::Present(desired_vm) => desired_vm.stamp,
             Self::Absent(absent) => absent.stamp,
+        }
+    }
+
+    pub fn order(&self) -> Option<&MigrationOrder> {
+        match self {
+            Self::Present(desired_vm) => desired_vm.migration.as_ref(),
+            Self::Absent(_) => None,
         }
     }
 
@@ -92,6 +101,9 @@ pub enum LedgerRecord {
     Orphaned(Box<DesiredVm>),
     /// No domain of this orphaned VM is left on the host.
     Unorphaned(VmUid),
+    /// A migration has begun or entered another stage. The record stays when the entry of its VM is removed.
+    Migration(Box<MigrationJournal>),
+    MigrationForgotten(Uid),
 }
 
 /// Why the host rejects a session.
@@ -144,6 +156,7 @@ pub struct Ledger {
     journals: BTreeMap<VmUid, VmJournal>,
     /// VMs that left the desired set without an `Absent` entry, as long as a domain of theirs may be here.
     orphaned: BTreeMap<VmUid, DesiredVm>,
+    migrations: BTreeMap<Uid, MigrationJournal>,
     unsaved: Vec<LedgerRecord>,
 }
 
@@ -176,13 +189,14 @@ impl Ledger {
             entries: BTreeMap::new(),
             journals: BTreeMap::new(),
             orphaned: BTreeMap::new(),
+            migrations: BTreeMap::new(),
             unsaved: Vec::new(),
         }
     }
 
     /// The smallest list of records that contains the whole ledger, to replace the stored ones.
     pub fn snapshot(&self) -> Vec<LedgerRecord> {
-        let Self { host, boot, cluster, entries, journals, orphaned, unsaved: _ } = self;
+        let Self { host, boot, cluster, entries, journals, orphaned, migrations, unsaved: _ } = self;
         let mut records = vec![LedgerRecord::Host(*host)];
         records.extend(boot.clone().map(LedgerRecord::Boot));
         records.extend(cluster.map(|(cluster, incarnation, term)| LedgerRecord::Cluster {
@@ -193,6 +207,7 @@ impl Ledger {
         records.extend(entries.values().cloned().map(LedgerRecord::Entry));
         records.extend(journals.iter().map(|(vm, journal)| LedgerRecord::Journal(*vm, journal.clone())));
         records.extend(orphaned.values().cloned().map(|desired_vm| LedgerRecord::Orphaned(Box::new(desired_vm))));
+        records.extend(migrations.values().cloned().map(Box::new).map(LedgerRecord::Migration));
         records
     }
 
@@ -218,6 +233,12 @@ impl Ledger {
             }
             LedgerRecord::Unorphaned(vm) => {
                 self.orphaned.remove(&vm);
+            }
+            LedgerRecord::Migration(journal) => {
+                self.migrations.insert(journal.migration, *journal);
+            }
+            LedgerRecord::MigrationForgotten(migration) => {
+                self.migrations.remove(&migration);
             }
         }
     }
@@ -278,6 +299,23 @@ impl Ledger {
         if self.entries.contains_key(&vm) && self.journal(vm) != journal {
             self.append_record(LedgerRecord::Journal(vm, journal));
         }
+    }
+
+    /// The migrations that this host takes part in, or has given a promise for.
+    pub fn migrations(&self) -> &BTreeMap<Uid, MigrationJournal> {
+        &self.migrations
+    }
+
+    pub(crate) fn migrations_of(&self, vm: VmUid) -> impl Iterator<Item = &MigrationJournal> {
+        self.migrations.values().filter(move |journal| journal.vm == vm)
+    }
+
+    pub(crate) fn set_migration(&mut self, journal: MigrationJournal) {
+        self.append_record(LedgerRecord::Migration(Box::new(journal)));
+    }
+
+    pub(crate) fn forget_migration(&mut self, migration: Uid) {
+        self.append_record(LedgerRecord::MigrationForgotten(migration));
     }
 
     /// Call this at start: after a reboot of the machine, times of the previous boot clock are dropped.

@@ -12,6 +12,7 @@ pub mod history;
 pub mod hotplug;
 pub mod journal;
 pub mod ledger;
+pub mod migration;
 pub mod plan;
 pub mod record;
 pub mod report;

@@ -29,8 +29,10 @@
 //! - No start without a lease: starting a VM, or stopping it for a restart, needs a valid start lease.
 //! - Absence is not a command: only an entry stops or removes a VM.
 //! - Unknown is not absent: a VM whose state is not certain gets no steps.
-//! - One host per VM: a domain with a newer stamp than its entry gets no steps.
+//! - One host per VM: a domain with a newer stamp than its entry gets no steps. Nor does a VM that migrates, which
+//!   is planned by [`crate::migration`].
 
+mod migration;
 mod storage;
 
 use std::cell::OnceCell;
@@ -50,8 +52,11 @@ use crate::history::{History, VmProgress};
 use crate::hotplug::{self, NextStep};
 use crate::journal::VmJournal;
 use crate::ledger::LedgerEntry;
+use crate::migration::Hold;
 use crate::shared_cpus::SharedCpus;
 use crate::step::{DiskLocations, DomainMetadata, DomainSpec, Step};
+
+pub(crate) use migration::{arrival, departure};
 
 /// Interval of shutdown requests within the grace period: a guest that was still booting missed the first one.
 const SHUTDOWN_RETRY_INTERVAL: Millis = Millis::seconds(10);
@@ -238,10 +243,17 @@ pub(crate) fn plan_for<'a>(
             shared_cpus: shared,
             now: now.boot,
         };
-        if case.progress.step_in_progress.is_some()
-            || case.progress.checking_leftovers
-            || scan.number <= case.progress.last_stale_scan
-        {
+        if !case.is_state_certain(scan) {
+            continue;
+        }
+        let hold = Hold::of(entry, history.migrations.values().filter(|journal| journal.vm == *vm));
+        let is_held = match hold {
+            Hold::None => false,
+            Hold::NoStart => !case.is_active(),
+            Hold::OnlyHostShutdown => !(case.is_active() && desired.host_shuts_down),
+            Hold::Complete => true,
+        };
+        if is_held {
             continue;
         }
         if let Some(next_try) = case.progress.next_try.filter(|next_try| *next_try > now.boot) {
@@ -308,6 +320,11 @@ struct VmContext<'a> {
 impl VmContext<'_> {
     fn is_active(&self) -> bool {
         self.observed_domain.is_some_and(|observed| observed.state.is_active())
+    }
+
+    fn is_state_certain(&self, scan: &Scan) -> bool {
+        let progress = self.progress;
+        progress.step_in_progress.is_none() && !progress.checking_leftovers && scan.number > progress.last_stale_scan
     }
 
     fn may_start(&self, plan: &mut HostPlan) -> bool {
@@ -452,23 +469,38 @@ impl VmContext<'_> {
             plan.add_note(desired_vm.placed.vm, "AwaitsPermission", awaiting_lease_text("it will be started"));
             return;
         }
-        let (Some(cluster), Some(inventory)) = (self.desired.cluster, self.observed.inventory) else { return };
+        let Some(domain) = self.domain_spec(desired_vm, plan) else { return };
+        if self.progress.prepared_domain.as_ref() != Some(&domain) {
+            plan.steps.push(Step::Prepare(domain));
+        } else if desired_vm.placed.run == RunStrategy::Once && !self.journal.may_have_run {
+            plan.single_run_starts.push(desired_vm.placed.vm);
+        } else {
+            plan.steps.push(Step::Start(domain));
+        }
+    }
+
+    /// The domain for a VM, or a note about what it waits for.
+    fn domain_spec(&self, desired_vm: &DesiredVm, plan: &mut HostPlan) -> Option<Box<DomainSpec>> {
+        let (Some(cluster), Some(inventory)) = (self.desired.cluster, self.observed.inventory) else { return None };
         let locations = match self.disk_locations(desired_vm.placed.vm, "it will be started") {
             Ok(locations) => locations,
-            Err((reason, message)) => return plan.add_note(desired_vm.placed.vm, reason, message),
+            Err((reason, message)) => {
+                plan.add_note(desired_vm.placed.vm, reason, message);
+                return None;
+            }
         };
         if let Some((reason, message)) = self.find_image_error(desired_vm, locations) {
             plan.add_note(desired_vm.placed.vm, reason, message);
-            return;
+            return None;
         }
         let current = devices_of(&desired_vm.placed)
             .iter()
             .find_map(|device| self.device_in_use_reason(desired_vm.placed.vm, device.key()));
         if let Some(message) = current {
             plan.add_note(desired_vm.placed.vm, "DeviceInUse", message);
-            return;
+            return None;
         }
-        let domain = Box::new(DomainSpec {
+        Some(Box::new(DomainSpec {
             metadata: DomainMetadata {
                 cluster,
                 vm: desired_vm.placed.vm,
@@ -498,14 +530,7 @@ impl VmContext<'_> {
             accelerator: inventory.accelerator.accelerator,
             seed_data: self.desired.seed_data.get(&desired_vm.placed.vm).cloned().unwrap_or_default(),
             machine: desired_vm.placed.machine.clone(),
-        });
-        if self.progress.prepared_domain.as_ref() != Some(&domain) {
-            plan.steps.push(Step::Prepare(domain));
-        } else if desired_vm.placed.run == RunStrategy::Once && !self.journal.may_have_run {
-            plan.single_run_starts.push(desired_vm.placed.vm);
-        } else {
-            plan.steps.push(Step::Start(domain));
-        }
+        }))
     }
 
     /// Why a VM cannot get a device yet: another domain on this host has it or is getting it.

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use berth_model::condition::Condition;
 use berth_model::host::{Inventory, Orphan};
 use berth_model::image::{ImageOnHost, Sha256Digest};
+use berth_model::mobility::MigrationReport;
 use berth_model::session::{PlacedVm, Report, VmReport};
 use berth_model::vm::{DeviceKey, DomainState, Observed, RunStrategy, SeenAddress, StopReason, should_start};
-use berth_model::{Timestamp, VmUid};
+use berth_model::{Timestamp, Uid, VmUid};
 
 use crate::backend::ObservedDomain;
 use crate::device::ObservedDevice;
@@ -34,6 +35,7 @@ pub struct HostSnapshot {
     pub orphans: Option<Vec<Orphan>>,
     /// The remembered placements of the orphans.
     pub orphan_placements: Vec<PlacedVm>,
+    pub migrations: BTreeMap<Uid, MigrationReport>,
 }
 
 impl HostSnapshot {
@@ -65,7 +67,7 @@ impl HostSnapshot {
     }
 
     fn diff_since(&self, acknowledged: &Self, number: u64) -> Report {
-        let Self { inventory, conditions, images, vms, orphans, orphan_placements } = self;
+        let Self { inventory, conditions, images, vms, orphans, orphan_placements, migrations } = self;
         let orphans_changed = *orphans != acknowledged.orphans || *orphan_placements != acknowledged.orphan_placements;
         let (no_images, no_vms) = (BTreeMap::new(), BTreeMap::new());
         let (images_now, acknowledged_images) =
@@ -96,7 +98,11 @@ impl HostSnapshot {
                 .collect(),
             orphans: orphans.clone().filter(|_| orphans_changed),
             orphan_placements: if orphans_changed { orphan_placements.clone() } else { Vec::new() },
-            migrations: Vec::new(),
+            migrations: migrations
+                .values()
+                .filter(|report| acknowledged.migrations.get(&report.migration) != Some(*report))
+                .cloned()
+                .collect(),
         }
     }
 }
@@ -165,6 +171,7 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
     if let Some(observed_domain) = observed_domain
         && observed_domain.state.is_active()
         && observed_domain.metadata.stamp.epoch < entry.stamp().epoch
+        && journal.returned_epoch != Some(entry.stamp().epoch)
     {
         let epoch = observed_domain.metadata.stamp.epoch;
         add(format!("runs on the resources of its earlier placement {epoch} until it is restarted"));

@@ -10,10 +10,11 @@ use berth_model::session::SeedData;
 use berth_model::storage::DiskLocation;
 use berth_model::vm::{Accelerator, CpuShape, DeviceKey, Guest, GuestDns, Machine, Performance, Resources};
 use berth_model::volume::Disk;
-use berth_model::{Bytes, ClusterId, Name, PageSize, Stamp, VmUid, VolumeUid};
+use berth_model::{Bytes, ClusterId, Name, PageSize, Stamp, Uid, VmUid, VolumeUid};
 
 use crate::clock::BootTime;
 use crate::device::Device;
+use crate::migration::MigrationAction;
 use crate::shared_cpus::CpuAffinity;
 
 /// Where the disks of a VM are, as in [`berth_model::storage::VmStorage::locations`].
@@ -153,6 +154,8 @@ pub enum Step {
         /// Whether to remove the disk too.
         with_disk: bool,
     },
+    /// Do this host's next part of a migration. Planned by [`crate::migration`], also for a VM that has lost its entry.
+    Migration { vm: VmUid, migration: Uid, action: Box<MigrationAction> },
 }
 
 /// Whether the start lease of a step expired while the step was queued (invariant: No start without a lease). Must be
@@ -176,7 +179,8 @@ impl Step {
             | Self::Unplug { vm, .. }
             | Self::Adjust { vm, .. }
             | Self::Grow { vm, .. }
-            | Self::Remove { vm, .. } => *vm,
+            | Self::Remove { vm, .. }
+            | Self::Migration { vm, .. } => *vm,
         }
     }
 
@@ -196,7 +200,8 @@ impl Step {
             | Self::Pause(_)
             | Self::Resume { .. }
             | Self::Reset { .. }
-            | Self::Remove { .. } => BTreeSet::new(),
+            | Self::Remove { .. }
+            | Self::Migration { .. } => BTreeSet::new(),
         }
     }
 
@@ -217,6 +222,7 @@ impl Step {
             Self::Resume { .. } => "resume",
             Self::Reset { .. } => "reset",
             Self::Remove { .. } => "remove",
+            Self::Migration { action, .. } => action.name(),
         }
     }
 }

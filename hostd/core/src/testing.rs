@@ -183,6 +183,7 @@ pub(crate) fn observed_domain(number: u8, epoch: u64, state: DomainState) -> Obs
         pinned_threads: berth_model::host::ThreadSet::default(),
         devices: vec![ObservedDevice::Nic(desired_nic(number).address.mac)],
         is_verified: true,
+        is_held_by_migration: false,
         degraded: vec![],
         machine: None,
     }

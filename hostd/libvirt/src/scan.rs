@@ -239,6 +239,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 pinned_threads,
                 devices,
                 is_verified: is_read_back,
+                is_held_by_migration: false,
                 degraded,
                 machine: Some(machine),
             }))

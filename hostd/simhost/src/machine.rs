@@ -1,5 +1,7 @@
 //! The simulated machine: the effects of steps, and events that happen without a step.
 
+mod migration;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -110,6 +112,7 @@ pub struct SimMachine {
     /// The taps that the host daemon wants.
     expected_taps: BTreeSet<(VmUid, u32)>,
     volumes: BTreeSet<VolumeUid>,
+    transfers: BTreeMap<VmUid, migration::Transfer>,
     is_reachable: bool,
 }
 
@@ -123,6 +126,7 @@ impl SimMachine {
             taps: BTreeSet::new(),
             expected_taps: BTreeSet::new(),
             volumes: BTreeSet::new(),
+            transfers: BTreeMap::new(),
             is_reachable: true,
         }
     }
@@ -179,8 +183,9 @@ impl SimMachine {
             pinned_threads: domain.spec.resources.exclusive_threads().collect(),
             devices: to_observed_devices(&domain.spec.devices),
             is_verified: domain.is_verified,
+            is_held_by_migration: self.is_held_by_migration(domain.spec.metadata.vm),
             degraded: Vec::new(),
-            machine: None,
+            machine: self.machine_of(&domain.spec),
         };
         Ok(self.domains.values().map(observed).collect())
     }
@@ -290,6 +295,7 @@ impl SimMachine {
             }
             Step::Pause(vm) => self.change_state(*vm, DomainState::Running, DomainState::Paused, now),
             Step::Resume { vm, .. } => self.change_state(*vm, DomainState::Paused, DomainState::Running, now),
+            Step::Migration { vm, migration, action } => self.execute_migration(*vm, *migration, action, now)?,
             Step::Remove { vm, with_disk } => {
                 if self.is_active(*vm) {
                     return Err(BackendError::Failed {
@@ -479,6 +485,7 @@ impl SimMachine {
             domain.since = None;
         }
         self.taps.clear();
+        self.transfers.clear();
         self.is_reachable = true;
     }
 
@@ -501,6 +508,7 @@ fn to_observed_devices(devices: &[Device]) -> Vec<ObservedDevice> {
 
 #[cfg(test)]
 mod tests {
+    use berth_host::migration::MigrationAction;
     use berth_host::step::DomainMetadata;
     use berth_model::Stamp;
     use berth_model::network::{HostNic, MacAddress, NicAddress};
@@ -597,6 +605,26 @@ mod tests {
         machine.update_expected_nics(NicChanges { is_complete: true, vms });
         machine.execute(&Step::Prepare(Box::new(before)), None).unwrap();
         assert_eq!(*machine.taps(), BTreeSet::from([(vm_uid(1), 1)]));
+    }
+
+    #[test]
+    fn domain_finishes_only_when_all_has_arrived() {
+        let (mut machine, spec, migration) = (machine(), domain_spec(1, [0], Bytes::mib(64)), vm_uid(9).0);
+        let vm = spec.metadata.vm;
+        let finish = Step::Migration { vm, migration, action: Box::new(MigrationAction::Finish { paused: false }) };
+        machine.execute(&Step::Prepare(spec.clone()), None).unwrap();
+        for is_daemon_lost in [true, false] {
+            machine.begin_receiving(vm, migration).unwrap_err();
+            machine.transfers.insert(vm, migration::Transfer::Expected(migration, spec.clone()));
+            machine.begin_receiving(vm, migration).unwrap();
+            machine.execute(&finish, None).unwrap_err();
+            assert!(machine.finish_receiving(vm) && machine.scan().unwrap()[0].is_held_by_migration);
+            if is_daemon_lost {
+                machine.lose_daemon();
+            }
+            assert_eq!(machine.execute(&finish, None).is_err(), is_daemon_lost);
+            assert_eq!(machine.is_active(vm), !is_daemon_lost);
+        }
     }
 
     #[test]

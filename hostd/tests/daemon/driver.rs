@@ -143,6 +143,7 @@ impl Backend for FakeBackend {
                     pinned_threads: domain.resources.vcpus.iter().copied().collect(),
                     devices: vec![],
                     is_verified: true,
+                    is_held_by_migration: false,
                     degraded: vec![],
                     machine: None,
                 };
@@ -169,7 +170,8 @@ impl Backend for FakeBackend {
             | Step::Plug { .. }
             | Step::Unplug { .. }
             | Step::Adjust { .. }
-            | Step::Grow { .. } => panic!("unexpected step: {step:?}"),
+            | Step::Grow { .. }
+            | Step::Migration { .. } => panic!("unexpected step: {step:?}"),
             Step::Remove { vm, .. } => drop(domains.remove(vm)),
         }
         Ok(())

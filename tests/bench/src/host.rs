@@ -139,7 +139,7 @@ fn plans(rounds: u32) -> Result<Series> {
             host_shuts_down: false,
         };
         let observed = HostObserved { scan: Some(&scan), images: Some(&images), inventory: Some(&inventory) };
-        let history = History { journals: &journals, progress: &progress };
+        let history = History { journals: &journals, migrations: &BTreeMap::new(), progress: &progress };
         for _ in 0..rounds {
             let started = Instant::now();
             let planned: HostPlan = plan(&desired, &observed, &history, now);
@@ -262,6 +262,7 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         pinned_threads: placed.resources.vcpus.iter().copied().collect(),
         devices: Vec::new(),
         is_verified: true,
+        is_held_by_migration: false,
         degraded: Vec::new(),
         machine: None,
     })

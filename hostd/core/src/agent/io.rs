@@ -7,13 +7,14 @@ use berth_model::host::Inventory;
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::{ToController, ToHost, Trust};
 use berth_model::vm::SeenAddress;
-use berth_model::{BootId, Name, VmUid};
+use berth_model::{BootId, Name, Uid, VmUid};
 
 use crate::backend::{BackendError, ObservedDomain};
 use crate::clock::BootTime;
 use crate::expected_nics::NicChanges;
 use crate::history::DiskFault;
 use crate::ledger::{EntryRefusal, LedgerRecord};
+use crate::migration::{MigrationEvent, Stage};
 use crate::session::ConnectionId;
 use crate::step::Step;
 
@@ -72,6 +73,11 @@ pub enum Input {
     Images(BTreeMap<Sha256Digest, ImageOnHost>),
     /// A guest is paused because a request to a disk has failed. Repeated every few seconds while that lasts.
     DiskFault(VmUid, DiskFault),
+    Migration {
+        vm: VmUid,
+        migration: Uid,
+        event: MigrationEvent,
+    },
     /// The machine is shutting down or rebooting. Answered by [`Output::VmsShutDown`].
     HostShutdown,
     /// The daemon is stopping: no more steps and no session. VMs keep running.
@@ -126,6 +132,11 @@ pub enum Output {
     },
     /// Trust these controllers and no others, from now on and after the next start.
     SetTrust(Trust),
+    /// Answers [`MigrationEvent::PromiseWanted`]. A promise that is given is on disk.
+    AnswerPromise {
+        migration: Uid,
+        is_given: bool,
+    },
     /// The machine may go down: its VMs are shut down, or did not react in time.
     VmsShutDown,
     /// Send [`Input::Tick`] at this time. Replaces the previous time.
@@ -160,4 +171,9 @@ pub enum LogEvent {
     },
     /// A VM was removed as requested.
     VmRemoved(VmUid),
+    MigrationAdvanced {
+        vm: VmUid,
+        migration: Uid,
+        stage: Stage,
+    },
 }

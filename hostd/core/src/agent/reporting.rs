@@ -9,6 +9,7 @@ use berth_model::vm::DomainState;
 use berth_model::{Millis, VmUid};
 
 use super::{Agent, Output};
+use crate::backend::ObservedDomain;
 use crate::clock::{BootTime, Now};
 use crate::history::VmProgress;
 use crate::ledger::LedgerEntry;
@@ -23,6 +24,9 @@ impl Agent {
     /// Reports what the leader does not know yet. Returns when a delayed state becomes due, if there is one.
     pub(super) fn send_report(&mut self, notes: &[VmNote], now: Now, outputs: &mut Vec<Output>) -> Option<BootTime> {
         self.update_vm_reports(notes, now);
+        let migration_reports = self.build_migration_reports();
+        self.has_changes |= self.migration_reports != migration_reports;
+        self.migration_reports = migration_reports;
         if !self.session.is_open() || self.pending_report.is_some() {
             return None;
         }
@@ -66,6 +70,7 @@ impl Agent {
             vms,
             orphans: self.orphans.clone(),
             orphan_placements,
+            migrations: self.migration_reports.clone(),
         };
         let is_scan_missing = self.scans.has_finished_any && self.vm_reports.is_none();
         if let Some(report) =
@@ -76,6 +81,9 @@ impl Agent {
             let mut effects = Vec::new();
             self.session.send_report(report, &mut effects);
             self.apply_effects(effects, outputs);
+        } else if self.acked_report.is_some() {
+            // The host has only forgotten something, which needs no report.
+            (self.acked_report, self.has_changes, self.report_at) = (Some(snapshot), false, again);
         }
         again
     }
@@ -97,7 +105,7 @@ impl Agent {
         placements: &[PlacedVm],
         delayed: &BTreeMap<VmUid, BootTime>,
     ) -> bool {
-        let HostSnapshot { inventory, conditions, images, vms, orphans, orphan_placements } = snapshot;
+        let HostSnapshot { inventory, conditions, images, vms, orphans, orphan_placements, migrations } = snapshot;
         let is_reported = |(vm, _): &(&VmUid, &Arc<VmReport>)| !delayed.contains_key(vm);
         self.vm_reports.is_some() == vms.is_some()
             && self.vm_reports.iter().flatten().filter(is_reported).eq(vms.iter().flatten().filter(is_reported))
@@ -105,6 +113,7 @@ impl Agent {
             && self.conditions == *conditions
             && self.inventory == *inventory
             && self.images == *images
+            && self.migration_reports == *migrations
             && *orphan_placements == placements
     }
 
@@ -123,6 +132,11 @@ impl Agent {
         let mut vms = self.vm_reports.take().unwrap_or_default();
         for vm in self.vms_to_plan.keys() {
             let Some(entry) = self.ledger.entries().get(vm) else { continue };
+            if self.is_awaited(entry) {
+                self.transient_since.remove(vm);
+                self.has_changes |= vms.remove(vm).is_some();
+                continue;
+            }
             let before = vms.get(vm).map(|report| &**report);
             let report = self.build_vm_report(*vm, entry, before, notes, now);
             if before != Some(&report) {
@@ -136,7 +150,8 @@ impl Agent {
             }
         }
         if cfg!(debug_assertions) {
-            for (vm, entry) in self.ledger.entries() {
+            let entries = || self.ledger.entries().iter().filter(|(_, entry)| !self.is_awaited(entry));
+            for (vm, entry) in entries() {
                 let reported = vms.get(vm).map(|report| &**report);
                 assert_eq!(
                     reported,
@@ -144,7 +159,7 @@ impl Agent {
                     "{vm} is settled, but its report changed"
                 );
             }
-            assert_eq!(vms.len(), self.ledger.entries().len(), "a VM without an entry is still reported");
+            assert_eq!(vms.len(), entries().count(), "a VM without an entry is still reported");
         }
         if let Some(scan) = scan.filter(|_| self.desired_set_received) {
             let unlisted = self.unlisted_domains.take().unwrap_or_else(|| plan::find_orphans(&self.desired(), scan));
@@ -208,13 +223,18 @@ impl Agent {
         let progress = self.progress.get(&vm).unwrap_or(&nothing);
         let fresh = scan.is_some_and(|scan| scan.number > progress.last_stale_scan);
         let blocker = notes.iter().find(|note| note.vm == vm);
+        let blocker = blocker.map(|note| (note.reason.to_owned(), note.message.clone()));
+        let domain = scan.and_then(|scan| scan.domains.get(&vm)).filter(|_| fresh);
+        let leaving_domain = domain
+            .filter(|domain| domain.state == DomainState::Paused && self.is_pause_part_of_migration(entry))
+            .map(|domain| ObservedDomain { state: DomainState::Running, ..domain.clone() });
         report::build_vm_report(VmEvidence {
             entry,
-            observed_domain: scan.and_then(|scan| scan.domains.get(&vm)).filter(|_| fresh),
+            observed_domain: leaving_domain.as_ref().or(domain),
             scan_is_fresh: fresh,
             journal: &self.ledger.journal(vm),
             progress,
-            blocker: blocker.map(|note| (note.reason.to_owned(), note.message.clone())),
+            blocker: blocker.or_else(|| self.undecided_migration_note(entry)),
             previous_report: before,
             addresses: self.guest_addresses.get(&vm).map_or(&[], Vec::as_slice),
             now: now.wall,

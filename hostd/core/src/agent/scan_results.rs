@@ -115,6 +115,9 @@ impl Agent {
         }) {
             return None;
         }
+        if self.ledger.entries().get(&vm).is_some_and(|entry| self.is_awaited(entry)) {
+            return Some(self.ledger.journal(vm));
+        }
         let stop_requested = progress.is_some_and(|progress| progress.stop_requested);
         let mut journal = self.ledger.journal(vm).after_scan(domain, stop_requested, now);
         if let Some(LedgerEntry::Present(desired_vm)) = self.ledger.entries().get(&vm)

@@ -25,6 +25,9 @@ impl Agent {
         if self.ledger.entries().contains_key(&vm) {
             self.vms_to_plan.insert(vm, false);
         }
+        if let Step::Migration { migration, action, .. } = &step {
+            self.record_action_result(*migration, action.kind(), outcome, now);
+        }
         let progress = self.progress.entry(vm).or_default();
         if let (Step::Shutdown(_), Some(shutdown)) = (&step, &mut progress.shutdown_request) {
             // The grace period counts from when the guest could first receive the request, not from when the step was
@@ -87,7 +90,7 @@ impl Agent {
                         progress.hotplug.last_error = None;
                         progress.hotplug.applied_settings.extend(index_by_key(devices.into_iter()));
                     }
-                    Step::Shutdown(_) | Step::ReadBack(_) | Step::Unplug { .. } => {}
+                    Step::Shutdown(_) | Step::ReadBack(_) | Step::Unplug { .. } | Step::Migration { .. } => {}
                 }
             }
             StepResult::Failed(error) => {
@@ -96,8 +99,8 @@ impl Agent {
                     // The VM continues to run on its old threads.
                     Step::Repin { .. } => progress.repin_error = Some(error.to_string()),
                     Step::Grow { .. } => progress.grow_error = Some(error.to_string()),
-                    // The domain itself shows that the check is still missing.
-                    Step::ReadBack(_) => {}
+                    // The domain itself shows that the check is still missing, and a migration reports its own errors.
+                    Step::ReadBack(_) | Step::Migration { .. } => {}
                     Step::Plug { .. } | Step::Unplug { .. } | Step::Adjust { .. } => {
                         progress.hotplug.last_error = Some(error_summary(error));
                     }
@@ -120,8 +123,8 @@ impl Agent {
                         self.ledger.set_journal(vm, journal);
                         self.record_cancelled_start(vm, now);
                     }
-                    // The request is repeated anyway, and the grace period continues.
-                    Step::Shutdown(_) => {}
+                    // The request is repeated anyway, and the grace period continues. A migration has its own delays.
+                    Step::Shutdown(_) | Step::Migration { .. } => {}
                     Step::Start(_) => {
                         // It is unknown whether the VM was started, so it counts as started.
                         progress.start_recorded = false;

@@ -1,4 +1,6 @@
 mod invariants;
+mod migrations;
+mod pair;
 mod world;
 
 use berth_model::session::VmReport;

@@ -69,7 +69,7 @@ impl Host {
         plan(
             &desired,
             &observed,
-            &History { journals: &self.journals, progress: &self.progress },
+            &History { journals: &self.journals, migrations: &BTreeMap::new(), progress: &self.progress },
             now_at_millis(self.now),
         )
     }

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use berth_model as model;
 use berth_model::image::Sha256Digest;
-use berth_model::{Bytes, HostUid, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
-use berth_stored::layout::mobility::{MigrationMethod, MigrationSettings, MigrationState};
+use berth_model::{Bytes, Epoch, HostUid, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
+use berth_stored::layout::mobility::{MigrationFigures, MigrationMethod, MigrationSettings, MigrationState};
 use berth_stored::layout::network::{DesiredNic, GuestDns};
 use berth_stored::layout::vm::{
     DeviceDemand, Disk, Guest, Performance, PlacedVm, Power, Resources, RunEnd, RunStrategy, Stamp, StopReason, Tuning,
@@ -13,7 +13,7 @@ use berth_stored::layout::vm::{
 use berth_stored::{ExtensionReader, ExtensionWriter, FIRST_CLUSTER_VERSION, StoredForm, stored_enum, stored_struct};
 use serde::{Deserialize, Serialize};
 
-use crate::{clock, journal, ledger};
+use crate::{clock, journal, ledger, migration};
 
 /// The tags of the ledger. Lower ones belong to the shared layouts and to the replicated state.
 enum Tags {}
@@ -30,6 +30,20 @@ stored_enum! {
     }
     MigrationRole = model::mobility::MigrationRole { Source, Target }
     LedgerEntry = ledger::LedgerEntry { Present(desired: Box<FlatDesiredVm>), Absent(absent: Absent) }
+    Stage = migration::Stage {
+        Settling,
+        Sending,
+        Sent,
+        Staying { reason: String },
+        Stayed { reason: String },
+        Preparing,
+        Ready,
+        Finishing,
+        Arrived,
+        Lost { reason: String },
+        Refusing { reason: String },
+        Refused { reason: String },
+    }
 }
 
 stored_struct! {
@@ -60,7 +74,17 @@ stored_struct! {
         next_try: Option<BootTime>,
         run_state: RunState,
         last_end: Option<RunEnd>,
-        gone_stamp: Option<Stamp>,
+        gone_stamp: Option<Stamp>;
+        #[tag(2010, since = 3)] returned_epoch: Option<Epoch>,
+    }
+    MigrationJournal = migration::MigrationJournal {
+        migration: Uid,
+        vm: VmUid,
+        stamp: Stamp,
+        peer: MigrationPeer,
+        running_since: Timestamp,
+        stage: Stage,
+        figures: MigrationFigures,
     }
 }
 

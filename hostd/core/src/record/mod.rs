@@ -9,7 +9,7 @@ mod layout;
 use berth_frame::FrameError;
 use berth_model::network::Link;
 use berth_model::session::DesiredNic;
-use berth_model::{BootId, ClusterId, HostUid, Incarnation, Term, VmUid};
+use berth_model::{BootId, ClusterId, HostUid, Incarnation, Term, Uid, VmUid};
 use berth_stored::StoredForm;
 use serde::de::DeserializeOwned;
 
@@ -34,6 +34,8 @@ mod kind {
     pub(super) const JOURNAL: u16 = 0x0306;
     pub(super) const ORPHANED: u16 = 0x0307;
     pub(super) const UNORPHANED: u16 = 0x0308;
+    pub(super) const MIGRATION: u16 = 0x0309;
+    pub(super) const MIGRATION_FORGOTTEN: u16 = 0x030a;
 }
 
 /// Why a record of the ledger could not be read or written.
@@ -106,6 +108,8 @@ fn encode_without_links(record: LedgerRecord) -> (u16, Vec<u8>) {
         LedgerRecord::Journal(vm, journal) => (kind::JOURNAL, encode::<StoredJournal, _>((vm, journal))),
         LedgerRecord::Orphaned(vm) => (kind::ORPHANED, encode::<layout::FlatDesiredVm, _>(*vm)),
         LedgerRecord::Unorphaned(vm) => (kind::UNORPHANED, encode::<VmUid, _>(vm)),
+        LedgerRecord::Migration(journal) => (kind::MIGRATION, encode::<layout::MigrationJournal, _>(*journal)),
+        LedgerRecord::MigrationForgotten(migration) => (kind::MIGRATION_FORGOTTEN, encode::<Uid, _>(migration)),
     }
 }
 
@@ -125,6 +129,8 @@ fn decode_without_links(kind: u16, body: &[u8]) -> Result<LedgerRecord, RecordEr
         }
         kind::ORPHANED => LedgerRecord::Orphaned(Box::new(decode_body::<layout::FlatDesiredVm, _>(kind, body)?)),
         kind::UNORPHANED => LedgerRecord::Unorphaned(decode_body::<VmUid, _>(kind, body)?),
+        kind::MIGRATION => LedgerRecord::Migration(Box::new(decode_body::<layout::MigrationJournal, _>(kind, body)?)),
+        kind::MIGRATION_FORGOTTEN => LedgerRecord::MigrationForgotten(decode_body::<Uid, _>(kind, body)?),
         _ => return Err(RecordError::UnknownRecord { kind, version: VERSION }),
     })
 }

@@ -1,4 +1,5 @@
 use berth_model::Timestamp;
+use berth_model::mobility::{MigrationFigures, MigrationPeer};
 use berth_model::network::{Addressing, Provider, Transport};
 use berth_model::session::Absent;
 use berth_model::vm::{RunEnd, StopReason};
@@ -8,6 +9,7 @@ use super::*;
 use crate::clock::BootTime;
 use crate::journal::{RunState, VmJournal};
 use crate::ledger::Ledger;
+use crate::migration::{MigrationJournal, Stage};
 use crate::testing::{always_entry, cluster, host, stamp, vm};
 
 fn hex(record: LedgerRecord) -> String {
@@ -32,6 +34,7 @@ fn all_record_kinds() -> Vec<(LedgerRecord, &'static str)> {
         run_state: RunState::Stopped { reason: StopReason::Crashed, since: Timestamp::from_millis(9) },
         last_end: Some(RunEnd { reason: StopReason::Panicked, at: Timestamp::from_millis(8) }),
         gone_stamp: Some(stamp(4)),
+        returned_epoch: None,
     };
     let run = RunState::Running { since: Timestamp::from_millis(9), since_boot_time: None };
     vec![
@@ -100,6 +103,47 @@ fn version_2_adds_the_links_of_networks() {
 }
 
 #[test]
+fn records_of_migrations_round_trip() {
+    let reason = || "why".to_owned();
+    let stages = [
+        Stage::Settling,
+        Stage::Sending,
+        Stage::Sent,
+        Stage::Staying { reason: reason() },
+        Stage::Stayed { reason: reason() },
+        Stage::Preparing,
+        Stage::Ready,
+        Stage::Finishing,
+        Stage::Arrived,
+        Stage::Lost { reason: reason() },
+        Stage::Refusing { reason: reason() },
+        Stage::Refused { reason: reason() },
+    ];
+    let migration: Uid = "m1".parse().unwrap();
+    let record = |stage| {
+        LedgerRecord::Migration(Box::new(MigrationJournal {
+            migration,
+            vm: vm(1),
+            stamp: stamp(5),
+            peer: MigrationPeer { host: host(), name: "h2".parse().unwrap(), address: "a:1".into() },
+            running_since: Timestamp::from_millis(9),
+            stage,
+            figures: MigrationFigures { passes: 4, ..MigrationFigures::default() },
+        }))
+    };
+    for (number, stage) in stages.iter().enumerate() {
+        let body = &hex(record(stage.clone()))[2 * berth_frame::HEADER_BYTES..];
+        assert!(body.starts_with(&format!("026d3103766d31010505686f73743102683203613a3109{number:02x}")), "{body}");
+        assert!(body.ends_with("0000000000000000040000"), "{body}");
+    }
+    let returned = VmJournal { returned_epoch: Some(berth_model::Epoch(7)), ..VmJournal::default() };
+    let others = [LedgerRecord::MigrationForgotten(migration), LedgerRecord::Journal(vm(1), returned)];
+    for record in stages.map(record).into_iter().chain(others) {
+        assert_eq!(decode(&encode(record.clone()).unwrap()).unwrap().0, record);
+    }
+}
+
+#[test]
 fn unknown_kind_or_version_is_an_error() {
     let later = berth_frame::encode_value(kind::ENTRY, 3, &1_u8).unwrap();
     assert!(matches!(decode(&later), Err(RecordError::UnknownRecord { kind: 0x0304, version: 3 })));
@@ -133,7 +177,7 @@ fn truncated_record_differs_from_damaged_record() {
 
 proptest! {
     #[test]
-    fn decoding_arbitrary_bytes_never_panics(body: Vec<u8>, kind in 0x0300_u16..0x0308, version in 1..=2_u16) {
+    fn decoding_arbitrary_bytes_never_panics(body: Vec<u8>, kind in 0x0300_u16..=0x030a, version in 1..=2_u16) {
         let _ = decode(&body);
         let _ = decode(&berth_frame::encode(kind, version, &body).unwrap());
     }

@@ -146,7 +146,7 @@ pub(super) fn unleased_start_steps(ledger: &Ledger, machine: &SimMachine, now: N
         host_shuts_down: false,
     };
     let observed = HostObserved { scan: Some(&scan), images: Some(&images), inventory: Some(machine.inventory()) };
-    let history = History { journals: ledger.journals(), progress: &BTreeMap::new() };
+    let history = History { journals: ledger.journals(), migrations: ledger.migrations(), progress: &BTreeMap::new() };
     let steps = plan(&desired, &observed, &history, now).steps;
     steps.into_iter().filter(|step| matches!(step, Step::Prepare(_))).collect()
 }

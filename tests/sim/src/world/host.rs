@@ -371,7 +371,11 @@ impl World {
                 let pause = self.rng.within(1..300);
                 self.schedule_after(pause, Event::Host { host: number, daemon_start, event: HostEvent::TapsSynced });
             }
-            Output::SaveControllers { .. } | Output::SetTrust(_) | Output::VmsShutDown | Output::Log(_) => {}
+            Output::AnswerPromise { .. }
+            | Output::SaveControllers { .. }
+            | Output::SetTrust(_)
+            | Output::VmsShutDown
+            | Output::Log(_) => {}
         }
     }
 

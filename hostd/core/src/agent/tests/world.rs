@@ -2,6 +2,8 @@
 //!
 //! Every output of the agent is checked against the state of this environment, never against the agent's own state.
 
+mod migration;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::host::Orphan;
@@ -95,6 +97,7 @@ pub(super) struct World {
     pub(super) vms_shut_down: bool,
     /// When the agent wants to be woken.
     pub(super) wake_at: Option<u64>,
+    pub(super) migration: migration::MigrationSide,
 }
 
 fn start_agent(disk: &[LedgerRecord], boots: u32, now: Now) -> Agent {
@@ -134,6 +137,7 @@ impl World {
             host_shuts_down: false,
             vms_shut_down: false,
             wake_at: None,
+            migration: migration::MigrationSide::default(),
         };
         world.send_inventory();
         world
@@ -177,6 +181,12 @@ impl World {
                     let desired = self.expected_nics.iter().map(|(_, nic)| (nic.vm, DeviceKey::Nic(nic.address.mac)));
                     self.taps = current.filter(|(_, device)| device.mac().is_some()).chain(desired).collect();
                 }
+                Output::AnswerPromise { migration, is_given } => {
+                    if is_given {
+                        self.check_promise(migration);
+                    }
+                    self.migration.promise_answers.push(is_given);
+                }
                 Output::VmsShutDown => self.vms_shut_down = true,
                 Output::Log(_) | Output::SaveControllers { .. } | Output::SetTrust(_) => {}
             }
@@ -192,6 +202,9 @@ impl World {
         let vm = step.vm();
         assert!(!self.is_writing(), "{step:?} while a write of the ledger is in progress");
         assert!(!self.busy_vms.contains(&vm), "{step:?} while another step of the VM is in progress");
+        if self.check_migration_step(step, before) {
+            return;
+        }
         let scan = self.last_successful_scan.expect("a step although the last scan failed or there was none");
         assert!(
             self.last_stale_scan.get(&vm).is_none_or(|started| scan > *started),
@@ -355,6 +368,7 @@ impl World {
                         self.check_gone_report(*vm, *stamp);
                     }
                 }
+                report.migrations.iter().for_each(|report| self.check_migration_report(report));
                 self.leader.unacked_report = Some(report.number);
                 self.leader.reports.push(*report);
             }
@@ -474,6 +488,7 @@ impl World {
                         pinned_threads: domain.resources.vcpus.iter().copied().collect(),
                         devices: domain.devices.iter().map(Device::as_observed).collect(),
                         is_verified: ending == WorkResult::Success,
+                        is_held_by_migration: false,
                         degraded: vec![],
                         machine: None,
                     },
@@ -515,6 +530,11 @@ impl World {
             Step::Pause(vm) => self.change_state(*vm, DomainState::Running, DomainState::Paused),
             Step::Resume { vm, .. } => self.change_state(*vm, DomainState::Paused, DomainState::Running),
             Step::Adjust { .. } | Step::Reset { .. } => {}
+            Step::Migration { vm, action, .. } => {
+                if !self.apply_migration_action(*vm, action) {
+                    return StepResult::Failed(failed_error("MigrationFailed"));
+                }
+            }
             Step::Remove { vm, with_disk } => {
                 assert!(
                     self.domains.get(vm).is_none_or(|observed| !observed.state.is_active()),
@@ -592,6 +612,7 @@ impl World {
             if report.full {
                 self.reported_vms.clear();
             }
+            self.migration.reports.extend(report.migrations);
             self.orphans = report.orphans.unwrap_or_else(|| self.orphans.clone());
             for (vm, reported) in report.vms {
                 if matches!(reported, VmReport::Gone(_))
@@ -690,6 +711,7 @@ impl World {
             }
         }
         self.reset_connection();
+        self.end_transfers();
         self.busy_vms.clear();
         self.last_stale_scan.clear();
         self.shutdown_requested_at.clear();
@@ -717,23 +739,34 @@ impl World {
         }
     }
 
+    /// Finishes pending work, and the work that follows from it.
+    pub(super) fn finish_all_work(&mut self) {
+        for _ in 0..40 {
+            self.finish_work(0, WorkResult::Success);
+        }
+    }
+
+    /// The leader answers all that a session needs.
+    pub(super) fn keep_session(&mut self) {
+        self.send_welcome();
+        if !self.leader.desired_set_sent {
+            self.send_desired_set();
+        }
+        self.answer_heartbeat(10_000);
+    }
+
+    pub(super) fn run_round(&mut self) {
+        self.finish_all_work();
+        self.keep_session();
+        self.commit_report();
+    }
+
     /// Runs without faults until nothing happens any more.
     pub(super) fn run_until_idle(&mut self) {
         let mut idle_rounds = 0;
         for _ in 0..4000 {
             let before = self.step_count;
-            for _ in 0..40 {
-                if self.pending.is_empty() {
-                    break;
-                }
-                self.finish_work(0, WorkResult::Success);
-            }
-            self.send_welcome();
-            if !self.leader.desired_set_sent {
-                self.send_desired_set();
-            }
-            self.answer_heartbeat(10_000);
-            self.commit_report();
+            self.run_round();
             idle_rounds = if self.step_count == before { idle_rounds + 1 } else { 0 };
             // Longer than the longest backoff.
             if idle_rounds > 360 {

@@ -74,7 +74,8 @@ impl World {
             | Step::Pause(_)
             | Step::Resume { .. }
             | Step::Reset { .. }
-            | Step::Remove { .. } => self.rng.within(5..300),
+            | Step::Remove { .. }
+            | Step::Migration { .. } => self.rng.within(5..300),
         };
         if self.hosts[number].slow_disk_faults > 0 {
             pause *= 8;
@@ -161,7 +162,8 @@ impl World {
                     | Step::Grow { .. }
                     | Step::Pause(_)
                     | Step::Resume { .. }
-                    | Step::Reset { .. },
+                    | Step::Reset { .. }
+                    | Step::Migration { .. },
                     _,
                 ) => {}
             }
