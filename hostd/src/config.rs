@@ -4,7 +4,7 @@
 //! operators is generated from the doc comments of these types.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -44,6 +44,10 @@ pub struct Config {
     /// Address that the host reports to controllers, as `address:port`. Default: the address in `listen`.
     #[serde(default)]
     pub address: Option<String>,
+    /// IP address of this host on a network for migrations, where the daemon listens too, on the port of `listen`.
+    /// Migrations between two hosts use it if both have one. Default: none.
+    #[serde(default)]
+    pub migration_address: Option<IpAddr>,
     /// API address of each controller, as `address:port`. One that responds is enough for the first session: the leader
     /// sends the addresses of all controllers, and the host stores them in `data_dir`.
     pub controllers: Vec<String>,
@@ -309,6 +313,9 @@ impl Config {
         }
         if let Some(address) = &self.address {
             validate_host_and_port("address", address)?;
+        }
+        if self.migration_address.is_some_and(|address| address.is_unspecified() || address.is_multicast()) {
+            return Err("migration_address: write an address of this host that other hosts can reach".into());
         }
         let dirs = [
             ("data_dir", &self.data_dir),

@@ -3,6 +3,7 @@
 //!
 //! [`crate::service`] runs it on this machine with libvirt, `fleet` on simulated machines.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +12,10 @@ use berth_host::agent::{Agent, Identity};
 use berth_host::backend::Backend;
 use berth_host::session;
 use berth_model::ClusterId;
-use berth_pki::{Credentials, Role};
+use berth_pki::{Accepted, Credentials, Role};
 use berth_telemetry::DrainResult;
 use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +42,9 @@ const CONSOLE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the last usage figures may take to be stored.
 const USAGE_STORE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Connections of migrations that wait for their task, which takes them at once.
+const MIGRATION_QUEUE_LENGTH: usize = 256;
+
 /// A started daemon of one host.
 pub(crate) struct Daemon<B> {
     pub(crate) backend: Arc<B>,
@@ -47,6 +52,10 @@ pub(crate) struct Daemon<B> {
     pub(crate) handle: Handle,
     pub(crate) metrics: DaemonMetrics,
     pub(crate) credentials: Credentials,
+    /// Address of the host port.
+    pub(crate) bound: SocketAddr,
+    /// The connections of migrations that the host port has accepted.
+    pub(crate) migration_links: Option<mpsc::Receiver<Accepted>>,
     driver_task: JoinHandle<()>,
     server_task: JoinHandle<Result<(), tonic::transport::Error>>,
     usage_task: Option<JoinHandle<()>>,
@@ -74,10 +83,12 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
         let (store, ledger) = LedgerStore::open(&config.data_dir, new_host_uid)?;
         let refused = |source| StartError::Listen { address: config.listen, source };
         let listener = TcpListener::bind(config.listen).await.map_err(refused)?;
+        let bound = listener.local_addr().map_err(refused)?;
+        let (migrations, migration_links) = mpsc::channel(MIGRATION_QUEUE_LENGTH);
 
         let me = Identity {
             name: config.name.clone(),
-            address: config.advertised_address(listener.local_addr().map_err(refused)?),
+            address: config.advertised_address(bound),
             boot_id: berth_hostsys::boot_id(Path::new("/"))?,
             start_id: random(),
             version: berth_telemetry::BUILD_INFO.version.to_owned(),
@@ -128,10 +139,22 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
                 jobs: handle.storage_jobs(),
             }),
             updates_dir: config.data_dir.join("updates"),
+            migrations,
         };
         let serving = berth_telemetry::tasks::spawn("server", access::serve(listener, options, stop.clone()));
         let driving = berth_telemetry::tasks::spawn_until(&stop, "agent", driver.run(stop.clone()));
-        Ok(Self { backend, handle, metrics, credentials, driver_task: driving, server_task: serving, usage_task, stop })
+        Ok(Self {
+            backend,
+            handle,
+            metrics,
+            credentials,
+            bound,
+            migration_links: Some(migration_links),
+            driver_task: driving,
+            server_task: serving,
+            usage_task,
+            stop,
+        })
     }
 
     /// Waits for the stop signal, or until the server fails. In both cases, all other parts are then stopped.

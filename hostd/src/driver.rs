@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use berth_host::agent::{Agent, Input, LogEvent, Output};
 use berth_host::backend::{Backend, BackendError};
+use berth_host::migration::MigrationEvent;
 use berth_host::session::ConnectionId;
 use berth_model::session::{ToController, Trust};
-use berth_model::{Uid, VmUid};
+use berth_model::{Name, Uid, VmUid};
 use berth_pki::Credentials;
 use berth_rng::Rng;
 use berth_telemetry::supervisor::LoopMonitor;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -38,6 +39,11 @@ const INPUT_QUEUE_LENGTH: usize = 256;
 /// Number of different reasons that are logged as warnings while there is no session. Further ones are logged at debug
 /// level.
 const MAX_LOGGED_REASONS: usize = 32;
+
+/// Answers about promises that a waiting connection may lag behind. It reads them at once.
+const PROMISE_QUEUE_LENGTH: usize = 64;
+/// How long the agent may take to store a promise. The source asks again.
+const PROMISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the driver needs.
 #[derive(Debug)]
@@ -67,6 +73,7 @@ pub struct Handle {
     controllers: watch::Receiver<ControllerInfo>,
     loop_monitor: LoopMonitor,
     vms_shut_down: CancellationToken,
+    promises: broadcast::Sender<(Uid, bool)>,
 }
 
 impl Handle {
@@ -76,10 +83,30 @@ impl Handle {
         let _ = self.input_sender.send(input).await;
     }
 
+    /// Like [`Self::send`], for a thread that may block.
+    pub(crate) fn send_blocking(&self, input: Input) {
+        let _ = self.input_sender.blocking_send(input);
+    }
+
     /// Shuts down all VMs because the machine is shutting down, and waits until they are off or their grace periods are over.
     pub(crate) async fn shut_down_vms(&self) {
         self.send(Input::HostShutdown).await;
         self.vms_shut_down.cancelled().await;
+    }
+
+    /// Whether the agent promises to this host that it never runs the guest of a migration.
+    pub(crate) async fn ask_for_promise(&self, vm: VmUid, migration: Uid, by: Name) -> bool {
+        let mut answers = self.promises.subscribe();
+        self.send(Input::Migration { vm, migration, event: MigrationEvent::PromiseWanted { by } }).await;
+        let answer = async {
+            while let Ok((answered, is_given)) = answers.recv().await {
+                if answered == migration {
+                    return is_given;
+                }
+            }
+            false
+        };
+        tokio::time::timeout(PROMISE_TIMEOUT, answer).await.unwrap_or(false)
     }
 
     /// Notifies the driver that something happened to a domain. Does not block; several notifications count as one.
@@ -135,6 +162,8 @@ pub struct Driver<B> {
     loop_monitor: LoopMonitor,
     /// Cancelled when no VM runs any more after a shutdown of the machine began.
     vms_shut_down: CancellationToken,
+    /// The answers to [`Handle::ask_for_promise`], by migration.
+    promises: broadcast::Sender<(Uid, bool)>,
     /// Reasons for having no session that were logged since the last session.
     logged_reasons: BTreeSet<String>,
     metrics: DaemonMetrics,
@@ -168,7 +197,9 @@ impl<B: Backend> Driver<B> {
         let vms_shut_down = CancellationToken::new();
         let controllers_file = controllers_file.start_writer();
         let storage_jobs = watch::Sender::default();
+        let promises = broadcast::Sender::new(PROMISE_QUEUE_LENGTH);
         let handle = Handle {
+            promises: promises.clone(),
             storage_jobs: storage_jobs.subscribe(),
             input_sender: sender.clone(),
             events: Arc::clone(&events),
@@ -195,6 +226,7 @@ impl<B: Backend> Driver<B> {
             wake_at: None,
             loop_monitor: pulse,
             vms_shut_down,
+            promises,
             logged_reasons: BTreeSet::new(),
             metrics,
             directories,
@@ -305,7 +337,8 @@ impl<B: Backend> Driver<B> {
                 });
                 self.credentials.add_revocations(&self.controller_list.borrow().revocations());
             }
-            Output::AnswerPromise { migration, is_given } => tracing::debug!(%migration, is_given, "promise answered"),
+            // This fails only if the source no longer waits.
+            Output::AnswerPromise { migration, is_given } => drop(self.promises.send((migration, is_given))),
             Output::VmsShutDown => self.vms_shut_down.cancel(),
             Output::WakeAt(moment) => {
                 let pause = moment.since(now().boot);

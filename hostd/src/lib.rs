@@ -28,6 +28,7 @@ pub mod known_controllers;
 pub mod ledger_store;
 pub mod ledger_writers;
 pub mod metrics;
+mod migration;
 mod needed_addresses;
 mod neighbours;
 pub mod passthrough;

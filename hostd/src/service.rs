@@ -4,6 +4,7 @@
 //! the whole machine is shutting down are its VMs shut down first.
 
 use std::fs::Permissions;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::pin::pin;
@@ -35,6 +36,7 @@ use crate::driver::Handle;
 use crate::known_controllers::ControllersFile;
 use crate::ledger_writers::LedgerWriters;
 use crate::metrics::DaemonMetrics;
+use crate::migration::{self, Migrations};
 use crate::paths::Paths;
 use crate::start_error::{StartError, create_dir, directory_error};
 use crate::{facts, images, needed_addresses, neighbours, renewal, storage, watchdog};
@@ -87,13 +89,28 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
     })
     .await?;
     let (backend, handle) = (Arc::clone(&daemon.backend), daemon.handle.clone());
+    let migrations = Migrations::new(Arc::clone(&backend), handle.clone(), daemon.credentials.clone());
+    backend.set_migrations(&migrations);
     let mut tasks = Tasks::until(&stop);
+    let migration_address = config.migration_address.map(|address| SocketAddr::new(address, daemon.bound.port()));
+    if let Some(address) = migration_address.filter(|address| !migration::is_served_by(*address, daemon.bound)) {
+        tasks.spawn_endless("network for migrations", Arc::clone(&migrations).listen(address).await?);
+    }
+    if let Some(links) = daemon.migration_links.take() {
+        tasks.spawn("migrations", Arc::clone(&migrations).serve(links));
+    }
     tasks.spawn("shutdown", stop_after_vms(shutdown, handle.clone(), stop.clone()));
     let watch = watch_libvirt(uri, &backend, &handle);
     let (watchdog, watchdog_condition) =
         config.watchdog.as_ref().map(|config| watchdog::arm(config, handle.loop_monitor(), now().wall)).unzip();
-    let facts =
-        report_facts(config.clone(), watchdog_condition, Arc::clone(&backend), handle.clone(), daemon.metrics.clone());
+    let facts = report_facts(
+        config.clone(),
+        migration_address,
+        watchdog_condition,
+        Arc::clone(&backend),
+        handle.clone(),
+        daemon.metrics.clone(),
+    );
     tasks.spawn_endless("facts", facts);
     if let Some(service) = network_service {
         let program = directories::program::run(sync, backend.networks().clone(), service.findings(), directories_file);
@@ -214,6 +231,7 @@ fn watch_libvirt(uri: &str, backend: &Arc<HostBackend>, handle: &Handle) -> Even
 /// Reports the inventory and conditions of this host, and repeats queries that fail.
 async fn report_facts(
     config: Config,
+    migration_address: Option<SocketAddr>,
     watchdog: Option<Condition>,
     backend: Arc<HostBackend>,
     handle: Handle,
@@ -242,6 +260,7 @@ async fn report_facts(
         }
         tokio::time::sleep(QUERY_RETRY_INTERVAL).await;
     };
+    facts.inventory.migration_address = migration_address.map(|address| address.to_string());
     facts.conditions.extend(watchdog);
     for condition in &facts.conditions {
         if condition.status == ConditionStatus::False {

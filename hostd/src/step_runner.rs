@@ -11,6 +11,7 @@ use std::time::Instant;
 use berth_host::agent::{Input, StepResult};
 use berth_host::backend::{Backend, BackendError};
 use berth_host::clock::BootTime;
+use berth_host::migration::MigrationAction;
 use berth_host::step::{self, Step};
 use tokio::sync::mpsc;
 
@@ -43,6 +44,11 @@ impl<B: Backend> StepRunner<B> {
 
     /// Does not block. The agent gets [`Input::Executed`]. Must be called within a tokio runtime.
     pub(crate) fn start(self: &Arc<Self>, step: Step, start_deadline: Option<BootTime>) {
+        if is_guest_paused_for(&step) {
+            let runner = Arc::clone(self);
+            tokio::task::spawn_blocking(move || runner.run(&step, start_deadline));
+            return;
+        }
         let mut queue = self.queue();
         queue.waiting.push_back((step, start_deadline));
         if queue.threads < MAX_CONCURRENT_STEPS {
@@ -59,19 +65,23 @@ impl<B: Backend> StepRunner<B> {
 
     fn work(&self) {
         while let Some((step, start_deadline)) = self.next_step() {
-            let started = Instant::now();
-            let outcome = catch_panic(|| self.execute(&step, start_deadline)).unwrap_or_else(StepResult::Failed);
-            let result = match &outcome {
-                StepResult::Done => "done",
-                StepResult::Failed(_) => "failed",
-                StepResult::Expired => "lapsed",
-            };
-            self.metrics.record_step(step.name(), result, started.elapsed());
-            if self.results.blocking_send(Input::Executed(step.vm(), outcome)).is_err() {
-                // The agent has stopped.
+            if !self.run(&step, start_deadline) {
                 return;
             }
         }
+    }
+
+    /// Returns whether the agent still takes results.
+    fn run(&self, step: &Step, start_deadline: Option<BootTime>) -> bool {
+        let started = Instant::now();
+        let outcome = catch_panic(|| self.execute(step, start_deadline)).unwrap_or_else(StepResult::Failed);
+        let result = match &outcome {
+            StepResult::Done => "done",
+            StepResult::Failed(_) => "failed",
+            StepResult::Expired => "lapsed",
+        };
+        self.metrics.record_step(step.name(), result, started.elapsed());
+        self.results.blocking_send(Input::Executed(step.vm(), outcome)).is_ok()
     }
 
     /// After `None`, the calling thread no longer counts.
@@ -91,6 +101,15 @@ impl<B: Backend> StepRunner<B> {
         tracing::info!(vm.id = %vm, step = name, "step started");
         self.backend.execute(step).map(|()| StepResult::Done)
     }
+}
+
+/// Such a step does not wait in the queue. The limits on migrations keep them few.
+fn is_guest_paused_for(step: &Step) -> bool {
+    let Step::Migration { action, .. } = step else { return false };
+    matches!(
+        **action,
+        MigrationAction::Finish { .. } | MigrationAction::Stay { .. } | MigrationAction::AskForPromise { .. }
+    )
 }
 
 /// The agent waits for the result of each call of the backend, so a panic must give one too.

@@ -1,5 +1,5 @@
 //! The daemon's server: streams to VMs and operations on guests for controllers with a ticket, usage figures and
-//! storage tasks for all controllers, images and disks for hosts with a ticket, and metrics for scrapers and operators.
+//! storage tasks for all controllers, images and disks for hosts with a ticket, migrations, and metrics for scrapers and operators.
 //!
 //! The role in the client's certificate decides which of these a connection can use.
 //!
@@ -46,6 +46,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::clock::now;
 use crate::guests::GuestAccess;
+use crate::migration;
 use crate::placements::Placement;
 use crate::storage::tasks::{self, Tasks};
 use crate::usage::UsageMonitor;
@@ -85,6 +86,8 @@ pub struct Options {
     pub storage: Option<tasks::Dependencies>,
     /// Where updates of the system are stored.
     pub updates_dir: PathBuf,
+    /// Gets the connections that have chosen the protocol of migrations.
+    pub migrations: mpsc::Sender<Accepted>,
 }
 
 impl fmt::Debug for Options {
@@ -100,10 +103,16 @@ pub async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let allow = berth_pki::AllowedRoles::only([Role::Controller, Role::Host, Role::Scraper]);
-    let acceptor = options.credentials.acceptor_config(allow).with_http1();
+    let acceptor = options.credentials.acceptor_config(allow).with_http1().with_protocol(migration::PROTOCOL);
     let incoming = berth_pki::accept(listener, acceptor, berth_pki::AcceptLimits::default());
     let (page, ending) = (options.metrics_page.clone(), stop.clone());
+    let migrations = options.migrations.clone();
     let incoming = incoming.filter_map(move |accepted| match accepted {
+        Ok(link) if link.io.uses_protocol(migration::PROTOCOL) => {
+            // A full queue closes the connection, which fails only that migration.
+            let _ = migrations.try_send(link);
+            None
+        }
         Ok(reader) if !matches!(reader.peer.role(), Role::Controller | Role::Host) => {
             tokio::spawn(page.clone().serve(reader, ending.clone()));
             None

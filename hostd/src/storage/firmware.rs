@@ -64,7 +64,7 @@ pub(super) fn spare_slots(disk: &Disk) -> Result<SpareSlots, StorageError> {
     let has_bridges = match SavedFirmware::read(disk)? {
         Some(saved) => saved.has_bridges,
         None if disk.location.file.is_created_on_use && disk.is_uncreated()? => {
-            SavedFirmware { id: random(), nvram: None, tpm: None, has_bridges: true }.write(disk)?;
+            save_spare_slots(disk, SpareSlots::Bridges)?;
             true
         }
         None => false,
@@ -72,7 +72,18 @@ pub(super) fn spare_slots(disk: &Disk) -> Result<SpareSlots, StorageError> {
     Ok(if has_bridges { SpareSlots::Bridges } else { SpareSlots::RootPorts })
 }
 
+/// For a new boot disk.
+pub(super) fn save_spare_slots(disk: &Disk, spare_slots: SpareSlots) -> Result<(), StorageError> {
+    SavedFirmware { id: random(), nvram: None, tpm: None, has_bridges: spare_slots == SpareSlots::Bridges }.write(disk)
+}
+
 impl HostStorage {
+    /// For a guest that arrives with its state in its memory: the copy beside its shared disk must never replace that.
+    pub(super) fn outdate_saved_firmware(&self, vm: VmUid, disk: &Disk) -> Result<(), StorageError> {
+        let Some(saved) = SavedFirmware::read(disk)? else { return Ok(()) };
+        self.pools.local().directory().write(&origin_name(vm), saved.origin(disk).as_bytes())
+    }
+
     pub(super) fn save_firmware(&self, vm: VmUid, disk: &Disk) -> Result<(), StorageError> {
         let earlier = SavedFirmware::read(disk)?;
         let has_bridges = earlier.as_ref().is_some_and(|earlier| earlier.has_bridges);

@@ -233,7 +233,7 @@ impl HostStorage {
         for domain in domains.iter_mut().filter(|domain| domain.state == DomainState::Paused) {
             if [&before, &after].iter().any(|vms| vms.get(&domain.metadata.vm) == Some(&true)) {
                 domain.state = DomainState::Running;
-            } else {
+            } else if !domain.is_held_by_migration {
                 paused.insert(domain.metadata.vm);
             }
         }

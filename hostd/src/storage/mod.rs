@@ -13,6 +13,7 @@ mod guest;
 mod guest_export;
 mod images;
 mod live;
+mod migration;
 mod outcome;
 mod probe;
 mod record;
@@ -68,7 +69,7 @@ pub struct HostStorage {
     running_probes: Mutex<HashMap<Uid, Instant>>,
     /// VMs that a job is pausing or freezing, and whether they ran before.
     interrupted_vms: Mutex<HashMap<VmUid, bool>>,
-    /// VMs that the last scan found paused.
+    /// VMs that the last scan found paused, other than by a start or a migration.
     paused_vms: Mutex<HashSet<VmUid>>,
 }
 

@@ -136,18 +136,23 @@ impl Seeds {
 
     /// Writes a VM's seed and replaces an older one. Returns its path, or `None` if the guest needs no seed.
     pub fn write(&self, seed: &Seed<'_>) -> Result<Option<PathBuf>, StorageError> {
-        let path = self.path(seed.vm);
-        let Some(image) = render(seed)? else {
-            self.remove(seed.vm)?;
+        self.write_image(seed.vm, render(seed)?.as_deref())
+    }
+
+    /// Like [`Self::write`], with the content that [`render`] has returned, perhaps on another host.
+    pub fn write_image(&self, vm: VmUid, image: Option<&[u8]>) -> Result<Option<PathBuf>, StorageError> {
+        let path = self.path(vm);
+        let Some(image) = image else {
+            self.remove(vm)?;
             return Ok(None);
         };
-        let temporary = format!(".{}.new", file_name(seed.vm));
+        let temporary = format!(".{}.new", file_name(vm));
         let write = || {
             self.dir.remove(&temporary)?;
             let mut file = self.dir.create_new(&temporary, OFlag::empty())?;
-            file.write_all(&image)?;
+            file.write_all(image)?;
             file.sync_all()?;
-            self.dir.rename(&temporary, &file_name(seed.vm), true)
+            self.dir.rename(&temporary, &file_name(vm), true)
         };
         write().map_err(StorageError::io("writing", &path))?;
         Ok(Some(path))

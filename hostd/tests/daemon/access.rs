@@ -122,6 +122,7 @@ impl TestServer {
             usage: None,
             storage: None,
             updates_dir: "/nonexistent".into(),
+            migrations: mpsc::channel(1).0,
         };
         tokio::spawn(serve(listener, options, stop.clone()));
         Self { trust, address, guests, received_commands: requests, console_socket: console, stop, dir }

@@ -42,6 +42,13 @@ impl AcceptorConfig {
         Arc::make_mut(&mut self.server_config).alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         self
     }
+
+    /// Also accepts a protocol that is not HTTP. [`TlsConnection::uses_protocol`] tells whether a client has chosen it.
+    #[must_use]
+    pub fn with_protocol(mut self, name: &str) -> Self {
+        Arc::make_mut(&mut self.server_config).alpn_protocols.push(name.into());
+        self
+    }
 }
 
 /// Limits for peers that are not authenticated yet.

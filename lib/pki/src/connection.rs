@@ -155,6 +155,11 @@ impl TlsConnection {
         Self { tls, peer: Peer::Anonymous(guest) }
     }
 
+    /// Whether the client has chosen this protocol in the handshake.
+    pub fn uses_protocol(&self, name: &str) -> bool {
+        self.tls.get_ref().1.alpn_protocol() == Some(name.as_bytes())
+    }
+
     /// Whether the client uses HTTP/2. If it named no protocol in the handshake, this waits for its first bytes, which
     /// can still be read afterwards.
     pub async fn uses_http2(&mut self) -> io::Result<bool> {

@@ -271,6 +271,13 @@ impl Credentials {
         AcceptorConfig { server_config: Arc::new(config), trust: self.trust.clone() }
     }
 
+    /// Like [`Self::client_config`], for a protocol that is not HTTP.
+    pub fn client_config_for_protocol(&self, expect: ExpectedPeer, name: &str) -> Arc<ClientConfig> {
+        let mut config = self.client_config(expect);
+        Arc::make_mut(&mut config).alpn_protocols = vec![name.into()];
+        config
+    }
+
     /// For clients: TLS 1.3, ALPN `h2`, our certificate; the server must belong to this cluster and be the expected
     /// one.
     ///

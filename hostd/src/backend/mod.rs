@@ -1,10 +1,12 @@
 //! The host's [`Backend`]: files through berth-hoststorage, domains through berth-libvirt. It makes no decisions.
 
+mod migration;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use berth_host::backend::{Backend, BackendError, ObservedDomain};
@@ -17,8 +19,8 @@ use berth_hoststorage::{StorageError, netconfig};
 use berth_hostsys::in_use::DevicesInUse;
 use berth_libvirt::killpoint::reached;
 use berth_libvirt::{
-    Capabilities, HotplugDevice, LibvirtBackend, QemuUser, StatsDetail, TapDevices, TpmStatePolicy, VmFiles, VmStats,
-    VolumeFile,
+    Capabilities, HotplugDevice, LibvirtBackend, QemuUser, SpareSlots, StatsDetail, TapDevices, TpmStatePolicy,
+    VmFiles, VmStats, VolumeFile,
 };
 use berth_model::VmUid;
 use berth_model::host::{PciAddress, StoragePool};
@@ -31,6 +33,7 @@ use crate::confinement::{self, Confinement};
 use crate::console::Consoles;
 use crate::guests::GuestAccess;
 use crate::metrics::VmStatsSource;
+use crate::migration::Migrations;
 use crate::paths::Paths;
 use crate::storage::HostStorage;
 use crate::vnc::VncSockets;
@@ -56,6 +59,11 @@ pub struct HostBackend {
     /// Hold it from reading `expected_nics` until the tap devices are created or removed; otherwise an older list could
     /// remove what a newer one added.
     taps_lock: Mutex<()>,
+    /// Queue pairs of the NICs of guests that have migrated here, by index. A guest keeps those of its start, although a VM
+    /// that has got more CPUs since is expected to have more.
+    arrived_queues: Mutex<BTreeMap<VmUid, BTreeMap<u32, u32>>>,
+    /// Set right after the agent has started, because migrations need the agent and the agent needs this backend.
+    migrations: OnceLock<Weak<Migrations>>,
 }
 
 impl HostBackend {
@@ -80,7 +88,14 @@ impl HostBackend {
             net,
             expected_nics: Mutex::default(),
             taps_lock: Mutex::default(),
+            arrived_queues: Mutex::default(),
+            migrations: OnceLock::new(),
         })
+    }
+
+    /// Steps of migrations wait until this was called.
+    pub(crate) fn set_migrations(&self, migrations: &Arc<Migrations>) {
+        self.migrations.get_or_init(|| Arc::downgrade(migrations));
     }
 
     pub fn libvirt(&self) -> &LibvirtBackend {
@@ -132,7 +147,17 @@ impl HostBackend {
     }
 
     fn find_expected_nic(&self, nic: &HostNic) -> Option<ExpectedNic> {
-        self.lock_expected_nics().find(nic).cloned()
+        let (network, nic) = self.lock_expected_nics().find(nic).cloned()?;
+        Some((network, self.with_arrived_queues(nic)))
+    }
+
+    fn lock_arrived_queues(&self) -> MutexGuard<'_, BTreeMap<VmUid, BTreeMap<u32, u32>>> {
+        self.arrived_queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn with_arrived_queues(&self, nic: HostNic) -> HostNic {
+        let queues = self.lock_arrived_queues().get(&nic.vm).and_then(|queues| queues.get(&nic.index).copied());
+        HostNic { queues: queues.unwrap_or(nic.queues), ..nic }
     }
 
     fn lock_taps(&self) -> MutexGuard<'_, ()> {
@@ -196,6 +221,7 @@ impl HostBackend {
             }
             Device::Nic(_, nic) => {
                 let _turn = self.lock_taps();
+                self.lock_arrived_queues().get_mut(&vm).map(|queues| queues.remove(&nic.index));
                 let Some((network, nic)) = &self.find_expected_nic(nic) else { return Ok(()) };
                 let what =
                     |error| network_error(format!("creating the tap device for {} of VM {vm}", device.key()), &error);
@@ -222,65 +248,71 @@ impl HostBackend {
     }
 
     fn start(&self, domain: &DomainSpec) -> Result<(), BackendError> {
-        let vm = domain.metadata.vm;
         let what = || format!("starting VM {}", domain.metadata.name);
         check_devices_unused(&domain.resources.devices, &what)?;
-        let unserved = |error| BackendError::Failed {
-            reason: "ConsoleFailed",
-            operation: what(),
-            message: format!("cannot set up its serial or graphical console: {error}"),
-        };
-        let console = self.consoles.prepare(vm).map_err(unserved)?;
-        let screen = self.vnc_sockets.create_vm_dir(vm).map_err(unserved)?;
-        reached("start: its console");
-        let mut files = self.verified_vm_files(domain, console).map_err(|error| error.into_backend_error(what()))?;
-        let capabilities = self.capabilities(domain.accelerator)?;
-        files.qemu_user = self.confinement.user_of(vm, capabilities.qemu_user);
-        if let Some(QemuUser { uid, gid }) = files.qemu_user.or(capabilities.qemu_user) {
-            // libvirt changes the owner of the disks, but not of these two.
-            for path in [&files.console_socket, &screen] {
-                lchown(path, Some(uid), Some(gid)).map_err(unserved)?;
-            }
-        }
+        // Verifies the images again, so that a VM never starts from one that was altered after the preparation.
+        let boot_disk = self.storage.prepare_boot_disk(domain).map_err(|error| error.into_backend_error(what()))?;
+        let volumes = domain.disks().map(|disk| self.storage.prepare_volume(disk, &domain.locations));
+        let volumes = volumes.collect::<Result<_, _>>().map_err(|error| error.into_backend_error(what()))?;
+        let (files, capabilities) = self.prepare_run(domain, boot_disk, volumes, &what)?;
         let rendered = self.libvirt.start(domain, &files, &capabilities).map_err(confinement::explain_start_error)?;
         for sentence in rendered.degraded {
-            tracing::warn!(vm.id = %vm, "{sentence}");
+            tracing::warn!(vm.id = %domain.metadata.vm, "{sentence}");
         }
         Ok(())
     }
 
-    /// The VM's files. Verifies the image again, so that a VM never starts from an image that was altered after the
-    /// preparation.
-    fn verified_vm_files(&self, domain: &DomainSpec, console: PathBuf) -> Result<VmFiles, StorageError> {
+    /// Sets up the consoles of a QEMU that is about to start with these disks, and collects its files.
+    fn prepare_run(
+        &self,
+        domain: &DomainSpec,
+        (boot_disk, spare_slots): (VolumeFile, SpareSlots),
+        volumes: Vec<VolumeFile>,
+        what: &impl Fn() -> String,
+    ) -> Result<(VmFiles, Arc<Capabilities>), BackendError> {
         let vm = domain.metadata.vm;
-        let media =
-            domain.guest.media.iter().map(|image| self.storage.image(image.sha256)).collect::<Result<_, _>>()?;
-        let (boot_disk, spare_slots) = self.storage.prepare_boot_disk(domain)?;
+        let console_error = |error| BackendError::Failed {
+            reason: "ConsoleFailed",
+            operation: what(),
+            message: format!("cannot set up its serial or graphical console: {error}"),
+        };
+        let storage_error = |error: StorageError| error.into_backend_error(what());
+        let console_socket = self.consoles.prepare(vm).map_err(console_error)?;
+        let screen = self.vnc_sockets.create_vm_dir(vm).map_err(console_error)?;
+        reached("start: its console");
+        let capabilities = self.capabilities(domain.accelerator)?;
+        let qemu_user = self.confinement.user_of(vm, capabilities.qemu_user);
+        if let Some(QemuUser { uid, gid }) = qemu_user.or(capabilities.qemu_user) {
+            // libvirt changes the owner of the disks, but not of these two.
+            for path in [&console_socket, &screen] {
+                lchown(path, Some(uid), Some(gid)).map_err(console_error)?;
+            }
+        }
+        let media = domain.guest.media.iter().map(|image| self.storage.image(image.sha256));
         let VolumeFile { path, base_image, kind, sector_size, io_support } = boot_disk;
-        Ok(VmFiles {
+        let files = VmFiles {
             disk: path,
             disk_kind: kind,
             sector_size,
             base_image,
             io_support,
-            volumes: domain
-                .disks()
-                .map(|disk| self.storage.prepare_volume(disk, &domain.locations))
-                .collect::<Result<_, _>>()?,
+            volumes,
             nvram: self.storage.pools.local().nvram_path(vm),
-            media,
-            seed: self.seeds.exists(vm)?.then(|| self.seeds.path(vm)),
+            media: media.collect::<Result<_, _>>().map_err(storage_error)?,
+            seed: self.seeds.exists(vm).map_err(storage_error)?.then(|| self.seeds.path(vm)),
             taps: tap_devices(domain.nics()),
             vnc_socket: Some(self.vnc_sockets.socket(vm)),
-            console_socket: console,
-            qemu_user: None,
+            console_socket,
+            qemu_user,
             spare_slots,
-        })
+        };
+        Ok((files, capabilities))
     }
 
     fn remove(&self, vm: VmUid, with_disk: bool) -> Result<(), BackendError> {
         self.libvirt.undefine(vm, if with_disk { TpmStatePolicy::Delete } else { TpmStatePolicy::Keep })?;
         reached("remove: its definition");
+        self.lock_arrived_queues().remove(&vm);
         self.remove_taps(vm).map_err(|error| network_error(format!("removing the tap devices of VM {vm}"), &error))?;
         reached("remove: its taps");
         let what = || format!("removing the files of VM {vm}");
@@ -311,6 +343,7 @@ impl Backend for HostBackend {
                 let what = || format!("preparing VM {}", domain.metadata.name);
                 self.prepare_files(domain).map_err(|error| error.into_backend_error(what()))?;
                 reached("prepare: its volumes");
+                self.lock_arrived_queues().remove(&domain.metadata.vm);
                 self.create_taps(domain).map_err(|error| network_error(what(), &error))
             }
             Step::Start(domain) => self.start(domain),
@@ -326,11 +359,10 @@ impl Backend for HostBackend {
             Step::Resume { vm, .. } => self.storage.resume(*vm),
             Step::Reset { vm, .. } => self.libvirt.reset(*vm),
             Step::Remove { vm, with_disk } => self.remove(*vm, *with_disk),
-            Step::Migration { vm, .. } => Err(BackendError::Failed {
-                reason: "MigrationFailed",
-                operation: format!("migrating VM {vm}"),
-                message: "this host cannot migrate VMs".into(),
-            }),
+            Step::Migration { vm, migration, action } => match self.migrations.wait().upgrade() {
+                Some(migrations) => migrations.execute(*vm, *migration, action),
+                None => Err(BackendError::Unreachable { target: "the host".into(), message: "it is stopping".into() }),
+            },
         };
         reached(step.name());
         outcome
@@ -345,7 +377,7 @@ impl Backend for HostBackend {
         let expected = self.lock_expected_nics();
         let networks: BTreeMap<_, _> = expected.iter().map(|(network, _)| (network.uid, network)).collect();
         let networks: Vec<_> = networks.into_values().cloned().collect();
-        let nics: Vec<_> = expected.iter().map(|(_, nic)| nic.clone()).collect();
+        let nics: Vec<_> = expected.iter().map(|(_, nic)| self.with_arrived_queues(nic.clone())).collect();
         drop(expected);
         let result = self.net.reconcile(&networks, &nics);
         result.map(drop).map_err(|error| network_error("configuring the guest networks".into(), &error))
