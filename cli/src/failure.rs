@@ -14,6 +14,8 @@ pub(crate) struct Failure {
     status: ExitStatus,
     code: Option<String>,
     message: String,
+    /// The message as the controller sent it, if `message` has other words.
+    original: Option<Box<str>>,
     notes: Vec<String>,
     hint: Option<String>,
     closed_pipe: bool,
@@ -21,7 +23,15 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn new(status: ExitStatus, what: impl Into<String>) -> Self {
-        Self { status, code: None, message: what.into(), notes: Vec::new(), hint: None, closed_pipe: false }
+        Self {
+            status,
+            code: None,
+            message: what.into(),
+            original: None,
+            notes: Vec::new(),
+            hint: None,
+            closed_pipe: false,
+        }
     }
 
     pub(crate) fn failed(what: impl Into<String>) -> Self {
@@ -56,6 +66,18 @@ impl Failure {
         Self { message, ..self }
     }
 
+    /// The same failure with the names of fields that the user knows.
+    pub(crate) fn with_renamed_fields(self, message: String) -> Self {
+        let original = self.original.or_else(|| Some(self.message.into())).filter(|original| **original != message);
+        Self { message, original, ..self }
+    }
+
+    /// Adds a line with the controller's own words, if they were replaced. Scripts of earlier releases search for them.
+    pub(crate) fn with_original_note(mut self) -> Self {
+        self.notes.extend(self.original.take().map(|original| format!("in the API's words: {original}")));
+        self
+    }
+
     /// Adds a line with details.
     pub(crate) fn note(mut self, note: impl Into<String>) -> Self {
         self.notes.push(note.into());
@@ -70,6 +92,7 @@ impl Failure {
             status: code.as_deref().map_or(ExitStatus::Failed, exit_status_for),
             code,
             message: what,
+            original: None,
             notes: Vec::new(),
             hint,
             closed_pipe: false,

@@ -130,7 +130,7 @@ fn rename_fields(failure: Failure, rename: impl Fn(&str) -> Option<String>) -> F
         });
         is_quoted ^= word.matches('"').count() % 2 == 1;
     }
-    failure.with_message(renamed.join(" "))
+    failure.with_renamed_fields(renamed.join(" "))
 }
 
 /// The option that sets a field such as `spec.rules.spread[1].max_skew`, with its value if it was given several times.
@@ -211,6 +211,16 @@ mod tests {
         ] {
             assert_eq!(reworded(&format!("berth {line}"), message), expected);
         }
+    }
+
+    #[test]
+    fn scripts_also_get_the_words_of_the_api() {
+        let for_scripts = |message: &str| {
+            let invocation = Invocation::parse("berth network create a --subnet x");
+            as_typed(Failure::failed(message).code("BE-1041"), &invocation).with_original_note().render(false)
+        };
+        assert_eq!(for_scripts("v4: wrong"), "error[BE-1041]: --subnet: wrong\n  in the API's words: v4: wrong\n");
+        assert_eq!(for_scripts("no field"), "error[BE-1041]: no field\n");
     }
 
     #[test]

@@ -103,6 +103,8 @@ impl Printer {
 
     /// Prints an error, also with `--quiet`.
     pub(crate) fn print_failure(&mut self, failure: &Failure) {
+        let failure =
+            if self.verbosity == Verbosity::Terminal { failure.clone() } else { failure.clone().with_original_note() };
         let _ = self.err.write_all(failure.render(self.colour_err).as_bytes());
     }
 
