@@ -46,6 +46,7 @@ package   dpkg-dev                    dpkg-buildpackage
 package   help2man                    help2man
 soak      lintian                     lintian
 bench     etcd-server                 etcd
+bench     openssl                     openssl
 NEEDED
 }
 

@@ -29,6 +29,8 @@ pub(crate) enum Args {
     Storage(Options),
     /// Compare TCP between guests on two hosts with a VXLAN that was set up by hand. Needs root
     Network(Options),
+    /// Compare a live migration with `virsh migrate --tls`: total time, and the gap that a ping sees. Needs root
+    Migration(Options),
     /// Measure what the usage history of 250 VMs costs in the daemon, libvirtd and QEMU. Needs root
     Usage(Options),
 }
@@ -59,6 +61,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         Args::Disk(options) => ("disk", fleet, options),
         Args::Storage(options) => ("storage", fleet, options),
         Args::Network(options) => ("network", &fleet[..1], options),
+        Args::Migration(options) => {
+            ("migration", &["berth-bench", "berth-cli", "berth-controller", "berth-hostd"], options)
+        }
         Args::Usage(options) => ("usage", fleet, options),
     };
     let is_real = matches!(args, Args::VmStart(_) | Args::Disk(_));
@@ -82,7 +87,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         // The released daemon on libvirt, and a program that uses only libvirt, for comparison.
         checkout::run(checkout::cargo().args(["build", "--release", "-p", "berth-libvirt", "--example", "bare"]))?;
     }
-    if is_real || matches!(args, Args::Storage(_)) {
+    if is_real || matches!(args, Args::Storage(_) | Args::Migration(_)) {
         command.env("BERTH_IMAGE_TINY", image::ensure("tiny", false)?.to_json());
     }
     if let Args::Disk(_) = args {

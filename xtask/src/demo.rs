@@ -1,4 +1,4 @@
-//! `./x demo`: boots a real VM on a real cluster, shows how it runs, and kills a controller and a host daemon.
+//! `./x demo`: boots a real VM on a real cluster, shows how it runs, kills a controller and a host daemon, and migrates the VM.
 
 use std::fmt::Write as _;
 use std::process::Command;
@@ -25,6 +25,7 @@ pub(crate) fn run() -> Result<()> {
     proof.show(&lab)?;
     kill_the_leader(&lab, &proof)?;
     kill_hostd(&lab, &proof)?;
+    migrate(&lab, &proof)?;
     title(&format!("Done in {:.0} s. The cluster keeps running; try", started.elapsed().as_secs_f64()));
     println!("  export BERTH_CONFIG={} PATH={}:$PATH", lab.admin_config_path().display(), lab::binaries().display());
     println!("  berth vm show {VM}            # spec, placement and state");
@@ -198,6 +199,15 @@ fn kill_hostd(lab: &Lab, proof: &Proof) -> Result<()> {
     ensure!(qemu_pid(lab, &proof.host, &proof.vm)? == proof.pid, "the VM was restarted");
     println!("adopted: the same QEMU {}", proof.pid);
     show(lab, &["vm", "list"])
+}
+
+fn migrate(lab: &Lab, before: &Proof) -> Result<()> {
+    title("9. The VM migrates to the other host while it runs, with its disk, onto threads and hugepages there");
+    show(lab, &["vm", "migrate", VM])?;
+    let after = Proof::read(lab)?;
+    ensure!(after.host != before.host, "the VM is still on {}", before.host);
+    print!("{}", after.on_host(lab, &["virsh", "vcpupin", &after.domain()])?);
+    show(lab, &["migration", "list"])
 }
 
 #[cfg(test)]

@@ -64,6 +64,8 @@ enum Part {
     Storage,
     /// Send 1 GiB between guests on two hosts, and test networks on Debian's kernel, with VLANs and WireGuard. Needs root
     Network,
+    /// Migrate guests twenty times, and kill each process and cut the link at each step of a migration. Needs root
+    Migration,
     /// Install with cargo from git, and as Debian packages on emulated servers with systemd, as the manual says. Needs root
     Install,
     /// Use every feature that touches libvirt on emulated Debian 12 and 13 with KVM and AppArmor, from the packages. Needs root
@@ -212,6 +214,13 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::tests("Debian's kernel", "binary(across_hosts) and test(/^metal::/)".into())
                 .arg("--run-ignored=all".into()),
         ],
+        Part::Migration => vec![
+            Phase::integration_tests("there and back", "test(guests_migrate_there_and_back_ten_times)"),
+            Phase::integration_tests("killed daemon", "test(migration_survives_daemon)"),
+            Phase::integration_tests("killed libvirtd", "test(migration_survives_libvirtd)"),
+            Phase::integration_tests("killed QEMU", "test(migration_survives_qemu)"),
+            Phase::integration_tests("lost leader or link", "test(migration_survives_lost_leader)"),
+        ],
         Part::Install => installation::package_phases(),
         Part::Server => installation::server_phases(),
         Part::Appliance => installation::appliance_phases(),
@@ -310,6 +319,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             Part::Guests
             | Part::Storage
             | Part::Network
+            | Part::Migration
             | Part::Install
             | Part::Server
             | Part::Appliance

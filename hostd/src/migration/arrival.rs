@@ -167,7 +167,6 @@ impl Migrations {
             self.tell_agent(arrival.vm(), arrival.order.migration, MigrationEvent::Failed(format!("{error:#}"))).await;
             return Err(error);
         }
-        reached("migration: prepared");
         let performed = loop {
             match wire::receive(link).await? {
                 Request::Ping(()) => wire::reply(link, Ok(Vec::new())).await?,

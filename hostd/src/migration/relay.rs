@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use berth_libvirt::killpoint::reached;
 use berth_model::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -61,6 +62,7 @@ async fn copy(
             return writer.shutdown().await;
         }
         if let Some(limit) = limit {
+            reached("migration: copying");
             limit.wait_for(length).await;
         }
         writer.write_all(&buffer[..length]).await?;

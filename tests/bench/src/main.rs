@@ -11,6 +11,7 @@ mod host;
 mod kube;
 mod load;
 mod machine;
+mod migration;
 mod network;
 mod planner;
 mod raft;
@@ -70,6 +71,8 @@ enum Command {
     Storage(storage::Args),
     /// Compare TCP across hosts with a VXLAN that was set up by hand
     Network(network::Args),
+    /// Compare a live migration with that by virsh
+    Migration(migration::Args),
     /// Compare a host that keeps a usage history with one that keeps none
     Usage(usage_history::Args),
 }
@@ -90,6 +93,7 @@ fn main() -> ExitCode {
                 Command::Disk(args) => disk::run(&args),
                 Command::Storage(args) => storage::run(&args),
                 Command::Network(args) => network::run(&args),
+                Command::Migration(args) => migration::run(&args),
                 Command::Usage(args) => usage_history::run(&args),
             }
         });

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::machine;
+use crate::machine::{self, GuestImage};
 use crate::metal::{PASSED_LINE, print_output};
 
 /// QEMU arguments of the server. The CPU model `max` has AMD's virtualisation, so KVM works in it. Two of its CPUs can be
@@ -27,6 +27,28 @@ const TIMEOUT_SECONDS: &str = "1500";
 /// # Panics
 /// When the server does not boot, or the script fails.
 pub fn run_on_server(image: &str, script: &str, files: &[PathBuf]) {
+    boot_and_run(&machine::image(image), script, files, &[]);
+}
+
+/// Like [`run_on_server`] for two servers at once. A cable connects them at their NICs `52:54:00:00:01:01` and `…:02`.
+///
+/// # Panics
+/// When a server does not boot, or its script fails.
+pub fn run_on_two_servers(image: &str, scripts: [&str; 2], files: &[PathBuf]) {
+    let (image, cable) = (machine::image(image), tempfile::tempdir().expect("the temporary directory is writable"));
+    std::thread::scope(|scope| {
+        for (own, other, script) in [(1, 2, scripts[0]), (2, 1, scripts[1])] {
+            let end =
+                |side: &str, number: u8| format!("{side}.type=unix,{side}.path={}/{number}", cable.path().display());
+            let link = format!("dgram,id=link,{},{}", end("local", own), end("remote", other));
+            let nic = format!("virtio-net-pci,netdev=link,mac=52:54:00:00:01:0{own}");
+            let image = GuestImage { name: format!("{}/{own}", image.name), ..image.clone() };
+            scope.spawn(move || boot_and_run(&image, script, files, &["-netdev", &link, "-device", &nic]));
+        }
+    });
+}
+
+fn boot_and_run(image: &GuestImage, script: &str, files: &[PathBuf], more_qemu_args: &[&str]) {
     let scratch = tempfile::tempdir_in(machine::program_dir()).expect("the directory of the programs is writable");
     let given = scratch.path().join("given");
     fs::create_dir(&given).expect("a new directory is writable");
@@ -39,17 +61,18 @@ pub fn run_on_server(image: &str, script: &str, files: &[PathBuf]) {
     let formatted =
         Command::new("mke2fs").args(["-q", "-t", "ext4", "-L", "home", "home", "16M"]).current_dir(&scratch).status();
     assert!(formatted.expect("mke2fs is installed").success());
-    let root = format!("if=none,id=root,file={},snapshot=on,cache=unsafe", machine::image(image).path.display());
+    let root = format!("if=none,id=root,file={},snapshot=on,cache=unsafe", image.path.display());
     let mut qemu = Command::new("timeout");
     let timeout = std::env::var("BERTH_SERVER_SECONDS").unwrap_or_else(|_| TIMEOUT_SECONDS.to_owned());
     qemu.args(["--foreground", &timeout, "qemu-system-x86_64"])
         .args(QEMU_ARGS.split_whitespace())
         .args(["-drive", &root])
+        .args(more_qemu_args)
         .current_dir(scratch.path())
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
     let mut server = qemu.spawn().expect("QEMU is installed");
-    let last = print_output(&mut server, image);
+    let last = print_output(&mut server, &image.name);
     let console = fs::read(scratch.path().join("console")).unwrap_or_default();
     assert_eq!(last, PASSED_LINE, "the script failed; console of the server:\n{}", String::from_utf8_lossy(&console));
 }

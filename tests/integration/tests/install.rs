@@ -7,7 +7,7 @@
 
 use std::process::Command;
 
-use berth_integration::server::run_on_server;
+use berth_integration::server::{run_on_server, run_on_two_servers};
 use berth_integration::{checkout, documented_commands, packages};
 
 const PREPARATION: &str = include_str!("server/common.sh");
@@ -163,6 +163,14 @@ fn every_feature_works_on_server_13() {
 #[test]
 fn every_feature_works_on_server_12() {
     use_every_feature_on("server-12");
+}
+
+#[test]
+fn guests_migrate_between_two_servers() {
+    let start = |number: u8| format!("{PREPARATION}number={number}\n{}", include_str!("server/pair.sh"));
+    let first = start(1) + &first_cluster()[..4].concat() + include_str!("server/migration.sh");
+    let second = start(2) + include_str!("server/second-host.sh");
+    run_on_two_servers("server-13", [&first, &second], &packages());
 }
 
 #[test]

@@ -26,16 +26,18 @@ pub(super) fn package_phases() -> Vec<Phase> {
 /// The packages contain optimised programs, because those of the dev profile leave little CPU time to the guests.
 pub(super) fn server_phases() -> Vec<Phase> {
     const PACKAGES: &str = "target/soak/server";
-    let tests = |version: &str| {
-        Phase::integration_tests(
-            &format!("Debian {version}"),
-            &format!("test(every_feature_works_on_server_{version})"),
-        )
-        .with("BERTH_PACKAGES", checkout::root().join(PACKAGES).display())
-        .with("BERTH_SERVER_SECONDS", 3600)
+    let tests = |name: &str, test: &str| {
+        Phase::integration_tests(name, &format!("test({test})"))
+            .with("BERTH_PACKAGES", checkout::root().join(PACKAGES).display())
+            .with("BERTH_SERVER_SECONDS", 3600)
     };
     let package = format!("package --uncompressed --out {PACKAGES}");
-    vec![Phase::new("packages", Program::Ours("xtask"), &package), tests("13"), tests("12")]
+    vec![
+        Phase::new("packages", Program::Ours("xtask"), &package),
+        tests("Debian 13", "every_feature_works_on_server_13"),
+        tests("Debian 12", "every_feature_works_on_server_12"),
+        tests("migration", "guests_migrate_between_two_servers"),
+    ]
 }
 
 /// The images contain optimised programs: under emulation, others are too slow for the timeouts of Raft.

@@ -38,7 +38,7 @@ impl Turn {
                 "binary_id(berth-integration::faults) or test(killed_leader_is_replaced_within_three_seconds)"
             }
             Self::KillPoints => {
-                "test(/^(crash_points|storage::crashes)::/) or package(/^berth-(libvirt|lab)$/) and kind(test)"
+                "test(/^(crash_points|storage::crashes|migration::faults)::/) or package(/^berth-(libvirt|lab)$/) and kind(test)"
             }
             Self::Consensus => "package(berth-raftsim)",
         }

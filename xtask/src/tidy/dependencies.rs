@@ -128,6 +128,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "berth-frame",
             "berth-host",
             "berth-hostnet",
+            "berth-hostsys",
             "berth-lab",
             "berth-model",
             "berth-pki",

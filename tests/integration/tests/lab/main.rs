@@ -25,6 +25,7 @@ mod machines;
 mod manifests;
 mod members;
 mod metrics;
+mod migration;
 mod moves;
 mod networks;
 mod placement;

@@ -81,10 +81,11 @@ async fn write_continuously(apis: Vec<Api>, stop: Arc<AtomicBool>) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn released_cluster_is_upgraded_while_vms_run() {
     let programs = Programs::released();
-    let world = World::up_with_programs(&programs, 1).await;
+    let world = World::up_with_programs(&programs, 2).await;
     let (old, new) = (&programs.released_cli(&world), &world.cli());
     let released_version = cluster_version(old).await;
     world.add_idle_image().await;
+    old.run_ok(&["host", "cordon", "h2"]).await;
     let api = world.api("c1");
     let vm = uid(&api.send_ok(request::create_vm("kept")).await.vm.unwrap());
     api.wait_for_phase("kept", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
@@ -120,6 +121,7 @@ async fn released_cluster_is_upgraded_while_vms_run() {
 
     // The new host daemon adopts the running VMs.
     restart_process(&world, "h1");
+    restart_process(&world, "h2");
     assert!(qemu.is_running(), "the VM was restarted");
     api.send_ok(request::create_vm("later")).await;
     api.wait_for_phase("later", v1::VmPhase::Running, DOMAIN_CHANGE_TIMEOUT).await;
@@ -146,6 +148,16 @@ async fn released_cluster_is_upgraded_while_vms_run() {
         assert_cluster_works(&world, [old, new], "c3", "end").await;
     }
     assert!(qemu.is_running());
+
+    // A guest that the release has started migrates, there and back.
+    new.run_ok(&["host", "uncordon", "h2"]).await;
+    for host in ["h1", "h2"] {
+        crate::migration::wait_until_host_can_migrate(&world, host).await;
+    }
+    for host in ["h2", "h1"] {
+        new.run_ok(&["vm", "migrate", "kept", "--to", host]).await;
+        assert!(world.host(host).vm_domain(&vm).is_running());
+    }
 }
 
 /// In a newer cluster version, a controller of the release stops with an explanation, and loses no data.

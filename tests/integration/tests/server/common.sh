@@ -57,12 +57,12 @@ remove_vm() {
 }
 
 # QEMU runs as a user of its own, and AppArmor confines it.
-check_is_confined() {
-    local qemu
-    qemu=$(qemu_of "$1")
-    [ "$(awk '/^Uid:/ { print $2 }' "/proc/$qemu/status")" -ge 2100000000 ]
-    grep '^libvirt-.* (enforce)$' "/proc/$qemu/attr/current"
+check_qemu_is_confined() {
+    [ "$(awk '/^Uid:/ { print $2 }' "/proc/$1/status")" -ge 2100000000 ]
+    grep '^libvirt-.* (enforce)$' "/proc/$1/attr/current"
 }
+
+check_is_confined() { check_qemu_is_confined "$(qemu_of "$1")"; }
 
 # The VM is confined, runs with KVM, and has all that it was defined with.
 check_runs_as_on_a_server() {

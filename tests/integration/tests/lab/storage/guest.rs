@@ -8,13 +8,13 @@ use tokio::io::AsyncWriteExt as _;
 use super::berth_json;
 use crate::{BOOT_TIMEOUT, wait_until_booted};
 
-pub(super) struct Guest<'a> {
+pub(crate) struct Guest<'a> {
     world: &'a World,
     name: &'a str,
 }
 
 impl<'a> Guest<'a> {
-    pub(super) async fn log_in(world: &'a World, name: &'a str) -> Self {
+    pub(crate) async fn log_in(world: &'a World, name: &'a str) -> Self {
         wait_until_booted(world, name).await;
         let guest = Self { world, name };
         guest.type_until("root", "~# ").await;
@@ -24,7 +24,7 @@ impl<'a> Guest<'a> {
     }
 
     /// Runs commands that must succeed, and returns their output.
-    pub(super) async fn run(&self, commands: &str) -> String {
+    pub(crate) async fn run(&self, commands: &str) -> String {
         static NEXT_NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
         // The quotes keep the echo of the input from matching.
@@ -36,7 +36,7 @@ impl<'a> Guest<'a> {
     }
 
     /// The device of an attached volume; waits until the guest has found it.
-    pub(super) async fn device(&self, volume: &str) -> String {
+    pub(crate) async fn device(&self, volume: &str) -> String {
         let volume = berth_json(self.world, &format!("volume show {volume}")).await;
         let uid = volume["metadata"]["uid"].as_str().unwrap();
         let path = self.run(&format!("until grep -ls {uid} /sys/block/vd*/serial; do usleep 50000; done")).await;
@@ -44,7 +44,7 @@ impl<'a> Guest<'a> {
     }
 
     /// Writes 2 MiB of random data to the start of a volume, and returns their checksum.
-    pub(super) async fn write_random(&self, volume: &str) -> String {
+    pub(crate) async fn write_random(&self, volume: &str) -> String {
         let device = self.device(volume).await;
         let write = format!("dd if=/tmp/data of={device} bs=1M conv=fsync 2>/dev/null");
         self.run(&format!("dd if=/dev/urandom of=/tmp/data bs=1M count=2 2>/dev/null; {write} && md5sum </tmp/data"))
@@ -52,13 +52,13 @@ impl<'a> Guest<'a> {
     }
 
     /// Overwrites the start of a volume with this many copies of the last random data.
-    pub(super) async fn write_copies(&self, volume: &str, count: u32) {
+    pub(crate) async fn write_copies(&self, volume: &str, count: u32) {
         let write = format!("dd if=/tmp/data of={} bs=2M seek=$n conv=fsync 2>/dev/null", self.device(volume).await);
         self.run(&format!("n=0; while [ $n -lt {count} ] && {write}; do n=$((n+1)); done; [ $n = {count} ]")).await;
     }
 
     /// The checksum of the first 2 MiB of a volume, read from the disk.
-    pub(super) async fn checksum(&self, volume: &str) -> String {
+    pub(crate) async fn checksum(&self, volume: &str) -> String {
         let device = self.device(volume).await;
         self.run(&format!("echo 3 >/proc/sys/vm/drop_caches; dd if={device} bs=1M count=2 2>/dev/null | md5sum")).await
     }

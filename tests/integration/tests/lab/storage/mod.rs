@@ -2,7 +2,7 @@
 
 mod crashes;
 mod full_pool;
-mod guest;
+pub(crate) mod guest;
 mod one_writer;
 mod recovery;
 mod travel;
@@ -16,16 +16,16 @@ use serde_json::Value;
 use crate::DOMAIN_CHANGE_TIMEOUT;
 
 /// Runs `berth` with the words of this line.
-async fn try_berth(world: &World, line: &str) -> CommandOutput {
+pub(crate) async fn try_berth(world: &World, line: &str) -> CommandOutput {
     world.cli().run(&line.split(' ').collect::<Vec<_>>()).await
 }
 
 /// The same for a command that must succeed; returns its output.
-async fn berth(world: &World, line: &str) -> String {
+pub(crate) async fn berth(world: &World, line: &str) -> String {
     world.cli().run_ok(&line.split(' ').collect::<Vec<_>>()).await
 }
 
-async fn berth_json(world: &World, line: &str) -> Value {
+pub(crate) async fn berth_json(world: &World, line: &str) -> Value {
     world.cli().run_json(&line.split(' ').collect::<Vec<_>>()).await
 }
 
@@ -37,7 +37,7 @@ async fn assert_refused(world: &World, line: &str, code: &str, reason: &str) {
 }
 
 /// Waits until the output of a command contains a text.
-async fn wait_for_output(world: &World, line: &str, text: &str) {
+pub(crate) async fn wait_for_output(world: &World, line: &str, text: &str) {
     wait_until(&format!("`berth {line}` prints {text:?}"), DOMAIN_CHANGE_TIMEOUT, async || {
         let output = berth(world, line).await;
         if output.contains(text) { Ok(()) } else { Err(output) }
@@ -53,7 +53,7 @@ fn create_vm(name: &str, host: &str) -> String {
 }
 
 /// Creates a pool in a new directory that all hosts see.
-async fn create_shared_pool(world: &World, name: &str, kind: &str) -> PathBuf {
+pub(crate) async fn create_shared_pool(world: &World, name: &str, kind: &str) -> PathBuf {
     let path = world.lab().state_dir().join(name);
     std::fs::create_dir(&path).unwrap();
     berth(world, &format!("pool create {name} --kind {kind} --path {}", path.display())).await;
@@ -68,13 +68,13 @@ fn shell(dir: &Path, script: &str) -> String {
 }
 
 /// Names of the files in a directory that end with this text.
-fn file_names(dir: &Path, suffix: &str) -> Vec<String> {
+pub(crate) fn file_names(dir: &Path, suffix: &str) -> Vec<String> {
     let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.filter(|name| name.ends_with(suffix)).collect()
 }
 
 /// Waits until all jobs have ended, also those that remove files.
-async fn wait_until_no_job_runs(world: &World) {
+pub(crate) async fn wait_until_no_job_runs(world: &World) {
     wait_until("no job runs", DOMAIN_CHANGE_TIMEOUT, async || {
         let jobs = berth_json(world, "job list").await;
         let running = jobs["items"].as_array().unwrap().iter().find(|job| job["status"]["phase"] == "Running");
