@@ -58,6 +58,8 @@ pub enum Error {
     NetworkRefused { project: Name, needed: NeededAddress },
     #[error("refusing to announce {0}; use another address")]
     AddressRefused(NeededAddress),
+    #[error("cannot read or add tracked connections: {0}")]
+    TrackingFailed(#[source] io::Error),
     /// A NIC belongs to a network that is missing in the request.
     #[error("NIC {index} of VM {vm} is in network {network}, which this host does not know")]
     UnknownNetwork {
@@ -81,6 +83,7 @@ impl Error {
             Self::InterfaceUnusable { .. } => "InterfaceUnusable",
             Self::EncryptionFailed(_) => "EncryptionFailed",
             Self::NetworkRefused { .. } | Self::AddressRefused(_) => "AddressNeeded",
+            Self::TrackingFailed(_) => "TrackingFailed",
             Self::UnknownNetwork { .. } => "NetworkUnknown",
         }
     }

@@ -10,6 +10,7 @@ use berth_model::{ClusterId, Name, NetworkUid, VmUid};
 use tokio::sync::watch;
 use tracing::info;
 
+use crate::connections::{self, TrackedConnection, VmAddresses};
 use crate::desired::DesiredNetworks;
 use crate::forwarding::Forwarding;
 use crate::guests::{NetworkGuests, Networks};
@@ -145,6 +146,22 @@ impl HostNet {
             Some(error) if network.spec.link.transport != Transport::Overlay => Err(error),
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// The open connections of a VM that leaves. Call this when its guest is paused, and before its addresses move.
+    pub fn export_connections(&self, vm: VmUid) -> Result<Vec<TrackedConnection>, Error> {
+        connections::export(&self.addresses_of(vm)).map_err(Error::TrackingFailed)
+    }
+
+    /// Adds the connections of a VM that arrives and has its NICs here. Those of other addresses are left out. Returns the
+    /// number of the others.
+    pub fn import_connections(&self, vm: VmUid, connections: &[TrackedConnection]) -> Result<usize, Error> {
+        connections::import(&self.addresses_of(vm), connections).map_err(Error::TrackingFailed)
+    }
+
+    fn addresses_of(&self, vm: VmUid) -> VmAddresses {
+        let state = self.lock_state();
+        VmAddresses::of(state.desired.nics.range((vm, 0)..=(vm, u32::MAX)).map(|(_, nic)| nic), &state.directories)
     }
 
     /// Removes one NIC, even if it is in use, and its network with the last NIC. Succeeds if the NIC does not exist.

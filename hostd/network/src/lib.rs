@@ -14,6 +14,7 @@
 //! ```
 
 mod announce;
+mod connections;
 mod desired;
 mod dhcp;
 mod dhcp6;
@@ -48,6 +49,7 @@ mod upstream;
 mod wireguard;
 
 pub use announce::parse_neighbour_frame;
+pub use connections::{MAX_TRACKED_CONNECTIONS, TrackedConnection};
 pub use error::Error;
 pub use findings::Findings;
 pub use guests::NetworkGuests;

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::names::DeviceAlias;
-use crate::{Directories, Error, Findings, HostNet, Options, tap_name};
+use crate::{Directories, Error, Findings, HostNet, Options, TrackedConnection, tap_name};
 
 /// It is removed when the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -54,9 +54,13 @@ impl Namespace {
         commands.split("; ").for_each(|command| drop(self.command(&format!("ip {command}"))));
     }
 
+    fn path(&self) -> String {
+        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
+    }
+
     /// Connects a new device here with a new one there. Both are up.
     pub fn connect(&self, name: &str, other: &Self, other_name: &str) {
-        let path = format!("/proc/{}/fd/{}", std::process::id(), other.0.as_raw_fd());
+        let path = other.path();
         self.ip(&format!("link add {name} up type veth peer name {other_name} netns {path}"));
         other.ip(&format!("link set {other_name} up"));
     }
@@ -207,15 +211,33 @@ impl TestHost {
                 spec.gateway_v6()
             ));
         }
-        let alias = DeviceAlias::Tap(nic.clone()).text(self.options.cluster);
+        self.adopt_tap(Guest { namespace, network: network.clone(), nic, host: self.name().clone() })
+    }
+
+    fn adopt_tap(&mut self, guest: Guest) -> Result<Guest, Error> {
+        let (tap, alias) = (tap_name(guest.nic.vm, 0), DeviceAlias::Tap(guest.nic.clone()).text(self.options.cluster));
         self.namespace.run(|| {
             let mut netlink = crate::netlink::Netlink::open().unwrap();
             netlink.link_index(&tap).and_then(|index| netlink.set_alias(index, &alias)).unwrap();
-            self.daemon.net.ensure_nic(network, &nic)
+            self.daemon.net.ensure_nic(&guest.network, &guest.nic)
         })?;
-        let guest = Guest { namespace, network: network.clone(), nic, host: self.name().clone() };
         self.guests.push(guest.clone());
         Ok(guest)
+    }
+
+    /// Moves a guest of this host with its sockets, as a migration does.
+    pub fn move_guest(&mut self, guest: &Guest, target: &mut Self) -> Guest {
+        self.namespace.ip(&format!("link set {} netns {}", tap_name(guest.nic.vm, 0), target.namespace.path()));
+        self.remove_guest(guest);
+        target.adopt_tap(Guest { host: target.name().clone(), ..guest.clone() }).unwrap()
+    }
+
+    pub fn export_connections(&self, guest: &Guest) -> Vec<TrackedConnection> {
+        self.namespace.run(|| self.daemon.net.export_connections(guest.nic.vm).unwrap())
+    }
+
+    pub fn import_connections(&self, guest: &Guest, connections: &[TrackedConnection]) -> usize {
+        self.namespace.run(|| self.daemon.net.import_connections(guest.nic.vm, connections).unwrap())
     }
 
     pub fn add_guest(&mut self, network: &HostNetwork, position: u8) -> Guest {

@@ -62,7 +62,7 @@ fn balancer(network: &HostNetwork, family: u8) -> Balancer {
 }
 
 /// One for each family, with the addresses of machine 80.
-fn announcements(host: &TestHost, epoch: u64, target: impl Fn(u8) -> AnnouncedTarget) -> Vec<Announcement> {
+pub(crate) fn announcements(host: &TestHost, epoch: u64, target: impl Fn(u8) -> AnnouncedTarget) -> Vec<Announcement> {
     let announcement = |family: u8| Announcement {
         uid: Uid::from_bits(family.into()),
         address: lan_addresses(80)[usize::from(family)],
@@ -75,7 +75,7 @@ fn announcements(host: &TestHost, epoch: u64, target: impl Fn(u8) -> AnnouncedTa
 }
 
 #[track_caller]
-fn wait_until_announced(host: &TestHost, is_silent: bool) {
+pub(crate) fn wait_until_announced(host: &TestHost, is_silent: bool) {
     wait_until("the host announces or is silent", || {
         host.findings().announcements.values().filter(|problem| problem.is_empty() != is_silent).count() == 2
     });

@@ -6,6 +6,7 @@
 
 mod balancers;
 mod metal;
+mod migrations;
 mod needed_addresses;
 mod policies;
 mod providers;
