@@ -50,7 +50,6 @@ mod tests {
     use berth_state::testing::{World, report_host_command};
 
     use super::super::{SentSet, affected_hosts};
-    use super::*;
     use crate::testing::ReversingSeal;
 
     #[test]

@@ -67,9 +67,11 @@ pub(crate) fn moved_orphans(view: &Cluster) -> Vec<Body> {
         view.volumes.get(&VolumeUid(vm.0)).is_some_and(|boot_disk| boot_disk.storage.next_host == Some(host))
             && !view.hosts.values().any(|old| may_still_run(old))
     };
-    let has_moved =
-        |(host, vm): &&(HostUid, VmUid)| is_awaited(*host, *vm) || view.has_migrated_since_backup(*vm, *host);
-    let orphans = view.orphan_placements.keys().filter(has_moved);
+    // If the assigned host remembers a run, the orphan may be the outdated copy of a migration. An operator decides then.
+    let has_migrated = |host: HostUid, vm: VmUid| {
+        view.has_migrated_since_backup(vm, host) && view.vms.get(&vm).is_some_and(|vm| !view.is_known_to_its_host(vm))
+    };
+    let orphans = view.orphan_placements.keys().filter(|(host, vm)| is_awaited(*host, *vm) || has_migrated(*host, *vm));
     orphans.map(|&(host, vm)| Body::AdoptOrphan { host, vm, expect: Precondition::default() }).collect()
 }
 

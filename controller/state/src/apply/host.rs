@@ -182,8 +182,8 @@ fn apply_vm_reports(cluster: &mut Cluster, changes: &mut Vec<Change>, host: Host
                 }
             }
             VmReport::Gone(gone_stamp) => {
-                if *gone_stamp == stamp && vm.meta.is_deleting() {
-                    migration::complete_for_vm(cluster, changes, *uid);
+                // The hosts of a switched migration learn of the deletion only after its end.
+                if *gone_stamp == stamp && vm.meta.is_deleting() && !migration::is_switched(cluster, *uid) {
                     super::storage::remove_vm(cluster, changes, *uid);
                 }
             }

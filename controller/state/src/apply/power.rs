@@ -120,7 +120,7 @@ pub(super) fn stop_for_cold_move(cluster: &mut Cluster, changes: &mut Vec<Change
     (vm.power.off, vm.power.forced) = (true, false);
     unpause(&mut vm);
     request_confirmation(cluster, current, &mut vm);
-    cluster.put_vm(changes, |_| vm);
+    put_vm_that_may_stop(cluster, changes, vm);
 }
 
 pub(super) fn restart(

@@ -19,6 +19,14 @@ impl VmContext<'_> {
     pub(super) fn disk_locations(&self, vm: VmUid, action: &str) -> Result<&DiskLocations, Blocker> {
         match self.desired.storage.get(&vm) {
             None => Err(("AwaitsPermission", format!("{action} once a controller has sent where its disks are"))),
+            // No job has the UID of a VM: a restored cluster holds the VM back in this way.
+            Some(VmStorage { job: Some(job), .. }) if *job == vm.0 => Err((
+                "AwaitsPermission",
+                format!(
+                    "{action} when it is certain that it has not migrated since the cluster's backup; see 'berth host list' \
+                     and 'berth host orphans'"
+                ),
+            )),
             Some(VmStorage { job: Some(job), .. }) => {
                 Err(("StorageJob", format!("{action} when storage job {job} has ended")))
             }

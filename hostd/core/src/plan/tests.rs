@@ -391,6 +391,8 @@ fn disks_are_opened_only_when_located_and_without_job() {
         assert_eq!(host.step_names(), [step]);
         host.storage.get_mut(&vm(1)).unwrap().job = Some("job".parse().unwrap());
         assert_eq!((host.step_names(), host.note_reason()), (vec![], Some("StorageJob")), "{step}");
+        host.storage.get_mut(&vm(1)).unwrap().job = Some(vm(1).0);
+        assert_eq!((host.step_names(), host.note_reason()), (vec![], Some("AwaitsPermission")), "{step}");
         host.storage.clear();
         assert_eq!((host.step_names(), host.note_reason()), (vec![], Some("AwaitsPermission")), "{step}");
     }

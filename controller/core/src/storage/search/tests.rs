@@ -2,16 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use berth_model::host::Orphan;
+use berth_model::session::{DesiredEntry, Report};
 use berth_model::storage::{CopyMethod, DiskListing, DiskOwner, FoundDisk, Provenance};
-use berth_model::testing::{host_uid, name, vm_spec, vm_uid, volume_uid};
+use berth_model::testing::{full_report, host_uid, name, vm_spec, vm_uid, volume_uid};
+use berth_model::vm::{DomainState, StopReason};
 use berth_model::volume::DiskBus;
 use berth_model::{Bytes, Incarnation, Revision, VolumeUid};
 use berth_state::storage::VolumeContent;
-use berth_state::testing::World;
+use berth_state::testing::migration::migrating_inventory;
 use berth_state::testing::storage::{create_volume_in, move_volume};
+use berth_state::testing::{World, report_host_command};
 use berth_state::{Body, Precondition};
 
-use super::disk_adoptions;
+use super::{disk_adoptions, moved_orphans};
+use crate::desired::{ChangedVms, SentSet};
+use crate::testing::ReversingSeal;
 
 /// A restored cluster with a VM on host 1, which has volume 1 in the pool `fast`.
 fn restored_world() -> World {
@@ -121,4 +127,26 @@ fn vm_follows_its_boot_disk_but_not_a_volume() {
     assert!(moved.assignment.is_none() && moved.spec.disks.len() == 1);
     assert_eq!(world.cluster.boot_disk(moved).storage.next_host, Some(host_uid(2)));
     assert!(!world.cluster.hosts[&host_uid(1)].evictions[0].with_disk);
+}
+
+#[test]
+fn migrated_orphan_is_adopted_if_old_host_forgot_vm() {
+    let mut world = World::with_migrating_hosts();
+    let vm = world.add_running_vm(1, vm_spec(1, Bytes::mib(64)), 1);
+    world.apply_ok(move_volume("share", VolumeUid(vm.0), "nfs"));
+    world.finish_jobs(true);
+    let entries = SentSet::default().update(&world.cluster, host_uid(1), &ChangedVms::All, &ReversingSeal).entries;
+    let [DesiredEntry::Present(present)] = &entries[..] else { panic!("{entries:?}") };
+    let orphans = Some(vec![Orphan { vm, name: "default/vm-1".into(), running: true }]);
+    world.apply_ok(report_host_command(2, Report { orphans, ..full_report(migrating_inventory()) }));
+    world.apply_ok(Body::NoteHoldings { host: host_uid(2), orphan_placements: vec![present.desired.placed.clone()] });
+    for state in [DomainState::Running, DomainState::Stopped(StopReason::Crashed)] {
+        world.report_vm_state(1, vm, state);
+        assert_eq!(moved_orphans(&world.cluster), [], "{state:?}");
+    }
+    world.report_vm_state(1, vm, DomainState::Stopped(StopReason::NeverStarted));
+    for command in moved_orphans(&world.cluster) {
+        world.apply_ok(command);
+    }
+    assert_eq!(world.current_assignment(vm).host, host_uid(2));
 }

@@ -171,13 +171,6 @@ pub(super) fn end_for_vm(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: V
     }
 }
 
-/// Ends the migration of a deleted VM that its host reports gone. Only one that has switched can be left.
-pub(super) fn complete_for_vm(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: VmUid) {
-    if let Some(migration) = active(cluster, vm) {
-        transition::complete(cluster, changes, migration, "the VM was deleted");
-    }
-}
-
 /// Rejects a change of a VM, or of its volumes, while its hosts work on a migration.
 pub(super) fn check_not_migrating(cluster: &Cluster, vm: VmUid) -> Result<(), Rejection> {
     match cluster.active_migration(vm).filter(|migration| migration.state != MigrationState::Queued) {

@@ -119,7 +119,7 @@ pub(super) fn give_up_target(cluster: &mut Cluster, changes: &mut Vec<Change>, m
 
 /// Returns a switched VM to a source that has not asked for it.
 pub(super) fn undo_switch(cluster: &mut Cluster, changes: &mut Vec<Change>, migration: Migration, reason: &str) {
-    // The source of a deleted VM gets no order any more, and so would never confirm.
+    // The source removes a deleted VM, and so has nothing to confirm.
     if migrating_vm(cluster, migration.vm).meta.is_deleting() {
         confirm_stay(cluster, changes, migration, reason);
     } else {

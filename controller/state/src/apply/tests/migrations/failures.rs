@@ -1,5 +1,6 @@
 //! Migrations that are aborted or undone, and hosts that die during one.
 
+use berth_model::Stamp;
 use berth_model::host::Liveness;
 use berth_model::vm::{RunStrategy, VmSpec};
 
@@ -91,6 +92,8 @@ fn delete_after_switch_waits_for_the_outcome() {
     for (stage, expected, loser) in [(Arrived, Done, 1), (refused(), Aborted, 2)] {
         let (mut world, vm) = migrating_vm(Switched);
         world.apply_ok(delete_vm_command(vm));
+        let gone = VmReport::Gone(Stamp { epoch: world.current_assignment(vm).epoch, ..Stamp::default() });
+        world.apply_ok(report_host_command(2, Report { number: 2, vms: vec![(vm, gone)], ..Report::default() }));
         assert_eq!(world.migration(vm).state, Switched);
         world.report_stage(2, vm, stage);
         assert_eq!(world.migration(vm).state, expected);
