@@ -3,6 +3,7 @@
 mod account;
 mod catalog;
 mod draft;
+mod drain;
 mod dry_run;
 mod host;
 mod migration;

@@ -12,6 +12,7 @@
 
 mod agenda;
 mod directories;
+mod drains;
 mod duty;
 mod images;
 mod jobs;
@@ -45,8 +46,11 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(images::Images::default()),
         AnyDuty::new(search::Search::default()),
         AnyDuty::new(directories::DirectorySync::new(link, now)),
+        AnyDuty::new(drains::Drains::default()),
     ]
 }
 
+#[cfg(test)]
+pub(crate) use streams::tests::TestLink;
 #[cfg(test)]
 mod tests;

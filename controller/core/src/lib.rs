@@ -10,6 +10,7 @@ pub mod capacity;
 pub mod checkpoints;
 pub mod credentials;
 pub mod desired;
+pub mod drain;
 pub mod error;
 pub mod events;
 pub mod handle;

@@ -1,5 +1,7 @@
 //! Cluster metrics for monitoring, computed from the replicated state so that every member reports the same.
 
+mod mobility;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,6 +13,7 @@ use berth_model::vm::VmPhase;
 use berth_model::{Millis, Name, Timestamp};
 use berth_state::Cluster;
 
+pub use self::mobility::{DrainMetrics, MobilityMetrics};
 use crate::handle::Control;
 use crate::status;
 
@@ -25,6 +28,8 @@ pub struct ClusterMetrics {
     pub orphans: u64,
     /// Longest time that a pending VM has waited for a host.
     pub longest_wait: Millis,
+    /// Longest time that a placed VM which should start has not run.
+    pub longest_start: Millis,
     /// Used space of each pool on the host where it is fullest; 0 if no host knows its size.
     pub pool_used_percent: BTreeMap<Name, u64>,
 }
@@ -54,6 +59,7 @@ impl ClusterMetrics {
             overbooked_hosts: 0,
             orphans: 0,
             longest_wait: Millis::default(),
+            longest_start: Millis::default(),
             pool_used_percent: view.pools().map(|pool| (pool.meta.name.clone(), used_percent(view, pool))).collect(),
         };
         for vm in view.vms.values() {
@@ -63,6 +69,11 @@ impl ClusterMetrics {
                 // A VM that lost its host waits only since then.
                 let waiting_since = vm.unplaced.as_ref().map_or(vm.meta.created_at, |unplaced| unplaced.since);
                 metrics.longest_wait = metrics.longest_wait.max(now.since(waiting_since));
+            }
+            if let (VmPhase::Assigned | VmPhase::Starting, Some(assignment)) = (phase, &vm.assignment) {
+                let down_since =
+                    vm.observed.as_ref().map_or(assignment.at, |observed| observed.since.max(assignment.at));
+                metrics.longest_start = metrics.longest_start.max(now.since(down_since));
             }
         }
         for host in view.hosts.values() {
@@ -124,6 +135,10 @@ impl Control {
         ClusterMetrics::of(&self.applied_state(), self.environment.now())
     }
 
+    pub fn mobility_metrics(&self) -> MobilityMetrics {
+        MobilityMetrics::of(&self.applied_state(), self.environment.now())
+    }
+
     pub fn planner_metrics(&self) -> &PlannerMetrics {
         &self.planner_metrics
     }
@@ -132,7 +147,8 @@ impl Control {
 #[cfg(test)]
 mod tests {
     use berth_model::Bytes;
-    use berth_model::testing::{MachineShape, vm_spec};
+    use berth_model::testing::{MachineShape, host_uid, vm_spec};
+    use berth_model::vm::{DomainState, StopReason};
     use berth_state::testing::World;
 
     use super::*;
@@ -159,5 +175,17 @@ mod tests {
         assert_eq!(metrics.vms_by_phase.values().sum::<u64>(), 2);
         assert_eq!(metrics.hosts_by_liveness.values().sum::<u64>(), 1);
         assert_eq!((metrics.overbooked_hosts, metrics.orphans, metrics.longest_wait), (0, 0, Millis(5000)));
+    }
+
+    #[test]
+    fn longest_start_grows_until_vm_runs() {
+        let mut world = World::with_pools();
+        let vm = world.add_vm(1, vm_spec(2, Bytes::mib(128)));
+        world.assign(vm, host_uid(1), 0..2, 0);
+        let later = world.now.plus(Millis::seconds(900));
+        world.report_vm_state(1, vm, DomainState::Stopped(StopReason::NeverStarted));
+        assert_eq!(ClusterMetrics::of(&world.cluster, later).longest_start, Millis::seconds(900));
+        world.report_vm_state(1, vm, DomainState::Running);
+        assert_eq!(ClusterMetrics::of(&world.cluster, later).longest_start, Millis(0));
     }
 }

@@ -15,14 +15,13 @@ use berth_state::Cluster;
 pub fn derive_vm_status(view: &Cluster, vm: &Vm) -> VmStatus {
     let host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
     let mut status = vm_status_on(vm, host.map(AsRef::as_ref));
-    if let Some(migration) = view.active_migration(vm.uid()) {
-        status.conditions.push(migrating_condition(view, migration));
-        status.conditions.sort_by(|a, b| a.kind.cmp(&b.kind));
-    }
+    status.conditions.extend(view.active_migration(vm.uid()).map(|migration| migrating_condition(view, migration)));
+    status.conditions.extend(must_leave_condition(view, vm));
+    status.conditions.sort_by(|a, b| a.kind.cmp(&b.kind));
     status
 }
 
-/// The status of a VM that is placed on this host, or on none, without the condition `Migrating`.
+/// The status of a VM that is placed on this host, or on none, without the conditions `Migrating` and `MustLeaveHost`.
 pub fn vm_status_on(vm: &Vm, host: Option<&Host>) -> VmStatus {
     let (phase, message) = phase_and_message(vm, host);
     let mut conditions = vec![placed_condition(vm), ready_condition(vm, phase, &message)];
@@ -318,6 +317,13 @@ fn accelerated_condition(vm: &Vm, host: Option<&Host>) -> Option<Condition> {
             condition("Accelerated", ConditionStatus::False, "Tcg", message, observed.since)
         }
     })
+}
+
+/// How a drain tells the owner of a VM with the eviction strategy `External`.
+fn must_leave_condition(view: &Cluster, vm: &Vm) -> Option<Condition> {
+    let drain = view.drain_of(vm.assignment.as_ref()?.host).filter(|_| view.is_owner_told(vm))?;
+    let message = format!("host {} is drained: stop, delete or migrate the VM", drain.meta.name);
+    Some(condition("MustLeaveHost", ConditionStatus::True, "Drain", message, drain.meta.created_at))
 }
 
 fn degraded_condition(vm: &Vm) -> Option<Condition> {

@@ -3,12 +3,13 @@
 //! Each event has the revision of its change, so an interrupted watch can resume, also through another member. A
 //! watch that needs events which are no longer stored gets an error and must list again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use berth_model::host::Host;
+use berth_model::mobility::{Drain, Evacuation};
 use berth_model::vm::{Vm, VmStatus};
-use berth_model::{Revision, Sealed};
+use berth_model::{Revision, Sealed, VmUid};
 use berth_state::{Change, Cluster, ObjectVersions};
 use tokio::sync::watch;
 
@@ -71,11 +72,21 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
                 let vm = view.vms.get(&after.vm).filter(|vm| vm.meta.revision < revision);
                 events.extend(vm.map(|vm| status_event(view, vm, revision)));
             }
+            ObjectVersions::Drain { before, after } => {
+                let [old, new] = [before, after].map(|drain| vms_with_told_owners(drain.as_deref()));
+                let vms = old.symmetric_difference(&new).filter_map(|vm| view.vms.get(vm));
+                events.extend(vms.filter(|vm| vm.meta.revision < revision).map(|vm| status_event(view, vm, revision)));
+            }
             // No other object is part of the status of a VM.
             _ => {}
         }
     }
     events
+}
+
+fn vms_with_told_owners(drain: Option<&Drain>) -> BTreeSet<VmUid> {
+    let entries = drain.into_iter().flat_map(|drain| &drain.remaining);
+    entries.filter(|entry| entry.evacuation == Some(Evacuation::TellOwner)).map(|entry| entry.vm).collect()
 }
 
 /// The event of a VM whose status has changed with another object.

@@ -6,6 +6,7 @@
 mod account;
 mod catalog;
 mod disk;
+mod drain;
 mod fields;
 mod find;
 mod host;
@@ -44,6 +45,7 @@ pub use account::{
 };
 pub use catalog::{create_instance_type, create_preference, delete_instance_type, delete_preference};
 pub use disk::{DiskRequest, attach_disk, detach_disk};
+pub use drain::{BudgetRequest, cancel_drain, create_budget, delete_budget, find_budget, start_drain, update_budget};
 use fields::{check_label_changes, check_labels};
 pub use fields::{is_label_key, is_label_word, parse_name, parse_project};
 pub use find::{Target, find_secret, find_snapshot, find_snapshot_disk, find_vm, find_volume};
@@ -72,6 +74,7 @@ pub(crate) use seed_data::seed_warnings;
 pub use snapshot::{CreateSnapshot, create_snapshot};
 pub(crate) use vm::preview_spec;
 pub use vm::{UpdateVm, check_vm, create_vm, delete_vm, rename_vm, update_vm};
+pub(crate) use vm_copy::choose_host;
 pub use vm_copy::{CloneVm, clone_vm, move_vm};
 pub use vm_request::{BootDiskRequest, CreateVm};
 pub use volume::{CreateVolume, UpdateVolume, create_volume, delete_volume, move_volume, update_volume};

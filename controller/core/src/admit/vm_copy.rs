@@ -67,7 +67,7 @@ pub fn move_vm(view: &Cluster, target: &Target, host: &str, random: u128) -> Res
 }
 
 /// Asks the planner where the VM could run if its disks were not stored anywhere yet.
-fn choose_host(view: &Cluster, vm: &Vm, requested: Option<HostUid>) -> Result<HostUid, Error> {
+pub(crate) fn choose_host(view: &Cluster, vm: &Vm, requested: Option<HostUid>) -> Result<HostUid, Error> {
     let mut unbound = view.clone();
     for volume in view.stored_volumes_of(vm) {
         let mut volume = volume.clone();

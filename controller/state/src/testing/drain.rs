@@ -1,13 +1,12 @@
-//! The commands of drains and budgets, and what hosts do for them.
+//! The commands of drains and budgets.
 
 use berth_model::mobility::{BudgetLimit, Drain, DrainedVm};
 use berth_model::placement::Selector;
-use berth_model::session::{Report, VmReport};
 use berth_model::testing::{host_uid, name};
 use berth_model::{Millis, Name, VmUid};
 
+use super::World;
 use super::storage::new_object;
-use super::{World, report_host_command};
 use crate::drains::DrainCommand;
 use crate::{Body, Precondition};
 
@@ -37,12 +36,5 @@ impl World {
 
     pub fn drained_vm(&self, host: u32, vm: VmUid) -> &DrainedVm {
         self.drain(host).remaining.iter().find(|entry| entry.vm == vm).expect("the drain lists the VM")
-    }
-
-    /// Host number `host` reports that it has removed the domains of all VMs that have left it.
-    pub fn remove_old_domains(&mut self, host: u32) {
-        let evictions = &self.cluster.hosts[&host_uid(host.into())].evictions;
-        let vms = evictions.iter().map(|eviction| (eviction.vm, VmReport::Gone(eviction.stamp))).collect();
-        self.apply_ok(report_host_command(host, Report { number: 2, vms, ..Report::default() }));
     }
 }
