@@ -153,6 +153,14 @@ pub(super) async fn show_at_revision(
             let settings = berth_view::migration::MigrationSettingsView::from(spec);
             session.print(&settings, |_| render::migration::settings(&settings))?;
         }
+        Object::Drain(drain) => {
+            let drain = berth_view::DrainView::from(drain);
+            session.print(&drain, |_| render::drain::summary(&drain))?;
+        }
+        Object::DisruptionBudget(budget) => {
+            let budget = berth_view::BudgetView::from(budget);
+            session.print(&budget, |style| render::drain::budget(&budget, style))?;
+        }
         Object::StorageClass(class) => {
             let class = StorageClassView::from(class);
             session.print(&class, |style| render::pool::classes(std::slice::from_ref(&class), style))?;

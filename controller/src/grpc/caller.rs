@@ -31,6 +31,7 @@ macro_rules! write_requests {
 }
 
 write_requests! {
+    v1::StartDrainRequest, v1::CancelDrainRequest, v1::PutDisruptionBudgetRequest, v1::DeleteDisruptionBudgetRequest,
     v1::CreateVmRequest, v1::StartVmRequest, v1::StopVmRequest, v1::RestartVmRequest, v1::ResetVmRequest, v1::PauseVmRequest,
     v1::ResumeVmRequest, v1::DeleteVmRequest,
     v1::UpdateLabelsRequest, v1::CreateImageRequest, v1::DeleteImageRequest, v1::AdoptOrphanRequest,
@@ -110,6 +111,8 @@ macro_rules! read_requests {
 }
 
 read_requests! {
+    v1::PlanDrainRequest, v1::GetDrainRequest, v1::ListDrainsRequest, v1::GetDisruptionBudgetRequest,
+    v1::ListDisruptionBudgetsRequest,
     v1::GetVmUsageRequest, v1::GetHostUsageRequest, v1::ListUsageRequest,
     v1::GetVmRequest, v1::ListVmsRequest, v1::WatchVmsRequest, v1::ExplainVmRequest, v1::GetVolumeRequest,
     v1::ListVolumesRequest, v1::GetNetworkRequest, v1::ListNetworksRequest, v1::GetImageRequest, v1::ListImagesRequest,

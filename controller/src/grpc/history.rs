@@ -11,8 +11,8 @@ use berth_model::network::NetworkObjectKind;
 use berth_model::vm::Vm;
 use berth_model::{Name, Revision};
 use berth_proto::convert::{
-    account_to_wire, authority_to_wire, host_to_wire, host_use, image_to_wire, network_to_wire, project_to_wire,
-    role_to_wire, secret_to_wire, token_to_wire, vm_to_wire,
+    account_to_wire, authority_to_wire, budget_to_wire, host_to_wire, host_use, image_to_wire, network_to_wire,
+    project_to_wire, role_to_wire, secret_to_wire, token_to_wire, vm_to_wire,
 };
 use berth_proto::v1;
 use berth_proto::v1::get_at_revision_response::Object;
@@ -87,6 +87,8 @@ const fn kind_to_wire(kind: ObjectKind) -> v1::ObjectKind {
         ObjectKind::Migration => v1::ObjectKind::Migration,
         ObjectKind::MigrationPolicy => v1::ObjectKind::MigrationPolicy,
         ObjectKind::ClusterMobility => v1::ObjectKind::ClusterMobility,
+        ObjectKind::Drain => v1::ObjectKind::Drain,
+        ObjectKind::DisruptionBudget => v1::ObjectKind::DisruptionBudget,
         ObjectKind::NetworkObject(NetworkObjectKind::Policy) => v1::ObjectKind::NetworkPolicy,
         ObjectKind::NetworkObject(NetworkObjectKind::LoadBalancer) => v1::ObjectKind::LoadBalancer,
         ObjectKind::NetworkObject(NetworkObjectKind::ExternalAddress) => v1::ObjectKind::ExternalAddress,
@@ -330,6 +332,8 @@ impl HistoryService for Service {
             StoredObject::Migration(migration) => Object::Migration(super::migration::to_wire(view, &migration)),
             StoredObject::MigrationPolicy(policy) => Object::MigrationPolicy((&*policy).into()),
             StoredObject::ClusterMobility(settings) => Object::ClusterMobility(settings.spec.into()),
+            StoredObject::Drain(drain) => Object::Drain(super::drain::to_wire(view, &drain)),
+            StoredObject::DisruptionBudget(budget) => Object::DisruptionBudget(budget_to_wire(&budget, None)),
             StoredObject::Kube(_) => return Err(kube_history_error()),
             StoredObject::Volume(stored) => Object::Volume(volume::to_wire(&Cluster::default(), &stored)),
         };

@@ -16,6 +16,7 @@ mod certificate;
 mod cluster;
 mod credential;
 mod directory;
+mod drain;
 mod dry_run;
 mod error;
 mod export;
@@ -58,6 +59,7 @@ use berth_proto::v1::certificate_service_server::CertificateServiceServer;
 use berth_proto::v1::cluster_service_server::ClusterServiceServer;
 use berth_proto::v1::credential_service_server::CredentialServiceServer;
 use berth_proto::v1::directory_service_server::DirectoryServiceServer;
+use berth_proto::v1::drain_service_server::DrainServiceServer;
 use berth_proto::v1::dry_run_service_server::DryRunServiceServer;
 use berth_proto::v1::history_service_server::HistoryServiceServer;
 use berth_proto::v1::host_service_server::HostServiceServer;
@@ -214,6 +216,7 @@ pub(crate) async fn serve(
             berth_proto::MAX_DRY_RUN_BYTES
         ))
         .add_service(guarded!(PreferenceServiceServer, preference::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(DrainServiceServer, drain::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(SecretServiceServer, secret::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(ProjectServiceServer, project::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(AccountServiceServer, account::Service(context.clone()), OPERATOR_ROLES, limit))

@@ -60,7 +60,7 @@ impl DrainView {
 
 impl From<v1::Drain> for DrainView {
     fn from(wire: v1::Drain) -> Self {
-        let v1::Drain { meta, deadline_at_ms, state, state_since_ms, remaining, evacuated } = wire;
+        let v1::Drain { meta, deadline_at_ms, state, state_since_ms, remaining, evacuated, partial: _ } = wire;
         let to_view = |v1::DrainedVm { project, name, evacuation, attempts, waits_for }| DrainedVmView {
             vm: format!("{project}/{name}"),
             evacuation: evacuation_name(evacuation),
@@ -112,7 +112,7 @@ pub struct PlannedVmView {
 
 impl DrainPlanView {
     pub fn new(host: String, wire: v1::DrainPlan) -> Self {
-        let v1::DrainPlan { vms, duration_ms, warnings } = wire;
+        let v1::DrainPlan { vms, duration_ms, warnings, endangers_majority: _ } = wire;
         let to_view =
             |v1::PlannedEvacuation { project, name, evacuation, target, reason, duration_ms }| PlannedVmView {
                 vm: format!("{project}/{name}"),

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::ServiceContext;
 
-pub(super) use status::own_status;
+pub(super) use status::{own_status, query_members};
 
 pub(super) struct Service(pub(super) ServiceContext);
 

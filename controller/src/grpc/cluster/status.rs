@@ -70,7 +70,7 @@ pub(super) async fn get_cluster_status(
 }
 
 /// All members with their current status, as reported by themselves, and their warnings.
-pub(super) async fn query_members(
+pub(in crate::grpc) async fn query_members(
     shared: &ServiceContext,
     log: &berth_raft::Status,
 ) -> (Vec<v1::Member>, Vec<v1::Warning>) {

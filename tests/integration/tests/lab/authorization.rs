@@ -84,6 +84,13 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
     let (write, project) = (conflicting_write(), project.to_owned());
     let (vm, volume, network) = (|| "web".to_owned(), || "data".to_owned(), || "lan".to_owned());
     let new = || format!("new-{unique}");
+    let budget = || {
+        let one = v1::VmShare { share: Some(v1::vm_share::Share::Count(1)) };
+        Some(v1::DisruptionBudgetSpec {
+            vms: None,
+            limit: Some(v1::disruption_budget_spec::Limit::MaxUnavailable(one)),
+        })
+    };
     let (kind, policy) =
         (v1::NetworkObjectKind::Policy.into(), v1::NetworkPolicySpec { vms: "*".into(), ..Default::default() });
     let policy = v1::NetworkObjectSpec { kind: Some(v1::network_object_spec::Kind::Policy(policy)) };
@@ -175,6 +182,28 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
             "VolumeService/DeleteVolume",
             Operators,
             DeleteVolumeRequest { write: Some(write.clone()), project: project.clone(), name: volume() }
+        ),
+        row!("DrainService/PlanDrain", ClusterReaders, PlanDrainRequest { host: new() }),
+        row!("DrainService/StartDrain", ClusterOperators, StartDrainRequest { host: new() }),
+        row!("DrainService/GetDrain", ClusterReaders, GetDrainRequest { host: new() }),
+        row!("DrainService/ListDrains", ClusterReaders, ListDrainsRequest {}),
+        row!("DrainService/CancelDrain", ClusterOperators, CancelDrainRequest { host: new() }),
+        row!(
+            "DrainService/CreateDisruptionBudget",
+            Operators,
+            PutDisruptionBudgetRequest { project: project.clone(), spec: budget() }
+        ),
+        row!(
+            "DrainService/UpdateDisruptionBudget",
+            Operators,
+            PutDisruptionBudgetRequest { project: project.clone(), spec: budget() }
+        ),
+        row!("DrainService/GetDisruptionBudget", Readers, GetDisruptionBudgetRequest { project: project.clone() }),
+        row!("DrainService/ListDisruptionBudgets", Readers, ListDisruptionBudgetsRequest { project: project.clone() }),
+        row!(
+            "DrainService/DeleteDisruptionBudget",
+            Operators,
+            DeleteDisruptionBudgetRequest { project: project.clone() }
         ),
         of_vm!("VmService/MoveVm", Operators, MoveVmRequest),
         row!("VmService/CloneVm", Operators, CloneVmRequest { project: project.clone() }),
