@@ -242,7 +242,60 @@ tests:
               runbook: docs/runbooks/BerthVmDiskSlow.md
   - interval: 1m
     input_series:
+      - { series: 'berth_vm_longest_start_seconds{instance="c1:7442"}', values: '0+60x40' }
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: BerthVmDoesNotStart
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'A VM has been starting for more than 10 minutes'
+              runbook: docs/runbooks/BerthVmDoesNotStart.md
+  - interval: 1m
+    input_series:
+      - { series: 'kubevirt_vmi_migration_failed{instance="c1:7442",namespace="default",vmi="web",vmim="m1"}', values: '1x10' }
+      - { series: 'kubevirt_vmi_migration_failed{instance="c1:7442",namespace="default",vmi="web",vmim="m2"}', values: '1x10' }
+      - { series: 'kubevirt_vmi_migration_failed{instance="c1:7442",namespace="default",vmi="web",vmim="m3"}', values: '1x10' }
+      - { series: 'kubevirt_vmi_migration_failed{instance="c1:7442",namespace="default",vmi="db",vmim="m4"}', values: '1x10' }
+      - { series: 'kubevirt_vmi_migration_failed{instance="c2:7442",namespace="default",vmi="db",vmim="m4"}', values: '1x10' }
+      - { series: 'kubevirt_vmi_migration_failed{instance="c3:7442",namespace="default",vmi="db",vmim="m4"}', values: '1x10' }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: BerthMigrationsFail
+        exp_alerts:
+          - exp_labels: { namespace: default, vmi: web, severity: warning }
+            exp_annotations:
+              summary: 'Migrations of VM web fail repeatedly'
+              runbook: docs/runbooks/BerthMigrationsFail.md
+  - interval: 1m
+    input_series:
+      - { series: 'berth_migration_longest_switch_seconds{instance="c1:7442"}', values: '0+60x10' }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: BerthMigrationHangs
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: 'A migrated guest is paused and does not continue on its target'
+              runbook: docs/runbooks/BerthMigrationHangs.md
+  - interval: 1m
+    input_series:
+      - { series: 'berth_drain_remaining_vms{instance="c1:7442",node="h1",state="Expired"}', values: '2x10' }
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: BerthDrainExpired
+        exp_alerts:
+          - exp_labels: { node: h1, severity: warning }
+            exp_annotations:
+              summary: 'VMs still run on host h1 after the deadline of its drain'
+              runbook: docs/runbooks/BerthDrainExpired.md
+  - interval: 1m
+    input_series:
       - { series: 'up{instance="c1:7442",job="berth-controller"}', values: '1x60' }
+      - { series: 'berth_vm_longest_start_seconds{instance="c1:7442",job="berth-controller"}', values: '20x60' }
+      - { series: 'kubevirt_vmi_migration_failed{instance="c1:7442",namespace="default",vmi="web",vmim="m1"}', values: '1x60' }
+      - { series: 'berth_migration_longest_switch_seconds{instance="c1:7442",job="berth-controller"}', values: '0.1x60' }
+      - { series: 'berth_drain_remaining_vms{instance="c1:7442",node="h1",state="Running"}', values: '9x60' }
       - { series: 'up{instance="h1:7443",job="berth-hostd"}', values: '1x60' }
       - { series: 'berth_raft_is_leader{instance="c1:7442",job="berth-controller"}', values: '1x60' }
       - { series: 'berth_raft_is_leader{instance="c2:7442",job="berth-controller"}', values: '0x60' }
@@ -288,3 +341,7 @@ tests:
       - { eval_time: 50m, alertname: BerthHostMemoryLow, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthVmKeptWaitingForCpu, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthVmDiskSlow, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthVmDoesNotStart, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthMigrationsFail, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthMigrationHangs, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthDrainExpired, exp_alerts: [] }

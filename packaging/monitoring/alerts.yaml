@@ -99,6 +99,38 @@ groups:
         annotations:
           summary: 'Pool {{ $labels.pool }} is nearly full'
           runbook: docs/runbooks/BerthPoolNearlyFull.md
+      - alert: BerthVmDoesNotStart
+        expr: 'max(berth_vm_longest_start_seconds) > 600'
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A VM has been starting for more than 10 minutes'
+          runbook: docs/runbooks/BerthVmDoesNotStart.md
+      - alert: BerthMigrationsFail
+        expr: 'count by (namespace, vmi) (max by (namespace, vmi, vmim) (kubevirt_vmi_migration_failed)) >= 3'
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Migrations of VM {{ $labels.vmi }} fail repeatedly'
+          runbook: docs/runbooks/BerthMigrationsFail.md
+      - alert: BerthMigrationHangs
+        expr: 'max(berth_migration_longest_switch_seconds) > 30'
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A migrated guest is paused and does not continue on its target'
+          runbook: docs/runbooks/BerthMigrationHangs.md
+      - alert: BerthDrainExpired
+        expr: 'max by (node) (berth_drain_remaining_vms{state="Expired"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'VMs still run on host {{ $labels.node }} after the deadline of its drain'
+          runbook: docs/runbooks/BerthDrainExpired.md
   - name: berth-hosts
     rules:
       - alert: BerthHostDaemonDown

@@ -36,6 +36,7 @@ impl Collector for ClusterCollector {
             overbooked_hosts: overbooked,
             orphans,
             longest_wait,
+            longest_start,
             pool_used_percent,
         } = self.0.cluster_metrics();
         encode_counts_by_label(encoder, "berth_vms", "VMs by phase", "phase", &vms)?;
@@ -59,6 +60,11 @@ impl Collector for ClusterCollector {
                 orphans,
             ),
             ("berth_vm_longest_wait_seconds", "Waiting time of the VM that has waited longest for a host", wait),
+            (
+                "berth_vm_longest_start_seconds",
+                "Longest time that a placed VM which should start has not run",
+                longest_start.0 / 1000,
+            ),
         ];
         for (name, help, value) in gauges {
             encode_metric(encoder, name, help, &ConstGauge::new(value))?;
@@ -81,7 +87,7 @@ impl Collector for ClusterCollector {
     }
 }
 
-fn encode_metric(
+pub(super) fn encode_metric(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,

@@ -5,6 +5,7 @@
 
 mod api;
 mod cluster;
+mod mobility;
 mod serve;
 
 use berth_control::Control;
@@ -20,6 +21,8 @@ pub(crate) fn register(metrics: &Metrics, log: &berth_raft::Handle, control: &Co
     metrics.register(|registry| {
         log.metrics().register(registry.sub_registry_with_prefix("berth"));
         registry.register_collector(Box::new(cluster::ClusterCollector(control.clone())));
+        let control = control.clone();
+        registry.register_collector(Box::new(mobility::MobilityCollector(move || control.mobility_metrics())));
     });
     let credentials = credentials.clone();
     metrics.register_certificate_expiry(move || credentials.expires_at());

@@ -4,8 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use berth_control::Publisher;
+use berth_control::metrics::MobilityMetrics;
+use berth_model::mobility::MigrationState;
+use berth_model::testing::vm_spec;
+use berth_model::{Bytes, Millis};
 use berth_pki::{Authority, Identity, Role, SealingKey, Validity};
 use berth_raft::Member;
+use berth_state::mobility::MigrationCommand;
+use berth_state::testing::World;
+use berth_state::testing::drain::start_drain;
 
 use super::*;
 use crate::connector::TlsConnector;
@@ -14,6 +21,43 @@ use crate::divergence::Halt;
 use crate::environment::SystemEnvironment;
 use crate::sealing::SealingKeyFile;
 use crate::state_machine::ClusterStateMachine;
+
+/// A migration that copies, one that is done, one that was aborted, and a drain of their host.
+fn busy_metrics() -> Metrics {
+    let mut world = World::with_migrating_hosts();
+    let [copying, done, aborted] = [1, 2, 3].map(|number| world.add_running_vm(number, vm_spec(1, Bytes::mib(64)), 1));
+    world.migrate(copying, (1, 2), MigrationState::Copying);
+    world.migrate(done, (1, 2), MigrationState::Done);
+    let migration = world.queue_migration(aborted);
+    world.apply_ok(MigrationCommand::Abort { migration, reason: "it was cancelled".into() }.into());
+    world.apply_ok(start_drain(1));
+    let mut values = MobilityMetrics::of(&world.cluster, world.now);
+    for (migration, _) in &mut values.migrations {
+        let figures = &mut Arc::make_mut(migration).figures;
+        (figures.memory_sent, figures.disk_total, figures.disk_remaining) = (Bytes(700), Bytes(50), Bytes(20));
+        figures.downtime = Some(Millis(250));
+    }
+    let metrics = Metrics::new("berth-controller");
+    let collector = mobility::MobilityCollector(move || values.clone());
+    metrics.register(|registry| registry.register_collector(Box::new(collector)));
+    metrics
+}
+
+#[test]
+fn migrations_and_drains_have_values() {
+    let text = busy_metrics().text();
+    for (start, end) in [
+        ("kubevirt_vmi_migrations_in_running_phase", " 1"),
+        ("kubevirt_vmi_migrations_in_pending_phase", " 0"),
+        (r#"kubevirt_vmi_migration_data_processed_bytes{node="h1",namespace="default",name="vm-1"}"#, " 730"),
+        (r#"kubevirt_vmi_migration_succeeded{vmi="vm-2","#, " 1"),
+        (r#"kubevirt_vmi_migration_failed{vmi="vm-3","#, " 1"),
+        (r#"berth_migration_downtime_seconds{vmi="vm-2","#, " 0.25"),
+        (r#"berth_drain_remaining_vms{node="h1",state="Running"}"#, " 2"),
+    ] {
+        assert!(text.lines().any(|line| line.starts_with(start) && line.ends_with(end)), "{start}{end} in\n{text}");
+    }
+}
 
 /// Dashboards, alerts and people depend on these names, so a changed name is incompatible and belongs in the changelog.
 #[tokio::test(flavor = "multi_thread")]
@@ -53,6 +97,11 @@ async fn metric_names_match_list() {
     // This member is alone, so the label of its peers does not appear; a test of berth-raft covers it.
     for metric in ["raft_peer_lag_entries gauge", "raft_peer_silent_milliseconds gauge"] {
         names = names.replace(metric, &format!("{metric} peer"));
+    }
+    // Nor do the labels of migrations and drains.
+    for labelled in busy_metrics().describe_metrics().lines() {
+        let without_labels: Vec<&str> = labelled.split(' ').take(2).collect();
+        names = names.replace(&format!("{}\n", without_labels.join(" ")), &format!("{labelled}\n"));
     }
     assert!(names == listed, "packaging/monitoring/metrics/controller.txt should be:\n{names}");
 }
