@@ -4,6 +4,8 @@ mod brute_force;
 mod clusters;
 mod explain;
 mod invariants;
+mod migration;
+mod migration_shapes;
 mod moves;
 mod rules;
 

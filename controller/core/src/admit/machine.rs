@@ -170,3 +170,6 @@ fn first_common(hosts: &[&Host], names_of: fn(&MachineSupport) -> &Vec<String>) 
     }
     None
 }
+
+#[cfg(test)]
+mod tests;

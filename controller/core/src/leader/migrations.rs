@@ -278,3 +278,6 @@ fn silent_host_reason(view: &Cluster, migration: &Migration) -> Option<String> {
         Some(format!("the {role}, host {}, sends no heartbeats", host.meta.name))
     })
 }
+
+#[cfg(test)]
+mod tests;
