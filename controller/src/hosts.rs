@@ -1,21 +1,30 @@
 //! Implements the trait `Hosts` of berth-control with gRPC.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use berth_control::ports::{CallError, Hosts, Readable};
+use berth_control::ports::{CallError, CpuUse, Hosts, Readable};
 use berth_model::Uid;
 use berth_model::host::Host;
 use berth_model::storage::{BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus};
 use berth_pki::ticket::Right;
+use berth_proto::v1;
+use berth_proto::v1::host_usage_service_client::HostUsageServiceClient;
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use crate::directory_hub::DirectoryHub;
+use crate::peers::PeerConnector;
 use crate::storage_hosts::StorageHosts;
+
+/// A host has its latest usage in memory.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct GrpcHosts {
+    pub(crate) peers: PeerConnector,
     pub(crate) storage: StorageHosts,
     pub(crate) directories: DirectoryHub,
 }
@@ -38,6 +47,18 @@ impl Hosts for GrpcHosts {
         self.storage.list_disks(host, search).await.map_err(|status| to_call_error(&status))
     }
 
+    async fn read_cpu_use(&self, host: &Host) -> Result<CpuUse, CallError> {
+        let reading = async {
+            let channel = self.peers.connect_host(&host.address, host.meta.name.as_str()).await;
+            let channel = channel.map_err(|error| CallError::Failed(format!("cannot connect: {error}")))?;
+            let answer = HostUsageServiceClient::new(channel).read_current_usage(v1::ReadCurrentUsageRequest {}).await;
+            let usage = answer.map_err(|status| to_call_error(&status))?.into_inner();
+            to_cpu_use(usage).ok_or_else(|| CallError::Failed("the host has not measured yet".into()))
+        };
+        let answer = timeout(USAGE_TIMEOUT, reading).await;
+        answer.unwrap_or_else(|_| Err(CallError::Failed("the host did not respond in time".into())))
+    }
+
     async fn directory_report(&self) {
         self.directories.next_report().await;
     }
@@ -58,4 +79,28 @@ impl Hosts for GrpcHosts {
 fn to_call_error(status: &Status) -> CallError {
     let message = status.message().to_owned();
     if status.code() == Code::Unimplemented { CallError::Unsupported(message) } else { CallError::Failed(message) }
+}
+
+fn to_cpu_use(usage: v1::ReadCurrentUsageResponse) -> Option<CpuUse> {
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the conversion saturates")]
+    let thousandths = |figures: Option<v1::UsageFigures>| Some((figures?.cpus? * 1000.0) as u64);
+    let by_vm = usage.vms.into_iter().filter_map(|vm| Some((vm.vm.parse().ok()?, thousandths(vm.usage)?))).collect();
+    Some(CpuUse { capacity: u64::from(usage.cpus) * 1000, total: thousandths(usage.host)?, by_vm })
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_model::testing::vm_uid;
+
+    use super::*;
+
+    #[test]
+    fn cpu_use_is_read_from_the_current_usage() {
+        let figures = |cpus| Some(v1::UsageFigures { cpus, ..v1::UsageFigures::default() });
+        let vm = |number, cpus| v1::CurrentVmUsage { vm: vm_uid(number).to_string(), usage: figures(cpus) };
+        let (host, vms) = (figures(Some(6.5)), vec![vm(1, Some(2.25)), vm(2, None)]);
+        let usage = v1::ReadCurrentUsageResponse { at_ms: Some(1), host, vms, cpus: 8, memory_bytes: 0 };
+        assert_eq!(to_cpu_use(usage), Some(CpuUse { capacity: 8000, total: 6500, by_vm: [(vm_uid(1), 2250)].into() }));
+        assert_eq!(to_cpu_use(v1::ReadCurrentUsageResponse::default()), None);
+    }
 }

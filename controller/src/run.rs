@@ -93,7 +93,11 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     let consensus = RaftConsensus::new(log.clone(), halt.clone(), views.cluster.clone());
     let control = Control::new(Arc::new(consensus), Arc::new(SystemEnvironment), seal, views);
     let peers = PeerConnector::new(credentials.clone());
-    let hosts = GrpcHosts { storage: StorageHosts::new(peers.clone()), directories: DirectoryHub::default() };
+    let hosts = GrpcHosts {
+        peers: peers.clone(),
+        storage: StorageHosts::new(peers.clone()),
+        directories: DirectoryHub::default(),
+    };
     let duties = leader_duties(&config, control.clone(), hosts.directories.clone(), journal.clone());
     let mut tasks = Tasks::until(&shutdown);
     tasks.spawn_endless("leader", leader::run(control.clone(), Arc::new(hosts.clone()), duties));

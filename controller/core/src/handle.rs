@@ -9,6 +9,7 @@ mod host;
 mod migration;
 mod network;
 mod project;
+mod rebalance;
 mod secret;
 mod storage;
 mod vm;
@@ -17,6 +18,7 @@ mod volume;
 
 pub use draft::Draft;
 pub use dry_run::DryRun;
+pub use rebalance::Rebalanced;
 pub use vm_plan::PlannedVm;
 
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use berth_state::{Batch, Change, Cluster, CommandAnswer, apply, record};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::ports::{CallError, Hosts, Readable};
+use crate::ports::{CallError, CpuUse, Hosts, Readable};
 use crate::{Consensus, ConsensusError, Control, Environment, Leadership, Publisher, Seal};
 
 type Observer = Box<dyn Fn(&Cluster, &[Change]) + Send + Sync>;
@@ -135,6 +135,10 @@ impl Hosts for SilentHosts {
     }
 
     async fn list_disks(&self, _: &Host, _: &DiskSearch) -> Result<DiskListing, CallError> {
+        pending().await
+    }
+
+    async fn read_cpu_use(&self, _: &Host) -> Result<CpuUse, CallError> {
         pending().await
     }
 

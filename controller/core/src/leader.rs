@@ -39,7 +39,7 @@ pub use streams::{DirectoryInbox, DirectoryLink, DirectoryMessage, NewStream};
 pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLink, now: Millis) -> Vec<AnyDuty> {
     vec![
         AnyDuty::new(placement::Placement::new(cluster, management, now)),
-        AnyDuty::new(rebalance::Rebalance),
+        AnyDuty::new(rebalance::Rebalance::default()),
         AnyDuty::new(migrations::MigrationQueue::default()),
         AnyDuty::new(pools::Pools::default()),
         AnyDuty::new(jobs::Jobs::default()),

@@ -25,6 +25,7 @@ pub mod network;
 pub mod ports;
 pub mod publish;
 pub mod reader;
+pub mod rebalance;
 pub mod reconcile;
 mod report_limits;
 pub mod sealing;
@@ -37,6 +38,6 @@ mod testing;
 pub mod watch_cache;
 
 pub use error::{Error, ErrorKind};
-pub use handle::{Answer, Caller, Consistency, Control, Draft, DryRun, PlannedVm};
+pub use handle::{Answer, Caller, Consistency, Control, Draft, DryRun, PlannedVm, Rebalanced};
 pub use ports::{Consensus, ConsensusError, Environment, Leadership, Seal};
 pub use publish::{Publisher, StateReaders};

@@ -11,6 +11,7 @@ use berth_model::storage::{
     BackupCheck, DiskListing, DiskLocation, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus,
 };
 use berth_model::{Millis, Sealed, Term, Timestamp, Uid};
+pub use berth_planner::CpuUse;
 use berth_state::{Batch, CommandAnswer};
 use tokio::sync::watch;
 
@@ -122,6 +123,9 @@ pub trait Hosts: Send + Sync + 'static {
     async fn check_backups(&self, host: &Host, check: &BackupCheck) -> Result<BTreeMap<Uid, String>, CallError>;
 
     async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, CallError>;
+
+    /// Returns the latest measurement of the host.
+    async fn read_cpu_use(&self, host: &Host) -> Result<CpuUse, CallError>;
 
     /// Returns once a host has reported about its directories since the last such call returned.
     async fn directory_report(&self);

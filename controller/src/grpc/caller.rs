@@ -48,7 +48,7 @@ write_requests! {
     v1::UpdateStorageClassRequest, v1::DeleteStorageClassRequest, v1::ImportImageRequest, v1::MoveVolumeRequest,
     v1::ProtectVolumeRequest, v1::CloneVmRequest, v1::MoveVmRequest, v1::CreateSnapshotRequest,
     v1::MigrateVmRequest, v1::CancelMigrationRequest, v1::PutMigrationPolicyRequest, v1::DeleteMigrationPolicyRequest,
-    v1::UpdateClusterMobilityRequest,
+    v1::UpdateClusterMobilityRequest, v1::RebalanceRequest,
     v1::RestoreSnapshotRequest, v1::DeleteSnapshotRequest, v1::CancelJobRequest,
     v1::PutNetworkObjectRequest, v1::DeleteNetworkObjectRequest, v1::AllowAddressRequest,
 }

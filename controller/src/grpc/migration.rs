@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use berth_control::admit::{self, HostTarget, MigrateVm, MigrationPolicyRequest, Target};
-use berth_control::{Answer, Caller, Consistency, capacity};
+use berth_control::{Answer, Caller, Consistency, Error, Rebalanced, capacity};
 use berth_model::access::Right;
 use berth_model::mobility::{ClusterMobilitySpec, Migration};
 use berth_proto::ConvertError;
@@ -213,7 +213,27 @@ impl MigrationService for Service {
         Ok(settings_answer(&done.view, done.revision.0, id))
     }
 
-    async fn rebalance(&self, _: Request<v1::RebalanceRequest>) -> Result<Response<v1::RebalanceResponse>, Status> {
-        Err(Status::unimplemented("proposals cannot be executed"))
+    async fn rebalance(
+        &self,
+        request: Request<v1::RebalanceRequest>,
+    ) -> Result<Response<v1::RebalanceResponse>, Status> {
+        let (caller, request_id, request) = caller::parse_write_request("Rebalance", request)?;
+        if request.write.is_some_and(|write| write.expected_uid.is_some() || write.expected_revision.is_some()) {
+            let message = "write: rebalancing concerns no single object, and takes no precondition";
+            return Err(error::status(Error::invalid("BE-1007", message)));
+        }
+        let Rebalanced { view, migrations, skipped } =
+            self.0.cluster_handle.rebalance_now(&caller).await.map_err(error::status)?;
+        let migrations = migrations.iter().filter_map(|uid| view.mobility.migrations.get(uid));
+        let skipped = skipped.into_iter().filter_map(|(vm, reason)| {
+            let meta = &view.vms.get(&vm)?.meta;
+            Some(v1::SkippedProposal { project: meta.project.to_string(), name: meta.name.to_string(), reason })
+        });
+        Ok(Response::new(v1::RebalanceResponse {
+            migrations: migrations.map(|migration| to_wire(&view, migration)).collect(),
+            skipped: skipped.collect(),
+            revision: view.revision.0,
+            request_id,
+        }))
     }
 }

@@ -240,7 +240,7 @@ impl PlacementService for Service {
         let (reader, _) = caller::parse_read_request(&self.context, request).await?;
         let view = reader.authorise_cluster_wide(Right::HostRead).map_err(error::status)?;
         let named = |host| view.hosts.get(&host).map(|host| host.meta.name.to_string()).unwrap_or_default();
-        let proposals = view.move_proposals.iter().filter_map(|booking| {
+        let proposals = berth_control::rebalance::open_proposals(view).filter_map(|booking| {
             let vm = view.vms.get(&booking.vm)?;
             Some(v1::Proposal {
                 vm: booking.vm.to_string(),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use berth_model::Uid;
 use berth_model::host::Host;
 use berth_model::storage::{BackupCheck, DiskListing, DiskSearch, PoolOnHost, PoolProbe, Task, TaskStatus};
+use berth_planner::CpuUse;
 use berth_state::{Body, CommandAnswer};
 
 use crate::ports::{CallError, ConsensusError};
@@ -36,6 +37,7 @@ pub enum HostCall {
     ProbePools(Vec<PoolProbe>, Reply<Result<Vec<PoolOnHost>, CallError>>),
     CheckBackups(Box<BackupCheck>, Reply<Result<BTreeMap<Uid, String>, CallError>>),
     ListDisks(DiskSearch, Reply<Result<DiskListing, CallError>>),
+    ReadCpuUse(Reply<Result<CpuUse, CallError>>),
 }
 
 /// Passes an answer to the duty that asked. The duty sees it after [`super::Agenda::notify`].

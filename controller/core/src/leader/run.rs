@@ -169,6 +169,7 @@ impl Controller {
                 HostCall::ProbePools(probes, reply) => reply.send(hosts.probe_pools(&host, &probes).await),
                 HostCall::CheckBackups(check, reply) => reply.send(hosts.check_backups(&host, &check).await),
                 HostCall::ListDisks(search, reply) => reply.send(hosts.list_disks(&host, &search).await),
+                HostCall::ReadCpuUse(reply) => reply.send(hosts.read_cpu_use(&host).await),
             },
             Request::AwaitDirectoryReport(reply) => {
                 hosts.directory_report().await;

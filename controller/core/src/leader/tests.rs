@@ -12,7 +12,7 @@ use berth_model::storage::{
     Task, TaskStatus,
 };
 use berth_model::testing::{MachineShape, cluster_id, host_uid, vm_spec, vm_uid, volume_uid};
-use berth_model::{Bytes, Millis, Uid};
+use berth_model::{Bytes, HostUid, Millis, Uid};
 use berth_state::storage::{SnapshotSource, StorageCommand, VolumeContent};
 use berth_state::testing::storage::{create_snapshot, create_volume_in, new_object};
 use berth_state::testing::{World, create_vm_command};
@@ -21,7 +21,7 @@ use super::streams::tests::TestLink;
 use crate::in_memory::SilentHosts;
 use crate::leader::{self, AnyDuty, Duty, Step};
 use crate::liveness::{LOST_AFTER, SUSPECT_AFTER};
-use crate::ports::{CallError, ConsensusError, Hosts, Readable};
+use crate::ports::{CallError, ConsensusError, CpuUse, Hosts, Readable};
 use crate::testing::{FakeHost, Member, NextResult, first_report, leadership_as_follower, leadership_as_leader};
 
 fn run_leader(member: &Member) -> tokio::task::JoinHandle<()> {
@@ -303,7 +303,7 @@ async fn useful_move_is_proposed_once() {
     world.now = world.now.plus(Millis(11 * 60 * 1000));
     world.add_vm(3, vm_spec(1, Bytes::mib(128)));
     let member = Member::of(world);
-    let duties = |_| vec![AnyDuty::new(super::rebalance::Rebalance)];
+    let duties = |_| vec![AnyDuty::new(super::rebalance::Rebalance::default())];
     tokio::spawn(leader::run(member.cluster_handle.clone(), Arc::new(SilentHosts), duties));
     advance_time(1000).await;
     assert_eq!(member.proposed_command_names(), ["NoteProposals"]);
@@ -312,14 +312,20 @@ async fn useful_move_is_proposed_once() {
     assert_eq!(moves, [(vm_uid(1), host_uid(1), host_uid(2))]);
 }
 
-/// Hosts that answer tasks by a function, and no other call.
-struct TaskHosts<F>(F);
+type AnswerTask = dyn Fn(&Task) -> Result<TaskStatus, CallError> + Send + Sync;
+
+/// Hosts that answer one kind of call by a function, and no other.
+pub(super) enum ScriptedHosts {
+    Tasks(Box<AnswerTask>),
+    CpuUse(Box<dyn Fn(HostUid) -> CpuUse + Send + Sync>),
+}
 
 #[async_trait]
-impl<F: Fn(&Task) -> Result<TaskStatus, CallError> + Send + Sync + 'static> Hosts for TaskHosts<F> {
-    async fn run_task(&self, _: &Host, task: &Task) -> Result<TaskStatus, CallError> {
+impl Hosts for ScriptedHosts {
+    async fn run_task(&self, host: &Host, task: &Task) -> Result<TaskStatus, CallError> {
+        let Self::Tasks(answer) = self else { return SilentHosts.run_task(host, task).await };
         advance_time(2).await;
-        self.0(task)
+        answer(task)
     }
 
     async fn probe_pools(&self, host: &Host, probes: &[PoolProbe]) -> Result<Vec<PoolOnHost>, CallError> {
@@ -332,6 +338,11 @@ impl<F: Fn(&Task) -> Result<TaskStatus, CallError> + Send + Sync + 'static> Host
 
     async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, CallError> {
         SilentHosts.list_disks(host, search).await
+    }
+
+    async fn read_cpu_use(&self, host: &Host) -> Result<CpuUse, CallError> {
+        let Self::CpuUse(answer) = self else { return SilentHosts.read_cpu_use(host).await };
+        Ok(answer(host.uid()))
     }
 
     async fn directory_report(&self) {
@@ -351,7 +362,7 @@ fn run_leader_with_hosts(
     answer: impl Fn(&Task) -> Result<TaskStatus, CallError> + Send + Sync + 'static,
 ) -> tokio::task::JoinHandle<()> {
     let duties = |_| vec![AnyDuty::new(super::jobs::Jobs::default())];
-    tokio::spawn(leader::run(member.cluster_handle.clone(), Arc::new(TaskHosts(answer)), duties))
+    tokio::spawn(leader::run(member.cluster_handle.clone(), Arc::new(ScriptedHosts::Tasks(Box::new(answer))), duties))
 }
 
 /// The job `first` writes a snapshot.

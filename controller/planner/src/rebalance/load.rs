@@ -63,14 +63,14 @@ impl MeasuredLoad {
         Some(self.hosts.get(&to)?.percent_with(used))
     }
 
-    /// Hosts that the VM would bring near the limit, or of which that is not known.
+    /// Hosts that were busy, that the VM would bring near the limit, or of which that is not known.
     pub(super) fn hosts_without_room(&self, view: &Cluster, vm: VmUid, from: HostUid) -> BTreeSet<HostUid> {
         if self.hosts.is_empty() {
             return BTreeSet::new();
         }
         let max_percent = self.busy_percent.saturating_sub(HEADROOM_PERCENT);
         let is_full = |to: &HostUid| self.percent_after_move(vm, from, *to).is_none_or(|percent| percent > max_percent);
-        view.hosts.keys().copied().filter(is_full).collect()
+        view.hosts.keys().copied().filter(is_full).chain(self.busy_hosts.iter().copied()).collect()
     }
 
     pub(super) fn apply_move(&mut self, vm: VmUid, from: HostUid, to: HostUid) {

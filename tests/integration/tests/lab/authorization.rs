@@ -242,6 +242,7 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
             ClusterOperators,
             UpdateClusterMobilityRequest { spec: Some(v1::ClusterMobilitySpec::default()) }
         ),
+        row!("MigrationService/Rebalance", ClusterOperators, RebalanceRequest {}),
         row!("PoolService/CreatePool", ClusterAdmins, CreatePoolRequest { spec: Some(v1::StoragePoolSpec::default()) }),
         row!("PoolService/GetPool", ClusterReaders, GetPoolRequest { name: "local".to_owned() }),
         row!("PoolService/ListPools", ClusterReaders, ListPoolsRequest {}),

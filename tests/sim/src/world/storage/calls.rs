@@ -63,6 +63,9 @@ impl World {
                 let listing = self.list_disks(number, &search);
                 self.answer_call(number, requester, reply, listing);
             }
+            call @ HostCall::ReadCpuUse(_) => {
+                self.fail_call(1, requester, call, CallError::Unsupported("simulated guests use no CPU".into()));
+            }
         }
     }
 
@@ -71,6 +74,7 @@ impl World {
             HostCall::RunTask(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ProbePools(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::CheckBackups(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
+            HostCall::ReadCpuUse(reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ListDisks(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
         }
     }

@@ -1,0 +1,44 @@
+//! Turns proposed moves into requests for migrations, for an operator and for the leader alike.
+
+use std::sync::Arc;
+
+use berth_model::Uid;
+use berth_model::mobility::{MigrationCause, MigrationMethod};
+use berth_model::placement::Proposal;
+use berth_state::budgets::BudgetTally;
+use berth_state::mobility::MigrationCommand;
+use berth_state::{Body, Cluster};
+
+/// The proposals whose VMs are still on the hosts that they should leave. The others stay stored until the next search.
+pub fn open_proposals(view: &Cluster) -> impl Iterator<Item = &Arc<Proposal>> {
+    view.move_proposals.iter().filter(|proposal| {
+        let assignment = view.vms.get(&proposal.vm).and_then(|vm| vm.assignment.as_ref());
+        assignment.is_some_and(|assignment| assignment.host == proposal.from)
+    })
+}
+
+/// Admits proposals in turn. Each counts against the disruption budgets of the later ones.
+pub(crate) struct ProposalAdmission<'a> {
+    view: &'a Cluster,
+    budgets: BudgetTally<'a>,
+}
+
+impl<'a> ProposalAdmission<'a> {
+    pub(crate) fn new(view: &'a Cluster) -> Self {
+        Self { view, budgets: BudgetTally::new(view) }
+    }
+
+    /// The request for a migration with this UID, or why the VM stays.
+    pub(crate) fn admit(&mut self, proposal: &Proposal, uid: Uid) -> Result<Body, String> {
+        let vm = self.view.vms.get(&proposal.vm).ok_or("it no longer exists")?;
+        if self.view.active_migration(vm.uid()).is_some() {
+            return Err("it is migrating already".into());
+        }
+        if let Some(reason) = berth_planner::migration::obstacle(self.view, vm).or_else(|| self.budgets.objection(vm)) {
+            return Err(reason);
+        }
+        self.budgets.disturb(vm);
+        let (method, cause) = (MigrationMethod::Live, MigrationCause::Rebalance);
+        Ok(MigrationCommand::Request { uid, vm: vm.uid(), to: Some(proposal.to), method, cause, priority: None }.into())
+    }
+}
