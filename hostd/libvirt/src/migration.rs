@@ -17,6 +17,8 @@ mod owners;
 mod patch;
 mod source;
 mod target;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 use std::collections::BTreeMap;

@@ -264,6 +264,7 @@ mod tests {
         let DomainOwnership::Own(own) = read else { panic!("{read:?}") };
         assert_eq!(own.stored_metadata.metadata, testing::domain_metadata());
         assert_eq!((own.accelerator, own.affinity), (Accelerator::Tcg, None));
+        assert_eq!(own.machine, Machine { machine_type: Some("pc-q35-10.0".into()), cpu: CpuModel::Host });
     }
 
     #[test]

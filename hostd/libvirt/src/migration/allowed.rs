@@ -189,6 +189,7 @@ const DOMAIN: Rule = parent(
         word("name", ""),
         word("uuid", ""),
         ignored("title"),
+        ignored("description"),
         ignored("metadata"),
         word("maxMemory", "slots unit=KiB"),
         word("memory", KIB),

@@ -54,6 +54,17 @@ pub(crate) fn recorded_answers(release: LibvirtRelease, accelerator: Accelerator
     }
 }
 
+/// Compares the text with a golden file. `UPDATE_GOLDEN=1` overwrites the file; review it before you commit it.
+pub(crate) fn assert_golden(release: LibvirtRelease, name: &str, text: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(release.directory()).join(name);
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, text).unwrap();
+    }
+    let golden = std::fs::read_to_string(&path).unwrap_or_default();
+    assert_eq!(golden, text, "{} differs; if the change is intended, run with UPDATE_GOLDEN=1", path.display());
+}
+
 pub(crate) fn capabilities(release: LibvirtRelease, accelerator: Accelerator) -> Capabilities {
     Capabilities::from_answers(accelerator, &recorded_answers(release, accelerator)).unwrap()
 }

@@ -3,20 +3,9 @@ use std::path::Path;
 use berth_model::vm::{Accelerator, Guest, GuestOverrides, GuestSystem, SeedFormat};
 
 use super::testing::{
-    LibvirtRelease, capabilities, files, pinned_spec, shared_cpu_spec, two_iothread_spec, two_nic_spec,
+    LibvirtRelease, assert_golden, capabilities, files, pinned_spec, shared_cpu_spec, two_iothread_spec, two_nic_spec,
 };
 use super::*;
-
-/// Compares the text with a golden file. `UPDATE_GOLDEN=1` overwrites the file; review it before you commit it.
-fn assert_golden(release: LibvirtRelease, name: &str, text: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(release.directory()).join(name);
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(&path, text).unwrap();
-    }
-    let golden = std::fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(golden, text, "{} differs; if the change is intended, run with UPDATE_GOLDEN=1", path.display());
-}
 
 #[test]
 fn windows_guest_matches_golden_file() {
@@ -282,4 +271,23 @@ fn vcpu_without_local_memory_joins_first_guest_node() {
     elsewhere.resources.memory[1].node = NodeId(0);
     let cells = guest_numa_cells(&elsewhere, &capabilities);
     assert_eq!(cells[0].vcpus, [0, 1, 2]);
+}
+
+#[test]
+fn named_machine_is_rendered_if_the_host_offers_it() {
+    let mut host = capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm);
+    let mut spec = pinned_spec(Accelerator::Kvm, &[2, 3], &[(0, 128)]);
+    spec.machine = Machine { machine_type: Some("pc-q35-7.2".into()), cpu: CpuModel::Named("EPYC".into()) };
+    let error = |host: &Capabilities| render(&spec, &files(), host).unwrap_err().to_string();
+    assert_eq!(error(&host), "this host does not offer the machine type pc-q35-7.2");
+    host.machines.machine_types.push("pc-q35-7.2".into());
+    assert_eq!(error(&host), "this host does not offer the CPU model EPYC");
+    host.machines.cpu_models.push("EPYC".into());
+
+    let xml = render(&spec, &files(), &host).unwrap().xml;
+    let document = roxmltree::Document::parse(&xml).unwrap();
+    assert_eq!(crate::scan::read_machine(document.root_element()), spec.machine);
+    assert!(!xml.contains("hint-dedicated") && !xml.contains("maxphysaddr"), "{xml}");
+    let large = DomainSpec { max_memory: Bytes::gib(1024), ..spec };
+    assert!(render(&large, &files(), &host).unwrap().xml.contains(r#"<maxphysaddr mode="emulate" bits="41"/>"#));
 }
