@@ -181,6 +181,10 @@ pub fn domain_state(state: u32, reason: i32) -> DomainState {
     }
 }
 
+fn is_held_by_migration(state: u32, reason: i32) -> bool {
+    (state, reason) == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_MIGRATION.cast_signed())
+}
+
 pub(crate) fn scan_domains(
     connection: &Connection,
     link: &LazyConnection,
@@ -225,6 +229,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 pinned_threads,
                 devices,
             } = *own;
+            let is_held_by_migration = is_held_by_migration(state, reason);
             let state = domain_state(state, reason);
             let is_read_back = differences.is_some();
             degraded.extend(differences.into_iter().flatten());
@@ -239,7 +244,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 pinned_threads,
                 devices,
                 is_verified: is_read_back,
-                is_held_by_migration: false,
+                is_held_by_migration,
                 degraded,
                 machine: Some(machine),
             }))
@@ -311,6 +316,7 @@ mod tests {
         assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_CRASHED), DomainState::Stopped(StopReason::Crashed));
         assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_SHUTDOWN), DomainState::Stopped(StopReason::GuestShutdown));
         assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_DESTROYED), DomainState::Stopped(StopReason::Asked));
+        assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_MIGRATED), DomainState::Stopped(StopReason::Asked));
         assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_FAILED), DomainState::Stopped(StopReason::StartFailed));
         assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_UNKNOWN), DomainState::Stopped(StopReason::Unknown));
     }

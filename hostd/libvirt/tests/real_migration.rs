@@ -137,6 +137,7 @@ fn copy(source: &TestVm, target: &TestVm, options: &MigrationOptions) -> (Incomi
     let performed = outgoing.perform(&cookie).unwrap();
     assert_eq!(target.backend.live_domain(target.uid()).unwrap().unwrap().disks[0].path, target.files.disk);
     assert_eq!((state(source), state(target)), (Some(DomainState::Paused), Some(DomainState::Paused)));
+    assert!(observed(target).unwrap().is_held_by_migration);
     (incoming, performed, target.accept_console())
 }
 
@@ -144,7 +145,7 @@ fn assert_arrived(vm: &TestVm, expected: DomainState) -> ObservedDomain {
     vm.backend.verify_domain(vm.uid()).unwrap();
     let domain = observed(vm).unwrap();
     assert_eq!((&domain.metadata, domain.state), (&vm.spec.metadata, expected));
-    assert_eq!((domain.is_verified, &domain.degraded), (true, &vec![]));
+    assert_eq!((domain.is_verified, domain.is_held_by_migration, &domain.degraded), (true, false, &vec![]));
     domain
 }
 
@@ -222,7 +223,7 @@ fn changed_vm_migrates_after_cancelled_attempts() {
     while let Err(error) = source.backend.scan() {
         assert!(Instant::now() < deadline, "{error}");
     }
-    assert_eq!(state(&source), Some(DomainState::Paused));
+    assert!(observed(&source).unwrap().is_held_by_migration);
     for _ in 0..2 {
         source.backend.confirm_migration(uid).unwrap();
         target.backend.discard_migration(uid).unwrap();

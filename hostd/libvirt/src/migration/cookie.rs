@@ -15,6 +15,10 @@ pub(super) const WHOLE_DISKS: &str = "berth-whole-disks";
 /// Libvirt refuses a cookie with the UUID of its own machine, which hosts of the same make or template can share.
 const OTHER_HOST_UUID: &str = "62657274-6820-8065-8572-20686f737421";
 
+/// CPU flags that a guest with several cores per socket always sees, but that QEMU reports only since 10.0. Libvirt takes that
+/// for a difference between the CPUs.
+const TOPOLOGY_FLAGS: [&str; 2] = ["ht", "cmp_legacy"];
+
 /// The allowed parts of a cookie.
 pub(super) struct Cookie(pub(super) Element);
 
@@ -25,6 +29,28 @@ impl Cookie {
 
     pub(super) fn disk_copy(&self) -> DiskCopy {
         if self.0.find(WHOLE_DISKS).is_some() { DiskCopy::Whole } else { DiskCopy::Incremental }
+    }
+
+    /// The cookie that this host's QEMU would have sent, if `error` says that libvirt has refused [`TOPOLOGY_FLAGS`]. All other
+    /// features are still compared.
+    pub(super) fn with_own_topology_flags(&self, error: &str) -> Option<Self> {
+        let words: Vec<_> = error.split([' ', ',', ';']).collect();
+        let refused: Vec<_> = TOPOLOGY_FLAGS.into_iter().filter(|flag| words.contains(flag)).collect();
+        let cpu = self.0.find("cpu").filter(|_| !refused.is_empty())?;
+        let is_refused = |part: &Element| part.attribute("name").is_some_and(|name| refused.contains(&name));
+        let is_required = |flag: &str| {
+            let mut features = cpu.find_all("feature");
+            features.any(|feature| {
+                feature.attribute("name") == Some(flag) && feature.attribute("policy") == Some("require")
+            })
+        };
+        let added = refused.iter().filter(|flag| !is_required(flag));
+        let cpu = cpu
+            .without_content()
+            .children(cpu.elements().iter().filter(|part| !is_refused(part)).cloned())
+            .children(added.map(|flag| Element::new("feature").attr("policy", "require").attr("name", flag)));
+        let others = self.0.elements().iter().filter(|part| part.name() != "cpu").cloned();
+        Some(Self(self.0.without_content().children(others).child(cpu)))
     }
 
     /// The target's answer to an offer.

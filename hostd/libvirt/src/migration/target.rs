@@ -78,7 +78,12 @@ impl LibvirtBackend {
         let mut with_domain = request.clone();
         with_domain.parameters.push(("destination_xml", Parameter::Text(domain)));
         let mut client = Client::connect(&self.options().uri, &what)?;
-        let answer = client.prepare(&with_domain, &cookie.for_libvirt(cluster, vm), START_TIMEOUT)?;
+        let mut prepare =
+            |cookie: &Cookie| client.prepare(&with_domain, &cookie.for_libvirt(cluster, vm), START_TIMEOUT);
+        let answer = prepare(&cookie).or_else(|error| match cookie.with_own_topology_flags(&error.to_string()) {
+            Some(adapted) => prepare(&adapted),
+            None => Err(error),
+        })?;
         take_back(&directory.path).map_err(|error| directory.error(&error))?;
         let answer = Cookie::read(&answer).map_err(|error| rejected(&what, &error))?.into_answer(copy);
         Ok((Incoming { cluster, client, request, directory, sockets, _xml: xml }, answer))

@@ -262,3 +262,18 @@ fn cookie_cannot_carry_a_definition_or_another_name() {
     let passed_on = answer.for_libvirt(metadata.cluster, metadata.vm);
     assert!(passed_on.contains("Westmere") && !passed_on.contains("other-") && !passed_on.contains("whole"));
 }
+
+#[test]
+fn only_flags_of_the_topology_are_adapted_to_another_qemu() {
+    let metadata = testing::domain_metadata();
+    let has_flag_after = |release, features: &str| {
+        let cookie = Cookie::read(recorded(release, "changed-cookie.xml").as_bytes()).unwrap();
+        let adapted = cookie.with_own_topology_flags(&format!("guest CPU doesn't match specification: {features}"))?;
+        let xml = adapted.for_libvirt(metadata.cluster, metadata.vm);
+        assert!(xml.contains(r#"check="full""#) && xml.contains("pclmuldq"), "{xml}");
+        Some(xml.contains(r#"name="ht""#))
+    };
+    assert_eq!(has_flag_after(LibvirtRelease::Libvirt9Qemu7, "extra features: ht"), Some(true));
+    assert_eq!(has_flag_after(NEWEST, "missing features: ht,pclmuldq"), Some(false));
+    assert_eq!(has_flag_after(NEWEST, "missing features: pclmuldq"), None);
+}
