@@ -73,11 +73,13 @@ impl Access {
         let resource = Resource::find(&self.group, &self.resource)?;
         let action = match (self.subresource.as_str(), self.verb.as_str()) {
             ("token", "create") if resource == Resource::ServiceAccount => KubeAction::Update,
+            ("eviction", "create") if resource == Resource::Pod => return Some((resource, vec![Right::HostUpdate])),
             ("", verb) | ("status", verb @ "get") if resource.verbs().contains(&verb) => match verb {
                 _ if self.is_read() || resource.is_review() => {
                     return Some((resource, resource.read_right().into_iter().collect()));
                 }
                 _ if resource == Resource::Instance => return Some((resource, vec![Right::VmPower])),
+                _ if resource == Resource::Node => return Some((resource, vec![Right::HostUpdate])),
                 "create" => KubeAction::Create,
                 "update" | "patch" => KubeAction::Update,
                 _ => KubeAction::Delete,
@@ -186,12 +188,14 @@ impl<'a> Permissions<'a> {
         let subresources = SUBRESOURCES.map(|candidate| {
             (vec![candidate.verb], Access::to_subresource(&Target::new(candidate.of, namespace, ""), candidate))
         });
+        let pods = Access::to(&Target::new(Resource::Pod, namespace, ""), "");
+        let eviction = (vec!["create"], Access { subresource: "eviction".into(), ..pods });
         let rule = |(mut verbs, access): (Vec<&str>, Access)| {
             verbs.retain(|verb| self.allow(&Access { verb: (*verb).into(), ..access.clone() }));
             (!verbs.is_empty())
                 .then(|| json!({"verbs": verbs, "apiGroups": [access.group], "resources": [access.path()]}))
         };
-        resources.chain(subresources).filter_map(rule).collect()
+        resources.chain(subresources).chain([eviction]).filter_map(rule).collect()
     }
 
     /// The status of a review.

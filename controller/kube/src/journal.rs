@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use berth_model::kube::KubeKind;
-use berth_model::{Meta, Revision};
+use berth_model::mobility::{Migration, MigrationState};
+use berth_model::{HostUid, Meta, Revision, VmUid};
 use berth_state::{Change, Cluster, ObjectVersions};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::source::{Family, Key, Source};
+use crate::source::{Family, Key, Moves, Source};
 use crate::status::{Result, Status};
 use crate::wire::filter::Attributes;
 
@@ -29,7 +30,7 @@ pub(crate) struct Entry {
     pub(crate) before: Option<Source>,
     pub(crate) after: Option<Source>,
     /// Its events for each resource that a source can give. The first watch that needs them builds them for all.
-    pub(crate) transitions: [OnceLock<Vec<Transition>>; 3],
+    pub(crate) transitions: [OnceLock<Vec<Transition>>; 4],
 }
 
 /// One object before and after a change.
@@ -127,7 +128,16 @@ impl Journal {
         if view.revision <= self.newest() {
             return;
         }
-        let native = [Family::Vm, Family::Volume, Family::Project, Family::Host, Family::Class];
+        let native = [
+            Family::Vm,
+            Family::Volume,
+            Family::Project,
+            Family::Host,
+            Family::Class,
+            Family::Migration,
+            Family::MigrationPolicy,
+            Family::Budget,
+        ];
         let catalog = [KubeKind::ClusterInstancetype, KubeKind::ClusterPreference].map(Family::Stored);
         let keys = native.into_iter().chain(catalog).flat_map(|family| family.keys(view, None));
         let keys = keys.chain(view.kube.all().map(|stored| Key::of_stored(stored)));
@@ -204,7 +214,25 @@ fn affected_keys(
     }
     match object {
         ObjectVersions::Vm { before, after } => both(Family::Vm, metas!(before, after)),
-        ObjectVersions::Volume { before, after } => both(Family::Volume, metas!(before, after)),
+        ObjectVersions::Volume { before, after } => {
+            both(Family::Volume, metas!(before, after));
+            if let Some(holder) = after.as_ref().and_then(|volume| volume.holder) {
+                report_changed_moves(view, sources, holder, &mut report);
+            }
+        }
+        ObjectVersions::Migration { before, after } => {
+            let is_visible = before.as_deref().map(visible_progress) != after.as_deref().map(visible_progress);
+            if let Some(migration) = after.as_ref().or(before.as_ref()) {
+                report_migration(view, migration, is_visible, &mut report);
+            }
+        }
+        ObjectVersions::MigrationPolicy { before, after } => both(Family::MigrationPolicy, metas!(before, after)),
+        ObjectVersions::DisruptionBudget { before, after } => both(Family::Budget, metas!(before, after)),
+        ObjectVersions::Drain { before, after } => {
+            for drained in before.iter().chain(after).flat_map(|drain| &drain.remaining) {
+                report_changed_moves(view, sources, drained.vm, &mut report);
+            }
+        }
         ObjectVersions::InstanceType { before, after } => {
             both(Family::Stored(KubeKind::ClusterInstancetype), metas!(before, after));
         }
@@ -214,8 +242,19 @@ fn affected_keys(
         ObjectVersions::Host { before, after } => {
             both(Family::Host, metas!(before, after));
             if let (Some(before), Some(after)) = (before, after) {
-                let is_visible = before.liveness != after.liveness || before.meta.name != after.meta.name;
+                let is_visible = before.liveness != after.liveness
+                    || before.meta.name != after.meta.name
+                    || before.inventory.machines.can_migrate() != after.inventory.machines.can_migrate();
                 view.vms_on(after.uid()).for_each(|vm| report(Key::of(Family::Vm, &vm.meta), is_visible));
+            }
+            if let Some(before) = before
+                && after.as_ref().is_none_or(|after| after.meta.name != before.meta.name)
+            {
+                for migration in
+                    view.mobility.migrations.values().filter(|migration| names_host(migration, before.uid()))
+                {
+                    report_migration(view, migration, true, &mut report);
+                }
             }
         }
         ObjectVersions::Project { before, after } => {
@@ -237,5 +276,39 @@ fn affected_keys(
     // The built-in pool exists without a change, from the bootstrap on.
     if sources.is_empty() {
         Family::Class.keys(view, None).for_each(|key| report(key, true));
+    }
+}
+
+/// What clients see of the progress of a migration. Most of its changes are only new figures.
+fn visible_progress(migration: &Migration) -> (MigrationState, &str) {
+    (migration.state, &migration.message)
+}
+
+fn names_host(migration: &Migration, host: HostUid) -> bool {
+    let target = migration.target.as_ref().map(|target| target.host);
+    [Some(migration.source), target, migration.requested_host].contains(&Some(host))
+}
+
+fn report_migration(view: &Cluster, migration: &Migration, is_visible: bool, report: &mut impl FnMut(Key, bool)) {
+    report(Key::of_migration(view, migration), is_visible);
+    if let Some(vm) = view.vms.get(&migration.vm) {
+        report(Key::of(Family::Vm, &vm.meta), is_visible);
+    }
+}
+
+/// Reports a VM if a change of a drain or a volume shows in its objects, which most do not.
+fn report_changed_moves(
+    view: &Cluster,
+    sources: &BTreeMap<Key, Source>,
+    vm: VmUid,
+    report: &mut impl FnMut(Key, bool),
+) {
+    let Some(vm) = view.vms.get(&vm) else { return };
+    let (key, now) = (Key::of(Family::Vm, &vm.meta), Moves::of(view, vm));
+    if let Some(Source::Vm(known)) = sources.get(&key)
+        && (known.moves.evacuation, known.moves.has_local_disks, &known.moves.obstacle)
+            != (now.evacuation, now.has_local_disks, &now.obstacle)
+    {
+        report(key, true);
     }
 }

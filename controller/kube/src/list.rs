@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::json::{Json as _, to_bytes};
 use crate::resource::Resource;
+use crate::show::pod;
 use crate::source::{Family, Key, Source, VmSource};
 use crate::status::{Result, Status};
 use crate::wire::filter::Filter;
@@ -65,6 +66,7 @@ impl Selection {
         match (self.resource, family) {
             (Resource::Event, Family::Vm) => self.filter.required("involvedObject.name"),
             (Resource::PersistentVolume, _) => None,
+            (Resource::Pod, _) => self.filter.name().map(|name| pod::vm_name(name).unwrap_or(name)),
             _ => self.filter.name(),
         }
     }
@@ -83,9 +85,17 @@ impl Selection {
     }
 
     /// Saves building the JSON of most VMs in a large cluster.
-    fn excludes_by_labels(&self, source: &Source) -> bool {
-        matches!(source, Source::Vm(VmSource { stored: None, vm: Some(vm), .. })
-            if self.resource == Resource::VirtualMachine && !self.filter.labels.matches(&vm.meta.labels))
+    fn excludes_early(&self, source: &Source) -> bool {
+        match (self.resource, source) {
+            (Resource::VirtualMachine, Source::Vm(VmSource { stored: None, vm: Some(vm), .. })) => {
+                !self.filter.labels.matches(&vm.meta.labels)
+            }
+            (Resource::Pod, Source::Vm(source)) => {
+                let is_elsewhere = |host| pod::stays(source).all(|stay| stay.host_name.as_str() != host);
+                self.filter.required("spec.nodeName").is_some_and(is_elsewhere)
+            }
+            _ => false,
+        }
     }
 }
 
@@ -132,7 +142,7 @@ impl Cursor {
         };
         let selection = &self.selection;
         let source = selection.concerns(&key).then(|| key.source(&self.view)).flatten().filter(|source| {
-            !selection.excludes_by_labels(source)
+            !selection.excludes_early(source)
                 && access::may_see(&self.view, &selection.actor, selection.resource, &key, source)
         });
         self.after = Some(key);
@@ -251,7 +261,8 @@ impl Api {
                 project,
                 name,
             });
-            let has_native_names = key.as_ref().is_some_and(|key| matches!(key.family, Family::Vm | Family::Volume));
+            let has_native_names =
+                key.as_ref().is_some_and(|key| matches!(key.family, Family::Vm | Family::Volume | Family::Budget));
             if has_native_names && key.as_ref().is_some_and(|key| key.name.parse::<Name>().is_err()) {
                 return Err(Status::bad_request("the continue token is not valid"));
             }

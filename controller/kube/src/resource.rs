@@ -45,6 +45,9 @@ resources! {
     ServiceAccount: "" "v1" "ServiceAccount" "serviceaccounts" ["sa"] Namespaced,
     VirtualMachine: "kubevirt.io" "v1" "VirtualMachine" "virtualmachines" ["vm", "vms"] Namespaced,
     Instance: "kubevirt.io" "v1" "VirtualMachineInstance" "virtualmachineinstances" ["vmi", "vmis"] Namespaced,
+    Migration: "kubevirt.io" "v1" "VirtualMachineInstanceMigration" "virtualmachineinstancemigrations"
+        ["vmim", "vmims"] Namespaced,
+    MigrationPolicy: "migrations.kubevirt.io" "v1alpha1" "MigrationPolicy" "migrationpolicies" [] Cluster,
     Instancetype: "instancetype.kubevirt.io" "v1beta1" "VirtualMachineInstancetype" "virtualmachineinstancetypes"
         ["vminstancetype", "vmf"] Namespaced,
     ClusterInstancetype: "instancetype.kubevirt.io" "v1beta1" "VirtualMachineClusterInstancetype"
@@ -56,6 +59,7 @@ resources! {
     DataVolume: "cdi.kubevirt.io" "v1beta1" "DataVolume" "datavolumes" ["dv", "dvs"] Namespaced,
     StorageProfile: "cdi.kubevirt.io" "v1beta1" "StorageProfile" "storageprofiles" [] Cluster,
     StorageClass: "storage.k8s.io" "v1" "StorageClass" "storageclasses" ["sc"] Cluster,
+    DisruptionBudget: "policy" "v1" "PodDisruptionBudget" "poddisruptionbudgets" ["pdb"] Namespaced,
     Role: "rbac.authorization.k8s.io" "v1" "Role" "roles" [] Namespaced,
     RoleBinding: "rbac.authorization.k8s.io" "v1" "RoleBinding" "rolebindings" [] Namespaced,
     AccessReview: "authorization.k8s.io" "v1" "SelfSubjectAccessReview" "selfsubjectaccessreviews" [] Cluster,
@@ -117,7 +121,10 @@ impl Resource {
             Self::DataVolume => KubeKind::DataVolume,
             Self::Role => KubeKind::Role,
             Self::RoleBinding => KubeKind::RoleBinding,
+            Self::Migration => KubeKind::Migration,
+            Self::MigrationPolicy => KubeKind::MigrationPolicy,
             Self::Node
+            | Self::DisruptionBudget
             | Self::PersistentVolume
             | Self::Pod
             | Self::Instance
@@ -132,13 +139,18 @@ impl Resource {
     /// Right to read it, in the project to which the object belongs. None: any role is enough.
     pub(crate) const fn read_right(self) -> Option<Right> {
         Some(match self {
-            Self::VirtualMachine | Self::Instance | Self::Event | Self::Pod => Right::VmRead,
+            Self::VirtualMachine
+            | Self::Instance
+            | Self::Event
+            | Self::Pod
+            | Self::Migration
+            | Self::DisruptionBudget => Right::VmRead,
             Self::DataVolume | Self::Claim | Self::PersistentVolume => Right::VolumeRead,
             Self::ConfigMap | Self::Instancetype | Self::Preference => Right::ConfigRead,
             Self::ServiceAccount | Self::Role | Self::RoleBinding => Right::MemberRead,
             Self::Secret => Right::SecretReveal,
             Self::Namespace => Right::ProjectRead,
-            Self::Node => Right::HostRead,
+            Self::Node | Self::MigrationPolicy => Right::HostRead,
             Self::ClusterInstancetype
             | Self::ClusterPreference
             | Self::StorageProfile
@@ -153,6 +165,7 @@ impl Resource {
         match self {
             _ if self.is_review() => &["create"],
             Self::Instance => &["delete", "deletecollection", "get", "list", "watch"],
+            Self::Node => &["get", "list", "patch", "watch"],
             Self::Namespace => &["create", "delete", "get", "list", "patch", "update", "watch"],
             _ if self.stored_kind().is_some() => {
                 &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"]
@@ -163,7 +176,7 @@ impl Resource {
 
     /// Whether `kubectl get all` lists it.
     pub(crate) const fn is_in_category_all(self) -> bool {
-        matches!(self, Self::VirtualMachine | Self::Instance | Self::DataVolume)
+        matches!(self, Self::VirtualMachine | Self::Instance | Self::Migration | Self::DataVolume)
     }
 
     /// Fields that selectors can name, besides name and namespace.

@@ -78,12 +78,19 @@ impl Api {
             (["token"], _) if resource == Resource::ServiceAccount && call.method == Method::POST => {
                 self.create_token(call, target).await
             }
+            (["eviction"], _) if resource == Resource::Pod && call.method == Method::POST => {
+                self.evict(call, target).await
+            }
             ([] | ["status"], "get") if !resource.is_review() => self.get(call, target).await,
             (["status"], _) => Err(Status::new(405, "the status is computed by Berth, and cannot be written")),
             ([_, ..], _) => Err(Status::no_such_path()),
             ([], _) if !resource.verbs().contains(&verb) => {
-                let hint =
-                    if resource == Resource::Instance { "; create or change a VirtualMachine instead" } else { "" };
+                let hint = match resource {
+                    Resource::Instance => "; create or change a VirtualMachine instead",
+                    Resource::Pod => "; a Pod stands for a VM, so evict it, or change its VirtualMachine",
+                    Resource::DisruptionBudget => "; use 'berth budget'",
+                    _ => "",
+                };
                 Err(Status::new(
                     405,
                     format!("{} does not allow the method {} here{hint}", resource.full_name(), call.method),
@@ -94,6 +101,7 @@ impl Api {
             ([], "list") => self.list(call, target).await,
             ([], "watch") => self.watch(call, target).await,
             ([], "update") => self.replace(call, target).await,
+            ([], "patch") if resource == Resource::Node => self.patch_node(call, target).await,
             ([], "patch") => self.patch(call, target).await,
             ([], "delete") => self.delete(call, target).await,
             ([], _) => self.delete_collection(call, target).await,
@@ -121,7 +129,7 @@ impl Api {
 }
 
 /// Decodes an object that is answered and not stored.
-fn decode_unstored(call: &Call, api_version: &str, kind: &str) -> Result<Value> {
+pub(crate) fn decode_unstored(call: &Call, api_version: &str, kind: &str) -> Result<Value> {
     let mut object = body::decode(&call.media_type(), &call.body, Some(kind))?.value;
     validate::check_as(Schema::named(kind), true, &mut object)?;
     object.set("apiVersion", api_version);

@@ -250,6 +250,7 @@ impl Watch {
         let slot = match resource {
             Resource::Instance | Resource::Claim | Resource::StorageProfile => &entry.transitions[1],
             Resource::Event | Resource::PersistentVolume => &entry.transitions[2],
+            Resource::Pod => &entry.transitions[3],
             _ => &entry.transitions[0],
         };
         let is_current = |stored: &&Arc<berth_model::kube::KubeObject>| {

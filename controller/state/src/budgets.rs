@@ -128,6 +128,15 @@ impl Cluster {
         iter_by_name(&self.budgets, project, None)
     }
 
+    /// The first of [`Cluster::budgets_in`] after the given key.
+    pub fn next_budget<'a>(
+        &'a self,
+        project: Option<&'a Name>,
+        after: Option<&'a (Name, Name)>,
+    ) -> Option<&'a Arc<DisruptionBudget>> {
+        iter_by_name(&self.budgets, project, after).next()
+    }
+
     /// The budgets that select a VM.
     pub fn budgets_of<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Arc<DisruptionBudget>> {
         self.budgets_in(Some(&vm.meta.project)).filter(|budget| budget.vms.matches(&vm.meta.labels))

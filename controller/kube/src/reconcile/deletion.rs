@@ -6,9 +6,11 @@
 use berth_control::Draft;
 use berth_control::admit::{self, Target as NativeTarget};
 use berth_model::kube::{KubeAction, KubeKind, KubeObject};
+use berth_model::mobility::MigrationState;
 use berth_model::volume::Volume;
 use berth_model::{Actor, Meta, VmUid};
 use berth_state::kube::KubeCommand;
+use berth_state::mobility::MigrationCommand;
 use berth_state::{Cluster, Precondition};
 use serde_json::Value;
 
@@ -36,7 +38,12 @@ fn has_finalizer(stored: &KubeObject, name: &str) -> bool {
 const fn has_native_object(kind: KubeKind) -> bool {
     matches!(
         kind,
-        KubeKind::VirtualMachine | KubeKind::DataVolume | KubeKind::PersistentVolumeClaim | KubeKind::Namespace
+        KubeKind::VirtualMachine
+            | KubeKind::DataVolume
+            | KubeKind::PersistentVolumeClaim
+            | KubeKind::Namespace
+            | KubeKind::Migration
+            | KubeKind::MigrationPolicy
     )
 }
 
@@ -113,6 +120,9 @@ pub(super) fn finish(draft: &mut Draft, stored: &KubeObject) -> Step {
     if stored.kind == KubeKind::Namespace {
         empty_namespace(draft, stored)?;
     }
+    if stored.kind == KubeKind::Migration {
+        cancel_migration(draft, stored)?;
+    }
     if stored.meta.finalizers.iter().any(|finalizer| ![FOREGROUND, ORPHAN].contains(&finalizer.as_str())) {
         return Ok(());
     }
@@ -134,6 +144,20 @@ pub(super) fn finish(draft: &mut Draft, stored: &KubeObject) -> Step {
     // A project takes its Namespace with it.
     if stored.kind != KubeKind::Namespace {
         draft.push(&Actor::leader(), KubeCommand::Remove { key: stored.key(), expect: precondition(stored) })?;
+    }
+    Ok(())
+}
+
+/// Aborts a migration and waits for its end. Finalizers do not delay that, because the VM would be gone by then.
+fn cancel_migration(draft: &mut Draft, stored: &KubeObject) -> Step {
+    let migration = stored.meta.uid;
+    let state = |draft: &Draft| draft.view().mobility.migrations.get(&migration).map(|migration| migration.state);
+    if state(draft).is_some_and(|state| state < MigrationState::Switched) {
+        let reason = "its VirtualMachineInstanceMigration was deleted".to_owned();
+        draft.push(&Actor::leader(), MigrationCommand::Abort { migration, reason })?;
+    }
+    if state(draft).is_some_and(|state| !state.has_ended()) {
+        return Err(Blocked::Waiting(WAITING, "it waits until the migration has ended".into()));
     }
     Ok(())
 }
@@ -199,6 +223,20 @@ fn delete_native(draft: &mut Draft, stored: &KubeObject) -> Step {
                 Ok(Some(_)) => return Err(Blocked::Waiting(WAITING, "it waits until no VM uses it".into())),
                 Ok(None) => draft.push(&leader, admit::delete_volume(view, &target)?)?,
                 Err(_) => {}
+            }
+        }
+        // Otherwise it would be listed again, as one of Berth's own.
+        KubeKind::Migration if let Some(migration) = view.mobility.migrations.get(&stored.meta.uid) => {
+            if !view.is_migration_cleaned_up(migration) {
+                return Err(Blocked::Waiting(WAITING, "it waits until the other host has removed its copy".into()));
+            }
+            draft.push(&leader, MigrationCommand::Forget { migrations: vec![stored.meta.uid] })?;
+        }
+        KubeKind::MigrationPolicy => {
+            let policy = view.mobility.policies.get(stored.name.as_str());
+            if let Some(meta) = policy.map(|policy| &policy.meta).filter(|meta| meta.uid == stored.meta.uid) {
+                let expect = Precondition { revision: Some(meta.revision) };
+                draft.push(&leader, MigrationCommand::DeletePolicy { name: meta.name.clone(), expect })?;
             }
         }
         KubeKind::Namespace => {

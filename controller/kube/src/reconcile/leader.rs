@@ -35,6 +35,8 @@ pub struct Reconciliation {
     journal: Journal,
     /// The revision up to which changes were considered; none before the first round.
     position: Option<Revision>,
+    /// The cluster version in the last round. A newer one may give any object something to do.
+    cluster_version: Option<u32>,
     /// What is left of this round.
     remaining: BTreeSet<KubeKey>,
     /// What has failed, for the next round.
@@ -57,6 +59,7 @@ impl Reconciliation {
             control,
             journal,
             position: None,
+            cluster_version: None,
             remaining: BTreeSet::new(),
             retries: Vec::new(),
             pending_commits: 0,
@@ -130,6 +133,10 @@ impl Duty for Reconciliation {
         let view = step.view;
         if !view.has_storage_jobs() {
             return;
+        }
+        let cluster_version = view.info.map(|info| info.version);
+        if std::mem::replace(&mut self.cluster_version, cluster_version) != cluster_version {
+            self.position = None;
         }
         let concerned = self.position.and_then(|position| self.concerned(view, position).ok());
         self.remaining = concerned.unwrap_or_else(|| view.kube.all().map(|stored| stored.key()).collect());

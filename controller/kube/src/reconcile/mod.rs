@@ -83,6 +83,7 @@ fn advance(draft: &mut Draft, key: &KubeKey, mode: Mode) -> Result<()> {
     if !stored.meta.is_deleting() && deletion::is_garbage(draft, &stored) {
         return deletion::begin(draft, &Actor::leader(), KubeObject::clone(&stored));
     }
+    let stored = vm::catch_up_with_eviction(draft, stored)?;
     if stored.is_settled() && stored.progress.obstacle.is_none() {
         return Ok(());
     }
@@ -114,7 +115,10 @@ fn provision(draft: &mut Draft, stored: &KubeObject, progress: &mut KubeProgress
     let object = Body::open(draft.seal(), stored)?.object;
     match stored.kind {
         KubeKind::VirtualMachine if progress.is_created => return vm::update(draft, stored, &object, progress),
-        KubeKind::VirtualMachine => progress.applied_size = Some(vm::create(draft, stored, &object)?),
+        KubeKind::VirtualMachine => {
+            progress.applied_size = Some(vm::create(draft, stored, &object)?);
+            progress.is_eviction_applied = draft.view().has_migrations();
+        }
         KubeKind::DataVolume | KubeKind::PersistentVolumeClaim if !progress.is_created => {
             volume::create(draft, stored, &object)?;
         }
@@ -123,9 +127,4 @@ fn provision(draft: &mut Draft, stored: &KubeObject, progress: &mut KubeProgress
     }
     progress.is_created = true;
     Ok(())
-}
-
-/// The random bits from which admission makes the UID of this object again.
-fn uid_bits(stored: &KubeObject) -> u128 {
-    stored.meta.uid.to_bits().expect("the UID of a new object is made from random bits")
 }

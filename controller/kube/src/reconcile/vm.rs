@@ -8,6 +8,7 @@ use std::sync::Arc;
 use berth_control::Draft;
 use berth_control::admit::{self, BootDiskRequest, CreateVm, DiskRequest, UpdateVm};
 use berth_model::kube::{KubeKind, KubeObject, KubeProgress};
+use berth_model::mobility::VmMobility;
 use berth_model::vm::{SeedFormat, Vm};
 use berth_model::volume::{Disk, VolumeSource};
 use berth_model::{Actor, Bytes, VmUid};
@@ -16,15 +17,18 @@ use berth_state::{Body, Precondition};
 use serde_json::{Value, json};
 
 use super::secret::SecretData;
-use super::{Blocked, Step, image, store_and_advance, uid_bits, volume};
+use super::{Blocked, Step, image, note_progress, store_and_advance, volume};
 use crate::json::Json as _;
 use crate::resource::Resource;
 use crate::show::owner_reference;
 use crate::show::vm::{DATA_VOLUME_ERROR, IMAGE_PULL_ERROR, PROVISIONING};
 use crate::show::volume::IMPORT_FAILED;
-use crate::source::{Family, Key};
+use crate::source::{self, Family, Key};
+use crate::status::Result;
 use crate::store::Change;
+use crate::store::record::uid_bits;
 use crate::translate::disks::DiskSource;
+use crate::translate::mobility::eviction_strategy;
 use crate::translate::vm::{DISKS, Machine, machine};
 use crate::wire::request::Target;
 
@@ -58,7 +62,7 @@ pub(super) fn create(draft: &mut Draft, stored: &KubeObject, object: &Value) -> 
     if let Some((_, source)) = disks.cloud_init.filter(|_| request.tuning.guest.seed != Some(SeedFormat::Ignition)) {
         read_secrets(draft, stored, &source, &mut request)?;
     }
-    draft.push(&stored.author, admit::create_vm(draft.view(), &request, uid_bits(stored), draft.seal())?)?;
+    draft.push(&stored.author, admit::create_vm(draft.view(), &request, uid_bits(stored.meta.uid), draft.seal())?)?;
     let vm = find(draft, stored)?;
     Ok((vm.spec.cpus, vm.spec.memory))
 }
@@ -132,6 +136,26 @@ fn read_secrets(draft: &Draft, stored: &KubeObject, source: &Value, request: &mu
         request.network_config = Some(data.ok_or_else(|| missing(name, NETWORK_DATA_KEYS[0]))?);
     }
     Ok(())
+}
+
+/// Gives a VM the eviction strategy that was only stored below cluster version 3. Returns the record after that.
+///
+/// The leader does this in its own name: whoever wrote the strategy was allowed to create or change the VM.
+pub(super) fn catch_up_with_eviction(draft: &mut Draft, stored: Arc<KubeObject>) -> Result<Arc<KubeObject>> {
+    let is_behind = stored.kind == KubeKind::VirtualMachine && !stored.progress.is_eviction_applied;
+    if !is_behind || stored.meta.is_deleting() || !draft.view().has_migrations() {
+        return Ok(stored);
+    }
+    let (Ok(vm), Ok(body)) = (find(draft, &stored), source::Body::open(draft.seal(), &stored)) else {
+        return Ok(stored);
+    };
+    if let Some(eviction) = eviction_strategy(&body.object["spec"]["template"]["spec"]) {
+        let (mobility, machine) = (VmMobility { eviction, ..vm.spec.mobility }, vm.spec.machine.clone());
+        let expect = Precondition { revision: Some(vm.meta.revision) };
+        draft.push(&Actor::leader(), Body::SetVmMobility { vm: vm.uid(), mobility, machine, expect })?;
+    }
+    note_progress(draft, &stored.key(), KubeProgress { is_eviction_applied: true, ..stored.progress.clone() })?;
+    Ok(draft.view().kube.get(&stored.key()).cloned().unwrap_or(stored))
 }
 
 /// Applies the pending fields, and completes a restart that was to apply them.

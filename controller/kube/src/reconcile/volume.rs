@@ -15,11 +15,12 @@ use berth_model::{Name, VolumeUid};
 use berth_state::Cluster;
 use serde_json::Value;
 
-use super::{Blocked, Step, image, uid_bits};
+use super::{Blocked, Step, image};
 use crate::json::Json as _;
 use crate::show::vm::{CLAIM_NOT_FOUND, DATA_VOLUME_ERROR, PROVISIONING};
 use crate::show::volume::{CLONING, FAILED, IMPORT_FAILED};
 use crate::status::Status;
+use crate::store::record::uid_bits;
 use crate::translate::volume::{self, Content, VolumeRequest};
 
 /// A volume that has its content.
@@ -71,7 +72,7 @@ pub(super) fn create(draft: &mut Draft, stored: &KubeObject, object: &Value) -> 
     }
     if !draft.view().volumes.contains_key(&VolumeUid(uid)) {
         let request = request(draft, stored, object)?;
-        draft.push(&stored.author, admit::create_volume(draft.view(), &request, uid_bits(stored))?)?;
+        draft.push(&stored.author, admit::create_volume(draft.view(), &request, uid_bits(stored.meta.uid))?)?;
     }
     match draft.view().storage.jobs.get(&uid).filter(|job| job.is_running()) {
         Some(_) => {

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::{condition, native};
 use crate::json::Json as _;
 use crate::quantity;
+use crate::translate::mobility::HOSTNAME_LABEL;
 
 pub(super) const PROVISIONER: &str = "berth.dev";
 
@@ -32,7 +33,7 @@ pub(super) fn namespace(stored: Option<&KubeObject>, project: &Project, seal: &d
 pub(super) fn node(host: &Host) -> Value {
     let mut node = native(&host.meta);
     let labels = [
-        ("kubernetes.io/hostname", Some(&host.meta.name)),
+        (HOSTNAME_LABEL, Some(&host.meta.name)),
         ("topology.kubernetes.io/zone", host.spec.zone.as_ref()),
         ("berth.dev/rack", host.spec.rack.as_ref()),
     ];

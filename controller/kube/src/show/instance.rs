@@ -10,13 +10,13 @@ use berth_model::{Timestamp, Uid};
 use berth_state::apply::{is_confirmed_down, stays_down};
 use serde_json::{Value, json};
 
+use super::migration::{migratable_condition, migration_state};
 use super::{condition, derived_uid, mark_deleted, owner_reference};
 use crate::json::{self, Json as _};
 use crate::resource::Resource;
 use crate::source::VmSource;
 use crate::translate::disks;
-
-pub(crate) const NO_MIGRATION: &str = "Berth cannot migrate running VMs; stop the VM and use 'berth vm move'";
+use crate::translate::mobility::{cpu_model_name, eviction_name};
 
 /// How the run ended, if it did so by itself and the instance stays to show that.
 fn final_phase(vm: &Vm) -> Option<&'static str> {
@@ -54,12 +54,12 @@ pub(super) fn default_interface_name(index: usize) -> String {
     if index == 0 { "default".into() } else { format!("nic{index}") }
 }
 
-fn last_change(vm: &Vm) -> Timestamp {
+pub(super) fn last_change(vm: &Vm) -> Timestamp {
     vm.observed.as_ref().map_or(vm.meta.created_at, |observed| observed.since)
 }
 
 /// The conditions that a VM and its instance share.
-pub(super) fn conditions(vm: &Vm, status: &VmStatus) -> Vec<Value> {
+pub(super) fn conditions(source: &VmSource, vm: &Vm, status: &VmStatus) -> Vec<Value> {
     let is_ready = status.phase == VmPhase::Running;
     let reason = match status.phase {
         VmPhase::Running => "",
@@ -68,7 +68,7 @@ pub(super) fn conditions(vm: &Vm, status: &VmStatus) -> Vec<Value> {
     };
     let mut conditions = vec![
         condition("Ready", is_ready, reason, &status.message, last_change(vm)),
-        condition("LiveMigratable", false, "NotSupported", NO_MIGRATION, vm.meta.created_at),
+        migratable_condition(source, vm, status.phase),
     ];
     if let Some(unplaced) = &vm.unplaced {
         conditions.push(condition("PodScheduled", false, "Unschedulable", &status.message, unplaced.since));
@@ -105,7 +105,7 @@ pub(super) fn instance(source: &VmSource, seal: &dyn Seal) -> Option<Value> {
             "ownerReferences": [owner_reference(Resource::VirtualMachine, vm.meta.name.as_str(), vm.meta.uid)],
         },
         "spec": template.remove("spec"),
-        "status": {"phase": phase(vm, &status), "conditions": conditions(vm, &status)},
+        "status": {"phase": phase(vm, &status), "conditions": conditions(source, vm, &status)},
     });
     instance["metadata"].set("labels", json::from_text_map(&vm.meta.labels));
     instance["metadata"].set("annotations", template["metadata"].remove("annotations"));
@@ -117,7 +117,11 @@ pub(super) fn instance(source: &VmSource, seal: &dyn Seal) -> Option<Value> {
     }
     // A controller of Kubermatic crashes at an instance without it.
     if instance["spec"]["evictionStrategy"].is_null() {
-        instance["spec"]["evictionStrategy"] = "None".into();
+        instance["spec"]["evictionStrategy"] = eviction_name(vm.spec.mobility.eviction).into();
+    }
+    if let Some(machine) = vm.observed.as_ref().and_then(|observed| observed.machine.as_ref()) {
+        instance["spec"]["domain"]["cpu"]["model"] = cpu_model_name(&machine.cpu).into();
+        instance["status"].set("machine", machine.machine_type.as_ref().map(|name| json!({"type": name})));
     }
     mark_deleted(&mut instance, vm.meta.deleted_at);
     if let Some((_, host)) = &status.host {
@@ -126,6 +130,17 @@ pub(super) fn instance(source: &VmSource, seal: &dyn Seal) -> Option<Value> {
         let (interfaces, volumes) = (interfaces(&instance["spec"], vm, &status), volume_status(&instance["spec"], vm));
         instance["status"].set("interfaces", interfaces);
         instance["status"].set("volumeStatus", volumes);
+        if source.moves.evacuation.is_some() {
+            instance["status"]["evacuationNodeName"] = host.as_str().into();
+        }
+    }
+    instance["status"]["migrationMethod"] =
+        if source.moves.has_local_disks { "BlockMigration" } else { "LiveMigration" }.into();
+    let last_end = vm.observed.as_ref().filter(|_| is_active(vm)).and_then(|observed| observed.last_end);
+    if let Some(named) = &source.moves.last_migration
+        && last_end.is_none_or(|end| end.at <= named.migration.state_since)
+    {
+        instance["status"].set("migrationState", migration_state(named));
     }
     Some(instance)
 }

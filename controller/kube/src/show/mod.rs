@@ -4,6 +4,9 @@ mod cluster;
 mod encoded;
 mod event;
 pub(crate) mod instance;
+pub(crate) mod migration;
+pub(crate) mod pod;
+mod policy;
 pub(crate) mod vm;
 pub(crate) mod volume;
 
@@ -38,12 +41,13 @@ pub(crate) fn find(view: &Cluster, seal: &dyn Seal, target: &Target) -> Option<F
     })
 }
 
-/// The objects of this resource that a source gives. Only for events can there be several.
+/// The objects of this resource that a source gives. Only for events and Pods can there be several.
 pub(crate) fn objects(resource: Resource, source: &Source, seal: &dyn Seal) -> Vec<Value> {
     let one = |object: Option<Value>| object.into_iter().collect();
     let mut objects: Vec<Value> = match (source, resource) {
         (Source::Vm(source), Resource::Event) => event::of_vm(source),
         (Source::Vm(source), Resource::Instance) => one(instance::instance(source, seal)),
+        (Source::Vm(source), Resource::Pod) => pod::pods(source),
         (Source::Vm(source), _) => one(vm::virtual_machine(source, seal)),
         (Source::Volume(source), Resource::DataVolume) => one(volume::data_volume(source, seal)),
         (Source::Volume(source), Resource::Claim) => one(volume::claim(source, seal)),
@@ -54,6 +58,11 @@ pub(crate) fn objects(resource: Resource, source: &Source, seal: &dyn Seal) -> V
             vec![cluster::storage_profile(meta, *is_shared)]
         }
         (Source::Class { meta, pool, is_default, .. }, _) => vec![cluster::storage_class(meta, pool, *is_default)],
+        (Source::Migration(source), _) => one(migration::migration(source, seal)),
+        (Source::MigrationPolicy { stored, policy }, _) => {
+            one(policy::migration_policy(stored.as_deref(), policy.as_deref(), seal))
+        }
+        (Source::Budget(budget), _) => vec![policy::disruption_budget(budget)],
         (Source::InstanceType(instance_type), _) => vec![cluster::instancetype(instance_type)],
         (Source::Preference(preference), _) => vec![cluster::preference(preference)],
         (Source::Stored(object), _) => vec![stored(object, seal)],
@@ -76,9 +85,11 @@ fn add_type_and_version(object: &mut Value, resource: Resource, revision: Revisi
 /// The UIDs of the objects that a source gives, as far as they can be owners.
 pub(crate) fn uids(source: &Source) -> impl Iterator<Item = Uid> {
     let derived = match source {
-        Source::Vm(source) => instance::uid(source),
-        Source::Volume(source) => volume::claim_uid(source),
-        _ => None,
+        Source::Vm(source) => {
+            instance::uid(source).into_iter().chain(pod::stays(source).map(|stay| stay.uid())).collect()
+        }
+        Source::Volume(source) => volume::claim_uid(source).into_iter().collect(),
+        _ => Vec::new(),
     };
     source.stored_objects().map(|stored| &stored.meta).chain(source.native_meta()).map(|meta| meta.uid).chain(derived)
 }

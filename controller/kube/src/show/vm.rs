@@ -6,6 +6,7 @@ use berth_control::Seal;
 use berth_control::status::vm_status_on;
 use berth_model::PageSize;
 use berth_model::kube::KubeProgress;
+use berth_model::mobility::{EvictionStrategy, MigrationState};
 use berth_model::vm::{CpuShape, DnsPolicy, Firmware, Performance, RunStrategy, Vm, VmPhase};
 use berth_state::apply::stays_down;
 use serde_json::{Value, json};
@@ -15,6 +16,7 @@ use crate::json::Json as _;
 use crate::quantity;
 use crate::source::VmSource;
 use crate::translate::disks::{self, CLUSTER_IMAGES};
+use crate::translate::mobility::{eviction_name, eviction_strategy};
 use crate::translate::vm::{DISKS, PERFORMANCE_ANNOTATION, labels_of, run_strategy, set_run_strategy};
 
 /// Reasons of obstacles that are also values of `printableStatus`.
@@ -35,7 +37,8 @@ pub(super) fn virtual_machine(source: &VmSource, seal: &dyn Seal) -> Option<Valu
     let (printable, mut conditions) = match &source.vm {
         Some(vm) => {
             let status = vm_status_on(vm, source.host.as_deref());
-            (printable_status(vm, status.phase), instance::conditions(vm, &status))
+            let is_migrating = source.moves.migration_state().is_some_and(MigrationState::is_under_way);
+            (printable_status(vm, status.phase, is_migrating), instance::conditions(source, vm, &status))
         }
         None => {
             let is_printable = [UNSCHEDULABLE, CLAIM_NOT_FOUND, DATA_VOLUME_ERROR, IMAGE_PULL_ERROR].contains(&reason);
@@ -57,6 +60,11 @@ pub(super) fn virtual_machine(source: &VmSource, seal: &dyn Seal) -> Option<Valu
         }
         (_, true) => conditions.push(condition("DataVolumesReady", false, reason, message, created_at)),
     }
+    let is_restart_required = conditions.iter().any(|condition| condition["type"] == "RestartRequired");
+    if !is_restart_required && source.vm.as_deref().is_some_and(runs_on_other_machine) {
+        let message = "it gets its CPU model and machine type when it is stopped and started";
+        conditions.push(condition("RestartRequired", true, "", message, created_at));
+    }
     let is_deleting = !object["metadata"]["deletionTimestamp"].is_null();
     let mut status = json!({
         "printableStatus": if is_deleting { "Terminating" } else { printable },
@@ -69,20 +77,28 @@ pub(super) fn virtual_machine(source: &VmSource, seal: &dyn Seal) -> Option<Valu
     if instance::uid(source).is_some() {
         status["created"] = true.into();
     }
-    if printable == "Running" {
+    if ["Running", "Migrating"].contains(&printable) {
         status["ready"] = true.into();
     }
     object["status"] = status;
     Some(object)
 }
 
-fn printable_status(vm: &Vm, phase: VmPhase) -> &'static str {
+/// Whether the guest was started before its CPU model or machine type was changed.
+fn runs_on_other_machine(vm: &Vm) -> bool {
+    let Some(running) = vm.observed.as_ref().and_then(|observed| observed.machine.as_ref()) else { return false };
+    let wanted = &vm.spec.machine;
+    running.cpu != wanted.cpu || wanted.machine_type.is_some() && running.machine_type != wanted.machine_type
+}
+
+fn printable_status(vm: &Vm, phase: VmPhase, is_migrating: bool) -> &'static str {
     match phase {
         VmPhase::Deleting => "Terminating",
         _ if !instance::is_active(vm) => "Stopped",
         VmPhase::Pending if vm.unplaced.is_some() => UNSCHEDULABLE,
         VmPhase::Pending | VmPhase::Assigned | VmPhase::Starting if !stays_down(vm) => "Starting",
         VmPhase::Pending | VmPhase::Assigned | VmPhase::Starting | VmPhase::Stopping | VmPhase::Stopped => "Stopping",
+        VmPhase::Running if is_migrating => "Migrating",
         VmPhase::Running => "Running",
         VmPhase::Paused => "Paused",
         VmPhase::Failing => "CrashLoopBackOff",
@@ -95,7 +111,7 @@ pub(super) fn without_status(source: &VmSource, seal: &dyn Seal, is_actual: bool
     let Some(object) = &source.stored else { return source.vm.as_deref().map(from_native) };
     let mut shown = stored(object, seal);
     let Some(vm) = source.vm.as_deref().filter(|_| shown["spec"].is_object()) else { return Some(shown) };
-    let KubeProgress { pending_fields, is_restarting, applied_size, .. } = &object.progress;
+    let KubeProgress { pending_fields, is_restarting, applied_size, is_eviction_applied, .. } = &object.progress;
     correct_labels(&mut shown, vm);
     // Stopping a VM with the strategy Always halts it.
     let run = if *is_restarting && vm.spec.run == RunStrategy::Halted { RunStrategy::Always } else { vm.spec.run };
@@ -114,8 +130,17 @@ pub(super) fn without_status(source: &VmSource, seal: &dyn Seal, is_actual: bool
     if is_actual || !pending_fields.contains(DISKS) {
         correct_disks(&mut shown["spec"]["template"]["spec"], vm);
     }
+    if *is_eviction_applied {
+        correct_eviction(&mut shown["spec"]["template"]["spec"], vm.spec.mobility.eviction);
+    }
     mark_deleted(&mut shown, object.meta.deleted_at.or(vm.meta.deleted_at));
     Some(shown)
+}
+
+fn correct_eviction(spec: &mut Value, actual: EvictionStrategy) {
+    if eviction_name(eviction_strategy(spec).unwrap_or_default()) != eviction_name(actual) {
+        spec["evictionStrategy"] = eviction_name(actual).into();
+    }
 }
 
 fn correct_labels(object: &mut Value, vm: &Vm) {
@@ -154,6 +179,7 @@ pub(crate) fn set_size(domain: &mut Value, vm: &Vm) {
     if tuning.pages != PageSize::Small {
         memory["hugepages"] = json!({"pageSize": quantity::format(tuning.pages.bytes())});
     }
+    cpu.set("model", domain["cpu"]["model"].clone());
     (domain["cpu"], domain["memory"], domain["resources"]) = (cpu, memory, json!({}));
 }
 
@@ -186,6 +212,7 @@ fn from_native(vm: &Vm) -> Value {
     });
     set_size(&mut spec["domain"], vm);
     correct_disks(&mut spec, vm);
+    correct_eviction(&mut spec, vm.spec.mobility.eviction);
     for (index, nic) in vm.spec.nics.iter().enumerate() {
         let name = instance::default_interface_name(index);
         let mut interface = json!({"name": name, "bridge": {}});

@@ -3,12 +3,12 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use berth_control::Draft;
-use berth_control::admit::{self, UpdateVolume};
+use berth_control::admit::{self, UpdateProject, UpdateVolume};
 use berth_model::Name;
 use berth_model::kube::{KubeKind, KubeObject};
 use berth_model::volume::Volume;
 use berth_state::storage::StorageCommand;
-use berth_state::{Cluster, Precondition};
+use berth_state::{Cluster, LabelChanges, Precondition};
 use serde_json::Value;
 
 use super::change::Change;
@@ -18,6 +18,7 @@ use crate::access::{cluster_role, is_own_service_account};
 use crate::json::{Json as _, shortened};
 use crate::quantity;
 use crate::resource::Resource;
+use crate::show::migration::INSTANCE_LABEL;
 use crate::source::{Source, VolumeSource};
 use crate::status::{Result, Status};
 use crate::token::{ACCOUNT_ANNOTATION, TOKEN_TYPE};
@@ -42,6 +43,9 @@ pub(super) fn add_defaults(resource: Resource, object: &mut Value) {
         Resource::Secret if object["type"].is_blank() => object["type"] = "Opaque".into(),
         Resource::Namespace => {
             object["metadata"]["labels"]["kubernetes.io/metadata.name"] = object["metadata"]["name"].clone();
+        }
+        Resource::Migration if !object["spec"]["vmiName"].is_blank() => {
+            object["metadata"]["labels"][INSTANCE_LABEL] = object["spec"]["vmiName"].clone();
         }
         Resource::RoleBinding if object["roleRef"]["apiGroup"].is_blank() => {
             object["roleRef"]["apiGroup"] = RBAC_GROUP.into();
@@ -91,7 +95,8 @@ pub(super) fn check(draft: &Draft, change: Change<'_>, old: &Value, new: &Value)
             deferred::check_instancetype_devices(draft, change, old, new)?;
         }
         Resource::DataVolume if old.is_null() => drop(volume::data_volume(&new["spec"], "spec")?),
-        Resource::DataVolume => keep("spec")?,
+        Resource::DataVolume | Resource::Migration => keep("spec")?,
+        Resource::MigrationPolicy if new["spec"].is_null() => return Err(Status::required("spec")),
         Resource::Claim if old.is_null() => drop(volume::claim(&new["spec"], "spec")?),
         Resource::Claim => {
             // What the server has filled in may be missing in a manifest that is applied again.
@@ -171,6 +176,20 @@ pub(super) fn check_rbac_size(view: &Cluster, stored: &KubeObject) -> Result<()>
         return Err(Status::new(403, reason));
     }
     Ok(())
+}
+
+/// Repeats changes of the labels of a Namespace on its project, by which migration policies select.
+pub(super) fn update_project_labels(draft: &mut Draft, change: Change<'_>, old: &Value, new: &Value) -> Result<()> {
+    let [old_labels, mut set] = [old, new].map(|namespace| namespace["metadata"]["labels"].text_map());
+    let remove = old_labels.keys().filter(|key| !set.contains_key(*key)).cloned().collect();
+    set.retain(|key, value| old_labels.get(key) != Some(value));
+    let labels = LabelChanges { set, remove };
+    if labels.is_empty() || !draft.view().has_migrations() {
+        return Ok(());
+    }
+    let request = UpdateProject { labels, ..UpdateProject::default() };
+    let project = admit::Target::named("", &change.target.name);
+    Ok(draft.push(change.actor, admit::update_project(draft.view(), &project, &request)?)?)
 }
 
 /// Gives the volume of a claim the protection and the size that are requested now.

@@ -61,9 +61,11 @@ pub(super) fn check_name(resource: Resource, name: &str, field: &str) -> Result<
         _ if name.is_empty() => return Err(Status::required(field)),
         _ if name.len() > MAX_NAME_BYTES => Some(format!("a name has at most {MAX_NAME_BYTES} characters")),
         // These are also names of Berth's own objects.
-        Resource::VirtualMachine | Resource::DataVolume | Resource::Claim | Resource::Namespace => {
-            name.parse::<Name>().err().map(|error| error.to_string())
-        }
+        Resource::VirtualMachine
+        | Resource::DataVolume
+        | Resource::Claim
+        | Resource::Namespace
+        | Resource::MigrationPolicy => name.parse::<Name>().err().map(|error| error.to_string()),
         Resource::Role | Resource::RoleBinding | Resource::Event => {
             let is_wrong = [".", ".."].contains(&name) || name.contains(['/', '%']) || name.contains(char::is_control);
             is_wrong.then(|| "a name must not be '.' or '..', or contain '/' or '%'".to_owned())

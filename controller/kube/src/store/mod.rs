@@ -8,6 +8,7 @@ mod change;
 mod deferred;
 pub(crate) mod kinds;
 mod metadata;
+mod mobility;
 pub(crate) mod record;
 mod vm;
 
@@ -19,6 +20,7 @@ use serde_json::Value;
 
 pub(crate) use change::Change;
 pub(crate) use metadata::has_label;
+pub(crate) use mobility::check_migration_right;
 
 use crate::json::Json as _;
 use crate::patch::apply::Writer;
@@ -104,6 +106,7 @@ impl Change<'_> {
         let (resource, key) = (self.target.resource, self.key()?);
         let old = self.current.map_or(&Value::Null, |current| &current.object);
         metadata::check(resource, old, object)?;
+        check_migration_right(draft.view(), self)?;
         match self.current {
             Some(current) => check_preconditions(draft, self.target, current, &object["metadata"])?,
             None => self.check_place(draft, &key)?,
@@ -144,10 +147,14 @@ impl Change<'_> {
             )?;
         }
         let action = if self.current.is_some() { KubeAction::Update } else { KubeAction::Create };
+        let uid = stored.meta.uid;
         put(draft, self.actor, action, stored)?;
         match resource {
             Resource::VirtualMachine => vm::follow(draft, self, old, object)?,
             Resource::Claim => kinds::update_volume(draft, self, old, object)?,
+            Resource::Namespace if self.current.is_some() => kinds::update_project_labels(draft, self, old, object)?,
+            Resource::Migration if self.current.is_none() => mobility::request_migration(draft, self, uid, object)?,
+            Resource::MigrationPolicy if is_spec_changed => mobility::put_policy(draft, self, uid, old, object)?,
             _ => {}
         }
         Ok(Some(Stored { key, is_spec_changed, warnings }))
@@ -197,14 +204,23 @@ impl Change<'_> {
             // An object of another API gets its record when a client first changes it.
             (
                 None,
-                Some(Found { source: source @ (Source::Vm(_) | Source::Volume(_) | Source::Project { .. }), object }),
+                Some(Found {
+                    source:
+                        source @ (Source::Vm(_)
+                        | Source::Volume(_)
+                        | Source::Project { .. }
+                        | Source::Migration(_)
+                        | Source::MigrationPolicy { .. }),
+                    object,
+                }),
             ) if key.kind != KubeKind::Event
                 && let Some((native, uid)) =
                     source.native_meta().zip(object["metadata"]["uid"].text().parse().ok()) =>
             {
                 let applied_size = native_vm(self).map(|vm| (vm.spec.cpus, vm.spec.memory));
                 let meta = Meta { generation: native.generation, ..new_meta(uid, native.created_at) };
-                (meta, KubeProgress { is_created: true, applied_size, ..KubeProgress::default() })
+                let is_eviction_applied = native_vm(self).is_some() && draft.view().has_migrations();
+                (meta, KubeProgress { is_created: true, applied_size, is_eviction_applied, ..KubeProgress::default() })
             }
             (None, Some(_)) => {
                 return Err(Status::forbidden(

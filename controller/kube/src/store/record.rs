@@ -44,3 +44,8 @@ pub(crate) fn put(draft: &mut Draft, actor: &Actor, action: KubeAction, stored: 
     let (is_new, expect) = (draft.view().kube.get(&stored.key()).is_none(), precondition(&stored));
     Ok(draft.push(actor, KubeCommand::Put { action, object: Box::new(stored), is_new, expect })?)
 }
+
+/// The random bits from which admission makes the UID of a new object again.
+pub(crate) fn uid_bits(uid: Uid) -> u128 {
+    uid.to_bits().expect("the UID of a new object is made from random bits")
+}

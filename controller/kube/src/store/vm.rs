@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use berth_control::Draft;
-use berth_control::admit::{self, UpdateLabels};
+use berth_control::admit::{self, UpdateLabels, UpdateVm};
 use berth_model::Name;
 use berth_model::kube::KubeProgress;
+use berth_model::vm::Vm;
 use berth_state::{Body, Precondition};
 use serde_json::Value;
 
@@ -18,7 +19,7 @@ use crate::json::Json as _;
 use crate::resource::Resource;
 use crate::status::{Result, Status};
 use crate::translate::vm::{labels_of, machine, run_strategy};
-use crate::translate::volume;
+use crate::translate::{mobility, volume};
 
 /// More than a VM can attach. Each is created in the same transaction.
 const MAX_TEMPLATES: usize = 64;
@@ -76,7 +77,7 @@ fn check_templates(templates: &Value) -> Result<()> {
     Ok(())
 }
 
-/// Changes the labels and the run strategy.
+/// Changes the labels, the run strategy, and the settings about moves.
 pub(super) fn follow(draft: &mut Draft, change: Change<'_>, old: &Value, new: &Value) -> Result<()> {
     let Some(vm) = native_vm(change).filter(|vm| !vm.meta.is_deleting()) else { return Ok(()) };
     let (labels, current) = (labels_of(new), &vm.meta.labels);
@@ -86,6 +87,9 @@ pub(super) fn follow(draft: &mut Draft, change: Change<'_>, old: &Value, new: &V
         let target = admit::Target::named(vm.meta.project.as_str(), vm.meta.name.as_str());
         draft.push(change.actor, admit::update_labels(draft.view(), &target, &UpdateLabels { set, remove })?)?;
     }
+    if old["spec"]["template"] != new["spec"]["template"] && draft.view().has_migrations() {
+        update_mobility(draft, change, vm, old, new)?;
+    }
     if run_strategy(&old["spec"]) != run_strategy(&new["spec"]) {
         draft.push(
             change.actor,
@@ -93,4 +97,17 @@ pub(super) fn follow(draft: &mut Draft, change: Change<'_>, old: &Value, new: &V
         )?;
     }
     Ok(())
+}
+
+/// These are no pending fields: the eviction strategy must not wait for a restart together with a change that needs one.
+fn update_mobility(draft: &mut Draft, change: Change<'_>, vm: &Vm, old: &Value, new: &Value) -> Result<()> {
+    let (project, name) = (&vm.meta.project, vm.meta.name.as_str());
+    let request_of = |object| machine(draft.view(), draft.seal(), (project, name), object, Some(vm));
+    let (previous, new_values) = (request_of(old)?.request, request_of(new)?.request);
+    let fields = mobility::changed_fields(&previous, &new_values);
+    if fields.is_empty() {
+        return Ok(());
+    }
+    let target = admit::Target::named(project.as_str(), name);
+    Ok(draft.push(change.actor, admit::update_vm(draft.view(), &target, &UpdateVm { fields, new_values })?)?)
 }

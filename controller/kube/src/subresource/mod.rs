@@ -4,6 +4,7 @@
 //! same state that it would change.
 
 pub(crate) mod guest;
+mod migrate;
 pub(crate) mod power;
 mod volumes;
 mod websocket;
@@ -61,7 +62,7 @@ impl Api {
             "reset" => power::reset,
             "addvolume" => volumes::add,
             "removevolume" => volumes::remove,
-            "migrate" => |_, _, subject, _| Err(subject.target.conflict(show::instance::NO_MIGRATION)),
+            "migrate" => migrate::migrate,
             _ => {
                 let view = self.view_since(None).await?;
                 let subject = self.subject(&view, call, &target, &access)?;

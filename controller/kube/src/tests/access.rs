@@ -8,7 +8,7 @@ const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 
 impl Test {
     /// Creates the ServiceAccount `robot` with a Role that has these rules, and returns a token.
-    async fn robot_token(&self, rules: Value) -> String {
+    pub(super) async fn robot_token(&self, rules: Value) -> String {
         let metadata = json!({"name": "robot"});
         self.create(ACCOUNTS, &json!({"metadata": metadata})).await;
         self.create(ROLES, &json!({"metadata": metadata, "rules": rules})).await;
@@ -19,7 +19,7 @@ impl Test {
         answer["status"]["token"].as_str().unwrap().to_owned()
     }
 
-    async fn client_of(&self, token: &str) -> Option<Client> {
+    pub(super) async fn client_of(&self, token: &str) -> Option<Client> {
         self.inner.api.service_account(token, String::new()).await.unwrap()
     }
 }

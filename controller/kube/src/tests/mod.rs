@@ -3,6 +3,9 @@
 mod access;
 mod bad_input;
 mod deferred;
+mod drains;
+mod migrations;
+mod mobility_settings;
 mod objects;
 mod vms;
 mod watches;
@@ -33,7 +36,10 @@ struct Test {
 
 impl Test {
     fn new() -> Self {
-        let mut world = World::with_pools();
+        Self::with(World::with_pools())
+    }
+
+    fn with(mut world: World) -> Self {
         world.apply_ok(create_project_command("shop", []));
         let inner = TestApi::new(&world.cluster);
         let (control, journal) = (inner.controller.control.clone(), inner.api.journal.clone());
@@ -44,6 +50,11 @@ impl Test {
 
     fn cluster(&self) -> std::sync::Arc<Cluster> {
         self.inner.controller.control.applied_state()
+    }
+
+    /// A copy of the state, from which the commands of hosts and of the leader can be built.
+    fn world(&self) -> World {
+        World { cluster: Cluster::clone(&self.cluster()), ..World::empty() }
     }
 
     fn revision(&self) -> Revision {

@@ -12,7 +12,7 @@ const SUBRESOURCES: &str = "/apis/subresources.kubevirt.io/v1/namespaces/default
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 
 impl Test {
-    fn only_vm(&self) -> Vm {
+    pub(super) fn only_vm(&self) -> Vm {
         let cluster = self.cluster();
         assert_eq!(cluster.vms.len(), 1);
         Vm::clone(cluster.vms.values().next().unwrap())

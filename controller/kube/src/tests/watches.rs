@@ -3,17 +3,17 @@
 use super::*;
 
 /// Opens a watch that ends after ten minutes, and reads nothing yet.
-async fn open(test: &Test, path: &str, query: &str) -> crate::Response {
+pub(super) async fn open(test: &Test, path: &str, query: &str) -> crate::Response {
     let line = format!("GET {path}?watch=true&timeoutSeconds=600&{query}");
     test.inner.request(Some(test.client.clone()), &line, b"").await.unwrap()
 }
 
-async fn events(response: crate::Response) -> Vec<Value> {
+pub(super) async fn events(response: crate::Response) -> Vec<Value> {
     let bytes = response.into_body().collect().await.unwrap().to_bytes();
     serde_json::Deserializer::from_slice(&bytes).into_iter().map(Result::unwrap).collect()
 }
 
-fn summary(events: &[Value]) -> Vec<String> {
+pub(super) fn summary(events: &[Value]) -> Vec<String> {
     let line = |event: &Value| {
         format!("{} {}", event["type"].as_str().unwrap(), event["object"]["metadata"]["name"].as_str().unwrap_or("-"))
     };

@@ -73,6 +73,7 @@ pub(crate) fn expand(
 
 fn apply_instancetype(spec: &mut Value, instancetype: &Value, preferred: &Value) -> Result<()> {
     let domain = &mut spec["domain"];
+    let model = domain["cpu"].remove("model");
     let resources = &domain["resources"];
     let has_resources =
         ["requests", "limits"].iter().any(|kind| ["cpu", "memory"].iter().any(|name| !resources[kind][name].is_null()));
@@ -87,6 +88,7 @@ fn apply_instancetype(spec: &mut Value, instancetype: &Value, preferred: &Value)
     let cpu = &instancetype["cpu"];
     let has_cores = preferred["cpu"]["preferredCPUTopology"].text().to_ascii_lowercase().ends_with("cores");
     domain["cpu"] = json!({if has_cores { "cores" } else { "sockets" }: cpu["guest"]});
+    domain["cpu"].set("model", model);
     domain["cpu"].set("maxSockets", cpu["maxSockets"].clone());
     domain["cpu"].set("dedicatedCpuPlacement", cpu["dedicatedCPUPlacement"].clone());
     domain["cpu"].set("isolateEmulatorThread", cpu["isolateEmulatorThread"].clone());

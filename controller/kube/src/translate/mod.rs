@@ -4,6 +4,8 @@
 
 pub(crate) mod catalog;
 pub(crate) mod disks;
+pub(crate) mod mobility;
+pub(crate) mod policy;
 mod rules;
 pub(crate) mod vm;
 pub(crate) mod volume;

@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use super::catalog::{self, Expanded};
 use super::disks::{self, Disks};
-use super::{TEMPLATE, count, rules, unsupported};
+use super::{TEMPLATE, count, mobility, rules, unsupported};
 use crate::json::Json as _;
 use crate::quantity;
 use crate::status::{Result, Status};
@@ -98,6 +98,7 @@ pub(crate) fn machine(
     };
     set_size(&mut request, &spec["domain"], annotations)?;
     set_guest(&mut request, &spec["domain"], &disks, annotations)?;
+    warnings.extend(mobility::set_mobility(view, &mut request, &spec));
     Ok(Machine { request, disks, warnings })
 }
 

@@ -100,6 +100,11 @@ pub(crate) fn resource_list(group: &str, version: &str) -> Value {
             "name": "serviceaccounts/token", "singularName": "", "namespaced": true, "verbs": ["create"],
             "group": "authentication.k8s.io", "version": "v1", "kind": "TokenRequest",
         }));
+        // Without this, `kubectl drain` tries to delete Pods.
+        resources.push(json!({
+            "name": "pods/eviction", "singularName": "", "namespaced": true, "verbs": ["create"],
+            "group": "policy", "version": "v1", "kind": "Eviction",
+        }));
     } else if group == SUBRESOURCES_GROUP {
         resources.extend(SUBRESOURCES.map(|subresource| {
             let name = format!("{}/{}", subresource.of.plural(), subresource.name);
@@ -111,12 +116,17 @@ pub(crate) fn resource_list(group: &str, version: &str) -> Value {
 
 fn aggregated_group((group, version): (&str, &str)) -> Value {
     let resource = |resource: Resource| {
-        let entry = json!({
+        let mut entry = json!({
             "resource": resource.plural(),
             "singularResource": resource.kind().to_ascii_lowercase(),
             "scope": if resource.is_namespaced() { "Namespaced" } else { "Cluster" },
             "responseKind": {"group": group, "version": version, "kind": resource.kind()},
         });
+        // A client that caches discovery derives the older form from this one.
+        if resource == Resource::Pod {
+            let kind = json!({"group": "policy", "version": "v1", "kind": "Eviction"});
+            entry["subresources"] = json!([{"subresource": "eviction", "responseKind": kind, "verbs": ["create"]}]);
+        }
         with_names(resource, entry)
     };
     let mut resources: Value = resources_in(group).map(resource).collect();

@@ -22,7 +22,7 @@ use Cell::{Age, Computed, Condition, Field};
 const NAME: (&str, Cell) = ("Name", Field("/metadata/name"));
 const AGE: (&str, Cell) = ("Age", Age("/metadata/creationTimestamp"));
 /// Columns that only `-o wide` prints.
-const WIDE: [&str; 4] = ["Live-Migratable", "Paused", "Internal-IP", "Event"];
+const WIDE: [&str; 5] = ["Live-Migratable", "Paused", "Internal-IP", "Event", "Target"];
 
 fn layout(resource: Resource) -> Vec<(&'static str, Cell)> {
     let data = (
@@ -43,6 +43,19 @@ fn layout(resource: Resource) -> Vec<(&'static str, Cell)> {
             ("Ready", Condition("Ready")),
             ("Live-Migratable", Condition("LiveMigratable")),
             ("Paused", Condition("Paused")),
+        ],
+        Resource::Migration => vec![
+            NAME,
+            ("Phase", Field("/status/phase")),
+            ("VMI", Field("/spec/vmiName")),
+            ("Target", Field("/status/migrationState/targetNode")),
+        ],
+        Resource::Pod => vec![NAME, ("Status", Computed(phase)), AGE, ("Node", Field("/spec/nodeName"))],
+        Resource::DisruptionBudget => vec![
+            NAME,
+            ("Min Available", Field("/spec/minAvailable")),
+            ("Max Unavailable", Field("/spec/maxUnavailable")),
+            AGE,
         ],
         Resource::DataVolume => {
             vec![NAME, ("Phase", Field("/status/phase")), ("Progress", Field("/status/progress")), AGE]

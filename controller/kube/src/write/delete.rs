@@ -18,7 +18,7 @@ use crate::schema::Schema;
 use crate::show::{self, Found};
 use crate::source::Source;
 use crate::status::{Result, Status};
-use crate::store::{Change, check_preconditions};
+use crate::store::{Change, check_migration_right, check_preconditions};
 use crate::subresource::power;
 use crate::wire::request::{self, Call, Target};
 use crate::wire::response::{self, Format, Response};
@@ -136,7 +136,9 @@ fn delete_found(draft: &mut Draft, call: &Call, target: &Target, current: &Found
         };
         return refuse(&format!("it is protected against deletion by the label {label}"));
     }
-    let mut stored = Change { actor, manager: None, target, current: Some(current) }.current_record(draft, current)?;
+    let change = Change { actor, manager: None, target, current: Some(current) };
+    check_migration_right(draft.view(), change)?;
+    let mut stored = change.current_record(draft, current)?;
     if stored.meta.is_deleting() {
         return Ok(());
     }

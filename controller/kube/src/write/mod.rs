@@ -5,6 +5,7 @@
 //! rejects it. So each closure here may run several times, and must have no effect outside its draft.
 
 mod delete;
+mod node;
 
 use std::sync::Arc;
 
@@ -109,10 +110,7 @@ impl Api {
             let Decoded { value, duplicates } = decoded.as_ref().map_err(Clone::clone)?;
             let name = match (value["metadata"]["name"].text(), value["metadata"]["generateName"].text()) {
                 ("", "") => String::new(),
-                ("", prefix) => {
-                    let random = Uid::from_bits(draft.random());
-                    prefix.chars().take(MAX_GENERATED_PREFIX).chain(random.as_str().chars().rev().take(5)).collect()
-                }
+                ("", prefix) => generate_name(draft, prefix),
                 (name, _) => name.to_owned(),
             };
             let (target, mut object) = (Target { name, ..collection.clone() }, value.clone());
@@ -175,6 +173,11 @@ impl Api {
         })
         .await
     }
+}
+
+pub(crate) fn generate_name(draft: &Draft, prefix: &str) -> String {
+    let random = Uid::from_bits(draft.random());
+    prefix.chars().take(MAX_GENERATED_PREFIX).chain(random.as_str().chars().rev().take(5)).collect()
 }
 
 fn decode_object(call: &Call, resource: Resource) -> Result<Decoded> {

@@ -152,9 +152,11 @@ impl Cluster {
 
     /// Of the policies that select a VM, the one with the most requirements, and then the first by name.
     pub fn migration_policy_of(&self, vm: &Vm) -> Option<&Arc<MigrationPolicy>> {
-        let project = self.projects.get(&vm.meta.project)?;
+        let mut project_labels = self.projects.get(&vm.meta.project)?.meta.labels.clone();
+        // Every Namespace shows this label, so clients of the Kubernetes API select by it.
+        project_labels.insert("kubernetes.io/metadata.name".into(), vm.meta.project.to_string());
         let selects = |policy: &&Arc<MigrationPolicy>| {
-            policy.projects.matches(&project.meta.labels) && policy.vms.matches(&vm.meta.labels)
+            policy.projects.matches(&project_labels) && policy.vms.matches(&vm.meta.labels)
         };
         let selecting = self.mobility.policies.values().filter(selects);
         selecting.min_by_key(|policy| std::cmp::Reverse(policy.projects.0.len() + policy.vms.0.len()))
@@ -179,7 +181,7 @@ impl Cluster {
     }
 
     /// Whether a migration has ended, and the host that lost the VM has removed its domain.
-    pub(crate) fn is_migration_cleaned_up(&self, migration: &Migration) -> bool {
+    pub fn is_migration_cleaned_up(&self, migration: &Migration) -> bool {
         let is_evicting = |(host, epoch): (HostUid, Epoch)| {
             let mut evictions = self.hosts.get(&host).into_iter().flat_map(|host| &host.evictions);
             evictions.any(|eviction| eviction.vm == migration.vm && eviction.stamp.epoch == epoch)

@@ -12,6 +12,7 @@ use crate::testing::World;
 use crate::{Batch, Body, Command, Precondition};
 
 const GOLDEN_BATCH: &str = include_str!("../golden/v2-kube-batch.hex");
+const GOLDEN_MOBILITY_BATCHES: &str = include_str!("../golden/cluster-3-kube-batches.hex");
 const GOLDEN_SNAPSHOT: &str = include_str!("../golden/v3-kube-snapshot.hex");
 
 fn object(kind: KubeKind) -> KubeObject {
@@ -76,6 +77,27 @@ fn kube_batch_golden_bytes() {
     assert_golden("v2-kube-batch.hex", GOLDEN_BATCH, &[("All".into(), encode_batch(&batch).unwrap())]);
     let stored: Vec<u8> = parse_golden(GOLDEN_BATCH).flat_map(|(_, bytes)| bytes).collect();
     assert_eq!(decode_batch(&stored).unwrap(), batch);
+}
+
+#[test]
+fn kube_mobility_golden_bytes() {
+    let progress = KubeProgress { is_eviction_applied: true, ..KubeProgress::default() };
+    let (key, expect) = (object(KubeKind::VirtualMachine).key(), Precondition::default());
+    let batches = [
+        ("Migration", put(KubeAction::Create, KubeKind::Migration)),
+        ("MigrationPolicy", put(KubeAction::Create, KubeKind::MigrationPolicy)),
+        ("EvictionApplied", KubeCommand::NoteProgress { key, progress, expect }),
+    ]
+    .map(|(label, command)| {
+        let commands = vec![Command { request: None, actor: Actor::leader(), body: command.into() }];
+        (label, Batch { proposed_at: NOW, commands })
+    });
+    let written = batches.each_ref().map(|(label, batch)| ((*label).to_owned(), encode_batch(batch).unwrap()));
+    assert_golden("cluster-3-kube-batches.hex", GOLDEN_MOBILITY_BATCHES, &written);
+    for ((label, batch), (_, bytes)) in batches.iter().zip(parse_golden(GOLDEN_MOBILITY_BATCHES)) {
+        assert_eq!(&decode_batch(&bytes).unwrap(), batch, "{label}");
+        assert_eq!(batch.commands[0].body.required_cluster_version(), 3, "{label}");
+    }
 }
 
 #[test]

@@ -62,3 +62,11 @@ async fn applied_vm_boots_and_is_removed_with_its_parts() {
     kubectl.assert_transcript("vm-delete").await;
     assert_eq!(world.host("h1").domain_names(), [""; 0]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubectl_migrates_a_vm_and_drains_its_host() {
+    let world = World::up(2).await;
+    world.add_idle_image().await;
+    let kubectl = Kubectl::new(&world).await;
+    kubectl.assert_transcript("drain").await;
+}

@@ -3,6 +3,8 @@
 //! One source gives several objects: a VM also gives its instance and its events. A source holds only pointers, so it
 //! is cheap to keep, and JSON is built only when a client asks for it.
 
+mod mobility;
+
 use std::sync::Arc;
 
 use berth_control::Seal;
@@ -10,6 +12,7 @@ use berth_control::sealing::kube_context;
 use berth_model::host::Host;
 use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::kube::{KubeKey, KubeKind, KubeObject};
+use berth_model::mobility::{DisruptionBudget, MigrationPolicy};
 use berth_model::project::Project;
 use berth_model::storage::Pool;
 use berth_model::vm::Vm;
@@ -19,7 +22,10 @@ use berth_state::Cluster;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub(crate) use mobility::{MigrationSource, Moves, NamedMigration, drained_vm};
+
 use crate::resource::Resource;
+use crate::show::pod;
 use crate::status::{Result, Status};
 use crate::wire::request::Target;
 
@@ -31,6 +37,9 @@ pub(crate) enum Family {
     Project,
     Host,
     Class,
+    Migration,
+    MigrationPolicy,
+    Budget,
     /// Objects that stand for no other. Instance types and preferences of the cluster may be Berth's own instead.
     Stored(KubeKind),
 }
@@ -50,6 +59,9 @@ pub(crate) enum Source {
     Project { stored: Option<Arc<KubeObject>>, project: Arc<Project> },
     Host(Arc<Host>),
     Class { meta: Arc<Meta>, pool: Name, is_default: bool, is_shared: bool },
+    Migration(MigrationSource),
+    MigrationPolicy { stored: Option<Arc<KubeObject>>, policy: Option<Arc<MigrationPolicy>> },
+    Budget(Arc<DisruptionBudget>),
     InstanceType(Arc<InstanceType>),
     Preference(Arc<Preference>),
     Stored(Arc<KubeObject>),
@@ -61,6 +73,7 @@ pub(crate) struct VmSource {
     pub(crate) stored: Option<Arc<KubeObject>>,
     pub(crate) vm: Option<Arc<Vm>>,
     pub(crate) host: Option<Arc<Host>>,
+    pub(crate) moves: Moves,
 }
 
 /// It has at least one of the three.
@@ -103,7 +116,8 @@ impl Family {
         match (resource, resource.stored_kind()) {
             (Resource::Event, _) => vec![Self::Stored(KubeKind::Event), Self::Vm],
             (_, Some(kind)) => vec![Self::of(kind)],
-            (Resource::Instance, _) => vec![Self::Vm],
+            (Resource::Instance | Resource::Pod, _) => vec![Self::Vm],
+            (Resource::DisruptionBudget, _) => vec![Self::Budget],
             (Resource::PersistentVolume, _) => vec![Self::Volume],
             (Resource::Node, _) => vec![Self::Host],
             (Resource::StorageClass | Resource::StorageProfile, _) => vec![Self::Class],
@@ -116,11 +130,14 @@ impl Family {
             KubeKind::VirtualMachine => Self::Vm,
             KubeKind::DataVolume | KubeKind::PersistentVolumeClaim => Self::Volume,
             KubeKind::Namespace => Self::Project,
+            KubeKind::Migration => Self::Migration,
+            KubeKind::MigrationPolicy => Self::MigrationPolicy,
             kind => Self::Stored(kind),
         }
     }
 
-    /// The first key of this family after the given one, in one project or in all. Keys are sorted by project and name.
+    /// The first key of this family after the given one, in one project or in all. Keys are sorted by project and name,
+    /// except those of migrations.
     pub(crate) fn next_key(self, view: &Cluster, project: Option<&Name>, after: Option<&Key>) -> Option<Key> {
         let key = |project: &Name, name: &str| Key { family: self, project: project.clone(), name: name.to_owned() };
         let of_meta = |meta: &Meta| key(&meta.project, meta.name.as_str());
@@ -155,6 +172,20 @@ impl Family {
                 let pools = view.pools().map(|pool| &pool.meta.name).filter(|name| view.class_spec(name).is_some());
                 [first_name(&mut view.storage.classes.keys().chain(pools)), None, None]
             }
+            Self::Migration => {
+                let is_stored = |key: &Key| view.kube.find(KubeKind::Migration, &key.project, &key.name).is_some();
+                if after.is_some_and(|after| !is_stored(after)) {
+                    return mobility::next_native_key(view, project, after);
+                }
+                return stored(KubeKind::Migration).or_else(|| mobility::next_native_key(view, project, None));
+            }
+            Self::MigrationPolicy => {
+                [stored(KubeKind::MigrationPolicy), first_name(&mut view.mobility.policies.keys()), None]
+            }
+            Self::Budget => {
+                let next = view.next_budget(project, native_after.as_ref());
+                [next.map(|budget| of_meta(&budget.meta)), None, None]
+            }
             Self::Stored(kind @ KubeKind::ClusterInstancetype) => {
                 [stored(kind), first_name(&mut view.instance_types.keys()), None]
             }
@@ -186,6 +217,7 @@ impl Key {
         let (project, name) = match (target.resource, family) {
             (Resource::Namespace, _) => (target.name.parse().ok()?, target.name.as_str()),
             (Resource::Event, Family::Vm) => (namespace(), target.name.split_once('.')?.0),
+            (Resource::Pod, _) => (namespace(), pod::vm_name(&target.name)?),
             (Resource::PersistentVolume, _) => {
                 let (project, name) = target.name.split_once('.')?;
                 (project.parse().ok()?, name)
@@ -204,7 +236,8 @@ impl Key {
                 // An orphan that was adopted may have the name of a VM that waits.
                 let vm = vm.filter(|vm| stored.as_ref().is_none_or(|stored| stored.meta.uid == vm.meta.uid)).cloned();
                 let host = vm.as_ref().and_then(|vm| view.hosts.get(&vm.assignment.as_ref()?.host)).cloned();
-                (stored.is_some() || vm.is_some()).then_some(Source::Vm(VmSource { stored, vm, host }))
+                let moves = vm.as_ref().map(|vm| Moves::of(view, vm)).unwrap_or_default();
+                (stored.is_some() || vm.is_some()).then_some(Source::Vm(VmSource { stored, vm, host, moves }))
             }
             Family::Volume => {
                 let (data_volume, claim) = (stored(KubeKind::DataVolume), stored(KubeKind::PersistentVolumeClaim));
@@ -233,6 +266,16 @@ impl Key {
                     (Arc::new(Meta { created_at, ..meta.clone() }), view.is_shared_pool(&spec.pool));
                 Some(Source::Class { meta, pool: spec.pool, is_default, is_shared })
             }
+            Family::Migration => MigrationSource::find(view, self).map(Source::Migration),
+            Family::MigrationPolicy => {
+                let (stored, policy) = (stored(KubeKind::MigrationPolicy), view.mobility.policies.get(&name()?));
+                // It may have been deleted and created again with `berth`.
+                let policy = policy
+                    .filter(|policy| stored.as_ref().is_none_or(|stored| stored.meta.uid == policy.meta.uid))
+                    .cloned();
+                (stored.is_some() || policy.is_some()).then_some(Source::MigrationPolicy { stored, policy })
+            }
+            Family::Budget => view.budget(&self.project, &name()?).cloned().map(Source::Budget),
             Family::Stored(kind) => stored(kind).map(Source::Stored).or_else(|| match kind {
                 KubeKind::ClusterInstancetype => {
                     view.instance_types.get(self.name.as_str()).cloned().map(Source::InstanceType)
@@ -250,10 +293,15 @@ impl Source {
     /// The stored objects among its parts.
     pub(crate) fn stored_objects(&self) -> impl Iterator<Item = &Arc<KubeObject>> {
         let (first, second) = match self {
-            Self::Vm(VmSource { stored, .. }) | Self::Project { stored, .. } => (stored.as_ref(), None),
+            Self::Vm(VmSource { stored, .. })
+            | Self::Project { stored, .. }
+            | Self::Migration(MigrationSource { stored, .. })
+            | Self::MigrationPolicy { stored, .. } => (stored.as_ref(), None),
             Self::Volume(VolumeSource { data_volume, claim, .. }) => (data_volume.as_ref(), claim.as_ref()),
             Self::Stored(stored) => (Some(stored), None),
-            Self::Host(_) | Self::Class { .. } | Self::InstanceType(_) | Self::Preference(_) => (None, None),
+            Self::Host(_) | Self::Class { .. } | Self::Budget(_) | Self::InstanceType(_) | Self::Preference(_) => {
+                (None, None)
+            }
         };
         first.into_iter().chain(second)
     }
@@ -270,6 +318,9 @@ impl Source {
             Self::Project { project, .. } => Some(&project.meta),
             Self::Host(host) => Some(&host.meta),
             Self::Class { meta, .. } => Some(meta),
+            Self::Migration(source) => source.native.as_ref().map(|named| &named.migration.meta),
+            Self::MigrationPolicy { policy, .. } => policy.as_ref().map(|policy| &policy.meta),
+            Self::Budget(budget) => Some(&budget.meta),
             Self::InstanceType(instance_type) => Some(&instance_type.meta),
             Self::Preference(preference) => Some(&preference.meta),
             Self::Stored(_) => None,
@@ -287,13 +338,21 @@ impl Source {
 
     /// Revision of the last change of anything that a client can write. A client that has seen it loses no update.
     pub(crate) fn write_revision(&self) -> Revision {
-        self.metas().map(|meta| meta.revision).max().unwrap_or_default()
+        match self {
+            // Only hosts and the leader change a migration, and watchers do not hear of its figures.
+            Self::Migration(source) => source.stored.as_ref().map(|stored| stored.meta.revision).unwrap_or_default(),
+            _ => self.metas().map(|meta| meta.revision).max().unwrap_or_default(),
+        }
     }
 
-    /// The `resourceVersion` of its objects, which is never 0. The status of a VM also depends on its host.
+    /// The `resourceVersion` of its objects, which is never 0. The status of a VM also depends on its host and its
+    /// moves.
     pub(crate) fn revision(&self) -> Revision {
-        let host = if let Self::Vm(source) = self { source.host.as_ref().map(|host| host.meta.revision) } else { None };
-        self.write_revision().max(host.unwrap_or(Revision(1)))
+        let status = match self {
+            Self::Vm(source) => source.host.as_ref().map(|host| host.meta.revision).max(Some(source.moves.revision)),
+            _ => self.native_meta().map(|meta| meta.revision),
+        };
+        self.write_revision().max(status.unwrap_or_default()).max(Revision(1))
     }
 
     /// Size of its sealed data, which is all that can be large.
