@@ -20,7 +20,7 @@ pub(crate) struct Drain {
     /// End the running drain; the host stays cordoned, and VMs that have left do not return
     #[arg(long, conflicts_with_all = ["dry_run", "deadline", "yes", "wait", "wait_timeout"])]
     pub(crate) cancel: bool,
-    /// Do not ask for confirmation if the plan has warnings
+    /// Do not ask for confirmation if the cluster would lose a majority without the machine
     #[arg(long)]
     pub(crate) yes: bool,
     #[command(flatten)]

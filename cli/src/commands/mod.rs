@@ -10,6 +10,8 @@ mod cluster;
 mod completion;
 mod confirm;
 mod delete;
+#[cfg(test)]
+mod drain_tests;
 mod edit;
 mod follow;
 mod history;
@@ -35,6 +37,8 @@ mod secret;
 mod snapshot;
 mod sso;
 mod storageclass;
+#[cfg(test)]
+mod testing;
 mod token;
 mod top;
 #[cfg(test)]

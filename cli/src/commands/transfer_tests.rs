@@ -1,38 +1,17 @@
 //! Uploads, exports and waits for jobs, against a controller that fails as each test prescribes.
 
-use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
 
 use berth_model::image::Sha256Digest;
-use berth_proto::status::to_status;
 use berth_proto::v1;
-use clap::Parser as _;
-use prost::Message;
+use prost::Message as _;
 use sha2::{Digest as _, Sha256};
-use tonic::body::Body;
-use tonic::codegen::http;
-use tonic::{Code, Request, Response, Status};
+use tonic::Code;
 
-use crate::args::Args;
-use crate::client::testing::{new_authority, start_catch_all};
+use super::testing::{self, Step, answer, error, unknown};
 use crate::failure::Failure;
-use crate::printer::Printer;
-use crate::released::{RawCodec, write_config};
-
-/// The method that must be called next, and the messages of its response.
-type Step = (&'static str, Vec<Result<Vec<u8>, Status>>);
 
 const MIB: u64 = 1 << 20;
-
-fn answer(method: &'static str, message: &impl Message) -> Step {
-    (method, vec![Ok(message.encode_to_vec())])
-}
-
-fn error(method: &'static str, grpc: Code, code: &'static str) -> Step {
-    (method, vec![Err(to_status(grpc, code, "not now".to_owned(), None))])
-}
 
 fn job(method: &'static str, phase: v1::JobPhase) -> Step {
     let (description, failure) = ("import image x".into(), "the pool\u{1b} is full".into());
@@ -48,30 +27,10 @@ fn digest(data: &[u8]) -> String {
     Sha256Digest(Sha256::digest(data).into()).to_string()
 }
 
-/// Runs a command, in which `FILE` stands for `file`, and checks that it calls exactly these methods. Returns its requests.
+/// Returns the requests of a command that succeeds.
 async fn run(command: &str, file: &Path, steps: Vec<Step>) -> Result<Vec<Vec<u8>>, Failure> {
-    let expected: Vec<_> = steps.iter().map(|(method, _)| *method).collect();
-    let (steps, calls) = (Arc::new(Mutex::new(VecDeque::from(steps))), Arc::new(Mutex::new(Vec::new())));
-    let recorded = Arc::clone(&calls);
-    let service = tower::service_fn(move |call: http::Request<Body>| {
-        let method = call.uri().path().rsplit('/').next().unwrap().to_owned();
-        let (_, messages) = steps.lock().unwrap().pop_front().unwrap_or_else(|| error("", Code::Aborted, "BE-9001"));
-        let calls = Arc::clone(&calls);
-        let respond = tower::service_fn(move |request: Request<Vec<u8>>| {
-            calls.lock().unwrap().push((method.clone(), request.into_inner()));
-            std::future::ready(Ok::<_, Status>(Response::new(tokio_stream::iter(messages.clone()))))
-        });
-        async move { Ok::<_, Infallible>(tonic::server::Grpc::new(RawCodec).server_streaming(respond, call).await) }
-    });
-    let (dir, authority) = (tempfile::tempdir().unwrap(), new_authority());
-    write_config(dir.path(), &authority, &start_catch_all(&authority, |_| service).await);
-    let config = dir.path().join("config.yaml");
-    let words = command.split(' ').map(|word| if word == "FILE" { file.to_str().unwrap() } else { word });
-    let args = Args::try_parse_from(["berth", "--config", config.to_str().unwrap()].into_iter().chain(words)).unwrap();
-    let result = Box::pin(super::run(args, &mut Printer::to_memory().0)).await;
-    let (methods, requests): (Vec<_>, Vec<_>) = recorded.lock().unwrap().drain(..).unzip();
-    assert_eq!(methods, expected, "{result:?}");
-    result.map(|_| requests)
+    let run = testing::run(command, file, steps).await;
+    run.result.map(|_| run.requests)
 }
 
 #[tokio::test]
@@ -115,7 +74,7 @@ async fn file_is_registered_if_upload_is_needless_or_impossible() {
     let empty = v1::Host { liveness: v1::Liveness::Alive.into(), ..v1::Host::default() };
     let copy = v1::ImageOnHost { found: Some(v1::image_on_host::Found::VerifiedVirtualSizeBytes(4096)) };
     let with_file = v1::Host { images: [(sha256.clone(), copy)].into(), ..empty.clone() };
-    let old_release = ("ImportImage", vec![Err(Status::unimplemented(""))]);
+    let old_release = unknown("ImportImage");
     for (hosts, import) in [(vec![], None), (vec![with_file], None), (vec![empty], Some(old_release))] {
         let hosts = answer("ListHosts", &v1::ListHostsResponse { hosts, ..v1::ListHostsResponse::default() });
         let mut steps = vec![error("GetImage", Code::NotFound, "BE-2002"), hosts];
@@ -150,7 +109,7 @@ async fn dry_run_plans_new_vms_with_an_older_controller() {
     std::fs::write(&file, manifest).unwrap();
     let steps = vec![
         error("GetVm", Code::NotFound, "BE-2002"),
-        ("DryRun", vec![Err(Status::unimplemented(""))]),
+        unknown("DryRun"),
         answer("PlanVms", &v1::PlanVmsResponse::default()),
     ];
     run("apply --dry-run -f FILE", file.path(), steps).await.unwrap();
@@ -159,7 +118,7 @@ async fn dry_run_plans_new_vms_with_an_older_controller() {
 #[tokio::test]
 async fn storage_options_are_not_sent_to_release_0_1() {
     for command in ["vm create x --image x --keep-disk", "volume create x --size 1GiB --from-volume y"] {
-        let steps = vec![("ListStorageClasses", vec![Err(Status::unimplemented(""))])];
+        let steps = vec![unknown("ListStorageClasses")];
         assert_eq!(run(command, Path::new(""), steps).await.unwrap_err().code_text(), Some("BE-5062"));
     }
 }

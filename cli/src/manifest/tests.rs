@@ -52,7 +52,7 @@ fn unknown_field_error_suggests_similar_field() {
     ");
     assert_snapshot!(parse_error(&VALID_MANIFEST.replace("cpus:", "gpus_of_a_kind:")), @r"
     error[BE-1007]: vm.yaml:8:3: spec: unknown field `gpus_of_a_kind`
-    hint: expected one of `instanceType`, `cpus`, `memory`, `performance`, `preference`, `tuning`, `guest`, `devices`, `nics`, `dns`, `rules`, `image`, `diskSize`, `storageClass`, `keepDisk`, `disks`, `runStrategy`, `graceSeconds`, `userData`, `userDataSecret`, `vendorData`, `networkConfig`
+    hint: expected one of `instanceType`, `cpus`, `memory`, `performance`, `preference`, `tuning`, `guest`, `devices`, `nics`, `dns`, `rules`, `image`, `diskSize`, `storageClass`, `keepDisk`, `disks`, `runStrategy`, `graceSeconds`, `cpuModel`, `machineType`, `evictionStrategy`, `migration`, `userData`, `userDataSecret`, `vendorData`, `networkConfig`
     ");
 }
 
@@ -329,4 +329,25 @@ fn misspelt_rule_is_rejected_with_position() {
     assert!(message.contains("BE-1007") && message.contains("is not a term"), "{message}");
     let message = parse_error(&format!("{VALID_MANIFEST}  rules: {{ spreads: [] }}\n"));
     assert!(message.contains("unknown field `spreads`") && message.contains("`spread`"), "{message}");
+}
+
+#[test]
+fn migration_fields_of_kubevirt_get_advice() {
+    let vm = |field: &str| parse_error(&VALID_MANIFEST.replace("cpus: 2", field));
+    let other = |kind: &str, spec: &str| {
+        parse_error(&format!("apiVersion: berth/v1\nkind: {kind}\nmetadata: {{ name: a }}\nspec: {{ {spec} }}\n"))
+    };
+    for (error, advice) in [
+        (vm("evictionStrategy: LiveMigrateIfPossible"), "write `migrate-or-restart`"),
+        (vm("machine: { type: q35 }"), "write `machineType: pc-q35-7.2`"),
+        (other("MigrationPolicy", "allowAutoConverge: true"), "write `migration: { autoConverge: true }`"),
+        (other("MigrationPolicy", "selectors: {}"), "write `vms: app=web` and `projects: team=ops`"),
+        (other("PodDisruptionBudget", "minAvailable: 1"), "write `DisruptionBudget`"),
+        (other("DisruptionBudget", "selector: {}"), "write `vms: app=web`"),
+        (other("DisruptionBudget", "vms: '', minAvailable: 1"), "write * to select all"),
+        (other("DisruptionBudget", "vms: a, minAvailable: 101%"), "a percentage from 0% to 100%"),
+        (other("DisruptionBudget", "vms: a, minAvailable: -1"), "neither a number of VMs"),
+    ] {
+        assert!(error.contains(advice), "{advice}: {error}");
+    }
 }

@@ -98,11 +98,12 @@ pub(crate) fn summary(DrainView { metadata, spec, status, .. }: &DrainView) -> S
 
 /// The section of `berth host show`.
 pub(super) fn details(DrainView { metadata, spec, status, .. }: &DrainView, style: Style) -> String {
+    let scope = if spec.partial { "; only those that were evicted through the Kubernetes API" } else { "" };
     let rows = [
         ("State", format!("{} since {}", status.state, time_with_age(status.state_since, style))),
         ("Started", time_with_age(metadata.created_at, style)),
         ("Deadline", spec.deadline.to_string()),
-        ("VMs", format!("{} evacuated, {} left", status.evacuated, status.remaining.len())),
+        ("VMs", format!("{} evacuated, {} left{scope}", status.evacuated, status.remaining.len())),
     ];
     let mut text = section("Drain", &rows);
     if !status.remaining.is_empty() {

@@ -11,6 +11,7 @@ use insta::assert_snapshot;
 use super::{Style, cluster, host, image, instancetype, output, vm};
 
 mod capacity;
+mod migration;
 mod storage;
 mod top;
 mod usage;

@@ -22,6 +22,8 @@ pub struct DrainView {
 pub struct DrainSpecView {
     #[serde(serialize_with = "serialize_time")]
     pub deadline: Timestamp,
+    /// Whether it covers only VMs that were evicted one by one.
+    pub partial: bool,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -60,7 +62,7 @@ impl DrainView {
 
 impl From<v1::Drain> for DrainView {
     fn from(wire: v1::Drain) -> Self {
-        let v1::Drain { meta, deadline_at_ms, state, state_since_ms, remaining, evacuated, partial: _ } = wire;
+        let v1::Drain { meta, deadline_at_ms, state, state_since_ms, remaining, evacuated, partial } = wire;
         let to_view = |v1::DrainedVm { project, name, evacuation, attempts, waits_for }| DrainedVmView {
             vm: format!("{project}/{name}"),
             evacuation: evacuation_name(evacuation),
@@ -71,7 +73,7 @@ impl From<v1::Drain> for DrainView {
             api_version: API_VERSION,
             kind: "Drain",
             metadata: meta.into(),
-            spec: DrainSpecView { deadline: Timestamp::from_millis(deadline_at_ms) },
+            spec: DrainSpecView { deadline: Timestamp::from_millis(deadline_at_ms), partial },
             status: DrainStatusView {
                 state: enum_name::<v1::DrainState>(state),
                 state_since: Timestamp::from_millis(state_since_ms),
@@ -93,6 +95,7 @@ pub struct DrainPlanView {
     pub vms: Vec<PlannedVmView>,
     pub duration_ms: u64,
     pub warnings: Vec<String>,
+    pub endangers_majority: bool,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -112,7 +115,7 @@ pub struct PlannedVmView {
 
 impl DrainPlanView {
     pub fn new(host: String, wire: v1::DrainPlan) -> Self {
-        let v1::DrainPlan { vms, duration_ms, warnings, endangers_majority: _ } = wire;
+        let v1::DrainPlan { vms, duration_ms, warnings, endangers_majority } = wire;
         let to_view =
             |v1::PlannedEvacuation { project, name, evacuation, target, reason, duration_ms }| PlannedVmView {
                 vm: format!("{project}/{name}"),
@@ -122,7 +125,7 @@ impl DrainPlanView {
                 duration_ms,
             };
         let vms = vms.into_iter().map(to_view).collect();
-        Self { api_version: API_VERSION, kind: "DrainPlan", host, vms, duration_ms, warnings }
+        Self { api_version: API_VERSION, kind: "DrainPlan", host, vms, duration_ms, warnings, endangers_majority }
     }
 
     /// Number of VMs that cannot leave.

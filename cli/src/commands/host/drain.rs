@@ -45,7 +45,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, args: Drain) -> R
         return Ok(ExitStatus::Ok);
     }
     session.require_fresh_reads();
-    let mut drain = match get(&mut session, &host).await?.filter(DrainView::is_running) {
+    let mut drain = match get(&mut session, &host).await?.filter(|drain| drain.is_running() && !drain.spec.partial) {
         Some(running) => {
             session.printer.print_note(&format!("{host} is being drained already, until {}", running.spec.deadline));
             if deadline.is_some() {
@@ -111,8 +111,9 @@ async fn start(
     let plan = fetch_plan(session, host).await?;
     session.print_text(&render::drain::plan(&plan, session.style()))?;
     print_warnings(session, &plan);
-    if !plan.warnings.is_empty() {
-        confirm(session, &format!("this drains {host} in spite of the warnings"), yes).await?;
+    if plan.endangers_majority {
+        confirm(session, &format!("the cluster loses a majority if {host} is switched off after the drain"), yes)
+            .await?;
     }
     let (write, kind) = plain_write(request_id, check_command(host));
     let request = v1::StartDrainRequest { write, host: host.into(), deadline_ms: deadline.map(to_millis) };
