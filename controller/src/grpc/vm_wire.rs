@@ -4,6 +4,7 @@ use berth_control::admit::{BootDiskRequest, CreateVm, DiskRequest};
 use berth_control::status;
 use berth_model::Name;
 use berth_model::instancetype::PreferenceSpec;
+use berth_model::mobility::MigrationOverrides;
 use berth_model::placement::Rules;
 use berth_model::vm::{DeviceDemand, GuestDns, NicSpec, Vm};
 use berth_proto::convert::{self, disk_bus_from_wire, vm_to_wire};
@@ -81,8 +82,8 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
         user_data_secret,
         vendor_data,
         network_config,
-        machine: _,
-        mobility: _,
+        machine,
+        mobility,
     } = spec;
     if has_user_data || !image_sha256.is_empty() || image_virtual_size_bytes != 0 {
         let message = "spec.has_user_data, spec.image_sha256 and spec.image_virtual_size_bytes are read-only";
@@ -111,6 +112,12 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
         nics.into_iter().enumerate().map(nic_from_wire).collect::<Result<_, _>>()
     });
     let dns = dns.map(GuestDns::try_from).transpose().map_err(malformed("spec.dns".into()))?;
+    let v1::Machine { machine_type, cpu_model } = machine.unwrap_or_default();
+    let v1::VmMobility { eviction, migration } = mobility.unwrap_or_default();
+    let eviction = convert::eviction_strategy_from_wire(eviction, "spec.mobility.eviction")
+        .map_err(|reason| error::malformed(&reason))?;
+    let migration = MigrationOverrides::try_from(migration.unwrap_or_default())
+        .map_err(malformed("spec.mobility.migration".into()))?;
     Ok(CreateVm {
         instance_type: (!instance_type.is_empty()).then_some(instance_type),
         cpus,
@@ -128,6 +135,10 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
         disks,
         run_strategy: run,
         grace_period_ms: grace_ms,
+        cpu_model: (!cpu_model.is_empty()).then_some(cpu_model),
+        machine_type: (!machine_type.is_empty()).then_some(machine_type),
+        eviction,
+        migration,
         user_data,
         user_data_secret,
         vendor_data,

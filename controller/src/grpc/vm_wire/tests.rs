@@ -1,5 +1,7 @@
 //! Conversion of requests to create VMs.
 
+use berth_model::Millis;
+use berth_model::mobility::EvictionStrategy;
 use berth_proto::v1;
 use tonic::Code;
 
@@ -21,8 +23,23 @@ fn unset_fields_are_none_and_zero_is_kept() {
 }
 
 #[test]
+fn machine_and_mobility_reach_admission() {
+    let machine = Some(v1::Machine { machine_type: String::new(), cpu_model: "cluster".into() });
+    let migration = Some(v1::MigrationOverrides { max_downtime_ms: Some(50), ..v1::MigrationOverrides::default() });
+    let mobility = Some(v1::VmMobility { eviction: v1::EvictionStrategy::Stop.into(), migration });
+    let requested = create_request(request(Some(v1::VmSpec { machine, mobility, ..spec() }))).unwrap();
+    assert_eq!((requested.cpu_model.as_deref(), requested.machine_type), (Some("cluster"), None));
+    assert_eq!(
+        (requested.eviction, requested.migration.max_downtime),
+        (Some(EvictionStrategy::Stop), Some(Millis(50)))
+    );
+}
+
+#[test]
 fn unknown_enum_values_are_rejected() {
+    let mobility = Some(v1::VmMobility { eviction: 97, migration: None });
     for (spec, message) in [
+        (v1::VmSpec { mobility, ..spec() }, "spec.mobility.eviction: has the unknown value 97"),
         (v1::VmSpec { performance: 99, ..spec() }, "spec.performance: has the unknown value 99"),
         (v1::VmSpec { run_strategy: 98, ..spec() }, "spec.run_strategy: has the unknown value 98"),
     ] {
