@@ -36,7 +36,6 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("media", &["cd"]),
     ("grace_ms", &["grace"]),
     ("max_downtime_ms", &["max-downtime"]),
-    ("bandwidth_bytes_per_second", &["bandwidth"]),
     ("deadline_ms", &["deadline"]),
     ("freeze_ms", &["freeze"]),
     ("thaw_after_ms", &["thaw-after"]),
@@ -77,7 +76,8 @@ pub(crate) fn as_typed(failure: Failure, invocation: &Invocation) -> Failure {
 /// Names the fields in a failure as manifests do.
 pub(crate) fn as_in_manifest(failure: Failure) -> Failure {
     let is_file_name = |word: &str| [".yaml", ".yml", ".json"].iter().any(|extension| word.ends_with(extension));
-    rename_fields(failure, |field| (field.contains('_') && !is_file_name(field)).then(|| manifest_field(field)))
+    let has_other_name = |field: &str| field.contains('_') || field.starts_with("mobility.");
+    rename_fields(failure, |field| (has_other_name(field) && !is_file_name(field)).then(|| manifest_field(field)))
 }
 
 /// The API writes `target_port` and `size_bytes` where a manifest has `targetPort` and `size`.
@@ -88,7 +88,6 @@ pub(crate) fn manifest_field(field: &str) -> String {
         ("mobility.eviction", "eviction_strategy"),
         ("mobility.", ""),
         ("settings.", "migration."),
-        ("_bytes_per_second", ""),
     ];
     let field =
         renamed.iter().fold(field.to_owned(), |field, (in_api, in_manifest)| field.replace(in_api, in_manifest));
@@ -202,6 +201,8 @@ mod tests {
             ("volume create a --size 1KiB", "spec.size_bytes: 1KiB is small", "--size: 1KiB is small"),
             ("vm update a --apart host:a", "rules.affinity[0].vms: wrong", "--apart: wrong"),
             ("vm update a --spread zone:0:a", "rules.spread[0].max_skew: is 0", "--spread: the max skew is 0"),
+            ("vm update a --max-downtime 1ms", "mobility.migration.max_downtime_ms is 1", "--max-downtime is 1"),
+            ("migration settings --busy-cpu 5", "busy_cpu_percent is 5", "--busy-cpu is 5"),
             ("vm update a --cpus 0", "cpus is 0", "--cpus is 0"),
             (
                 "vm update a",
@@ -238,5 +239,8 @@ mod tests {
     fn field_of_a_manifest_has_its_name_there() {
         assert_eq!(reworded("berth apply -f a", "spec.max_size_bytes: wrong"), "spec.maxSize: wrong");
         assert_eq!(reworded("berth vm create -f a", "tuning.max_cpus: wrong"), "tuning.maxCpus: wrong");
+        assert_eq!(reworded("berth apply -f a", "machine.cpu_model: wrong"), "cpuModel: wrong");
+        assert_eq!(reworded("berth apply -f a", "mobility.migration: wrong"), "migration: wrong");
+        assert_eq!(reworded("berth apply -f a", "settings.bandwidth_bytes is 1"), "migration.bandwidth is 1");
     }
 }

@@ -114,10 +114,9 @@ fn parse_busy_cpu(text: &str) -> Result<BusyCpu, String> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(BusyCpu(None));
     }
-    match text.strip_suffix('%').unwrap_or(text).parse() {
-        Ok(percent @ 1..=100) => Ok(BusyCpu(Some(percent))),
-        Ok(_) | Err(_) => Err(format!("{text:?} is neither a percentage from 1 to 100 nor 'off'")),
-    }
+    let number = text.strip_suffix('%').unwrap_or(text);
+    let percent = number.parse().map_err(|_| format!("{text:?} is neither a percentage nor 'off'"))?;
+    Ok(BusyCpu(Some(percent)))
 }
 
 #[derive(Subcommand, Debug)]
@@ -260,8 +259,8 @@ impl OptionChanges {
 // Options of `berth vm create` and `berth vm update`.
 #[derive(Args, Debug)]
 pub(crate) struct MobilityArgs {
-    /// CPU that the guest sees: 'cluster', the best model that all hosts offer and the default; 'host', with which the VM
-    /// migrates only between identical CPUs; or a model of QEMU
+    /// CPU that the guest sees: 'cluster', the best model that the hosts have in common; 'host', with which the VM migrates
+    /// only between identical CPUs; or a model of QEMU. A new VM gets 'cluster' if all its hosts share a good model, else 'host'
     #[arg(long, value_name = "cluster|host|MODEL", value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = "Migration")]
     cpu_model: Option<String>,
     /// Machine type of QEMU, such as pc-q35-7.2; 'q35' is the newest that all hosts offer, and the default
