@@ -3,10 +3,12 @@
 use berth_control::{Consistency, DryRun, Error};
 use berth_proto::status::{ApiError, from_status};
 use berth_proto::v1::account_service_server::AccountService as _;
+use berth_proto::v1::drain_service_server::DrainService as _;
 use berth_proto::v1::dry_run_service_server::DryRunService;
 use berth_proto::v1::dry_run_step::Request as Step;
 use berth_proto::v1::image_service_server::ImageService as _;
 use berth_proto::v1::instance_type_service_server::InstanceTypeService as _;
+use berth_proto::v1::migration_service_server::MigrationService as _;
 use berth_proto::v1::network_object_service_server::NetworkObjectService as _;
 use berth_proto::v1::network_service_server::NetworkService as _;
 use berth_proto::v1::pool_service_server::PoolService as _;
@@ -22,8 +24,8 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
 use super::{
-    MAX_OPERATOR_REQUEST_BYTES, ServiceContext, account, caller, error, image, instancetype, network, network_object,
-    placement, pool, preference, project, secret, vm, vm_wire, volume,
+    MAX_OPERATOR_REQUEST_BYTES, ServiceContext, account, caller, drain, error, image, instancetype, migration, network,
+    network_object, placement, pool, preference, project, secret, vm, vm_wire, volume,
 };
 
 pub(super) struct Service {
@@ -84,10 +86,14 @@ impl Service {
             Step::DetachDisk(request) => call!(vm::Service::new(context), detach_disk, request),
             Step::AttachNic(request) => call!(vm::Service::new(context), attach_nic, request),
             Step::DetachNic(request) => call!(vm::Service::new(context), detach_nic, request),
-            Step::CreateMigrationPolicy(_)
-            | Step::UpdateMigrationPolicy(_)
-            | Step::CreateDisruptionBudget(_)
-            | Step::UpdateDisruptionBudget(_) => Err(Status::unimplemented("this step cannot be checked")),
+            Step::CreateMigrationPolicy(request) => {
+                call!(migration::Service(context), create_migration_policy, request)
+            }
+            Step::UpdateMigrationPolicy(request) => {
+                call!(migration::Service(context), update_migration_policy, request)
+            }
+            Step::CreateDisruptionBudget(request) => call!(drain::Service(context), create_disruption_budget, request),
+            Step::UpdateDisruptionBudget(request) => call!(drain::Service(context), update_disruption_budget, request),
         }
     }
 

@@ -4,11 +4,12 @@ mod encoded;
 
 use std::sync::Arc;
 
-use berth_control::Answer;
 use berth_control::admit::{self, UpdateLabels, UpdateVm};
 use berth_control::selector::Selector;
+use berth_control::status::derive_vm_status;
+use berth_control::{Answer, capacity};
 use berth_model::access::Right;
-use berth_model::vm::{NicSpec, Vm};
+use berth_model::vm::{NicSpec, Vm, VmPhase};
 use berth_proto::convert::vm_to_wire;
 use berth_proto::v1;
 use berth_proto::v1::vm_service_server::VmService;
@@ -248,7 +249,13 @@ impl VmService for Service {
         let target = caller::target(None, &request.project, &request.name);
         let vm = Vm::clone(admit::find_vm(view, &target).map_err(error::status)?);
         let (wire, revision) = (Some(to_wire(view, &vm)), view.revision.0);
+        let migration = if matches!(derive_vm_status(view, &vm).phase, VmPhase::Running | VmPhase::Paused) {
+            let (view, vm) = (Arc::clone(view), vm.clone());
+            Some(placement::run_blocking(move || capacity::forecast_migration(&view, &vm, None)).await?.into())
+        } else {
+            None
+        };
         let explanation = Some(placement::explain_placement(Arc::clone(view), vm).await?);
-        Ok(Response::new(v1::ExplainVmResponse { vm: wire, explanation, revision, migration: None }))
+        Ok(Response::new(v1::ExplainVmResponse { vm: wire, explanation, revision, migration }))
     }
 }
