@@ -35,6 +35,16 @@ pub(crate) enum HistoryVerb {
     Snapshot(HistoryArgs),
     /// Show who started and cancelled a job, or with --revision its earlier state
     Job(HistoryArgs),
+    /// Show the states of a migration, by its UID, or with --revision an earlier one
+    Migration(HistoryArgs),
+    /// Show the changes of a migration policy, or with --revision its earlier state
+    MigrationPolicy(HistoryArgs),
+    /// Show the changes of the cluster's settings for migrations, or with --revision their earlier state
+    MigrationSettings(SingletonArgs),
+    /// Show who started and cancelled the drain of a host, or with --revision its earlier state
+    Drain(HistoryArgs),
+    /// Show the changes of a disruption budget, or with --revision its earlier state
+    Budget(HistoryArgs),
     /// Show the changes of a project, or with --revision its earlier state
     Project(HistoryArgs),
     /// Show the changes of a secret, or with --revision its earlier state; never its content
@@ -46,17 +56,27 @@ pub(crate) enum HistoryVerb {
     /// Show who created and deleted a token, and who joined with it, or with --revision its earlier state
     Token(HistoryArgs),
     /// Show the changes of the authority, such as revocations, or with --revision its earlier state
-    Authority {
-        /// Show the state at this revision
-        #[arg(long, value_name = "REVISION")]
-        revision: Option<u64>,
-        /// Maximum number of changes, up to 1000
-        #[arg(long, value_name = "COUNT", default_value_t = 50, conflicts_with = "revision")]
-        limit: u32,
-    },
+    Authority(SingletonArgs),
     /// List the changes of all objects, newest first
     #[command(alias = "ls")]
     List(ChangeArgs),
+}
+
+// For an object that a cluster has only once.
+#[derive(Args, Debug)]
+pub(crate) struct SingletonArgs {
+    /// Show the state at this revision
+    #[arg(long, value_name = "REVISION")]
+    revision: Option<u64>,
+    /// Maximum number of changes, up to 1000
+    #[arg(long, value_name = "COUNT", default_value_t = 50, conflicts_with = "revision")]
+    limit: u32,
+}
+
+impl SingletonArgs {
+    pub(crate) fn with_name(self, name: &str) -> HistoryArgs {
+        HistoryArgs { name: name.to_owned(), revision: self.revision, limit: self.limit }
+    }
 }
 
 #[derive(Subcommand, Debug)]

@@ -90,6 +90,6 @@ fn from_answer(answer: v1::DisruptionBudgetAnswer) -> Result<BudgetView, Failure
 
 fn print_changed(session: &mut Session<'_>, action: &str, answer: v1::DisruptionBudgetAnswer) -> Result<(), Failure> {
     let budget = from_answer(answer)?;
-    let status = render::drain::budget_status(&budget);
+    let status = render::drain::budget_status(budget.status.unwrap_or_default());
     session.print(&budget, |_| format!("{action} disruption budget {}: {status}\n", budget.metadata.name))
 }

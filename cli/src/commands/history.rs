@@ -155,7 +155,7 @@ pub(super) async fn show_at_revision(
         }
         Object::Drain(drain) => {
             let drain = berth_view::DrainView::from(drain);
-            session.print(&drain, |_| render::drain::summary(&drain))?;
+            session.print(&drain, |style| render::drain::details(&drain, style).trim_start().to_owned())?;
         }
         Object::DisruptionBudget(budget) => {
             let budget = berth_view::BudgetView::from(budget);

@@ -55,7 +55,7 @@ use berth_proto::v1;
 use serde::Serialize;
 
 use crate::args::account::AuthVerb;
-use crate::args::history::{HistoryArgs, HistoryVerb};
+use crate::args::history::HistoryVerb;
 use crate::args::host::HostVerb;
 use crate::args::{Args, Command, Global, Output, image as image_args, vm as vm_args};
 use crate::client::{self, Client, RequestKind};
@@ -346,9 +346,22 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                 HistoryVerb::Token(history_args) => {
                     history::list_object_changes(session, v1::ObjectKind::Token, history_args).await
                 }
-                HistoryVerb::Authority { revision, limit } => {
-                    let history_args = HistoryArgs { name: "authority".to_owned(), revision, limit };
-                    history::list_object_changes(session, v1::ObjectKind::Authority, history_args).await
+                HistoryVerb::Authority(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Authority, args.with_name("authority")).await
+                }
+                HistoryVerb::Migration(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Migration, args).await
+                }
+                HistoryVerb::MigrationPolicy(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::MigrationPolicy, args).await
+                }
+                HistoryVerb::MigrationSettings(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::ClusterMobility, args.with_name("mobility"))
+                        .await
+                }
+                HistoryVerb::Drain(args) => history::list_object_changes(session, v1::ObjectKind::Drain, args).await,
+                HistoryVerb::Budget(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::DisruptionBudget, args).await
                 }
                 HistoryVerb::List(changes) => history::list(session, changes).await,
             }

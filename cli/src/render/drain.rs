@@ -97,7 +97,7 @@ pub(crate) fn summary(DrainView { metadata, spec, status, .. }: &DrainView) -> S
 }
 
 /// The section of `berth host show`.
-pub(super) fn details(DrainView { metadata, spec, status, .. }: &DrainView, style: Style) -> String {
+pub(crate) fn details(DrainView { metadata, spec, status, .. }: &DrainView, style: Style) -> String {
     let scope = if spec.partial { "; only those that were evicted through the Kubernetes API" } else { "" };
     let rows = [
         ("State", format!("{} since {}", status.state, time_with_age(status.state_since, style))),
@@ -128,6 +128,7 @@ pub(crate) fn budgets(budgets: &[BudgetView], all_projects: bool, style: Style) 
     for BudgetView { metadata, spec, status, .. } in budgets {
         let [min_available, max_unavailable] = [spec.min_available, spec.max_unavailable]
             .map(|share| Cell::plain(share.map_or_else(|| "-".into(), |share| share.to_string())));
+        let status = status.unwrap_or_default();
         let tone = if status.disruptions_allowed > 0 { Tone::Good } else { Tone::Waiting };
         table.add_row([
             Cell::plain(&metadata.project),
@@ -153,12 +154,12 @@ pub(crate) fn budget(budget: &BudgetView, style: Style) -> String {
     ];
     rows.extend(spec.min_available.map(|share| ("Min available", share.to_string())));
     rows.extend(spec.max_unavailable.map(|share| ("Max unavailable", share.to_string())));
-    rows.push(("Status", budget_status(budget)));
+    rows.extend(budget.status.map(|status| ("Status", budget_status(status))));
     rows.push(("Created", time_with_age(metadata.created_at, style)));
     fields(&rows)
 }
 
-pub(crate) fn budget_status(budget: &BudgetView) -> String {
-    let BudgetStatusView { selected, available, disruptions_allowed } = budget.status;
+pub(crate) fn budget_status(status: BudgetStatusView) -> String {
+    let BudgetStatusView { selected, available, disruptions_allowed } = status;
     format!("{available} of {} available, {disruptions_allowed} may be disturbed now", vm_count(selected as usize))
 }

@@ -141,10 +141,12 @@ pub struct BudgetView {
     kind: &'static str,
     pub metadata: MetaView,
     pub spec: BudgetSpec,
-    pub status: BudgetStatusView,
+    /// None for an earlier state from the history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<BudgetStatusView>,
 }
 
-#[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct BudgetStatusView {
     pub selected: u32,
@@ -154,13 +156,17 @@ pub struct BudgetStatusView {
 
 impl From<v1::DisruptionBudget> for BudgetView {
     fn from(v1::DisruptionBudget { meta, spec, status }: v1::DisruptionBudget) -> Self {
-        let v1::DisruptionBudgetStatus { selected, available, disruptions_allowed } = status.unwrap_or_default();
+        let to_view = |v1::DisruptionBudgetStatus { selected, available, disruptions_allowed }| BudgetStatusView {
+            selected,
+            available,
+            disruptions_allowed,
+        };
         Self {
             api_version: API_VERSION,
             kind: "DisruptionBudget",
             metadata: meta.into(),
             spec: spec.unwrap_or_default().into(),
-            status: BudgetStatusView { selected, available, disruptions_allowed },
+            status: status.map(to_view),
         }
     }
 }
