@@ -227,7 +227,9 @@ impl TestHost {
 
     /// Moves a guest of this host with its sockets, as a migration does.
     pub fn move_guest(&mut self, guest: &Guest, target: &mut Self) -> Guest {
-        self.namespace.ip(&format!("link set {} netns {}", tap_name(guest.nic.vm, 0), target.namespace.path()));
+        let tap = tap_name(guest.nic.vm, 0);
+        self.namespace.ip(&format!("link set {tap} netns {}", target.namespace.path()));
+        target.namespace.ip(&format!("link set {tap} up"));
         self.remove_guest(guest);
         target.adopt_tap(Guest { host: target.name().clone(), ..guest.clone() }).unwrap()
     }
