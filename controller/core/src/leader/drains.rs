@@ -64,7 +64,10 @@ impl Duty for Drains {
         match event {
             Event::Proposed(result) => {
                 self.proposals_in_flight -= 1;
-                self.is_clock_set |= result.is_ok();
+                // Also if the entry time has not changed: it stands still while the leader's wall clock is behind.
+                if result.is_ok() {
+                    (self.clock, self.is_clock_set) = ((step.view.last_entry_time, step.now), true);
+                }
                 if let Err(error) = check_accepted(result) {
                     tracing::debug!(%error, "a step of a drain was not taken, and is planned again");
                     self.is_pausing = true;
