@@ -82,6 +82,8 @@ enum Part {
 
 /// Histories per phase: enough for every kind of event to occur.
 const HISTORIES_AT_ONCE: u64 = 5000;
+/// For so many histories with all requests, there is one with migrations: 20,000 in a full run.
+const HISTORIES_PER_MIGRATION_HISTORY: u64 = 5;
 
 /// One long run: its name, and the command that starts it.
 struct Phase {
@@ -171,6 +173,13 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
         }
         Part::Sim => {
             let firsts = (0..histories).step_by(usize::try_from(HISTORIES_AT_ONCE).expect("the constant fits into usize"));
+            // They are so short that they need no phases.
+            let count = histories.div_ceil(HISTORIES_PER_MIGRATION_HISTORY);
+            let migrations = Phase::new(
+                format!("{count} histories of migrations"),
+                Program::Release("berth-sim"),
+                &format!("histories --scope migrations --first {seed} --histories {count}"),
+            );
             firsts
                 .map(|done| {
                     let (first, count) = (seed + done, HISTORIES_AT_ONCE.min(histories - done));
@@ -180,6 +189,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                         &format!("histories --first {first} --histories {count}"),
                     )
                 })
+                .chain([migrations])
                 .collect()
         }
         Part::Properties => vec![
@@ -392,7 +402,12 @@ mod tests {
         let names: Vec<_> = phases.iter().map(|phase| phase.name.as_str()).collect();
         assert_eq!(
             names,
-            ["5000 histories from seed 5", "5000 histories from seed 5005", "7 histories from seed 10005"]
+            [
+                "5000 histories from seed 5",
+                "5000 histories from seed 5005",
+                "7 histories from seed 10005",
+                "2002 histories of migrations"
+            ]
         );
         assert!(
             phases[2].alone().ends_with("berth-sim histories --first 10005 --histories 7"),

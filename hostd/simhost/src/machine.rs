@@ -239,6 +239,8 @@ impl SimMachine {
                 let state = DomainState::Running;
                 let (spec, leaving) = (DomainSpec::clone(spec), BTreeSet::new());
                 let domain = Domain { spec, detaching: leaving, state, since: now, is_verified: true };
+                // A transfer ends with its QEMU process.
+                self.transfers.remove(&domain.spec.metadata.vm);
                 self.domains.insert(domain.spec.metadata.vm, domain);
             }
             // For a shutdown, only the request is sent, and the guest decides. A reset reboots the guest in the same QEMU

@@ -34,4 +34,14 @@ pub enum InjectedBug {
     NoAnswerIsFailure,
     /// A host lets a NIC send before it has a directory that lists it
     NicOpenEarly,
+    /// The target of a migration continues the guest as soon as it has everything
+    FinishedBeforeSwitch,
+    /// A source that has sent everything continues the guest when the leader is late, without the target's promise
+    ResumedWithoutPromise,
+    /// A target gives its promise although it has begun to continue the guest
+    PromiseAfterFinish,
+    /// The source of a switched migration is told that it is aborted
+    AbortedAfterSwitch,
+    /// What a guest writes during its migration does not reach the disks on the target
+    DiskNotMirrored,
 }

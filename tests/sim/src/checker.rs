@@ -2,8 +2,10 @@
 //!
 //! | invariant | what is checked |
 //! |---|---|
-//! | one host per VM | every start and end of a guest on any machine |
-//! | an assigned VM can start | the result of every start on a machine |
+//! | one host per VM | every start, arrival and end of a guest on any machine |
+//! | a guest that has left never runs again | every paused copy that continues, against all arrivals (`world/host/steps.rs`) |
+//! | migrations and drains end or name what they wait for | all that wait long after the last fault (`world/migration/checks.rs`) |
+//! | an assigned VM can start | the result of every start and every arrival on a machine |
 //! | no start without a lease | the leases that leaders sent, and the committed state, when a start begins |
 //! | absence is not a command | every stop and removal, against all commands that were ever committed |
 //! | bookings stay until the host reports the VM gone, or an operator confirms the host dead | every change that
@@ -25,6 +27,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use berth_model::mobility::{Migration, MigrationState};
 use berth_model::storage::JobAction;
 use berth_model::vm::RunStrategy;
 use berth_model::{HostUid, Incarnation, RequestId, Revision, Stamp, VmUid};
@@ -84,6 +87,8 @@ pub(crate) struct Checker {
     confirmed_dead: BTreeSet<HostUid>,
     /// VMs that follow their disks to another host in the current entry.
     moved_vms: BTreeSet<VmUid>,
+    /// VMs whose migration switches in the current entry, or undoes that.
+    switched_vms: BTreeSet<VmUid>,
     first_answers: BTreeMap<RequestKey, (u64, CommandAnswer)>,
     state_digests: BTreeMap<u64, Digest>,
     last_applied_reports: BTreeMap<usize, (u64, u64)>,
@@ -265,6 +270,14 @@ impl Checker {
             }
         }
         self.moved_vms = changes.iter().filter_map(moved_vm).collect();
+        self.switched_vms.clear();
+        for change in changes {
+            if let ObjectVersions::Migration { before: Some(before), after: Some(after) } = &change.object
+                && before.state != after.state
+            {
+                self.record_migration_change(before.state, after);
+            }
+        }
         for change in changes {
             // A clone disappears with the job that fails to write its disks.
             if let ObjectVersions::Job { after: Some(job), .. } = &change.object
@@ -283,6 +296,29 @@ impl Checker {
             }
         }
         self.confirmed_dead.clear();
+    }
+
+    fn record_migration_change(&mut self, before: MigrationState, migration: &Migration) {
+        let (vm, state, message) = (migration.vm, migration.state, &migration.message);
+        self.record_event(format_args!("migration {} of {vm} is {state}: {message}", migration.meta.uid));
+        self.count_event(EventGroup::Migration, state.name());
+        let is_undone = before == MigrationState::Switched && state != MigrationState::Done;
+        if is_undone {
+            self.count_event(
+                EventGroup::Migration,
+                if migration.is_source_outdated { "target given up" } else { "switch undone" },
+            );
+        }
+        if is_undone || state == MigrationState::Switched {
+            self.switched_vms.insert(vm);
+        }
+        let losers = &mut self.vm_commands.entry(vm).or_default().deleted_on;
+        if matches!(state, MigrationState::Aborting | MigrationState::Aborted) {
+            losers.extend(migration.target.as_ref().map(|target| target.host));
+        }
+        if state == MigrationState::Done || migration.is_source_outdated {
+            losers.insert(migration.source);
+        }
     }
 
     fn check_repeated_answer(&mut self, index: u64, key: RequestKey, answer: &CommandAnswer) {
@@ -353,7 +389,9 @@ impl Checker {
         if let Some(new) = new.filter(|new| old.is_none_or(|old| old.epoch != new.epoch)) {
             let stamp = Stamp { incarnation, epoch: new.epoch };
             let last = self.last_stamps.insert(vm, stamp);
-            if new.epoch.0 != change.revision.0 || last.is_some_and(|last| last >= stamp) {
+            // The target of a migration has had its epoch since the booking.
+            let has_wrong_origin = new.epoch.0 != change.revision.0 && !self.switched_vms.contains(&vm);
+            if has_wrong_origin || last.is_some_and(|last| last >= stamp) {
                 self.record_violation(
                     "epochs only increase",
                     format_args!("{vm} is assigned with {stamp} after {last:?}"),
@@ -361,6 +399,10 @@ impl Checker {
             }
         }
         let Some(old) = old.filter(|old| new.is_none_or(|new| new.host != old.host)) else { return };
+        // The migration keeps the bookings of the other host, and then an eviction.
+        if self.switched_vms.contains(&vm) && !self.confirmed_dead.contains(&old.host) {
+            return;
+        }
         if self.confirmed_dead.contains(&old.host) || self.moved_vms.contains(&vm) {
             self.vm_commands.entry(vm).or_default().deleted_on.insert(old.host);
         } else if let Some(description) = leftover_on(old.host, vm) {

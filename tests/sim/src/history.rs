@@ -11,9 +11,11 @@ use crate::world::{Clients, Event, Settings, World, specs};
 /// What occurs in a history. The comments are the help of `--scope`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum Scope {
-    /// VMs, with pools, jobs and network policies
+    /// VMs, with pools, jobs, network policies, migrations and drains
     #[default]
     Everything,
+    /// The same in a short history with few VMs, in which most requests are about migrations and drains
+    Migrations,
     /// Only VMs, on hosts that run no tasks and get no directories
     Vms,
 }
@@ -50,6 +52,10 @@ const EVENTS_PER_INVARIANT_CHECK: u64 = 500;
 const CONVERGENCE_TIMEOUT: u64 = 900_000;
 /// Time without changes after which the cluster counts as converged, in milliseconds of virtual time.
 const MIN_STABLE_TIME: u64 = 120_000;
+/// The same with [`Scope::Migrations`]: longer than every timeout of a transfer that has begun.
+const SHORT_STABLE_TIME: u64 = 25_000;
+/// A short history creates its VMs at once, at this time: most clusters have their ID by then.
+const SHORT_HISTORY_START: u64 = 300;
 /// How often the cluster may seem converged and then change again. This is normal once per guest, when it has run long enough.
 const MAX_RELAPSES: u32 = 4;
 /// Interval of the convergence check, in milliseconds of virtual time.
@@ -57,7 +63,7 @@ const CONVERGENCE_CHECK_INTERVAL: u64 = 1000;
 
 /// Runs the history of a seed.
 pub fn run(seed: u64, Variant { scope, injected_bug }: Variant, is_verbose: bool) -> Outcome {
-    let mut plan = Plan::new(seed);
+    let mut plan = Plan::new(seed, scope);
     let machines = (0..plan.hosts).map(|_| specs::small_machine(&mut plan.rng)).collect();
     let settings = Settings {
         machines,
@@ -68,16 +74,23 @@ pub fn run(seed: u64, Variant { scope, injected_bug }: Variant, is_verbose: bool
         injected_bug,
         is_verbose,
         is_thorough: true,
+        aimed_faults_end_at: plan.faults_end_at,
     };
     let clients = Clients::new(plan.rng.fork(), plan.vms);
     let mut world = World::new(settings, (plan.rng.fork(), plan.side_rng.fork()), clients, plan.faults.clone());
     for at in &plan.request_times {
         world.schedule_at(*at, Event::SubmitRandomOperation);
     }
-    if scope == Scope::Everything {
+    if scope != Scope::Vms {
         world.schedule_at(0, Event::Activity);
         for at in &plan.storage_request_times {
             world.schedule_at(*at, Event::SubmitStorageOperation);
+        }
+        if scope == Scope::Migrations {
+            world.schedule_at(SHORT_HISTORY_START, Event::CreateFirstVms);
+        }
+        for at in &plan.mobility_request_times {
+            world.schedule_at(*at, Event::SubmitMobilityOperation);
         }
     }
     world.schedule_at(CONVERGENCE_CHECK_INTERVAL, Event::CheckConvergence);
@@ -98,7 +111,7 @@ pub fn run(seed: u64, Variant { scope, injected_bug }: Variant, is_verbose: bool
         }
     }
     check_cluster_state(&mut world);
-    if scope == Scope::Everything {
+    if scope != Scope::Vms {
         world.check_disks_and_directories();
     }
     Outcome {
@@ -143,7 +156,10 @@ impl ConvergenceCheck {
         }
         let mark = world.progress_mark();
         match (self.stable_since, world.unconverged_reason()) {
-            (Some((since, before)), None) if before == mark => return now - since >= MIN_STABLE_TIME,
+            (Some((since, before)), None) if before == mark => {
+                let is_short = world.settings.scope == Scope::Migrations;
+                return now - since >= if is_short { SHORT_STABLE_TIME } else { MIN_STABLE_TIME };
+            }
             (Some(_), unconverged_reason) => {
                 self.relapses += 1;
                 self.stable_since = unconverged_reason.is_none().then_some((now, mark));

@@ -39,6 +39,9 @@ struct ScaleOptions {
     /// Faults to inject
     #[arg(long, value_enum, default_value_t = Faults::None)]
     faults: Faults,
+    /// When all VMs run, drain this many hosts at once, such as a rack of 40
+    #[arg(long, default_value_t = 0, value_name = "HOSTS")]
+    drain: usize,
     /// Print each metric as a line of JSON
     #[arg(long)]
     json: bool,
@@ -141,9 +144,9 @@ fn main() -> Result<ExitCode> {
 }
 
 fn run_large_simulation(large: &ScaleOptions) -> Result<Vec<String>> {
-    let &ScaleOptions { hosts, vms, seed, faults, json } = large;
+    let &ScaleOptions { hosts, vms, seed, faults, drain, json } = large;
     let mut stderr = std::io::stderr();
-    let report = scale::run(scale::ScaleArgs { hosts, vms, seed, faults }, |running, second| {
+    let report = scale::run(scale::ScaleArgs { hosts, vms, seed, faults, drained_hosts: drain }, |running, second| {
         if second.is_multiple_of(10) {
             // Continue if standard error is closed.
             let _ = writeln!(stderr, "{second:>5} virtual s: {running} of {vms} VMs run");

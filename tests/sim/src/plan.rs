@@ -2,7 +2,10 @@
 
 use std::ops::Range;
 
+use berth_model::VmUid;
 use berth_rng::Rng;
+
+use crate::history::Scope;
 
 /// Parameters of one history. All times are in milliseconds of virtual time.
 #[derive(Clone, Debug)]
@@ -20,6 +23,8 @@ pub(crate) struct Plan {
     pub(crate) request_times: Vec<u64>,
     /// Times of further requests, about storage and policies.
     pub(crate) storage_request_times: Vec<u64>,
+    /// Times of further requests, about migrations and drains.
+    pub(crate) mobility_request_times: Vec<u64>,
     /// Faults, sorted by time.
     pub(crate) faults: Vec<Fault>,
     /// Time at which all faults end.
@@ -37,6 +42,15 @@ pub(crate) struct Fault {
     pub(crate) kind: FaultKind,
     /// Selects the affected controller or host, modulo their number.
     pub(crate) target_selector: u64,
+    /// Replaces the random choice of a host and a guest.
+    pub(crate) aim: Option<Aim>,
+}
+
+/// One end of a migration.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Aim {
+    pub(crate) host: usize,
+    pub(crate) vm: VmUid,
 }
 
 /// Kind of a fault.
@@ -99,6 +113,8 @@ pub(crate) enum FaultKind {
     Restore,
     /// A controller from before a restore is started again at the address of another one.
     ZombieController,
+    /// A host cannot reach other hosts.
+    PeerLinkCut,
 }
 
 impl FaultKind {
@@ -135,6 +151,29 @@ impl FaultKind {
         (Self::ZombieController, 0),
     ];
 
+    /// The kinds that are aimed at migrations, with their relative frequency.
+    pub(crate) const AIMED: [(Self, u64); 19] = [
+        (Self::LeaderCrash, 8),
+        (Self::LeaderIsolated, 8),
+        (Self::AllControllersCrash, 8),
+        (Self::LostAnswers, 3),
+        (Self::HostDisconnected, 8),
+        (Self::UplinkCut, 8),
+        (Self::DownlinkCut, 8),
+        (Self::PeerLinkCut, 10),
+        (Self::SlowNetwork, 4),
+        (Self::DaemonKilled, 12),
+        (Self::LedgerMissing, 1),
+        (Self::PowerCut, 8),
+        (Self::SlowDisk, 4),
+        (Self::LibvirtDown, 8),
+        (Self::StepsFail, 4),
+        (Self::GuestCrash, 8),
+        (Self::GuestShutdown, 2),
+        (Self::GuestPanic, 1),
+        (Self::Restore, 2),
+    ];
+
     /// Name in traces and tables.
     pub(crate) const fn name(self) -> &'static str {
         match self {
@@ -167,6 +206,7 @@ impl FaultKind {
             Self::DuplicateHost => "duplicate host",
             Self::Restore => "restore",
             Self::ZombieController => "zombie controller",
+            Self::PeerLinkCut => "peer link cut",
         }
     }
 
@@ -201,6 +241,8 @@ impl FaultKind {
                 2000..20_000
             }
             Self::HostDisconnected | Self::UplinkCut | Self::DownlinkCut => 500..25_000,
+            // Some are long enough for a source to give up.
+            Self::PeerLinkCut => 500..35_000,
             Self::SlowNetwork | Self::SlowDisk => 2000..15_000,
             Self::LedgerMissing | Self::CapacityReduced | Self::DuplicateHost => 3000..25_000,
             // Some are long enough for an operator to confirm the host dead.
@@ -216,12 +258,19 @@ pub(crate) const MIN_EVENTS: usize = 300;
 
 /// Many of these are rejected; some twenty jobs remain.
 const STORAGE_REQUESTS: usize = 120;
+/// About half of these lead to a migration.
+const MOBILITY_REQUESTS: usize = 24;
+
+/// With [`Scope::Migrations`]: the number of VMs, and of the requests about VMs and about storage.
+const SHORT_HISTORY_VMS: usize = 5;
+const SHORT_HISTORY_REQUESTS: usize = 20;
+const SHORT_HISTORY_STORAGE_REQUESTS: usize = 12;
 
 impl Plan {
     /// Derives the history of a seed.
-    pub(crate) fn new(seed: u64) -> Self {
-        let mut rng = Rng::new(seed);
-        let faults_end_at = rng.within(50_000..90_000);
+    pub(crate) fn new(seed: u64, scope: Scope) -> Self {
+        let (mut rng, is_short) = (Rng::new(seed), scope == Scope::Migrations);
+        let faults_end_at = rng.within(if is_short { 25_000..45_000 } else { 50_000..90_000 });
         let mut faults = Vec::new();
         // In 4 % of the histories, two hosts with the same name start together.
         if rng.chance(4) {
@@ -230,19 +279,27 @@ impl Plan {
                 duration: 20_000,
                 kind: FaultKind::DuplicateHost,
                 target_selector: rng.next_u64(),
+                aim: None,
             });
         }
         // In 6 % of the histories, the first leader does not receive the result of the first entry.
         if rng.chance(6) {
-            faults.push(Fault { starts_at: 0, duration: 3000, kind: FaultKind::LostAnswers, target_selector: 0 });
+            faults.push(Fault {
+                starts_at: 0,
+                duration: 3000,
+                kind: FaultKind::LostAnswers,
+                target_selector: 0,
+                aim: None,
+            });
         }
         // One history in four begins with a fault, before the cluster has an ID and knows any host.
         let mut at = if rng.chance(25) { rng.within(0..1500) } else { rng.within(4000..12_000) };
         while at < faults_end_at - 2000 {
             let kind = rng.pick_weighted(&FaultKind::ALL);
             let duration = rng.within(kind.duration_range()).min(faults_end_at - at);
-            faults.push(Fault { starts_at: at, duration, kind, target_selector: rng.next_u64() });
-            at += rng.within(300..9000);
+            faults.push(Fault { starts_at: at, duration, kind, target_selector: rng.next_u64(), aim: None });
+            // A short history gets most of its faults from its migrations.
+            at += rng.within(if is_short { 3000..20_000 } else { 300..9000 });
         }
         // In most histories with a restore, an old controller is started again later.
         let restored = faults.iter().find(|fault| fault.kind == FaultKind::Restore).map(|fault| fault.starts_at);
@@ -256,10 +313,11 @@ impl Plan {
                 duration: rng.within(kind.duration_range()).min(faults_end_at - at),
                 kind,
                 target_selector,
+                aim: None,
             });
         }
         faults.sort_by_key(|fault| fault.starts_at);
-        let operations = MIN_EVENTS + rng.index(60);
+        let operations = if is_short { SHORT_HISTORY_REQUESTS } else { MIN_EVENTS + rng.index(60) };
         let mut operations: Vec<_> = (0..operations).map(|_| rng.within(50..faults_end_at)).collect();
         // Some requests come before the cluster has its ID.
         operations.extend((0..3).map(|_| rng.within(2..40)));
@@ -268,14 +326,19 @@ impl Plan {
         let commit = rng.try_pick(&[(1, 8), (5, 30), (5, 120)]).copied().expect("the list is not empty");
         let disk = rng.try_pick(&[(1, 5), (2, 20), (5, 100)]).copied().expect("the list is not empty");
         let mut side_rng = Rng::for_purpose(seed, 1);
+        let mut draw_times = |count| (0..count).map(|_| side_rng.within(2000..faults_end_at)).collect();
+        let storage_request_times =
+            draw_times(if is_short { SHORT_HISTORY_STORAGE_REQUESTS } else { STORAGE_REQUESTS });
+        let mobility_request_times = if scope == Scope::Vms { Vec::new() } else { draw_times(MOBILITY_REQUESTS) };
         Self {
-            hosts: 3 + rng.index(3),
-            vms: 20 + rng.index(10),
+            hosts: if is_short { 3 } else { 3 + rng.index(3) },
+            vms: if is_short { SHORT_HISTORY_VMS } else { 20 + rng.index(10) },
             network_latency: network.0..network.1,
             commit_latency: commit.0..commit.1,
             disk_latency: disk.0..disk.1,
             request_times: operations,
-            storage_request_times: (0..STORAGE_REQUESTS).map(|_| side_rng.within(2000..faults_end_at)).collect(),
+            storage_request_times,
+            mobility_request_times,
             faults,
             faults_end_at,
             rng: rng.fork(),
@@ -293,7 +356,7 @@ mod tests {
     #[test]
     fn histories_have_enough_events_and_faults() {
         for seed in 0..500 {
-            let plan = Plan::new(seed);
+            let plan = Plan::new(seed, Scope::Everything);
             assert!(plan.hosts >= 3 && plan.vms >= 20);
             assert!(plan.request_times.len() + plan.faults.len() >= MIN_EVENTS);
             let kinds: BTreeSet<_> = plan.faults.iter().map(|fault| fault.kind).collect();

@@ -3,12 +3,14 @@
 //! Clients create 1,000 VMs per second, and the run ends when all of them run. The state is audited only once per virtual minute
 //! and at the end, because audits of a large state take long.
 
+mod drain;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use berth_control::admit::HostTarget;
 use berth_model::Bytes;
 use berth_rng::Rng;
@@ -37,6 +39,8 @@ pub struct ScaleArgs {
     /// Seed of all random decisions.
     pub seed: u64,
     pub faults: Faults,
+    /// Number of hosts that are drained at once when all VMs run.
+    pub drained_hosts: usize,
 }
 
 /// One metric, in the format of `./x bench`.
@@ -75,17 +79,19 @@ const CONVERGENCE_CHECK_INTERVAL: u64 = 1000;
 /// Runs a large simulation. Calls `progress` from time to time with the number of running VMs and the virtual time in seconds.
 pub fn run(args: ScaleArgs, mut progress: impl FnMut(usize, u64)) -> Result<Report> {
     let started = Instant::now();
-    let ScaleArgs { hosts, vms, seed, faults } = args;
+    let ScaleArgs { hosts, vms, seed, faults, drained_hosts } = args;
+    ensure!(drained_hosts == 0 || drained_hosts + 1 < hosts, "--drain {drained_hosts} leaves no host for the VMs");
     let mut rng = Rng::new(seed);
     let settings = Settings {
         machines: vec![specs::large_machine(); hosts],
         network_latency: 1..5,
         commit_latency: 2..6,
         disk_latency: 1..5,
-        scope: Scope::Vms,
+        scope: if drained_hosts == 0 { Scope::Vms } else { Scope::Migrations },
         injected_bug: None,
         is_verbose: false,
         is_thorough: false,
+        aimed_faults_end_at: 0,
     };
     let requests_end_at = 2000 + vms as u64 * 1000 / CREATED_VMS_PER_SECOND;
     let faults = match faults {
@@ -143,10 +149,13 @@ pub fn run(args: ScaleArgs, mut progress: impl FnMut(usize, u64)) -> Result<Repo
                 .record_violation("the cluster converges", format_args!("{running} of {vms} VMs run; {reason}"));
         }
     }
+    let drain_metrics =
+        if has_converged && drained_hosts > 0 { drain::run(&mut world, drained_hosts, &mut steps) } else { Vec::new() };
     check_cluster_state(&mut world);
     let took = started.elapsed().as_secs_f64();
     let mut metrics = simulation_metrics(&world, steps, took)?;
     metrics.extend(workload_metrics(&world));
+    metrics.extend(drain_metrics);
     Ok(Report { metrics, failure: world.checker.violation.take() })
 }
 
@@ -162,7 +171,13 @@ fn default_faults(rng: &mut Rng, until: u64) -> Vec<Fault> {
     let (mut faults, mut at) = (Vec::new(), 4000);
     while at < until {
         let kind = rng.pick_weighted(&kinds);
-        faults.push(Fault { starts_at: at, duration: kind.draw_duration(rng), kind, target_selector: rng.next_u64() });
+        faults.push(Fault {
+            starts_at: at,
+            duration: kind.draw_duration(rng),
+            kind,
+            target_selector: rng.next_u64(),
+            aim: None,
+        });
         at += rng.within(200..2500);
     }
     faults

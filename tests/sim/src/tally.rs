@@ -26,6 +26,8 @@ pub enum EventGroup {
     Storage,
     /// Directories, and the packets of guests.
     Network,
+    /// States of migrations, transfers and promises.
+    Migration,
     /// Other events of interest.
     Other,
 }
@@ -42,6 +44,7 @@ impl EventGroup {
             Self::Admission => "admission",
             Self::Storage => "storage",
             Self::Network => "network",
+            Self::Migration => "migration",
             Self::Other => "other",
         }
     }
@@ -230,6 +233,50 @@ const EXPECTED_NETWORK_EVENTS: [&str; 6] = [
     "packet under policy",
     "packet without policy",
 ];
+/// These and the following must occur with [`Scope::Everything`] and [`Scope::Migrations`].
+const EXPECTED_MOBILITY_COMMANDS: [&str; 15] = [
+    "MigrateVm",
+    "BookMigration",
+    "NoteMigrationWaiting",
+    "AbortMigration",
+    "SetClusterMobility",
+    "SetVmMobility",
+    "StartDrain",
+    "CancelDrain",
+    "EvictVm",
+    "ReviewDrain",
+    "EvacuateVm",
+    "MoveDrainedVm",
+    "CreateDisruptionBudget",
+    "UpdateDisruptionBudget",
+    "DeleteDisruptionBudget",
+];
+const EXPECTED_MIGRATION_STEPS: [&str; 8] = [
+    "migration-prepare",
+    "migration-finish",
+    "migration-discard",
+    "migration-send",
+    "migration-pause",
+    "migration-stay",
+    "migration-release",
+    "migration-ask",
+];
+const EXPECTED_MIGRATION_EVENTS: [&str; 14] = [
+    "Switched",
+    "Done",
+    "Aborting",
+    "Aborted",
+    "switch undone",
+    "target given up",
+    "guest sent",
+    "guest arrived",
+    "transfer failed",
+    "link silent",
+    "promise given",
+    "promise refused",
+    "request lost",
+    "drain given up",
+];
 
 impl EventCounts {
     pub(crate) fn count_event(&mut self, group: EventGroup, name: &'static str) {
@@ -264,6 +311,10 @@ impl EventCounts {
         let beyond_vms = of(EventGroup::Command, &EXPECTED_JOB_AND_POLICY_COMMANDS)
             .chain(of(EventGroup::Storage, &EXPECTED_STORAGE_EVENTS))
             .chain(of(EventGroup::Network, &EXPECTED_NETWORK_EVENTS));
+        let of_migrations = of(EventGroup::Command, &EXPECTED_MOBILITY_COMMANDS)
+            .chain(of(EventGroup::Step, &EXPECTED_MIGRATION_STEPS))
+            .chain(of(EventGroup::Migration, &EXPECTED_MIGRATION_EVENTS))
+            .chain([(EventGroup::Fault, FaultKind::PeerLinkCut.name())]);
         FaultKind::ALL
             .into_iter()
             .map(|(kind, _)| (EventGroup::Fault, kind.name()))
@@ -273,6 +324,8 @@ impl EventCounts {
             .chain(of(EventGroup::MessageToHost, &EXPECTED_MESSAGES_TO_HOST))
             .chain(of(EventGroup::MessageToController, &EXPECTED_MESSAGES_TO_CONTROLLER))
             .chain(beyond_vms.filter(move |_| scope == Scope::Everything))
+            .filter(move |_| scope != Scope::Migrations)
+            .chain(of_migrations.filter(move |_| scope != Scope::Vms))
     }
 }
 

@@ -5,6 +5,8 @@
 
 #![expect(clippy::print_stdout, reason = "the counts of events are a result of the run")]
 
+use berth_sim::scale::{self, Faults, ScaleArgs};
+use berth_sim::tally::EventGroup;
 use berth_sim::{InjectedBug, Scope, Variant, fleet};
 use clap::ValueEnum as _;
 
@@ -36,12 +38,32 @@ fn seed_determines_the_history() {
 #[test]
 fn new_histories_keep_invariants_and_converge() {
     const HISTORIES: u64 = 170;
-    let first_seed = std::env::var("BERTH_HISTORIES_FROM").map_or(1, |seed| seed.parse().expect("a seed is a number"));
-    let variant = Variant::default();
+    let (first_seed, variant) = (first_new_seed(), Variant::default());
     let summary = fleet::run(fleet::RunArgs { first_seed, histories: HISTORIES, jobs: 2, variant });
     println!("from seed {first_seed}: {summary}");
     let problems = summary.problems(variant);
     assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+#[test]
+fn new_migration_histories_keep_invariants() {
+    const HISTORIES: u64 = 150;
+    let variant = Variant { scope: Scope::Migrations, injected_bug: None };
+    let summary = fleet::run(fleet::RunArgs { first_seed: first_new_seed(), histories: HISTORIES, jobs: 2, variant });
+    println!("from seed {}: {summary}", first_new_seed());
+    let problems = summary.problems(variant);
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+    assert!(summary.event_counts.get(EventGroup::Migration, "guest arrived") > HISTORIES);
+}
+
+#[test]
+fn drain_of_several_hosts_moves_every_vm() {
+    let args = ScaleArgs { hosts: 12, vms: 100, seed: 1, faults: Faults::None, drained_hosts: 3 };
+    assert_eq!(scale::run(args, |_, _| {}).unwrap().failure, None);
+}
+
+fn first_new_seed() -> u64 {
+    std::env::var("BERTH_HISTORIES_FROM").map_or(1, |seed| seed.parse().expect("a seed is a number"))
 }
 
 /// Checks that one of a thousand histories with only VMs finds the bug, by a violation of one of these invariants.
@@ -66,6 +88,15 @@ fn assert_bug_found_by(first_seed: u64, bug: InjectedBug, invariant: &str) {
     let mut failures =
         (first_seed..first_seed + 200).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
     assert!(failures.any(|failure| failure.starts_with(invariant)), "{bug:?} was not found by {invariant:?}");
+}
+
+/// Checks that a history of migrations finds the bug, because a guest runs twice or continues from an old copy.
+fn assert_second_guest_found(bug: InjectedBug) {
+    let variant = Variant { scope: Scope::Migrations, injected_bug: Some(bug) };
+    let mut failures = (1..500).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
+    let invariants = ["one host per VM", "a guest that has left never runs again"];
+    let is_found = failures.any(|failure| invariants.iter().any(|invariant| failure.starts_with(invariant)));
+    assert!(is_found, "{bug:?} was not found");
 }
 
 #[test]
@@ -132,4 +163,29 @@ fn lost_answer_taken_as_failure_is_found() {
 #[test]
 fn nic_that_sends_before_its_directory_is_found() {
     assert_bug_found_by(1, InjectedBug::NicOpenEarly, "no traffic before policies");
+}
+
+#[test]
+fn finish_before_the_switch_is_found() {
+    assert_second_guest_found(InjectedBug::FinishedBeforeSwitch);
+}
+
+#[test]
+fn resume_without_the_promise_is_found() {
+    assert_second_guest_found(InjectedBug::ResumedWithoutPromise);
+}
+
+#[test]
+fn promise_after_finish_is_found() {
+    assert_second_guest_found(InjectedBug::PromiseAfterFinish);
+}
+
+#[test]
+fn abort_after_the_switch_is_found() {
+    assert_second_guest_found(InjectedBug::AbortedAfterSwitch);
+}
+
+#[test]
+fn write_lost_by_a_migration_is_found() {
+    assert_bug_found_by(1, InjectedBug::DiskNotMirrored, "no acknowledged data is lost");
 }

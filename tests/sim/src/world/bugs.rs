@@ -9,6 +9,7 @@ use berth_host::ledger::{Ledger, LedgerEntry};
 use berth_host::plan::{HostDesired, HostObserved, Scan, StartLease, plan};
 use berth_host::step::Step;
 use berth_model::image::ImageOnHost;
+use berth_model::mobility::{MigrationRole, MigrationState};
 use berth_model::session::{Absent, DesiredEntry, Report, ToController, ToHost, VmReport};
 use berth_model::storage::VmStorage;
 use berth_model::testing::{IMAGE_SIZE, digest};
@@ -108,6 +109,16 @@ pub(super) fn alter_message_to_host(bug: InjectedBug, mut message: ToHost, agent
                 })
                 .collect();
             entries.extend(unmentioned);
+        }
+        (InjectedBug::AbortedAfterSwitch, ToHost::DesiredDelta { entries, .. }) => {
+            for entry in entries {
+                if let DesiredEntry::Present(present) = entry
+                    && let Some(order) = &mut present.desired.migration
+                    && (order.role, order.state) == (MigrationRole::Source, MigrationState::Switched)
+                {
+                    order.state = MigrationState::Aborting;
+                }
+            }
         }
         (InjectedBug::EpochUncompared, ToHost::Welcome(welcome)) => {
             if let Some((_, incarnation, term)) = ledger.cluster() {

@@ -5,6 +5,7 @@
 //! as from another version of the program, because apply must also reject what admission rejects.
 
 mod admin;
+mod mobility;
 mod raw;
 mod storage;
 
@@ -25,6 +26,7 @@ use berth_rng::Rng;
 use berth_state::requests::Lookup;
 use berth_state::{Batch, Body, Cluster, Command, CommandAnswer, Precondition};
 
+pub(crate) use self::mobility::start_drain;
 use self::raw::random_raw_command;
 use super::member::{self, Waiter};
 use super::specs::{self, IMAGE_NAME, MemberSealingKey};
@@ -148,6 +150,34 @@ impl World {
         let view = &self.members[self.side_rng.index(MEMBER_COUNT)].cluster;
         if let Some(operation) = storage::random_operation(&mut self.side_rng, view, self.clients.vms) {
             self.submit(operation);
+        }
+    }
+
+    /// A client sends a random request about migrations or drains.
+    pub(super) fn submit_mobility_operation(&mut self) {
+        let view = &self.members[self.side_rng.index(MEMBER_COUNT)].cluster;
+        if let Some(operation) = mobility::random_operation(&mut self.side_rng, view) {
+            self.submit(operation);
+        }
+    }
+
+    /// Requests the image, the pools and the VMs of a short history, and a volume for each pool of disks.
+    pub(super) fn create_first_vms(&mut self) {
+        self.clients.has_requested_image = true;
+        self.submit(Operation::create_vm_image());
+        for pool in specs::POOLS {
+            self.submit(storage::create_pool(pool));
+        }
+        for number in 0..self.clients.vms {
+            let mut request = specs::small_vm(&mut self.clients.rng, self.clients.vm_name_counter);
+            self.clients.vm_name_counter += 1;
+            if let Some(class) = ["nfs", "fast"].get(number) {
+                let (name, size) = (format!("data-{number}"), Bytes::mib(4).0);
+                request.disks.push(DiskRequest { volume_name: name.clone(), ..DiskRequest::default() });
+                let volume = CreateVolume { name, size, storage_class: (*class).into(), ..CreateVolume::default() };
+                self.submit_later(400, Operation::CreateVolume(volume));
+            }
+            self.submit_later(800, Operation::CreateVm(Box::new(request)));
         }
     }
 

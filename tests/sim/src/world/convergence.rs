@@ -8,6 +8,7 @@ use berth_host::agent::Agent;
 use berth_host::device::Device;
 use berth_model::VolumeUid;
 use berth_model::host::Liveness;
+use berth_model::mobility::DrainState;
 use berth_model::vm::{DeviceKey, DomainState, RunStrategy, StopReason, Vm, VmPhase};
 
 use super::client::Operation;
@@ -16,6 +17,8 @@ use crate::history::Scope;
 
 /// How long after the last fault an operator waits for a VM to get the host of its boot disk, in milliseconds.
 const OPERATOR_TIMEOUT: u64 = 60_000;
+/// The same for migrations in the queue and for drains.
+const MOVE_TIMEOUT: u64 = 20_000;
 
 /// Counters that must not change in a converged cluster without requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,6 +87,9 @@ impl World {
                     }
                 }
             }
+        }
+        if let Some(unfinished) = self.find_unfinished_move() {
+            return Some(unfinished);
         }
         if let Some(job) = state.running_jobs().next() {
             return Some(format!("the job {} to {} is running", job.meta.uid, job.description));
@@ -200,14 +206,16 @@ impl World {
         })
     }
 
-    /// Does what only operators may decide: adopts or removes orphans, and uncordons hosts.
+    /// Does what only operators may decide: adopts or removes orphans, uncordons hosts, and cancels what waits too long.
     pub(crate) fn act_as_operator(&mut self, faults_ended_at: u64) {
         let state = self.latest_state().clone();
         // The VM was paused when it was adopted; the cluster does not resume it by itself.
         let is_paused_without_request = |vm: &&std::sync::Arc<Vm>| {
-            !vm.power.paused && vm.observed.as_ref().is_some_and(|observed| observed.state == DomainState::Paused)
+            !vm.power.paused
+                && self.checker.was_paused(vm.uid())
+                && vm.observed.as_ref().is_some_and(|observed| observed.state == DomainState::Paused)
         };
-        for vm in state.vms.values().filter(is_paused_without_request) {
+        for vm in state.vms.values().filter(is_paused_without_request).collect::<Vec<_>>() {
             self.submit(Operation::Resume(Target { name: vm.meta.name.to_string(), ..Target::default() }));
         }
         // An unplaced VM may wait for the host of its volumes, which may be full or have another identity now.
@@ -225,8 +233,12 @@ impl World {
                 self.submit(Operation::DeleteVm(Target { name: vm.meta.name.to_string(), ..Target::default() }));
             }
         }
+        if self.now > faults_ended_at + MOVE_TIMEOUT {
+            self.give_up_waiting_moves(&state);
+        }
         for host in state.hosts.values() {
-            if host.spec.cordoned || !host.spec.taints.is_empty() {
+            let is_draining = state.drain_of(host.uid()).is_some_and(|drain| drain.state == DrainState::Running);
+            if !is_draining && (host.spec.cordoned || !host.spec.taints.is_empty()) {
                 let target = HostTarget { name: host.meta.name.to_string(), ..HostTarget::default() };
                 let remove_taints = host.spec.taints.iter().map(|taint| (taint.key.clone(), None)).collect();
                 let open = UpdateHost { cordoned: Some(false), remove_taints, ..UpdateHost::default() };

@@ -3,7 +3,7 @@
 use berth_host::agent::Agent;
 use berth_model::HostUid;
 use berth_model::vm::{DomainState, StopReason};
-use berth_model::{Incarnation, Name, Uid};
+use berth_model::{Incarnation, Name, Uid, VmUid};
 
 use super::member::Member;
 use super::{Event, MEMBER_COUNT, World, specs};
@@ -56,6 +56,9 @@ impl World {
 
     /// The host that a fault affects, if it has power.
     fn victim(&self, fault: Fault) -> Option<usize> {
+        if let Some(aim) = fault.aim {
+            return Some(aim.host).filter(|host| self.hosts[*host].is_on && !self.hosts[*host].is_duplicate);
+        }
         let on: Vec<_> =
             (0..self.hosts.len()).filter(|host| self.hosts[*host].is_on && !self.hosts[*host].is_duplicate).collect();
         let at = usize::try_from(fault.target_selector % (on.len().max(1) as u64)).unwrap_or(0);
@@ -136,6 +139,7 @@ impl World {
             FaultKind::HostDisconnected
             | FaultKind::UplinkCut
             | FaultKind::DownlinkCut
+            | FaultKind::PeerLinkCut
             | FaultKind::SlowNetwork
             | FaultKind::DaemonKilled
             | FaultKind::LedgerMissing
@@ -163,6 +167,7 @@ impl World {
             }
             FaultKind::UplinkCut => host.uplink_faults += 1,
             FaultKind::DownlinkCut => host.downlink_faults += 1,
+            FaultKind::PeerLinkCut => host.peer_link_faults += 1,
             FaultKind::SlowNetwork => host.slow_network_faults += 1,
             FaultKind::SlowDisk => host.slow_disk_faults += 1,
             FaultKind::EventsLost => host.lost_event_faults += 1,
@@ -171,6 +176,7 @@ impl World {
             FaultKind::LibvirtDown => {
                 host.libvirt_down_faults += 1;
                 host.machine.set_reachable(false);
+                self.interrupt_migrations(number);
             }
             FaultKind::DaemonKilled => {
                 host.agent.as_ref()?;
@@ -202,7 +208,8 @@ impl World {
                 self.lose_power(number);
                 let host = &mut self.hosts[number];
                 host.has_reduced_capacity = true;
-                host.machine.replace_hardware(specs::half_inventory(host.hardware));
+                host.machine
+                    .replace_hardware(specs::inventory(specs::half_machine(host.hardware), self.settings.scope));
                 self.power_up(number);
             }
             FaultKind::DomainsLost => {
@@ -216,7 +223,8 @@ impl World {
             }
             FaultKind::GuestCrash | FaultKind::GuestShutdown | FaultKind::GuestPanic => {
                 let defined: Vec<_> = host.machine.domains().keys().copied().collect();
-                let active: Vec<_> = defined.into_iter().filter(|vm| host.machine.is_active(*vm)).collect();
+                let is_victim = |vm: &VmUid| host.machine.is_active(*vm) && fault.aim.is_none_or(|aim| aim.vm == *vm);
+                let active: Vec<_> = defined.into_iter().filter(is_victim).collect();
                 let vm = self.rng.try_pick(&active).copied()?;
                 let domain = &self.hosts[number].machine.domains()[&vm];
                 let (state, stamp, run) =
@@ -340,6 +348,7 @@ impl World {
             }
             FaultKind::UplinkCut => host.uplink_faults -= 1,
             FaultKind::DownlinkCut => host.downlink_faults -= 1,
+            FaultKind::PeerLinkCut => host.peer_link_faults -= 1,
             FaultKind::SlowNetwork => host.slow_network_faults -= 1,
             FaultKind::SlowDisk => host.slow_disk_faults -= 1,
             FaultKind::EventsLost => host.lost_event_faults -= 1,
@@ -357,7 +366,7 @@ impl World {
                 }
                 let host = &mut self.hosts[number];
                 host.has_reduced_capacity = false;
-                host.machine.replace_hardware(host.hardware.inventory());
+                host.machine.replace_hardware(specs::inventory(host.hardware, self.settings.scope));
                 if was_on {
                     self.power_up(number);
                 }

@@ -8,6 +8,7 @@ use berth_host::agent::{Agent, Identity, Input, Output};
 use berth_host::backend::{BackendError, ObservedDomain};
 use berth_host::clock::{BootTime, Now};
 use berth_host::ledger::Ledger;
+use berth_host::migration::MigrationEvent;
 use berth_host::session::{ConnectionId, Options};
 use berth_host::step::Step;
 use berth_model::condition::{Condition, ConditionStatus};
@@ -18,13 +19,12 @@ use berth_simhost::SimMachine;
 
 use super::directories::Programmed;
 use super::ledger::{complete_records_len, encode_records, read_ledger};
+use super::migration::HostMigrations;
 use super::network::SimConnectionId;
 use super::storage::SimTask;
-use super::{Event, MEMBER_COUNT, World, member};
+use super::{Event, MEMBER_COUNT, World, member, specs};
 use crate::bugs::InjectedBug;
-use crate::history::Scope;
 use crate::tally::EventGroup;
-use berth_model::host::Inventory;
 
 /// An event on a host.
 #[derive(Debug)]
@@ -49,6 +49,10 @@ pub(crate) enum HostEvent {
     TaskContinues(Uid),
     /// A call for this task has waited long enough for its end.
     TaskAnswerDue(Uid),
+    /// The transfer of this VM for this migration has its next round.
+    TransferContinues(VmUid, Uid),
+    /// The other host of a migration has sent something, or closed its connection.
+    FromPeer { peer: usize, vm: VmUid, migration: Uid, event: MigrationEvent },
 }
 
 /// Number of concurrent steps, as in the real daemon.
@@ -102,10 +106,14 @@ pub(crate) struct Host {
     start_counts: BTreeMap<VmUid, u64>,
     /// Guests that are shutting down on request.
     shutting_down: BTreeSet<VmUid>,
+    /// The VMs whose guests are here, running or paused. A copy for a migration does not count.
+    pub(super) guests: BTreeSet<VmUid>,
+    pub(super) migrations: HostMigrations,
     pub(super) tasks: BTreeMap<Uid, SimTask>,
     pub(super) directories: BTreeMap<NetworkUid, Programmed>,
     pub(crate) uplink_faults: u32,
     pub(crate) downlink_faults: u32,
+    pub(crate) peer_link_faults: u32,
     pub(crate) slow_network_faults: u32,
     pub(crate) slow_disk_faults: u32,
     pub(crate) lost_event_faults: u32,
@@ -132,7 +140,7 @@ impl World {
             name,
             uid,
             address: format!("10.1.{}.{}:7443", number / 250, number % 250 + 1),
-            machine: SimMachine::new(shape.inventory()),
+            machine: SimMachine::new(specs::inventory(shape, self.settings.scope)),
             hardware: shape,
             is_on: true,
             is_duplicate,
@@ -148,10 +156,13 @@ impl World {
             waiting_steps: VecDeque::new(),
             start_counts: BTreeMap::new(),
             shutting_down: BTreeSet::new(),
+            guests: BTreeSet::new(),
+            migrations: HostMigrations::default(),
             tasks: BTreeMap::new(),
             directories: BTreeMap::new(),
             uplink_faults: 0,
             downlink_faults: 0,
+            peer_link_faults: 0,
             slow_network_faults: 0,
             slow_disk_faults: 0,
             lost_event_faults: 0,
@@ -201,10 +212,7 @@ impl World {
         let ledger_for_bug =
             Some(ledger.clone()).filter(|_| self.settings.injected_bug == Some(InjectedBug::StartFromLedger));
         host.agent = Some(Agent::new(identity, ledger, options, now, entropy));
-        let mut inventory = host.machine.inventory().clone();
-        if self.settings.scope == Scope::Everything {
-            inventory.versions.push(Inventory::daemon_version("simulated"));
-        }
+        let inventory = host.machine.inventory().clone();
         let current = host.daemon_start_count;
         self.checker.record_event(format_args!("daemon of host {number} starts, boot {boots}"));
         self.feed_agent(number, Input::Inventory(Box::new(inventory)));
@@ -260,6 +268,7 @@ impl World {
         host.ledger.truncate(complete_len);
         self.checker.record_event(format_args!("daemon of host {number} is killed"));
         self.forget_tasks(number);
+        self.interrupt_migrations(number);
         let open: Vec<_> = self.hosts[number].connections.keys().copied().collect();
         for connection in open {
             self.close_host_end(number, connection);
@@ -279,7 +288,7 @@ impl World {
         host.directories.clear();
         self.checker.clear_clean_shutdowns(Some(number));
         for vm in active {
-            self.checker.guest_stopped(number, vm);
+            self.track_guest(number, vm);
             self.close_released_disks(number, vm);
         }
         self.checker.record_event(format_args!("host {number} loses power"));
@@ -371,11 +380,8 @@ impl World {
                 let pause = self.rng.within(1..300);
                 self.schedule_after(pause, Event::Host { host: number, daemon_start, event: HostEvent::TapsSynced });
             }
-            Output::AnswerPromise { .. }
-            | Output::SaveControllers { .. }
-            | Output::SetTrust(_)
-            | Output::VmsShutDown
-            | Output::Log(_) => {}
+            Output::AnswerPromise { migration, is_given } => self.answer_promise(number, migration, is_given),
+            Output::SaveControllers { .. } | Output::SetTrust(_) | Output::VmsShutDown | Output::Log(_) => {}
         }
     }
 
@@ -410,6 +416,10 @@ impl World {
             }
             HostEvent::TaskContinues(id) => self.continue_task(number, id),
             HostEvent::TaskAnswerDue(id) => self.task_answer_due(number, id),
+            HostEvent::TransferContinues(vm, migration) => self.continue_transfer(number, vm, migration),
+            HostEvent::FromPeer { peer, vm, migration, event } => {
+                self.receive_from_peer((number, peer), vm, migration, event);
+            }
             HostEvent::TapsSynced => host.machine.sync_taps(),
             HostEvent::DomainEvent => self.feed_agent(number, Input::DomainEvent),
             HostEvent::ImagesVerified => {

@@ -57,6 +57,8 @@ pub(crate) struct Log {
     pub(crate) commands: u64,
     /// Total size of committed entries, in bytes.
     pub(crate) bytes: u64,
+    /// When an entry last changed an object.
+    pub(crate) last_change_at: u64,
 }
 
 impl Log {
@@ -199,6 +201,10 @@ impl World {
                 leftover_on,
             );
             self.check_data_after_entry(number, (&batch, &answers), &changes);
+            self.aim_faults_at_changes(&changes);
+            if !changes.is_empty() {
+                self.log.last_change_at = self.now;
+            }
             if let Some(report_position) = report_position {
                 self.checker.check_report_order(report_position);
             }

@@ -2,7 +2,7 @@
 //!
 //! Real code: the replicated state, the planner, the leader's duties, both ends of the host sessions, and the host agents
 //! with their ledgers. Simulated: the log's consensus ([`log`]), the network ([`network`]), the machines ([`host`]), their
-//! pools and tasks ([`storage`]), and their packet filters ([`directories`]). There is only one thread and one seed, so that
+//! pools and tasks ([`storage`]), their transfers ([`migration`]), and their packet filters ([`directories`]). There is only one thread and one seed, so that
 //! every run can be repeated.
 
 mod bugs;
@@ -15,6 +15,7 @@ mod leader;
 mod ledger;
 mod log;
 mod member;
+mod migration;
 mod network;
 pub(crate) mod specs;
 mod storage;
@@ -33,7 +34,7 @@ use crate::checker::Checker;
 use crate::history::Scope;
 use crate::plan::Fault;
 
-pub(crate) use client::{Clients, Operation};
+pub(crate) use client::{Clients, Operation, start_drain};
 pub(crate) use convergence::ProgressMark;
 use host::{Host, HostEvent};
 use leader::{Delivery, Requester};
@@ -95,6 +96,10 @@ pub(crate) enum Event {
     Activity,
     /// A client creates a request about storage or policies.
     SubmitStorageOperation,
+    /// A client creates a request about migrations or drains.
+    SubmitMobilityOperation,
+    /// Clients create the image and all their VMs.
+    CreateFirstVms,
     /// A controller sends its hosts the changes of their desired sets.
     NotifySessions(usize),
     /// An event on a host; ignored if its daemon was restarted meanwhile.
@@ -176,6 +181,15 @@ pub(crate) struct Settings {
     pub(crate) is_verbose: bool,
     /// Whether restarting controllers decode their state from a snapshot, and scans of hosts may show an older state.
     pub(crate) is_thorough: bool,
+    /// Until this time, migrations attract faults.
+    pub(crate) aimed_faults_end_at: u64,
+}
+
+impl Settings {
+    /// Whether guests write to files and send packets. A thousand directories of 50,000 NICs would not fit into memory.
+    pub(crate) fn has_guest_activity(&self) -> bool {
+        self.scope != Scope::Vms && self.is_thorough
+    }
 }
 
 /// State of the simulation.
@@ -316,6 +330,8 @@ impl World {
             Event::OpenDirectoryStream { host, connection } => self.open_directory_stream(host, connection),
             Event::Activity => self.simulate_activity(),
             Event::SubmitStorageOperation => self.submit_storage_operation(),
+            Event::SubmitMobilityOperation => self.submit_mobility_operation(),
+            Event::CreateFirstVms => self.create_first_vms(),
             Event::NotifySessions(member) => self.notify_sessions(member),
             Event::Host { host, daemon_start, event: host_event } => {
                 self.handle_host_event(host, daemon_start, host_event);

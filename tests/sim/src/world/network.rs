@@ -10,7 +10,6 @@ use berth_model::session::{ToController, ToHost};
 
 use super::directories::{StreamItem, StreamReport};
 use super::{Event, MEMBER_COUNT, World, member};
-use crate::history::Scope;
 use crate::tally::{self, EventGroup};
 
 /// Number of a connection, in the order of connection attempts.
@@ -317,7 +316,7 @@ impl World {
                         let is_welcome = matches!(message, ToHost::Welcome(_));
                         self.feed_agent_if_current(host, daemon_start, Input::Received(connection, message));
                         // A host that rejects the session has closed the connection by now.
-                        if is_welcome && self.settings.scope == Scope::Everything {
+                        if is_welcome && self.settings.has_guest_activity() {
                             self.open_directory_stream(host, id);
                         }
                     }

@@ -13,9 +13,11 @@ use berth_model::placement::{
 };
 use berth_model::session::UserData;
 use berth_model::testing::{IMAGE_SIZE, MachineShape};
-use berth_model::vm::{NicSpec, Performance, RunStrategy, SmtPolicy, VmSpec};
+use berth_model::vm::{MachineSupport, NicSpec, Performance, RunStrategy, SmtPolicy, VmSpec};
 use berth_model::{Bytes, Sealed};
 use berth_rng::Rng;
+
+use crate::history::Scope;
 
 /// Image of all VMs, which every host has.
 pub(crate) const IMAGE_NAME: &str = "tiny";
@@ -41,14 +43,28 @@ pub(crate) fn small_machine(rng: &mut Rng) -> MachineShape {
     }
 }
 
+/// What a host reports. All have the same QEMU and CPU; with [`Scope::Vms`] they are of release 0.1.
+pub(crate) fn inventory(shape: MachineShape, scope: Scope) -> Inventory {
+    let mut inventory = shape.inventory();
+    if scope != Scope::Vms {
+        inventory.versions.push(Inventory::daemon_version("simulated"));
+        inventory.machines = MachineSupport {
+            machine_types: vec!["pc-q35-7.2".into()],
+            cpu_models: vec!["Nehalem".into()],
+            host_cpu: "Intel Nehalem".into(),
+            ..MachineSupport::default()
+        };
+    }
+    inventory
+}
+
 /// The same host with half of its cores and pages.
-pub(crate) fn half_inventory(shape: MachineShape) -> Inventory {
+pub(crate) fn half_machine(shape: MachineShape) -> MachineShape {
     MachineShape {
         cores_per_node: (shape.cores_per_node / 2).max(2),
         hugepages_per_node: shape.hugepages_per_node / 2,
         ..shape
     }
-    .inventory()
 }
 
 /// A VM of a history. Its number is part of its name; two consecutive VMs have the same label `pair`.

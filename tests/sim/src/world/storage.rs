@@ -4,6 +4,7 @@
 
 mod calls;
 mod data;
+mod migration;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,6 +70,8 @@ pub(super) struct Storage {
     files: BTreeMap<FileKey, File>,
     /// By host and VM.
     open_disks: BTreeMap<(usize, VmUid), BTreeMap<VolumeUid, OpenDisk>>,
+    /// Those of domains that have only a copy of their guest.
+    released_disks: BTreeMap<(usize, VmUid), BTreeMap<VolumeUid, OpenDisk>>,
     /// The value that was last written into each shared directory.
     proofs: BTreeMap<Name, Uid>,
     /// Hosts that have an empty directory where the shared ones should be.

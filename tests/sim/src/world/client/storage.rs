@@ -75,10 +75,8 @@ fn named(name: &str) -> Target {
 /// fewer than `max_vms`.
 pub(super) fn random_operation(rng: &mut Rng, view: &Cluster, max_vms: usize) -> Option<Operation> {
     let missing_pool = POOLS.iter().find(|(name, _)| view.pools().all(|pool| pool.meta.name.as_str() != *name));
-    if let Some((name, kind)) = missing_pool.filter(|_| rng.chance(70)) {
-        let (name, kind, location) = ((*name).to_owned(), (*kind).to_owned(), format!("/mnt/{name}"));
-        let request = CreatePool { name, kind, location, ..CreatePool::default() };
-        return Some(Operation::Storage(StorageOperation::CreatePool(request)));
+    if let Some(pool) = missing_pool.filter(|_| rng.chance(70)) {
+        return Some(create_pool(*pool));
     }
     let vms: Vec<&Vm> = view.vms.values().map(AsRef::as_ref).filter(|vm| !vm.meta.is_deleting()).collect();
     let stopped: Vec<&Vm> = vms.iter().copied().filter(|vm| berth_state::apply::is_confirmed_down(vm)).collect();
@@ -135,6 +133,11 @@ pub(super) fn random_operation(rng: &mut Rng, view: &Cluster, max_vms: usize) ->
         _ => StorageOperation::DeletePolicy(format!("policy-{}", rng.within(0..3))),
     };
     Some(Operation::Storage(operation))
+}
+
+pub(super) fn create_pool((name, kind): (&str, &str)) -> Operation {
+    let (name, kind, location) = (name.to_owned(), kind.to_owned(), format!("/mnt/{name}"));
+    Operation::Storage(StorageOperation::CreatePool(CreatePool { name, kind, location, ..CreatePool::default() }))
 }
 
 /// Creates a volume that is empty or a copy, or deletes one to free its name.

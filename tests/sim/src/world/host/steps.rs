@@ -5,6 +5,7 @@ use berth_host::backend::BackendError;
 use berth_host::clock::BootTime;
 use berth_host::device::Device;
 use berth_host::journal::RunState;
+use berth_host::migration::MigrationAction;
 use berth_host::step::{self, DomainSpec, Step};
 use berth_model::network::{HostNic, NicAddress};
 use berth_model::vm::{DomainState, StopReason};
@@ -12,7 +13,6 @@ use berth_model::{NetworkUid, VmUid};
 use berth_simhost::{Obstacle, SimMachine};
 
 use super::{HostEvent, MAX_CONCURRENT_STEPS, PendingStep};
-use crate::history::Scope;
 use crate::tally::{self, EventGroup};
 use crate::world::ledger::read_ledger;
 use crate::world::{Event, World};
@@ -23,7 +23,9 @@ impl World {
         let lease_sent_at = self.latest_start_lease(number).map_or(0, |(_, lease_sent_at)| lease_sent_at);
         let task = PendingStep { step, start_deadline, lease_sent_at };
         let host = &mut self.hosts[number];
-        if host.running_steps.len() < MAX_CONCURRENT_STEPS && !host.running_steps.contains_key(&task.step.vm()) {
+        // A paused guest waits for the step of a migration, so that skips the queue.
+        let has_slot = host.running_steps.len() < MAX_CONCURRENT_STEPS || matches!(task.step, Step::Migration { .. });
+        if has_slot && !host.running_steps.contains_key(&task.step.vm()) {
             self.start_step(number, task);
         } else {
             host.waiting_steps.push_back(task);
@@ -32,7 +34,7 @@ impl World {
 
     /// Checks a step against the start leases that were sent to the host (invariant: No start without a lease).
     fn check_start_lease(&mut self, number: usize, step: &Step, start_deadline: Option<BootTime>) {
-        if !matches!(step, Step::Prepare(_) | Step::Start(_)) {
+        if !matches!(step, Step::Prepare(_) | Step::Start(_)) && !is_finish(step) {
             return;
         }
         let lease_end = self.latest_start_lease(number).map_or(0, |(until, _)| until);
@@ -122,6 +124,10 @@ impl World {
 
     fn execute_step(&mut self, number: usize, task: &PendingStep) -> StepResult {
         let step = &task.step;
+        if let Step::Migration { migration, action, .. } = step {
+            let result = self.execute_migration_step(number, step, *migration, action);
+            return result.map_or_else(StepResult::Failed, |()| StepResult::Done);
+        }
         let (vm, wall, uid) = (step.vm(), self.wall_clock_time(), self.hosts[number].uid);
         let machine = &self.hosts[number].machine;
         if machine.is_reachable() {
@@ -172,7 +178,7 @@ impl World {
         if let (Step::Start(spec), true) = (step, result.is_ok()) {
             self.checker.check_start(number, vm, spec.metadata.stamp, spec.metadata.restart_count);
         }
-        if result.is_ok() && self.settings.scope == Scope::Everything {
+        if result.is_ok() && self.settings.has_guest_activity() {
             self.apply_step_to_files(number, step);
         }
         if result.is_ok() && matches!(step, Step::Shutdown(_)) {
@@ -202,11 +208,17 @@ impl World {
     pub(in crate::world) fn guest_detaches(&mut self, number: usize, vm: VmUid) {
         let has_detached = self.hosts[number].machine.finish_detach(vm);
         self.close_released_disks(number, vm);
+        if has_detached {
+            self.send_domain_event(number);
+        }
+    }
+
+    /// libvirt tells the daemon that a domain has changed, unless a fault prevents it.
+    pub(in crate::world) fn send_domain_event(&mut self, number: usize) {
         let host = &self.hosts[number];
-        if has_detached && host.lost_event_faults == 0 && host.machine.is_reachable() {
-            let daemon_start = host.daemon_start_count;
+        if host.lost_event_faults == 0 && host.machine.is_reachable() {
             let pause = self.rng.within(1..40);
-            self.schedule_after(pause, Event::Host { host: number, daemon_start, event: HostEvent::DomainEvent });
+            self.schedule_on_host(number, pause, HostEvent::DomainEvent);
         }
     }
 
@@ -269,26 +281,43 @@ impl World {
         change: impl FnOnce(&mut SimMachine) -> T,
     ) -> T {
         let host = &mut self.hosts[number];
-        let start_deadline = host.machine.is_active(vm);
+        let was_active = host.machine.is_active(vm);
         let result = change(&mut host.machine);
-        let after = host.machine.is_active(vm);
-        if start_deadline != after {
-            if after {
-                *host.start_counts.entry(vm).or_default() += 1;
-                self.checker.guest_started(number, vm);
-            } else {
-                host.shutting_down.remove(&vm);
-                self.checker.guest_stopped(number, vm);
-            }
+        let is_active = host.machine.is_active(vm);
+        if is_active && !was_active {
+            *host.start_counts.entry(vm).or_default() += 1;
+        } else if was_active && !is_active {
+            host.shutting_down.remove(&vm);
+        }
+        self.track_guest(number, vm);
+        if was_active != is_active {
             self.close_released_disks(number, vm);
-            let host = &self.hosts[number];
-            if host.lost_event_faults == 0 && host.machine.is_reachable() {
-                let daemon_start = host.daemon_start_count;
-                let pause = self.rng.within(1..40);
-                self.schedule_after(pause, Event::Host { host: number, daemon_start, event: HostEvent::DomainEvent });
-            }
+            self.send_domain_event(number);
         }
         result
+    }
+
+    /// Finds out whether a host has got or lost the guest of a VM, and checks that (invariant: One host per VM).
+    pub(in crate::world) fn track_guest(&mut self, number: usize, vm: VmUid) {
+        let host = &mut self.hosts[number];
+        let state = host.machine.domains().get(&vm).map(|domain| domain.state).filter(|state| state.is_active());
+        if matches!(state, None | Some(DomainState::Running)) {
+            host.migrations.copies.remove(&vm);
+        }
+        let is_copy = host.migrations.copies.contains(&vm);
+        let was_outdated = !is_copy && host.migrations.outdated.remove(&vm);
+        if state.is_some() && !is_copy {
+            if host.guests.insert(vm) {
+                self.checker.guest_started(number, vm);
+            }
+            if was_outdated {
+                let details = format_args!("{vm} continues on host {number}, although it has run on another since");
+                self.checker.record_violation("a guest that has left never runs again", details);
+            }
+        } else if host.guests.remove(&vm) {
+            self.checker.guest_stopped(number, vm);
+        }
+        if is_copy { self.release_disks(number, vm) } else { self.take_back_disks(number, vm) }
     }
 
     /// Whether the host's ledger records that this VM runs, so that the daemon knows it after a crash.
@@ -364,4 +393,8 @@ impl World {
         let machine = &self.hosts[number].machine;
         machine.domains().keys().any(|vm| machine.is_active(*vm) && self.is_unknown_guest(number, *vm))
     }
+}
+
+fn is_finish(step: &Step) -> bool {
+    matches!(step, Step::Migration { action, .. } if matches!(**action, MigrationAction::Finish { .. }))
 }

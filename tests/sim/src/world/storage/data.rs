@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use berth_model::mobility::MigrationState;
 use berth_model::storage::{DiskCopy, DiskFile, Job, JobAction, JobResult};
 use berth_model::{Uid, VolumeUid};
 use berth_state::{Batch, Body, Change, CommandAnswer, ObjectVersions};
@@ -106,6 +107,14 @@ impl World {
         changes: &[Change],
     ) {
         for change in changes {
+            if let ObjectVersions::Migration { after: Some(migration), .. } = &change.object
+                && migration.state == MigrationState::Done
+            {
+                for disk in &migration.disks {
+                    let host = self.key_of(&disk.target).and_then(|key| key.host);
+                    self.storage.expectations.volumes.entry(disk.volume).and_modify(|(_, on)| *on = host);
+                }
+            }
             let ObjectVersions::Job { before, after: Some(job) } = &change.object else { continue };
             match &job.end {
                 None if before.is_none() => {

@@ -92,7 +92,7 @@ impl World {
         self.schedule_on_host(host, ANSWER_TIMEOUT, HostEvent::TaskAnswerDue(id));
     }
 
-    fn schedule_on_host(&mut self, host: usize, pause: u64, event: HostEvent) {
+    pub(in crate::world) fn schedule_on_host(&mut self, host: usize, pause: u64, event: HostEvent) {
         let daemon_start = self.hosts[host].daemon_start_count;
         self.schedule_after(pause, Event::Host { host, daemon_start, event });
     }
