@@ -181,8 +181,13 @@ pub fn domain_state(state: u32, reason: i32) -> DomainState {
     }
 }
 
-fn is_held_by_migration(state: u32, reason: i32) -> bool {
-    (state, reason) == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_MIGRATION.cast_signed())
+fn is_held_by_migration(domain: &Domain, state: u32, reason: i32) -> Result<bool, Error> {
+    Ok(match (state, reason.cast_unsigned()) {
+        (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_MIGRATION) => true,
+        // An ordinary start has this reason too, but defines its domain first.
+        (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_STARTING_UP) => !domain.is_persistent()?,
+        _ => false,
+    })
 }
 
 pub(crate) fn scan_domains(
@@ -229,7 +234,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 pinned_threads,
                 devices,
             } = *own;
-            let is_held_by_migration = is_held_by_migration(state, reason);
+            let is_held_by_migration = is_held_by_migration(domain, state, reason)?;
             let state = domain_state(state, reason);
             let is_read_back = differences.is_some();
             degraded.extend(differences.into_iter().flatten());

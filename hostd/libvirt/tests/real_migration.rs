@@ -126,6 +126,7 @@ fn prepare(source: &TestVm, target: &TestVm, options: &MigrationOptions) -> (Out
         .backend
         .prepare_migration(&target.spec, &target.files, &target.host.capabilities, &offer, options)
         .unwrap();
+    assert!(observed(target).unwrap().is_held_by_migration);
     (outgoing, incoming, cookie)
 }
 
