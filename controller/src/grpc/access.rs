@@ -7,12 +7,13 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use berth_control::{Consistency, Control, admit};
-use berth_model::Actor;
 use berth_model::access::Right;
+use berth_model::{Actor, VmUid};
 use berth_proto::status::{CODE_KEY, to_status};
 use berth_proto::v1;
 use berth_proto::v1::access_service_server::AccessService;
 use berth_proto::v1::host_access_service_client::HostAccessServiceClient;
+use berth_state::Cluster;
 use futures::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -111,7 +112,7 @@ impl Service {
                 () = revoked => {}
             }
         });
-        Ok(Box::pin(output))
+        Ok(Box::pin(report_moves(self.0.cluster_handle.clone(), output)))
     }
 
     pub(super) async fn execute(
@@ -191,6 +192,45 @@ fn describe_target(ticket_request: &v1::IssueTicketRequest) -> String {
     format!("{project}/{} by {}", ticket_request.name, required_right(ticket_request.right()))
 }
 
+/// The host that a VM has left sees its QEMU end, and says that the VM has stopped. This tells the client instead that it
+/// can connect again.
+fn report_moves(
+    control: Control,
+    output: impl Stream<Item = Result<v1::AttachOutput, Status>>,
+) -> impl Stream<Item = Result<v1::AttachOutput, Status>> {
+    use v1::attach_output::Output as Message;
+    let mut opened = None;
+    output.then(move |message| {
+        let mut stopped = None;
+        match message.as_ref().ok().and_then(|message| message.output.as_ref()) {
+            Some(Message::Opened(first)) => opened = Some(first.clone()),
+            Some(Message::End(end)) if end.reason() == v1::AttachEndReason::VmStopped => {
+                stopped = opened.take().map(|opened| (control.clone(), opened));
+            }
+            _ => {}
+        }
+        async move {
+            let Some((control, opened)) = stopped else { return message };
+            // The host may have learned of the move before this member has applied it.
+            let view = control.view(Consistency::Linearizable).await.unwrap_or_else(|_| control.applied_state());
+            match end_by_move(&view, &opened) {
+                Some(end) => Ok(v1::AttachOutput { output: Some(Message::End(end)) }),
+                None => message,
+            }
+        }
+    })
+}
+
+/// The end of a stream whose VM is on another host by now.
+fn end_by_move(view: &Cluster, opened: &v1::AttachOpened) -> Option<v1::AttachEnd> {
+    let assignment = view.vms.get(&opened.vm.parse::<VmUid>().ok()?)?.assignment.as_ref()?;
+    let host = &view.hosts.get(&assignment.host)?.meta.name;
+    (host.as_str() != opened.host).then(|| v1::AttachEnd {
+        reason: v1::AttachEndReason::GoingAway.into(),
+        message: format!("the VM has moved to host {host}"),
+    })
+}
+
 /// How often to check whether the caller still has the right.
 const RIGHT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -247,5 +287,26 @@ async fn forward_input(typed: impl Stream<Item = v1::attach_input::Input>, sende
         if sender.send(v1::HostAttachInput { input: Some(input) }).await.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_model::Bytes;
+    use berth_model::mobility::MigrationState;
+    use berth_model::testing::{host_uid, vm_spec};
+    use berth_state::testing::World;
+
+    use super::*;
+
+    #[test]
+    fn client_of_a_migrated_vm_may_connect_again() {
+        let mut world = World::with_migrating_hosts();
+        let vm = world.add_running_vm(1, vm_spec(1, Bytes::mib(256)), 1);
+        let host = world.cluster.hosts[&host_uid(1)].meta.name.to_string();
+        let opened = v1::AttachOpened { vm: vm.to_string(), host, position: None };
+        assert_eq!(end_by_move(&world.cluster, &opened), None, "it has stopped");
+        world.migrate(vm, (1, 2), MigrationState::Done);
+        assert_eq!(end_by_move(&world.cluster, &opened).unwrap().reason(), v1::AttachEndReason::GoingAway);
     }
 }

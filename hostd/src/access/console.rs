@@ -58,8 +58,11 @@ pub(super) fn start_session(
     let from = match (position, v1::ConsoleStart::try_from(start)) {
         (Some(position), _) if host == opened.host => position,
         (_, Ok(v1::ConsoleStart::All)) => console.oldest_position(),
-        (_, Ok(v1::ConsoleStart::Now)) => console.watch().borrow().end,
-        (_, Ok(v1::ConsoleStart::Run | v1::ConsoleStart::Unspecified) | Err(_)) => console.run_start(),
+        // A client that has followed the VM from another host has seen nothing of its output here.
+        (None, Ok(v1::ConsoleStart::Now)) => console.watch().borrow().end,
+        (_, Ok(v1::ConsoleStart::Now | v1::ConsoleStart::Run | v1::ConsoleStart::Unspecified) | Err(_)) => {
+            console.run_start()
+        }
     };
     tokio::spawn(Session { console, write_lock: hold, stop_after_log: log, start_position: from }.run(opened, shown));
     Ok(())
