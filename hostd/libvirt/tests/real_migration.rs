@@ -17,6 +17,8 @@ use std::{fs, io, thread};
 use berth_host::backend::ObservedDomain;
 use berth_host::device::Device;
 use berth_host::shared_cpus::CpuAffinity;
+use berth_libvirt::backup::{BackupDisk, BackupExport};
+use berth_libvirt::metadata::domain_name;
 use berth_libvirt::migration::{Incoming, MigrationOptions, Outgoing, Performed};
 use berth_libvirt::{DiskKind, HotplugDevice, QemuUser, SpareSlots, TapDevices, VolumeFile};
 use berth_model::host::ThreadId;
@@ -30,6 +32,8 @@ use berth_model::{Bytes, Epoch, PageSize, VolumeUid};
 use host::{Tap, TestLibvirt, TestVm, node_pages, read_until};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// As a backup before the migration has left it in each volume.
+const BACKUP_BITMAP: &str = "berth-before";
 
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
@@ -43,6 +47,47 @@ fn write_pattern(file: &Path) {
 
 fn assert_same_content(one: &Path, other: &Path) {
     run(Command::new("qemu-img").args(["compare", "-U"]).args([one, other]));
+}
+
+/// Writes one cluster of each volume, as the guest would.
+fn write_to_volumes(vm: &TestVm, offset: u64) {
+    let monitor = |command: &str| {
+        let domain = domain_name(vm.uid());
+        run(Command::new("virsh").args(["-c", &vm.host.uri, "qemu-monitor-command", &domain, "--hmp", command]))
+    };
+    let devices = monitor("info block");
+    for volume in &vm.files.volumes {
+        let mut description = devices.lines().skip_while(|line| !line.contains(volume.path.to_str().unwrap()));
+        let device = description.find_map(|line| line.trim().strip_prefix("Attached to:")).unwrap().trim();
+        assert_eq!(monitor(&format!("qemu-io -d {device} \"write {offset} 64k\"")).trim(), "");
+    }
+}
+
+/// For each volume, the offsets that a backup would read; `None` if it would read all.
+fn changes_since_backup(vm: &TestVm) -> Vec<Option<Vec<u64>>> {
+    let live = vm.backend.live_domain(vm.uid()).unwrap().unwrap().disks;
+    let request = |(number, volume): (usize, &VolumeFile)| BackupDisk {
+        disk: live.iter().find(|disk| disk.path == volume.path).unwrap().clone(),
+        scratch_file: vm.host.root.join(format!("files/scratch{number}")),
+        bitmap: "berth-next".into(),
+        parent_bitmap: Some(BACKUP_BITMAP.into()),
+    };
+    let exports = vm.backend.begin_backup(vm.uid(), vm.files.volumes.iter().enumerate().map(request).collect());
+    let changes = |export: BackupExport| {
+        // The path is meant for the mounts of that host.
+        let socket = vm.host.root.join("lib").join(export.socket.strip_prefix("/var/lib/libvirt").unwrap());
+        let (socket, name, bitmap) = (socket.display(), export.name, export.bitmap?);
+        let options = format!(
+            "driver=nbd,server.type=unix,server.path={socket},export={name},x-dirty-bitmap=qemu:dirty-bitmap:{bitmap}"
+        );
+        let map = run(Command::new("qemu-img").args(["map", "--output=json", "--image-opts", &options]));
+        let extents: Vec<serde_json::Value> = serde_json::from_str(&map).unwrap();
+        let dirty = extents.iter().filter(|extent| extent["data"] == false);
+        Some(dirty.map(|extent| extent["start"].as_u64().unwrap()).collect())
+    };
+    let found = exports.unwrap().into_iter().map(changes).collect();
+    while !vm.backend.end_backup(vm.uid()).unwrap() {}
+    found
 }
 
 fn observed(vm: &TestVm) -> Option<ObservedDomain> {
@@ -182,9 +227,13 @@ fn changed_vm_migrates_after_cancelled_attempts() {
         ]
     });
     write_pattern(&source.files.volumes[1].path);
+    for volume in &source.files.volumes {
+        run(Command::new("qemu-img").args(["bitmap", "--add"]).arg(&volume.path).arg(BACKUP_BITMAP));
+    }
     for device in plugged {
         source.backend.plug(uid, device, &source_host.capabilities).unwrap();
     }
+    write_to_volumes(&source, 0);
     let settings = MigrationSettings { compression: machines.can_compress, ..MigrationSettings::default() };
     let options = MigrationOptions { settings, local_disks: vec![VolumeUid(uid.0), volume_uid(2)] };
 
@@ -209,6 +258,7 @@ fn changed_vm_migrates_after_cancelled_attempts() {
     assert_eq!((state(&source), state(&target)), (Some(DomainState::Paused), None));
     source.backend.cancel_migration(uid, true).unwrap();
     assert_echoes(&console);
+    write_to_volumes(&source, 1 << 18);
 
     let (incoming, performed, console) = copy(&source, &target, &options);
     let figures = performed.figures;
@@ -237,6 +287,8 @@ fn changed_vm_migrates_after_cancelled_attempts() {
     assert_same_content(&source.files.volumes[1].path, &target.files.volumes[1].path);
     let shared_disk = fs::metadata(&target.files.volumes[0].path).unwrap();
     assert_eq!(shared_disk.uid(), target.files.qemu_user.unwrap().uid, "the source has left it to the target");
+    write_to_volumes(&target, 1 << 19);
+    assert_eq!(changes_since_backup(&target), vec![Some(vec![0, 1 << 18, 1 << 19]); 2], "shared, and copied");
 
     target.backend.grow(uid, 3, Bytes::mib(320)).unwrap();
     target.backend.force_off(uid).unwrap();
