@@ -118,7 +118,7 @@ impl<B: Backend + GuestAccess + VmStatsSource> Daemon<B> {
         });
         let (placements, all_placements) = (handle.clone(), handle.clone());
         let (usage, usage_task) = (config.usage_days > 0)
-            .then(|| UsageMonitor::start(config, Arc::clone(&backend) as Arc<dyn VmStatsSource>, &stop))
+            .then(|| UsageMonitor::start(config, Arc::clone(&backend) as Arc<dyn VmStatsSource>, handle.clone(), &stop))
             .unzip();
         let options = access::Options {
             host: config.name.to_string(),

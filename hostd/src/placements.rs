@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 
 use berth_host::ledger::LedgerEntry;
+use berth_model::mobility::{MigrationRole, MigrationState};
 use berth_model::session::DesiredNic;
 use berth_model::{Name, Stamp, VmUid};
 
@@ -21,6 +22,8 @@ pub struct Placement {
     pub exclusive_threads: usize,
     /// Where the guest can be reached from this host.
     pub addresses: Vec<GuestAddress>,
+    /// Whether the guest still runs on the source of its migration, so that a QEMU process here says nothing about it.
+    pub is_arriving: bool,
 }
 
 impl Placement {
@@ -35,6 +38,9 @@ impl Placement {
                     name: vm.name.clone(),
                     exclusive_threads: vm.resources.exclusive_threads().count(),
                     addresses: vm.nics.iter().flat_map(GuestAddress::of).collect(),
+                    is_arriving: entry.order().is_some_and(|order| {
+                        order.role == MigrationRole::Target && order.state != MigrationState::Switched
+                    }),
                 })
             }
             LedgerEntry::Absent(_) => None,

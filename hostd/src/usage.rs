@@ -20,6 +20,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
+use crate::driver::Handle;
 use crate::metrics::VmStatsSource;
 use sampler::Sampler;
 use timeline::Timeline;
@@ -52,6 +53,7 @@ impl UsageMonitor {
     pub(crate) fn start(
         config: &Config,
         backend: Arc<dyn VmStatsSource>,
+        driver: Handle,
         stop: &CancellationToken,
     ) -> (Self, JoinHandle<()>) {
         let (sender, current) = watch::channel(None);
@@ -67,7 +69,7 @@ impl UsageMonitor {
             tracing::warn!(%error, "cannot start the thread that stores usage figures");
             None
         });
-        let sampler = Sampler::new(config.sysfs_root.clone(), backend, config.usage_vms_per_turn.into());
+        let sampler = Sampler::new(config.sysfs_root.clone(), backend, driver, config.usage_vms_per_turn.into());
         let measure = measure_until_stopped(sampler, sender, timeline_sender, recorder.clone(), stop.clone());
         let task = berth_telemetry::tasks::spawn_until(stop, "usage", measure);
         (Self { current, timeline, recorder }, task)

@@ -114,6 +114,8 @@ impl UsageService for Service {
             let Some(at_ms) = current.at_ms else { continue };
             let of_vm = |found: v1::CurrentVmUsage| {
                 let vm = view.vms.get(&found.vm.parse::<VmUid>().ok()?).filter(|vm| is_visible(vm))?;
+                // A host measures a VM that has just left it for some more seconds.
+                vm.assignment.as_ref().filter(|assignment| assignment.host == host.uid())?;
                 Some(v1::VmUsage {
                     project: vm.meta.project.to_string(),
                     name: vm.meta.name.to_string(),

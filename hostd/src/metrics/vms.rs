@@ -150,7 +150,7 @@ impl VmStatsCache {
 
     /// Labels that identify a VM.
     fn labels<'a>(&'a self, placement: &'a Placement) -> Vec<(&'a str, &'a str)> {
-        let Placement { stamp: _, project, name, exclusive_threads: _, addresses: _ } = placement;
+        let Placement { stamp: _, project, name, exclusive_threads: _, addresses: _, is_arriving: _ } = placement;
         vec![("node", &self.0.host), ("namespace", project.as_str()), ("name", name.as_str())]
     }
 
@@ -238,7 +238,8 @@ impl<P: Fn() -> Arc<Placements> + Send + Sync + 'static> Collector for VmCollect
         let age = self.stats_cache.age();
         let shown: Vec<_> = if age.is_some_and(|age| age < MAX_STATS_AGE) {
             // A VM without a placement is an orphan. Its name may not be unique, so it is omitted.
-            vms.iter().filter_map(|(vm, stats)| Some((placements.get(vm)?, stats))).collect()
+            let placed = vms.iter().filter_map(|(vm, stats)| Some((placements.get(vm)?, stats)));
+            placed.filter(|(placement, _)| !placement.is_arriving).collect()
         } else {
             Vec::new()
         };

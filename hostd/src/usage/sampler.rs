@@ -16,6 +16,7 @@ use berth_model::VmUid;
 
 use super::measurement::{GuestCounters, Measurement, VmCounters};
 use crate::clock::now;
+use crate::driver::Handle;
 use crate::metrics::VmStatsSource;
 
 /// How long libvirt may take to answer. Then these VMs miss their turn.
@@ -26,6 +27,7 @@ const MAX_CYCLE: usize = 30;
 pub(super) struct Sampler {
     root: PathBuf,
     backend: Arc<dyn VmStatsSource>,
+    driver: Handle,
     /// Number of QEMU processes to ask in one measurement.
     queries: usize,
     /// Number of measurements so far.
@@ -42,8 +44,8 @@ struct RunningVm {
 }
 
 impl Sampler {
-    pub(super) fn new(root: PathBuf, backend: Arc<dyn VmStatsSource>, queries: usize) -> Self {
-        Self { root, backend, queries, count: 0, vms: BTreeMap::new() }
+    pub(super) fn new(root: PathBuf, backend: Arc<dyn VmStatsSource>, driver: Handle, queries: usize) -> Self {
+        Self { root, backend, driver, queries, count: 0, vms: BTreeMap::new() }
     }
 
     /// Blocks. `None` if the kernel's files cannot be read.
@@ -78,6 +80,8 @@ impl Sampler {
     fn find_new_vms(&mut self) {
         for domain in running_domains(&self.root) {
             if let Some(uid) = vm_of_name(&domain).filter(|uid| !self.vms.contains_key(uid))
+                // The history of a VM is the sum of its hosts, so only one of them may measure it.
+                && !self.driver.placement(uid).is_some_and(|placement| placement.is_arriving)
                 && let Some(process) = QemuProcess::find(&self.root, &domain)
             {
                 self.vms.insert(uid, RunningVm { process, found: self.count, last_turn: self.count });

@@ -47,6 +47,7 @@ fn placement() -> Placement {
         name: "web-1".parse().unwrap(),
         exclusive_threads: 0,
         addresses: vec![address("127.0.0.2"), address("127.0.0.1")],
+        is_arriving: false,
     }
 }
 
@@ -297,6 +298,11 @@ async fn console_shows_history_and_is_bidirectional() {
     let mut again = port.attach_console(again).await.unwrap();
     assert_eq!(again.expect_opened().await.position, Some(3));
     again.expect_output("lo\nfiles\n").await;
+
+    // One that follows a migration gets all output of this host, although it began with new output only.
+    let start = v1::ConsoleStart::Now.into();
+    let moved = v1::ConsoleDoor { start, position: Some(3), host: "h2".into(), read_only: true, ..Default::default() };
+    assert_eq!(port.attach_console(moved).await.unwrap().expect_opened().await.position, Some(0));
 
     drop(qemu);
     assert_eq!(ann.wait_for_end().await.0, Reason::VmStopped);

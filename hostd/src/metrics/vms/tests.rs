@@ -15,6 +15,7 @@ fn placement() -> Placement {
         name: "web".parse().unwrap(),
         exclusive_threads: 2,
         addresses: Vec::new(),
+        is_arriving: false,
     }
 }
 
