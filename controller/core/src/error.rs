@@ -172,7 +172,7 @@ impl From<Rejection> for Error {
             Rejection::MigrationRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2061", message)
                 .hint("'berth vm explain' shows whether and where it can move"),
             Rejection::MigrationSwitched { .. } => Self::new(ErrorKind::Precondition, "BE-2062", message)
-                .hint("wait for its end, then migrate the VM back with 'berth vm migrate'"),
+                .hint("when it has ended, 'berth vm migrate' can move the VM back"),
             Rejection::ProjectNotFound { ref name } => {
                 let create = format!("'berth project list' shows the existing ones; 'berth project create {name}' creates it");
                 Self::new(ErrorKind::NotFound, "BE-2050", message).hint(create)

@@ -405,6 +405,7 @@ impl Agent {
             if let Some(progress) = self.progress.get_mut(vm) {
                 progress.reset_errors();
             }
+            self.await_scan_of_adopted_domain(*vm);
             self.vms_to_plan.insert(*vm, false);
             self.begin_migration(*vm);
         }

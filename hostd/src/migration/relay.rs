@@ -78,8 +78,8 @@ mod tests {
     async fn streams_share_one_limit() {
         let (limit, data, started) = (RateLimit::new(Bytes::mib(1)), vec![1; 2 << 20], Instant::now());
         let (mut first, mut second) = (Vec::new(), Vec::new());
-        let copies = (copy(&data[..], &mut first, Some(&limit)), copy(&data[..], &mut second, Some(&limit)));
-        tokio::try_join!(copies.0, copies.1).unwrap();
+        tokio::try_join!(copy(&data[..], &mut first, Some(&limit)), copy(&data[..], &mut second, Some(&limit)))
+            .unwrap();
         assert!(first == data && second == data);
         // In virtual time.
         assert!((3800..4100).contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());

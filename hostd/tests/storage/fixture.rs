@@ -98,6 +98,7 @@ impl Host {
             usage: None,
             storage,
             updates_dir: "/nonexistent".into(),
+            migrations: tokio::sync::mpsc::channel(1).0,
         };
         tokio::spawn(access::serve(listener, options, CancellationToken::new()));
         address

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use berth_model::mobility::MigrationState;
+use berth_model::mobility::{Migration, MigrationState};
 use berth_model::vm::Vm;
 use berth_model::{Bytes, Millis};
 use berth_state::Cluster;
@@ -15,6 +15,8 @@ const FIXED_DURATION: Millis = Millis::seconds(2);
 const MEASURED_MIGRATIONS: usize = 10;
 /// A shorter copy says more about its start than about the link.
 const MIN_MEASURED_DURATION: Millis = Millis::seconds(1);
+/// A migration that sent less has spent its time on finding pages of zeros.
+const MIN_MEASURED_BYTES: Bytes = Bytes::mib(256);
 
 /// Estimates for the VMs of one view.
 #[derive(Debug)]
@@ -32,11 +34,12 @@ impl<'a> DurationEstimator<'a> {
             migration.state == MigrationState::Done
                 && migration.settings.bandwidth == Bytes(0)
                 && migration.figures.elapsed >= MIN_MEASURED_DURATION
+                && sent_bytes(migration) >= MIN_MEASURED_BYTES
         });
         measured.sort_by_key(|migration| Reverse(migration.meta.revision));
         let (mut sent, mut elapsed) = (Bytes(0), 0_u64);
         for migration in measured.iter().take(MEASURED_MIGRATIONS) {
-            sent = sent.saturating_add(migration.figures.memory_sent).saturating_add(migration.figures.disk_total);
+            sent = sent.saturating_add(sent_bytes(migration));
             elapsed = elapsed.saturating_add(migration.figures.elapsed.0);
         }
         Self { view, measured_rate: sent.0.saturating_mul(1000).checked_div(elapsed).filter(|rate| *rate > 0) }
@@ -49,6 +52,10 @@ impl<'a> DurationEstimator<'a> {
         let bytes = vm.spec.memory.saturating_add(local_disk_bytes(self.view, vm));
         Millis(FIXED_DURATION.0.saturating_add(bytes.0.saturating_mul(1000).div_ceil(rate)))
     }
+}
+
+fn sent_bytes(migration: &Migration) -> Bytes {
+    migration.figures.memory_sent.saturating_add(migration.figures.disk_total)
 }
 
 pub(super) fn local_disk_bytes(view: &Cluster, vm: &Vm) -> Bytes {

@@ -88,6 +88,16 @@ impl Agent {
         self.scans.latest = Some(scan);
     }
 
+    /// Only a scan tells the journal that a domain has run. Without one, an adopted orphan that has stopped would count as
+    /// never started, and a VM that runs once would run again.
+    pub(super) fn await_scan_of_adopted_domain(&mut self, vm: VmUid) {
+        let domain = self.scans.latest.as_ref().and_then(|scan| scan.domains.get(&vm));
+        if domain.is_some_and(|domain| !domain.state.is_active()) && !self.ledger.journals().contains_key(&vm) {
+            self.progress.entry(vm).or_default().last_stale_scan = self.scans.last_started;
+            self.scans.is_due = true;
+        }
+    }
+
     /// Takes what a scan shows of one VM into its journal and progress.
     fn observe_domain(&mut self, vm: VmUid, scan: &Scan, has_changed: bool, now: Now) {
         let Some(entry) = self.ledger.entries().get(&vm) else { return };

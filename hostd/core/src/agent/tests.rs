@@ -434,6 +434,19 @@ fn crash_backoff_survives_daemon_restart() {
 }
 
 #[test]
+fn adopted_run_once_vm_that_has_ended_stays_down() {
+    let mut world = settled_world(RunStrategy::Once);
+    let entry = world.desired_set[&vm(1)].clone();
+    world.remove_entry(vm(1));
+    world.run_until_idle();
+    world.guest_stops(vm(1), true);
+    world.run_until_idle();
+    world.update_entry(vm(1), |_, _| Some(entry));
+    world.run_until_idle();
+    assert_eq!(world.start_count, 1);
+}
+
+#[test]
 fn run_once_vm_is_started_at_most_once() {
     for (ending, starts) in [(WorkResult::Unreachable, 0), (WorkResult::AnswerLost, 1), (WorkResult::Failed, 1)] {
         let mut world = World::new();
