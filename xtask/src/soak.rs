@@ -64,7 +64,7 @@ enum Part {
     Storage,
     /// Send 1 GiB between guests on two hosts, and test networks on Debian's kernel, with VLANs and WireGuard. Needs root
     Network,
-    /// Migrate guests twenty times, and kill each process and cut the link at each step of a migration. Needs root
+    /// Migrate guests twenty times and a busy one, and kill each process and cut the link at each step of a migration. Needs root
     Migration,
     /// Install with cargo from git, and as Debian packages on emulated servers with systemd, as the manual says. Needs root
     Install,
@@ -226,6 +226,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
         ],
         Part::Migration => vec![
             Phase::integration_tests("there and back", "test(guests_migrate_there_and_back_ten_times)"),
+            Phase::integration_tests("busy guest", "test(busy_guest_stays_or_is_paused)"),
             Phase::integration_tests("killed daemon", "test(migration_survives_daemon)"),
             Phase::integration_tests("killed libvirtd", "test(migration_survives_libvirtd)"),
             Phase::integration_tests("killed QEMU", "test(migration_survives_qemu)"),

@@ -145,11 +145,8 @@ impl Migrations {
     }
 
     async fn serve_control(&self, arrival: &Arc<Arrival>, mut link: Accepted) -> Result<()> {
-        if let Err(error) = self.receive_domain(arrival, &mut link).await {
-            let reason = format!("host {} did not send the VM: {error:#}", arrival.order.peer.name);
-            self.tell_agent(arrival.vm(), arrival.order.migration, MigrationEvent::Failed(reason)).await;
-            return Err(error);
-        }
+        // If the connection fails, the source reports that, with the cause.
+        self.receive_domain(arrival, &mut link).await?;
         let Request::Connections(json) = wire::receive(&mut link).await? else { bail!("the request is out of turn") };
         let (backend, vm) = (Arc::clone(&self.backend), arrival.vm());
         let imported = tokio::task::spawn_blocking(move || {
@@ -163,7 +160,6 @@ impl Migrations {
         wire::reply(link, Ok(Vec::new())).await?;
         let Request::Offer(offer) = wire::receive(link).await? else { bail!("the request is out of turn") };
         if let Err(error) = wire::reply(link, self.prepare_domain(arrival, offer).await).await {
-            // Before the general reason of the caller, because the fault is likely to be on this host.
             self.tell_agent(arrival.vm(), arrival.order.migration, MigrationEvent::Failed(format!("{error:#}"))).await;
             return Err(error);
         }
@@ -174,15 +170,23 @@ impl Migrations {
                 Request::Open(_) | Request::Offer(_) | Request::Connections(_) => bail!("the request is out of turn"),
             }
         };
-        {
-            let mut progress = lock(&arrival.progress);
-            let Progress::Receiving(incoming) = std::mem::replace(&mut *progress, Progress::Ended) else {
-                bail!("the migration has ended")
-            };
-            *progress = Progress::Received(incoming, performed, Instant::now());
+        if let Err(error) = self.accept_guest(arrival, performed).await {
+            return wire::reply(link, Err(error)).await;
         }
         reached("migration: received");
         wire::reply(link, Ok(Vec::new())).await
+    }
+
+    /// The last moment at which the loss of this host's QEMU or libvirtd leaves the guest unharmed.
+    async fn accept_guest(&self, arrival: &Arrival, performed: wire::Performed) -> Result<()> {
+        let (vm, received_at) = (arrival.vm(), Instant::now());
+        self.call(move |backend| backend.libvirt().live_domain(vm)).await?.context("its QEMU has ended")?;
+        let mut progress = lock(&arrival.progress);
+        let Progress::Receiving(incoming) = std::mem::replace(&mut *progress, Progress::Ended) else {
+            bail!("the migration has ended")
+        };
+        *progress = Progress::Received(incoming, performed, received_at);
+        Ok(())
     }
 
     /// Starts the QEMU that waits for the guest. Returns libvirt's cookie.

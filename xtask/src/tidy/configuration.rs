@@ -125,6 +125,7 @@ fn value_of(ty: &Type) -> Option<(String, String)> {
         "u16" | "u32" | "u64" => "number",
         "Bytes" => "size, such as `4MiB`",
         "IpNet" => "subnet, such as `10.0.0.0/24`",
+        "IpAddr" => "IP address",
         "SocketAddr" => "`address:port`",
         "Name" => "name",
         "ClusterId" => "cluster ID",

@@ -16,7 +16,8 @@ const DECISION_TIMEOUT: Millis = Millis::seconds(3);
 /// Interval of requests for the promise.
 const PROMISE_INTERVAL: Millis = Millis::seconds(2);
 
-const ABORTED: &str = "the migration was aborted";
+/// Empty, because the controllers know why they have aborted a migration.
+const ABORTED: &str = "";
 
 pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readiness<()>) -> Decision {
     let Some(order) = case.order() else { return Decision::Forget };

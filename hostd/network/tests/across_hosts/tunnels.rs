@@ -55,7 +55,9 @@ fn directory_says_which_of_two_taps_has_the_guest() {
     let copies = [0, 1].map(|index| hosts[index].add_guest(&network, 3));
     let mut directory = directory_of(&network, &hosts, 0);
     let address = copies[0].nic.address.v4;
-    copies.iter().for_each(|copy| serve_echo(&copy.namespace, 80));
+    for copy in &copies {
+        serve_echo(&copy.namespace, 80);
+    }
     for (running, paused) in [(0, 1), (1, 0), (0, 1)] {
         copies[paused].namespace.command("nft add table netdev paused; add chain netdev paused in { type filter hook ingress device eth0 priority 0; policy drop; }");
         copies[running].namespace.command("nft flush ruleset");

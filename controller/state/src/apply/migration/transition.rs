@@ -76,6 +76,9 @@ pub(super) fn keep_on_source(
     }
     if before != MigrationState::Aborting {
         reason.clone_into(&mut migration.message);
+    } else if !reason.is_empty() && !migration.is_source_outdated {
+        // A source that gives up ends the target's QEMU, so the effect is often reported before the cause.
+        migration.message = format!("{reason} (reported before: {})", migration.message);
     }
     if before != MigrationState::Switched {
         return enter(cluster, changes, migration, state);

@@ -159,8 +159,7 @@ fn target_waits_for_its_image() {
 #[test]
 fn faults_during_the_copy_leave_the_vm_on_the_source() {
     type Fault = fn(&mut Pair);
-    let faults: [(Fault, &str); 8] = [
-        (|pair| pair.enter(MigrationState::Aborting), "aborted"),
+    let faults: [(Fault, &str); 7] = [
         (|pair| send_event(&mut pair.source, MigrationEvent::Failed("link cut".into())), "link cut"),
         (|pair| send_event(&mut pair.target, MigrationEvent::Failed("bad XML".into())), "bad XML"),
         (|pair| pair.source.kill_and_restart_daemon(0), "source has restarted"),
@@ -174,6 +173,14 @@ fn faults_during_the_copy_leave_the_vm_on_the_source() {
         fault(&mut pair);
         assert_stayed(&mut pair, reason);
     }
+}
+
+#[test]
+fn aborted_source_adds_no_reason_of_its_own() {
+    let mut pair = Pair::new().copying();
+    pair.enter(MigrationState::Aborting);
+    assert_stayed(&mut pair, "");
+    assert!(pair.reports.iter().any(|report| report.stage == MigrationStage::Stayed { reason: String::new() }));
 }
 
 #[test]

@@ -46,8 +46,9 @@ const POINTS: [(&str, Side); 8] = [
     ("migration-finish", Side::Target),
     ("migration-release", Side::Source),
 ];
-/// From this point on, a target that fails may have begun to finish, which crashes the guest.
 const PERFORMED: usize = 3;
+/// From this point on, a target that fails may have begun to finish, which crashes the guest.
+const RECEIVED: usize = 4;
 const ABOUT_TO_FINISH: usize = 5;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -189,8 +190,8 @@ impl Case<'_> {
     const fn may_crash_guest(&self) -> bool {
         match self.victim {
             Victim::Qemu(Side::Source) => self.point < PERFORMED,
-            Victim::Qemu(Side::Target) => self.point >= PERFORMED,
-            Victim::Libvirtd(Side::Target) => self.point >= PERFORMED && self.point <= ABOUT_TO_FINISH,
+            Victim::Qemu(Side::Target) => self.point >= RECEIVED,
+            Victim::Libvirtd(Side::Target) => self.point >= RECEIVED && self.point <= ABOUT_TO_FINISH,
             Victim::Daemon(Side::Target) => self.point == ABOUT_TO_FINISH,
             Victim::Daemon(Side::Source) | Victim::Libvirtd(Side::Source) | Victim::Leader | Victim::Link => false,
         }

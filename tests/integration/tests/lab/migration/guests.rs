@@ -3,7 +3,7 @@
 
 use super::{SMALL_VM, host_of, migrate, other_host, start_world, wait_until_host_is_empty};
 use crate::storage::guest::Guest;
-use crate::storage::{berth, berth_json, create_shared_pool, file_names};
+use crate::storage::{berth, berth_json, create_shared_pool, file_names, try_berth};
 
 /// A guest writes the number N as a line into sector N after this one.
 const FIRST_SECTOR: u32 = 4096;
@@ -20,6 +20,31 @@ mod soak {
     async fn guests_migrate_there_and_back_ten_times() {
         super::travel(10).await;
     }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn busy_guest_stays_or_is_paused_as_its_owner_says() {
+        super::migrate_busy_guest().await;
+    }
+}
+
+async fn migrate_busy_guest() {
+    let world = &start_world().await;
+    world.add_tiny_image().await;
+    berth(world, &format!("vm create busy {SMALL_VM} --auto-converge false")).await;
+    let guest = Guest::log_in(world, "busy").await;
+    let overwrite = "dd if=/tmp/data of=/tmp/copy bs=1M conv=notrunc 2>/dev/null";
+    guest.run(&format!("dd if=/dev/urandom of=/tmp/data bs=1M count=12; (while :; do {overwrite}; done) & :")).await;
+    berth(world, "migration settings --bandwidth 16MiB").await;
+
+    let refused = try_berth(world, "vm migrate busy").await;
+    assert!(refused.exit == Some(1) && refused.err.contains("MiB of memory per second"), "{refused:#?}");
+    println!(
+        "figure: stall recognised after {} ms",
+        berth_json(world, "migration show busy").await["status"]["durationMs"]
+    );
+    berth(world, "vm update busy --on-stall pause").await;
+    migrate(world, "busy").await;
+    guest.run("cmp /tmp/data /tmp/copy").await;
 }
 
 async fn travel(round_trips: u32) {

@@ -17,10 +17,18 @@ fn cancel_before_switch_evicts_the_target() {
         assert_eq!(world.apply_ok(cancel(&world, vm)), revision);
         assert_eq!(world.migration(vm).state, Aborting);
         assert_loser(&world, vm, 2);
-        world.report_stage(1, vm, stayed());
+        world.report_stage(1, vm, MigrationStage::Stayed { reason: String::new() });
         assert_eq!((world.migration(vm).state, world.migration(vm).message.as_str()), (Aborted, "it was cancelled"));
         assert_eq!((world.current_vm(vm), files_of(&world, vm)), (&before, files));
     }
+}
+
+#[test]
+fn reason_of_the_source_comes_before_its_effect_on_the_target() {
+    let (mut world, vm) = migrating_vm(MigrationState::Copying);
+    world.report_stage(2, vm, MigrationStage::Refused { reason: "QEMU has ended".into() });
+    world.report_stage(1, vm, stayed());
+    assert_eq!(world.migration(vm).message, "the link was cut (reported before: QEMU has ended)");
 }
 
 #[test]
