@@ -22,6 +22,7 @@ mod target;
 
 use berth_model::mobility::{MigrationOrder, MigrationRole};
 use berth_model::session::DesiredVm;
+use berth_model::vm::DomainState;
 
 use crate::backend::ObservedDomain;
 use crate::clock::BootTime;
@@ -91,6 +92,9 @@ pub(crate) fn decide(
     departure: impl FnOnce() -> Readiness<()>,
     arrival: impl FnOnce() -> Readiness<Box<DomainSpec>>,
 ) -> Decision {
+    if let Some(decision) = check_stored_stage(case) {
+        return decision;
+    }
     match &case.journal.stage {
         Stage::Settling => source::decide_settling(case, departure),
         Stage::Sending => source::decide_sending(case),
@@ -105,6 +109,23 @@ pub(crate) fn decide(
             Some(_) => Decision::Wait(None),
             None => Decision::Forget,
         },
+    }
+}
+
+/// Compares a stage that this daemon has read from disk with the domain, before anything is ended or promised. The ledger
+/// may be an older copy, and the guest may have arrived since.
+fn check_stored_stage(case: &Case<'_>) -> Option<Decision> {
+    let MigrationJournal { stage, stamp, .. } = case.journal;
+    if case.progress.stage_since.is_some() || !(stage.controls_domain() || *stage == Stage::Preparing) {
+        return None;
+    }
+    match case.domain {
+        Sighting::Unknown => Some(Decision::Wait(None)),
+        Sighting::Active(domain) if domain.metadata.stamp > *stamp && stage.controls_domain() => Some(Decision::Forget),
+        Sighting::Active(domain) if domain.metadata.stamp == *stamp && domain.state == DomainState::Running => {
+            matches!(stage, Stage::Preparing | Stage::Ready).then_some(Decision::Enter(Stage::Arrived))
+        }
+        Sighting::Active(_) | Sighting::Inactive => None,
     }
 }
 

@@ -207,7 +207,10 @@ impl Agent {
         if journal.peer.name != *by || migration::may_start_vm(self.ledger.entries().get(&journal.vm)) {
             return false;
         }
+        let is_stage_checked = self.migration_progress.get(&migration).is_some_and(|found| found.stage_since.is_some());
         match journal.stage {
+            // After a restart, the next scan leads to a refusal, unless it shows that the guest has arrived.
+            Stage::Ready if !is_stage_checked => false,
             Stage::Ready => {
                 let reason = format!("the controllers did not decide in time, so the guest continues on host {by}");
                 self.enter_stage(migration, Stage::Refusing { reason }, now, outputs);

@@ -315,6 +315,18 @@ fn restarted_target_tells_arrived_from_lost() {
 }
 
 #[test]
+fn older_copy_of_the_ledger_ends_no_arrived_guest() {
+    let mut pair = Pair::new().sent();
+    let older = pair.target.stored_records.clone();
+    pair.run_hosts(0);
+    pair.target.stored_records = older;
+    pair.target.kill_and_restart_daemon(0);
+    assert!(!ask_for_promise(&mut pair.target, "source"));
+    assert_eq!(pair.guests(), [None, Some(Running)]);
+    assert_eq!(pair.target.migration.actions, ["prepare", "finish"]);
+}
+
+#[test]
 fn failed_finish_is_decided_by_the_domain() {
     for (result, has_arrived) in [(WorkResult::AnswerLost, true), (WorkResult::Unreachable, false)] {
         let mut pair = finishing(Pair::new());
