@@ -1,7 +1,7 @@
 //! Which entries change when a VM that may have migrated since a backup is held back, or released.
 
 use berth_model::HostUid;
-use berth_model::host::Host;
+use berth_model::host::{Eviction, Host};
 use berth_state::{Change, Cluster, ObjectVersions};
 
 use super::{ChangedVms, assigned_host};
@@ -10,7 +10,7 @@ use super::{ChangedVms, assigned_host};
 pub(super) fn hosts_with_changed_holds(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedVms)> {
     match &change.object {
         ObjectVersions::Vm { before: Some(before), after: Some(after) } => {
-            let has_changed = view.is_known_to_its_host(before) != view.is_known_to_its_host(after)
+            let has_changed = view.is_reported_running(before) != view.is_reported_running(after)
                 && view.unfenced_reason(after.uid()).is_some();
             let host = assigned_host(after).filter(|_| has_changed);
             host.map(|host| (host, ChangedVms::Some([after.uid()].into()))).into_iter().collect()
@@ -18,6 +18,7 @@ pub(super) fn hosts_with_changed_holds(view: &Cluster, change: &Change) -> Vec<(
         ObjectVersions::Host { before, after } => {
             let (before, after) = (before.as_deref(), after.as_deref());
             let mut hosts = hosts_of_changed_orphans(view, before, after);
+            hosts.extend(hosts_of_changed_evictions(view, before, after));
             let is_silent = |host: &Host| host.awaiting_report_since.is_some();
             if let Some(reported) = before.filter(|before| is_silent(before) && !after.is_some_and(is_silent)) {
                 let holds_vms = |host: &Host| is_silent(host) && host.inventory.machines.can_migrate();
@@ -37,6 +38,22 @@ fn hosts_of_changed_orphans(view: &Cluster, before: Option<&Host>, after: Option
     let [old, new] = [before, after].map(|host| host.map_or(&[][..], |host| &host.orphans));
     let orphans = old.iter().chain(new).filter(|_| old != new).map(|orphan| orphan.vm);
     orphans.filter_map(|vm| Some((assigned_host(view.vms.get(&vm)?)?, ChangedVms::Some([vm].into())))).collect()
+}
+
+/// An eviction that is newer than the assignment of its VM may be that of an orphan.
+fn hosts_of_changed_evictions(
+    view: &Cluster,
+    before: Option<&Host>,
+    after: Option<&Host>,
+) -> Vec<(HostUid, ChangedVms)> {
+    let [old, new] = [before, after].map(|host| host.map_or(&[][..], |host| &host.evictions));
+    let has_same_liveness = before.map(|host| host.liveness) == after.map(|host| host.liveness);
+    let is_changed = |eviction: &&Eviction| !has_same_liveness || old.contains(eviction) != new.contains(eviction);
+    let affected_host = |eviction: &Eviction| {
+        let assignment = view.vms.get(&eviction.vm)?.assignment.as_ref()?;
+        (eviction.stamp.epoch > assignment.epoch).then(|| (assignment.host, ChangedVms::Some([eviction.vm].into())))
+    };
+    old.iter().chain(new).filter(is_changed).filter_map(affected_host).collect()
 }
 
 #[cfg(test)]

@@ -89,6 +89,28 @@ fn vm_that_did_not_migrate_is_not_held() {
 }
 
 #[test]
+fn vm_is_held_although_its_host_remembers_a_run() {
+    let (mut world, vm) = running_vm();
+    restore(&mut world);
+    let released = observed(world.current_assignment(vm).epoch, DomainState::Stopped(StopReason::Unknown));
+    first_report(&mut world, 1, vec![(vm, VmReport::Seen(released))], Vec::new());
+    assert!(is_held(&world, vm));
+}
+
+#[test]
+fn vm_is_held_until_its_removed_orphan_is_gone() {
+    let (mut world, vm) = running_vm();
+    restore(&mut world);
+    report_migrated(&mut world, vm);
+    world.apply_ok(Body::RemoveOrphan { host: host_uid(2), vm, expect: ANY });
+    first_report(&mut world, 2, Vec::new(), Vec::new());
+    assert!(is_held(&world, vm));
+    let gone = VmReport::Gone(world.cluster.hosts[&host_uid(2)].evictions[0].stamp);
+    first_report(&mut world, 2, vec![(vm, gone)], Vec::new());
+    assert!(!is_held(&world, vm));
+}
+
+#[test]
 fn hosts_that_cannot_migrate_hold_no_vm() {
     let mut world = World::new();
     let [host, _] = [1, 2].map(|number| world.add_host(number, MachineShape::with_cores(8).inventory()));
