@@ -36,6 +36,14 @@ pub(super) fn decide_settling(case: &Case<'_>, departure: impl FnOnce() -> Readi
         Some(_) => return Decision::Wait(None),
         None => {}
     }
+    // A host that has lost its ledger may have sent the guest, and must then continue it.
+    match (order.state, case.domain) {
+        (MigrationState::Aborting, Sighting::Unknown) => return Decision::Wait(None),
+        (MigrationState::Aborting, Sighting::Active(domain)) if domain.is_held_by_migration => {
+            return stay(ABORTED.into());
+        }
+        _ => {}
+    }
     if let Some(reason) = reason_to_stay(case, order) {
         return stayed(reason);
     }
