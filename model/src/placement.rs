@@ -287,7 +287,7 @@ impl Rules {
     }
 }
 
-/// A move that would improve the cluster, as the planner last found. Berth does not execute it.
+/// A move that would improve the cluster, as the planner last found. Rebalancing executes it as a migration.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proposal {
     pub vm: VmUid,

@@ -30,7 +30,7 @@ mod soak {
 async fn migrate_busy_guest() {
     let world = &start_world().await;
     world.add_tiny_image().await;
-    berth(world, &format!("vm create busy {SMALL_VM} --auto-converge false")).await;
+    berth(world, &format!("vm create busy {SMALL_VM} --auto-converge=false")).await;
     let guest = Guest::log_in(world, "busy").await;
     let overwrite = "dd if=/tmp/data of=/tmp/copy bs=1M conv=notrunc 2>/dev/null";
     guest.run(&format!("dd if=/dev/urandom of=/tmp/data bs=1M count=12; (while :; do {overwrite}; done) & :")).await;
