@@ -33,6 +33,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("boot_disk.volume", &["boot-volume"]),
     ("disks", &["volume"]),
     ("devices", &["device"]),
+    ("witness_lun", &["witness"]),
     ("media", &["cd"]),
     ("grace_ms", &["grace"]),
     ("max_downtime_ms", &["max-downtime"]),
@@ -84,6 +85,7 @@ pub(crate) fn as_in_manifest(failure: Failure) -> Failure {
 pub(crate) fn manifest_field(field: &str) -> String {
     let renamed = [
         ("grace_ms", "grace_seconds"),
+        ("witness_lun", "witness"),
         ("machine.", ""),
         ("mobility.eviction", "eviction_strategy"),
         ("mobility.", ""),

@@ -1,6 +1,7 @@
 //! Arguments of `berth instancetype`, `berth preference` and `berth capacity`.
 
 use berth_model::Bytes;
+use berth_view::spec::ProtectionWord;
 use clap::{Args, Subcommand};
 
 use super::common::parse_key_value;
@@ -52,6 +53,9 @@ pub(crate) enum PreferenceVerb {
         name: String,
         #[command(flatten)]
         tuning: TuningArgs,
+        /// Whether its VMs start on another host when their own has died, unless they choose otherwise
+        #[arg(long, value_name = "PROTECTION", help_heading = "Failover")]
+        protection: Option<ProtectionWord>,
         /// Request ID, a UUIDv7; requests with the same ID are executed only once
         #[arg(long, value_name = "UUID")]
         request_id: Option<String>,

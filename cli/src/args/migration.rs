@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_model::Bytes;
 use berth_proto::v1;
-use berth_view::spec::{ByteAmount, EvictionWord, MigrationOptions, Selection, StallWord};
+use berth_view::spec::{ByteAmount, EvictionWord, MigrationOptions, ProtectionWord, Selection, StallWord};
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::common::{FollowArgs, ObjectArgs};
@@ -169,7 +169,7 @@ pub(crate) struct PolicySelectors {
 #[derive(Args, Debug, Clone, Copy)]
 pub(crate) struct OwnerOptions {
     /// Pause the guest only when the rest of its memory can be copied in this time, such as 300ms
-    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse, help_heading = "Migration")]
+    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse_with_unit, help_heading = "Migration")]
     max_downtime: Option<Duration>,
     /// What happens if the guest changes its memory faster than it is copied
     #[arg(long, value_name = "ACTION", help_heading = "Migration")]
@@ -271,23 +271,28 @@ pub(crate) struct MobilityArgs {
     eviction: Option<EvictionWord>,
     #[command(flatten)]
     migration: OwnerOptions,
+    /// Whether the VM starts on another host when its own has died. A new VM gets that of its preference, or else the default
+    /// of its project if its disks allow it
+    #[arg(long, value_name = "PROTECTION", help_heading = "Failover")]
+    protection: Option<ProtectionWord>,
 }
 
 impl MobilityArgs {
     pub(crate) fn put_into(&self, spec: &mut v1::VmSpec) {
-        let Self { cpu_model, machine_type, eviction, migration } = self;
+        let Self { cpu_model, machine_type, eviction, migration, protection } = self;
         spec.machine = machine_request(cpu_model.clone(), machine_type.clone());
-        spec.mobility = mobility_request(*eviction, (*migration).into());
+        spec.mobility = mobility_request(*eviction, (*migration).into(), *protection);
     }
 
     /// The fields of the API that the options set.
     pub(crate) fn specified_fields(&self) -> Vec<String> {
-        let Self { cpu_model, machine_type, eviction, migration } = self;
+        let Self { cpu_model, machine_type, eviction, migration, protection } = self;
         let OwnerOptions { max_downtime, on_stall, auto_converge, compression } = migration;
         let fields = [
             ("machine.cpu_model", cpu_model.is_some()),
             ("machine.machine_type", machine_type.is_some()),
             ("mobility.eviction", eviction.is_some()),
+            ("mobility.protection", protection.is_some()),
             ("mobility.migration.max_downtime_ms", max_downtime.is_some()),
             ("mobility.migration.on_stall", on_stall.is_some()),
             ("mobility.migration.auto_converge", auto_converge.is_some()),
@@ -305,10 +310,15 @@ pub(crate) fn machine_request(cpu_model: Option<String>, machine_type: Option<St
 }
 
 /// None if nothing is set, likewise.
-pub(crate) fn mobility_request(eviction: Option<EvictionWord>, migration: MigrationOptions) -> Option<v1::VmMobility> {
+pub(crate) fn mobility_request(
+    eviction: Option<EvictionWord>,
+    migration: MigrationOptions,
+    protection: Option<ProtectionWord>,
+) -> Option<v1::VmMobility> {
     let mobility = v1::VmMobility {
         eviction: eviction.map_or(v1::EvictionStrategy::Unspecified, Into::into).into(),
         migration: (!migration.is_empty()).then(|| migration.into()),
+        protection: ProtectionWord::to_wire(protection),
     };
     Some(mobility).filter(|mobility| *mobility != v1::VmMobility::default())
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_model::Bytes;
 use berth_view::spec::POOL_KINDS;
-use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser as _};
 use clap::{ArgAction, Args, Subcommand};
 
 use super::common::ObjectArgs;
@@ -22,17 +22,24 @@ pub(crate) enum Verb {
         /// Name of the pool
         name: String,
     },
-    /// Change the overcommit of a pool, or add LUNs to it
+    /// Change the overcommit or the witness of a pool, or add LUNs to it
     #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
         /// Limit for the sizes of all disks together, relative to the capacity: 150%
-        #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit, required_unless_present = "devices")]
+        #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit, required_unless_present_any = ["devices", "witness", "no_witness"])]
         overcommit: Option<u32>,
         /// LUN to add, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data
         #[arg(long = "device", value_name = "ID")]
         devices: Vec<String>,
+        /// LUN of the pool, at least 64MiB, by which failover sees which hosts live; it holds no volume, and its data is
+        /// overwritten
+        #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+        witness: Option<String>,
+        /// Let volumes use the witness LUN again
+        #[arg(long, conflicts_with = "witness")]
+        no_witness: bool,
     },
     /// Delete a pool that no volume, snapshot or storage class uses
     #[command(alias = "rm")]
@@ -55,6 +62,9 @@ pub(crate) struct Create {
     /// For block: a LUN, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data
     #[arg(long = "device", value_name = "ID")]
     pub(crate) devices: Vec<String>,
+    /// For block: the one of its LUNs, at least 64MiB, by which failover sees which hosts live; it holds no volume
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) witness: Option<String>,
     /// For s3: address of the bucket, perhaps followed by a prefix
     #[arg(long)]
     pub(crate) url: Option<String>,

@@ -2,6 +2,7 @@
 
 use berth_model::Bytes;
 use berth_model::project::{QuotaResource, UnknownQuotaResource};
+use berth_view::spec::ProtectionWord;
 use clap::Subcommand;
 
 use super::common::{LabelChange, ObjectArgs, SelectorArgs, parse_key_value, parse_label_change};
@@ -26,21 +27,27 @@ pub(crate) enum Verb {
         /// Label to add; may be repeated
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
         labels: Vec<(String, String)>,
+        /// Protection of new VMs that choose none, as far as their disks allow it [default: off]
+        #[arg(long, value_name = "PROTECTION")]
+        default_protection: Option<ProtectionWord>,
         /// Request ID, a UUIDv7; requests with the same ID are executed only once
         #[arg(long, value_name = "UUID")]
         request_id: Option<String>,
     },
-    /// Change the quota or the labels of a project; existing objects stay
+    /// Change the quota, the labels or the default protection of a project; existing objects stay
     #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
         /// New quota, such as cpus=64, or cpus=none to remove the limit; may be repeated
-        #[arg(long, value_name = "RESOURCE=AMOUNT", value_parser = parse_quota_limit, value_delimiter = ',', required_unless_present = "labels")]
+        #[arg(long, value_name = "RESOURCE=AMOUNT", value_parser = parse_quota_limit, value_delimiter = ',', required_unless_present_any = ["labels", "default_protection"])]
         quota: Vec<QuotaLimit>,
         /// KEY=VALUE sets a label, KEY- removes it; may be repeated
         #[arg(long = "label", value_name = "KEY=VALUE|KEY-", value_parser = parse_label_change)]
         labels: Vec<LabelChange>,
+        /// Protection of new VMs that choose none, as far as their disks allow it
+        #[arg(long, value_name = "PROTECTION")]
+        default_protection: Option<ProtectionWord>,
     },
     /// Delete a project without VMs, volumes and secrets; its networks are deleted with it
     #[command(alias = "rm")]

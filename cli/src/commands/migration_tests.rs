@@ -226,7 +226,7 @@ async fn options_of_a_vm_survive_its_export() {
     assert_eq!(spec.machine, Some(v1::Machine { machine_type: "pc-q35-7.2".into(), cpu_model: "EPYC".into() }));
     assert_eq!(
         spec.mobility,
-        Some(v1::VmMobility { eviction: v1::EvictionStrategy::Stop.into(), migration: Some(migration) })
+        Some(v1::VmMobility { eviction: v1::EvictionStrategy::Stop.into(), migration: Some(migration), protection: 0 })
     );
     let stored = v1::VmSpec {
         performance: v1::Performance::High.into(),

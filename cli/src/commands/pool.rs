@@ -10,7 +10,7 @@ use berth_view::{ListView, PoolView};
 use tokio::time::Instant;
 
 use super::request::{none_if_rejected, object_write, plain_write, qualified_secret, send};
-use super::{Session, host, require_field};
+use super::{Session, host, migration, require_field};
 use crate::args::pool::{Create, Verb};
 use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
@@ -43,13 +43,18 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
             let pool = get(&mut session, &name).await?;
             session.print(&pool, |style| render::pool::show(&pool, style))?;
         }
-        Verb::Update { object, overcommit, devices } => {
+        Verb::Update { object, overcommit, devices, witness, no_witness } => {
+            let witness_lun = witness.or_else(|| no_witness.then(String::new));
+            if witness_lun.is_some() {
+                migration::require_support(&mut session).await?;
+            }
             let (write, kind) = object_write(&object, check_command(&object.name));
             let request = v1::UpdatePoolRequest {
                 write,
                 name: object.name,
                 overcommit_percent: overcommit,
                 add_devices: devices,
+                witness_lun,
             };
             let pool = from_answer(send!(session, &kind, service_client, update_pool, request)?)?;
             session.print(&pool, |_| format!("updated pool {}\n", pool.metadata.name))?;
@@ -88,6 +93,7 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         path,
         thin_pool,
         devices,
+        witness,
         url,
         secret,
         region,
@@ -97,10 +103,14 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         request_id,
     } = args;
     let secret = secret.map(|secret| qualified_secret(&session.global.project, secret));
-    let spec = PoolSpecView { kind, path, thin_pool, devices, url, region, secret, overcommit_percent: overcommit };
+    let spec =
+        PoolSpecView { kind, path, thin_pool, devices, url, region, secret, overcommit_percent: overcommit, witness };
     let spec = spec
         .to_wire(false)
         .map_err(|reason| Failure::usage(reason).hint("see the examples in 'berth pool create --help'"))?;
+    if !spec.witness_lun.is_empty() {
+        migration::require_support(session).await?;
+    }
     let (write, kind) = plain_write(request_id.as_deref(), check_command(&name));
     let request = v1::CreatePoolRequest { write, name: name.clone(), spec: Some(spec) };
     let pool = from_answer(send!(session, &kind, service_client, create_pool, request)?)?;

@@ -3,9 +3,10 @@
 use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::project_service_client::ProjectServiceClient;
+use berth_view::spec::ProtectionWord;
 use berth_view::{ListView, ProjectView};
 
-use super::{Session, WriteOptions, require_field};
+use super::{Session, WriteOptions, migration, require_field};
 use crate::args::Output;
 use crate::args::common::{LabelChange, ObjectArgs, SelectorArgs};
 use crate::args::project::{QuotaLimit, Verb};
@@ -19,19 +20,23 @@ pub(super) fn service_client(channel: Channel) -> ProjectServiceClient<Channel> 
     ProjectServiceClient::new(channel)
 }
 
-pub(super) async fn run(session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
+pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     match verb {
         Verb::List(filter) => list(session, filter).await,
         Verb::Show { name } => show(session, name).await,
-        Verb::Create { name, quota, labels, request_id } => {
+        Verb::Create { name, quota, labels, default_protection, request_id } => {
             let WriteOptions { write, request_kind } =
                 WriteOptions::new(request_id.as_deref(), None, None, check_command(&name));
             let quota =
                 quota.into_iter().filter_map(|(resource, limit)| Some((resource.name().into(), limit?))).collect();
             let labels = labels.into_iter().collect();
-            create(session, &request_kind, v1::CreateProjectRequest { write: Some(write), name, labels, quota }).await
+            let default_protection = migration::protection_request(&mut session, default_protection).await?;
+            let request = v1::CreateProjectRequest { write: Some(write), name, labels, quota, default_protection };
+            create(session, &request_kind, request).await
         }
-        Verb::Update { object, quota, labels } => update(session, object, quota, labels).await,
+        Verb::Update { object, quota, labels, default_protection } => {
+            update(session, object, quota, labels, default_protection).await
+        }
         Verb::Delete(object) => delete(session, object).await,
     }
 }
@@ -96,6 +101,7 @@ async fn update(
     object: ObjectArgs,
     quota: Vec<QuotaLimit>,
     labels: Vec<LabelChange>,
+    default_protection: Option<ProtectionWord>,
 ) -> Result<ExitStatus, Failure> {
     let (name, WriteOptions { write, request_kind }) = write_options(object);
     let (mut set_quota, mut remove_quota) = (std::collections::BTreeMap::new(), Vec::new());
@@ -106,8 +112,16 @@ async fn update(
         }
     }
     let (set_labels, remove_labels) = split_changes(labels)?;
-    let request =
-        v1::UpdateProjectRequest { write: Some(write), name, set_quota, remove_quota, set_labels, remove_labels };
+    let default_protection = migration::protection_request(&mut session, default_protection).await?;
+    let request = v1::UpdateProjectRequest {
+        write: Some(write),
+        name,
+        set_quota,
+        remove_quota,
+        set_labels,
+        remove_labels,
+        default_protection,
+    };
     let answer = session
         .client
         .call(&request_kind, request, |channel, request| async move {

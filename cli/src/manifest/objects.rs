@@ -9,7 +9,7 @@ use berth_proto::v1;
 use berth_view::network::ProviderView;
 use berth_view::pool::{PoolSpecView, StorageClassSpecView, StorageClassStatusView};
 use berth_view::spec::{
-    AsText, BudgetSpec, ByteAmount, GuestSettings, MigrationPolicySpec, Numa, Pages, Shape, Smt, Tuning,
+    AsText, BudgetSpec, ByteAmount, GuestSettings, MigrationPolicySpec, Numa, Pages, ProtectionWord, Shape, Smt, Tuning,
 };
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,9 @@ manifests! {
         /// Limits by resource, each as a number or, for memory and storage, as an amount of bytes.
         #[serde(default)]
         quota: Option<BTreeMap<String, ByteAmount>>,
+        /// For new VMs whose disks allow it.
+        #[serde(default)]
+        default_protection: Option<ProtectionWord>,
         #[serde(rename = "usage")]
         _usage: Ignored,
     }
@@ -120,12 +123,23 @@ pub(crate) struct PreferenceSpec {
     max_cpus: Option<u32>,
     max_memory: Option<AsText<Bytes>>,
     guest: GuestSettings,
+    pub(crate) protection: Option<ProtectionWord>,
 }
 
 impl PreferenceSpec {
     pub(crate) fn into_tuning_and_guest(self) -> (Tuning, GuestSettings) {
-        let Self { pages, smt, numa, dedicated_emulator, dedicated_iothreads, cpu_shape, max_cpus, max_memory, guest } =
-            self;
+        let Self {
+            pages,
+            smt,
+            numa,
+            dedicated_emulator,
+            dedicated_iothreads,
+            cpu_shape,
+            max_cpus,
+            max_memory,
+            guest,
+            protection: _,
+        } = self;
         let tuning =
             Tuning { pages, smt, numa, dedicated_emulator, dedicated_iothreads, cpu_shape, max_cpus, max_memory };
         (tuning, guest)

@@ -7,7 +7,8 @@ use berth_model::{Bytes, Name};
 use berth_proto::v1;
 use berth_view::keywords;
 use berth_view::spec::{
-    ByteAmount, Device, EvictionWord, GuestSettings, MigrationOptions, PerformanceTemplate, RulesSpec, Tuning,
+    ByteAmount, Device, EvictionWord, GuestSettings, MigrationOptions, PerformanceTemplate, ProtectionWord, RulesSpec,
+    Tuning,
 };
 use serde::Deserialize;
 
@@ -59,6 +60,7 @@ pub(crate) struct VmSpec {
     machine_type: Option<String>,
     eviction_strategy: Option<EvictionWord>,
     migration: Option<MigrationOptions>,
+    protection: Option<ProtectionWord>,
     user_data: Option<String>,
     user_data_secret: Option<Name>,
     vendor_data: Option<String>,
@@ -213,6 +215,7 @@ impl VmManifest {
             ("machineType", "machine.machine_type", spec.machine_type.is_some()),
             ("evictionStrategy", "mobility.eviction", spec.eviction_strategy.is_some()),
             ("migration", "mobility.migration", spec.migration.is_some()),
+            ("protection", "mobility.protection", spec.protection.is_some()),
         ];
         fields.into_iter().filter(|(.., is_set)| *is_set).map(|(name, in_api, _)| (name, in_api)).collect()
     }
@@ -243,6 +246,7 @@ impl VmManifest {
             machine_type,
             eviction_strategy,
             migration,
+            protection,
             user_data,
             user_data_secret,
             vendor_data,
@@ -287,7 +291,7 @@ impl VmManifest {
                 .into(),
                 grace_ms: grace_seconds.map(|seconds| seconds.saturating_mul(1000)),
                 machine: machine_request(cpu_model, machine_type),
-                mobility: mobility_request(eviction_strategy, migration.unwrap_or_default()),
+                mobility: mobility_request(eviction_strategy, migration.unwrap_or_default(), protection),
                 user_data: user_data.map(String::into_bytes),
                 user_data_secret: user_data_secret.map(|name| name.to_string()).unwrap_or_default(),
                 vendor_data: vendor_data.map(String::into_bytes),

@@ -4,7 +4,7 @@ use berth_view::spec::tuning_lines;
 use berth_view::{PreferenceSpecView, PreferenceView};
 
 use super::table::{Cell, Table};
-use super::{Style, fields, text_or_dash, yes_or_no};
+use super::{Style, fields, keyword, text_or_dash, yes_or_no};
 
 pub(crate) fn list(preferences: &[PreferenceView], style: Style) -> String {
     if preferences.is_empty() {
@@ -34,5 +34,6 @@ pub(crate) fn show(one: &PreferenceView, style: Style) -> String {
 fn settings_text(spec: &PreferenceSpecView) -> String {
     let mut words = tuning_lines(&spec.tuning);
     words.extend(spec.guest.to_lines());
+    words.extend(spec.protection.map(|protection| format!("protection {}", keyword(&protection))));
     text_or_dash(&words.join(", ")).to_owned()
 }

@@ -6,7 +6,7 @@ use berth_model::project::QuotaResource;
 use berth_view::ProjectView;
 
 use super::table::{Cell, Table};
-use super::{Style, fields, indented, key_value_list, time_with_age};
+use super::{Style, fields, indented, key_value_list, keyword, time_with_age};
 
 /// Formats an amount in the unit of its resource. An unknown resource stays a plain number.
 fn format_amount(name: &str, amount: u64) -> String {
@@ -52,6 +52,7 @@ pub(crate) fn show(project: &ProjectView, style: Style) -> String {
     if !project.metadata.labels.is_empty() {
         rows.push(("Labels", key_value_list(&project.metadata.labels)));
     }
+    rows.extend(project.default_protection.map(|protection| ("Default protection", keyword(&protection))));
     let mut table = Table::new(["QUANTITY", "USED", "QUOTA"]);
     // For an earlier revision, only the quota is known.
     let counted: BTreeSet<&String> = project.usage.keys().chain(project.quota.keys()).collect();
@@ -78,6 +79,7 @@ mod tests {
             meta: Some(v1::Meta { name: "shop".into(), ..v1::Meta::default() }),
             quota: amounts(&[("vms", 10), ("memory", 8 << 30)]),
             usage: amounts(&[("vms", 3), ("cpus", 6), ("memory", 3 << 30), ("pods", 7)]),
+            default_protection: v1::Protection::On.into(),
         });
         let style = Style { colour: false, now: Timestamp::default() };
         let listed = list(std::slice::from_ref(&project), style);
@@ -88,6 +90,7 @@ mod tests {
             line.split_whitespace().map(str::to_owned).collect::<Vec<_>>()
         };
         assert_eq!(row("memory"), ["memory", "3GiB", "8GiB"]);
+        assert_eq!(row("Default").last().unwrap(), "on");
         assert_eq!(row("cpus"), ["cpus", "6", "-"]);
         assert_eq!(row("pods"), ["pods", "7", "-"], "resources that only a newer controller knows are shown too");
     }

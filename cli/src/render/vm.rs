@@ -146,6 +146,7 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
         ("Machine type", spec.machine_type.clone()),
         ("Eviction", spec.eviction_strategy.as_ref().map(keyword).unwrap_or_default()),
         ("Migration", super::migration::options(&spec.migration)),
+        ("Protection", spec.protection.as_ref().map(keyword).unwrap_or_default()),
     ];
     spec_rows.extend(mobility.into_iter().filter(|(_, text)| !text.is_empty()));
     spec_rows.extend(spec.nics.iter().map(|nic| {

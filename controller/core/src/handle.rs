@@ -5,6 +5,7 @@ mod catalog;
 mod draft;
 mod drain;
 mod dry_run;
+mod fencing;
 mod host;
 mod migration;
 mod network;
@@ -334,6 +335,19 @@ fn check_allowed(view: &Cluster, actor: &Actor, admitted: Result<Body, Error>) -
     check_required_version(view, &body)?;
     may_ask(view, actor, &body)?;
     Ok(body)
+}
+
+/// The command that executes all of these for one actor, or none.
+fn all_or_none(view: &Cluster, actor: &Actor, bodies: Vec<Body>) -> Result<Body, Error> {
+    // The error then names the step, and not the transaction.
+    bodies.iter().try_for_each(|body| check_required_version(view, body))?;
+    Ok(match <[Body; 1]>::try_from(bodies) {
+        Ok([body]) => body,
+        Err(bodies) => {
+            let step = |body| Command { request: None, actor: actor.clone(), body };
+            Body::Transaction { steps: bodies.into_iter().map(step).collect() }
+        }
+    })
 }
 
 /// The error for callers without any role.

@@ -12,16 +12,20 @@ use berth_model::volume::Volume;
 use berth_model::{Condition, ConditionStatus, HostUid, Timestamp};
 use berth_state::Cluster;
 
+use crate::failover::protection;
+
 pub fn derive_vm_status(view: &Cluster, vm: &Vm) -> VmStatus {
     let host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
     let mut status = vm_status_on(vm, host.map(AsRef::as_ref));
     status.conditions.extend(view.active_migration(vm.uid()).map(|migration| migrating_condition(view, migration)));
     status.conditions.extend(must_leave_condition(view, vm));
+    status.conditions.extend(protection::condition(view, vm));
     status.conditions.sort_by(|a, b| a.kind.cmp(&b.kind));
     status
 }
 
-/// The status of a VM that is placed on this host, or on none, without the conditions `Migrating` and `MustLeaveHost`.
+/// The status of a VM that is placed on this host, or on none, without the conditions `Migrating`, `MustLeaveHost`
+/// and `Protected`.
 pub fn vm_status_on(vm: &Vm, host: Option<&Host>) -> VmStatus {
     let (phase, message) = phase_and_message(vm, host);
     let mut conditions = vec![placed_condition(vm), ready_condition(vm, phase, &message)];
@@ -83,9 +87,10 @@ fn phase_and_message(vm: &Vm, host: Option<&Host>) -> (VmPhase, String) {
         return (VmPhase::Pending, pending_message(vm));
     };
     if let Some(host) = silent {
+        let or_fenced = if vm.spec.mobility.protection.is_on() { "the host is fenced or " } else { "" };
         let message = format!(
-            "host {} has been {} since {}; the VM may still run, so it is not started elsewhere until an operator \
-             confirms that the host is dead; changes take effect when the host is alive again",
+            "host {} has been {} since {}; the VM may still run, so it is not started elsewhere until {or_fenced}an \
+             operator confirms that the host is dead; changes take effect when the host is alive again",
             host.meta.name, host.liveness, host.liveness_since
         );
         return (VmPhase::Unknown, message);

@@ -13,6 +13,7 @@ use berth_model::{Revision, Sealed, VmUid};
 use berth_state::{Change, Cluster, ObjectVersions};
 use tokio::sync::watch;
 
+use crate::failover::protection;
 use crate::status;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -77,8 +78,10 @@ pub fn build_events(view: &Cluster, changes: &[Change]) -> Vec<WatchEvent> {
                 let vms = old.symmetric_difference(&new).filter_map(|vm| view.vms.get(vm));
                 events.extend(vms.filter(|vm| vm.meta.revision < revision).map(|vm| status_event(view, vm, revision)));
             }
-            // No other object is part of the status of a VM.
-            _ => {}
+            other => {
+                let vms = protection::affected_vms(view, other).into_iter().filter(|vm| vm.meta.revision < revision);
+                events.extend(vms.map(|vm| status_event(view, vm, revision)));
+            }
         }
     }
     events

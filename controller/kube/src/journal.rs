@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use berth_control::failover::protection;
 use berth_model::kube::KubeKind;
 use berth_model::mobility::{Migration, MigrationState};
 use berth_model::{HostUid, Meta, Revision, VmUid};
@@ -272,6 +273,9 @@ fn affected_keys(
         }
         // This API shows no other objects.
         _ => {}
+    }
+    for vm in protection::affected_vms(view, object) {
+        report(Key::of(Family::Vm, &vm.meta), true);
     }
     // The built-in pool exists without a change, from the bootstrap on.
     if sources.is_empty() {

@@ -70,7 +70,9 @@ pub(super) async fn dry_run_create(
         let warnings = control.seed_warnings(&joined, &planned.vm);
         Ok((planned, warnings))
     });
-    let (PlannedVm { vm, status, explanation }, warnings) = planned.await?.map_err(error::status)?;
+    let (PlannedVm { vm, status, explanation, protection_warning }, mut warnings) =
+        planned.await?.map_err(error::status)?;
+    warnings.extend(protection_warning);
     Ok(v1::VmAnswer {
         vm: Some(vm_to_wire(&vm, status)),
         revision,
@@ -145,7 +147,7 @@ fn score_to_wire(candidate: &Candidate, any_fetches: bool) -> Vec<v1::ScoreField
     small.into_iter().chain(fetch).chain([leftover]).collect()
 }
 
-fn to_u32(length: usize) -> u32 {
+pub(super) fn to_u32(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }
 
@@ -281,10 +283,10 @@ impl PlacementService for Service {
 
 pub(super) fn plan_to_wire(control: &Control, request: &CreateVm, planned: Result<PlannedVm, Error>) -> v1::VmPlan {
     match planned {
-        Ok(PlannedVm { vm, status: _, explanation }) => v1::VmPlan {
+        Ok(PlannedVm { vm, status: _, explanation, protection_warning }) => v1::VmPlan {
             explanation: Some(explanation_to_wire(explanation, MAX_EXAMPLES)),
             error: None,
-            warnings: control.seed_warnings(request, &vm),
+            warnings: control.seed_warnings(request, &vm).into_iter().chain(protection_warning).collect(),
         },
         Err(Error { kind: _, code, message, hint, context: _ }) => {
             let error = v1::PlanError { code: code.to_owned(), message, hint: hint.unwrap_or_default() };

@@ -22,6 +22,7 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
     let mut spec = v1::StoragePoolSpec {
         kind: kind.name().into(),
         overcommit_percent: pool.spec.overcommit_percent,
+        witness_lun: pool.witness_lun.clone().unwrap_or_default(),
         ..Default::default()
     };
     match kind.clone() {
@@ -113,10 +114,10 @@ fn class_answer(answer: &Answer, name: &str, request_id: String) -> Response<v1:
 impl PoolService for Service {
     async fn create_pool(&self, request: Request<v1::CreatePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("CreatePool", request)?;
-        let v1::StoragePoolSpec { kind, location, devices, region, secret, overcommit_percent } =
+        let v1::StoragePoolSpec { kind, location, devices, region, secret, overcommit_percent, witness_lun } =
             request.spec.ok_or_else(|| error::missing("spec"))?;
         let request = CreatePool { name: request.name, kind, location, devices, region, secret, overcommit_percent };
-        let done = self.0.cluster_handle.create_pool(&caller, &request).await.map_err(error::status)?;
+        let done = self.0.cluster_handle.create_pool(&caller, &request, &witness_lun).await.map_err(error::status)?;
         Ok(pool_answer(&done, &request.name, id))
     }
 
@@ -151,7 +152,13 @@ impl PoolService for Service {
         let done = self
             .0
             .cluster_handle
-            .update_pool(&caller, &target, request.overcommit_percent, &request.add_devices)
+            .update_pool(
+                &caller,
+                &target,
+                request.overcommit_percent,
+                &request.add_devices,
+                request.witness_lun.as_deref(),
+            )
             .await
             .map_err(error::status)?;
         Ok(pool_answer(&done, &request.name, id))

@@ -6,6 +6,7 @@ use berth_proto::v1;
 use berth_proto::v1::preference_service_server::PreferenceService;
 use tonic::{Request, Response, Status};
 
+use super::vm_wire::protection_request;
 use super::{ServiceContext, caller, error};
 
 pub(super) struct Service(pub(super) ServiceContext);
@@ -17,7 +18,8 @@ fn answer(answer: &Answer, name: &str, request_id: String) -> Response<v1::Prefe
 
 /// Converts a request to create a preference: its name and its settings.
 pub fn create_request(request: v1::CreatePreferenceRequest) -> Result<(String, PreferenceSpec), Status> {
-    let v1::CreatePreferenceRequest { write: _, name, tuning, guest } = request;
+    let v1::CreatePreferenceRequest { write: _, name, tuning, guest, protection } = request;
+    let protection = protection_request(protection, "protection")?;
     let preference = tuning.map(PreferenceSpec::try_from).transpose();
     let preference = preference.map_err(|reason| error::malformed(&reason.within_field("tuning")))?.unwrap_or_default();
     let guest = guest.map(berth_proto::convert::guest_overrides_from_wire).transpose();
@@ -27,7 +29,7 @@ pub fn create_request(request: v1::CreatePreferenceRequest) -> Result<(String, P
             berth_proto::ConvertError::new("guest.media", "only supported for VMs; a preference cannot name images");
         return Err(error::malformed(&reason));
     }
-    Ok((name, PreferenceSpec { guest, ..preference }))
+    Ok((name, PreferenceSpec { guest, protection, ..preference }))
 }
 
 #[tonic::async_trait]

@@ -10,6 +10,7 @@ use berth_proto::v1::project_service_server::ProjectService;
 use berth_state::{Cluster, LabelChanges};
 use tonic::{Request, Response, Status};
 
+use super::vm_wire::protection_request;
 use super::{ServiceContext, caller, error};
 
 pub(super) struct Service(pub(super) ServiceContext);
@@ -53,10 +54,12 @@ impl ProjectService for Service {
         request: Request<v1::CreateProjectRequest>,
     ) -> Result<Response<v1::ProjectAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("CreateProject", request)?;
-        let v1::CreateProjectRequest { write: _, name, labels, quota } = request;
+        let v1::CreateProjectRequest { write: _, name, labels, quota, default_protection } = request;
+        let protection = protection_request(default_protection, "default_protection")?.unwrap_or_default();
         let target = caller::target(None, "", &name);
         let requested = CreateProject { name, labels, quota };
-        let done = self.0.cluster_handle.create_project(&caller, &requested).await.map_err(error::status)?;
+        let done =
+            self.0.cluster_handle.create_project(&caller, &requested, protection).await.map_err(error::status)?;
         Ok(answer(&done, &target, id))
     }
 
@@ -66,9 +69,15 @@ impl ProjectService for Service {
     ) -> Result<Response<v1::ProjectAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("UpdateProject", request)?;
         let target = caller::target(request.write.as_ref(), "", &request.name);
+        let protection = protection_request(request.default_protection, "default_protection")?;
         let labels = LabelChanges { set: request.set_labels, remove: request.remove_labels };
         let requested = UpdateProject { set_quota: request.set_quota, remove_quota: request.remove_quota, labels };
-        let done = self.0.cluster_handle.update_project(&caller, &target, &requested).await.map_err(error::status)?;
+        let done = self
+            .0
+            .cluster_handle
+            .update_project(&caller, &target, &requested, protection)
+            .await
+            .map_err(error::status)?;
         Ok(answer(&done, &target, id))
     }
 

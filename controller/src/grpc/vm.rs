@@ -66,10 +66,12 @@ impl VmService for Service {
             return placement::dry_run_create(&self.0, caller.actor, requested).await.map(Response::new);
         }
         let done = self.0.cluster_handle.create_vm(&caller, &requested).await.map_err(error::status)?;
-        let warnings =
-            done.vm().map(|(vm, _)| self.0.cluster_handle.seed_warnings(&requested, &vm)).unwrap_or_default();
         let mut answer = answer(&done, id);
-        answer.get_mut().warnings = warnings;
+        if let Some((vm, _)) = done.vm() {
+            let warnings = &mut answer.get_mut().warnings;
+            warnings.extend(self.0.cluster_handle.seed_warnings(&requested, &vm));
+            warnings.extend(admit::default_protection_warning(&done.view, &requested, &vm));
+        }
         Ok(answer)
     }
 
@@ -196,7 +198,10 @@ impl VmService for Service {
             .map_err(|reason| error::malformed(&reason))?;
         let request = admit::CloneVm { project, name, labels, from_vm, from_snapshot, storage_class, run_strategy };
         let done = self.0.cluster_handle.clone_vm(&caller, &request).await.map_err(error::status)?;
-        Ok(answer(&done, id))
+        let mut answer = answer(&done, id);
+        let warning = done.vm().and_then(|(vm, _)| admit::clone_protection_warning(&done.view, &request, &vm));
+        answer.get_mut().warnings.extend(warning);
+        Ok(answer)
     }
 
     async fn move_vm(&self, request: Request<v1::MoveVmRequest>) -> Result<Response<v1::JobAnswer>, Status> {

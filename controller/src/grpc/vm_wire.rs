@@ -3,6 +3,7 @@
 use berth_control::admit::{BootDiskRequest, CreateVm, DiskRequest};
 use berth_control::status;
 use berth_model::Name;
+use berth_model::failover::Protection;
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::mobility::MigrationOverrides;
 use berth_model::placement::Rules;
@@ -54,6 +55,11 @@ pub fn disk_request(disk: v1::Disk, field: &str) -> Result<DiskRequest, Status> 
     }
     let bus = disk_bus_from_wire(bus, &format!("{field}.bus")).map_err(|reason| error::malformed(&reason))?;
     Ok(DiskRequest { volume_name: name, bus, read_only })
+}
+
+/// Converts a protection that a request may leave out.
+pub fn protection_request(number: i32, field: &str) -> Result<Option<Protection>, Status> {
+    convert::protection_from_wire(number, field).map_err(|reason| error::malformed(&reason))
 }
 
 /// Converts the spec of a VM. Read-only fields are rejected.
@@ -113,7 +119,7 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
     });
     let dns = dns.map(GuestDns::try_from).transpose().map_err(malformed("spec.dns".into()))?;
     let v1::Machine { machine_type, cpu_model } = machine.unwrap_or_default();
-    let v1::VmMobility { eviction, migration } = mobility.unwrap_or_default();
+    let v1::VmMobility { eviction, migration, protection } = mobility.unwrap_or_default();
     let eviction = convert::eviction_strategy_from_wire(eviction, "spec.mobility.eviction")
         .map_err(|reason| error::malformed(&reason))?;
     let migration = MigrationOverrides::try_from(migration.unwrap_or_default())
@@ -139,6 +145,7 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
         machine_type: (!machine_type.is_empty()).then_some(machine_type),
         eviction,
         migration,
+        protection: protection_request(protection, "spec.mobility.protection")?,
         user_data,
         user_data_secret,
         vendor_data,

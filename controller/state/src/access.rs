@@ -115,6 +115,13 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
     let of_volume =
         |right, volume: &VolumeUid| in_project(right, cluster.volumes.get(volume).map(|volume| &volume.meta.project));
     Some(match body {
+        // A request with several commands, such as a new project with a default protection. Each step is authorised when it
+        // is executed. Members of earlier releases would reject the whole.
+        Body::Transaction { steps }
+            if steps.iter().all(|step| step.actor == *actor) && body.required_cluster_version() >= 3 =>
+        {
+            Vec::new()
+        }
         Body::Bootstrap { .. }
         | Body::SetLiveness { .. }
         | Body::Assign { .. }
@@ -129,6 +136,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::ReportHost { .. }
         | Body::NoteHoldings { .. } => return None,
         Body::Drain(command) => command.required_rights()?,
+        Body::Failover(command) => command.required_rights()?,
         Body::Storage(command) => command.required_rights(cluster)?,
         Body::Kube(command) => command.required_rights(cluster)?,
         Body::Network(command) => command.required_rights(cluster)?,

@@ -35,6 +35,9 @@ pub struct PoolSpecView {
     pub secret: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overcommit_percent: Option<u32>,
+    /// One of `devices`. In a manifest, an empty text means none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub witness: Option<String>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -90,7 +93,7 @@ impl PoolSpecView {
 
     /// Checks that the settings fit the kind. Messages name fields of a manifest, or else options.
     pub fn to_wire(&self, is_manifest: bool) -> Result<v1::StoragePoolSpec, String> {
-        let Self { kind, path, thin_pool, devices, url, region, secret, overcommit_percent } = self.clone();
+        let Self { kind, path, thin_pool, devices, url, region, secret, overcommit_percent, witness } = self.clone();
         if !POOL_KINDS.contains(&kind.as_str()) {
             return Err(format!("the kind is one of {}, not {kind:?}", POOL_KINDS.join(", ")));
         }
@@ -101,6 +104,7 @@ impl PoolSpecView {
             ("url", "--url", url.is_some(), kind == "s3"),
             ("secret", "--secret", secret.is_some(), kind == "s3"),
             ("region", "--region", region.is_some(), kind == "s3" && region.is_some()),
+            ("witness", "--witness", witness.is_some(), kind == "block" && witness.is_some()),
         ];
         if let Some((field, option, is_set, _)) =
             settings.into_iter().find(|(.., is_set, is_needed)| is_set != is_needed)
@@ -115,21 +119,32 @@ impl PoolSpecView {
             region: region.unwrap_or_default(),
             secret: secret.unwrap_or_default(),
             overcommit_percent: overcommit_percent.unwrap_or_default(),
+            witness_lun: witness.unwrap_or_default(),
         })
     }
 }
 
 impl From<v1::StoragePoolSpec> for PoolSpecView {
     fn from(wire: v1::StoragePoolSpec) -> Self {
-        let v1::StoragePoolSpec { kind, location, devices, region, secret, overcommit_percent } = wire;
-        let [location, region, secret] =
-            [location, region, secret].map(|text| Some(text).filter(|text| !text.is_empty()));
+        let v1::StoragePoolSpec { kind, location, devices, region, secret, overcommit_percent, witness_lun } = wire;
+        let [location, region, secret, witness] =
+            [location, region, secret, witness_lun].map(|text| Some(text).filter(|text| !text.is_empty()));
         let (path, thin_pool, url) = match kind.as_str() {
             "lvm-thin" => (None, location, None),
             "s3" => (None, None, location),
             _ => (location, None, None),
         };
-        Self { kind, path, thin_pool, devices, url, region, secret, overcommit_percent: Some(overcommit_percent) }
+        Self {
+            kind,
+            path,
+            thin_pool,
+            devices,
+            url,
+            region,
+            secret,
+            overcommit_percent: Some(overcommit_percent),
+            witness,
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use berth_proto::v1;
 use serde::Serialize;
 
 use super::{API_VERSION, MetaView};
+use crate::spec::ProtectionWord;
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
@@ -17,11 +18,16 @@ pub struct ProjectView {
     pub quota: BTreeMap<String, u64>,
     /// Usage by resource, in its unit.
     pub usage: BTreeMap<String, u64>,
+    /// None: off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_protection: Option<ProtectionWord>,
 }
 
 impl From<v1::Project> for ProjectView {
     fn from(wire: v1::Project) -> Self {
-        let v1::Project { meta, quota, usage } = wire;
-        Self { api_version: API_VERSION, kind: "Project", metadata: meta.into(), quota, usage }
+        let v1::Project { meta, quota, usage, default_protection } = wire;
+        let default_protection =
+            ProtectionWord::from_wire(default_protection).filter(|word| *word != ProtectionWord::Off);
+        Self { api_version: API_VERSION, kind: "Project", metadata: meta.into(), quota, usage, default_protection }
     }
 }

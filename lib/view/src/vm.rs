@@ -4,7 +4,7 @@ use berth_model::{Bytes, Timestamp};
 use berth_proto::v1;
 use serde::Serialize;
 
-use crate::spec::{Device, EvictionWord, GuestSettings, MigrationOptions, RulesSpec, Tuning};
+use crate::spec::{Device, EvictionWord, GuestSettings, MigrationOptions, ProtectionWord, RulesSpec, Tuning};
 
 use super::network::{AddressView, GuestDnsView, NicView};
 use super::volume::DiskView;
@@ -69,6 +69,9 @@ pub struct VmSpecView {
     pub eviction_strategy: Option<EvictionWord>,
     #[serde(skip_serializing_if = "MigrationOptions::is_empty")]
     pub migration: MigrationOptions,
+    /// None: off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protection: Option<ProtectionWord>,
 }
 
 #[expect(clippy::ref_option, reason = "serde passes references")]
@@ -303,7 +306,7 @@ impl From<v1::VmSpec> for VmSpecView {
             mobility,
         } = wire;
         let v1::Machine { machine_type, cpu_model } = machine.unwrap_or_default();
-        let v1::VmMobility { eviction, migration } = mobility.unwrap_or_default();
+        let v1::VmMobility { eviction, migration, protection } = mobility.unwrap_or_default();
         Self {
             instance_type,
             cpus: cpus.unwrap_or_default(),
@@ -327,6 +330,7 @@ impl From<v1::VmSpec> for VmSpecView {
             machine_type,
             eviction_strategy: EvictionWord::from_wire(eviction),
             migration: migration.unwrap_or_default().into(),
+            protection: ProtectionWord::from_wire(protection).filter(|word| *word != ProtectionWord::Off),
         }
     }
 }

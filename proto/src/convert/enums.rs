@@ -1,6 +1,7 @@
 //! Conversions of enums. An unknown or unspecified number is an error: an older program must not guess the meaning of a
 //! value that a newer one sent.
 
+use berth_model::failover::{FailoverMode, PowerAction, Protection};
 use berth_model::host::Liveness;
 use berth_model::mobility::{
     EvictionStrategy, MigrationMethod, MigrationRole, MigrationState, RebalanceMode, StallAction,
@@ -57,11 +58,14 @@ enums! {
     MigrationMethod <=> MigrationMethod as migration_method { Live = Live, Paused = Paused }
     MigrationRole <=> MigrationRole as migration_role { Source = Source, Target = Target }
     RebalanceMode <=> RebalanceMode as rebalance_mode { Manual = Manual, Automatic = Automatic }
+    FailoverMode <=> FailoverMode as failover_mode { Off = Off, Lease = Lease, Bmc = Bmc }
+    PowerAction <=> PowerAction as power_action { On = On, Off = Off, Reset = Reset }
     StallAction <=> StallAction as stall_action { Abort = Abort, Pause = Pause }
     EvictionStrategy <=> EvictionStrategy as eviction_strategy {
         Migrate = Migrate, MigrateOrPause = MigrateOrPause, MigrateOrRestart = MigrateOrRestart, Restart = Restart,
         Stop = Stop, External = External,
     }
+    Protection <=> Protection as protection { Off = Off, On = On, Disposable = Disposable }
     Operator <=> Operator as operator {
         In = In, NotIn = NotIn, Exists = Exists, DoesNotExist = DoesNotExist, Gt = Gt, Lt = Lt,
     }
@@ -128,4 +132,9 @@ pub fn run_strategy_from_wire(number: i32, field: &str) -> Result<Option<RunStra
 /// Converts an eviction strategy that a request may leave out.
 pub fn eviction_strategy_from_wire(number: i32, field: &str) -> Result<Option<EvictionStrategy>, ConvertError> {
     (number != 0).then(|| eviction_strategy(number, field)).transpose()
+}
+
+/// Converts a protection that a request may leave out.
+pub fn protection_from_wire(number: i32, field: &str) -> Result<Option<Protection>, ConvertError> {
+    (number != 0).then(|| protection(number, field)).transpose()
 }

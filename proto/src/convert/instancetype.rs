@@ -18,6 +18,12 @@ impl From<&Preference> for v1::Preference {
     fn from(preference: &Preference) -> Self {
         let Preference { meta, spec } = preference;
         let built_in = BUILT_IN_PREFERENCES.iter().any(|(name, _)| *name == meta.name.as_str());
-        Self { meta: Some(meta.into()), tuning: Some(spec.into()), built_in, guest: Some((&spec.guest).into()) }
+        Self {
+            meta: Some(meta.into()),
+            tuning: Some(spec.into()),
+            built_in,
+            guest: Some((&spec.guest).into()),
+            protection: spec.protection.map(v1::Protection::from).unwrap_or_default().into(),
+        }
     }
 }

@@ -88,8 +88,12 @@ impl TryFrom<v1::MigrationOverrides> for MigrationOverrides {
 
 impl From<&VmMobility> for v1::VmMobility {
     fn from(mobility: &VmMobility) -> Self {
-        let VmMobility { eviction, migration } = mobility;
-        Self { eviction: v1::EvictionStrategy::from(*eviction).into(), migration: unless_default(migration) }
+        let VmMobility { eviction, migration, protection } = mobility;
+        Self {
+            eviction: v1::EvictionStrategy::from(*eviction).into(),
+            migration: unless_default(migration),
+            protection: v1::Protection::from(*protection).into(),
+        }
     }
 }
 

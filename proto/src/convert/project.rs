@@ -6,7 +6,7 @@ use crate::v1;
 
 /// Converts a project; without `usage`, the usage is empty.
 pub fn project_to_wire(project: &Project, usage: Option<&Usage>) -> v1::Project {
-    let Project { meta, quota } = project;
+    let Project { meta, quota, default_protection } = project;
     let named = |quantity: &QuotaResource| quantity.name().to_owned();
     let counted = |usage: &Usage| {
         QuotaResource::ALL.iter().map(|quantity| (named(quantity), usage.amount_of(*quantity))).collect()
@@ -15,5 +15,6 @@ pub fn project_to_wire(project: &Project, usage: Option<&Usage>) -> v1::Project 
         meta: Some(meta.into()),
         quota: quota.iter().map(|(quantity, bound)| (named(quantity), *bound)).collect(),
         usage: usage.map(counted).unwrap_or_default(),
+        default_protection: v1::Protection::from(*default_protection).into(),
     }
 }

@@ -37,6 +37,7 @@ impl TryFrom<v1::Tuning> for Tuning {
             dedicated_emulator,
             dedicated_iothreads,
             guest: _,
+            protection: _,
             max_cpus,
             max_memory,
         } = wire.try_into()?;
@@ -64,6 +65,7 @@ impl From<&PreferenceSpec> for v1::Tuning {
             dedicated_emulator,
             dedicated_iothreads,
             guest: _,
+            protection: _,
             max_cpus,
             max_memory,
         } = *overrides;
@@ -104,6 +106,7 @@ impl TryFrom<v1::Tuning> for PreferenceSpec {
             dedicated_emulator,
             dedicated_iothreads,
             guest: GuestOverrides::default(),
+            protection: None,
             max_cpus,
             max_memory: max_memory_bytes.map(Bytes),
         })

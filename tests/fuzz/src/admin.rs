@@ -249,15 +249,30 @@ async fn ask(controller: &TestController, method: &str, request: &[u8]) -> anyho
         }
         "DeleteNetwork" => on!(DeleteNetworkRequest, delete_network),
         "CreateProject" => {
-            let (caller, v1::CreateProjectRequest { write: _, name, labels, quota }) = change(method, request)?;
-            control.create_project(&caller, &CreateProject { name, labels, quota }).await?
+            let (caller, v1::CreateProjectRequest { write: _, name, labels, quota, default_protection }) =
+                change(method, request)?;
+            let protection = requests::protection_request(default_protection, "default_protection")?;
+            control
+                .create_project(&caller, &CreateProject { name, labels, quota }, protection.unwrap_or_default())
+                .await?
         }
         "UpdateProject" => {
             let (caller, request) = change(method, request)?;
-            let v1::UpdateProjectRequest { write, name, set_quota, remove_quota, set_labels, remove_labels } = request;
+            let v1::UpdateProjectRequest {
+                write,
+                name,
+                set_quota,
+                remove_quota,
+                set_labels,
+                remove_labels,
+                default_protection,
+            } = request;
+            let protection = requests::protection_request(default_protection, "default_protection")?;
             let labels = berth_state::LabelChanges { set: set_labels, remove: remove_labels };
             let target = requests::target(write.as_ref(), "", &name);
-            control.update_project(&caller, &target, &UpdateProject { set_quota, remove_quota, labels }).await?
+            control
+                .update_project(&caller, &target, &UpdateProject { set_quota, remove_quota, labels }, protection)
+                .await?
         }
         "DeleteProject" => on_shared!(DeleteProjectRequest, delete_project),
         "CreateAccount" => {

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use berth_model::Bytes;
 use berth_proto::v1;
-use berth_view::spec::ByteAmount;
+use berth_view::spec::{ByteAmount, ProtectionWord};
 use berth_view::{AccountView, InstanceTypeView, NetworkView, PreferenceView, ProjectView, RoleView, VolumeView};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ use crate::args::common::JobWaitArgs;
 use crate::client::RequestKind;
 use crate::commands::request::{command_in, none_if_not_found, plain_write, send};
 use crate::commands::{
-    Session, account, instancetype, job, network, pool, preference, project, require_field, secret, volume,
+    Session, account, instancetype, job, migration, network, pool, preference, project, require_field, secret, volume,
 };
 use crate::failure::Failure;
 use crate::manifest::{
@@ -68,11 +68,13 @@ pub(super) async fn apply_project(
             name,
             labels: manifest.metadata.labels,
             quota: quota.unwrap_or_default(),
+            default_protection: migration::protection_request(session, manifest.default_protection).await?,
         };
         change!(session, options, &request_kind, project::service_client, create_project as CreateProject, request)?;
         return Ok(Change::Created);
     };
-    let ProjectView { metadata, quota: existing, .. } = require_field(current.project, "project")?.into();
+    let ProjectView { metadata, quota: existing, default_protection, .. } =
+        require_field(current.project, "project")?.into();
     let mut changes = label_differences(&manifest.metadata, &metadata.labels);
     // A cluster of release 0.2 cannot change labels, so they are sent only if they differ.
     let set_labels = if changes.is_empty() { BTreeMap::new() } else { manifest.metadata.labels };
@@ -86,11 +88,24 @@ pub(super) async fn apply_project(
         from: json!(existing[resource]),
         to: Value::Null,
     }));
+    let current_protection = default_protection.unwrap_or(ProtectionWord::Off);
+    let protection = manifest.default_protection.filter(|protection| *protection != current_protection);
+    if let Some(protection) = protection {
+        changes.extend(differences("defaultProtection", &json!(protection), &json!(current_protection)));
+    }
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    let request =
-        v1::UpdateProjectRequest { write, name, set_quota: quota, remove_quota, set_labels, remove_labels: Vec::new() };
+    let default_protection = migration::protection_request(session, protection).await?;
+    let request = v1::UpdateProjectRequest {
+        write,
+        name,
+        set_quota: quota,
+        remove_quota,
+        set_labels,
+        remove_labels: Vec::new(),
+        default_protection,
+    };
     change!(session, options, &request_kind, project::service_client, update_project as UpdateProject, request)?;
     Ok(Change::Updated(changes))
 }
@@ -199,6 +214,7 @@ pub(super) async fn apply_preference(
     manifest: PreferenceManifest,
 ) -> Result<Change, Failure> {
     let name = manifest.metadata.name.to_string();
+    let protection = manifest.spec.protection;
     let (tuning, guest) = manifest.spec.into_tuning_and_guest();
     let request = v1::GetPreferenceRequest { consistency: session.consistency(), name: name.clone() };
     let current =
@@ -207,11 +223,15 @@ pub(super) async fn apply_preference(
         let current = PreferenceView::from(require_field(current.preference, "preference")?).spec;
         let mut changes = differences("spec", &to_json(&tuning)?, &to_json(&current.tuning)?);
         changes.extend(differences("spec.guest", &to_json(&guest)?, &to_json(&current.guest)?));
+        if protection.is_some() {
+            changes.extend(differences("spec.protection", &json!(protection), &json!(current.protection)));
+        }
         return unchanged_or_error("Preference", &name, &changes);
     }
     let (write, request_kind) = plain_write(None, format!("berth preference show {name}"));
     let (tuning, guest) = (Some((&tuning).into()), Some((&guest).into()));
-    let request = v1::CreatePreferenceRequest { write, name, tuning, guest };
+    let protection = migration::protection_request(session, protection).await?;
+    let request = v1::CreatePreferenceRequest { write, name, tuning, guest, protection };
     change!(
         session,
         options,

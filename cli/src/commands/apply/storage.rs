@@ -12,7 +12,7 @@ use super::objects::{to_json, unchanged_or_error};
 use super::{Change, Options};
 use crate::args::common::JobWaitArgs;
 use crate::commands::request::{none_if_not_found, plain_write, qualified_secret};
-use crate::commands::{Session, image, job, pool, storageclass};
+use crate::commands::{Session, image, job, migration, pool, storageclass};
 use crate::failure::Failure;
 use crate::manifest::{ImageManifest, ImageSpec, Metadata, PoolManifest, StorageClassManifest};
 
@@ -28,9 +28,14 @@ pub(super) async fn apply_pool(
         location.truncate(location.trim_end_matches('/').len());
     }
     spec.thin_pool = spec.thin_pool.map(|pool| pool.trim_start_matches("/dev/").to_owned());
-    spec.devices = spec.devices.iter().map(|device| device.trim_start_matches("/dev/disk/by-id/").to_owned()).collect();
+    for device in spec.devices.iter_mut().chain(&mut spec.witness) {
+        *device = device.trim_start_matches("/dev/disk/by-id/").to_owned();
+    }
     spec.devices.sort();
     spec.devices.dedup();
+    if spec.witness.is_some() {
+        migration::require_support(session).await?;
+    }
     let (write, kind) = plain_write(None, pool::check_command(&name));
     let Some(current) = none_if_not_found(pool::get(session, &name).await)? else {
         let spec =
@@ -43,13 +48,21 @@ pub(super) async fn apply_pool(
     };
     let changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
     let keeps_devices = current.spec.devices.iter().all(|device| spec.devices.contains(device));
-    let is_mutable = |field: &str| field == "spec.overcommitPercent" || field == "spec.devices" && keeps_devices;
+    let is_mutable = |field: &str| {
+        ["spec.overcommitPercent", "spec.witness"].contains(&field) || field == "spec.devices" && keeps_devices
+    };
     reject_immutable("Pool", &name, &changes, is_mutable)?;
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
-    let request =
-        v1::UpdatePoolRequest { write, name, overcommit_percent: spec.overcommit_percent, add_devices: spec.devices };
+    let witness_lun = spec.witness.filter(|_| changes.iter().any(|change| change.field == "spec.witness"));
+    let request = v1::UpdatePoolRequest {
+        write,
+        name,
+        overcommit_percent: spec.overcommit_percent,
+        add_devices: spec.devices,
+        witness_lun,
+    };
     change!(session, options, &kind, pool::service_client, update_pool as UpdatePool, request)?;
     Ok(Change::Updated(changes))
 }

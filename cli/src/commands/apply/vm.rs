@@ -3,7 +3,7 @@
 use berth_proto::v1;
 use berth_view::VmView;
 use berth_view::network::NicView;
-use berth_view::spec::EvictionWord;
+use berth_view::spec::{EvictionWord, ProtectionWord};
 use berth_view::vm::VmSpecView;
 use serde_json::{Value, json};
 
@@ -22,6 +22,8 @@ use crate::wait;
 /// Fields of the API that are checked together: if one differs, all that the manifest has are sent.
 const FIELD_GROUPS: [&[&str]; 2] =
     [&["instance_type", "cpus", "memory_bytes"], &["performance", "preference", "tuning", "guest"]];
+
+const PROTECTION_FIELD: &str = "mobility.protection";
 
 /// Changes that bring a VM to the state of its manifest.
 #[derive(Debug, Default, PartialEq)]
@@ -149,6 +151,16 @@ fn compare(
                 if requested.eviction_strategy == current.spec.eviction_strategy.or(Some(EvictionWord::Migrate)) =>
             {
                 Vec::new()
+            }
+            // Views leave out "off".
+            "protection" => {
+                let [desired, existing] = [requested.protection, current.spec.protection]
+                    .map(|protection| json!(protection.unwrap_or(ProtectionWord::Off)));
+                // Another preference would otherwise replace the protection that the manifest names.
+                if desired == existing && changes.fields.iter().any(|field| field == "preference") {
+                    changes.fields.push(PROTECTION_FIELD.to_owned());
+                }
+                differences(&path, &desired, &existing)
             }
             _ if desired == existing => Vec::new(),
             _ => vec![Difference { field: path, from: existing.clone(), to: desired.clone() }],
@@ -280,6 +292,19 @@ async fn execute(
         let request = v1::AttachNicRequest { write, project: project.clone(), name: name.clone(), nic };
         change!(session, options, &request_kind, service_client, attach_nic as AttachNic, request)?;
     }
+    // A VM that is still protected would be refused a local volume.
+    let ends_protection = spec.mobility.as_ref().is_some_and(|mobility| mobility.protection() == v1::Protection::Off);
+    if ends_protection && current.spec.protection.is_some() && !changes.attach_disks.is_empty() {
+        let (write, request_kind) = write_options();
+        let request = v1::UpdateVmRequest {
+            write,
+            project: project.clone(),
+            name: name.clone(),
+            spec: Some(v1::VmSpec { mobility: spec.mobility, ..v1::VmSpec::default() }),
+            fields: vec![PROTECTION_FIELD.to_owned()],
+        };
+        change!(session, options, &request_kind, service_client, update_vm as UpdateVm, request)?;
+    }
     for disk in spec.disks.iter().filter(|disk| changes.attach_disks.contains(&disk.name)) {
         let (write, request_kind) = write_options();
         let (project, name, disk) = (project.clone(), name.clone(), Some(disk.clone()));
@@ -375,6 +400,15 @@ mod tests {
         let named = VmSpecView { cpu_model: "EPYC-Rome".into(), ..current().spec };
         let is_met = ["cluster", "EPYC-Rome", "EPYC", "host"].map(|requested| has_cpu_model(&named, requested));
         assert_eq!(is_met, [true, true, false, false]);
+    }
+
+    #[test]
+    fn protection_is_sent_if_it_differs_or_could_be_replaced() {
+        assert_eq!(changes("protection: off"), VmChanges::default());
+        let found = changes("protection: on");
+        assert_eq!(found.fields, [PROTECTION_FIELD]);
+        assert_eq!(found.differences[0].to_string(), "spec.protection: off -> on");
+        assert_eq!(changes("preference: ha, protection: off").fields, [PROTECTION_FIELD, "preference"]);
     }
 
     #[test]

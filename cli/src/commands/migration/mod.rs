@@ -9,6 +9,7 @@ mod wait;
 use berth_model::Uid;
 use berth_proto::v1;
 use berth_proto::v1::migration_service_client::MigrationServiceClient;
+use berth_view::spec::ProtectionWord;
 use berth_view::{ListView, MigrationView, VmView};
 
 use super::request::{command_in, none_if_not_found, none_if_rejected, plain_write, send};
@@ -55,12 +56,22 @@ pub(super) fn update_needs_support(fields: &[String]) -> bool {
 /// Fails if the controller is too old to know these fields.
 pub(super) async fn require_support(session: &mut Session<'_>) -> Result<(), Failure> {
     match settings::get(session).await {
-        Err(failure) if failure.code_text() == Some("BE-5062") => {
-            Err(failure.note("it knows no CPU models, machine types, eviction strategies or settings of migrations"))
-        }
+        Err(failure) if failure.code_text() == Some("BE-5062") => Err(failure
+            .note("it knows no CPU models, machine types, eviction strategies, settings of migrations or failover")),
         Err(failure) if failure.status() != ExitStatus::Denied => Err(failure),
         Ok(_) | Err(_) => Ok(()),
     }
+}
+
+/// A protection as a field of a request. Fails if the controller would ignore it.
+pub(super) async fn protection_request(
+    session: &mut Session<'_>,
+    protection: Option<ProtectionWord>,
+) -> Result<i32, Failure> {
+    if protection.is_some() {
+        require_support(session).await?;
+    }
+    Ok(ProtectionWord::to_wire(protection))
 }
 
 /// The last migration of a VM; none also if the controller is too old, or the user may not read it.

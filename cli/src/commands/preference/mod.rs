@@ -3,9 +3,10 @@
 use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::preference_service_client::PreferenceServiceClient;
+use berth_view::spec::ProtectionWord;
 use berth_view::{ListView, PreferenceView};
 
-use super::{Session, WriteOptions, require_field};
+use super::{Session, WriteOptions, migration, require_field};
 use crate::args::Output;
 use crate::args::catalog::{DeleteArgs, PreferenceVerb};
 use crate::args::placement::TuningArgs;
@@ -22,7 +23,9 @@ pub(super) async fn run(session: Session<'_>, verb: PreferenceVerb) -> Result<Ex
     match verb {
         PreferenceVerb::List => list(session).await,
         PreferenceVerb::Show { name } => show(session, name).await,
-        PreferenceVerb::Create { name, tuning, request_id } => create(session, name, &tuning, request_id).await,
+        PreferenceVerb::Create { name, tuning, protection, request_id } => {
+            create(session, name, &tuning, protection, request_id).await
+        }
         PreferenceVerb::Delete(args) => delete(session, args).await,
     }
 }
@@ -58,12 +61,14 @@ async fn create(
     mut session: Session<'_>,
     name: String,
     tuning: &TuningArgs,
+    protection: Option<ProtectionWord>,
     request_id: Option<String>,
 ) -> Result<ExitStatus, Failure> {
     let check = format!("berth preference show {name}");
     let WriteOptions { write, request_kind } = WriteOptions::new(request_id.as_deref(), None, None, check);
     let (tuning, guest) = (Some((&tuning.to_tuning()).into()), Some((&tuning.to_guest_settings(&[])).into()));
-    let request = v1::CreatePreferenceRequest { write: Some(write), name, tuning, guest };
+    let protection = migration::protection_request(&mut session, protection).await?;
+    let request = v1::CreatePreferenceRequest { write: Some(write), name, tuning, guest, protection };
     let answer = session
         .client
         .call(&request_kind, request, |channel, request| async move {

@@ -218,11 +218,16 @@ fn preference_list_shows_settings() {
         ..v1::Tuning::default()
     };
     let guest = v1::Guest { firmware: v1::Firmware::Uefi.into(), ..v1::Guest::default() };
-    let wire =
-        v1::Preference { meta: Some(meta("fast", "p")), tuning: Some(tuning), built_in: false, guest: Some(guest) };
+    let wire = v1::Preference {
+        meta: Some(meta("fast", "p")),
+        tuning: Some(tuning),
+        built_in: false,
+        guest: Some(guest),
+        protection: v1::Protection::Disposable.into(),
+    };
     assert_snapshot!(preference::list(&[PreferenceView::from(wire)], style()), @r"
     NAME  BUILT IN  WISHES
-    fast  no        pages 1GiB, smt isolate, dedicated emulator yes, firmware uefi
+    fast  no        pages 1GiB, smt isolate, dedicated emulator yes, firmware uefi, protection disposable
     ");
 }
 

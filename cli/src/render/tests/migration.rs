@@ -87,17 +87,21 @@ fn vm_shows_its_machine_and_last_migration() {
     let mut wire = running_vm();
     let spec = wire.spec.as_mut().unwrap();
     spec.machine = machine("EPYC");
-    spec.mobility =
-        Some(v1::VmMobility { eviction: v1::EvictionStrategy::MigrateOrPause.into(), migration: Some(overrides) });
+    spec.mobility = Some(v1::VmMobility {
+        eviction: v1::EvictionStrategy::MigrateOrPause.into(),
+        migration: Some(overrides),
+        protection: v1::Protection::On.into(),
+    });
     wire.observed.as_mut().unwrap().machine = machine("host");
     let mut view = VmView::from(wire);
     view.status.migration = Some(Box::new(done().into()));
-    assert_snapshot!(lines_with(&vm::show(&view, style()), &["Last migration", "CPU model", "Machine", "Eviction", "Migration"]), @r"
+    assert_snapshot!(lines_with(&vm::show(&view, style()), &["Last migration", "CPU model", "Machine", "Eviction", "Migration", "Protection"]), @r"
     Last migration: web-1 migrated from h1 to h2 in 3.0s, downtime 45ms (migration m1)
     CPU model: EPYC
     Machine type: pc-q35-7.2
     Eviction: migrate-or-pause
     Migration: max downtime 50ms
+    Protection: on
     Machine: pc-q35-7.2, CPU host
     ");
 }

@@ -5,7 +5,7 @@ use berth_model::volume::{Disk, DiskBus};
 use berth_state::{Body, Cluster};
 
 use super::find::{Target, find_vm, find_volume_by_name};
-use super::spec;
+use super::{protection, spec};
 use crate::error::Error;
 
 /// Request to attach a volume to a VM.
@@ -49,6 +49,7 @@ pub fn attach_disk(view: &Cluster, target: &Target, requested: &DiskRequest) -> 
             spec: volume.spec.clone(),
         });
         spec::check_device_budget(&spec)?;
+        protection::check_volume(view, vm, volume, volume.storage.pool_name())?;
     }
     Ok(Body::AttachDisk {
         vm: vm.uid(),

@@ -7,6 +7,7 @@ mod account;
 mod catalog;
 mod disk;
 mod drain;
+mod fencing;
 mod fields;
 mod find;
 mod host;
@@ -21,6 +22,7 @@ mod network_object;
 mod orphan;
 mod pool;
 mod project;
+mod protection;
 mod resize;
 mod rules;
 mod secret;
@@ -46,6 +48,7 @@ pub use account::{
 pub use catalog::{create_instance_type, create_preference, delete_instance_type, delete_preference};
 pub use disk::{DiskRequest, attach_disk, detach_disk};
 pub use drain::{BudgetRequest, cancel_drain, create_budget, delete_budget, find_budget, start_drain, update_budget};
+pub use fencing::{SetBmc, UpdateFailover, remove_bmc, set_bmc, suspend_failover, update_failover};
 use fields::{check_label_changes, check_labels};
 pub use fields::{is_label_key, is_label_word, parse_name, parse_project};
 pub use find::{Target, find_secret, find_snapshot, find_snapshot_disk, find_vm, find_volume};
@@ -66,8 +69,9 @@ pub use network_object::{
     find_network_object, update_network_object,
 };
 pub use orphan::{OrphanTarget, resolve_orphan_target};
-pub use pool::{CreatePool, CreateStorageClass, create_pool, create_storage_class, update_pool};
+pub use pool::{CreatePool, CreateStorageClass, create_pool, create_storage_class, set_witness_lun, update_pool};
 pub use project::{CreateProject, UpdateProject, create_project, delete_project, find_project, update_project};
+pub use protection::default_protection_warning;
 pub(crate) use secret::decrypt_secret;
 pub use secret::{CreateSecret, create_secret, delete_secret, update_secret};
 pub(crate) use seed_data::seed_warnings;
@@ -75,7 +79,7 @@ pub use snapshot::{CreateSnapshot, create_snapshot};
 pub(crate) use vm::preview_spec;
 pub use vm::{UpdateVm, check_vm, create_vm, delete_vm, rename_vm, update_vm};
 pub(crate) use vm_copy::choose_host;
-pub use vm_copy::{CloneVm, clone_vm, move_vm};
+pub use vm_copy::{CloneVm, clone_protection_warning, clone_vm, move_vm};
 pub use vm_request::{BootDiskRequest, CreateVm};
 pub use volume::{CreateVolume, UpdateVolume, create_volume, delete_volume, move_volume, update_volume};
 

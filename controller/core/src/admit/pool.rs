@@ -3,8 +3,9 @@
 use berth_model::storage::{PoolKind, PoolSpec, StorageClassSpec};
 use berth_model::volume::{IoLimits, VolumeSpec};
 use berth_model::{Bytes, Name, Uid};
+use berth_state::failover::FailoverCommand;
 use berth_state::storage::{NewObject, StorageCommand};
-use berth_state::{Body, Cluster};
+use berth_state::{Body, Cluster, Precondition};
 
 use super::fields::{parse_name, truncated};
 use super::find::Target;
@@ -108,6 +109,12 @@ pub fn update_pool(target: &Target, overcommit_percent: Option<u32>, add_devices
     .into())
 }
 
+/// An empty `device` means none. Apply checks that the LUN belongs to the pool, and is free.
+pub fn set_witness_lun(pool: &str, device: &str, expect: Precondition) -> Result<Body, Error> {
+    let device = (!device.is_empty()).then(|| parse_device("witness_lun", device)).transpose()?;
+    Ok(FailoverCommand::SetWitnessLun { pool: parse_name("pool name", pool)?, device, expect }.into())
+}
+
 pub fn create_storage_class(request: &CreateStorageClass, random: u128) -> Result<Body, Error> {
     let CreateStorageClass { name, pool, is_default, max_size, limits } = request.clone();
     let class = NewObject::new(Uid::from_bits(random), Name::default_project(), parse_name("class name", &name)?);
@@ -147,12 +154,16 @@ fn parse_path(text: &str) -> Result<String, Error> {
     Ok(format!("/{}", parts.join("/")))
 }
 
-fn parse_devices(texts: &[String]) -> Result<Vec<String>, Error> {
-    let parse = |text: &String| match text.trim_start_matches("/dev/disk/by-id/") {
+fn parse_device(field: &str, text: &str) -> Result<String, Error> {
+    match text.trim_start_matches("/dev/disk/by-id/") {
         name if is_word(name, "#+-.:=@_") => Ok(name.to_owned()),
-        _ => Err(invalid("device", text, "is not a name in /dev/disk/by-id")
+        _ => Err(invalid(field, text, "is not a name in /dev/disk/by-id")
             .hint("names such as /dev/sdb differ between hosts; use one such as wwn-0x6001405…")),
-    };
+    }
+}
+
+fn parse_devices(texts: &[String]) -> Result<Vec<String>, Error> {
+    let parse = |text: &String| parse_device("device", text);
     let devices: std::collections::BTreeSet<String> = texts.iter().map(parse).collect::<Result<_, _>>()?;
     Ok(devices.into_iter().collect())
 }

@@ -30,6 +30,12 @@ pub struct UpdateProject {
     pub labels: LabelChanges,
 }
 
+impl UpdateProject {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 fn parse_quota_resource(name: &str) -> Result<QuotaResource, Error> {
     name.parse().map_err(|reason: UnknownQuotaResource| {
         let shown = UnknownQuotaResource { name: truncated(&reason.name) };
@@ -65,7 +71,7 @@ pub fn find_project<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<Pr
 
 pub fn update_project(view: &Cluster, target: &Target, request: &UpdateProject) -> Result<Body, Error> {
     let UpdateProject { set_quota: set, remove_quota: remove, labels } = request;
-    if set.is_empty() && remove.is_empty() && labels.is_empty() {
+    if request.is_empty() {
         return Err(Error::invalid("BE-1012", "the request neither sets nor removes a quota or a label")
             .hint("name a resource in set_quota or remove_quota, or a label in set_labels or remove_labels"));
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use berth_model::failover::Protection;
 use berth_model::image::ImageRef;
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::mobility::VmMobility;
@@ -17,8 +18,9 @@ use super::fields::{check_labels, parse_name, parse_project, truncated};
 use super::find::{Target, find_class, find_vm, find_volume};
 use super::machine::MachineChoice;
 use super::vm_request::{BootDiskRequest, CreateVm};
-use super::{mobility, network, resize, rules, seed_data, spec};
+use super::{mobility, network, protection, resize, rules, seed_data, spec};
 use crate::error::{Error, ErrorKind};
+use crate::failover::reserve;
 use crate::ports::Seal;
 
 pub fn create_vm(view: &Cluster, request: &CreateVm, random: u128, seal: &dyn Seal) -> Result<Body, Error> {
@@ -41,11 +43,17 @@ pub fn create_vm(view: &Cluster, request: &CreateVm, random: u128, seal: &dyn Se
     }
     let meta = Meta::new(project.clone(), name.clone(), uid.0, view.last_entry_time);
     network::check_nics_available(view, &Vm::new(meta, spec.clone()), &spec.nics)?;
-    let (labels, annotations, spec) = (request.labels.clone(), request.annotations.clone(), Box::new(spec));
-    if request.boot_disk == BootDiskRequest::default() && view.default_class().is_none() {
-        return Ok(Body::CreateVm { uid, project, name, labels, annotations, spec });
-    }
-    Ok(StorageCommand::CreateVm { vm: NewObject { uid: uid.0, project, name, labels, annotations }, spec, boot }.into())
+    reserve::check(view, &name, None, &spec)?;
+    let choice = protection::Choice::new(view, &project, spec.preference.as_ref(), request.protection);
+    protection::create(view, uid, spec, &choice, |spec| {
+        let (project, name, spec) = (project.clone(), name.clone(), Box::new(spec));
+        let (labels, annotations) = (request.labels.clone(), request.annotations.clone());
+        if request.boot_disk == BootDiskRequest::default() && view.default_class().is_none() {
+            return Body::CreateVm { uid, project, name, labels, annotations, spec };
+        }
+        let vm = NewObject { uid: uid.0, project, name, labels, annotations };
+        StorageCommand::CreateVm { vm, spec, boot: boot.clone() }.into()
+    })
 }
 
 /// The boot disk with its image, and its size unless the request has one.
@@ -118,7 +126,12 @@ fn build_spec(view: &Cluster, request: &CreateVm, image: ImageRef) -> Result<VmS
         grace: spec::resolve_grace_period(request.grace_period_ms)?,
         user_data: None,
         machine: Machine::default(),
-        mobility: VmMobility { eviction: request.eviction.unwrap_or_default(), migration: request.migration },
+        mobility: VmMobility {
+            eviction: request.eviction.unwrap_or_default(),
+            migration: request.migration,
+            // It depends on the disks.
+            protection: Protection::Off,
+        },
     };
     validate_spec(view, &spec)?;
     let choice = MachineChoice::new(view, &request.rules, None);
@@ -157,7 +170,7 @@ impl std::fmt::Debug for UpdateVm {
 }
 
 /// Fields that can be changed. User data is missing because the guest reads it only at its first boot.
-const UPDATABLE_FIELDS: [&str; 30] = [
+const UPDATABLE_FIELDS: [&str; 31] = [
     "instance_type",
     "cpus",
     "memory_bytes",
@@ -183,6 +196,7 @@ const UPDATABLE_FIELDS: [&str; 30] = [
     "machine.cpu_model",
     "machine.machine_type",
     "mobility.eviction",
+    protection::FIELD,
     "mobility.migration",
     "mobility.migration.max_downtime_ms",
     "mobility.migration.compression",
@@ -289,6 +303,7 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     }
     replace_rules(&requested_fields, &new_values.rules, &mut spec.rules);
     mobility::replace_mobility(&requested_fields, new_values, &mut spec.mobility);
+    protection::update(view, vm, &requested_fields, new_values.protection, &mut spec)?;
     validate_spec(view, &spec)?;
     update_machine(view, vm, &requested_fields, new_values, &mut spec)?;
     // The full spec is written, so it must still be the one that was read here.
@@ -296,6 +311,7 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     if requested_fields.iter().all(|field| field.starts_with("machine.") || field.starts_with("mobility.")) {
         return Ok(Body::SetVmMobility { vm: vm.uid(), mobility: spec.mobility, machine: spec.machine, expect });
     }
+    reserve::check(view, &vm.meta.name, Some(current), &spec)?;
     match &vm.assignment {
         None => spec::check_fits_some_host(view, &spec)?,
         Some(current) if !applies_in_place(&vm.spec, &spec) => {

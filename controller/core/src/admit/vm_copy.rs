@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use berth_model::vm::{RunStrategy, Vm, VmSpec};
-use berth_model::{Bytes, HostUid, Uid, VolumeUid};
+use berth_model::{Bytes, HostUid, Uid, VmUid, VolumeUid};
 use berth_planner::PlannerIndex;
 use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
 use berth_state::{Body, Cluster};
 
 use super::fields::{check_labels, parse_name, parse_project};
 use super::find::{Target, find_class, find_host_uid, find_snapshot, find_vm};
-use super::resize;
+use super::{protection, resize};
 use crate::error::{Error, ErrorKind};
+use crate::failover::reserve;
 
 /// Request to copy either a VM or a snapshot of one; not validated.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -29,10 +30,28 @@ pub struct CloneVm {
 }
 
 pub fn clone_vm(view: &Cluster, request: &CloneVm, random: u128) -> Result<Body, Error> {
-    let CloneVm { project, name, labels, from_vm, from_snapshot, storage_class, run_strategy } = request;
+    let CloneVm { project, name, labels, from_vm: _, from_snapshot: _, storage_class, run_strategy } = request;
     check_labels("labels", labels, 63)?;
     let vm = NewObject::new(Uid::from_bits(random), parse_project(project)?, parse_name("VM name", name)?);
-    let (original, content) = match (from_vm.is_empty(), from_snapshot.is_empty()) {
+    let (original, content) = find_original(view, request)?;
+    // The disks have the effects of the user data, and cloud-init would run it again in a new instance.
+    let run = run_strategy.unwrap_or(original.run);
+    let mut spec = VmSpec { run, user_data: None, disks: Vec::new(), ..original.clone() };
+    for nic in &mut spec.nics {
+        nic.mac = None;
+    }
+    let boot = BootDisk { content, class: find_class(view, storage_class)?, is_retained: false };
+    let vm = NewObject { labels: labels.clone(), ..vm };
+    reserve::check(view, &vm.name, None, &spec)?;
+    let choice = protection::Choice::inherited(original.mobility.protection);
+    protection::create(view, VmUid(vm.uid), spec, &choice, |spec| {
+        StorageCommand::CreateVm { vm: vm.clone(), spec: Box::new(spec), boot: boot.clone() }.into()
+    })
+}
+
+fn find_original<'a>(view: &'a Cluster, request: &CloneVm) -> Result<(&'a VmSpec, BootContent), Error> {
+    let CloneVm { project, from_vm, from_snapshot, .. } = request;
+    Ok(match (from_vm.is_empty(), from_snapshot.is_empty()) {
         (false, true) => {
             let original = find_vm(view, &Target::named(project, from_vm))?;
             (&original.spec, BootContent::Vm(original.uid()))
@@ -46,16 +65,14 @@ pub fn clone_vm(view: &Cluster, request: &CloneVm, random: u128) -> Result<Body,
             (&original.spec, BootContent::Snapshot(snapshot.meta.name.clone()))
         }
         _ => return Err(Error::invalid("BE-1012", "name either a VM or a snapshot to copy")),
-    };
-    // The disks have the effects of the user data, and cloud-init would run it again in a new instance.
-    let run = run_strategy.unwrap_or(original.run);
-    let mut spec = VmSpec { run, user_data: None, disks: Vec::new(), ..original.clone() };
-    for nic in &mut spec.nics {
-        nic.mac = None;
-    }
-    let boot = BootDisk { content, class: find_class(view, storage_class)?, is_retained: false };
-    let vm = NewObject { labels: labels.clone(), ..vm };
-    Ok(StorageCommand::CreateVm { vm, spec: Box::new(spec), boot }.into())
+    })
+}
+
+/// Says that a clone lacks the protection of its original. It is not refused, because a backup must be restorable into
+/// any pool. `view` must contain the clone.
+pub fn clone_protection_warning(view: &Cluster, request: &CloneVm, clone: &Vm) -> Option<String> {
+    let (original, _) = find_original(view, request).ok()?;
+    protection::missed_protection(view, clone, original.mobility.protection, "although its original is")
 }
 
 /// An empty `host` means the best other one.

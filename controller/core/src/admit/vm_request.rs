@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_model::failover::Protection;
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::mobility::{EvictionStrategy, MigrationOverrides};
 use berth_model::placement::Rules;
@@ -63,6 +64,8 @@ pub struct CreateVm {
     /// The default is `Migrate`.
     pub eviction: Option<EvictionStrategy>,
     pub migration: MigrationOverrides,
+    /// None: that of the preference, or else the default of the project.
+    pub protection: Option<Protection>,
 }
 
 /// Where the boot disk of a new VM is stored.

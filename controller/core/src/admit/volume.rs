@@ -197,10 +197,17 @@ pub fn move_volume(view: &Cluster, target: &Target, class: &str, host: &str, ran
     if class.is_empty() && host.is_empty() {
         return Err(Error::invalid("BE-1012", "the request names neither a storage class nor a host"));
     }
+    let (volume, class) = (find_volume(view, target)?, find_class(view, class)?);
+    if let Some(vm) = volume.holder.and_then(|vm| view.vms.get(&vm))
+        && let Some(class) = class.as_ref().and_then(|class| view.class_spec(class))
+        && class.pool != *volume.storage.pool_name()
+    {
+        super::protection::check_volume(view, vm, &volume, &class.pool)?;
+    }
     Ok(StorageCommand::MoveVolume {
         job: Uid::from_bits(random),
-        volume: find_volume(view, target)?.uid(),
-        class: find_class(view, class)?,
+        volume: volume.uid(),
+        class,
         host: find_host_uid(view, host)?,
         expect: target.precondition(),
     }

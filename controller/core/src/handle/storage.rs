@@ -3,10 +3,10 @@
 use berth_model::access::Right;
 use berth_model::{Meta, Name, Uid};
 use berth_state::storage::StorageCommand;
-use berth_state::{Body, Cluster};
+use berth_state::{Body, Cluster, Precondition};
 
 use super::RequiredRight::{AnyRole, ClusterWide, InProject};
-use super::{Answer, Caller, Control};
+use super::{Answer, Caller, Control, all_or_none};
 use crate::admit::{self, Target};
 use crate::error::Error;
 use crate::reader::Reader;
@@ -27,22 +27,40 @@ fn class_name(view: &Cluster, target: &Target) -> Result<Name, Error> {
 }
 
 impl Control {
-    pub async fn create_pool(&self, caller: &Caller, request: &admit::CreatePool) -> Result<Answer, Error> {
+    /// An empty `witness_lun` means none.
+    pub async fn create_pool(
+        &self,
+        caller: &Caller,
+        request: &admit::CreatePool,
+        witness_lun: &str,
+    ) -> Result<Answer, Error> {
         let random = self.environment.random();
-        self.propose_change(caller, ClusterWide(Right::ClusterUpdate), |view| admit::create_pool(view, request, random))
-            .await
+        self.propose_change(caller, ClusterWide(Right::ClusterUpdate), |view| {
+            let mut steps = vec![admit::create_pool(view, request, random)?];
+            if !witness_lun.is_empty() {
+                steps.push(admit::set_witness_lun(&request.name, witness_lun, Precondition::default())?);
+            }
+            all_or_none(view, &caller.actor, steps)
+        })
+        .await
     }
 
+    /// An empty `witness_lun` removes the witness, and none keeps it.
     pub async fn update_pool(
         &self,
         caller: &Caller,
         target: &Target,
         overcommit_percent: Option<u32>,
         add_devices: &[String],
+        witness_lun: Option<&str>,
     ) -> Result<Answer, Error> {
         self.propose_change(caller, ClusterWide(Right::ClusterUpdate), |view| {
             pool_name(view, target)?;
-            admit::update_pool(target, overcommit_percent, add_devices)
+            let update = admit::update_pool(target, overcommit_percent, add_devices)?;
+            let Some(device) = witness_lun else { return Ok(update) };
+            // The update checks the revision, and may add the LUN.
+            let set_witness = admit::set_witness_lun(&target.name, device, Precondition::default())?;
+            all_or_none(view, &caller.actor, vec![update, set_witness])
         })
         .await
     }

@@ -20,6 +20,8 @@ pub struct PlannedVm {
     pub status: VmStatus,
     /// Which host it would get, and why not the others.
     pub explanation: Explanation,
+    /// Why it would not get the default protection of its project.
+    pub protection_warning: Option<String>,
 }
 
 impl Control {
@@ -63,6 +65,7 @@ impl Control {
         };
         let vm = vm.ok_or_else(|| Error::new(ErrorKind::Internal, "BE-9001", "the dry run created no VM"))?;
         let status = status::derive_vm_status(view, &vm);
+        let protection_warning = admit::default_protection_warning(view, request, &vm);
         let explanation = berth_planner::explain(view, index, &vm);
         let host = explanation.best_candidate().and_then(|best| view.host_by_name(&best.name)).cloned();
         if let Some(host) = host
@@ -74,7 +77,7 @@ impl Control {
                 &reconcile::build_leader_batch(vec![Body::Assign { vm, generation, host, resources }], at),
             )?;
         }
-        Ok(PlannedVm { vm, status, explanation })
+        Ok(PlannedVm { vm, status, explanation, protection_warning })
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use berth_model::host::Liveness;
+use berth_model::failover::{FenceProof, KeeperStatus, Protection};
+use berth_model::host::{Inventory, Liveness};
 use berth_model::network::NetworkObjectKind::{ExternalAddress, LoadBalancer, Policy, SharedAddress};
 use berth_model::network::{
     AddressRequest, CompiledPolicy, Directory, DirectoryChange, ExternalAddressSpec, HealthCheck, LoadBalancerSpec,
@@ -14,8 +15,9 @@ use berth_model::testing::{NOW, host_uid, name, vm_uid};
 use berth_model::vm::{DomainState, NicSpec, VmSpec};
 use berth_model::{HostUid, Millis, NetworkUid, Timestamp};
 use berth_state::network_objects::NetworkCommand;
+use berth_state::testing::migration::migrating_inventory;
 use berth_state::testing::network::{
-    app, balancer, create_object, external_address, ingress_policy, new_network, set_app, update_object,
+    app, balancer, create_object, external_address, ingress_policy, new_network, pool, set_app, update_object,
 };
 use berth_state::testing::{World, delete_vm_command};
 use berth_state::{Body, LabelChanges, Precondition};
@@ -237,6 +239,39 @@ fn lost_host_and_stopped_vm_leave_the_endpoints() {
     leader.world.report_vm_state(2, vm_uid(1), DomainState::Paused);
     leader.world.set_liveness(host_uid(3), Liveness::Lost);
     assert_eq!(endpoints(&mut leader), ["10.128.0.4"]);
+}
+
+#[test]
+fn balancer_follows_a_failover() {
+    let mut world = World::with_failover();
+    for number in 1..=3 {
+        world.add_host(
+            number,
+            Inventory { versions: vec![Inventory::daemon_version("0.3.0")], ..migrating_inventory() },
+        );
+        world.report_keeper(number, KeeperStatus::Idle);
+    }
+    world.apply_ok(create_object("outside", NetworkObjectSpec::AddressPool(pool("192.0.2.10-192.0.2.12"))));
+    let vm = world.run_app(1, "web", 1);
+    let VmSpec { mut mobility, machine, .. } = world.current_vm(vm).spec.clone();
+    mobility.protection = Protection::Disposable;
+    world.apply_ok(Body::SetVmMobility { vm, mobility, machine, expect: Precondition::default() });
+    world.arm(1);
+    world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(balancer("web"))));
+    let mut leader = Leader { world, ..Leader::with_apps([]) };
+    let serving = |leader: &mut Leader| {
+        leader.settle();
+        let (announcement, balancer) = leader.directory().rules.balancers().next().unwrap();
+        (announcement.host.to_string(), leader.directory().endpoints(announcement, balancer).len())
+    };
+    assert_eq!(serving(&mut leader), ("h1".into(), 1));
+    let complete = leader.world.begin_fence(1, FenceProof::Lease);
+    assert_eq!(serving(&mut leader).0, "h2", "the address moves when the fence begins");
+    leader.world.apply_ok(complete);
+    assert_eq!(serving(&mut leader), ("h2".into(), 0));
+    leader.world.assign(vm, host_uid(3), [2], 0);
+    leader.world.report_vm_state(3, vm, DomainState::Running);
+    assert_eq!(serving(&mut leader), ("h2".into(), 1));
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod secret;
 mod vm;
 mod volume;
 
+use berth_control::failover::reserve;
 use berth_control::{Draft, Error, ErrorKind};
 use berth_model::Actor;
 use berth_model::kube::{KubeKey, KubeKind, KubeObject, KubeProgress};
@@ -54,7 +55,9 @@ impl From<Error> for Blocked {
         // These depend on the state, which may change. Any other error is in the object itself, so waiting would not
         // help.
         match error.kind {
-            _ if error.code == "BE-3001" => Self::Waiting(UNSCHEDULABLE, error.message),
+            _ if ["BE-3001", reserve::REFUSAL_CODE].contains(&error.code) => {
+                Self::Waiting(UNSCHEDULABLE, error.message)
+            }
             ErrorKind::Precondition | ErrorKind::NotFound | ErrorKind::Conflict | ErrorKind::Unavailable => {
                 Self::Waiting(PROVISIONING, error.message)
             }

@@ -6,7 +6,7 @@
 use berth_control::Seal;
 use berth_control::status::vm_status_on;
 use berth_model::vm::{DetachingDevice, DeviceKey, DomainState, RunStrategy, StopReason, Vm, VmPhase, VmStatus};
-use berth_model::{Timestamp, Uid};
+use berth_model::{ConditionStatus, Timestamp, Uid};
 use berth_state::apply::{is_confirmed_down, stays_down};
 use serde_json::{Value, json};
 
@@ -70,6 +70,10 @@ pub(super) fn conditions(source: &VmSource, vm: &Vm, status: &VmStatus) -> Vec<V
         condition("Ready", is_ready, reason, &status.message, last_change(vm)),
         migratable_condition(source, vm, status.phase),
     ];
+    if let Some(protected) = &source.moves.protected {
+        let holds = protected.status == ConditionStatus::True;
+        conditions.push(condition(&protected.kind, holds, &protected.reason, &protected.message, protected.since));
+    }
     if let Some(unplaced) = &vm.unplaced {
         conditions.push(condition("PodScheduled", false, "Unschedulable", &status.message, unplaced.since));
     }

@@ -16,7 +16,7 @@ use crate::json::Json as _;
 use crate::quantity;
 use crate::source::VmSource;
 use crate::translate::disks::{self, CLUSTER_IMAGES};
-use crate::translate::mobility::{eviction_name, eviction_strategy};
+use crate::translate::mobility::{PROTECTION_ANNOTATION, eviction_name, eviction_strategy, protection_name};
 use crate::translate::vm::{DISKS, PERFORMANCE_ANNOTATION, labels_of, run_strategy, set_run_strategy};
 
 /// Reasons of obstacles that are also values of `printableStatus`.
@@ -133,6 +133,7 @@ pub(super) fn without_status(source: &VmSource, seal: &dyn Seal, is_actual: bool
     if *is_eviction_applied {
         correct_eviction(&mut shown["spec"]["template"]["spec"], vm.spec.mobility.eviction);
     }
+    correct_protection(&mut shown["spec"]["template"], vm);
     mark_deleted(&mut shown, object.meta.deleted_at.or(vm.meta.deleted_at));
     Some(shown)
 }
@@ -140,6 +141,15 @@ pub(super) fn without_status(source: &VmSource, seal: &dyn Seal, is_actual: bool
 fn correct_eviction(spec: &mut Value, actual: EvictionStrategy) {
     if eviction_name(eviction_strategy(spec).unwrap_or_default()) != eviction_name(actual) {
         spec["evictionStrategy"] = eviction_name(actual).into();
+    }
+}
+
+/// Shows also a protection that came from the project, the preference or another API.
+fn correct_protection(template: &mut Value, vm: &Vm) {
+    let actual = vm.spec.mobility.protection;
+    let is_named = !template["metadata"]["annotations"][PROTECTION_ANNOTATION].is_null();
+    if is_named || actual.is_on() {
+        template["metadata"]["annotations"][PROTECTION_ANNOTATION] = protection_name(actual).into();
     }
 }
 
@@ -251,5 +261,6 @@ fn from_native(vm: &Vm) -> Value {
         object["spec"]["template"]["metadata"]["annotations"][PERFORMANCE_ANNOTATION] =
             vm.spec.performance.to_string().into();
     }
+    correct_protection(&mut object["spec"]["template"], vm);
     object
 }

@@ -1,12 +1,13 @@
-//! The parts of sources that are about migrations and drains.
+//! The parts of sources that are about migrations, drains and failover.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
+use berth_control::failover::protection;
 use berth_model::kube::{KubeKind, KubeObject};
 use berth_model::mobility::{DrainedVm, Evacuation, Migration, MigrationState};
 use berth_model::vm::Vm;
-use berth_model::{HostUid, Name, Revision, Uid, VolumeUid};
+use berth_model::{Condition, HostUid, Name, Revision, Uid, VolumeUid};
 use berth_state::Cluster;
 
 use super::{Family, Key};
@@ -36,7 +37,9 @@ pub(crate) struct Moves {
     pub(crate) has_local_disks: bool,
     /// Why it cannot migrate to any host.
     pub(crate) obstacle: Option<String>,
-    /// Of its last migration, or of the drain of its host.
+    /// Only if it asks for protection. Boxed, because the journal has this structure for every VM.
+    pub(crate) protected: Option<Box<Condition>>,
+    /// Of its last migration, of the drain of its host, or of the settings that protect it.
     pub(crate) revision: Revision,
 }
 
@@ -102,6 +105,9 @@ impl Moves {
         let migration = view.last_migration(vm.uid());
         let drain = vm.assignment.as_ref().and_then(|assignment| view.drain_of(assignment.host));
         let metas = migration.map(|migration| &migration.meta).into_iter().chain(drain.map(|drain| &drain.meta));
+        let protected = protection::condition(view, vm).map(Box::new);
+        let settings = view.mobility.settings.as_ref().filter(|_| protected.is_some());
+        let metas = metas.chain(settings.map(|settings| &settings.meta));
         // A boot disk in the built-in pool may have no volume.
         let is_local = |volume: VolumeUid| {
             view.volumes.get(&volume).is_none_or(|volume| !view.is_shared_pool(volume.storage.pool_name()))
@@ -111,6 +117,7 @@ impl Moves {
             evacuation: drained_vm(view, vm).and_then(|drained| drained.evacuation),
             has_local_disks: is_local(VolumeUid(vm.meta.uid)) || vm.all_volumes().any(is_local),
             obstacle: view.migration_obstacle(vm),
+            protected,
             revision: metas.map(|meta| meta.revision).max().unwrap_or_default(),
         }
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use berth_control::Draft;
 use berth_control::admit::{self, UpdateLabels, UpdateVm};
 use berth_model::Name;
+use berth_model::failover::Protection;
 use berth_model::kube::KubeProgress;
 use berth_model::vm::Vm;
 use berth_state::{Body, Precondition};
@@ -54,6 +55,10 @@ pub(super) fn check(
     }
     let previous = machine(view, seal, name, old, existing)?;
     progress.pending_fields.append(&mut requested.changes_from(&previous)?);
+    if requested.request.protection.is_none() && previous.request.protection.is_some_and(Protection::is_on) {
+        let annotation = mobility::PROTECTION_ANNOTATION;
+        requested.warnings.push(format!("the VM stays protected; to end that, set the annotation {annotation} to off"));
+    }
     if !requested.has_same_seed(&previous) {
         requested.warnings.push("the new user data has no effect: a guest gets it only at its first boot".to_owned());
     }

@@ -4,6 +4,7 @@ mod access;
 mod bad_input;
 mod deferred;
 mod drains;
+mod failover;
 mod migrations;
 mod mobility_settings;
 mod objects;

@@ -2,17 +2,24 @@
 //!
 //! Release 0.2 stored them without looking at them. So a value that the cluster cannot follow is a warning, not an error.
 
+use std::sync::Arc;
+
 use berth_control::admit::CreateVm;
+use berth_model::failover::Protection;
+use berth_model::host::Host;
 use berth_model::mobility::EvictionStrategy;
-use berth_model::vm::{CpuModel, MachineSupport};
+use berth_model::vm::{CpuModel, MachineSupport, Vm};
 use berth_state::Cluster;
 use serde_json::Value;
 
-use super::TEMPLATE;
+use super::{TEMPLATE, unsupported};
 use crate::json::{Json as _, shortened};
+use crate::status::{Result, Status};
 
 /// The label of a Node that has its name.
 pub(crate) const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// Annotation of the template that chooses whether the VM fails over.
+pub(crate) const PROTECTION_ANNOTATION: &str = "berth.dev/protection";
 const HOST_PASSTHROUGH: &str = "host-passthrough";
 
 /// The strategy that the machine of a VM names; none if it names none that exists.
@@ -43,8 +50,32 @@ pub(crate) fn cpu_model_name(model: &CpuModel) -> &str {
     }
 }
 
+pub(crate) const fn protection_name(protection: Protection) -> &'static str {
+    match protection {
+        Protection::Off => "off",
+        Protection::On => "on",
+        Protection::Disposable => "disposable",
+    }
+}
+
+/// The protection that the annotations of a template name. Unlike the other settings, a wrong one is an error: its owner
+/// would rely on it.
+pub(super) fn protection(view: &Cluster, annotations: &Value) -> Result<Option<Protection>> {
+    let (chosen, field) =
+        (&annotations[PROTECTION_ANNOTATION], format!("spec.template.metadata.annotations[{PROTECTION_ANNOTATION}]"));
+    let all = [Protection::Off, Protection::On, Protection::Disposable];
+    match all.into_iter().find(|protection| chosen == protection_name(*protection)) {
+        None if chosen.is_null() => Ok(None),
+        None => Err(unsupported(&field, chosen, "off, on or disposable")),
+        Some(protection) if protection.is_on() && !view.has_migrations() => {
+            Err(Status::invalid(&field, "failover requires cluster version 3"))
+        }
+        protection => Ok(protection),
+    }
+}
+
 /// Sets eviction strategy, CPU model and machine type. Returns warnings.
-pub(super) fn set_mobility(view: &Cluster, request: &mut CreateVm, spec: &Value) -> Vec<String> {
+pub(super) fn set_mobility(view: &Cluster, request: &mut CreateVm, spec: &Value, existing: Option<&Vm>) -> Vec<String> {
     let mut warnings = Vec::new();
     if view.has_migrations() {
         request.eviction = eviction_strategy(spec);
@@ -54,12 +85,17 @@ pub(super) fn set_mobility(view: &Cluster, request: &mut CreateVm, spec: &Value)
             "{TEMPLATE}.evictionStrategy has no effect: use LiveMigrate, LiveMigrateIfPossible, None or External"
         ));
     }
+    let own_host = existing.and_then(|vm| view.hosts.get(&vm.assignment.as_ref()?.host));
+    let mut hosts: Vec<_> = own_host.map_or_else(|| view.hosts.values().collect(), |own| vec![own]);
+    // The machine type is looked for only among the hosts that offer the CPU model.
     let mut if_offered = |field: &str, name: &str, offers: fn(&MachineSupport) -> &[String]| {
-        let mut offered = view.hosts.values().flat_map(|host| offers(&host.inventory.machines));
-        if offered.any(|candidate| candidate == name) {
+        let is_offered_by = |host: &&Arc<Host>| offers(&host.inventory.machines).iter().any(|offered| offered == name);
+        if hosts.iter().any(is_offered_by) {
+            hosts.retain(is_offered_by);
             return Some(name.to_owned());
         }
-        warnings.push(format!("{TEMPLATE}.domain.{field} has no effect: no host offers {:?}", shortened(name)));
+        let name = shortened(name);
+        warnings.push(format!("{TEMPLATE}.domain.{field} has no effect: no host for this VM offers {name:?}"));
         None
     };
     request.cpu_model = match spec["domain"]["cpu"]["model"].text() {
@@ -78,6 +114,8 @@ pub(super) fn set_mobility(view: &Cluster, request: &mut CreateVm, spec: &Value)
 pub(crate) fn changed_fields(old: &CreateVm, new: &CreateVm) -> Vec<String> {
     let fields = [
         ("mobility.eviction", old.eviction != new.eviction),
+        // A client that replaces the object with its own manifest must not end a protection that it does not know of.
+        ("mobility.protection", new.protection.is_some() && old.protection != new.protection),
         ("machine.cpu_model", old.cpu_model != new.cpu_model),
         ("machine.machine_type", old.machine_type != new.machine_type),
     ];

@@ -93,12 +93,13 @@ pub(crate) fn machine(
         dns: dns(&spec)?,
         rules: rules::rules(&spec)?,
         run_strategy: Some(run_strategy(&object["spec"])?),
+        protection: mobility::protection(view, annotations)?,
         grace_period_ms: grace.map(|seconds| seconds.max(0).cast_unsigned().saturating_mul(1000)),
         ..CreateVm::default()
     };
     set_size(&mut request, &spec["domain"], annotations)?;
     set_guest(&mut request, &spec["domain"], &disks, annotations)?;
-    warnings.extend(mobility::set_mobility(view, &mut request, &spec));
+    warnings.extend(mobility::set_mobility(view, &mut request, &spec, existing));
     Ok(Machine { request, disks, warnings })
 }
 

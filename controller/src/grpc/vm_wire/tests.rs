@@ -1,6 +1,7 @@
 //! Conversion of requests to create VMs.
 
 use berth_model::Millis;
+use berth_model::failover::Protection;
 use berth_model::mobility::EvictionStrategy;
 use berth_proto::v1;
 use tonic::Code;
@@ -26,9 +27,11 @@ fn unset_fields_are_none_and_zero_is_kept() {
 fn machine_and_mobility_reach_admission() {
     let machine = Some(v1::Machine { machine_type: String::new(), cpu_model: "cluster".into() });
     let migration = Some(v1::MigrationOverrides { max_downtime_ms: Some(50), ..v1::MigrationOverrides::default() });
-    let mobility = Some(v1::VmMobility { eviction: v1::EvictionStrategy::Stop.into(), migration });
+    let protection = v1::Protection::Disposable.into();
+    let mobility = Some(v1::VmMobility { eviction: v1::EvictionStrategy::Stop.into(), migration, protection });
     let requested = create_request(request(Some(v1::VmSpec { machine, mobility, ..spec() }))).unwrap();
     assert_eq!((requested.cpu_model.as_deref(), requested.machine_type), (Some("cluster"), None));
+    assert_eq!(requested.protection, Some(Protection::Disposable));
     assert_eq!(
         (requested.eviction, requested.migration.max_downtime),
         (Some(EvictionStrategy::Stop), Some(Millis(50)))
@@ -37,9 +40,11 @@ fn machine_and_mobility_reach_admission() {
 
 #[test]
 fn unknown_enum_values_are_rejected() {
-    let mobility = Some(v1::VmMobility { eviction: 97, migration: None });
+    let mobility = Some(v1::VmMobility { eviction: 97, ..Default::default() });
+    let protected = Some(v1::VmMobility { protection: 96, ..Default::default() });
     for (spec, message) in [
         (v1::VmSpec { mobility, ..spec() }, "spec.mobility.eviction: has the unknown value 97"),
+        (v1::VmSpec { mobility: protected, ..spec() }, "spec.mobility.protection: has the unknown value 96"),
         (v1::VmSpec { performance: 99, ..spec() }, "spec.performance: has the unknown value 99"),
         (v1::VmSpec { run_strategy: 98, ..spec() }, "spec.run_strategy: has the unknown value 98"),
     ] {

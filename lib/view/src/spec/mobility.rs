@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use berth_model::failover::Protection;
 use berth_model::mobility::{EvictionStrategy, MigrationOverrides, StallAction};
 use berth_model::placement::Selector;
 use berth_model::{Bytes, Millis};
@@ -35,6 +36,27 @@ words! {
         Abort = "abort",
         /// The guest is paused for the rest of the copy
         Pause = "pause",
+    }
+    /// Whether a VM starts on another host when its own has died.
+    ProtectionWord of Protection {
+        /// It waits for an operator
+        Off = "off",
+        /// It starts on another host; all its disks must be in shared pools
+        On = "on",
+        /// The same, but a local boot disk is created anew from its image
+        Disposable = "disposable",
+    }
+}
+
+impl ProtectionWord {
+    /// None if the protection is not specified, or unknown to this program.
+    pub fn from_wire(number: i32) -> Option<Self> {
+        berth_proto::convert::protection_from_wire(number, "protection").ok().flatten().map(Self::from)
+    }
+
+    /// The number in a request.
+    pub fn to_wire(word: Option<Self>) -> i32 {
+        word.map(|word| v1::Protection::from(Protection::from(word))).unwrap_or_default().into()
     }
 }
 

@@ -9,7 +9,9 @@ mod placement;
 pub use amount::ByteAmount;
 pub use guest::{FirmwareWord, GuestSettings, SeedWord, SystemWord};
 pub use keyword::deserialize_keyword;
-pub use mobility::{BudgetSpec, EvictionWord, MigrationOptions, MigrationPolicySpec, Selection, Share, StallWord};
+pub use mobility::{
+    BudgetSpec, EvictionWord, MigrationOptions, MigrationPolicySpec, ProtectionWord, Selection, Share, StallWord,
+};
 pub use placement::{
     AffinitySpec, AsText, Device, Effect, Numa, Pages, PerformanceTemplate, PreferredHostsSpec, RulesSpec, Shape, Smt,
     SpreadSpec, TolerationSpec, Tuning, Unsatisfiable, rule_lines, tuning_lines,

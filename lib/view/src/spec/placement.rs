@@ -157,6 +157,7 @@ impl From<&Tuning> for v1::Tuning {
             dedicated_emulator,
             dedicated_iothreads,
             guest: GuestOverrides::default(),
+            protection: None,
             max_cpus,
             max_memory: max_memory.map(|AsText(bytes)| bytes),
         })
@@ -178,6 +179,7 @@ impl Tuning {
             dedicated_emulator,
             dedicated_iothreads,
             guest: _,
+            protection: _,
             max_cpus,
             max_memory,
         } = wire.try_into().unwrap_or_default();

@@ -1,9 +1,11 @@
 //! Commands that are executed together or not at all.
 
+use berth_model::failover::Protection;
 use berth_model::testing::{name, operator_actor, vm_spec};
 use berth_model::{Actor, Bytes};
 
-use crate::command::{Body, Command};
+use crate::command::{Body, Command, Precondition};
+use crate::failover::FailoverCommand;
 use crate::outcome::Rejection;
 use crate::testing::{World, create_project_command, create_vm_command, create_volume_command};
 
@@ -38,7 +40,24 @@ fn each_step_needs_the_rights_of_its_actor() {
 }
 
 #[test]
-fn only_controllers_send_transactions() {
+fn only_controllers_act_for_others() {
     let answer = World::new().apply_command(None, operator_actor(), transaction(&Actor::leader(), [create_vm()]));
     assert!(matches!(answer.result, Err(Rejection::InternalCommand { .. })), "{answer:?}");
+}
+
+#[test]
+fn operator_sends_own_steps_with_own_rights() {
+    let (project, protection, expect) = (name("shop"), Protection::On, Precondition::default());
+    let steps =
+        [create_project_command("shop", []), FailoverCommand::SetProjectDefault { project, protection, expect }.into()];
+    let (mut world, robot) = (World::new(), Actor::service_account(&name("default"), "robot"));
+    let mut send = |sender: &Actor, body| world.apply_command(None, sender.clone(), body).result;
+    let denied = send(&robot, transaction(&robot, steps.clone()));
+    assert!(matches!(denied, Err(Rejection::PermissionDenied { .. })), "{denied:?}");
+    let borrowed = transaction(&operator_actor(), steps);
+    for body in [borrowed.clone(), transaction(&robot, [borrowed.clone()])] {
+        assert!(matches!(send(&robot, body), Err(Rejection::InternalCommand { .. })));
+    }
+    send(&operator_actor(), borrowed).unwrap();
+    assert_eq!(world.cluster.projects["shop"].default_protection, protection);
 }
