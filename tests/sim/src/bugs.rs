@@ -44,4 +44,32 @@ pub enum InjectedBug {
     AbortedAfterSwitch,
     /// What a guest writes during its migration does not reach the disks on the target
     DiskNotMirrored,
+    /// A leader gives proofs to keepers without being confirmed by a majority
+    ProofUnconfirmed,
+    /// A leader gives proofs to a host that has a fence
+    ProofDespiteFence,
+    /// A keeper counts its lease from the answer instead of the request
+    LeaseFromAnswer,
+    /// A witness reads the counter before it writes the revocation
+    ReadBeforeRevocation,
+    /// A keeper takes a revoked slot for a proof
+    RevocationIgnored,
+    /// A keeper looks for a revocation before it raises its counter
+    CheckBeforeCount,
+    /// The leader waits for only one period of the watchdog
+    WaitTooShort,
+    /// A new leader counts the wait of an open fence from its beginning
+    WaitInherited,
+    /// The leader takes a machine for off when its BMC has accepted the request
+    AcceptedIsOff,
+    /// The leader does not compare the UUID that a BMC tells
+    UuidUnchecked,
+    /// A host starts a protected VM before its keeper has stored the order
+    StartBeforeOrder,
+    /// A keeper pauses VMs instead of killing them
+    KeeperPauses,
+    /// A keeper feeds the watchdog although a QEMU has survived
+    FedDespiteSurvivor,
+    /// A restored cluster fences hosts by what its backup says about them
+    FenceAfterRestore,
 }

@@ -21,6 +21,12 @@
 //! | no traffic before policies | packets of guests, against the policies that are ready (`world/directories.rs`) |
 //! | hosts have the directories of the leader | every change that a host gets, and all directories at the end |
 //! | NIC addresses are unique | every attachment of a NIC and every start, against the VMs that run on all machines |
+//! | only a guarded VM fails over by lease | every start and every entry, against the keepers (`world/failover/checks.rs`) |
+//! | a fenced host runs no protected VM, and has no lease | every completed fence, and every round of a keeper (the same file) |
+//! | a keeper spares the VMs of a host that is in touch | every kill and reset, against faults and answered heartbeats (the same file) |
+//! | a failover takes at most its worst case | the VMs of a host whose loss is the only fault (the same file) |
+//! | no fence after a restore until all hosts have reported | every fence (the same file) |
+//! | only the machine of a fenced host is switched off | every request to a BMC (`world/failover/bmc.rs`) |
 //! | strategy Once starts a VM at most once | every start of a VM that never had another strategy |
 //! | strategy RerunOnFailure ends with a clean shutdown | every start after a clean shutdown, against the requested runs |
 
@@ -31,6 +37,7 @@ use berth_model::mobility::{Migration, MigrationState};
 use berth_model::storage::JobAction;
 use berth_model::vm::RunStrategy;
 use berth_model::{HostUid, Incarnation, RequestId, Revision, Stamp, VmUid};
+use berth_state::failover::FailoverCommand;
 use berth_state::{Batch, Body, Change, CommandAnswer, Digest, ObjectVersions, Rejection};
 
 use crate::tally::{self, EventCounts, EventGroup};
@@ -83,7 +90,7 @@ pub(crate) struct Checker {
     last_stamps: BTreeMap<VmUid, Stamp>,
     vm_commands: BTreeMap<VmUid, VmCommands>,
     requested_deletions: BTreeSet<VmUid>,
-    /// Hosts that an operator confirmed dead in the current entry.
+    /// Hosts that an operator confirmed dead in the current entry, or whose fence it completes.
     confirmed_dead: BTreeSet<HostUid>,
     /// VMs that follow their disks to another host in the current entry.
     moved_vms: BTreeSet<VmUid>,
@@ -133,6 +140,7 @@ impl Checker {
 
     /// A guest started on a machine.
     pub(crate) fn guest_started(&mut self, host: usize, vm: VmUid) {
+        self.count_event(EventGroup::Other, "guest started");
         let on = self.hosts_by_vm.entry(vm).or_default();
         self.running_vm_count += usize::from(on.is_empty());
         on.insert(host);
@@ -263,6 +271,11 @@ impl Checker {
                     }
                 }
                 Body::ConfirmDead { host, .. } if answer.result.is_ok() => drop(self.confirmed_dead.insert(*host)),
+                Body::Failover(command) if answer.result.is_ok() => {
+                    if let FailoverCommand::CompleteFence { host, .. } = **command {
+                        self.confirmed_dead.insert(host);
+                    }
+                }
                 _ => {}
             }
             if let Some(key) = command.request {

@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use crate::bugs::InjectedBug;
 use crate::plan::Plan;
 use crate::tally::EventCounts;
-use crate::world::{Clients, Event, Settings, World, specs};
+use crate::world::{Clients, Event, FailoverEvent, Settings, World, specs};
 
 /// What occurs in a history. The comments are the help of `--scope`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
@@ -16,6 +16,8 @@ pub enum Scope {
     Everything,
     /// The same in a short history with few VMs, in which most requests are about migrations and drains
     Migrations,
+    /// A few VMs with and without protection, on hosts that lose the leader, their pools or their power
+    Failover,
     /// Only VMs, on hosts that run no tasks and get no directories
     Vms,
 }
@@ -54,6 +56,8 @@ const CONVERGENCE_TIMEOUT: u64 = 900_000;
 const MIN_STABLE_TIME: u64 = 120_000;
 /// The same with [`Scope::Migrations`]: longer than every timeout of a transfer that has begun.
 const SHORT_STABLE_TIME: u64 = 25_000;
+/// The same with [`Scope::Failover`]: longer than a heartbeat and a round of the pools.
+const FAILOVER_STABLE_TIME: u64 = 4000;
 /// A short history creates its VMs at once, at this time: most clusters have their ID by then.
 const SHORT_HISTORY_START: u64 = 300;
 /// How often the cluster may seem converged and then change again. This is normal once per guest, when it has run long enough.
@@ -62,9 +66,19 @@ const MAX_RELAPSES: u32 = 4;
 const CONVERGENCE_CHECK_INTERVAL: u64 = 1000;
 
 /// Runs the history of a seed.
-pub fn run(seed: u64, Variant { scope, injected_bug }: Variant, is_verbose: bool) -> Outcome {
-    let mut plan = Plan::new(seed, scope);
-    let machines = (0..plan.hosts).map(|_| specs::small_machine(&mut plan.rng)).collect();
+pub fn run(seed: u64, variant: Variant, is_verbose: bool) -> Outcome {
+    run_plan(seed, Plan::new(seed, variant.scope), variant, is_verbose)
+}
+
+pub(crate) fn run_plan(
+    seed: u64,
+    mut plan: Plan,
+    Variant { scope, injected_bug }: Variant,
+    is_verbose: bool,
+) -> Outcome {
+    let draw_machine =
+        |_| if scope == Scope::Failover { specs::tiny_machine() } else { specs::small_machine(&mut plan.rng) };
+    let machines = (0..plan.hosts).map(draw_machine).collect();
     let settings = Settings {
         machines,
         network_latency: plan.network_latency.clone(),
@@ -75,11 +89,21 @@ pub fn run(seed: u64, Variant { scope, injected_bug }: Variant, is_verbose: bool
         is_verbose,
         is_thorough: true,
         aimed_faults_end_at: plan.faults_end_at,
+        failover: plan.failover.clone(),
     };
     let clients = Clients::new(plan.rng.fork(), plan.vms);
     let mut world = World::new(settings, (plan.rng.fork(), plan.side_rng.fork()), clients, plan.faults.clone());
     for at in &plan.request_times {
-        world.schedule_at(*at, Event::SubmitRandomOperation);
+        match scope {
+            Scope::Failover => world.schedule_failover(*at, FailoverEvent::SubmitOperation),
+            Scope::Everything | Scope::Migrations | Scope::Vms => world.schedule_at(*at, Event::SubmitRandomOperation),
+        }
+    }
+    if let Some(setup) = &plan.failover {
+        world.schedule_failover(SHORT_HISTORY_START, FailoverEvent::SetUp);
+        if let Some((host, at)) = setup.single_loss {
+            world.schedule_failover(at, FailoverEvent::SingleLoss(host));
+        }
     }
     if scope != Scope::Vms {
         world.schedule_at(0, Event::Activity);
@@ -97,13 +121,15 @@ pub fn run(seed: u64, Variant { scope, injected_bug }: Variant, is_verbose: bool
     let mut convergence =
         ConvergenceCheck { faults_end_at: plan.faults_end_at, stable_since: None, relapses: 0, converged_after: None };
     let mut steps = 0_u64;
+    // Most events of a failover are counts and ticks, which do not change the state.
+    let events_per_check = EVENTS_PER_INVARIANT_CHECK * if scope == Scope::Failover { 4 } else { 1 };
     loop {
         let is_check = world.is_convergence_check_next();
         if !world.advance() {
             break;
         }
         steps += 1;
-        if steps.is_multiple_of(EVENTS_PER_INVARIANT_CHECK) {
+        if steps.is_multiple_of(events_per_check) {
             check_cluster_state(&mut world);
         }
         if world.checker.violation.is_some() || is_check && convergence.check_whether_finished(&mut world) {
@@ -157,8 +183,12 @@ impl ConvergenceCheck {
         let mark = world.progress_mark();
         match (self.stable_since, world.unconverged_reason()) {
             (Some((since, before)), None) if before == mark => {
-                let is_short = world.settings.scope == Scope::Migrations;
-                return now - since >= if is_short { SHORT_STABLE_TIME } else { MIN_STABLE_TIME };
+                let stable_time = match world.settings.scope {
+                    Scope::Everything | Scope::Vms => MIN_STABLE_TIME,
+                    Scope::Migrations => SHORT_STABLE_TIME,
+                    Scope::Failover => FAILOVER_STABLE_TIME,
+                };
+                return now - since >= stable_time;
             }
             (Some(_), unconverged_reason) => {
                 self.relapses += 1;

@@ -12,6 +12,7 @@ pub mod history;
 pub mod outage;
 mod plan;
 pub mod scale;
+pub mod scenario;
 pub mod tally;
 mod world;
 

@@ -1,5 +1,7 @@
 //! Derives from a seed the cluster, the times of requests, and the faults. This is a pure function of the seed.
 
+pub(crate) mod failover;
+
 use std::ops::Range;
 
 use berth_model::VmUid;
@@ -29,6 +31,8 @@ pub(crate) struct Plan {
     pub(crate) faults: Vec<Fault>,
     /// Time at which all faults end.
     pub(crate) faults_end_at: u64,
+    /// Present with [`Scope::Failover`], whose requests are about failover.
+    pub(crate) failover: Option<failover::Setup>,
     /// Random numbers for all decisions during the run.
     pub(crate) rng: Rng,
     /// Random numbers for storage, networks and the duties of leaders.
@@ -46,16 +50,22 @@ pub(crate) struct Fault {
     pub(crate) aim: Option<Aim>,
 }
 
-/// One end of a migration.
+impl Fault {
+    pub(crate) const fn on_host(kind: FaultKind, host: usize, starts_at: u64, duration: u64) -> Self {
+        Self { starts_at, duration, kind, target_selector: host as u64, aim: Some(Aim { host, vm: None }) }
+    }
+}
+
+/// A host, and perhaps one of its guests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Aim {
     pub(crate) host: usize,
-    pub(crate) vm: VmUid,
+    pub(crate) vm: Option<VmUid>,
 }
 
 /// Kind of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum FaultKind {
+pub enum FaultKind {
     /// The leader crashes and restarts.
     LeaderCrash,
     /// The leader is disconnected from the other controllers, but not from hosts.
@@ -115,6 +125,25 @@ pub(crate) enum FaultKind {
     ZombieController,
     /// A host cannot reach other hosts.
     PeerLinkCut,
+    /// The leader's process stops, and later goes on as if nothing had happened.
+    LeaderFrozen,
+    /// Like [`Self::LeaderIsolated`], but the leader does not notice it, and keeps one host.
+    LeaderStranded,
+    /// Daemon and keeper of a host stop. Its guests and its watchdog go on.
+    HostFrozen,
+    /// The keeper of a host dies, and is started again later.
+    KeeperKilled,
+    KeeperStalled,
+    /// A host's accesses to the shared pools wait.
+    PoolCut,
+    /// The same, and its QEMUs cannot be killed.
+    PoolHung,
+    /// A host's accesses to the shared pools fail at once.
+    PoolFails,
+    /// A host's accesses to one of two shared pools wait.
+    SecondPoolCut,
+    /// A host's accesses to the shared pools take up to 15 s.
+    SlowPool,
 }
 
 impl FaultKind {
@@ -174,6 +203,36 @@ impl FaultKind {
         (Self::Restore, 2),
     ];
 
+    /// The kinds that hit histories of failover at random times and at the steps of a fence, with their relative frequency.
+    pub(crate) const OF_FAILOVER: [(Self, u64); 26] = [
+        (Self::LeaderCrash, 10),
+        (Self::LeaderIsolated, 5),
+        (Self::LeaderFrozen, 5),
+        (Self::LeaderStranded, 3),
+        (Self::AllControllersCrash, 2),
+        (Self::Transfer, 6),
+        (Self::LostAnswers, 5),
+        (Self::SlowMember, 2),
+        (Self::ClockStep, 4),
+        (Self::Restore, 5),
+        (Self::HostDisconnected, 4),
+        (Self::UplinkCut, 3),
+        (Self::DownlinkCut, 3),
+        (Self::SlowNetwork, 3),
+        (Self::DaemonKilled, 8),
+        (Self::LedgerMissing, 1),
+        (Self::LibvirtDown, 2),
+        (Self::PowerCut, 4),
+        (Self::HostFrozen, 3),
+        (Self::KeeperKilled, 6),
+        (Self::KeeperStalled, 8),
+        (Self::PoolCut, 4),
+        (Self::PoolHung, 2),
+        (Self::PoolFails, 2),
+        (Self::SecondPoolCut, 1),
+        (Self::SlowPool, 10),
+    ];
+
     /// Name in traces and tables.
     pub(crate) const fn name(self) -> &'static str {
         match self {
@@ -207,6 +266,16 @@ impl FaultKind {
             Self::Restore => "restore",
             Self::ZombieController => "zombie controller",
             Self::PeerLinkCut => "peer link cut",
+            Self::LeaderFrozen => "leader frozen",
+            Self::LeaderStranded => "leader stranded",
+            Self::HostFrozen => "host frozen",
+            Self::KeeperKilled => "keeper killed",
+            Self::KeeperStalled => "keeper stalled",
+            Self::PoolCut => "pool cut",
+            Self::PoolHung => "pool hung",
+            Self::PoolFails => "pool fails",
+            Self::SecondPoolCut => "second pool cut",
+            Self::SlowPool => "slow pool",
         }
     }
 
@@ -249,6 +318,16 @@ impl FaultKind {
             Self::PowerCut => 1000..45_000,
             Self::LibvirtDown => 500..12_000,
             Self::ZombieController => 10_000..20_000,
+            // Most are shorter than the shortest timeout of the watchdog.
+            Self::KeeperKilled | Self::KeeperStalled => 50..3500,
+            Self::HostFrozen => 200..8000,
+            Self::LeaderFrozen
+            | Self::LeaderStranded
+            | Self::PoolCut
+            | Self::PoolHung
+            | Self::PoolFails
+            | Self::SecondPoolCut
+            | Self::SlowPool => 1000..20_000,
         }
     }
 }
@@ -269,6 +348,9 @@ const SHORT_HISTORY_STORAGE_REQUESTS: usize = 12;
 impl Plan {
     /// Derives the history of a seed.
     pub(crate) fn new(seed: u64, scope: Scope) -> Self {
+        if scope == Scope::Failover {
+            return failover::plan(seed);
+        }
         let (mut rng, is_short) = (Rng::new(seed), scope == Scope::Migrations);
         let faults_end_at = rng.within(if is_short { 25_000..45_000 } else { 50_000..90_000 });
         let mut faults = Vec::new();
@@ -341,6 +423,7 @@ impl Plan {
             mobility_request_times,
             faults,
             faults_end_at,
+            failover: None,
             rng: rng.fork(),
             side_rng,
         }

@@ -92,6 +92,7 @@ pub fn run(args: ScaleArgs, mut progress: impl FnMut(usize, u64)) -> Result<Repo
         is_verbose: false,
         is_thorough: false,
         aimed_faults_end_at: 0,
+        failover: None,
     };
     let requests_end_at = 2000 + vms as u64 * 1000 / CREATED_VMS_PER_SECOND;
     let faults = match faults {

@@ -28,6 +28,8 @@ pub enum EventGroup {
     Network,
     /// States of migrations, transfers and promises.
     Migration,
+    /// Keepers, watchdogs, BMCs and fences.
+    Failover,
     /// Other events of interest.
     Other,
 }
@@ -45,6 +47,7 @@ impl EventGroup {
             Self::Storage => "storage",
             Self::Network => "network",
             Self::Migration => "migration",
+            Self::Failover => "failover",
             Self::Other => "other",
         }
     }
@@ -277,6 +280,33 @@ const EXPECTED_MIGRATION_EVENTS: [&str; 14] = [
     "request lost",
     "drain given up",
 ];
+/// These and the following must occur with [`Scope::Failover`].
+const EXPECTED_FAILOVER_COMMANDS: [&str; 9] = [
+    "ConfigureFailover",
+    "SuspendFailover",
+    "EndSuspension",
+    "SetBmc",
+    "NoteBmc",
+    "UpdateGuard",
+    "NoteFenceDelay",
+    "FenceHost",
+    "CompleteFence",
+];
+const EXPECTED_FAILOVER_EVENTS: [&str; 13] = [
+    "fenced by lease",
+    "fenced by BMC",
+    "fence cancelled",
+    "migration fenced",
+    "VM evicted",
+    "VM killed",
+    "failover in time",
+    "revocation read",
+    "watchdog fed late",
+    "watchdog disarmed",
+    "host reset",
+    "host switched off",
+    "power-off ignored",
+];
 
 impl EventCounts {
     pub(crate) fn count_event(&mut self, group: EventGroup, name: &'static str) {
@@ -315,6 +345,9 @@ impl EventCounts {
             .chain(of(EventGroup::Step, &EXPECTED_MIGRATION_STEPS))
             .chain(of(EventGroup::Migration, &EXPECTED_MIGRATION_EVENTS))
             .chain([(EventGroup::Fault, FaultKind::PeerLinkCut.name())]);
+        let of_failover = of(EventGroup::Command, &EXPECTED_FAILOVER_COMMANDS)
+            .chain(of(EventGroup::Failover, &EXPECTED_FAILOVER_EVENTS))
+            .chain(FaultKind::OF_FAILOVER.map(|(kind, _)| (EventGroup::Fault, kind.name())));
         FaultKind::ALL
             .into_iter()
             .map(|(kind, _)| (EventGroup::Fault, kind.name()))
@@ -326,6 +359,8 @@ impl EventCounts {
             .chain(beyond_vms.filter(move |_| scope == Scope::Everything))
             .filter(move |_| scope != Scope::Migrations)
             .chain(of_migrations.filter(move |_| scope != Scope::Vms))
+            .filter(move |_| scope != Scope::Failover)
+            .chain(of_failover.filter(move |_| scope == Scope::Failover))
     }
 }
 
@@ -402,6 +437,7 @@ pub(crate) const fn rejection_name(rejection: &Rejection) -> &'static str {
         Rejection::VmMigrating { .. } => "VmMigrating",
         Rejection::MigrationRefused { .. } => "MigrationRefused",
         Rejection::MigrationSwitched { .. } => "MigrationSwitched",
+        Rejection::FailoverRefused { .. } => "FailoverRefused",
     }
 }
 
@@ -420,6 +456,8 @@ pub(crate) const fn to_host_message_name(message: &ToHost) -> &'static str {
         ToHost::ReportAck { .. } => "ReportAck",
         ToHost::Controllers { .. } => "Controllers",
         ToHost::Trust(_) => "Trust",
+        ToHost::Keeper(_) => "Keeper",
+        ToHost::Proof { .. } => "Proof",
     }
 }
 

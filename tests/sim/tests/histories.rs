@@ -57,6 +57,17 @@ fn new_migration_histories_keep_invariants() {
 }
 
 #[test]
+fn new_failover_histories_keep_invariants() {
+    const HISTORIES: u64 = 400;
+    let variant = Variant { scope: Scope::Failover, injected_bug: None };
+    let summary = fleet::run(fleet::RunArgs { first_seed: first_new_seed(), histories: HISTORIES, jobs: 2, variant });
+    println!("from seed {}: {summary}", first_new_seed());
+    let problems = summary.problems(variant);
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+    assert!(summary.event_counts.get(EventGroup::Failover, "VM evicted") > HISTORIES / 10);
+}
+
+#[test]
 fn drain_of_several_hosts_moves_every_vm() {
     let args = ScaleArgs { hosts: 12, vms: 100, seed: 1, faults: Faults::None, drained_hosts: 3 };
     assert_eq!(scale::run(args, |_, _| {}).unwrap().failure, None);

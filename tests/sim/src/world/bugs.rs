@@ -120,6 +120,7 @@ pub(super) fn alter_message_to_host(bug: InjectedBug, mut message: ToHost, agent
                 }
             }
         }
+        (InjectedBug::ProofUnconfirmed, ToHost::Proof { confirmed_ago, .. }) => confirmed_ago.0 = 0,
         (InjectedBug::EpochUncompared, ToHost::Welcome(welcome)) => {
             if let Some((_, incarnation, term)) = ledger.cluster() {
                 welcome.incarnation = welcome.incarnation.max(incarnation);

@@ -28,6 +28,7 @@ use berth_state::{Batch, Body, Cluster, Command, CommandAnswer, Precondition};
 
 pub(crate) use self::mobility::start_drain;
 use self::raw::random_raw_command;
+pub(super) use self::storage::create_pool;
 use super::member::{self, Waiter};
 use super::specs::{self, IMAGE_NAME, MemberSealingKey};
 use super::{Event, MEMBER_COUNT, World};
@@ -166,7 +167,7 @@ impl World {
         self.clients.has_requested_image = true;
         self.submit(Operation::create_vm_image());
         for pool in specs::POOLS {
-            self.submit(storage::create_pool(pool));
+            self.submit(create_pool(pool));
         }
         for number in 0..self.clients.vms {
             let mut request = specs::small_vm(&mut self.clients.rng, self.clients.vm_name_counter);
@@ -535,7 +536,7 @@ impl Operation {
     }
 }
 
-fn admit_operation(view: &Cluster, requested: &Operation, random: u128) -> Result<Body, Error> {
+pub(super) fn admit_operation(view: &Cluster, requested: &Operation, random: u128) -> Result<Body, Error> {
     let expect = Precondition::default();
     let vm = |target: &Target| admit::find_vm(view, target).map(|vm| vm.uid());
     Ok(match requested {

@@ -88,7 +88,7 @@ impl World {
                 }
             }
         }
-        if let Some(unfinished) = self.find_unfinished_move() {
+        if let Some(unfinished) = self.find_unfinished_move().or_else(|| self.find_unsettled_keeper()) {
             return Some(unfinished);
         }
         if let Some(job) = state.running_jobs().next() {
@@ -141,7 +141,9 @@ impl World {
         if let Some(leftover) = self.find_leftover_file() {
             self.checker.record_violation("the cluster converges", format_args!("{leftover}"));
         }
-        if let Some(difference) = self.find_wrong_directory() {
+        if self.settings.has_directories()
+            && let Some(difference) = self.find_wrong_directory()
+        {
             self.checker.record_violation("hosts have the directories of the leader", format_args!("{difference}"));
         }
     }

@@ -6,7 +6,8 @@ use berth_model::vm::{DomainState, StopReason};
 use berth_model::{Incarnation, Name, Uid, VmUid};
 
 use super::member::Member;
-use super::{Event, MEMBER_COUNT, World, specs};
+use super::{Event, MEMBER_COUNT, World, failover, specs};
+use crate::bugs::InjectedBug;
 use crate::plan::{Fault, FaultKind};
 use crate::tally::EventGroup;
 
@@ -55,7 +56,7 @@ impl World {
     }
 
     /// The host that a fault affects, if it has power.
-    fn victim(&self, fault: Fault) -> Option<usize> {
+    pub(super) fn victim(&self, fault: Fault) -> Option<usize> {
         if let Some(aim) = fault.aim {
             return Some(aim.host).filter(|host| self.hosts[*host].is_on && !self.hosts[*host].is_duplicate);
         }
@@ -134,6 +135,7 @@ impl World {
                 let duplicate = self.install_host(name, shape, true);
                 ActiveFault::Duplicate(host, duplicate)
             }
+            FaultKind::LeaderFrozen | FaultKind::LeaderStranded => self.cut_off_leader(fault)?,
             FaultKind::Restore => self.restore()?,
             FaultKind::ZombieController => self.start_zombie(some_member)?,
             FaultKind::HostDisconnected
@@ -154,6 +156,18 @@ impl World {
             | FaultKind::GuestShutdown
             | FaultKind::GuestPanic
             | FaultKind::ShutdownIgnored => self.inject_on_host(fault)?,
+            FaultKind::HostFrozen
+            | FaultKind::KeeperKilled
+            | FaultKind::KeeperStalled
+            | FaultKind::PoolCut
+            | FaultKind::PoolHung
+            | FaultKind::PoolFails
+            | FaultKind::SecondPoolCut
+            | FaultKind::SlowPool => {
+                let host = self.victim(fault)?;
+                self.start_failover_fault(host, fault);
+                ActiveFault::Host(host)
+            }
         })
     }
 
@@ -223,7 +237,9 @@ impl World {
             }
             FaultKind::GuestCrash | FaultKind::GuestShutdown | FaultKind::GuestPanic => {
                 let defined: Vec<_> = host.machine.domains().keys().copied().collect();
-                let is_victim = |vm: &VmUid| host.machine.is_active(*vm) && fault.aim.is_none_or(|aim| aim.vm == *vm);
+                let is_victim = |vm: &VmUid| {
+                    host.machine.is_active(*vm) && fault.aim.and_then(|aim| aim.vm).is_none_or(|aimed| aimed == *vm)
+                };
                 let active: Vec<_> = defined.into_iter().filter(is_victim).collect();
                 let vm = self.rng.try_pick(&active).copied()?;
                 let domain = &self.hosts[number].machine.domains()[&vm];
@@ -253,18 +269,7 @@ impl World {
                     }
                 }
             }
-            FaultKind::LeaderCrash
-            | FaultKind::LeaderIsolated
-            | FaultKind::FollowerCrash
-            | FaultKind::AllControllersCrash
-            | FaultKind::Transfer
-            | FaultKind::LostAnswers
-            | FaultKind::SlowMember
-            | FaultKind::KeyMissing
-            | FaultKind::ClockStep
-            | FaultKind::DuplicateHost
-            | FaultKind::Restore
-            | FaultKind::ZombieController => return None,
+            other => unreachable!("{other:?} is injected elsewhere"),
         }
         Some(ActiveFault::Host(number))
     }
@@ -312,7 +317,8 @@ impl World {
 
     fn end_member_fault(&mut self, kind: FaultKind, member: usize) {
         match kind {
-            FaultKind::LeaderIsolated => {
+            FaultKind::LeaderIsolated | FaultKind::LeaderFrozen | FaultKind::LeaderStranded => {
+                self.members[member].is_stranded = false;
                 self.members[member].isolation_faults -= 1;
                 self.rejoin(member);
                 self.update_leadership();
@@ -371,7 +377,7 @@ impl World {
                     self.power_up(number);
                 }
             }
-            _ => {}
+            _ => self.end_failover_fault(number, kind),
         }
         if matches!(kind, FaultKind::HostDisconnected | FaultKind::UplinkCut | FaultKind::DownlinkCut) {
             self.end_partition(number, lasted);
@@ -393,8 +399,12 @@ impl World {
         let term = self.log.term;
         (0..MEMBER_COUNT).for_each(|member| self.crash_member(member));
         let (now, random) = (self.wall_clock_time(), self.rng.next_u64());
-        let renewed =
+        let mut renewed =
             berth_state::restore::start_next_incarnation(&backup, now, random, Incarnation(incarnation.0 + 1));
+        if self.settings.injected_bug == Some(InjectedBug::FenceAfterRestore) {
+            failover::bugs::keep_hosts_of_backup(&mut renewed, &backup);
+        }
+        self.await_reports_after_restore();
         self.reset_log();
         let committed = self.log.committed_index();
         for member in &mut self.members[..MEMBER_COUNT] {

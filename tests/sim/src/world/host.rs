@@ -4,7 +4,7 @@ mod steps;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use berth_host::agent::{Agent, Identity, Input, Output};
+use berth_host::agent::{Agent, Identity, Input, KeeperEvent, Output};
 use berth_host::backend::{BackendError, ObservedDomain};
 use berth_host::clock::{BootTime, Now};
 use berth_host::ledger::Ledger;
@@ -12,12 +12,15 @@ use berth_host::migration::MigrationEvent;
 use berth_host::session::{ConnectionId, Options};
 use berth_host::step::Step;
 use berth_model::condition::{Condition, ConditionStatus};
+use berth_model::failover::KeeperStatus;
 use berth_model::image::ImageOnHost;
+use berth_model::session::ToHost;
 use berth_model::testing::{IMAGE_SIZE, MachineShape as Shape, digest};
 use berth_model::{BootId, HostUid, Name, NetworkUid, Uid, VmUid};
 use berth_simhost::SimMachine;
 
 use super::directories::Programmed;
+use super::failover::{HostTrouble, KeeperProcess, machine_uuid};
 use super::ledger::{complete_records_len, encode_records, read_ledger};
 use super::migration::HostMigrations;
 use super::network::SimConnectionId;
@@ -51,6 +54,8 @@ pub(crate) enum HostEvent {
     TaskAnswerDue(Uid),
     /// The transfer of this VM for this migration has its next round.
     TransferContinues(VmUid, Uid),
+    /// The keeper has answered, or has died.
+    Keeper(KeeperEvent),
     /// The other host of a migration has sent something, or closed its connection.
     FromPeer { peer: usize, vm: VmUid, migration: Uid, event: MigrationEvent },
 }
@@ -90,8 +95,8 @@ pub(crate) struct Host {
     pub(crate) is_on: bool,
     /// Whether it is a second host with the name of another.
     pub(crate) is_duplicate: bool,
-    boots: u64,
-    booted_at: u64,
+    pub(super) boots: u64,
+    pub(super) booted_at: u64,
     /// Number of starts of the daemon.
     pub(crate) daemon_start_count: u64,
     pub(crate) agent: Option<Agent>,
@@ -111,6 +116,8 @@ pub(crate) struct Host {
     pub(super) migrations: HostMigrations,
     pub(super) tasks: BTreeMap<Uid, SimTask>,
     pub(super) directories: BTreeMap<NetworkUid, Programmed>,
+    pub(super) keeper: KeeperProcess,
+    pub(super) trouble: HostTrouble,
     pub(crate) uplink_faults: u32,
     pub(crate) downlink_faults: u32,
     pub(crate) peer_link_faults: u32,
@@ -160,6 +167,8 @@ impl World {
             migrations: HostMigrations::default(),
             tasks: BTreeMap::new(),
             directories: BTreeMap::new(),
+            keeper: KeeperProcess::default(),
+            trouble: HostTrouble::default(),
             uplink_faults: 0,
             downlink_faults: 0,
             peer_link_faults: 0,
@@ -172,12 +181,13 @@ impl World {
             has_reduced_capacity: false,
         });
         self.host_by_uid.insert(uid, number);
+        self.start_keeper(number);
         let pause = self.rng.within(1..500);
         self.schedule_after(pause, Event::DaemonStarts { host: number, boots: 0 });
         number
     }
 
-    fn clocks(&self, host: usize) -> Now {
+    pub(super) fn clocks(&self, host: usize) -> Now {
         let boot = BootTime::from_millis(self.now - self.hosts[host].booted_at);
         Now { boot, wall: self.wall_clock_time() }
     }
@@ -215,6 +225,10 @@ impl World {
         let inventory = host.machine.inventory().clone();
         let current = host.daemon_start_count;
         self.checker.record_event(format_args!("daemon of host {number} starts, boot {boots}"));
+        if self.settings.failover.is_some() {
+            self.feed_agent(number, Input::MachineUuid(machine_uuid(number)));
+            self.reset_keeper_link(number);
+        }
         self.feed_agent(number, Input::Inventory(Box::new(inventory)));
         let condition = Condition {
             kind: "DataDirectory".into(),
@@ -224,6 +238,12 @@ impl World {
             since: now.wall,
         };
         self.feed_agent(number, Input::Conditions(vec![condition]));
+        if self.settings.failover.is_none() {
+            self.feed_agent(
+                number,
+                Input::Keeper(KeeperEvent::Status { order_number: 0, status: KeeperStatus::Missing }),
+            );
+        }
         let pause = self.rng.within(20..1500);
         self.schedule_after(
             pause,
@@ -267,6 +287,7 @@ impl World {
         let complete_len = complete_records_len(&host.ledger);
         host.ledger.truncate(complete_len);
         self.checker.record_event(format_args!("daemon of host {number} is killed"));
+        self.reset_keeper_link(number);
         self.forget_tasks(number);
         self.interrupt_migrations(number);
         let open: Vec<_> = self.hosts[number].connections.keys().copied().collect();
@@ -279,6 +300,7 @@ impl World {
     pub(super) fn lose_power(&mut self, number: usize) {
         self.drop_host_connections(number);
         self.kill_daemon(number);
+        self.end_boot_of_keeper(number);
         let host = &mut self.hosts[number];
         host.is_on = false;
         host.shutting_down.clear();
@@ -306,6 +328,7 @@ impl World {
         let pause = self.rng.within(100..4000);
         self.schedule_after(pause, Event::DaemonStarts { host: number, boots });
         self.checker.record_event(format_args!("host {number} has power again"));
+        self.start_keeper(number);
     }
 
     /// Schedules a start of the daemon.
@@ -323,7 +346,9 @@ impl World {
     }
 
     fn feed_agent(&mut self, number: usize, input: Input) {
-        let (now, entropy) = (self.clocks(number), self.rng.next_u64());
+        // These draw no number, so that they leave the kept seeds as they are.
+        let is_for_keeper = matches!(input, Input::Keeper(_) | Input::Received(_, ToHost::Keeper(_)));
+        let (now, entropy) = (self.clocks(number), if is_for_keeper { self.now } else { self.rng.next_u64() });
         let Some(agent) = &mut self.hosts[number].agent else { return };
         let outputs = agent.handle(input, now, entropy);
         for output in outputs {
@@ -381,6 +406,8 @@ impl World {
                 self.schedule_after(pause, Event::Host { host: number, daemon_start, event: HostEvent::TapsSynced });
             }
             Output::AnswerPromise { migration, is_given } => self.answer_promise(number, migration, is_given),
+            Output::OrderKeeper { number: order_number, order } => self.order_keeper(number, order_number, order),
+            Output::RenewLease(at) => self.renew_lease(number, at),
             Output::SaveControllers { .. } | Output::SetTrust(_) | Output::VmsShutDown | Output::Log(_) => {}
         }
     }
@@ -420,6 +447,7 @@ impl World {
             HostEvent::FromPeer { peer, vm, migration, event } => {
                 self.receive_from_peer((number, peer), vm, migration, event);
             }
+            HostEvent::Keeper(event) => self.feed_agent(number, Input::Keeper(event)),
             HostEvent::TapsSynced => host.machine.sync_taps(),
             HostEvent::DomainEvent => self.feed_agent(number, Input::DomainEvent),
             HostEvent::ImagesVerified => {

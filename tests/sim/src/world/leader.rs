@@ -1,6 +1,6 @@
 //! Drives the duties of a leader, as `berth_control::leader::run` does: gives them their turns and executes their requests.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
@@ -10,11 +10,12 @@ use berth_control::ports::Readable;
 use berth_control::{ConsensusError, Seal, reconcile};
 use berth_model::host::Host;
 use berth_model::storage::Peer;
-use berth_model::{HostUid, Millis};
+use berth_model::{HostUid, Millis, Timestamp};
 use berth_rng::Rng;
 use berth_state::Body;
 
 use super::directories::LeaderEnd;
+use super::failover::bugs::view_with_short_waits;
 use super::member::{ReadPurpose, Waiter};
 use super::specs::MemberSealingKey;
 use super::{Event, World};
@@ -29,6 +30,7 @@ const SLOW_PLANNING_MS: u64 = 4000;
 pub(super) struct LeaderTerm {
     /// Unlike the term of the log, it is not used again after a restore.
     id: u64,
+    pub(super) started_at: u64,
     agenda: Agenda,
     /// The turns that have an event in the queue, with its time.
     scheduled: BTreeSet<(DutyId, u64)>,
@@ -61,6 +63,9 @@ impl fmt::Debug for Delivery {
 struct MemberServices<'a> {
     rng: RefCell<&'a mut Rng>,
     heartbeats: RefCell<&'a mut BTreeMap<HostUid, Millis>>,
+    last_heard: &'a BTreeMap<HostUid, Millis>,
+    confirmed_at: &'a Cell<Option<Millis>>,
+    wall_clock: Timestamp,
     key: MemberSealingKey,
 }
 
@@ -81,6 +86,18 @@ impl Services for MemberServices<'_> {
         std::mem::take(&mut self.heartbeats.borrow_mut())
     }
 
+    fn last_heard(&self) -> BTreeMap<HostUid, Millis> {
+        self.last_heard.clone()
+    }
+
+    fn record_confirmation(&self, asked_at: Millis) {
+        self.confirmed_at.set(Some(asked_at));
+    }
+
+    fn wall_clock(&self) -> Timestamp {
+        self.wall_clock
+    }
+
     fn permit(&self, _reader: &Host, owner: &Host, _subject: Readable<'_>) -> Option<Peer> {
         Some(Peer { name: owner.meta.name.clone(), address: owner.address.clone(), ticket: Vec::new() })
     }
@@ -98,6 +115,7 @@ impl World {
         let (directories, link) = LeaderEnd::new();
         member.leader_term = Some(LeaderTerm {
             id,
+            started_at: self.now,
             agenda: Agenda::new(leader::duties(self.cluster_id, Vec::new(), link, Millis(self.now))),
             scheduled: BTreeSet::new(),
             reads: BTreeMap::new(),
@@ -106,6 +124,9 @@ impl World {
             directories,
         });
         self.schedule_turns(number);
+        if self.settings.injected_bug == Some(InjectedBug::WaitInherited) {
+            self.inherit_waits(number);
+        }
     }
 
     pub(super) fn notify_leader_of_change(&mut self, member: usize) {
@@ -147,13 +168,17 @@ impl World {
     pub(super) fn run_turn(&mut self, requester: Requester) {
         let now = Millis(self.now);
         let member = &mut self.members[requester.member];
-        let key = member.sealing_key();
+        let (key, wall_clock) = (member.sealing_key(), member.wall_clock_time(self.now));
         let Some(term) = member.leader_term.as_mut().filter(|term| term.id == requester.term_id) else { return };
         term.scheduled.remove(&(requester.duty, now.0));
         let Some(mut turn) = term.agenda.take_turn(requester.duty, now) else { return };
         let (rng, heartbeats) = (RefCell::new(&mut self.side_rng), RefCell::new(&mut member.last_heartbeats));
-        let services = MemberServices { rng, heartbeats, key };
-        let requests = turn.run(Context { view: &member.cluster, now, services: &services });
+        let (last_heard, confirmed_at) = (&member.last_heard, &member.confirmed_at);
+        let services = MemberServices { rng, heartbeats, last_heard, confirmed_at, wall_clock, key };
+        let has_short_waits = self.settings.injected_bug == Some(InjectedBug::WaitTooShort);
+        let altered_view = has_short_waits.then(|| view_with_short_waits(&member.cluster));
+        let requests =
+            turn.run(Context { view: altered_view.as_ref().unwrap_or(&member.cluster), now, services: &services });
         let is_slow = turn.is_urgent() && self.settings.injected_bug == Some(InjectedBug::CapacityUnchecked);
         term.agenda.end_turn(turn, now);
         self.schedule_turns(requester.member);
@@ -180,6 +205,7 @@ impl World {
                 self.propose_for_duty(member, id, bodies);
             }
             Request::Call(host, call) => self.call_host(requester, &host, call),
+            Request::Bmc(access, call) => self.call_bmc(requester, access.bmc.url, call),
             Request::AwaitDirectoryReport(reply) => term.awaits_report = Some((duty, reply)),
             Request::CloseIdleConnections => {}
         }

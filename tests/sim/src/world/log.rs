@@ -12,7 +12,7 @@ use berth_control::{ConsensusError, Leadership};
 use berth_model::Term;
 use berth_state::{Batch, Body, Command, CommandAnswer, apply, record};
 
-use super::member::Waiter;
+use super::member::{Member, Waiter};
 use super::{Event, MEMBER_COUNT, World};
 use crate::bugs::InjectedBug;
 use crate::checker::{ReportPosition, moved_vm};
@@ -201,6 +201,7 @@ impl World {
                 leftover_on,
             );
             self.check_data_after_entry(number, (&batch, &answers), &changes);
+            self.check_failover_after_entry((&batch, &answers), &changes);
             self.aim_faults_at_changes(&changes);
             if !changes.is_empty() {
                 self.log.last_change_at = self.now;
@@ -315,7 +316,8 @@ impl World {
     }
 
     pub(super) fn step_down(&mut self, member: usize, term: u64) {
-        if self.log.leader != Some(member) && self.members[member].leadership.term == Term(term) {
+        let Member { leadership, is_stranded, .. } = &self.members[member];
+        if self.log.leader != Some(member) && leadership.term == Term(term) && !is_stranded {
             let no_leader = Leadership { term: Term(term), is_leader: false, leader_api: None };
             self.set_leadership(member, no_leader);
         }

@@ -2,6 +2,7 @@
 //!
 //! All decisions are made by `berth_control`; this file passes messages between its parts.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -87,6 +88,10 @@ pub(crate) struct Member {
     pub(crate) slow_apply_faults: u32,
     /// Number of active faults that remove its sealing key.
     pub(crate) missing_key_faults: u32,
+    /// It handles no event before this time.
+    pub(super) frozen_until: u64,
+    /// Whether it does not notice that it has lost its majority.
+    pub(super) is_stranded: bool,
     /// Offset of its wall clock, in milliseconds.
     pub(crate) skew: i64,
     pub(crate) cluster: Cluster,
@@ -100,7 +105,11 @@ pub(crate) struct Member {
     pub(crate) sessions: BTreeMap<SimConnectionId, SessionState>,
     newest_session_by_host: BTreeMap<HostUid, SimConnectionId>,
     newest_session_by_name: BTreeMap<Name, SimConnectionId>,
+    /// Those of `last_heard` that the leader has not taken yet.
     pub(super) last_heartbeats: BTreeMap<HostUid, Millis>,
+    pub(super) last_heard: BTreeMap<HostUid, Millis>,
+    /// A majority has confirmed it as the leader after this time.
+    pub(super) confirmed_at: Cell<Option<Millis>>,
     changed_vms: BTreeMap<HostUid, ChangedVms>,
 }
 
@@ -111,6 +120,8 @@ impl Member {
             isolation_faults: 0,
             slow_apply_faults: 0,
             missing_key_faults: 0,
+            frozen_until: 0,
+            is_stranded: false,
             skew: 0,
             cluster: Cluster::default(),
             applied_index: 0,
@@ -123,6 +134,8 @@ impl Member {
             newest_session_by_host: BTreeMap::new(),
             newest_session_by_name: BTreeMap::new(),
             last_heartbeats: BTreeMap::new(),
+            last_heard: BTreeMap::new(),
+            confirmed_at: Cell::new(None),
             changed_vms: BTreeMap::new(),
         }
     }
@@ -203,6 +216,8 @@ impl World {
         member.newest_session_by_host.clear();
         member.newest_session_by_name.clear();
         member.last_heartbeats.clear();
+        member.last_heard.clear();
+        member.confirmed_at.set(None);
         member.changed_vms.clear();
         member.lost_reads.clear();
         member.waiting_reads.clear();
@@ -415,9 +430,23 @@ impl World {
             (Stage::New | Stage::Handshake(_), _) => self.end_session(number, connection, None),
             (Stage::Open(session), message) => {
                 member.last_heartbeats.insert(session.host(), now);
-                match session.handle(message) {
+                member.last_heard.insert(session.host(), now);
+                if session.needs_full_report(&member.cluster) {
+                    let leader = member.leadership.leader_api.clone();
+                    return self.end_session(number, connection, Some(ToHost::Redirect { leader }));
+                }
+                let is_fence_ignored = is_injected(self.settings.injected_bug, InjectedBug::ProofDespiteFence);
+                let view_without_fences = is_fence_ignored.then(Cluster::default);
+                let view = view_without_fences.as_ref().unwrap_or(&member.cluster);
+                let proof = session.proof(&message, view, member.confirmed_at.get(), now);
+                let action = session.handle(message);
+                if let Some(proof) = proof {
+                    self.send_to_host(connection, proof);
+                }
+                match action {
                     Ok(SessionAction::Reply(message)) => self.send_to_host(connection, message),
                     Ok(SessionAction::Propose { report_number: report, bodies }) => {
+                        let session_state = self.members[number].sessions.get_mut(&connection).expect("it is open");
                         session_state.pending_reports.push_back((report, bodies));
                         if session_state.pending_reports.len() > MAX_PENDING_REPORTS {
                             let error = Error::invalid("BE-1009", "too many unacknowledged reports");
@@ -473,6 +502,7 @@ impl World {
                 session_state.stage = Stage::Open(Box::new(session));
                 let same = member.newest_session_by_host.insert(host, connection);
                 member.last_heartbeats.insert(host, Millis(self.now));
+                member.last_heard.insert(host, Millis(self.now));
                 for older in same.into_iter().chain(namesake).collect::<BTreeSet<_>>() {
                     self.checker.count_event(EventGroup::Other, "session superseded");
                     self.end_session(number, older, None);
@@ -509,11 +539,12 @@ impl World {
         let Some(SessionState { stage: Stage::Open(session), .. }) = member.sessions.get_mut(&connection) else {
             return;
         };
+        let order = session.keeper_update(&member.cluster);
         let (message, unopened) = session.desired_update(&member.cluster, changed_vms, &key);
         if !unopened.is_empty() {
             self.checker.count_event(EventGroup::Other, "secret not decrypted");
         }
-        if let Some(message) = message {
+        for message in order.into_iter().chain(message) {
             self.send_to_host(connection, message);
         }
     }

@@ -128,7 +128,9 @@ impl World {
     }
 
     fn can_hosts_talk(&self, first: usize, second: usize) -> bool {
-        [first, second].iter().all(|host| self.hosts[*host].is_on && self.hosts[*host].peer_link_faults == 0)
+        [first, second]
+            .iter()
+            .all(|host| self.hosts[*host].is_on && self.hosts[*host].peer_link_faults == 0 && !self.is_frozen(*host))
     }
 
     /// Sends an event to the other host of a migration. It is lost if the link is cut, or the daemon there restarts.

@@ -2,13 +2,14 @@
 //!
 //! Real code: the replicated state, the planner, the leader's duties, both ends of the host sessions, and the host agents
 //! with their ledgers. Simulated: the log's consensus ([`log`]), the network ([`network`]), the machines ([`host`]), their
-//! pools and tasks ([`storage`]), their transfers ([`migration`]), and their packet filters ([`directories`]). There is only one thread and one seed, so that
-//! every run can be repeated.
+//! pools and tasks ([`storage`]), their transfers ([`migration`]), their packet filters ([`directories`]), and their keepers and
+//! BMCs ([`failover`]). There is only one thread and one seed, so that every run can be repeated.
 
 mod bugs;
 mod client;
 mod convergence;
 mod directories;
+mod failover;
 mod faults;
 mod host;
 mod leader;
@@ -36,6 +37,7 @@ use crate::plan::Fault;
 
 pub(crate) use client::{Clients, Operation, start_drain};
 pub(crate) use convergence::ProgressMark;
+pub(crate) use failover::FailoverEvent;
 use host::{Host, HostEvent};
 use leader::{Delivery, Requester};
 use log::{Log, ProposalResult};
@@ -129,6 +131,7 @@ pub(crate) enum Event {
         member: usize,
         body: Box<berth_state::Body>,
     },
+    Failover(FailoverEvent),
     StartFault(usize),
     EndFault(usize),
     /// The connections of a host break.
@@ -181,14 +184,20 @@ pub(crate) struct Settings {
     pub(crate) is_verbose: bool,
     /// Whether restarting controllers decode their state from a snapshot, and scans of hosts may show an older state.
     pub(crate) is_thorough: bool,
-    /// Until this time, migrations attract faults.
+    /// Until this time, migrations and fences attract faults.
     pub(crate) aimed_faults_end_at: u64,
+    /// Without it, hosts have no keepers.
+    pub(crate) failover: Option<crate::plan::failover::Setup>,
 }
 
 impl Settings {
     /// Whether guests write to files and send packets. A thousand directories of 50,000 NICs would not fit into memory.
     pub(crate) fn has_guest_activity(&self) -> bool {
         self.scope != Scope::Vms && self.is_thorough
+    }
+
+    pub(crate) fn has_directories(&self) -> bool {
+        self.has_guest_activity() && self.scope != Scope::Failover
     }
 }
 
@@ -232,6 +241,7 @@ pub(crate) struct World {
     /// Host of each UID, including UIDs that are no longer used.
     host_by_uid: BTreeMap<HostUid, usize>,
     storage: storage::Storage,
+    failover: failover::Failover,
 }
 
 impl World {
@@ -263,6 +273,7 @@ impl World {
             steps: 0,
             host_by_uid: BTreeMap::new(),
             storage: storage::Storage::default(),
+            failover: failover::Failover::default(),
             settings,
         };
         world.schedule_after(1, Event::Election);
@@ -300,7 +311,10 @@ impl World {
         let Some(Reverse(ScheduledEvent { due_at: at, event, .. })) = self.event_queue.pop() else { return false };
         self.now = at;
         self.checker.now = at;
-        self.handle_event(event);
+        match self.frozen_until(&event) {
+            Some(until) => self.schedule_at(until, event),
+            None => self.handle_event(event),
+        }
         true
     }
 
@@ -341,6 +355,7 @@ impl World {
             Event::SubmitRandomOperation => self.submit_random_operation(),
             Event::SendRequest(request) => self.send_request(request),
             Event::RequestArrives { request, member, body } => self.request_arrives(request, member, *body),
+            Event::Failover(event) => self.handle_failover_event(event),
             Event::StartFault(number) => self.start_fault(number),
             Event::EndFault(number) => self.end_fault(number),
             Event::DaemonStarts { host, boots } => self.daemon_starts(host, boots),
@@ -361,6 +376,11 @@ impl World {
     /// The true wall-clock time, unaffected by clock faults.
     pub(crate) fn wall_clock_time(&self) -> Timestamp {
         VIRTUAL_TIME_START.plus(berth_model::Millis(self.now))
+    }
+
+    /// Whether calls and tasks fail without a fault. That would make the time of a failover a matter of luck.
+    fn has_random_failures(&self) -> bool {
+        !self.are_faults_over && self.settings.scope != Scope::Failover
     }
 
     pub(crate) fn random_between(&mut self, range: &Range<u64>) -> u64 {

@@ -87,7 +87,7 @@ pub(crate) struct SimConnection {
     daemon_start: u64,
     host_connection_id: ConnectionId,
     /// The controller at the other end.
-    member: usize,
+    pub(super) member: usize,
     to_controller: Queue<ToControllerItem>,
     to_host: Queue<ToHostItem>,
     is_host_end_open: bool,
@@ -250,7 +250,10 @@ impl World {
 
     fn queue_for_host(&mut self, id: SimConnectionId, item: ToHostItem) {
         let Some(host) = self.connections.get(&id).map(|sim_connection| sim_connection.host) else { return };
-        let at = self.now + self.latency(host);
+        // Without failover, an empty order travels with the message before it, and so leaves the kept seeds as they are.
+        let is_idle_order = self.settings.failover.is_none()
+            && matches!(&item, ToHostItem::Message(_, message) if matches!(**message, ToHost::Keeper(_)));
+        let at = self.now + if is_idle_order { 0 } else { self.latency(host) };
         let Some(sim_connection) =
             self.connections.get_mut(&id).filter(|sim_connection| sim_connection.controller_end == ControllerEnd::Open)
         else {
@@ -316,7 +319,7 @@ impl World {
                         let is_welcome = matches!(message, ToHost::Welcome(_));
                         self.feed_agent_if_current(host, daemon_start, Input::Received(connection, message));
                         // A host that rejects the session has closed the connection by now.
-                        if is_welcome && self.settings.has_guest_activity() {
+                        if is_welcome && self.settings.has_directories() {
                             self.open_directory_stream(host, id);
                         }
                     }
@@ -338,6 +341,7 @@ impl World {
             None => message,
         };
         let sim_connection = self.connections.get_mut(&id).expect("the connection exists");
+        let (ends, mut heartbeat_sent_at) = ((sim_connection.host, sim_connection.member), None);
         match &message {
             ToHost::Welcome(welcome) => sim_connection.incarnation = Some(welcome.incarnation),
             ToHost::DesiredSet { revision, .. } => {
@@ -351,6 +355,7 @@ impl World {
             }
             ToHost::HeartbeatAck { number, may_start_for } => {
                 if let Some(sent) = sim_connection.heartbeats.get(number) {
+                    heartbeat_sent_at = Some(*sent);
                     sim_connection.start_lease = Some((sent + may_start_for.0, sent_at));
                     let number = *number;
                     sim_connection.heartbeats.retain(|pending, _| *pending >= number);
@@ -360,8 +365,11 @@ impl World {
             | ToHost::Refuse { .. }
             | ToHost::ReportAck { .. }
             | ToHost::Controllers { .. }
-            | ToHost::Trust(_) => {}
+            | ToHost::Trust(_)
+            | ToHost::Keeper(_)
+            | ToHost::Proof { .. } => {}
         }
+        self.note_message_for_keeper(ends, &message, heartbeat_sent_at);
         message
     }
 

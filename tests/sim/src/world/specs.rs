@@ -43,6 +43,18 @@ pub(crate) fn small_machine(rng: &mut Rng) -> MachineShape {
     }
 }
 
+/// A host of a history of failover. Each thread would cost time in every copy of the host.
+pub(crate) const fn tiny_machine() -> MachineShape {
+    MachineShape {
+        numa_nodes: 1,
+        cores_per_node: 6,
+        threads_per_core: 1,
+        reserved_cores: 1,
+        hugepages_per_node: 0,
+        ordinary_memory_per_node: Bytes::gib(16),
+    }
+}
+
 /// What a host reports. All have the same QEMU and CPU; with [`Scope::Vms`] they are of release 0.1.
 pub(crate) fn inventory(shape: MachineShape, scope: Scope) -> Inventory {
     let mut inventory = shape.inventory();

@@ -25,6 +25,8 @@ use crate::tally::EventGroup;
 
 /// Time between two rounds of writes and packets of the guests, in milliseconds. Most jobs take several.
 const ACTIVITY_INTERVAL: u64 = 400;
+/// The same in a history of failover, which has no jobs.
+const FAILOVER_ACTIVITY_INTERVAL: u64 = 1500;
 
 /// Where a file is stored.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -164,6 +166,9 @@ impl World {
         }
         if self.are_faults_over {
             return self.storage.unmounted.clear();
+        }
+        if !self.has_random_failures() {
+            return self.schedule_after(FAILOVER_ACTIVITY_INTERVAL, Event::Activity);
         }
         self.storage.unmounted.retain(|_| !self.side_rng.chance(6));
         if self.side_rng.chance(1) {

@@ -55,7 +55,7 @@ pub(super) fn random_operation(rng: &mut Rng, view: &Cluster) -> Option<Operatio
             let vm = rng.try_pick(&vms)?;
             let on_stall = rng.chance(50).then_some(StallAction::Pause);
             let migration = MigrationOverrides { on_stall, ..MigrationOverrides::default() };
-            let mobility = VmMobility { eviction: *rng.pick(&EVICTION_STRATEGIES), migration };
+            let mobility = VmMobility { eviction: *rng.pick(&EVICTION_STRATEGIES), migration, ..vm.spec.mobility };
             Body::SetVmMobility { vm: vm.uid(), mobility, machine: vm.spec.machine.clone(), expect }
         }
         92..97 => random_budget_command(rng, view, uid).into(),

@@ -135,7 +135,7 @@ pub(super) fn random_operation(rng: &mut Rng, view: &Cluster, max_vms: usize) ->
     Some(Operation::Storage(operation))
 }
 
-pub(super) fn create_pool((name, kind): (&str, &str)) -> Operation {
+pub(in crate::world) fn create_pool((name, kind): (&str, &str)) -> Operation {
     let (name, kind, location) = (name.to_owned(), kind.to_owned(), format!("/mnt/{name}"));
     Operation::Storage(StorageOperation::CreatePool(CreatePool { name, kind, location, ..CreatePool::default() }))
 }

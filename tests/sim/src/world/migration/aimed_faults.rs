@@ -34,7 +34,7 @@ impl World {
                 duration: kind.draw_duration(rng).min(end - starts_at),
                 kind,
                 target_selector: rng.next_u64(),
-                aim: Some(Aim { host: if rng.chance(50) { source } else { target }, vm }),
+                aim: Some(Aim { host: if rng.chance(50) { source } else { target }, vm: Some(vm) }),
             });
             self.schedule_at(starts_at, Event::StartFault(self.faults.len() - 1));
             percent = FURTHER_FAULT_PERCENT;

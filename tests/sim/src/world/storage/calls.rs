@@ -10,7 +10,7 @@ use berth_model::host::{Host, StoragePool};
 use berth_model::storage::{
     BackupCheck, DiskListing, DiskSearch, FoundDisk, PoolCapabilities, PoolOnHost, PoolProbe, ShareProof,
 };
-use berth_model::{Bytes, Uid};
+use berth_model::{Bytes, Name, Uid};
 
 use super::FileKey;
 use super::tasks::provenance;
@@ -42,7 +42,7 @@ impl World {
 
     pub(in crate::world) fn call_arrives(&mut self, Transmission { requester, host: number, call }: Transmission) {
         let host = &self.hosts[number];
-        if !host.is_on || host.downlink_faults > 0 {
+        if !host.is_on || host.downlink_faults > 0 || self.is_frozen(number) {
             self.checker.count_event(EventGroup::Storage, "call lost");
             return self.fail_call(CALL_TIMEOUT, requester, call, timeout_error());
         }
@@ -63,6 +63,7 @@ impl World {
                 let listing = self.list_disks(number, &search);
                 self.answer_call(number, requester, reply, listing);
             }
+            HostCall::Witness(calls, reply) => self.witness(number, calls, requester, reply),
             call @ HostCall::ReadCpuUse(_) => {
                 self.fail_call(1, requester, call, CallError::Unsupported("simulated guests use no CPU".into()));
             }
@@ -74,12 +75,13 @@ impl World {
             HostCall::RunTask(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ProbePools(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::CheckBackups(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
+            HostCall::Witness(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ReadCpuUse(reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ListDisks(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
         }
     }
 
-    pub(super) fn answer_call<T: 'static>(
+    pub(in crate::world) fn answer_call<T: 'static>(
         &mut self,
         host: usize,
         requester: Requester,
@@ -93,7 +95,7 @@ impl World {
     /// What the leader gets of an answer, and after how many milliseconds.
     pub(super) fn transmit_answer<T>(&mut self, host: usize, answer: T) -> (u64, Result<T, CallError>) {
         let (pause, is_cut_off) = (self.latency(host), self.hosts[host].uplink_faults > 0);
-        if !is_cut_off && (self.are_faults_over || !self.side_rng.chance(8)) {
+        if !is_cut_off && (!self.has_random_failures() || !self.side_rng.chance(8)) {
             return (pause, Ok(answer));
         }
         self.checker.count_event(EventGroup::Storage, "answer of host lost");
@@ -101,12 +103,16 @@ impl World {
     }
 
     pub(super) fn can_reach(&self, host: usize, file: &FileKey) -> bool {
-        file.host.is_some() || !self.storage.unmounted.contains(&host)
+        file.host.is_some() || self.has_share(host, &file.pool)
+    }
+
+    fn has_share(&self, host: usize, pool: &Name) -> bool {
+        !self.storage.unmounted.contains(&host) && !self.is_pool_cut(host, pool)
     }
 
     fn probe_pool(&mut self, host: usize, probe: &PoolProbe) -> PoolOnHost {
         let is_proven = match probe.proof {
-            _ if probe.pool.kind.is_shared() && self.storage.unmounted.contains(&host) => false,
+            _ if probe.pool.kind.is_shared() && !self.has_share(host, &probe.pool.name) => false,
             Some(ShareProof::Write(value)) => {
                 self.storage.proofs.insert(probe.pool.name.clone(), value);
                 true
@@ -119,7 +125,8 @@ impl World {
             return PoolOnHost::Unavailable { reason: "it lacks what another host has written".into() };
         }
         let space = StoragePool { capacity: Bytes::gib(1024), free: Bytes::gib(1024) };
-        PoolOnHost::Ready { space, capabilities: PoolCapabilities::default(), devices: Vec::new() }
+        let capabilities = PoolCapabilities { direct_io: true, ..PoolCapabilities::default() };
+        PoolOnHost::Ready { space, capabilities, devices: Vec::new() }
     }
 
     fn find_damage(&self, check: &BackupCheck) -> BTreeMap<Uid, String> {

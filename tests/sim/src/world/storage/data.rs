@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use berth_model::failover::Protection;
 use berth_model::mobility::MigrationState;
 use berth_model::storage::{DiskCopy, DiskFile, Job, JobAction, JobResult};
+use berth_model::vm::Vm;
 use berth_model::{Uid, VolumeUid};
 use berth_state::{Batch, Body, Change, CommandAnswer, ObjectVersions};
 
@@ -137,6 +139,14 @@ impl World {
                 });
             }
         }
+    }
+
+    /// A fence has taken a VM from its host. Only a local boot disk that is disposable may be blank afterwards.
+    pub(in crate::world) fn give_up_disposable_disk(&mut self, vm: &Vm) {
+        let is_disposed = |volume: VolumeUid, is_local: bool| {
+            volume.0 == vm.meta.uid && is_local && vm.spec.mobility.protection == Protection::Disposable
+        };
+        self.storage.expectations.volumes.retain(|volume, (_, host)| !is_disposed(*volume, host.is_some()));
     }
 
     /// A job has succeeded.

@@ -154,7 +154,8 @@ impl World {
 
     /// Whether an operation fails for a reason that the simulation does not model, such as a full pool.
     fn is_unlucky(&mut self, host: usize) -> bool {
-        !self.are_faults_over && self.side_rng.chance(if self.hosts[host].failing_step_faults > 0 { 40 } else { 5 })
+        self.has_random_failures()
+            && self.side_rng.chance(if self.hosts[host].failing_step_faults > 0 { 40 } else { 5 })
     }
 
     fn delete_file(&mut self, host: usize, file: &FileKey) -> Attempt {

@@ -1,0 +1,144 @@
+//! The cases of failover that the manual lists, each in a simulated cluster with one protected VM on each host.
+
+use std::ops::Range;
+
+use berth_model::failover::{FailoverMode, FailoverSettings};
+use berth_sim::scenario::FaultKind::{
+    AllControllersCrash, FollowerCrash, HostDisconnected, HostFrozen, KeeperKilled, LeaderCrash, LeaderStranded,
+    PoolCut, PoolHung, PowerCut,
+};
+use berth_sim::scenario::{BmcKind, FaultKind, Scenario};
+use berth_sim::tally::EventGroup;
+
+/// Longer than the worst case of the default lease, in seconds.
+const LONG: Range<u64> = 0..90;
+
+/// What has happened in a history.
+#[derive(PartialEq, Eq, Debug, Default)]
+struct Effects {
+    /// Starts of guests beyond the first one of each VM.
+    restarts: u64,
+    kills: u64,
+    resets: u64,
+    power_offs: u64,
+    evictions: u64,
+}
+
+fn cluster(hosts: usize, faults: &[(FaultKind, usize, Range<u64>)]) -> Scenario {
+    let settings = FailoverSettings { mode: FailoverMode::Lease, ..FailoverSettings::default() };
+    Scenario { hosts, settings, bmc: None, faults: faults.to_vec(), is_timed: false }
+}
+
+fn timed(faults: &[(FaultKind, usize, Range<u64>)]) -> Scenario {
+    Scenario { is_timed: true, ..cluster(3, faults) }
+}
+
+fn with_bmcs_only(mut scenario: Scenario, bmc: BmcKind) -> Scenario {
+    (scenario.settings.mode, scenario.bmc) = (FailoverMode::Bmc, Some(bmc));
+    scenario
+}
+
+fn run(scenario: &Scenario) -> Effects {
+    let outcome = scenario.run(1);
+    assert_eq!(outcome.failure, None);
+    let count = |name| outcome.event_counts.get(EventGroup::Failover, name);
+    assert_eq!(count("failover in time"), u64::from(scenario.is_timed));
+    Effects {
+        restarts: outcome.event_counts.get(EventGroup::Other, "guest started") - scenario.hosts as u64,
+        kills: count("VM killed"),
+        resets: count("host reset"),
+        power_offs: count("host switched off"),
+        evictions: count("VM evicted"),
+    }
+}
+
+fn one_failover() -> Effects {
+    Effects { restarts: 1, evictions: 1, ..Effects::default() }
+}
+
+#[test]
+fn hour_without_controllers_stops_no_vm() {
+    assert_eq!(run(&cluster(3, &[(AllControllersCrash, 0, 0..3600)])), Effects::default());
+}
+
+#[test]
+fn hosts_cut_from_the_controllers_keep_their_vms() {
+    for cut_hosts in [1, 3] {
+        let faults: Vec<_> = (0..cut_hosts).map(|host| (HostDisconnected, host, LONG)).collect();
+        assert_eq!(run(&cluster(3, &faults)), Effects::default());
+    }
+}
+
+#[test]
+fn lost_pool_kills_nothing_while_the_leader_answers() {
+    assert_eq!(run(&cluster(3, &[0, 1, 2].map(|host| (PoolHung, host, LONG)))), Effects::default());
+}
+
+#[test]
+fn one_of_three_hosts_with_controllers_fails_over() {
+    assert_eq!(run(&timed(&[(PowerCut, 0, LONG), (FollowerCrash, 0, LONG)])), one_failover());
+    // The election comes on top of the worst case.
+    assert_eq!(run(&cluster(3, &[(PowerCut, 0, LONG), (LeaderCrash, 0, LONG)])), one_failover());
+}
+
+#[test]
+fn last_of_three_hosts_with_controllers_keeps_its_vm() {
+    let faults = [(PowerCut, 0, LONG), (FollowerCrash, 0, LONG), (PowerCut, 1, LONG), (LeaderCrash, 0, LONG)];
+    assert_eq!(run(&cluster(3, &faults)), Effects { restarts: 2, ..Effects::default() });
+}
+
+#[test]
+fn two_hosts_fail_over_only_with_a_third_controller() {
+    let loss = [(PowerCut, 0, 1..90), (LeaderCrash, 0, 1..90)];
+    assert_eq!(run(&cluster(2, &loss)), one_failover());
+    let without_third = [&[(FollowerCrash, 0, LONG)], &loss[..]].concat();
+    assert_eq!(run(&cluster(2, &without_third)), Effects { restarts: 1, ..Effects::default() });
+}
+
+#[test]
+fn host_without_leader_and_pool_kills_its_vm() {
+    let scenario = timed(&[(HostDisconnected, 0, LONG), (PoolCut, 0, LONG)]);
+    assert_eq!(run(&scenario), Effects { kills: 1, ..one_failover() });
+}
+
+#[test]
+fn host_is_reset_if_its_vm_does_not_die() {
+    let scenario = timed(&[(HostDisconnected, 0, LONG), (PoolHung, 0, LONG)]);
+    assert_eq!(run(&scenario), Effects { resets: 1, ..one_failover() });
+}
+
+#[test]
+fn replaced_leader_does_not_restart_a_killed_vm() {
+    let scenario = cluster(3, &[(LeaderStranded, 0, LONG), (PoolCut, 0, LONG)]);
+    assert_eq!(run(&scenario), Effects { kills: 1, ..one_failover() });
+}
+
+#[test]
+fn restart_of_the_keeper_resets_nothing() {
+    assert_eq!(run(&cluster(3, &[(KeeperKilled, 0, 0..2)])), Effects::default());
+}
+
+#[test]
+fn bmc_switches_a_frozen_host_off() {
+    let scenario = with_bmcs_only(timed(&[(HostFrozen, 0, LONG)]), BmcKind::Honest);
+    assert_eq!(run(&scenario), Effects { power_offs: 1, ..one_failover() });
+}
+
+#[test]
+fn new_leader_completes_a_fence_by_bmc() {
+    let scenario = cluster(3, &[(HostFrozen, 0, LONG), (LeaderCrash, 0, 12..20)]);
+    assert_eq!(run(&with_bmcs_only(scenario, BmcKind::Slow)), Effects { power_offs: 1, ..one_failover() });
+}
+
+#[test]
+fn mode_with_bmcs_stops_nothing_without_a_working_bmc() {
+    for bmc in [BmcKind::Silent, BmcKind::Deaf, BmcKind::Foreign] {
+        let scenario = cluster(3, &[(HostDisconnected, 0, LONG), (PoolCut, 0, LONG)]);
+        assert_eq!(run(&with_bmcs_only(scenario, bmc)), Effects::default(), "{bmc:?}");
+    }
+}
+
+#[test]
+fn silent_bmc_falls_back_to_the_lease() {
+    assert_eq!(run(&Scenario { bmc: Some(BmcKind::Silent), ..timed(&[(PowerCut, 0, LONG)]) }), one_failover());
+}
