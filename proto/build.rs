@@ -9,6 +9,8 @@ const PROTO_FILES: &[&str] = &[
     "common",
     "guest",
     "mobility",
+    "keeper",
+    "failover",
     "rules",
     "network",
     "network_object",

@@ -41,6 +41,8 @@ pub(crate) enum HistoryVerb {
     MigrationPolicy(HistoryArgs),
     /// Show the changes of the cluster's settings for migrations, or with --revision their earlier state
     MigrationSettings(SingletonArgs),
+    /// Show the changes of the cluster's settings for failover and migrations, or with --revision those of failover
+    HaSettings(SingletonArgs),
     /// Show who started and cancelled the drain of a host, or with --revision its earlier state
     Drain(HistoryArgs),
     /// Show the changes of a disruption budget, or with --revision its earlier state
@@ -90,7 +92,7 @@ pub(crate) enum AuditVerb {
         #[arg(long, value_name = "REVISION:HASH", value_parser = parse_link)]
         since: Option<(u64, String)>,
     },
-    /// List connections to VMs, single sign-on logins and rejected requests, newest first
+    /// List connections to VMs, power switches, single sign-on logins and rejected requests, newest first
     Accesses {
         /// Maximum number of entries per controller
         #[arg(long, value_name = "COUNT", default_value_t = 50)]

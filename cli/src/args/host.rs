@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 
 use super::common::{LabelChange, ObjectArgs, SelectorArgs, parse_label_change};
 use super::drain::Drain;
+use super::failover::{BmcVerb, Power};
 use super::placement::split_effect;
 use super::token::JoinTokenArgs;
 use super::usage::UsageArgs;
@@ -18,6 +19,14 @@ pub(crate) enum HostVerb {
     Show {
         /// Name of the host
         name: String,
+    },
+    /// Show what happened to a host: heartbeats, fences, its keeper and its BMC, newest first
+    Events {
+        /// Name of the host
+        name: String,
+        /// Maximum number of changes whose events are shown, up to 1000
+        #[arg(long, value_name = "COUNT", default_value_t = 50)]
+        limit: u32,
     },
     /// Show free, booked and reserved capacity: of one host in detail, or of all hosts in a table
     Capacity {
@@ -44,6 +53,14 @@ pub(crate) enum HostVerb {
     /// follows the drain, and exits with 1 if VMs stay. The drain goes on if the command ends; repeat it to follow it
     /// again. No VM is deleted.
     Drain(Drain),
+    /// Manage the BMC of a host, with which the controllers switch its machine off and on
+    #[command(subcommand)]
+    Bmc(BmcVerb),
+    /// Show or switch the power of a host's machine, by its BMC
+    ///
+    /// Nothing is switched unless the BMC has the machine UUID that the host has reported. 'berth audit accesses' lists
+    /// each switch. Protected VMs of a host that is switched off fail over; to keep them running, drain it first.
+    Power(Power),
     /// Confirm that a host is dead, so that its VMs are started on other hosts
     #[command(long_about = CONFIRM_DEAD)]
     ConfirmDead {

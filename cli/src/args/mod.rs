@@ -7,6 +7,7 @@ pub(crate) mod clone;
 pub(crate) mod cluster;
 pub(crate) mod common;
 pub(crate) mod drain;
+pub(crate) mod failover;
 pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod image;
@@ -262,6 +263,9 @@ pub(crate) enum Command {
     /// Show and cancel migrations of running VMs, and manage their settings
     #[command(subcommand)]
     Migration(migration::Verb),
+    /// Manage failover, which starts the protected VMs of a dead host elsewhere
+    #[command(subcommand)]
+    Ha(failover::Verb),
     /// Manage disruption budgets, which limit how many VMs of a group move at once
     #[command(subcommand)]
     Budget(drain::BudgetVerb),

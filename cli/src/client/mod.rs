@@ -165,6 +165,26 @@ impl Client {
         }
     }
 
+    /// Sends a request that must not be repeated: once, to the controller that answered last, with the whole timeout.
+    /// `hint` tells the user how to learn whether it was executed.
+    pub(crate) async fn call_once<Q, A, F, Fut>(&mut self, request: Q, call: F, hint: String) -> Result<A, Failure>
+    where
+        F: Fn(Channel, Request<Q>) -> Fut,
+        Fut: Future<Output = Result<Response<A>, Status>>,
+    {
+        let result = self.attempt(self.timeout, request, &call).await;
+        result.map_err(|error| match classify(self.current_address(), &error) {
+            RetryDecision::Final(failure) => failure,
+            RetryDecision::Retry { may_have_arrived } => {
+                let mut history = AttemptLog::default();
+                history.record(self.current_address(), &error, may_have_arrived);
+                let failure =
+                    history.into_failure(&RequestKind::Idempotent { check_command: String::new() }, self.timeout);
+                if may_have_arrived { failure.hint(hint) } else { failure }
+            }
+        })
+    }
+
     async fn attempt<Q, A, F, Fut>(&mut self, timeout: Duration, request: Q, call: &F) -> Result<A, AttemptError>
     where
         F: Fn(Channel, Request<Q>) -> Fut,

@@ -4,6 +4,7 @@ use crate::client::Channel;
 use berth_proto::v1;
 use berth_proto::v1::get_at_revision_response::Object;
 use berth_proto::v1::history_service_client::HistoryServiceClient;
+use berth_view::failover::FailoverSettingsView;
 use berth_view::{
     AccountView, AuthorityView, ChangeView, HistoryView, HostView, ImageView, InstanceTypeView, JobView, NetworkView,
     PoolView, PreferenceView, ProjectView, RoleView, SecretView, SnapshotView, StorageClassView, TokenView, VmView,
@@ -11,7 +12,7 @@ use berth_view::{
 };
 
 use super::{Session, require_field};
-use crate::args::history::{ChangeArgs, HistoryArgs};
+use crate::args::history::{ChangeArgs, HistoryArgs, SingletonArgs};
 use crate::client::{MAX_RESPONSE_BYTES, RequestKind};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
@@ -73,13 +74,26 @@ async fn print_changes(mut session: Session<'_>, request: v1::ListHistoryRequest
     Ok(ExitStatus::Ok)
 }
 
-/// Prints an object as it was at a revision, and which changes began and ended this state.
-pub(super) async fn show_at_revision(
+/// The settings of failover are stored in one object with those of migrations.
+pub(super) async fn show_failover_settings(
     mut session: Session<'_>,
+    args: SingletonArgs,
+) -> Result<ExitStatus, Failure> {
+    let (kind, args) = (v1::ObjectKind::ClusterMobility, args.with_name("mobility"));
+    let Some(revision) = args.revision else { return list_object_changes(session, kind, args).await };
+    let answer = fetch_at_revision(&mut session, kind, args.name, revision).await?;
+    let settings = FailoverSettingsView::from(require_field(answer.failover_settings, "settings of failover")?);
+    session.print(&settings, |_| render::failover::settings(&settings))?;
+    Ok(ExitStatus::Ok)
+}
+
+/// Returns an object as it was at a revision, and notes which changes began and ended this state.
+async fn fetch_at_revision(
+    session: &mut Session<'_>,
     kind: v1::ObjectKind,
     name: String,
     revision: u64,
-) -> Result<ExitStatus, Failure> {
+) -> Result<v1::GetAtRevisionResponse, Failure> {
     let request = v1::GetAtRevisionRequest {
         consistency: session.consistency(),
         kind: kind.into(),
@@ -93,13 +107,23 @@ pub(super) async fn show_at_revision(
             service_client(channel).get_at_revision(request).await
         })
         .await?;
-    let around = [("this state was created by", answer.by), ("it was replaced by", answer.ended)];
+    let around = [("this state was created by", answer.by.clone()), ("it was replaced by", answer.ended.clone())];
     for (what, record) in around {
         if let Some(record) = record {
             let change = ChangeView::from(record);
             session.printer.print_note(&format!("{what} {}", render::history::change_line(&change)));
         }
     }
+    Ok(answer)
+}
+
+pub(super) async fn show_at_revision(
+    mut session: Session<'_>,
+    kind: v1::ObjectKind,
+    name: String,
+    revision: u64,
+) -> Result<ExitStatus, Failure> {
+    let answer = fetch_at_revision(&mut session, kind, name, revision).await?;
     match require_field(answer.object, "object")? {
         Object::Vm(vm) => {
             let vm = VmView::from(vm);

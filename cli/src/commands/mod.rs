@@ -13,6 +13,9 @@ mod delete;
 #[cfg(test)]
 mod drain_tests;
 mod edit;
+mod failover;
+#[cfg(test)]
+mod failover_tests;
 mod follow;
 mod history;
 mod host;
@@ -32,6 +35,8 @@ mod pool;
 mod preference;
 mod preflight;
 mod project;
+#[cfg(test)]
+mod protection_tests;
 mod request;
 mod secret;
 mod snapshot;
@@ -223,6 +228,9 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
             match verb {
                 HostVerb::List(filter) => host::list::run(session, filter).await,
                 HostVerb::Show { name } => host::show::run(session, name).await,
+                HostVerb::Events { name, limit } => host::events::run(session, name, limit).await,
+                HostVerb::Bmc(verb) => Box::pin(host::bmc::run(session, verb)).await,
+                HostVerb::Power(args) => Box::pin(host::bmc::power(session, args)).await,
                 HostVerb::Capacity { name } => host::capacity::run(session, name).await,
                 HostVerb::Usage { name, range } => usage::show_host(session, name, &range).await,
                 HostVerb::Update(update) => Box::pin(host::update::run(session, *update)).await,
@@ -289,6 +297,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
             Box::pin(migration::rebalance::run(Session::open(global, printer)?, request_id, waiting)).await
         }
         Command::Migration(verb) => Box::pin(migration::run(Session::open(global, printer)?, verb)).await,
+        Command::Ha(verb) => Box::pin(failover::run(Session::open(global, printer)?, verb)).await,
         Command::Budget(verb) => Box::pin(budget::run(Session::open(global, printer)?, verb)).await,
         Command::History(verb) => {
             let session = Session::open(global, printer)?;
@@ -359,6 +368,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                     history::list_object_changes(session, v1::ObjectKind::ClusterMobility, args.with_name("mobility"))
                         .await
                 }
+                HistoryVerb::HaSettings(args) => history::show_failover_settings(session, args).await,
                 HistoryVerb::Drain(args) => history::list_object_changes(session, v1::ObjectKind::Drain, args).await,
                 HistoryVerb::Budget(args) => {
                     history::list_object_changes(session, v1::ObjectKind::DisruptionBudget, args).await

@@ -52,6 +52,24 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "berth host drain",
         &["berth host drain h1 --dry-run", "berth host drain h1 --deadline 30m", "berth host drain h1 --cancel"],
     ),
+    (
+        "berth host bmc",
+        &[
+            "berth secret create bmc --file user-and-password.txt",
+            "berth host bmc set h1 --url https://h1-bmc.example --secret bmc",
+            "berth host bmc set h2 --url ipmi://h2-bmc.example --secret bmc",
+        ],
+    ),
+    ("berth host power", &["berth host power h1", "berth host power h1 on"]),
+    (
+        "berth ha",
+        &[
+            "berth ha enable --reserve 1",
+            "berth vm update web-1 --protection on",
+            "berth ha explain web-1",
+            "berth ha suspend --for 1h",
+        ],
+    ),
     ("berth migration", &["berth migration list -A", "berth migration show web-1", "berth migration cancel web-1"]),
     (
         "berth migration settings",

@@ -13,7 +13,7 @@ const PROGRAM: &[Group] = &[
     ("Storage", &["image", "volume", "snapshot", "backup", "pool", "storageclass", "job"]),
     ("Networks", &["network", "lb", "address"]),
     ("Hosts and controllers", &["host", "cluster", "capacity", "top", "preflight"]),
-    ("Moving VMs", &["migration", "budget", "proposals"]),
+    ("Moving VMs", &["migration", "ha", "budget", "proposals"]),
     ("Projects and access", &["login", "auth", "project", "account", "role", "token", "authority", "kubeconfig"]),
     ("History", &["history", "audit"]),
     ("This program", &["completion", "man", "version"]),

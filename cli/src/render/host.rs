@@ -97,6 +97,8 @@ pub(crate) fn show(host: &HostView, style: Style) -> String {
         text.push_str(&machines_section(machines, &status.migration_address));
     }
 
+    text.extend(status.failover.as_ref().map(|failover| super::failover::host_section(failover, style)));
+
     if !status.devices.is_empty() {
         let mut table = Table::new(["ADDRESS", "KIND", "NODE", "GROUP", "FUNCTION OF", "VM"]);
         for device in &status.devices {

@@ -7,6 +7,7 @@ pub(crate) mod cluster;
 pub(crate) mod csv;
 pub(crate) mod drain;
 pub(crate) mod event;
+pub(crate) mod failover;
 pub(crate) mod guest;
 pub(crate) mod history;
 pub(crate) mod host;

@@ -1,18 +1,24 @@
-//! Events of a VM for people, derived from the replicated history.
+//! Events of VMs and hosts for people, derived from the replicated history.
 //!
 //! Nothing is stored for them. A change that means nothing to people, such as another reason for still being pending,
 //! has no event.
+
+mod host;
 
 use berth_model::mobility::{Migration, MigrationState};
 use berth_model::vm::{Assignment, DomainState, Observed, Vm};
 use berth_model::{Actor, ActorRole, Revision, Timestamp, VmUid};
 use berth_state::Cluster;
-use berth_state::history::VmChange;
+use berth_state::history::{ChangeRecord, VmChange};
 
+pub use self::host::list_host_events;
 use crate::status;
 
+/// Name of the command in the history.
+const COMPLETE_FENCE: &str = "CompleteFence";
+
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct VmEvent {
+pub struct Event {
     /// Time, by the leader's clock.
     pub time: Timestamp,
     /// Revision of the change.
@@ -25,11 +31,18 @@ pub struct VmEvent {
     pub actor: Actor,
 }
 
+impl Event {
+    fn of(record: &ChangeRecord, (reason, message): ReasonAndMessage) -> Self {
+        Self { time: record.changed_at, revision: record.revision, reason, message, actor: record.actor.clone() }
+    }
+}
+
 /// The events of a VM, newest first: those of its `changes`, which are in that order, and those of the migrations that
 /// the state remembers. `has_older`: the changes are not all, so older migrations are left out too.
-pub fn list_events(view: &Cluster, changes: &[VmChange], has_older: bool) -> Vec<VmEvent> {
+pub fn list_events(view: &Cluster, changes: &[VmChange], has_older: bool) -> Vec<Event> {
     let Some(oldest) = changes.last().map(|change| &change.record) else { return Vec::new() };
     let mut events: Vec<_> = changes.iter().rev().flat_map(|change| events_of_change(view, change)).collect();
+    events.extend(failover_events(view, changes));
     let migrations = view.migrations_of(VmUid(oldest.uid));
     let of_migrations = migrations.flat_map(|migration| migration_events(view, migration));
     events.extend(of_migrations.filter(|event| !has_older || event.revision > oldest.revision));
@@ -38,11 +51,32 @@ pub fn list_events(view: &Cluster, changes: &[VmChange], has_older: bool) -> Vec
     events
 }
 
+/// An event for each fence that took the VM from its host, and one for the placement that followed.
+fn failover_events(view: &Cluster, changes: &[VmChange]) -> Vec<Event> {
+    let host_of = |vm: Option<&Vm>| Some(status::host_name(view, vm?.assignment.as_ref()?.host));
+    let (mut events, mut fenced_host) = (Vec::new(), None);
+    for VmChange { record, before, after } in changes.iter().rev() {
+        match (host_of(before.as_deref()), host_of(after.as_deref())) {
+            (Some(host), None) if record.command == COMPLETE_FENCE => {
+                events
+                    .push(Event::of(record, ("HostFenced".into(), format!("host {host} is proven to run it no more"))));
+                fenced_host = Some(host);
+            }
+            (None, Some(new)) => {
+                let route = fenced_host.take().map(|old| format!("from host {old} to host {new}"));
+                events.extend(route.map(|route| Event::of(record, ("FailedOver".into(), route))));
+            }
+            _ => {}
+        }
+    }
+    events
+}
+
 /// The start and the end of a migration. Neither changes the VM, so they are not in its history.
-fn migration_events(view: &Cluster, migration: &Migration) -> Vec<VmEvent> {
+fn migration_events(view: &Cluster, migration: &Migration) -> Vec<Event> {
     let event = |time, revision, reason: &str, message| {
         let actor = Actor { role: ActorRole::Controller, name: "leader".into() };
-        VmEvent { time, revision, reason: reason.to_owned(), message, actor }
+        Event { time, revision, reason: reason.to_owned(), message, actor }
     };
     let mut events = Vec::new();
     if let (Some(target), Some(time)) = (&migration.target, migration.started_at) {
@@ -59,7 +93,7 @@ fn migration_events(view: &Cluster, migration: &Migration) -> Vec<VmEvent> {
 }
 
 /// The events of one change, in order; empty if it means nothing to people.
-fn events_of_change(view: &Cluster, change: &VmChange) -> Vec<VmEvent> {
+fn events_of_change(view: &Cluster, change: &VmChange) -> Vec<Event> {
     let VmChange { record, before, after } = change;
     let events = match (before.as_deref(), after.as_deref()) {
         (None, None) => Vec::new(),
@@ -80,14 +114,7 @@ fn events_of_change(view: &Cluster, change: &VmChange) -> Vec<VmEvent> {
             events
         }
     };
-    let event = |(reason, message)| VmEvent {
-        time: record.changed_at,
-        revision: record.revision,
-        reason,
-        message,
-        actor: record.actor.clone(),
-    };
-    events.into_iter().map(event).collect()
+    events.into_iter().map(|event| Event::of(record, event)).collect()
 }
 
 type ReasonAndMessage = (String, String);

@@ -1,5 +1,6 @@
 //! Cluster metrics for monitoring, computed from the replicated state so that every member reports the same.
 
+mod failover;
 mod mobility;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use berth_model::vm::VmPhase;
 use berth_model::{Millis, Name, Timestamp};
 use berth_state::Cluster;
 
+pub use self::failover::{FailoverMetrics, KeeperCounts};
 pub use self::mobility::{DrainMetrics, MobilityMetrics};
 use crate::handle::Control;
 use crate::status;

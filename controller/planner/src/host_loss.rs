@@ -46,11 +46,17 @@ pub fn simulate_each_host_loss(view: &Cluster, index: &mut PlannerIndex) -> Vec<
     let loss = |row: usize| {
         let host = Arc::clone(&index.rows[row].host);
         let mut unplaced = Vec::new();
-        let vms = simulate_loss(view, index, vec![row], |_, vm, _, allocation| {
-            if allocation.is_none() {
-                unplaced.push(vm.uid());
-            }
-        });
+        let vms = simulate_loss(
+            view,
+            index,
+            vec![row],
+            |_| true,
+            |_, vm, _, allocation| {
+                if allocation.is_none() {
+                    unplaced.push(vm.uid());
+                }
+            },
+        );
         HostLossImpact { host: host.uid(), name: host.meta.name.clone(), vm_count: vms, unschedulable: unplaced }
     };
     occupied.into_iter().map(loss).collect()
@@ -58,10 +64,20 @@ pub fn simulate_each_host_loss(view: &Cluster, index: &mut PlannerIndex) -> Vec<
 
 /// Simulates the loss of these hosts at once. Ignores unknown hosts.
 pub fn simulate_outage(view: &Cluster, index: &mut PlannerIndex, hosts: &BTreeSet<HostUid>) -> OutageImpact {
+    simulate_failover(view, index, hosts, |_| true)
+}
+
+/// The same, if only the VMs for which `leaves` is true are placed again. The others stay behind, and take no room.
+pub fn simulate_failover(
+    view: &Cluster,
+    index: &mut PlannerIndex,
+    hosts: &BTreeSet<HostUid>,
+    leaves: impl Fn(&Vm) -> bool,
+) -> OutageImpact {
     index.sync_to(view);
     let rows: Vec<usize> = hosts.iter().filter_map(|host| index.row(*host)).collect();
     let mut outage = OutageImpact { hosts_left: index.rows.len() - rows.len(), ..OutageImpact::default() };
-    simulate_loss(view, index, rows, |index, vm, prepared, allocation| match allocation {
+    simulate_loss(view, index, rows, leaves, |index, vm, prepared, allocation| match allocation {
         Some(row) => outage.moved.push((vm.uid(), host_of(index, row))),
         None => outage.unschedulable.push((vm.uid(), refusals(index, vm, prepared, Unplaced::MAX_LISTED_REFUSALS).1)),
     });
@@ -74,12 +90,13 @@ fn simulate_loss(
     view: &Cluster,
     index: &mut PlannerIndex,
     rows: Vec<usize>,
+    leaves: impl Fn(&Vm) -> bool,
     mut emit: impl FnMut(&PlannerIndex, &Vm, &PreparedVm<'_>, Option<usize>),
 ) -> usize {
     let savepoint = index.savepoint();
     let mut vms: Vec<&Arc<Vm>> = Vec::new();
     for row in &rows {
-        for vm in view.vms_on(host_of(index, *row)) {
+        for vm in view.vms_on(host_of(index, *row)).filter(|vm| leaves(vm)) {
             // VMs that are being deleted disappear with the host, too.
             index.try_uncounting(vm, *row);
             vms.push(vm);

@@ -27,7 +27,7 @@ mod unplaced;
 pub use capacity::{FittingVms, HostCapacity, NumaNodeCapacity, ThreadUse, count_fitting_vms, host_capacity};
 pub use choose::Candidate;
 pub use explain::{Explanation, explain};
-pub use host_loss::{HostLossImpact, OutageImpact, simulate_each_host_loss, simulate_outage};
+pub use host_loss::{HostLossImpact, OutageImpact, simulate_each_host_loss, simulate_failover, simulate_outage};
 pub use index::{PlannerIndex, is_permitted_by_rules};
 pub use on_host::allocate_on_host;
 pub use plan::{Budget, PlacementResult, Plan, QueuePosition, Unschedulable, plan};

@@ -50,6 +50,8 @@ write_requests! {
     v1::MigrateVmRequest, v1::CancelMigrationRequest, v1::PutMigrationPolicyRequest, v1::DeleteMigrationPolicyRequest,
     v1::UpdateClusterMobilityRequest, v1::RebalanceRequest,
     v1::RestoreSnapshotRequest, v1::DeleteSnapshotRequest, v1::CancelJobRequest,
+    v1::UpdateFailoverSettingsRequest, v1::SuspendFailoverRequest, v1::ResumeFailoverRequest, v1::SetBmcRequest,
+    v1::RemoveBmcRequest,
     v1::PutNetworkObjectRequest, v1::DeleteNetworkObjectRequest, v1::AllowAddressRequest,
 }
 
@@ -124,7 +126,8 @@ read_requests! {
     v1::ListTokensRequest, v1::GetAuthorityRequest, v1::ListAccessesRequest, v1::ListSecretsRequest,
     v1::GetPoolRequest, v1::ListPoolsRequest, v1::ListStorageClassesRequest, v1::GetSnapshotRequest,
     v1::GetMigrationRequest, v1::ListMigrationsRequest, v1::GetMigrationPolicyRequest, v1::ListMigrationPoliciesRequest,
-    v1::GetClusterMobilityRequest,
+    v1::GetClusterMobilityRequest, v1::GetFailoverSettingsRequest, v1::GetFailoverStatusRequest,
+    v1::ExplainFailoverRequest, v1::GetBmcRequest, v1::GetPowerRequest, v1::ListHostEventsRequest,
     v1::ListSnapshotsRequest, v1::ExportSnapshotRequest, v1::GetJobRequest, v1::ListJobsRequest,
     v1::GetNetworkObjectRequest, v1::ListNetworkObjectsRequest, v1::TraceConnectionRequest,
 }

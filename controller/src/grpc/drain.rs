@@ -51,7 +51,7 @@ fn budget_request(request: v1::PutDisruptionBudgetRequest) -> Result<(Target, Bu
     Ok((caller::target(write.as_ref(), &project, &name), BudgetRequest { vms, limit }))
 }
 
-async fn voters(context: &ServiceContext) -> Vec<Voter> {
+pub(super) async fn voters(context: &ServiceContext) -> Vec<Voter> {
     let (members, _) = cluster::query_members(context, &context.raft_handle.status()).await;
     let to_voter = |member: v1::Member| Voter {
         ips: [&member.api_address, &member.raft_address].into_iter().filter_map(|address| ip_of(address)).collect(),

@@ -6,6 +6,7 @@ use berth_proto::v1::account_service_server::AccountService as _;
 use berth_proto::v1::drain_service_server::DrainService as _;
 use berth_proto::v1::dry_run_service_server::DryRunService;
 use berth_proto::v1::dry_run_step::Request as Step;
+use berth_proto::v1::failover_service_server::FailoverService as _;
 use berth_proto::v1::image_service_server::ImageService as _;
 use berth_proto::v1::instance_type_service_server::InstanceTypeService as _;
 use berth_proto::v1::migration_service_server::MigrationService as _;
@@ -24,8 +25,8 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
 use super::{
-    MAX_OPERATOR_REQUEST_BYTES, ServiceContext, account, caller, drain, error, image, instancetype, migration, network,
-    network_object, placement, pool, preference, project, secret, vm, vm_wire, volume,
+    MAX_OPERATOR_REQUEST_BYTES, ServiceContext, account, caller, drain, error, failover, image, instancetype,
+    migration, network, network_object, placement, pool, preference, project, secret, vm, vm_wire, volume,
 };
 
 pub(super) struct Service {
@@ -94,6 +95,10 @@ impl Service {
             }
             Step::CreateDisruptionBudget(request) => call!(drain::Service(context), create_disruption_budget, request),
             Step::UpdateDisruptionBudget(request) => call!(drain::Service(context), update_disruption_budget, request),
+            Step::UpdateFailoverSettings(request) => {
+                call!(failover::Service::new(context), update_failover_settings, request)
+            }
+            Step::SetBmc(request) => call!(failover::Service::new(context), set_bmc, request),
         }
     }
 

@@ -1,9 +1,9 @@
-//! API service for the history, the events of VMs and the access logs.
+//! API service for the history, the events of VMs and hosts, and the access logs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_control::events::{self, VmEvent};
+use berth_control::events::{self, Event};
 use berth_control::{Error, ErrorKind, admit, status};
 use berth_model::access::Right;
 use berth_model::host::Host;
@@ -11,8 +11,8 @@ use berth_model::network::NetworkObjectKind;
 use berth_model::vm::Vm;
 use berth_model::{Name, Revision};
 use berth_proto::convert::{
-    account_to_wire, authority_to_wire, budget_to_wire, host_to_wire, host_use, image_to_wire, network_to_wire,
-    project_to_wire, role_to_wire, secret_to_wire, token_to_wire, vm_to_wire,
+    account_to_wire, authority_to_wire, budget_to_wire, failover_settings_to_wire, host_to_wire, host_use,
+    image_to_wire, network_to_wire, project_to_wire, role_to_wire, secret_to_wire, token_to_wire, vm_to_wire,
 };
 use berth_proto::v1;
 use berth_proto::v1::get_at_revision_response::Object;
@@ -36,7 +36,7 @@ const MEMBER_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default and maximum number of changes in one response.
 const MAX_PAGE_SIZE: usize = 1000;
 
-/// Default number of changes of a VM whose events are returned.
+/// Default number of changes of a VM or host whose events are returned.
 const DEFAULT_EVENT_CHANGES: usize = 100;
 
 /// The objects that a request selects, with parsed names.
@@ -130,8 +130,15 @@ fn kube_history_error() -> Status {
     error::malformed(&berth_proto::ConvertError::new("kind", "earlier versions of Kubernetes objects are not kept"))
 }
 
-fn event_to_wire(event: VmEvent) -> v1::VmEvent {
-    let VmEvent { time, revision, reason, message, actor } = event;
+fn event_limit(requested: u32) -> usize {
+    match requested as usize {
+        0 => DEFAULT_EVENT_CHANGES,
+        limit => limit.min(MAX_PAGE_SIZE),
+    }
+}
+
+fn event_to_wire(event: Event) -> v1::VmEvent {
+    let Event { time, revision, reason, message, actor } = event;
     v1::VmEvent { at_ms: time.as_millis(), revision: revision.0, reason, message, actor: actor.to_string() }
 }
 
@@ -238,10 +245,7 @@ impl HistoryService for Service {
         let project = admit::parse_project(&request.project).map_err(error::status)?;
         let view = reader.authorise_in_project(Right::VmRead, &project).map_err(error::status)?;
         let name = admit::parse_name("VM name", &request.name).map_err(error::status)?;
-        let limit = match request.limit as usize {
-            0 => DEFAULT_EVENT_CHANGES,
-            limit => limit.min(MAX_PAGE_SIZE),
-        };
+        let limit = event_limit(request.limit);
         let queries = name.clone();
         let history_reader = reader.clone();
         let (events, more) = run_query(view, move |view| {
@@ -263,6 +267,19 @@ impl HistoryService for Service {
             return Err(error::status(missing.hint("'berth vm list' shows all VMs")));
         }
         Ok(Response::new(v1::ListVmEventsResponse { events, more, revision: view.revision.0 }))
+    }
+
+    async fn list_host_events(
+        &self,
+        request: Request<v1::ListHostEventsRequest>,
+    ) -> Result<Response<v1::ListHostEventsResponse>, Status> {
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let view = reader.authorise_cluster_wide(Right::HostRead).map_err(error::status)?;
+        let host = admit::find_host(view, &super::host::target(None, request.name)).map_err(error::status)?;
+        let (name, limit) = (host.meta.name.clone(), event_limit(request.limit));
+        let (events, more) = run_query(view, move |view| events::list_host_events(view, &name, limit)).await?;
+        let events = events.into_iter().map(event_to_wire).collect();
+        Ok(Response::new(v1::ListHostEventsResponse { events, more, revision: view.revision.0 }))
     }
 
     async fn get_at_revision(
@@ -304,6 +321,7 @@ impl HistoryService for Service {
             let hint = "'berth history list' shows when objects were created and deleted";
             return Err(error::status(missing.hint(hint)));
         };
+        let mut failover_settings = None;
         let object = match then.object {
             StoredObject::Vm(vm) => Object::Vm(vm_to_wire(&vm, status::derive_vm_status(&around, &vm))),
             StoredObject::Host(host) => {
@@ -331,7 +349,10 @@ impl HistoryService for Service {
             }
             StoredObject::Migration(migration) => Object::Migration(super::migration::to_wire(view, &migration)),
             StoredObject::MigrationPolicy(policy) => Object::MigrationPolicy((&*policy).into()),
-            StoredObject::ClusterMobility(settings) => Object::ClusterMobility(settings.spec.into()),
+            StoredObject::ClusterMobility(settings) => {
+                failover_settings = Some(failover_settings_to_wire(settings.failover, settings.suspended_until));
+                Object::ClusterMobility(settings.spec.into())
+            }
             StoredObject::Drain(drain) => Object::Drain(super::drain::to_wire(view, &drain)),
             StoredObject::DisruptionBudget(budget) => Object::DisruptionBudget(budget_to_wire(&budget, None)),
             StoredObject::Kube(_) => return Err(kube_history_error()),
@@ -342,6 +363,7 @@ impl HistoryService for Service {
             by: then.created_by_change.map(record_to_wire),
             ended: then.ended_by_change.map(record_to_wire),
             revision: view.revision.0,
+            failover_settings,
         }))
     }
 }

@@ -20,6 +20,7 @@ mod drain;
 mod dry_run;
 mod error;
 mod export;
+mod failover;
 mod history;
 mod host;
 mod image;
@@ -61,6 +62,7 @@ use berth_proto::v1::credential_service_server::CredentialServiceServer;
 use berth_proto::v1::directory_service_server::DirectoryServiceServer;
 use berth_proto::v1::drain_service_server::DrainServiceServer;
 use berth_proto::v1::dry_run_service_server::DryRunServiceServer;
+use berth_proto::v1::failover_service_server::FailoverServiceServer;
 use berth_proto::v1::history_service_server::HistoryServiceServer;
 use berth_proto::v1::host_service_server::HostServiceServer;
 use berth_proto::v1::image_service_server::ImageServiceServer;
@@ -104,7 +106,8 @@ pub mod requests {
     pub use super::network::{create_request as create_network, update_request as update_network};
     pub use super::preference::create_request as create_preference;
     pub use super::vm_wire::{
-        create_request as create_vm, disk_request as disk, parse_page_token, spec_request as vm_spec,
+        create_request as create_vm, disk_request as disk, parse_page_token, protection_request,
+        spec_request as vm_spec,
     };
     pub use super::volume::create_request as create_volume;
 }
@@ -217,6 +220,7 @@ pub(crate) async fn serve(
         ))
         .add_service(guarded!(PreferenceServiceServer, preference::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(DrainServiceServer, drain::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(FailoverServiceServer, failover::Service::new(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(SecretServiceServer, secret::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(ProjectServiceServer, project::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(AccountServiceServer, account::Service(context.clone()), OPERATOR_ROLES, limit))

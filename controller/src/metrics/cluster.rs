@@ -96,7 +96,7 @@ pub(super) fn encode_metric(
     metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)
 }
 
-fn encode_counts_by_label<'a, K: fmt::Display + 'a>(
+pub(super) fn encode_counts_by_label<'a, K: fmt::Display + 'a>(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,

@@ -5,6 +5,7 @@
 
 mod api;
 mod cluster;
+mod failover;
 mod mobility;
 mod serve;
 
@@ -21,6 +22,7 @@ pub(crate) fn register(metrics: &Metrics, log: &berth_raft::Handle, control: &Co
     metrics.register(|registry| {
         log.metrics().register(registry.sub_registry_with_prefix("berth"));
         registry.register_collector(Box::new(cluster::ClusterCollector(control.clone())));
+        registry.register_collector(Box::new(failover::FailoverCollector(control.clone())));
         let control = control.clone();
         registry.register_collector(Box::new(mobility::MobilityCollector(move || control.mobility_metrics())));
     });

@@ -33,7 +33,7 @@ use crate::record::{self, RecordError};
 
 pub use crate::kinds::{ObjectKind, StoredObject};
 pub use chain::{ChainError, Link, ParseLinkError, VerifiedChain, verify_links};
-pub use changes::{VmChange, vm_changes};
+pub use changes::{HostChange, ObjectChange, VmChange, host_changes, vm_changes};
 pub use query::{HistoryError, ObjectKey, PastObject, Query, list_changes, object_at, verify_chain};
 
 /// Difference that leads from an object back to its previous version.

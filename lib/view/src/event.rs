@@ -1,4 +1,4 @@
-//! Events of a VM.
+//! Events of a VM or a host.
 
 use berth_model::Timestamp;
 use berth_proto::v1;
@@ -33,6 +33,19 @@ pub struct EventView {
 impl From<v1::ListVmEventsResponse> for EventsView {
     fn from(wire: v1::ListVmEventsResponse) -> Self {
         let v1::ListVmEventsResponse { events, more, revision } = wire;
+        Self::new("VmEventList", events, more, revision)
+    }
+}
+
+impl From<v1::ListHostEventsResponse> for EventsView {
+    fn from(wire: v1::ListHostEventsResponse) -> Self {
+        let v1::ListHostEventsResponse { events, more, revision } = wire;
+        Self::new("HostEventList", events, more, revision)
+    }
+}
+
+impl EventsView {
+    fn new(kind: &'static str, events: Vec<v1::VmEvent>, more: bool, revision: u64) -> Self {
         let event = |v1::VmEvent { at_ms, revision, reason, message, actor }| EventView {
             at: Timestamp::from_millis(at_ms),
             revision,
@@ -41,6 +54,6 @@ impl From<v1::ListVmEventsResponse> for EventsView {
             actor,
         };
         let items = events.into_iter().map(event).collect();
-        Self { api_version: API_VERSION, kind: "VmEventList", revision, more, items }
+        Self { api_version: API_VERSION, kind, revision, more, items }
     }
 }

@@ -8,6 +8,7 @@ use berth_proto::v1;
 use serde::Serialize;
 
 use super::capacity::thread_role_name;
+use super::failover::HostFailoverView;
 use super::{
     API_VERSION, ConditionView, DrainView, MetaView, accelerator_name, enum_name, page_size_name, serialize_bytes,
     serialize_optional_bytes, serialize_time,
@@ -80,6 +81,8 @@ pub struct HostStatusView {
     /// Its last drain. The API reports it as an object of its own, so only a client that has asked for it fills it in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failover: Option<HostFailoverView>,
     pub conditions: Vec<ConditionView>,
 }
 
@@ -121,7 +124,7 @@ pub struct DeviceView {
     pub vm: String,
 }
 
-/// A placement that was ended without a report of the host, because an operator confirmed that it is dead.
+/// A placement that was ended without a report of the host, because it was fenced or confirmed dead.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct EvictionView {
@@ -287,6 +290,7 @@ impl From<v1::Host> for HostView {
             taints,
             overcommit,
             evictions,
+            failover,
         } = wire;
         let v1::Inventory {
             topology,
@@ -377,6 +381,7 @@ impl From<v1::Host> for HostView {
                 machines: machines.map(Into::into),
                 migration_address: migration_address.unwrap_or_default(),
                 drain: None,
+                failover: failover.map(Into::into),
                 conditions: conditions.into_iter().map(Into::into).collect(),
             },
         }

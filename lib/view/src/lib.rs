@@ -8,6 +8,7 @@ pub mod capacity;
 pub mod cluster;
 pub mod drain;
 pub mod event;
+pub mod failover;
 pub mod guest;
 pub mod history;
 pub mod host;
@@ -131,6 +132,12 @@ wire_enums! {
     RebalanceMode = "REBALANCE_MODE_";
     DrainState = "DRAIN_STATE_";
     Evacuation = "EVACUATION_";
+    FailoverMode = "FAILOVER_MODE_";
+    KeeperState = "KEEPER_STATE_";
+    BmcCheck = "BMC_CHECK_";
+    FenceProof = "FENCE_PROOF_";
+    FenceDelay = "FENCE_DELAY_";
+    PowerAction = "POWER_ACTION_";
 }
 
 /// The name of an enum value in UpperCamelCase; an unknown value stays a number.

@@ -1,5 +1,6 @@
 //! Conversions of hosts to the API.
 
+use berth_model::failover::HostFailover;
 use berth_model::host::{Eviction, Host, HostSpec, Overcommit, OvercommitPercent, ThreadSet};
 use berth_model::{BootId, Condition, Name, Stamp};
 
@@ -23,6 +24,7 @@ pub fn host_to_wire(host: &Host, conditions: &[Condition], used: v1::HostUse) ->
         evictions,
         // Shown as the reason why VMs wait.
         awaiting_report_since: _,
+        failover,
     } = host;
     v1::Host {
         meta: Some(meta.into()),
@@ -43,6 +45,7 @@ pub fn host_to_wire(host: &Host, conditions: &[Condition], used: v1::HostUse) ->
         taints: taints.iter().map(v1::Taint::from).collect(),
         overcommit: Some(overcommit.into()),
         evictions: each_to_wire(evictions),
+        failover: (*failover != HostFailover::default()).then(|| failover.into()),
     }
 }
 

@@ -13,6 +13,7 @@ mod directory;
 mod disk_search;
 mod drain;
 mod enums;
+mod failover;
 mod guest;
 mod handshake;
 mod host;
@@ -23,6 +24,7 @@ mod image_on_host;
 mod instancetype;
 mod inventory;
 mod job;
+mod keeper;
 mod meta;
 mod migration;
 mod migration_order;
@@ -55,7 +57,11 @@ pub use account::{account_to_wire, built_in_role_to_wire, grant_to_wire, role_to
 pub use credential::{authority_to_wire, identity_from_wire, identity_to_wire, token_to_wire};
 pub use directory::{decode_directory_change, encode_directory_change};
 pub use drain::{budget_spec_from_wire, budget_to_wire, drain_plan_to_wire, drain_to_wire};
-pub use enums::{eviction_strategy_from_wire, performance_from_wire, run_strategy_from_wire, taint_effect_from_wire};
+pub use enums::{
+    eviction_strategy_from_wire, performance_from_wire, protection_from_wire, run_strategy_from_wire,
+    taint_effect_from_wire,
+};
+pub use failover::{failover_mode_from_wire, failover_settings_to_wire, power_action_from_wire};
 pub use guest::guest_overrides_from_wire;
 pub use host::host_to_wire;
 pub use host_use::host_use;

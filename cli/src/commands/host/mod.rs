@@ -1,8 +1,10 @@
 //! `berth host`.
 
+pub(super) mod bmc;
 pub(super) mod capacity;
 pub(super) mod confirm_dead;
 pub(super) mod drain;
+pub(super) mod events;
 pub(super) mod list;
 pub(super) mod orphans;
 pub(super) mod remove;

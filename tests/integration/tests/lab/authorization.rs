@@ -242,6 +242,21 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
             ClusterOperators,
             UpdateClusterMobilityRequest { spec: Some(v1::ClusterMobilitySpec::default()) }
         ),
+        row!("FailoverService/GetFailoverSettings", ClusterReaders, GetFailoverSettingsRequest {}),
+        row!("FailoverService/UpdateFailoverSettings", ClusterAdmins, UpdateFailoverSettingsRequest {}),
+        row!("FailoverService/SuspendFailover", ClusterOperators, SuspendFailoverRequest {}),
+        row!("FailoverService/ResumeFailover", ClusterOperators, ResumeFailoverRequest {}),
+        row!("FailoverService/GetFailoverStatus", ClusterReaders, GetFailoverStatusRequest {}),
+        row!(
+            "FailoverService/ExplainFailover",
+            Readers,
+            ExplainFailoverRequest { project: project.clone(), name: vm() }
+        ),
+        row!("FailoverService/SetBmc", ClusterAdmins, SetBmcRequest { host: new() }),
+        row!("FailoverService/GetBmc", ClusterReaders, GetBmcRequest { host: new() }),
+        row!("FailoverService/RemoveBmc", ClusterAdmins, RemoveBmcRequest { host: new() }),
+        row!("FailoverService/GetPower", ClusterReaders, GetPowerRequest { host: new() }),
+        row!("FailoverService/SwitchPower", ClusterAdmins, SwitchPowerRequest { host: new() }),
         row!("MigrationService/Rebalance", ClusterOperators, RebalanceRequest {}),
         row!("PoolService/CreatePool", ClusterAdmins, CreatePoolRequest { spec: Some(v1::StoragePoolSpec::default()) }),
         row!("PoolService/GetPool", ClusterReaders, GetPoolRequest { name: "local".to_owned() }),
@@ -386,6 +401,7 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
         row!("UsageService/GetVmUsage", Readers, GetVmUsageRequest { project: project.clone(), name: vm() }),
         row!("UsageService/GetHostUsage", ClusterReaders, GetHostUsageRequest { name: "h1".to_owned() }),
         row!("UsageService/ListUsage", Readers, ListUsageRequest { project: project.clone() }),
+        row!("HistoryService/ListHostEvents", ClusterReaders, ListHostEventsRequest { name: "h1".to_owned() }),
         row!("HistoryService/ListVmEvents", Readers, ListVmEventsRequest { project: project.clone(), name: vm() }),
         row!(
             "HistoryService/GetAtRevision",

@@ -1,0 +1,133 @@
+//! What failover would do if a host died now, with the room on other hosts and the majority of the controllers.
+//!
+//! It places every protected VM once, so callers ask on a separate thread.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use berth_model::failover::Protection;
+use berth_model::host::Host;
+use berth_model::vm::{RunStrategy, Vm};
+use berth_model::volume::Volume;
+use berth_model::{HostUid, Name, Timestamp, VmUid, VolumeUid};
+use berth_planner::{PlannerIndex, Refusal};
+use berth_state::Cluster;
+use berth_state::failover::FenceObstacle;
+
+use super::protection::{self, NotProtected};
+use crate::drain::{Voter, majority_warning};
+
+/// Why a VM would not come back.
+#[derive(Clone, Debug)]
+pub enum Stranding {
+    NotProtected(NotProtected),
+    NotFenced(FenceObstacle),
+    NoMajority,
+    /// With the reasons of the first hosts.
+    NoHost(Vec<(Name, Refusal)>),
+}
+
+impl fmt::Display for Stranding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotProtected(cause) => cause.fmt(f),
+            Self::NotFenced(obstacle) => obstacle.fmt(f),
+            Self::NoMajority => {
+                f.write_str("the machine of its host is a controller, without which the others have no majority")
+            }
+            Self::NoHost(_) => f.write_str("no other host has room or its pools, or its rules forbid it"),
+        }
+    }
+}
+
+/// Whether the status of failover and the metrics count a VM.
+pub fn should_come_back(vm: &Vm) -> bool {
+    vm.spec.mobility.protection.is_on()
+        && vm.assignment.is_some()
+        && !vm.meta.is_deleting()
+        && !vm.power.paused
+        && vm.effective_run_strategy() != RunStrategy::Halted
+}
+
+/// Why a host that has no fence yet would get none.
+pub fn obstacle_to_fence(view: &Cluster, host: &Host, now: Timestamp) -> Option<FenceObstacle> {
+    view.fence_obstacle(host, now).filter(|_| host.failover.fence.is_none())
+}
+
+/// The VMs that should come back and would not, by project and name. Each host is assumed to die alone.
+pub fn stranded_vms(view: &Cluster, voters: &[Voter], now: Timestamp) -> Vec<(Arc<Vm>, Stranding)> {
+    let mut forecast = Forecast::new(view, voters, now);
+    let mut stranded = Vec::new();
+    for host in view.hosts.values() {
+        for (vm, outcome) in forecast.of_host(host) {
+            let vm = view.vms.get(&vm).filter(|vm| should_come_back(vm));
+            stranded.extend(vm.cloned().zip(outcome.err()));
+        }
+    }
+    stranded.sort_by(|(a, _), (b, _)| (&a.meta.project, &a.meta.name).cmp(&(&b.meta.project, &b.meta.name)));
+    stranded
+}
+
+/// The host that would take a VM.
+pub fn next_host(view: &Cluster, vm: &Vm, voters: &[Voter], now: Timestamp) -> Result<HostUid, Stranding> {
+    protection::outlook(view, vm).map_err(Stranding::NotProtected)?;
+    let host = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host));
+    let outcome = host.and_then(|host| Forecast::new(view, voters, now).of_host(host).remove(&vm.uid()));
+    outcome.unwrap_or(Err(Stranding::NotProtected(NotProtected::NotPlaced)))
+}
+
+struct Forecast<'a> {
+    view: &'a Cluster,
+    /// The same, but a disposable boot disk is on no host, as after a fence.
+    after_disposal: Cluster,
+    index: PlannerIndex,
+    voters: &'a [Voter],
+    now: Timestamp,
+}
+
+impl<'a> Forecast<'a> {
+    fn new(view: &'a Cluster, voters: &'a [Voter], now: Timestamp) -> Self {
+        let mut after_disposal = view.clone();
+        for vm in view.vms.values().filter(|vm| vm.spec.mobility.protection == Protection::Disposable) {
+            let uid = VolumeUid(vm.meta.uid);
+            if let Some(boot_disk) = view.volumes.get(&uid).filter(|volume| volume.host.is_some()) {
+                after_disposal.volumes.insert(uid, Arc::new(Volume { host: None, ..Volume::clone(boot_disk) }));
+            }
+        }
+        Self { view, after_disposal, index: PlannerIndex::default(), voters, now }
+    }
+
+    /// The next host of each protected VM of a host.
+    fn of_host(&mut self, host: &Host) -> BTreeMap<VmUid, Result<HostUid, Stranding>> {
+        let (view, mut outcomes, mut leaving) = (self.view, BTreeMap::new(), BTreeSet::new());
+        let vms: Vec<_> = view.vms_on(host.uid()).filter(|vm| vm.spec.mobility.protection.is_on()).collect();
+        if vms.is_empty() {
+            return outcomes;
+        }
+        let of_host = obstacle_to_fence(view, host, self.now)
+            .map(Stranding::NotFenced)
+            .or_else(|| majority_warning(view, host, self.voters).map(|_| Stranding::NoMajority));
+        for vm in vms {
+            let cause = protection::outlook(view, vm).err();
+            // One that stays stopped is placed too, and takes room.
+            if of_host.is_none() && matches!(cause, None | Some(NotProtected::Stopped | NotProtected::NotRestarted(_)))
+            {
+                leaving.insert(vm.uid());
+            }
+            let stranding = cause.map(Stranding::NotProtected).or_else(|| of_host.clone());
+            outcomes.extend(stranding.map(|stranding| (vm.uid(), Err(stranding))));
+        }
+        if !leaving.is_empty() {
+            let (hosts, leaves) = (BTreeSet::from([host.uid()]), |vm: &Vm| leaving.contains(&vm.uid()));
+            let impact = berth_planner::simulate_failover(&self.after_disposal, &mut self.index, &hosts, leaves);
+            for (vm, target) in impact.moved {
+                outcomes.entry(vm).or_insert(Ok(target));
+            }
+            for (vm, refusals) in impact.unschedulable {
+                outcomes.entry(vm).or_insert(Err(Stranding::NoHost(refusals)));
+            }
+        }
+        outcomes
+    }
+}
