@@ -291,7 +291,95 @@ tests:
               runbook: docs/runbooks/BerthDrainExpired.md
   - interval: 1m
     input_series:
+      - { series: 'berth_failover_fences{instance="c1:7442",state="completed"}', values: '1x10' }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: BerthHostFenced
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'A host was fenced, and its protected VMs were taken from it'
+              runbook: docs/runbooks/BerthHostFenced.md
+  - interval: 1m
+    input_series:
+      - { series: 'berth_failover_delayed_hosts{instance="c1:7442",reason="still_counting"}', values: '1x12' }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: BerthHostCutOff
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: 'A host sends no heartbeats, but still writes to its pool'
+              runbook: docs/runbooks/BerthHostCutOff.md
+  - interval: 1m
+    input_series:
+      - { series: 'berth_failover_delayed_hosts{instance="c1:7442",reason="no_witness"}', values: '1x11' }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: BerthNoWitness
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: 'A silent host cannot be fenced, because no other host reaches its pool'
+              runbook: docs/runbooks/BerthNoWitness.md
+  - interval: 1m
+    input_series:
+      - { series: 'berth_failover_unrecoverable_vms{instance="c1:7442"}', values: '1x20' }
+      - { series: 'berth_failover_enabled{instance="c1:7442"}', values: '1x20' }
+      - { series: 'berth_failover_suspended{instance="c1:7442"}', values: '0x14 1x5' }
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: BerthVmsWouldNotComeBack
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'Protected VMs would not fail over if their host died'
+              runbook: docs/runbooks/BerthVmsWouldNotComeBack.md
+      - { eval_time: 17m, alertname: BerthVmsWouldNotComeBack, exp_alerts: [] }
+  - interval: 1m
+    input_series:
+      - { series: 'berth_failover_keepers{instance="c1:7442",state="unable"}', values: '1x15' }
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: BerthKeeperUnable
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'A keeper cannot guard the VMs of its host'
+              runbook: docs/runbooks/BerthKeeperUnable.md
+  - interval: 1m
+    input_series:
+      - { series: 'berth_failover_failed_bmcs{instance="c1:7442"}', values: '1x25' }
+    alert_rule_test:
+      - eval_time: 17m
+        alertname: BerthBmcFails
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'The check of a BMC fails'
+              runbook: docs/runbooks/BerthBmcFails.md
+  - interval: 1m
+    input_series:
+      - { series: 'berth_failover_suspended{instance="c1:7442"}', values: '1x250' }
+    alert_rule_test:
+      - eval_time: 242m
+        alertname: BerthFailoverSuspended
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'Failover has been suspended for four hours'
+              runbook: docs/runbooks/BerthFailoverSuspended.md
+  - interval: 1m
+    input_series:
       - { series: 'up{instance="c1:7442",job="berth-controller"}', values: '1x60' }
+      - { series: 'berth_failover_fences{instance="c1:7442",state="completed"}', values: '0x60' }
+      - { series: 'berth_failover_delayed_hosts{instance="c1:7442",reason="still_counting"}', values: '0x60' }
+      - { series: 'berth_failover_delayed_hosts{instance="c1:7442",reason="no_witness"}', values: '0x60' }
+      - { series: 'berth_failover_unrecoverable_vms{instance="c1:7442"}', values: '0x60' }
+      - { series: 'berth_failover_keepers{instance="c1:7442",state="unable"}', values: '0x60' }
+      - { series: 'berth_failover_failed_bmcs{instance="c1:7442"}', values: '0x60' }
+      - { series: 'berth_failover_suspended{instance="c1:7442"}', values: '0x60' }
+      - { series: 'berth_failover_enabled{instance="c1:7442"}', values: '1x60' }
       - { series: 'berth_vm_longest_start_seconds{instance="c1:7442",job="berth-controller"}', values: '20x60' }
       - { series: 'kubevirt_vmi_migration_failed{instance="c1:7442",namespace="default",vmi="web",vmim="m1"}', values: '1x60' }
       - { series: 'berth_migration_longest_switch_seconds{instance="c1:7442",job="berth-controller"}', values: '0.1x60' }
@@ -345,3 +433,10 @@ tests:
       - { eval_time: 50m, alertname: BerthMigrationsFail, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthMigrationHangs, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthDrainExpired, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthHostFenced, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthHostCutOff, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthNoWitness, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthVmsWouldNotComeBack, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthKeeperUnable, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthBmcFails, exp_alerts: [] }
+      - { eval_time: 50m, alertname: BerthFailoverSuspended, exp_alerts: [] }

@@ -131,6 +131,63 @@ groups:
         annotations:
           summary: 'VMs still run on host {{ $labels.node }} after the deadline of its drain'
           runbook: docs/runbooks/BerthDrainExpired.md
+  - name: berth-failover
+    rules:
+      - alert: BerthHostFenced
+        expr: 'max(berth_failover_fences{state="completed"}) > 0'
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A host was fenced, and its protected VMs were taken from it'
+          runbook: docs/runbooks/BerthHostFenced.md
+      - alert: BerthHostCutOff
+        expr: 'max(berth_failover_delayed_hosts{reason="still_counting"}) > 0'
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A host sends no heartbeats, but still writes to its pool'
+          runbook: docs/runbooks/BerthHostCutOff.md
+      - alert: BerthNoWitness
+        expr: 'max(berth_failover_delayed_hosts{reason="no_witness"}) > 0'
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A silent host cannot be fenced, because no other host reaches its pool'
+          runbook: docs/runbooks/BerthNoWitness.md
+      - alert: BerthVmsWouldNotComeBack
+        expr: 'max(berth_failover_unrecoverable_vms) > 0 and max(berth_failover_enabled - berth_failover_suspended) == 1'
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Protected VMs would not fail over if their host died'
+          runbook: docs/runbooks/BerthVmsWouldNotComeBack.md
+      - alert: BerthKeeperUnable
+        expr: 'max(berth_failover_keepers{state="unable"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A keeper cannot guard the VMs of its host'
+          runbook: docs/runbooks/BerthKeeperUnable.md
+      - alert: BerthBmcFails
+        expr: 'max(berth_failover_failed_bmcs) > 0'
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The check of a BMC fails'
+          runbook: docs/runbooks/BerthBmcFails.md
+      - alert: BerthFailoverSuspended
+        expr: 'max(berth_failover_suspended) == 1'
+        for: 4h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Failover has been suspended for four hours'
+          runbook: docs/runbooks/BerthFailoverSuspended.md
   - name: berth-hosts
     rules:
       - alert: BerthHostDaemonDown
