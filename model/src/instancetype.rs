@@ -46,6 +46,7 @@ pub struct PreferenceSpec {
     pub max_cpus: Option<u32>,
     /// Maximum memory while the VM runs. Shared-CPU VMs only.
     pub max_memory: Option<Bytes>,
+    pub protection: Option<crate::failover::Protection>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -65,6 +66,7 @@ const EMPTY_PREFERENCE: PreferenceSpec = PreferenceSpec {
     guest: GuestOverrides { system: None, firmware: None, tpm: None, seed: None },
     max_cpus: None,
     max_memory: None,
+    protection: None,
 };
 
 /// Built-in preferences, which every cluster has from its bootstrap on.

@@ -11,6 +11,7 @@ pub mod actor;
 pub mod condition;
 pub mod credential;
 pub mod epoch;
+pub mod failover;
 pub mod host;
 pub mod id;
 pub mod image;

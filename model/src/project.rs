@@ -200,6 +200,8 @@ pub struct Project {
     /// Projects are not nested: `meta.project` is the default one.
     pub meta: Meta,
     pub quota: Quota,
+    /// For new VMs that do not choose their protection.
+    pub default_protection: crate::failover::Protection,
 }
 
 /// By how much a request would exceed a quota.
@@ -256,7 +258,11 @@ mod tests {
             "p1".parse().unwrap(),
             crate::Timestamp::default(),
         );
-        let project = Project { meta, quota: Quota::from([(QuotaResource::Cpus, 4), (QuotaResource::Networks, 0)]) };
+        let project = Project {
+            meta,
+            quota: Quota::from([(QuotaResource::Cpus, 4), (QuotaResource::Networks, 0)]),
+            default_protection: crate::failover::Protection::Off,
+        };
         let with = |cpus| Usage::from_amounts([(QuotaResource::Cpus, cpus), (QuotaResource::Vms, cpus)]);
         assert_eq!(project.find_quota_excess(&with(3), &with(4)), None);
         let excess = QuotaExcess { resource: QuotaResource::Cpus, quota: 4, used: 3, requested: 2 };

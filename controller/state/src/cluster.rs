@@ -235,8 +235,8 @@ impl Cluster {
 
     /// Why this VM cannot be placed on any host: it might run twice (invariant: One host per VM).
     ///
-    /// A host without heartbeats from which the VM was evicted is no reason: an operator has confirmed that it does not
-    /// run there. Nor is the host that has lost a migration of the VM.
+    /// A host without heartbeats from which the VM was evicted is no reason: it was fenced, or an operator has confirmed
+    /// that it is dead. Nor is the host that has lost a migration of the VM.
     pub fn unfenced_reason(&self, vm: VmUid) -> Option<UnfencedReason> {
         let hosts = |uids: Option<&OrdSet<HostUid>>| {
             uids.into_iter().flatten().filter_map(|host| self.hosts.get(host)).cloned().collect::<Vec<_>>()
@@ -345,6 +345,10 @@ impl Cluster {
         let mut vm = build(revision);
         vm.meta.revision = revision;
         let uid = vm.uid();
+        let is_unprotected = |before: &Arc<Vm>| !before.spec.mobility.protection.is_on();
+        if vm.spec.mobility.protection.is_on() && self.vms.get(&uid).is_some_and(is_unprotected) {
+            vm.protected_since = revision;
+        }
         let after = Arc::new(vm);
         let before = self.vms.insert(uid, Arc::clone(&after));
         self.index_vm(before.as_deref(), Some(&after));

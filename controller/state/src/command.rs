@@ -504,6 +504,7 @@ pub enum Body {
         public_key_hash: Sha256Hash,
     },
     Drain(Box<DrainCommand>),
+    Failover(Box<crate::failover::FailoverCommand>),
     Storage(Box<StorageCommand>),
     Kube(Box<KubeCommand>),
     Network(Box<NetworkCommand>),
@@ -515,7 +516,7 @@ pub enum Body {
         machine: Machine,
         expect: Precondition,
     },
-    /// A controller executes all of these, or none. Each needs the rights of its own actor.
+    /// Executes all of these, or none. Each needs the rights of its own actor, and only a controller may act for others.
     Transaction {
         steps: Vec<Command>,
     },
@@ -618,6 +619,7 @@ impl Body {
             Self::Kube(command) => command.name(),
             Self::Network(command) => command.name(),
             Self::Migration(command) => command.name(),
+            Self::Failover(command) => command.name(),
             Self::SetVmMobility { .. } => "SetVmMobility",
             Self::Transaction { .. } => "Transaction",
         }

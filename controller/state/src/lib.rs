@@ -16,6 +16,7 @@ pub mod cluster;
 pub mod command;
 pub mod digest;
 pub mod drains;
+pub mod failover;
 mod hash;
 pub mod history;
 pub mod invariants;

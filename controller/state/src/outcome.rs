@@ -243,6 +243,8 @@ pub enum Rejection {
     MigrationRefused { name: String, reason: String },
     #[error("migration {migration} cannot be cancelled: VM {vm:?} has already been handed to the target")]
     MigrationSwitched { migration: Uid, vm: String },
+    #[error("{reason}")]
+    FailoverRefused { reason: String },
 }
 
 fn scope_text(project: Option<&Name>) -> String {

@@ -96,6 +96,7 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::NoteAccesses { .. }
         | Body::Kube(_)
         | Body::Migration(_)
+        | Body::Failover(_)
         | Body::SetVmMobility { .. }
         | Body::Transaction { .. }
         | Body::RaiseClusterVersion { .. } => None,

@@ -17,6 +17,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use berth_model::credential::{Authority, Token, TokenPurpose};
+use berth_model::failover::HostFailover;
 use berth_model::host::{Host, Inventory, Liveness, Topology};
 use berth_model::mobility::{Migration, MigrationState};
 use berth_model::{Incarnation, Revision, Timestamp};
@@ -109,6 +110,8 @@ fn reset_host(host: &Host, at: Timestamp) -> Host {
         // lists what it still has as orphans. Deleted volumes cannot have a later placement.
         evictions: host.evictions.iter().filter(|eviction| eviction.is_for_volume()).cloned().collect(),
         awaiting_report_since: Some(at),
+        // Its keeper may have had other orders since.
+        failover: HostFailover { bmc: host.failover.bmc.clone(), ..HostFailover::default() },
         ..host.clone()
     }
 }

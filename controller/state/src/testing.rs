@@ -1,6 +1,7 @@
 //! A small cluster for tests. All invariants are checked after each command.
 
 pub mod drain;
+pub mod failover;
 pub mod migration;
 pub mod network;
 pub mod storage;
@@ -230,6 +231,13 @@ pub fn with_changed_vm(view: &Cluster, vm: VmUid, change: impl FnOnce(&mut Vm)) 
     other.vms.insert(vm, std::sync::Arc::clone(&after));
     other.index_vm(Some(&before), Some(&after));
     other
+}
+
+/// Like [`inject_vm`], for a host.
+pub fn inject_host(cluster: &mut Cluster, command: &Command, host: berth_model::host::Host) {
+    let mut changes = Vec::new();
+    cluster.put_host(&mut changes, host);
+    crate::history::update_derived_state(cluster, command, cluster.last_entry_time, &changes);
 }
 
 /// Stores a VM as no command would, for injected bugs that the checks must find. The history attributes it to

@@ -15,6 +15,7 @@ pub use pci::{PciAddress, PciAddressError, PciDevice, PciId};
 pub use threads::{ThreadSet, ThreadSetError};
 pub use topology::{CoreId, NodeId, Thread, ThreadId, Topology};
 
+use crate::failover::HostFailover;
 use crate::image::{ImageOnHost, Sha256Digest};
 use crate::placement::{Taint, TopologyKey};
 use crate::vm::Resources;
@@ -103,7 +104,7 @@ impl HostSpec {
     pub const MAX: usize = 16;
 }
 
-/// A placement that ended because an operator confirmed that its host is dead. It stays until the host reports the
+/// A placement that ended because its host was fenced or confirmed dead. It stays until the host reports the
 /// domain gone. Until then, its resources there stay reserved.
 ///
 /// A deleted volume leaves an eviction too. It stands for the file on the host, and has the UID of the volume.
@@ -170,6 +171,7 @@ pub struct Host {
     /// Set by a restore from a backup, until the host reports its VMs or an operator confirms that it is dead: the
     /// entry time at which the restored state ended. VMs from before that time may run on the host without being known.
     pub awaiting_report_since: Option<Timestamp>,
+    pub failover: HostFailover,
 }
 
 impl Host {

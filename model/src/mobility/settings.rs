@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::EvictionStrategy;
+use crate::failover::{FailoverSettings, Protection};
 use crate::placement::Selector;
-use crate::{Bytes, Meta, Millis};
+use crate::{Bytes, Meta, Millis, Timestamp};
 
 /// What happens to a migration whose guest changes its memory faster than it is copied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -83,6 +84,7 @@ pub struct VmMobility {
     pub eviction: EvictionStrategy,
     /// Has no `bandwidth` and no `streams`: the links between hosts are the operator's matter.
     pub migration: MigrationOverrides,
+    pub protection: Protection,
 }
 
 /// Settings for the migrations of a group of VMs. Of several policies, the one with the most requirements applies, and
@@ -131,9 +133,12 @@ pub struct ClusterMobilitySpec {
     pub busy_cpu_percent: Option<u32>,
 }
 
-/// [`ClusterMobilitySpec`] in the replicated state. It exists only after an operator has changed a setting.
+/// The settings of migrations and of failover in the replicated state. It exists only after an operator has changed a setting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterMobility {
     pub meta: Meta,
     pub spec: ClusterMobilitySpec,
+    pub failover: FailoverSettings,
+    /// Present while failover is suspended.
+    pub suspended_until: Option<Timestamp>,
 }

@@ -22,6 +22,7 @@ mod placed;
 
 use serde::{Deserialize, Serialize};
 
+use crate::failover::{FailoverReport, KeeperOrder};
 use crate::host::{Inventory, Orphan};
 use crate::image::{ImageOnHost, Sha256Digest};
 use crate::mobility::MigrationReport;
@@ -39,7 +40,9 @@ pub struct ProtocolRange {
 }
 
 /// Protocol versions that this release supports.
-pub const SUPPORTED_PROTOCOLS: ProtocolRange = ProtocolRange { oldest: 1, newest: 1 };
+pub const SUPPORTED_PROTOCOLS: ProtocolRange = ProtocolRange { oldest: 1, newest: KEEPER_PROTOCOL };
+/// The first version with [`ToHost::Keeper`] and [`ToHost::Proof`].
+pub const KEEPER_PROTOCOL: u32 = 2;
 
 impl ProtocolRange {
     /// Newest version that both sides support.
@@ -223,6 +226,14 @@ pub enum ToHost {
     },
     /// Which controllers the host trusts from now on. Sent at the beginning of a session, and after changes.
     Trust(Trust),
+    /// The order for the keeper, or none. Sent before the first desired set, and before each change that adds a VM to it.
+    Keeper(Option<KeeperOrder>),
+    /// Renews the lease of protected VMs, because the host has no fence. Precedes the acknowledgement of its heartbeat.
+    Proof {
+        heartbeat: u64,
+        /// How long before this message a majority confirmed the leader. The lease is shorter by that.
+        confirmed_ago: Millis,
+    },
 }
 
 /// Report about one VM.
@@ -254,6 +265,8 @@ pub struct Report {
     pub orphan_placements: Vec<PlacedVm>,
     /// Migrations whose stage or figures have changed; in a full report, all that the host remembers.
     pub migrations: Vec<MigrationReport>,
+    /// If it has changed. A full report without it comes from a daemon that knows no keeper.
+    pub failover: Option<FailoverReport>,
 }
 
 /// Message from a host to a controller.

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize};
 
 use super::SecretRef;
+use crate::failover::WitnessPlace;
 use crate::host::StoragePool;
 use crate::volume::IoLimits;
 use crate::{Bytes, Meta, Name, Timestamp, Uid};
@@ -97,6 +98,8 @@ pub struct Pool {
     /// Whether a host has written the marker of a shared pool. That happens once, so that an empty mount point is never
     /// taken for the pool.
     pub is_initialised: bool,
+    /// In a block pool: the LUN that holds the slots of keepers, and no volume.
+    pub witness_lun: Option<String>,
 }
 
 impl Pool {
@@ -109,6 +112,7 @@ impl Pool {
                 meta: Meta::new(Name::default_project(), name, uid, Timestamp::default()),
                 spec: PoolSpec { kind: PoolKind::Local, overcommit_percent: PoolSpec::DEFAULT_OVERCOMMIT_PERCENT },
                 is_initialised: true,
+                witness_lun: None,
             }
         });
         &LOCAL
@@ -116,6 +120,21 @@ impl Pool {
 
     pub fn local_name() -> Name {
         Self::local().meta.name.clone()
+    }
+
+    /// None if the pool cannot hold the slots of keepers.
+    pub fn witness_place(&self) -> Option<WitnessPlace> {
+        match &self.spec.kind {
+            PoolKind::SharedDirectory { path } => {
+                Some(WitnessPlace::Directory { path: path.clone(), pool: self.meta.uid })
+            }
+            PoolKind::Block { .. } => self.witness_lun.clone().map(|device| WitnessPlace::Lun { device }),
+            PoolKind::Local
+            | PoolKind::Directory { .. }
+            | PoolKind::LvmThin { .. }
+            | PoolKind::BackupDirectory { .. }
+            | PoolKind::S3 { .. } => None,
+        }
     }
 
     pub fn to_ref(&self) -> PoolRef {

@@ -214,6 +214,7 @@ pub fn host(number: u32, inventory: Inventory) -> Host {
         orphans: Vec::new(),
         evictions: Vec::new(),
         awaiting_report_since: None,
+        failover: crate::failover::HostFailover::default(),
     }
 }
 
@@ -263,5 +264,6 @@ pub fn full_report(inventory: Inventory) -> Report {
         orphans: Some(Vec::new()),
         orphan_placements: Vec::new(),
         migrations: Vec::new(),
+        failover: None,
     }
 }

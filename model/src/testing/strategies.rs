@@ -404,6 +404,7 @@ pub fn reports() -> BoxedStrategy<Report> {
             orphans,
             orphan_placements: Vec::new(),
             migrations: Vec::new(),
+            failover: None,
         })
         .boxed()
 }

@@ -26,7 +26,7 @@ pub use spec::{DeviceDemand, RunStrategy, VmSpec};
 pub use status::{VmPhase, VmStatus};
 pub use tuning::{CpuShape, NumaPolicy, Performance, Qos, SmtPolicy, Tuning};
 
-use crate::{Meta, Name, Timestamp, VolumeUid};
+use crate::{Meta, Name, Revision, Timestamp, VolumeUid};
 
 /// Why no host could take a VM at the planner's last attempt.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -68,6 +68,8 @@ pub struct Vm {
     pub unplaced: Option<Unplaced>,
     /// Last report of its host.
     pub observed: Option<Observed>,
+    /// If its guest may have started without protection: the revision from which on orders for keepers list it. Otherwise 0.
+    pub protected_since: Revision,
 }
 
 impl Vm {
@@ -84,6 +86,7 @@ impl Vm {
             assignment: None,
             unplaced: None,
             observed: None,
+            protected_since: Revision::default(),
         }
     }
 

@@ -10,8 +10,18 @@ use crate::v1::vm_report::Report as Word;
 
 impl From<&Report> for v1::Report {
     fn from(report: &Report) -> Self {
-        let Report { number, full, inventory, conditions, images, vms, orphans, orphan_placements, migrations } =
-            report;
+        let Report {
+            number,
+            full,
+            inventory,
+            conditions,
+            images,
+            vms,
+            orphans,
+            orphan_placements,
+            migrations,
+            failover,
+        } = report;
         Self {
             number: *number,
             full: *full,
@@ -28,6 +38,7 @@ impl From<&Report> for v1::Report {
             orphans: orphans.as_ref().map(|items| v1::Orphans { items: each_to_wire(items) }),
             holdings: each_to_wire(orphan_placements),
             migrations: each_to_wire(migrations),
+            failover: failover.as_ref().map(Into::into),
         }
     }
 }
@@ -36,7 +47,8 @@ impl TryFrom<v1::Report> for Report {
     type Error = ConvertError;
 
     fn try_from(wire: v1::Report) -> Result<Self, ConvertError> {
-        let v1::Report { number, full, inventory, conditions, images, vms, orphans, holdings, migrations } = wire;
+        let v1::Report { number, full, inventory, conditions, images, vms, orphans, holdings, migrations, failover } =
+            wire;
         Ok(Self {
             number,
             full,
@@ -59,6 +71,7 @@ impl TryFrom<v1::Report> for Report {
             orphans: orphans.map(|v1::Orphans { items }| convert_each(items, "orphans.items")).transpose()?,
             orphan_placements: convert_each(holdings, "holdings")?,
             migrations: convert_each(migrations, "migrations")?,
+            failover: convert_optional(failover, "failover")?,
         })
     }
 }

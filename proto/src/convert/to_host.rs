@@ -3,7 +3,7 @@
 use berth_model::session::{ToHost, Trust};
 use berth_model::{Millis, Revision};
 
-use super::{ConvertError, convert_each, convert_required, each_to_wire, parse_field};
+use super::{ConvertError, convert_each, convert_optional, convert_required, each_to_wire, parse_field};
 use crate::v1;
 use crate::v1::to_host::Word;
 
@@ -25,6 +25,10 @@ impl From<&ToHost> for v1::ToHost {
             }),
             ToHost::HeartbeatAck { number, may_start_for } => {
                 Word::HeartbeatAck(v1::HeartbeatAck { number: *number, may_start_for_ms: may_start_for.0 })
+            }
+            ToHost::Keeper(order) => Word::Keeper(v1::KeeperUpdate { order: order.as_ref().map(Into::into) }),
+            ToHost::Proof { heartbeat, confirmed_ago } => {
+                Word::Proof(v1::KeeperProof { heartbeat: *heartbeat, confirmed_ago_ms: confirmed_ago.0 })
             }
             ToHost::ReportAck { number } => Word::ReportAck(v1::ReportAck { number: *number }),
             ToHost::Controllers { addresses } => Word::Controllers(v1::Controllers { addresses: addresses.clone() }),
@@ -62,6 +66,10 @@ impl TryFrom<v1::ToHost> for ToHost {
             },
             Word::HeartbeatAck(v1::HeartbeatAck { number, may_start_for_ms }) => {
                 Self::HeartbeatAck { number, may_start_for: Millis(may_start_for_ms) }
+            }
+            Word::Keeper(v1::KeeperUpdate { order }) => Self::Keeper(convert_optional(order, "keeper.order")?),
+            Word::Proof(v1::KeeperProof { heartbeat, confirmed_ago_ms }) => {
+                Self::Proof { heartbeat, confirmed_ago: Millis(confirmed_ago_ms) }
             }
             Word::ReportAck(v1::ReportAck { number }) => Self::ReportAck { number },
             Word::Controllers(v1::Controllers { addresses }) => Self::Controllers { addresses },

@@ -19,7 +19,10 @@ pub(super) fn create_built_ins(cluster: &mut Cluster, at: Timestamp, changes: &m
         cluster.put_preference(changes, Preference { meta: built_in_meta(name, at), spec });
     }
     let meta = built_in_meta(Name::default_project().as_str(), at);
-    cluster.put_project(changes, Project { meta, quota: Quota::new() });
+    cluster.put_project(
+        changes,
+        Project { meta, quota: Quota::new(), default_protection: berth_model::failover::Protection::Off },
+    );
 }
 
 fn built_in_meta(name: &str, at: Timestamp) -> Meta {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_model::failover::HostFailover;
 use berth_model::host::{Host, HostSpec, Inventory, Liveness};
 use berth_model::session::{Report, VmReport};
 use berth_model::vm::{DomainState, Observed, StopReason, Vm};
@@ -39,15 +40,29 @@ pub(super) fn apply_report(
 /// Whether a report may change the host object. Most reports do not, which saves copying it with all its threads.
 fn could_change_host(current: &Host, facts: &HostFacts, report: &Report) -> bool {
     let HostFacts { uid: _, name, address, boot_id } = facts;
-    let Report { number: _, full, inventory, conditions, images, vms: _, orphans, orphan_placements: _, migrations: _ } =
-        report;
+    let Report {
+        number: _,
+        full,
+        inventory,
+        conditions,
+        images,
+        vms: _,
+        orphans,
+        orphan_placements: _,
+        migrations: _,
+        failover,
+    } = report;
     let is_unchanged = current.meta.name == *name
         && current.address == *address
         && current.boot == *boot_id
         && current.liveness == Liveness::Alive
         && current.evictions.is_empty();
-    let is_empty_report =
-        !full && inventory.is_none() && conditions.is_none() && images.is_empty() && orphans.is_none();
+    let is_empty_report = !full
+        && inventory.is_none()
+        && conditions.is_none()
+        && images.is_empty()
+        && orphans.is_none()
+        && failover.is_none();
     !(is_unchanged && is_empty_report)
 }
 
@@ -74,6 +89,7 @@ fn apply_host_report(
             orphans: Vec::new(),
             evictions: Vec::new(),
             awaiting_report_since: None,
+            failover: HostFailover::default(),
         },
         (None, None) => {
             return Err(Rejection::NotFound { kind: "host".into(), name: facts.uid.to_string() });
@@ -85,12 +101,13 @@ fn apply_host_report(
     }
     host.address.clone_from(&facts.address);
     host.boot.clone_from(&facts.boot_id);
-    if host.liveness != Liveness::Alive {
+    merge_report(&mut host, report);
+    remove_finished_evictions(&mut host, report);
+    super::failover::merge_report(&mut host, report);
+    if host.liveness != Liveness::Alive && host.failover.fence.is_none() {
         host.liveness = Liveness::Alive;
         host.liveness_since = at;
     }
-    merge_report(&mut host, report);
-    remove_finished_evictions(&mut host, report);
     if before.as_deref() != Some(&host) {
         cluster.put_host(changes, host);
     }
@@ -218,8 +235,10 @@ pub(super) fn set_liveness(
 ) -> Result<Outcome, Rejection> {
     let host =
         cluster.hosts.get(&uid).ok_or_else(|| Rejection::NotFound { kind: "host".into(), name: uid.to_string() })?;
-    if host.liveness != liveness {
-        let host = Host { liveness, liveness_since: at, ..Host::clone(host) };
+    // Only a report ends a fence.
+    if host.liveness != liveness && (host.failover.fence.is_none() || liveness == Liveness::Lost) {
+        let mut host = Host { liveness, liveness_since: at, ..Host::clone(host) };
+        host.failover.delay.take_if(|_| liveness == Liveness::Alive);
         cluster.put_host(changes, host);
     }
     Ok(Outcome::Host(uid))

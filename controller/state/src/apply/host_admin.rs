@@ -94,7 +94,6 @@ fn apply_patch(current: &HostSpec, patch: &HostPatch) -> HostSpec {
 pub(super) fn confirm_dead(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
-    at: Timestamp,
     uid: HostUid,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
@@ -103,30 +102,44 @@ pub(super) fn confirm_dead(
         let (name, liveness) = (host.meta.name.to_string(), host.liveness.to_string());
         return Err(Rejection::HostAlive { name, liveness });
     }
-    super::storage::abandon_host(cluster, changes, &host);
-    migration::abandon_host(cluster, changes, uid, &host.meta.name);
+    super::storage::abandon_host(cluster, changes, &host, |_| true);
+    migration::abandon_host(cluster, changes, &host, |_| true);
     // Its migrations may have left evictions on it.
     let mut host = find_host(cluster, uid, Precondition::default())?;
-    let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
     let vms: Vec<Vm> = cluster.vms_on(uid).map(|vm| Vm::clone(vm)).collect();
-    if vms.is_empty() && host.liveness == Liveness::Lost && host.awaiting_report_since.is_none() {
+    let is_settled = host.awaiting_report_since.is_none() && host.failover.guard.is_none();
+    if vms.is_empty() && host.liveness == Liveness::Lost && is_settled {
         return Ok(Outcome::Host(uid));
     }
-    host.awaiting_report_since = None;
+    (host.awaiting_report_since, host.failover.guard, host.failover.delay) = (None, None, None);
+    host.failover.fence.take_if(|fence| fence.proof.is_none());
+    evict_vms(cluster, changes, host, &vms, false);
+    Ok(Outcome::Host(uid))
+}
+
+/// Stores a host as lost, and ends the placements of these VMs on it.
+pub(super) fn evict_vms(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    mut host: Host,
+    vms: &[Vm],
+    with_disks: bool,
+) {
     if host.liveness != Liveness::Lost {
         host.liveness = Liveness::Lost;
-        host.liveness_since = at;
+        host.liveness_since = cluster.last_entry_time;
     }
-    for vm in &vms {
+    let incarnation = cluster.info.map(|info| info.incarnation).unwrap_or_default();
+    for vm in vms {
         let Some(Assignment { epoch, resources, .. }) = vm.assignment.clone() else { continue };
         host.evictions.retain(|eviction| eviction.vm != vm.uid());
         let stamp = Stamp { incarnation, epoch };
-        let (volumes, with_disk) = (vm.all_volumes().collect(), vm.meta.is_deleting());
+        let (volumes, with_disk) = (vm.all_volumes().collect(), with_disks || vm.meta.is_deleting());
         host.evictions.push(Eviction { vm: vm.uid(), stamp, resources, volumes, with_disk });
     }
     host.evictions.sort_by_key(|eviction| eviction.vm);
     cluster.put_host(changes, host);
-    for mut vm in vms {
+    for mut vm in vms.iter().cloned() {
         if vm.meta.is_deleting() {
             super::storage::remove_vm(cluster, changes, vm.uid());
         } else {
@@ -136,7 +149,6 @@ pub(super) fn confirm_dead(
             cluster.put_vm(changes, |_| vm);
         }
     }
-    Ok(Outcome::Host(uid))
 }
 
 /// Deleting a VM also deletes its disks on hosts from which it was evicted.

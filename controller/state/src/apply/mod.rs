@@ -5,6 +5,7 @@ mod budget;
 mod catalog;
 mod credential;
 mod drain;
+mod failover;
 mod host;
 mod host_admin;
 mod hotplug;
@@ -168,6 +169,7 @@ fn dispatch(
             vm::create(cluster, changes, at, &vm::NewVm { uid: *uid, project, name, labels, annotations, spec })
         }
         Body::Drain(command) => drain::execute(cluster, changes, command),
+        Body::Failover(command) => failover::execute(cluster, changes, command),
         Body::Storage(command) => storage::execute(cluster, changes, command),
         Body::Kube(command) => kube::execute(cluster, changes, command),
         Body::Network(command) => network_object::execute(cluster, changes, at, command),
@@ -222,7 +224,7 @@ fn dispatch(
         }
         Body::RenameVm { vm, name, expect } => vm::rename(cluster, changes, *vm, name, *expect),
         Body::UpdateHost { host, patch, expect } => host_admin::update(cluster, changes, *host, patch, *expect),
-        Body::ConfirmDead { host, expect } => host_admin::confirm_dead(cluster, changes, at, *host, *expect),
+        Body::ConfirmDead { host, expect } => host_admin::confirm_dead(cluster, changes, *host, *expect),
         Body::RemoveHost { host, never_returns, expect } => {
             host_admin::remove(cluster, changes, at, *host, *never_returns, *expect)
         }

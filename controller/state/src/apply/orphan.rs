@@ -264,6 +264,9 @@ fn place_vm(
     }
     cluster.put_vm(changes, |revision| {
         vm.assignment = Some(Assignment { host, epoch: Epoch(revision.0), resources, at });
+        if vm.spec.mobility.protection.is_on() {
+            vm.protected_since = revision;
+        }
         vm
     });
 }

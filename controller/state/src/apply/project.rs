@@ -24,7 +24,10 @@ pub(super) fn create(
         return Err(Rejection::NameTaken { kind: "project".into(), name: name.to_string() });
     }
     let meta = Meta { labels: labels.clone(), ..Meta::new(Name::default_project(), name.clone(), uid, at) };
-    cluster.put_project(changes, Project { meta, quota: quota.clone() });
+    cluster.put_project(
+        changes,
+        Project { meta, quota: quota.clone(), default_protection: berth_model::failover::Protection::Off },
+    );
     Ok(Outcome::Done)
 }
 

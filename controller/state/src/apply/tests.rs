@@ -4,6 +4,7 @@ mod accounts;
 mod authorization;
 mod credentials;
 mod drains;
+mod failover;
 mod host_admin;
 mod hosts;
 mod invariants;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use berth_model::host::{Host, Inventory, Liveness, Overcommit, PciAddress, PciId, ThreadId, ThreadSet};
 use berth_model::kube::KubeKind;
 use berth_model::vm::{Assignment, NodePages, NumaPolicy, Resources, SmtPolicy, Unplaced, Vm, VmSpec};
-use berth_model::{Epoch, Generation, HostUid, Meta, Name, Timestamp, VmUid, VolumeUid};
+use berth_model::{Epoch, Generation, HostUid, Meta, Name, Revision, Timestamp, VmUid, VolumeUid};
 
 use super::{check_revision, migration, network, storage, volume};
 use crate::cluster::{Cluster, UnfencedReason};
@@ -281,6 +281,8 @@ pub(super) fn assign(
     let mut vm = Vm::clone(&*vm);
     vm.unplaced = None;
     vm.observed = None;
+    // The host learns of the protection before it learns of the VM.
+    vm.protected_since = Revision::default();
     volume::set_owner(cluster, changes, VolumeUid(uid.0), Some(uid), Some(host));
     for disk in &vm.spec.disks {
         volume::set_owner(cluster, changes, disk.volume, Some(uid), Some(host));

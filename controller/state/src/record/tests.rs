@@ -2,6 +2,7 @@
 
 mod drains;
 mod extensions;
+mod failover;
 mod kube;
 mod migration;
 mod network;

@@ -10,12 +10,13 @@ mod report;
 mod settings;
 mod transition;
 
+use berth_model::host::Host;
 use berth_model::mobility::{Migration, MigrationCause, MigrationFigures, MigrationMethod, MigrationState};
 use berth_model::vm::Vm;
 use berth_model::{HostUid, Meta, Name, Uid, VmUid};
 
 pub(super) use report::{apply_reports, is_switched};
-pub(super) use settings::set_vm_mobility;
+pub(super) use settings::{next_cluster_mobility, set_vm_mobility};
 
 use super::vm::find_undeleted_vm;
 use crate::mobility::{MigrationCommand, involves};
@@ -179,11 +180,17 @@ pub(super) fn check_not_migrating(cluster: &Cluster, vm: VmUid) -> Result<(), Re
     }
 }
 
-/// Decides the migrations of a host that an operator has confirmed dead. Its VMs are evicted afterwards.
-pub(super) fn abandon_host(cluster: &mut Cluster, changes: &mut Vec<Change>, dead: HostUid, name: &Name) {
-    let reason = format!("host {name} was declared dead");
+/// Decides the migrations of a host that runs none of the included VMs any more. These are evicted afterwards.
+pub(super) fn abandon_host(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    host: &Host,
+    is_included: impl Fn(VmUid) -> bool,
+) {
+    let (dead, reason) = (host.uid(), format!("host {} was declared dead", host.meta.name));
     abort_requests_for(cluster, changes, dead, &reason);
-    let affected = cluster.active_migrations().filter(|migration| involves(migration, dead));
+    let affected =
+        cluster.active_migrations().filter(|migration| involves(migration, dead) && is_included(migration.vm));
     for migration in affected.map(|migration| Migration::clone(migration)).collect::<Vec<_>>() {
         match (migration.source == dead, migration.state) {
             (true, MigrationState::Switched) => transition::give_up_source(cluster, changes, migration),

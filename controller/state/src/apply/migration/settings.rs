@@ -73,6 +73,18 @@ pub(super) fn set_cluster_mobility(
     spec: ClusterMobilitySpec,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
+    let next = next_cluster_mobility(cluster, expect)?;
+    if spec != next.spec {
+        cluster.put_cluster_mobility(changes, ClusterMobility { spec, ..next });
+    }
+    Ok(Outcome::Done)
+}
+
+/// The settings of the cluster, with the generation that they have after a change.
+pub(in crate::apply) fn next_cluster_mobility(
+    cluster: &Cluster,
+    expect: Precondition,
+) -> Result<ClusterMobility, Rejection> {
     let meta = if let Some(before) = &cluster.mobility.settings {
         Meta { generation: before.meta.generation.next(), ..before.meta.clone() }
     } else {
@@ -81,10 +93,8 @@ pub(super) fn set_cluster_mobility(
         Meta::new(Name::default_project(), name, uid, cluster.last_entry_time)
     };
     check_revision("settings object", &meta.name, meta.revision, expect)?;
-    if spec != cluster.mobility_spec() {
-        cluster.put_cluster_mobility(changes, ClusterMobility { meta, spec });
-    }
-    Ok(Outcome::Done)
+    let (failover, suspended_until) = (cluster.failover_settings(), cluster.failover_suspended_until());
+    Ok(ClusterMobility { meta, spec: cluster.mobility_spec(), failover, suspended_until })
 }
 
 /// The machine takes effect at the next start of the VM.

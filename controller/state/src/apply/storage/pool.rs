@@ -66,7 +66,12 @@ pub(super) fn create(
         return Err(Rejection::NameTaken { kind: "pool".into(), name: new.name.to_string() });
     }
     check_count(&new.name, "pools", cluster.pools().count() + 1, MAX_POOLS)?;
-    let pool = Pool { meta: new.to_meta(cluster.last_entry_time), spec: spec.clone(), is_initialised: false };
+    let pool = Pool {
+        meta: new.to_meta(cluster.last_entry_time),
+        spec: spec.clone(),
+        is_initialised: false,
+        witness_lun: None,
+    };
     check_exclusive(cluster, &pool)?;
     cluster.set_pool(changes, &new.name, Some(pool));
     Ok(Outcome::Done)
@@ -109,6 +114,7 @@ pub(super) fn delete(
 ) -> Result<Outcome, Rejection> {
     let pool = find(cluster, name)?;
     check_revision("pool", name, pool.meta.revision, expect)?;
+    crate::apply::failover::check_no_slots(cluster, name)?;
     if pool.spec.kind == PoolKind::Local {
         return Err(Rejection::BuiltIn { kind: "pool".into(), name: name.to_string() });
     }

@@ -5,6 +5,7 @@ use berth_model::{Bytes, Name, Revision, Timestamp, VmUid};
 use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
+use super::failover::Protection;
 use super::kube::KubeKey;
 use super::meta::{Actor, ActorRole, Meta, Sealed};
 
@@ -33,7 +34,10 @@ stored_enum! {
 }
 
 stored_struct! {
-    Project = model::project::Project { meta: Meta, quota: Vec<(QuotaResource, u64)> }
+    Project = model::project::Project {
+        meta: Meta, quota: Vec<(QuotaResource, u64)>;
+        #[tag(1012, since = 3)] default_protection: Protection,
+    }
     Grant = model::access::Grant { role: Name, project: Option<Name> }
     Account = model::access::Account { meta: Meta, grants: Vec<Grant> }
     Role = model::access::Role { meta: Meta, rights: Vec<Right> }

@@ -7,6 +7,7 @@ use berth_stored::layout::vm::{CpuShape, NumaPolicy, PageSize, SmtPolicy};
 use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
+use super::failover::Protection;
 use super::meta::Meta;
 use super::vm::GuestOverrides;
 
@@ -28,7 +29,8 @@ stored_struct! {
         dedicated_iothreads: Option<u32>,
         guest: GuestOverrides,
         max_cpus: Option<u32>,
-        max_memory: Option<Bytes>,
+        max_memory: Option<Bytes>;
+        #[tag(1011, since = 3)] protection: Option<Protection>,
     }
     Preference = model::instancetype::Preference { meta: Meta, spec: PreferenceSpec }
 }

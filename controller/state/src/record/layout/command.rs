@@ -17,6 +17,7 @@ use super::Tags;
 use super::access::{AccessLogHead, FormerIssuer, Grant, Issuer, QuotaResource, ResealedValue, Right, TokenPurpose};
 use super::catalog::{ImageSpec, InstanceTypeSpec, PreferenceSpec};
 use super::drain::DrainCommand;
+use super::failover::FailoverCommand;
 use super::host::{HostFacts, HostPatch, Liveness, Report};
 use super::kube::KubeCommand;
 use super::meta::{Actor, LabelChanges, Precondition, Sealed};
@@ -125,6 +126,7 @@ stored_enum! {
         #[since(3)] Migration(command: Box<MigrationCommand>),
         #[since(3)] SetVmMobility { vm: VmUid, mobility: VmMobility, machine: Machine, expect: Precondition },
         #[since(3)] Drain(command: Box<DrainCommand>),
+        #[since(3)] Failover(command: Box<FailoverCommand>),
     }
 }
 

@@ -11,6 +11,7 @@ use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
 use super::catalog::ImageOnHost;
+use super::failover::{FailoverReport, HostFailover};
 use super::meta::{Condition, Meta};
 use super::mobility::{MachineSupport, MigrationReport};
 use super::placement::{Taint, TaintEffect};
@@ -87,7 +88,8 @@ stored_struct! {
         images: BTreeMap<Sha256Digest, ImageOnHost>,
         orphans: Vec<Orphan>,
         evictions: Vec<Eviction>,
-        awaiting_report_since: Option<Timestamp>,
+        awaiting_report_since: Option<Timestamp>;
+        #[tag(1008, since = 3)] failover: HostFailover,
     }
     HostFacts = crate::command::HostFacts { uid: HostUid, name: Name, address: String, boot_id: BootId }
     // Orphan placements have a command of their own.
@@ -101,5 +103,6 @@ stored_struct! {
         vms: Vec<(VmUid, VmReport)>,
         orphans: Option<Vec<Orphan>>;
         #[tag(1007, since = 3)] migrations: Vec<MigrationReport>,
+        #[tag(1009, since = 3)] failover: Option<FailoverReport>,
     }
 }

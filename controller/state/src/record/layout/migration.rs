@@ -7,6 +7,7 @@ use berth_stored::layout::vm::Resources;
 use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
+use super::failover::FailoverSettings;
 use super::meta::{Meta, Precondition};
 use super::mobility::MigrationOverrides;
 use super::placement::Selector;
@@ -67,5 +68,7 @@ stored_struct! {
     ClusterMobilitySpec = model::mobility::ClusterMobilitySpec {
         limits: MigrationLimits, defaults: MigrationOverrides, rebalance: RebalanceMode, busy_cpu_percent: Option<u32>,
     }
-    ClusterMobility = model::mobility::ClusterMobility { meta: Meta, spec: ClusterMobilitySpec }
+    ClusterMobility = model::mobility::ClusterMobility {
+        meta: Meta, spec: ClusterMobilitySpec, failover: FailoverSettings, suspended_until: Option<Timestamp>,
+    }
 }

@@ -6,6 +6,7 @@ use berth_stored::layout::mobility::{MigrationFigures, MigrationStage, StallActi
 use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
+use super::failover::Protection;
 
 stored_enum! {
     EvictionStrategy = model::mobility::EvictionStrategy { Migrate, MigrateOrPause, MigrateOrRestart, Restart, Stop, External }
@@ -20,7 +21,9 @@ stored_struct! {
         auto_converge: Option<bool>,
         on_stall: Option<StallAction>,
     }
-    VmMobility = model::mobility::VmMobility { eviction: EvictionStrategy, migration: MigrationOverrides }
+    VmMobility = model::mobility::VmMobility {
+        eviction: EvictionStrategy, migration: MigrationOverrides, protection: Protection,
+    }
     MigrationReport = model::mobility::MigrationReport {
         migration: Uid, vm: VmUid, stage: MigrationStage, figures: MigrationFigures,
     }

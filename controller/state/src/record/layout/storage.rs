@@ -81,7 +81,10 @@ stored_enum! {
 stored_struct! {
     SecretRef = model::storage::SecretRef { project: Name, name: Name }
     PoolSpec = model::storage::PoolSpec { kind: PoolKind, overcommit_percent: u32 }
-    Pool = model::storage::Pool { meta: Meta, spec: PoolSpec, is_initialised: bool }
+    Pool = model::storage::Pool {
+        meta: Meta, spec: PoolSpec, is_initialised: bool;
+        #[tag(1013, since = 3)] witness_lun: Option<String>,
+    }
     PoolCapabilities = model::storage::PoolCapabilities {
         file_system: String, reflink: bool, thin: bool, direct_io: bool,
     }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use berth_model as model;
-use berth_model::{Bytes, Epoch, HostUid, Millis, Name, NetworkUid, Timestamp, VolumeUid};
+use berth_model::{Bytes, Epoch, HostUid, Millis, Name, NetworkUid, Revision, Timestamp, VolumeUid};
 use berth_stored::layout::mobility::Machine;
 use berth_stored::layout::network::{GuestDns, NicAddress};
 use berth_stored::layout::vm::{
@@ -82,7 +82,8 @@ stored_struct! {
         detaching: Vec<DetachingDevice>,
         assignment: Option<Assignment>,
         unplaced: Option<Unplaced>,
-        observed: Option<Observed>,
+        observed: Option<Observed>;
+        #[tag(1010, since = 3)] protected_since: Revision,
     }
     // A VM never has a requested address. A command that has one is wrapped in `BodyV2::WithAddresses`.
     #[omit(v4)]

@@ -64,7 +64,11 @@ fn every_command() -> Batch {
         MigrationCommand::Forget { migrations: vec![migration] },
         MigrationCommand::DeletePolicy { name: name("slow"), expect },
     ];
-    let mobility = VmMobility { eviction: EvictionStrategy::MigrateOrRestart, migration: OVERRIDES };
+    let mobility = VmMobility {
+        eviction: EvictionStrategy::MigrateOrRestart,
+        migration: OVERRIDES,
+        protection: berth_model::failover::Protection::Off,
+    };
     let of_vm = Body::SetVmMobility { vm, mobility, machine: running_machine(), expect };
     let bodies = requests.into_iter().chain(others).map(Body::from).chain(settings_commands()).chain([of_vm]);
     let commands = bodies.map(|body| Command { request: None, actor: operator_actor(), body }).collect();

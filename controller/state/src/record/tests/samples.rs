@@ -149,7 +149,11 @@ fn network() -> Network {
 
 fn project() -> Project {
     let quota = QuotaResource::ALL.into_iter().zip(298..).collect();
-    Project { meta: testing::meta(vm_uid(9).0, "shop"), quota }
+    Project {
+        meta: testing::meta(vm_uid(9).0, "shop"),
+        quota,
+        default_protection: berth_model::failover::Protection::Off,
+    }
 }
 
 fn selector() -> Selector {
@@ -216,6 +220,7 @@ fn preference() -> PreferenceSpec {
         },
         max_cpus: Some(16),
         max_memory: Some(Bytes::gib(4)),
+        protection: None,
     }
 }
 
@@ -339,6 +344,7 @@ fn report() -> Report {
         orphans: Some(vec![Orphan { vm: vm_uid(50), name: "default/old".into(), running: true }]),
         orphan_placements: Vec::new(),
         migrations: Vec::new(),
+        failover: None,
     }
 }
 

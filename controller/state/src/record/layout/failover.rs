@@ -1,0 +1,61 @@
+//! Layouts of failover: its settings, its commands, and what hosts report.
+
+use berth_model as model;
+use berth_model::{HostUid, Millis, Name, Revision, Timestamp, Uid};
+use berth_stored::{stored_enum, stored_struct};
+
+use super::Tags;
+use super::meta::Precondition;
+use super::storage::SecretRef;
+
+stored_enum! {
+    Protection = model::failover::Protection { Off, On, Disposable }
+    FailoverMode = model::failover::FailoverMode { Off, Lease, Bmc }
+    CapacityReserve = model::failover::CapacityReserve { None, Hosts(count: u32), Rack }
+    BmcCheck = model::failover::BmcCheck { Pending, Verified, Failed { reason: String } }
+    WitnessPlace = model::failover::WitnessPlace { Directory { path: String, pool: Uid }, Lun { device: String } }
+    KeeperStatus = model::failover::KeeperStatus { Missing, Idle, Unable { reason: String }, Armed { version: Revision } }
+    FenceProof = model::failover::FenceProof { Lease, Bmc }
+    FenceDelay = model::failover::FenceDelay { StillCounting, NoWitness }
+    FailoverCommand = crate::failover::FailoverCommand {
+        Configure { settings: FailoverSettings, expect: Precondition },
+        Suspend { duration: Option<Millis> },
+        SetBmc { host: HostUid, bmc: Option<Bmc>, expect: Precondition },
+        SetWitnessLun { pool: Name, device: Option<String>, expect: Precondition },
+        SetProjectDefault { project: Name, protection: Protection, expect: Precondition },
+        EndSuspension { until: Timestamp },
+        UpdateGuard { host: HostUid },
+        NoteBmc { host: HostUid, bmc: Bmc, check: BmcCheck },
+        NoteDelay { host: HostUid, delay: FenceDelay },
+        Fence { host: HostUid },
+        CompleteFence { host: HostUid, fence: Revision, proof: FenceProof },
+    }
+}
+
+stored_struct! {
+    FailoverSettings = model::failover::FailoverSettings {
+        mode: FailoverMode, lease: Millis, max_fenced: Option<u32>, reserve: CapacityReserve,
+    }
+    Bmc = model::failover::Bmc { url: String, secret: SecretRef, fingerprint: Option<String> }
+    Slot = model::failover::Slot { pool: Name, place: WitnessPlace, index: u32, id: Revision }
+    Guard = model::failover::Guard {
+        version: Revision,
+        first_version: Revision,
+        stops_vms: bool,
+        lease: Millis,
+        longest_lease: Millis,
+        slots: Vec<Slot>,
+        retired_slots: Vec<Slot>,
+    }
+    Fence = model::failover::Fence { id: Revision, since: Timestamp, proof: Option<FenceProof> }
+    HostFailover = model::failover::HostFailover {
+        bmc: Option<Bmc>,
+        bmc_check: BmcCheck,
+        machine_uuid: Option<String>,
+        keeper: KeeperStatus,
+        guard: Option<Guard>,
+        fence: Option<Fence>,
+        delay: Option<FenceDelay>,
+    }
+    FailoverReport = model::failover::FailoverReport { keeper: Option<KeeperStatus>, machine_uuid: Option<String> }
+}
