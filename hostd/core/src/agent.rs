@@ -15,6 +15,7 @@
 
 mod host_shutdown;
 mod io;
+mod keeper_link;
 mod migrations;
 mod reporting;
 mod scan_results;
@@ -47,7 +48,8 @@ use crate::shared_cpus::SharedCpus;
 use crate::step::Step;
 
 use host_shutdown::HostShutdown;
-pub use io::{Identity, Input, LogEvent, Output, StepResult};
+pub use io::{Identity, Input, KeeperEvent, LogEvent, Output, StepResult};
+use keeper_link::KeeperLink;
 use taps::TapChanges;
 
 /// Longest delay of a scan that waits for steps in progress, which are followed by a scan anyway.
@@ -65,6 +67,8 @@ struct InFlightStep {
 struct ScanState {
     /// The latest scan; `None` if it failed.
     latest: Option<Scan>,
+    /// While scans fail: the last one that has succeeded.
+    last_successful: Option<Scan>,
     /// Number of the latest scan that began.
     last_started: u64,
     in_progress: bool,
@@ -102,6 +106,7 @@ pub struct Agent {
     migration_progress: BTreeMap<Uid, MigrationProgress>,
     /// Promises that are given when they are on disk.
     unanswered_promises: Vec<Uid>,
+    keeper: KeeperLink,
 
     pending_persist: Option<u64>,
     last_persist_number: u64,
@@ -164,10 +169,12 @@ impl Agent {
             in_flight_steps: BTreeMap::new(),
             migration_progress,
             unanswered_promises: Vec::new(),
+            keeper: KeeperLink::default(),
             pending_persist: None,
             last_persist_number: 0,
             scans: ScanState {
                 latest: None,
+                last_successful: None,
                 last_started: 0,
                 in_progress: false,
                 is_due: true,
@@ -222,6 +229,16 @@ impl Agent {
     pub fn storage_jobs(&self) -> BTreeMap<VmUid, Uid> {
         let jobs = self.storage_jobs.iter().map(|(vm, job)| (*vm, *job));
         jobs.filter(|(vm, _)| !self.in_flight_steps.contains_key(vm)).collect()
+    }
+
+    /// Where the disks of a VM are; none until a leader has told this daemon.
+    pub fn storage(&self, vm: VmUid) -> Option<&VmStorage> {
+        self.storage.get(&vm)
+    }
+
+    /// Until when no VM of the ledger can be given to another host; none without a valid start lease.
+    pub fn start_lease_expiry(&self, now: Now) -> Option<BootTime> {
+        self.session.start_lease().expiry_if_valid(now.boot)
     }
 
     /// Processes an event and returns what the daemon must do.
@@ -291,6 +308,14 @@ impl Agent {
             }
             Input::Migration { vm, migration, event } => {
                 self.handle_migration_event(vm, migration, event, now, outputs);
+            }
+            Input::Keeper(event) => {
+                self.keeper.handle(event);
+                self.has_changes = true;
+            }
+            Input::MachineUuid(uuid) => {
+                self.keeper.report.machine_uuid = Some(uuid);
+                self.has_changes = true;
             }
             Input::HostShutdown => self.begin_host_shutdown(now),
             Input::Drain => {
@@ -395,6 +420,8 @@ impl Agent {
             }
             SessionEvent::Controllers(addresses) => outputs.push(Output::SaveControllers { controllers: addresses }),
             SessionEvent::Trust(trust) => outputs.push(Output::SetTrust(trust)),
+            SessionEvent::Keeper(order) => outputs.push(self.keeper.set_order(order, now.boot)),
+            SessionEvent::Proof(at) => outputs.push(self.keeper.record_proof(at)),
             SessionEvent::HeartbeatAck => {}
         }
     }
@@ -592,7 +619,12 @@ impl Agent {
     fn start_steps(&mut self, steps: Vec<Step>, leftover_checks: Vec<VmUid>, now: Now, outputs: &mut Vec<Output>) {
         let permitted_until = self.session.start_lease().expiry_if_valid(now.boot);
         for step in steps {
+            if self.waits_for_keeper(&step, now.boot) {
+                continue;
+            }
             let vm = step.vm();
+            let start_deadline =
+                permitted_until.and_then(|until| earliest(Some(until), self.keeper.start_deadline(vm)));
             let stamp = self.ledger.entries().get(&vm).map(LedgerEntry::stamp).unwrap_or_default();
             let progress = self.progress.entry(vm).or_default();
             progress.step_in_progress = Some(StepKind::of(&step));
@@ -602,7 +634,8 @@ impl Agent {
                 fault.may_retry = false;
             }
             let before = match &step {
-                Step::Prepare(_) | Step::Start(_) | Step::Resume { .. } | Step::Reset { .. } => permitted_until,
+                Step::Start(_) => start_deadline,
+                Step::Prepare(_) | Step::Resume { .. } | Step::Reset { .. } => permitted_until,
                 Step::Shutdown(_) => {
                     let first = progress.shutdown_request.map_or(now.boot, |request| request.first);
                     progress.shutdown_request = Some(RepeatedRequest { first, last: now.boot });
@@ -622,7 +655,7 @@ impl Agent {
                     if let Some(progress) = self.migration_progress.get_mut(migration) {
                         progress.record_start(action.kind(), now.boot);
                     }
-                    permitted_until.filter(|_| action.kind() == ActionKind::Finish)
+                    start_deadline.filter(|_| action.kind() == ActionKind::Finish)
                 }
                 Step::Pause(_)
                 | Step::Repin { .. }

@@ -11,6 +11,7 @@ pub mod expected_nics;
 pub mod history;
 pub mod hotplug;
 pub mod journal;
+pub mod keeper;
 pub mod ledger;
 pub mod migration;
 pub mod plan;

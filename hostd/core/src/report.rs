@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_model::condition::Condition;
+use berth_model::failover::FailoverReport;
 use berth_model::host::{Inventory, Orphan};
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::mobility::MigrationReport;
@@ -36,6 +37,7 @@ pub struct HostSnapshot {
     /// The remembered placements of the orphans.
     pub orphan_placements: Vec<PlacedVm>,
     pub migrations: BTreeMap<Uid, MigrationReport>,
+    pub failover: FailoverReport,
 }
 
 impl HostSnapshot {
@@ -55,6 +57,7 @@ impl HostSnapshot {
             return Some(Report {
                 full: true,
                 conditions: Some(self.conditions.clone()),
+                failover: Some(self.failover.clone()),
                 ..self.diff_since(&nothing, number)
             });
         }
@@ -67,7 +70,7 @@ impl HostSnapshot {
     }
 
     fn diff_since(&self, acknowledged: &Self, number: u64) -> Report {
-        let Self { inventory, conditions, images, vms, orphans, orphan_placements, migrations } = self;
+        let Self { inventory, conditions, images, vms, orphans, orphan_placements, migrations, failover } = self;
         let orphans_changed = *orphans != acknowledged.orphans || *orphan_placements != acknowledged.orphan_placements;
         let (no_images, no_vms) = (BTreeMap::new(), BTreeMap::new());
         let (images_now, acknowledged_images) =
@@ -103,6 +106,7 @@ impl HostSnapshot {
                 .filter(|report| acknowledged.migrations.get(&report.migration) != Some(*report))
                 .cloned()
                 .collect(),
+            failover: (*failover != acknowledged.failover).then(|| failover.clone()),
         }
     }
 }

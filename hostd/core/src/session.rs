@@ -15,6 +15,7 @@
 
 use std::collections::VecDeque;
 
+use berth_model::failover::KeeperOrder;
 use berth_model::session::{DesiredEntry, Hello, Report, ToController, ToHost, Trust, Welcome};
 use berth_model::{Millis, VmUid};
 
@@ -135,6 +136,10 @@ pub enum SessionEvent {
     Controllers(Vec<String>),
     /// The controllers to trust from now on.
     Trust(Trust),
+    /// The order for the keeper.
+    Keeper(Option<KeeperOrder>),
+    /// The host had no fence at this time.
+    Proof(BootTime),
     /// A heartbeat was answered, which may have renewed the start lease.
     HeartbeatAck,
 }
@@ -371,6 +376,11 @@ impl Session {
             (SessionState::Open { .. }, ToHost::ReportAck { number }) => Some(SessionEvent::ReportAck(number)),
             (SessionState::Open { .. }, ToHost::Controllers { addresses }) => self.update_controllers(addresses),
             (SessionState::Open { .. }, ToHost::Trust(trust)) => Some(SessionEvent::Trust(trust)),
+            (SessionState::Open { .. }, ToHost::Keeper(order)) => Some(SessionEvent::Keeper(order)),
+            (SessionState::Open { session: open, .. }, ToHost::Proof { heartbeat, confirmed_ago }) => {
+                let (_, sent_at) = open.unacked_heartbeats.iter().find(|(number, _)| *number == heartbeat)?;
+                Some(SessionEvent::Proof(BootTime::from_millis(sent_at.as_millis().checked_sub(confirmed_ago.0)?)))
+            }
             (
                 SessionState::BackingOff { .. }
                 | SessionState::Connecting { .. }
@@ -383,6 +393,8 @@ impl Session {
                 | ToHost::ReportAck { .. }
                 | ToHost::Controllers { .. }
                 | ToHost::Trust(_)
+                | ToHost::Keeper(_)
+                | ToHost::Proof { .. }
                 | ToHost::Redirect { .. }
                 | ToHost::Refuse { .. },
             ) => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::condition::Condition;
+use berth_model::failover::{KeeperOrder, KeeperStatus};
 use berth_model::host::Inventory;
 use berth_model::image::{ImageOnHost, Sha256Digest};
 use berth_model::session::{ToController, ToHost, Trust};
@@ -39,6 +40,19 @@ pub enum StepResult {
     /// The step was not started, because the start lease expired while it was queued.
     Expired,
     Failed(BackendError),
+}
+
+/// What the daemon has heard from the keeper.
+#[derive(Clone, Debug)]
+pub enum KeeperEvent {
+    /// It has answered or changed its status, or the daemon has given up waiting for it.
+    Status {
+        /// Of the last order that it has stored from this daemon; 0 if none.
+        order_number: u64,
+        status: KeeperStatus,
+    },
+    /// It may return in a moment. Until then its last status holds, so that the VMs of a hung host still fail over.
+    Disconnected,
 }
 
 /// An event for the agent.
@@ -78,6 +92,9 @@ pub enum Input {
         migration: Uid,
         event: MigrationEvent,
     },
+    Keeper(KeeperEvent),
+    /// The UUID of the machine, before the first inventory.
+    MachineUuid(String),
     /// The machine is shutting down or rebooting. Answered by [`Output::VmsShutDown`].
     HostShutdown,
     /// The daemon is stopping: no more steps and no session. VMs keep running.
@@ -137,6 +154,13 @@ pub enum Output {
         migration: Uid,
         is_given: bool,
     },
+    /// Give the keeper this order, and again whenever it reconnects. Answered by [`KeeperEvent::Status`].
+    OrderKeeper {
+        number: u64,
+        order: Option<KeeperOrder>,
+    },
+    /// Tell the keeper that the host had no fence at this time.
+    RenewLease(BootTime),
     /// The machine may go down: its VMs are shut down, or did not react in time.
     VmsShutDown,
     /// Send [`Input::Tick`] at this time. Replaces the previous time.

@@ -1,4 +1,5 @@
 mod invariants;
+mod keeper;
 mod migrations;
 mod pair;
 mod world;

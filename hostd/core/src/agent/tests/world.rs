@@ -188,7 +188,11 @@ impl World {
                     self.migration.promise_answers.push(is_given);
                 }
                 Output::VmsShutDown => self.vms_shut_down = true,
-                Output::Log(_) | Output::SaveControllers { .. } | Output::SetTrust(_) => {}
+                Output::Log(_)
+                | Output::SaveControllers { .. }
+                | Output::SetTrust(_)
+                | Output::OrderKeeper { .. }
+                | Output::RenewLease(_) => {}
             }
         }
     }
@@ -576,7 +580,7 @@ impl World {
         self.send_input(Input::DomainEvent);
     }
 
-    fn send_to_host(&mut self, message: ToHost) {
+    pub(super) fn send_to_host(&mut self, message: ToHost) {
         if let Some(connection) = self.connection {
             self.send_input(Input::Received(connection, message));
         }
