@@ -143,8 +143,9 @@ pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedV
             if before.as_deref().is_some_and(|before| peer_relevant_fields(before) != peer_relevant_fields(after)) {
                 migrations.extend(view.migrations_under_way_on(after.uid()));
             }
-            let has_same_liveness = before.as_deref().is_some_and(|host| host.liveness == after.liveness);
-            [(!vms.is_empty() || !has_same_liveness).then(|| after.uid()), None]
+            let has_same_leases =
+                before.as_deref().is_some_and(|before| lease_relevant_fields(before) == lease_relevant_fields(after));
+            [(!vms.is_empty() || !has_same_leases).then(|| after.uid()), None]
         }
         ObjectVersions::Migration { before, after }
             if migration::concerns_hosts(before.as_deref(), after.as_deref()) =>
@@ -176,6 +177,11 @@ pub fn affected_hosts(view: &Cluster, change: &Change) -> Vec<(HostUid, ChangedV
     hosts.chain(of_migrations).chain(restored::hosts_with_changed_holds(view, change)).collect()
 }
 
+/// The parts of a host that decide its start lease and the order for its keeper.
+fn lease_relevant_fields(host: &Host) -> impl PartialEq {
+    (host.liveness, &host.failover.guard, host.failover.fence)
+}
+
 /// The parts of a host that the other host of a migration is told.
 fn peer_relevant_fields(host: &Host) -> impl PartialEq {
     (&host.meta.name, &host.address, &host.inventory.migration_address)
@@ -183,8 +189,19 @@ fn peer_relevant_fields(host: &Host) -> impl PartialEq {
 
 /// The parts of a VM that are sent to its host. What the host reported changes most often and is not one of them.
 fn host_relevant_fields(vm: &Vm) -> impl PartialEq {
-    let Vm { meta, spec, restart_count, power, nics, plug_count, detaching: _, assignment, unplaced: _, observed: _ } =
-        vm;
+    let Vm {
+        meta,
+        spec,
+        restart_count,
+        power,
+        nics,
+        plug_count,
+        detaching: _,
+        assignment,
+        unplaced: _,
+        observed: _,
+        protected_since: _,
+    } = vm;
     let counters = (*restart_count, *power, *plug_count);
     (&meta.project, &meta.name, meta.is_deleting(), spec, counters, nics, assignment)
 }

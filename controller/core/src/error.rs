@@ -171,6 +171,8 @@ impl From<Rejection> for Error {
                 .hint(format!("'berth migration show {migration}' shows it, 'berth migration cancel {migration}' ends it")),
             Rejection::MigrationRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2061", message)
                 .hint("'berth vm explain' shows whether and where it can move"),
+            Rejection::FailoverRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2080", message)
+                .hint("'berth ha status' shows the settings and the hosts"),
             Rejection::MigrationSwitched { .. } => Self::new(ErrorKind::Precondition, "BE-2062", message)
                 .hint("when it has ended, 'berth vm migrate' can move the VM back"),
             Rejection::ProjectNotFound { ref name } => {

@@ -18,21 +18,48 @@ use crate::ports::Leadership;
 use crate::publish::Subscription;
 use crate::session::{self, HostSession, SessionAction};
 
-/// When this member last received a message from each host since the leader last drained the table, by this member's
-/// clock; and the total number of heartbeats.
+/// What the sessions and the duties of a member tell each other, by this member's clock.
 #[derive(Clone, Debug, Default)]
 pub struct LastHeartbeats {
-    last_received_at: Arc<Mutex<BTreeMap<HostUid, Millis>>>,
+    times: Arc<Mutex<Times>>,
     answered_heartbeats: Arc<AtomicU64>,
+}
+
+#[derive(Debug, Default)]
+struct Times {
+    /// The last message of each host.
+    all: BTreeMap<HostUid, Millis>,
+    /// Those of `all` since the leader last drained them.
+    new: BTreeMap<HostUid, Millis>,
+    /// See [`crate::leader::Services::record_confirmation`].
+    confirmed_at: Option<Millis>,
 }
 
 impl LastHeartbeats {
     pub(crate) fn record(&self, host: HostUid, now: Millis) {
-        self.last_received_at.lock().unwrap_or_else(PoisonError::into_inner).insert(host, now);
+        let mut times = self.lock();
+        times.all.insert(host, now);
+        times.new.insert(host, now);
     }
 
     pub(crate) fn drain(&self) -> BTreeMap<HostUid, Millis> {
-        std::mem::take(&mut self.last_received_at.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.lock().new)
+    }
+
+    pub(crate) fn all(&self) -> BTreeMap<HostUid, Millis> {
+        self.lock().all.clone()
+    }
+
+    pub(crate) fn record_confirmation(&self, asked_at: Millis) {
+        self.lock().confirmed_at = Some(asked_at);
+    }
+
+    fn confirmed_at(&self) -> Option<Millis> {
+        self.lock().confirmed_at
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Times> {
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -207,9 +234,16 @@ impl Control {
                                 self.last_heartbeats.answered_heartbeats.fetch_add(1, Ordering::Relaxed);
                             }
                             // Checked at heartbeats, so that the hosts do not all reconnect at the same moment.
-                            if session.needs_full_report(&self.applied_state()) {
+                            let view = self.applied_state();
+                            if session.needs_full_report(&view) {
                                 send(outbound, ToHost::Redirect { leader: leadership_at_start.leader_api.clone() }).await;
                                 return Ok(());
+                            }
+                            let (confirmed_at, now) = (self.last_heartbeats.confirmed_at(), self.environment.uptime());
+                            let proof = session.proof(&message, &view, confirmed_at, now);
+                            drop(view);
+                            if let Some(proof) = proof {
+                                send(outbound, proof).await;
                             }
                             match session.handle(message)? {
                                 SessionAction::Reply(reply) => send(outbound, reply).await,
@@ -234,12 +268,13 @@ impl Control {
 
     async fn send_desired(&self, session: &mut HostSession, changed_vms: &ChangedVms, outbound: &mpsc::Sender<ToHost>) {
         let view = self.applied_state();
+        let order = session.keeper_update(&view);
         let (reply, unopened) = session.desired_update(&view, changed_vms, &*self.seal);
         for (vm, reason) in unopened {
             tracing::error!(vm.id = %vm, "VM not sent to its host: cannot decrypt the data for its guest: {reason}");
         }
-        if let Some(reply) = reply {
-            send(outbound, reply).await;
+        for message in order.into_iter().chain(reply) {
+            send(outbound, message).await;
         }
     }
 

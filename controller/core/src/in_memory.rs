@@ -5,6 +5,7 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
+use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::session::UserData;
 use berth_model::storage::{BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus};
@@ -15,7 +16,7 @@ use berth_state::{Batch, Change, Cluster, CommandAnswer, apply, record};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::ports::{CallError, CpuUse, Hosts, Readable};
+use crate::ports::{BmcAccess, CallError, CpuUse, Hosts, Readable};
 use crate::{Consensus, ConsensusError, Control, Environment, Leadership, Publisher, Seal};
 
 type Observer = Box<dyn Fn(&Cluster, &[Change]) + Send + Sync>;
@@ -139,6 +140,18 @@ impl Hosts for SilentHosts {
     }
 
     async fn read_cpu_use(&self, _: &Host) -> Result<CpuUse, CallError> {
+        pending().await
+    }
+
+    async fn witness(&self, _: &Host, _: &[WitnessCall]) -> Result<Vec<u64>, CallError> {
+        pending().await
+    }
+
+    async fn read_bmc(&self, _: &BmcAccess) -> Result<BmcReading, String> {
+        pending().await
+    }
+
+    async fn switch_power(&self, _: &BmcAccess, _: PowerAction) -> Result<(), String> {
         pending().await
     }
 

@@ -11,9 +11,12 @@
 //! and directories that they have already.
 
 mod agenda;
+mod bmc_checks;
 mod directories;
 mod drains;
 mod duty;
+mod fencing;
+mod guards;
 mod images;
 mod jobs;
 mod migrations;
@@ -30,7 +33,7 @@ use ipnet::IpNet;
 
 pub use agenda::{Agenda, AnyDuty, DutyId, Turn};
 pub use duty::{Context, Duty, Services, Step};
-pub use request::{HostCall, Proposed, Reply, Request};
+pub use request::{BmcCall, HostCall, Proposed, Reply, Request};
 pub use run::run;
 pub use streams::{DirectoryInbox, DirectoryLink, DirectoryMessage, NewStream};
 
@@ -47,6 +50,9 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(search::Search::default()),
         AnyDuty::new(directories::DirectorySync::new(link, now)),
         AnyDuty::new(drains::Drains::default()),
+        AnyDuty::new(guards::Guards::default()),
+        AnyDuty::new(fencing::Fencing::new(now)),
+        AnyDuty::new(bmc_checks::BmcChecks::default()),
     ]
 }
 

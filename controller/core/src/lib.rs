@@ -13,6 +13,7 @@ pub mod desired;
 pub mod drain;
 pub mod error;
 pub mod events;
+pub mod failover;
 pub mod handle;
 pub mod handshake;
 pub mod hosts;

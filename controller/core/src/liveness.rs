@@ -93,7 +93,8 @@ impl HeartbeatTable {
                 };
                 // A lost host does not become suspect only because a new leader has started counting.
                 let worse_already = host.liveness == Liveness::Lost && liveness == Liveness::Suspect;
-                (liveness != host.liveness && !worse_already)
+                let is_held_by_fence = host.failover.fence.is_some() && liveness != Liveness::Lost;
+                (liveness != host.liveness && !worse_already && !is_held_by_fence)
                     .then_some(Body::SetLiveness { host: host.uid(), liveness })
             })
             .collect()

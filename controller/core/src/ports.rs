@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use async_trait::async_trait;
+use berth_model::failover::{Bmc, BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::image::Sha256Digest;
 use berth_model::session::UserData;
@@ -12,7 +13,7 @@ use berth_model::storage::{
 };
 use berth_model::{Millis, Sealed, Term, Timestamp, Uid};
 pub use berth_planner::CpuUse;
-use berth_state::{Batch, CommandAnswer};
+use berth_state::{Batch, Cluster, CommandAnswer};
 use tokio::sync::watch;
 
 /// Why consensus returned no answer.
@@ -110,6 +111,20 @@ pub enum Readable<'a> {
     Disk(&'a DiskLocation),
 }
 
+/// A BMC with the content of its secret.
+#[derive(Clone, Debug)]
+pub struct BmcAccess {
+    pub bmc: Bmc,
+    pub credentials: UserData,
+}
+
+impl BmcAccess {
+    pub fn open(view: &Cluster, bmc: &Bmc, seal: &dyn Seal) -> Result<Self, String> {
+        let credentials = crate::admit::decrypt_secret(view, &bmc.secret.project, bmc.secret.name.as_str(), seal);
+        Ok(Self { bmc: bmc.clone(), credentials: credentials.map_err(|error| error.message)? })
+    }
+}
+
 /// The hosts, apart from their sessions. Every call to a host has a timeout.
 #[async_trait]
 pub trait Hosts: Send + Sync + 'static {
@@ -126,6 +141,15 @@ pub trait Hosts: Send + Sync + 'static {
 
     /// Returns the latest measurement of the host.
     async fn read_cpu_use(&self, host: &Host) -> Result<CpuUse, CallError>;
+
+    /// Returns the value of the counter for each call. All calls are about one pool.
+    async fn witness(&self, host: &Host, calls: &[WitnessCall]) -> Result<Vec<u64>, CallError>;
+
+    /// The error is a clause with the BMC as its subject, and the same each time that it has the same cause.
+    async fn read_bmc(&self, access: &BmcAccess) -> Result<BmcReading, String>;
+
+    /// Returns when the BMC has accepted the request.
+    async fn switch_power(&self, access: &BmcAccess, action: PowerAction) -> Result<(), String>;
 
     /// Returns once a host has reported about its directories since the last such call returned.
     async fn directory_report(&self);

@@ -67,6 +67,12 @@ pub(crate) fn truncate_report(report: &mut Report) -> Result<(), String> {
         return Err(format!("the host reports {count} {field}, at most {max} are allowed"));
     }
     check_names(report)?;
+    if let Some(failover) = &mut report.failover {
+        failover.machine_uuid.iter_mut().for_each(crate::storage::limit_text);
+        if let Some(berth_model::failover::KeeperStatus::Unable { reason }) = &mut failover.keeper {
+            crate::storage::limit_text(reason);
+        }
+    }
     for migration in &mut report.migrations {
         match &mut migration.stage {
             MigrationStage::Stayed { reason }
@@ -110,6 +116,7 @@ pub(crate) fn truncate_report(report: &mut Report) -> Result<(), String> {
 /// had any of it.
 pub(crate) fn leave_out_migration_fields(report: &mut Report) -> bool {
     let mut had_any = !std::mem::take(&mut report.migrations).is_empty();
+    had_any |= report.failover.take().is_some();
     if let Some(inventory) = &mut report.inventory {
         had_any |= std::mem::take(&mut inventory.machines) != MachineSupport::default();
         had_any |= inventory.migration_address.take().is_some();

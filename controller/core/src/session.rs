@@ -10,9 +10,10 @@
 use std::sync::Arc;
 
 use berth_model::credential::Authority;
+use berth_model::failover::KeeperOrder;
 use berth_model::host::{Host, Liveness};
-use berth_model::session::{Hello, Report, SUPPORTED_PROTOCOLS, ToController, ToHost, Trust, Welcome};
-use berth_model::{Actor, ActorRole, ClusterId, HostUid, Incarnation, Name, Revision, Term, Timestamp, VmUid};
+use berth_model::session::{Hello, KEEPER_PROTOCOL, Report, SUPPORTED_PROTOCOLS, ToController, ToHost, Trust, Welcome};
+use berth_model::{Actor, ActorRole, ClusterId, HostUid, Incarnation, Millis, Name, Revision, Term, Timestamp, VmUid};
 use berth_state::{Batch, Body, Cluster, Command, HostFacts};
 
 use crate::desired::{ChangedVms, DesiredSetDelta, SentSet};
@@ -136,8 +137,22 @@ enum MigrationFields {
     LeftOut,
 }
 
+/// What a session has told the keeper of its host.
+#[derive(Debug)]
+enum KeeperChannel {
+    /// The daemon is of a release without a keeper.
+    Unsupported,
+    New,
+    Open {
+        sent_order: Option<KeeperOrder>,
+    },
+}
+
 #[derive(Debug)]
 pub struct HostSession {
+    keeper: KeeperChannel,
+    /// The fence that the host had when the session began, which its first report answers.
+    first_fence: Option<Revision>,
     facts: HostFacts,
     /// Revision of the last desired set that was sent, and its VMs; none before the first set.
     last_sent_set: Option<(Revision, SentSet)>,
@@ -199,6 +214,8 @@ impl HostSession {
         Ok((
             Self {
                 facts,
+                keeper: if protocol >= KEEPER_PROTOCOL { KeeperChannel::New } else { KeeperChannel::Unsupported },
+                first_fence: None,
                 last_sent_set: None,
                 has_skipped_view: false,
                 is_alive: false,
@@ -260,6 +277,9 @@ impl HostSession {
             self.migration_fields = MigrationFields::Stored;
         }
         let (host, is_first) = (self.host(), self.last_sent_set.is_none());
+        if is_first {
+            self.first_fence = self.fence_in(view);
+        }
         let is_behind = std::mem::take(&mut self.has_skipped_view);
         let changed_vms = if is_first || is_behind { &ChangedVms::All } else { changed_vms };
         let (sent_at, desired) = self.last_sent_set.get_or_insert_default();
@@ -276,10 +296,50 @@ impl HostSession {
         (message, unopened)
     }
 
-    /// Whether the session must end, because the cluster version was raised and can now store what was left out of the
-    /// host's reports. A host reports only changes, but begins each session with everything.
+    /// The order for the keeper, if it has changed. It must be sent before [`Self::desired_update`] of the same view
+    /// (invariant: Only a guarded VM fails over by lease).
+    pub fn keeper_update(&mut self, view: &Cluster) -> Option<ToHost> {
+        if self.last_sent_set.as_ref().is_some_and(|(sent_at, _)| view.revision < *sent_at) {
+            return None;
+        }
+        let host = view.hosts.get(&self.host());
+        let order = host.and_then(|host| view.keeper_order(host));
+        match &mut self.keeper {
+            KeeperChannel::Unsupported => return None,
+            KeeperChannel::Open { sent_order } if *sent_order == order => return None,
+            KeeperChannel::Open { sent_order } => sent_order.clone_from(&order),
+            KeeperChannel::New => self.keeper = KeeperChannel::Open { sent_order: order.clone() },
+        }
+        Some(ToHost::Keeper(order))
+    }
+
+    /// What precedes the answer to a heartbeat of a guarded host without a fence. `view` must be taken after the heartbeat
+    /// was recorded. A majority has confirmed this leader after `confirmed_at`.
+    pub fn proof(
+        &self,
+        message: &ToController,
+        view: &Cluster,
+        confirmed_at: Option<Millis>,
+        now: Millis,
+    ) -> Option<ToHost> {
+        let (ToController::Heartbeat { number }, KeeperChannel::Open { sent_order: Some(_) }) = (message, &self.keeper)
+        else {
+            return None;
+        };
+        let confirmed_ago = Millis(now.0.saturating_sub(confirmed_at?.0));
+        self.fence_in(view).is_none().then_some(ToHost::Proof { heartbeat: *number, confirmed_ago })
+    }
+
+    fn fence_in(&self, view: &Cluster) -> Option<Revision> {
+        view.hosts.get(&self.host())?.failover.fence.map(|fence| fence.id)
+    }
+
+    /// Whether the session must end, because a host reports only changes, but begins each session with everything.
+    ///
+    /// That is needed when a raised cluster version can store what was left out of its reports, and to end a new fence.
     pub fn needs_full_report(&self, view: &Cluster) -> bool {
         self.migration_fields == MigrationFields::LeftOut && view.has_migrations()
+            || self.fence_in(view).is_some_and(|fence| Some(fence) != self.first_fence)
     }
 
     /// A message with the controllers' addresses if they have changed since the last one.
@@ -347,7 +407,7 @@ impl HostSession {
     /// then be started elsewhere.
     pub fn answer_heartbeat(&self, number: u64) -> ToHost {
         let may_start = self.last_sent_set.is_some() && self.is_alive;
-        let may_start_for = if may_start { self.time_scale.apply(START_LEASE) } else { berth_model::Millis(0) };
+        let may_start_for = if may_start { self.time_scale.apply(START_LEASE) } else { Millis(0) };
         ToHost::HeartbeatAck { number, may_start_for }
     }
 }

@@ -5,14 +5,15 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, mpsc};
 
+use berth_model::failover::{Bmc, BmcReading, PowerAction};
 use berth_model::host::Host;
 use berth_model::storage::{Peer, Task, TaskStatus};
-use berth_model::{HostUid, Millis, Uid};
+use berth_model::{HostUid, Millis, Timestamp, Uid};
 use berth_state::{Body, Cluster};
 
-use super::request::{HostCall, Proposed, Reply, Request};
+use super::request::{BmcCall, HostCall, Proposed, Reply, Request};
 use crate::liveness::TimeScale;
-use crate::ports::{CallError, ConsensusError, Readable, Seal};
+use crate::ports::{BmcAccess, CallError, ConsensusError, Readable, Seal};
 
 /// Pause between two looks, so that the changes of a busy cluster are seen in batches.
 const BATCH_DELAY: Millis = Millis(20);
@@ -64,6 +65,15 @@ pub trait Services {
 
     /// The hosts that have sent a message since the last call, each with the time of its last one.
     fn take_heartbeats(&self) -> BTreeMap<HostUid, Millis>;
+
+    /// When this member last received a message from each host. It is recorded before the message is answered.
+    fn last_heard(&self) -> BTreeMap<HostUid, Millis>;
+
+    /// Lets sessions renew the leases of keepers: a majority has confirmed this leader after that time.
+    fn record_confirmation(&self, asked_at: Millis);
+
+    /// Only for times that operators have named.
+    fn wall_clock(&self) -> Timestamp;
 
     /// See [`crate::ports::Hosts::permit`].
     fn permit(&self, reader: &Host, owner: &Host, subject: Readable<'_>) -> Option<Peer>;
@@ -126,6 +136,29 @@ impl<'a, E: Send + 'static> Step<'a, E> {
     pub(super) fn call(&mut self, host: &Host, call: HostCall) {
         let host = self.view.hosts.get(&host.uid()).map_or_else(|| Arc::new(host.clone()), Arc::clone);
         self.request(Request::Call(host, call));
+    }
+
+    pub(super) fn read_bmc(
+        &mut self,
+        bmc: &Bmc,
+        to_event: impl FnOnce(Result<BmcReading, String>) -> E + Send + 'static,
+    ) {
+        match BmcAccess::open(self.view, bmc, self.services.seal()) {
+            Ok(access) => self.request(Request::Bmc(access, BmcCall::Read(self.reply(to_event)))),
+            Err(reason) => self.after(Millis(0), to_event(Err(reason))),
+        }
+    }
+
+    pub(super) fn switch_power(
+        &mut self,
+        bmc: &Bmc,
+        action: PowerAction,
+        to_event: impl FnOnce(Result<(), String>) -> E + Send + 'static,
+    ) {
+        match BmcAccess::open(self.view, bmc, self.services.seal()) {
+            Ok(access) => self.request(Request::Bmc(access, BmcCall::Switch(action, self.reply(to_event)))),
+            Err(reason) => self.after(Millis(0), to_event(Err(reason))),
+        }
     }
 
     pub(super) fn request(&mut self, request: Request) {

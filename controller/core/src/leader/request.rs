@@ -5,12 +5,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use berth_model::Uid;
+use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::storage::{BackupCheck, DiskListing, DiskSearch, PoolOnHost, PoolProbe, Task, TaskStatus};
 use berth_planner::CpuUse;
 use berth_state::{Body, CommandAnswer};
 
-use crate::ports::{CallError, ConsensusError};
+use crate::ports::{BmcAccess, CallError, ConsensusError};
 
 /// The result of a proposal: one answer for each command.
 pub type Proposed = Result<Vec<CommandAnswer>, ConsensusError>;
@@ -24,6 +25,8 @@ pub enum Request {
     Propose(Vec<Body>, Reply<Proposed>),
     /// Call the port of a host.
     Call(Arc<Host>, HostCall),
+    /// Call the BMC of a host.
+    Bmc(BmcAccess, BmcCall),
     /// Reply when a host has reported about its directories.
     AwaitDirectoryReport(Reply<()>),
     /// A round of calls has ended, whose connections may not be needed for minutes.
@@ -38,6 +41,14 @@ pub enum HostCall {
     CheckBackups(Box<BackupCheck>, Reply<Result<BTreeMap<Uid, String>, CallError>>),
     ListDisks(DiskSearch, Reply<Result<DiskListing, CallError>>),
     ReadCpuUse(Reply<Result<CpuUse, CallError>>),
+    Witness(Vec<WitnessCall>, Reply<Result<Vec<u64>, CallError>>),
+}
+
+/// See [`crate::ports::Hosts`].
+#[derive(Debug)]
+pub enum BmcCall {
+    Read(Reply<Result<BmcReading, String>>),
+    Switch(PowerAction, Reply<Result<(), String>>),
 }
 
 /// Passes an answer to the duty that asked. The duty sees it after [`super::Agenda::notify`].

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use berth_model::host::Host;
 use berth_model::storage::Peer;
-use berth_model::{HostUid, Millis};
+use berth_model::{HostUid, Millis, Timestamp};
 use berth_state::Body;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -20,7 +20,7 @@ use tokio::task::{JoinError, JoinSet};
 
 use super::agenda::{Agenda, AnyDuty, DutyId, Turn};
 use super::duty::{Context, Services};
-use super::request::{HostCall, Proposed, Request};
+use super::request::{BmcCall, HostCall, Proposed, Request};
 use crate::handle::Control;
 use crate::ports::{Hosts, Readable, Seal};
 use crate::reconcile;
@@ -170,7 +170,12 @@ impl Controller {
                 HostCall::CheckBackups(check, reply) => reply.send(hosts.check_backups(&host, &check).await),
                 HostCall::ListDisks(search, reply) => reply.send(hosts.list_disks(&host, &search).await),
                 HostCall::ReadCpuUse(reply) => reply.send(hosts.read_cpu_use(&host).await),
+                HostCall::Witness(calls, reply) => reply.send(hosts.witness(&host, &calls).await),
             },
+            Request::Bmc(access, BmcCall::Read(reply)) => reply.send(hosts.read_bmc(&access).await),
+            Request::Bmc(access, BmcCall::Switch(action, reply)) => {
+                reply.send(hosts.switch_power(&access, action).await)
+            }
             Request::AwaitDirectoryReport(reply) => {
                 hosts.directory_report().await;
                 reply.send(());
@@ -210,6 +215,18 @@ impl Services for Controller {
 
     fn take_heartbeats(&self) -> BTreeMap<HostUid, Millis> {
         self.control.last_heartbeats.drain()
+    }
+
+    fn last_heard(&self) -> BTreeMap<HostUid, Millis> {
+        self.control.last_heartbeats.all()
+    }
+
+    fn record_confirmation(&self, asked_at: Millis) {
+        self.control.last_heartbeats.record_confirmation(asked_at);
+    }
+
+    fn wall_clock(&self) -> Timestamp {
+        self.control.environment.now()
     }
 
     fn permit(&self, reader: &Host, owner: &Host, subject: Readable<'_>) -> Option<Peer> {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::{Host, Liveness};
 use berth_model::session::{ToController, ToHost};
 use berth_model::storage::{
@@ -21,7 +22,7 @@ use super::streams::tests::TestLink;
 use crate::in_memory::SilentHosts;
 use crate::leader::{self, AnyDuty, Duty, Step};
 use crate::liveness::{LOST_AFTER, SUSPECT_AFTER};
-use crate::ports::{CallError, ConsensusError, CpuUse, Hosts, Readable};
+use crate::ports::{BmcAccess, CallError, ConsensusError, CpuUse, Hosts, Readable};
 use crate::testing::{FakeHost, Member, NextResult, first_report, leadership_as_follower, leadership_as_leader};
 
 fn run_leader(member: &Member) -> tokio::task::JoinHandle<()> {
@@ -343,6 +344,18 @@ impl Hosts for ScriptedHosts {
     async fn read_cpu_use(&self, host: &Host) -> Result<CpuUse, CallError> {
         let Self::CpuUse(answer) = self else { return SilentHosts.read_cpu_use(host).await };
         Ok(answer(host.uid()))
+    }
+
+    async fn witness(&self, _: &Host, _: &[WitnessCall]) -> Result<Vec<u64>, CallError> {
+        std::future::pending().await
+    }
+
+    async fn read_bmc(&self, _: &BmcAccess) -> Result<BmcReading, String> {
+        std::future::pending().await
+    }
+
+    async fn switch_power(&self, _: &BmcAccess, _: PowerAction) -> Result<(), String> {
+        std::future::pending().await
     }
 
     async fn directory_report(&self) {

@@ -40,7 +40,7 @@ fn host_of_this_or_no_cluster_is_accepted() {
         assert_eq!(session.host(), hello.host);
         let LeaderIdentity { cluster, incarnation, term } = leader_identity();
         let expected =
-            Welcome { cluster, incarnation, term, protocol: 1, heartbeat_every: HEARTBEAT_INTERVAL, overrides: None };
+            Welcome { cluster, incarnation, term, protocol: 2, heartbeat_every: HEARTBEAT_INTERVAL, overrides: None };
         assert_eq!(welcome, ToHost::Welcome(expected));
     }
 }
@@ -249,4 +249,36 @@ fn reports_are_accepted_once_and_in_order() {
         assert_eq!(session.accept_report(numbered(wrong)), None, "{wrong}");
     }
     assert!(session.accept_report(numbered(2)).is_some());
+}
+
+#[test]
+fn fenced_host_gets_no_proof_and_must_report_again() {
+    use berth_model::failover::{FenceProof, Protection};
+
+    let mut world = World::with_failover();
+    let vm = world.add_protected_vm(1, Protection::On, "nfs", 1);
+    world.arm(1);
+    let mut session = session();
+    let order = session.keeper_update(&world.cluster);
+    assert!(matches!(order, Some(ToHost::Keeper(Some(order))) if order.vms.contains(&vm)));
+    session.desired_update(&world.cluster, &ChangedVms::All, &ReversingSeal);
+    assert_eq!(session.keeper_update(&world.cluster), None);
+    let heartbeat = berth_model::session::ToController::Heartbeat { number: 4 };
+    let proof = |view: &Cluster, confirmed_at| session.proof(&heartbeat, view, confirmed_at, Millis(900));
+    assert_eq!(proof(&world.cluster, None), None);
+    assert_eq!(
+        proof(&world.cluster, Some(Millis(200))),
+        Some(ToHost::Proof { heartbeat: 4, confirmed_ago: Millis(700) })
+    );
+    assert!(!session.needs_full_report(&world.cluster));
+    world.begin_fence(1, FenceProof::Lease);
+    assert_eq!(proof(&world.cluster, Some(Millis(200))), None);
+    assert!(session.needs_full_report(&world.cluster));
+}
+
+#[test]
+fn host_of_release_0_2_gets_no_keeper_message() {
+    let hello = Hello { protocol: ProtocolRange { oldest: 1, newest: 1 }, ..hello_of_known_host() };
+    let (mut session, _) = HostSession::accept(leader_identity(), &hello, "h1").unwrap();
+    assert_eq!(session.keeper_update(&World::with_failover().cluster), None);
 }

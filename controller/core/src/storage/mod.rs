@@ -21,3 +21,4 @@ pub(crate) use tasks::{firmware_task, job_task, limit_result};
 
 #[cfg(test)]
 mod tests;
+pub(crate) use text::limit_text;
