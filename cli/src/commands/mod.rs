@@ -183,77 +183,8 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
             let file = create.file.as_deref().map(read).transpose()?;
             Box::pin(image::create::run(Session::open(global, printer)?, *create, file)).await
         }
-        Command::Vm(verb) => {
-            let session = Session::open(global, printer)?;
-            match verb {
-                vm_args::Verb::Create(_) => unreachable!("matched above"),
-                vm_args::Verb::Clone { source, clone } => {
-                    Box::pin(vm::clone::run(session, vm::clone::Source::Vm(source), clone)).await
-                }
-                vm_args::Verb::Move(args) => Box::pin(vm::relocate::run(session, args)).await,
-                vm_args::Verb::Migrate(args) => Box::pin(migration::start::run(session, args)).await,
-                vm_args::Verb::List(list) => vm::list::run(session, list).await,
-                vm_args::Verb::Show { name, revision: None } => vm::show::run(session, name).await,
-                vm_args::Verb::Show { name, revision: Some(revision) } => {
-                    history::show_at_revision(session, v1::ObjectKind::Vm, name, revision).await
-                }
-                vm_args::Verb::Adopt { uid, host, request_id } => vm::adopt::run(session, uid, host, request_id).await,
-                vm_args::Verb::Start(change) => Box::pin(vm::start::run(session, change)).await,
-                vm_args::Verb::Stop(change) => vm::stop::run(session, change).await,
-                vm_args::Verb::Restart(change) => vm::restart::run(session, change).await,
-                vm_args::Verb::Rename(rename) => vm::rename::run(session, rename).await,
-                vm_args::Verb::Reset(change) => vm::reset::run(session, change).await,
-                vm_args::Verb::Pause(change) => vm::pause::run(session, change).await,
-                vm_args::Verb::Resume(change) => vm::resume::run(session, change).await,
-                vm_args::Verb::Delete(change) => vm::delete::run(session, change).await,
-                vm_args::Verb::Events { name, limit } => vm::events::run(session, name, limit).await,
-                vm_args::Verb::Usage { name, range } => usage::show_vm(session, name, &range).await,
-                vm_args::Verb::Explain { name } => vm::explain::run(session, name).await,
-                vm_args::Verb::Update(update) => Box::pin(vm::update::run(session, *update)).await,
-                vm_args::Verb::Disk(verb) => Box::pin(vm::disk::run(session, verb)).await,
-                vm_args::Verb::Nic(verb) => Box::pin(vm::nic::run(session, verb)).await,
-                vm_args::Verb::Label(label) => vm::label::run(session, label).await,
-                vm_args::Verb::Console(console) => vm::console::run(session, console).await,
-                vm_args::Verb::Agent(agent) => Box::pin(vm::agent::run(session, agent)).await,
-                vm_args::Verb::Reboot { name } => Box::pin(vm::agent::reboot(session, name)).await,
-                vm_args::Verb::Screenshot(picture) => Box::pin(vm::agent::screenshot(session, picture)).await,
-                vm_args::Verb::Vnc(vnc) => Box::pin(vm::forward::forward_vnc(session, vnc)).await,
-                vm_args::Verb::Ssh(ssh) => Box::pin(vm::ssh::run(session, ssh)).await,
-                vm_args::Verb::PortForward(forward) => Box::pin(vm::forward::forward_ports(session, forward)).await,
-                vm_args::Verb::Watch(watch) => vm::watch::run(session, watch).await,
-            }
-        }
-        Command::Host(verb) => {
-            let session = Session::open(global, printer)?;
-            match verb {
-                HostVerb::List(filter) => host::list::run(session, filter).await,
-                HostVerb::Show { name } => host::show::run(session, name).await,
-                HostVerb::Events { name, limit } => host::events::run(session, name, limit).await,
-                HostVerb::Bmc(verb) => Box::pin(host::bmc::run(session, verb)).await,
-                HostVerb::Power(args) => Box::pin(host::bmc::power(session, args)).await,
-                HostVerb::Capacity { name } => host::capacity::run(session, name).await,
-                HostVerb::Usage { name, range } => usage::show_host(session, name, &range).await,
-                HostVerb::Update(update) => Box::pin(host::update::run(session, *update)).await,
-                HostVerb::Cordon(object) => host::update::set_cordoned(session, object, true).await,
-                HostVerb::Uncordon(object) => host::update::set_cordoned(session, object, false).await,
-                HostVerb::Drain(args) => Box::pin(host::drain::run(session, args)).await,
-                HostVerb::ConfirmDead { host: object, yes_i_am_sure } => {
-                    host::confirm_dead::run(session, object, yes_i_am_sure).await
-                }
-                HostVerb::Remove { host: object, never_returns } => {
-                    host::remove::run(session, object, never_returns).await
-                }
-                HostVerb::Add { name, count, join_token } => {
-                    let name = name.unwrap_or_default();
-                    let joiner = Joiner { role: v1::IdentityRole::Host, name: &name, count: count.unwrap_or(1) };
-                    token::create_join_token(session, joiner, join_token).await
-                }
-                HostVerb::Orphans => host::orphans::run(session).await,
-                HostVerb::RemoveOrphan { host, uid, yes, request_id } => {
-                    host::orphans::remove(session, host, uid, yes, request_id).await
-                }
-            }
-        }
+        Command::Vm(verb) => Box::pin(run_vm(Session::open(global, printer)?, verb)).await,
+        Command::Host(verb) => Box::pin(run_host(Session::open(global, printer)?, verb)).await,
         Command::Volume(verb) => Box::pin(volume::run(Session::open(global, printer)?, verb)).await,
         Command::Image(verb) => {
             let session = Session::open(global, printer)?;
@@ -377,5 +308,76 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
             }
         }
         Command::Cluster(verb) => Box::pin(cluster::run(global, printer, verb)).await,
+    }
+}
+
+/// Apart from [`run`]: without optimisation, the frame of a function has room for every future that it creates, and all
+/// commands together overflow the stack of a test.
+async fn run_vm(session: Session<'_>, verb: vm_args::Verb) -> Result<ExitStatus, Failure> {
+    match verb {
+        vm_args::Verb::Create(_) => unreachable!("matched above"),
+        vm_args::Verb::Clone { source, clone } => {
+            Box::pin(vm::clone::run(session, vm::clone::Source::Vm(source), clone)).await
+        }
+        vm_args::Verb::Move(args) => Box::pin(vm::relocate::run(session, args)).await,
+        vm_args::Verb::Migrate(args) => Box::pin(migration::start::run(session, args)).await,
+        vm_args::Verb::List(list) => vm::list::run(session, list).await,
+        vm_args::Verb::Show { name, revision: None } => vm::show::run(session, name).await,
+        vm_args::Verb::Show { name, revision: Some(revision) } => {
+            history::show_at_revision(session, v1::ObjectKind::Vm, name, revision).await
+        }
+        vm_args::Verb::Adopt { uid, host, request_id } => vm::adopt::run(session, uid, host, request_id).await,
+        vm_args::Verb::Start(change) => Box::pin(vm::start::run(session, change)).await,
+        vm_args::Verb::Stop(change) => vm::stop::run(session, change).await,
+        vm_args::Verb::Restart(change) => vm::restart::run(session, change).await,
+        vm_args::Verb::Rename(rename) => vm::rename::run(session, rename).await,
+        vm_args::Verb::Reset(change) => vm::reset::run(session, change).await,
+        vm_args::Verb::Pause(change) => vm::pause::run(session, change).await,
+        vm_args::Verb::Resume(change) => vm::resume::run(session, change).await,
+        vm_args::Verb::Delete(change) => vm::delete::run(session, change).await,
+        vm_args::Verb::Events { name, limit } => vm::events::run(session, name, limit).await,
+        vm_args::Verb::Usage { name, range } => usage::show_vm(session, name, &range).await,
+        vm_args::Verb::Explain { name } => vm::explain::run(session, name).await,
+        vm_args::Verb::Update(update) => Box::pin(vm::update::run(session, *update)).await,
+        vm_args::Verb::Disk(verb) => Box::pin(vm::disk::run(session, verb)).await,
+        vm_args::Verb::Nic(verb) => Box::pin(vm::nic::run(session, verb)).await,
+        vm_args::Verb::Label(label) => vm::label::run(session, label).await,
+        vm_args::Verb::Console(console) => vm::console::run(session, console).await,
+        vm_args::Verb::Agent(agent) => Box::pin(vm::agent::run(session, agent)).await,
+        vm_args::Verb::Reboot { name } => Box::pin(vm::agent::reboot(session, name)).await,
+        vm_args::Verb::Screenshot(picture) => Box::pin(vm::agent::screenshot(session, picture)).await,
+        vm_args::Verb::Vnc(vnc) => Box::pin(vm::forward::forward_vnc(session, vnc)).await,
+        vm_args::Verb::Ssh(ssh) => Box::pin(vm::ssh::run(session, ssh)).await,
+        vm_args::Verb::PortForward(forward) => Box::pin(vm::forward::forward_ports(session, forward)).await,
+        vm_args::Verb::Watch(watch) => vm::watch::run(session, watch).await,
+    }
+}
+
+async fn run_host(session: Session<'_>, verb: HostVerb) -> Result<ExitStatus, Failure> {
+    match verb {
+        HostVerb::List(filter) => host::list::run(session, filter).await,
+        HostVerb::Show { name } => host::show::run(session, name).await,
+        HostVerb::Events { name, limit } => host::events::run(session, name, limit).await,
+        HostVerb::Bmc(verb) => Box::pin(host::bmc::run(session, verb)).await,
+        HostVerb::Power(args) => Box::pin(host::bmc::power(session, args)).await,
+        HostVerb::Capacity { name } => host::capacity::run(session, name).await,
+        HostVerb::Usage { name, range } => usage::show_host(session, name, &range).await,
+        HostVerb::Update(update) => Box::pin(host::update::run(session, *update)).await,
+        HostVerb::Cordon(object) => host::update::set_cordoned(session, object, true).await,
+        HostVerb::Uncordon(object) => host::update::set_cordoned(session, object, false).await,
+        HostVerb::Drain(args) => Box::pin(host::drain::run(session, args)).await,
+        HostVerb::ConfirmDead { host: object, yes_i_am_sure } => {
+            host::confirm_dead::run(session, object, yes_i_am_sure).await
+        }
+        HostVerb::Remove { host: object, never_returns } => host::remove::run(session, object, never_returns).await,
+        HostVerb::Add { name, count, join_token } => {
+            let name = name.unwrap_or_default();
+            let joiner = Joiner { role: v1::IdentityRole::Host, name: &name, count: count.unwrap_or(1) };
+            token::create_join_token(session, joiner, join_token).await
+        }
+        HostVerb::Orphans => host::orphans::run(session).await,
+        HostVerb::RemoveOrphan { host, uid, yes, request_id } => {
+            host::orphans::remove(session, host, uid, yes, request_id).await
+        }
     }
 }
