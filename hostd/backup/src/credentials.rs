@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use berth_transfer::secret_text;
+use berth_http::secret_text;
 use serde_json::Value;
 
 use crate::BackupError;

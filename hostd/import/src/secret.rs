@@ -1,8 +1,7 @@
 //! Parses the secret of a job. Errors never quote it.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use berth_http::basic_authorization;
-use berth_transfer::secret_text;
+use berth_http::{basic_authorization, secret_text};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
 

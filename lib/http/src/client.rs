@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use rustls::RootCertStore;
+use rustls::client::danger::ServerCertVerifier;
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -15,7 +16,7 @@ use url::Url;
 use crate::error::HttpError;
 use crate::guard::AddressGuard;
 use crate::response::{Response, unless_stalled};
-use crate::route::{Route, RouteOptions};
+use crate::route::{Route, RouteOptions, Trust};
 use crate::settings::HttpSettings;
 use crate::text::{host_name, printable};
 
@@ -31,12 +32,20 @@ pub struct Client {
     authorities: OnceLock<Arc<RootCertStore>>,
     /// Where users configure their own authority, for the message about an untrusted certificate.
     ca_setting: &'static str,
+    /// Takes the place of the authorities.
+    verifier: Option<Arc<dyn ServerCertVerifier>>,
 }
 
 impl Client {
     /// A client for a host's downloads and backups. Without a guard, all addresses are allowed.
     pub(crate) fn new(settings: HttpSettings, guard: Option<AddressGuard>) -> Self {
-        Self { settings, guard, authorities: OnceLock::new(), ca_setting: "images.ca_file in the host's configuration" }
+        let ca_setting = "images.ca_file in the host's configuration";
+        Self { settings, guard, authorities: OnceLock::new(), ca_setting, verifier: None }
+    }
+
+    /// A client without proxy and guard that leaves the check of certificates to `verifier`, and their explanation to the caller.
+    pub fn verifying(verifier: Arc<dyn ServerCertVerifier>) -> Self {
+        Self { verifier: Some(verifier), ..Self::new(HttpSettings::default(), None) }
     }
 
     /// A client without proxy and guard that trusts only these authorities; `None` if none of them can be parsed.
@@ -48,7 +57,7 @@ impl Client {
         if roots.is_empty() {
             return None;
         }
-        Some(Self { settings: HttpSettings::default(), guard: None, authorities: Arc::new(roots).into(), ca_setting })
+        Some(Self { authorities: Arc::new(roots).into(), ca_setting, ..Self::new(HttpSettings::default(), None) })
     }
 
     /// Sends one request. A user and password in the URL are sent as basic authorization.
@@ -76,8 +85,12 @@ impl Client {
         let (proxy, stall_timeout) = (self.settings.proxy_for(url)?, self.settings.stall_timeout);
         let addresses = unless_stalled(stall_timeout, self.first_hop(url, proxy.as_ref())).await??;
         let needs_tls = proxy.iter().chain([url]).any(|url| url.scheme() == "https");
-        let authorities = if needs_tls { self.authorities()? } else { Arc::new(RootCertStore::empty()) };
-        Route::new(url, RouteOptions { proxy, addresses, authorities, ca_setting: self.ca_setting, stall_timeout })
+        let trust = match &self.verifier {
+            Some(verifier) => Trust::Verifier(Arc::clone(verifier)),
+            None if needs_tls => Trust::Authorities(self.authorities()?),
+            None => Trust::Authorities(Arc::new(RootCertStore::empty())),
+        };
+        Route::new(url, RouteOptions { proxy, addresses, trust, ca_setting: self.ca_setting, stall_timeout })
     }
 
     /// The addresses to connect to: those of the proxy, or else those of the server that the guard permits.

@@ -1,4 +1,4 @@
-//! The HTTP/1.1 client of Berth, on reqwest: for images, S3 stores and identity providers.
+//! The HTTP/1.1 client of Berth, on reqwest: for images, S3 stores, identity providers and BMCs.
 //!
 //! It adds three things to reqwest:
 //!
@@ -28,4 +28,4 @@ pub use error::HttpError;
 pub use guard::AddressGuard;
 pub use response::Response;
 pub use settings::{HttpSettings, system_authorities};
-pub use text::{basic_authorization, printable, redacted};
+pub use text::{basic_authorization, printable, redacted, secret_text};

@@ -12,6 +12,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, Method};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Proxy, Request, redirect, retry};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::{ClientConfig, RootCertStore};
 use url::{Origin, Url};
 
@@ -28,9 +29,15 @@ pub(crate) struct RouteOptions {
     pub(crate) proxy: Option<Url>,
     /// Of the proxy if there is one, or else of the server.
     pub(crate) addresses: Vec<SocketAddr>,
-    pub(crate) authorities: Arc<RootCertStore>,
+    pub(crate) trust: Trust,
     pub(crate) ca_setting: &'static str,
     pub(crate) stall_timeout: Duration,
+}
+
+/// What decides whether the certificate of a server is accepted.
+pub(crate) enum Trust {
+    Authorities(Arc<RootCertStore>),
+    Verifier(Arc<dyn ServerCertVerifier>),
 }
 
 /// The way to one origin. It keeps its connection open.
@@ -149,11 +156,13 @@ impl Route {
 fn build_client(options: &RouteOptions) -> reqwest::Result<reqwest::Client> {
     let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions")
-        .with_root_certificates(Arc::clone(&options.authorities))
-        .with_no_client_auth();
+        .expect("ring supports the default versions");
+    let tls = match &options.trust {
+        Trust::Authorities(authorities) => tls.with_root_certificates(Arc::clone(authorities)),
+        Trust::Verifier(verifier) => tls.dangerous().with_custom_certificate_verifier(Arc::clone(verifier)),
+    };
     let builder = reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
+        .tls_backend_preconfigured(tls.with_no_client_auth())
         .dns_resolver(FixedAddresses(options.addresses.clone()))
         .no_proxy()
         .redirect(redirect::Policy::none())

@@ -1,4 +1,4 @@
-//! Parts of URLs as texts and headers.
+//! Parts of URLs and secrets as texts and headers.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http::HeaderValue;
@@ -21,6 +21,18 @@ pub fn basic_authorization(credentials: &[u8]) -> HeaderValue {
     let mut value = HeaderValue::try_from(text).expect("Base64 is valid in a header");
     value.set_sensitive(true);
     value
+}
+
+/// Decodes a secret that was saved by an editor or a shell: UTF-8 with or without a byte order mark, or the UTF-16
+/// that PowerShell writes. All line ends become LF.
+pub fn secret_text(secret: &[u8]) -> Option<String> {
+    let text = if secret.starts_with(&[0xff, 0xfe]) {
+        let units: Vec<u16> = secret.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect();
+        String::from_utf16(&units).ok()?
+    } else {
+        str::from_utf8(secret).ok()?.to_owned()
+    };
+    Some(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Splits a URL into one without user and password, and the authorization with those if it had any.
