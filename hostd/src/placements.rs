@@ -38,14 +38,17 @@ impl Placement {
                     name: vm.name.clone(),
                     exclusive_threads: vm.resources.exclusive_threads().count(),
                     addresses: vm.nics.iter().flat_map(GuestAddress::of).collect(),
-                    is_arriving: entry.order().is_some_and(|order| {
-                        order.role == MigrationRole::Target && order.state != MigrationState::Switched
-                    }),
+                    is_arriving: is_arriving(entry),
                 })
             }
             LedgerEntry::Absent(_) => None,
         }
     }
+}
+
+/// See [`Placement::is_arriving`].
+pub(crate) fn is_arriving(entry: &LedgerEntry) -> bool {
+    entry.order().is_some_and(|order| order.role == MigrationRole::Target && order.state != MigrationState::Switched)
 }
 
 /// An address of a guest, as the cluster assigned it. What the guest itself claims does not count.

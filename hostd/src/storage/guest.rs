@@ -18,6 +18,7 @@ use berth_model::{Millis, VmUid};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::firmware::placed::GuestState;
 use super::outcome::{Result, Wait};
 use super::record::Record;
 use super::tasks::Tasks;
@@ -238,6 +239,7 @@ impl HostStorage {
             }
         }
         *lock(&self.paused_vms) = paused;
+        *lock(&self.guest_states) = domains.iter().map(|domain| (domain.metadata.vm, GuestState::of(domain))).collect();
         Ok(domains)
     }
 

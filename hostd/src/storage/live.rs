@@ -17,6 +17,7 @@ use berth_model::{Millis, VmUid};
 
 use super::POLL_INTERVAL;
 use super::copy::full_copy;
+use super::firmware::copy_spare_slots;
 use super::guest::Guest;
 use super::outcome::{Result, TaskError, Wait, failure, require};
 use super::record::Record;
@@ -189,6 +190,7 @@ impl Tasks {
 
 /// Notes the record that the target gets if the guest switches to it.
 fn note_switch(guest: &mut Guest<'_>, copy: &LiveCopy<'_>, reason: String) -> Result<()> {
+    copy_spare_slots(&copy.source, copy.target)?;
     let consistency = SnapshotConsistency::Crash { reason: "the guest kept running".into() };
     let record = Record::new(random(), full_copy(reason), consistency);
     guest.note(|interference| interference.switch = Some((copy.target.location.clone(), record)))

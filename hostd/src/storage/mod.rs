@@ -8,7 +8,7 @@ mod backup;
 mod copy;
 pub(crate) mod disk_faults;
 mod export;
-mod firmware;
+pub(crate) mod firmware;
 mod guest;
 mod guest_export;
 mod images;
@@ -23,9 +23,9 @@ mod thin;
 pub(crate) mod transfer;
 
 use std::collections::{HashMap, HashSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use berth_host::step::{DiskLocations, DomainSpec};
@@ -45,6 +45,7 @@ use tokio::sync::Notify;
 
 pub use outcome::{TaskError, Wait};
 
+use self::firmware::placed::GuestState;
 use crate::paths::Paths;
 
 /// A pool whose probe takes this long is not used, so that steps and tasks do not all hang in it.
@@ -71,6 +72,11 @@ pub struct HostStorage {
     interrupted_vms: Mutex<HashMap<VmUid, bool>>,
     /// VMs that the last scan found paused, other than by a start or a migration.
     paused_vms: Mutex<HashSet<VmUid>>,
+    /// According to the last scan.
+    guest_states: Mutex<HashMap<VmUid, GuestState>>,
+    /// By disk, while its firmware state is being saved.
+    firmware_writers: Mutex<HashMap<Uid, Arc<Mutex<()>>>>,
+    tpm_root: PathBuf,
 }
 
 impl HostStorage {
@@ -87,6 +93,9 @@ impl HostStorage {
             running_probes: Mutex::default(),
             interrupted_vms: Mutex::default(),
             paused_vms: Mutex::default(),
+            guest_states: Mutex::default(),
+            firmware_writers: Mutex::default(),
+            tpm_root: firmware::TPM_DIR.into(),
         })
     }
 
@@ -113,7 +122,7 @@ impl HostStorage {
         let location = locate(VolumeUid(vm.0), Some(domain.image), domain.disk_size, &domain.locations);
         let spare_slots = firmware::spare_slots(&self.disk(&location)?)?;
         let disk = self.prepare(VolumeUid(vm.0), Some(domain.image), domain.disk_size, &domain.locations)?;
-        self.install_firmware(vm, &disk)?;
+        self.install_firmware(vm, domain.metadata.stamp, &disk)?;
         moved::unmark_vm_leaving(self.pools.local().directory(), vm)?;
         Ok((self.volume_file(&disk)?, spare_slots))
     }

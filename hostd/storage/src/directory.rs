@@ -86,13 +86,19 @@ impl Directory {
 
     /// Creates or replaces a file, so that a crash leaves the old or the new one.
     pub fn write(&self, name: &str, content: &[u8]) -> Result<(), StorageError> {
+        self.write_if(name, content, || true).map(drop)
+    }
+
+    /// Like [`Self::write`], but asks right before the file is replaced, because a shared directory may have hung for long.
+    /// Returns the answer.
+    pub fn write_if(&self, name: &str, content: &[u8], is_wanted: impl FnOnce() -> bool) -> Result<bool, StorageError> {
         let temporary = format!(".{name}.new");
         let write = || {
             self.remove(&temporary)?;
             let mut file = self.create_new(&temporary, OFlag::empty())?;
             file.write_all(content)?;
             file.sync_all()?;
-            self.rename(&temporary, name, true)
+            if is_wanted() { self.rename(&temporary, name, true).map(|()| true) } else { Ok(false) }
         };
         write().map_err(StorageError::io("writing", self.path_of(name)))
     }
