@@ -75,6 +75,8 @@ pub(crate) fn build(programs: &Path, out: &Path, compress: bool) -> Result<Vec<P
         let mut help = Command::new("help2man");
         checkout::run(help.arg("--no-info").arg("--output").arg(page).arg(programs.join(daemon)))?;
     }
+    let keeper = packaging.join("systemd/berth-keeper.service");
+    fs::copy(keeper, source.join("debian/berth-hostd.berth-keeper.service"))?;
     add_client_files(&programs.join("berth"), &source)?;
     add_image(&source)?;
     fs::write(source.join("debian/changelog"), changelog()?)?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::checkout;
 
 /// Each unit with the maximum exposure that `systemd-analyze security` may report, in tenths: 0 is best, 100 is worst.
-const UNITS: [(&str, u32); 2] = [("berth-controller", 11), ("berth-hostd", 35)];
+const UNITS: [(&str, u32); 3] = [("berth-controller", 11), ("berth-hostd", 35), ("berth-keeper", 25)];
 
 /// Checks all units. Passes if systemd-analyze is not installed.
 pub(crate) fn run() -> Result<()> {

@@ -21,8 +21,11 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
 /// A daemon that ended so often since the start of the machine will not recover.
 const MAX_RESTARTS: u32 = 10;
 /// The daemons, with the configuration that each has once it joined a cluster.
-pub const DAEMONS: [(&str, &str); 2] =
-    [("berth-controller", "/etc/berth/controller.toml"), ("berth-hostd", "/etc/berth/hostd.toml")];
+pub const DAEMONS: [(&str, &str); 3] = [
+    ("berth-controller", "/etc/berth/controller.toml"),
+    ("berth-hostd", "/etc/berth/hostd.toml"),
+    ("berth-keeper", "/etc/berth/hostd.toml"),
+];
 
 /// Install an update file into the slot that is not in use; the machine uses it from its next start
 #[derive(Debug, clap::Args)]

@@ -30,6 +30,7 @@ fn install_on(release: &str) {
     }
     output(&mut offline(
         "for program in berth berth-controller berth-hostd libvirtd qemu-system-x86_64 swtpm; do $program --version; done
+         test -e /etc/systemd/system/multi-user.target.wants/berth-keeper.service
          qemu-img check tiny.qcow2; tar -tf docs.tar docs/operations/install.md",
     ));
     for change in ["echo >> docs.tar", "sha256sum docs.tar > SHA256SUMS"] {

@@ -43,6 +43,7 @@ fn three_machines_from_one_stick_run_a_vm() {
     }
     for machine in &mut machines {
         machine.wait_for_console("berth-hostd       active");
+        machine.wait_for_console("berth-keeper      active");
     }
     site.wait_for("host list", "Alive", 3);
     site.wait_for("cluster status --output json", r#""reachable": true"#, 3);
