@@ -4,6 +4,7 @@
 
 mod cluster;
 mod disk;
+mod failover;
 mod machine;
 mod ports;
 mod storage;
@@ -61,6 +62,8 @@ pub(crate) fn check_machine(roles: &[MachineRole], data_dir: &Path) -> Vec<Findi
         findings.push(machine::check_swap(root));
         findings.push(storage::check_aio(root));
         findings.push(storage::check_lvm());
+        findings.push(failover::check_watchdog(root));
+        findings.push(failover::check_keeper(root));
     }
     findings.push(machine::check_clock());
     findings.push(disk::check_space(data_dir, roles));
