@@ -44,6 +44,11 @@ images    grub-pc-bin                 /usr/lib/grub/i386-pc/boot.img
 package   debhelper                   dh
 package   dpkg-dev                    dpkg-buildpackage
 package   help2man                    help2man
+soak      bindfs                      bindfs
+soak      ipmitool                    ipmitool
+soak      openipmi                    ipmi_sim
+soak      openssl                     openssl
+soak      python3-venv                /usr/lib/python3*/ensurepip/__init__.py
 soak      lintian                     lintian
 bench     etcd-server                 etcd
 bench     openssl                     openssl

@@ -63,6 +63,9 @@ struct HostdConfig {
     host_cores: u32,
     hugepages_2m: u64,
     host_memory: &'static str,
+    /// This and the next are left out without keepers, because earlier releases reject them.
+    keeper_watchdog: Option<String>,
+    machine_uuid: Option<String>,
     tls: Tls,
     lab_slice: LabSlice,
 }
@@ -145,6 +148,8 @@ fn hostd_config(plan: &Plan, member: &Member) -> HostdConfig {
         host_cores: 0,
         hugepages_2m: plan.slice.hugepages_2m,
         host_memory: "256MiB",
+        keeper_watchdog: plan.has_keepers.then(|| path_to_string(&plan.watchdog_socket(member))),
+        machine_uuid: plan.has_keepers.then(|| member.machine_uuid()),
         tls: Tls::in_dir(&dir),
         lab_slice: LabSlice {
             cpus: plan.slice.cpus.clone(),
@@ -192,5 +197,6 @@ mod tests {
         assert_eq!(table["lab_slice"]["memory"].as_str(), Some("2048MiB"));
         assert_eq!(table["lab_slice"]["hugepages_2m"].as_integer(), Some(512));
         assert_eq!(table["images_dir"].as_str(), Some("/srv/lab/h2/images"));
+        assert!(!table.contains_key("keeper_watchdog") && !table.contains_key("machine_uuid"));
     }
 }

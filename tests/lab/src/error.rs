@@ -11,7 +11,7 @@ pub enum Error {
     NotRoot,
     /// Required programs are not installed.
     #[error(
-        "these programs are missing: {0}; build berth-controller and berth-hostd with 'cargo build', and install the others with './x setup'"
+        "these programs are missing: {0}; build those of Berth with 'cargo build', and install the others with './x setup'"
     )]
     MissingPrograms(String),
     /// More controllers or hosts than a lab can have.
@@ -56,6 +56,8 @@ pub enum Error {
     },
     #[error("this lab has no member or process {0:?}; the names are c1, c2, …, h1, h2, … and h1-libvirtd, …")]
     NoSuchName(String),
+    #[error("this lab has no host {0:?}; the names are h1, h2, …")]
+    NotAHost(String),
     /// A process that should run has ended or was not started.
     #[error("{name} is not running; its log ends with:\n{log}")]
     NotRunning {
@@ -70,7 +72,7 @@ pub enum Error {
     #[error("{name} was not {expected_state} within {seconds} s; its log ends with:\n{log}")]
     Timeout {
         name: String,
-        /// Expected state: `ready` or `stopped`.
+        /// Expected state: `ready`, `stopped` or `off`.
         expected_state: &'static str,
         seconds: u64,
         /// The last lines of its log.

@@ -18,14 +18,16 @@ mod libvirt_config;
 mod machine;
 mod network;
 mod plan;
+mod power;
 mod process;
 mod running;
 mod tool;
 mod up;
+mod watchdog;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::{Mutex, PoisonError};
@@ -62,6 +64,10 @@ pub struct Options {
     /// Scales the controllers' times of heartbeats, liveness and leases, so that a test need not wait for them. Only
     /// development builds obey it.
     pub liveness_percent: u16,
+    /// Whether each host has what failover needs: a keeper (`h1-keeper`), a watchdog (`h1-watchdog`) and a machine UUID.
+    pub keepers: bool,
+    /// Whether each host mounts [`Lab::share_dir`] through a process of its own (`h1-share`). Needs bindfs.
+    pub share: bool,
     /// Called with a short text at the beginning of each stage.
     pub on_progress: fn(&str),
 }
@@ -81,6 +87,8 @@ impl Options {
             keep_running: false,
             host_slice: HostSlice { cpus: cpus.trim().to_owned(), memory_mib: 2048, hugepages_2m: 512 },
             liveness_percent: 100,
+            keepers: false,
+            share: false,
             on_progress: |_| (),
         }
     }
@@ -120,7 +128,7 @@ pub struct Status {
 pub struct ProcessStatus {
     /// Name of the process, such as `c1` or `h1-libvirtd`.
     pub name: String,
-    /// Address of its API. `None` for libvirtd, which is reachable only on its host.
+    /// Address of its API. `None` for all but controllers and host daemons.
     pub address: Option<SocketAddr>,
     /// `None` if it is not running.
     pub pid: Option<i32>,
@@ -212,6 +220,11 @@ impl Lab {
         self.plan.number
     }
 
+    /// The address at which members reach this machine.
+    pub fn machine_address(&self) -> Ipv4Addr {
+        plan::root_address(self.plan.number)
+    }
+
     pub fn cluster(&self) -> &str {
         &self.plan.cluster
     }
@@ -231,7 +244,7 @@ impl Lab {
 
     pub fn status(&self) -> Result<Status> {
         let processes =
-            self.plan.processes().into_iter().filter(|process| process.program != plan::Program::NamespaceKeeper);
+            self.plan.processes().into_iter().filter(|process| process.program != plan::Program::Namespaces);
         let processes = processes.map(|process| self.process_status(&process)).collect::<Result<_>>()?;
         let Plan { number, cluster, state_dir, .. } = &self.plan;
         Ok(Status { number: *number, cluster: cluster.clone(), state_dir: state_dir.clone(), processes })
@@ -241,6 +254,14 @@ impl Lab {
     /// directories that are mounted over `/run` and others.
     pub fn member_dir(&self, member: &str) -> Result<PathBuf> {
         Ok(self.plan.member_dir(self.plan.member(member)?))
+    }
+
+    /// A directory for a pool that all hosts see.
+    ///
+    /// With [`Options::share`], it is like a network file system without locks: QEMU does not notice a second writer on
+    /// another host, and every access of a host hangs while its mount is [paused](Self::pause).
+    pub fn share_dir(&self) -> PathBuf {
+        self.plan.share_dir()
     }
 
     /// Directory where a member stores its replicated state or its ledger.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use berth_lab::{Binaries, Lab, Options};
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 
 /// Run a Berth cluster on this machine, in network namespaces
 #[derive(Debug, Parser)]
@@ -40,8 +40,23 @@ enum Command {
         #[arg(trailing_var_arg = true, required = true)]
         words: Vec<String>,
     },
+    /// Switch a host off, which ends all its processes and VMs at once, or on again
+    Power {
+        /// Name of the host: h1, h2, …
+        host: String,
+        state: PowerState,
+    },
+    /// Be the watchdog of a host; the lab starts this by itself
+    #[command(hide = true)]
+    Watchdog { host: String },
     /// Remove the lab; only its logs are kept
     Down,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum PowerState {
+    Off,
+    On,
 }
 
 #[derive(Debug, Args)]
@@ -64,6 +79,9 @@ struct LabArgs {
     /// Times of heartbeats, liveness and leases, in percent of the real ones
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     liveness_percent: u16,
+    /// Give each host a keeper and a watchdog, for failover
+    #[arg(long)]
+    keepers: bool,
 }
 
 impl LabArgs {
@@ -76,6 +94,7 @@ impl LabArgs {
         options.hosts = self.hosts;
         options.host_slice.hugepages_2m = self.hugepages;
         options.liveness_percent = self.liveness_percent;
+        options.keepers = self.keepers;
         options.keep_running = keep;
         options.on_progress = |stage| eprintln!("{stage}");
         options
@@ -103,6 +122,12 @@ fn main() -> anyhow::Result<()> {
             let lab = Lab::attach(&state_dir)?;
             let status = lab.command_in(&member, &words[0])?.args(&words[1..]).status()?;
             anyhow::ensure!(status.success(), "{}: {status}", words[0]);
+        }
+        Command::Power { host, state: PowerState::Off } => Lab::attach(&state_dir)?.power_off(&host)?,
+        Command::Power { host, state: PowerState::On } => Lab::attach(&state_dir)?.power_on(&host)?,
+        Command::Watchdog { host } => {
+            Lab::attach(&state_dir)?.run_watchdog(&host)?;
+            eprintln!("the watchdog has expired, and has switched {host} off");
         }
         Command::Down => {
             Lab::down_at(&state_dir)

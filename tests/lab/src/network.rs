@@ -36,15 +36,28 @@ pub(crate) fn create_network(plan: &Plan) -> Result<()> {
         None,
         &[format!("addr add {}/24 dev {root}", root_address(plan.number)), format!("link set {root} up")],
     )?;
-    for member in &plan.members {
-        let lines = [
-            "link set lo up".to_owned(),
-            format!("addr add {}/24 dev eth0", member.address),
-            "link set eth0 up".into(),
-        ];
-        tool::run_ip_commands(plan.number, Some(&plan.namespace(member)), &lines)?;
-    }
-    Ok(())
+    plan.members.iter().try_for_each(|member| configure_links(plan, member))
+}
+
+fn configure_links(plan: &Plan, member: &Member) -> Result<()> {
+    let lines =
+        ["link set lo up".to_owned(), format!("addr add {}/24 dev eth0", member.address), "link set eth0 up".into()];
+    tool::run_ip_commands(plan.number, Some(&plan.namespace(member)), &lines)
+}
+
+/// Lets the kernel of a member send nothing more, not even the ends of its connections.
+pub(crate) fn silence(plan: &Plan, member: &Member) -> Result<()> {
+    tool::run_ip_commands(plan.number, Some(&plan.namespace(member)), &["link set eth0 down".into()])
+}
+
+/// Replaces the namespace of a member without processes by an empty one. Its link stays, and so does the MAC address.
+pub(crate) fn renew_namespace(plan: &Plan, member: &Member) -> Result<()> {
+    let (own, switch, parked) = (plan.namespace(member), plan.bridge_namespace(), format!("e-{}", member.name));
+    let run = |namespace: Option<&str>, lines: &[String]| tool::run_ip_commands(plan.number, namespace, lines);
+    run(Some(&own), &["link set eth0 down".into(), format!("link set eth0 netns {switch} name {parked}")])?;
+    run(None, &[format!("netns delete {own}"), format!("netns add {own}")])?;
+    run(Some(&switch), &[format!("link set {parked} netns {own} name eth0")])?;
+    configure_links(plan, member)
 }
 
 /// The port of a member on the bridge.

@@ -27,6 +27,9 @@ pub struct Binaries {
     pub controller: PathBuf,
     pub hostd: PathBuf,
     pub libvirtd: PathBuf,
+    /// `berth-lab`, which is the watchdog of hosts with a keeper.
+    #[serde(default)]
+    pub lab: PathBuf,
 }
 
 impl Binaries {
@@ -35,6 +38,7 @@ impl Binaries {
         Self {
             controller: dir.join("berth-controller"),
             hostd: dir.join("berth-hostd"),
+            lab: dir.join("berth-lab"),
             libvirtd: crate::tool::find_program("libvirtd").unwrap_or_else(|| PathBuf::from("/usr/sbin/libvirtd")),
         }
     }
@@ -86,6 +90,11 @@ impl Member {
         SocketAddrV4::new(self.address, METRICS_PORT).into()
     }
 
+    /// UUID of the machine, which a host with a keeper reports.
+    pub fn machine_uuid(&self) -> String {
+        format!("6c616200-0000-4000-8000-{:012x}", self.address.to_bits())
+    }
+
     /// Address for connections from other controllers.
     pub(crate) fn raft_address(&self) -> SocketAddr {
         SocketAddrV4::new(self.address, RAFT_PORT).into()
@@ -98,7 +107,11 @@ pub(crate) enum Program {
     Hostd,
     Libvirtd,
     /// Keeps a host's mount and UTS namespaces alive while everything else on it is killed and restarted.
-    NamespaceKeeper,
+    Namespaces,
+    /// A host's mount of the share.
+    Share,
+    Watchdog,
+    Keeper,
 }
 
 /// A process of the lab: its name, and the member that it runs on.
@@ -118,6 +131,10 @@ pub(crate) struct Plan {
     pub(crate) keep: bool,
     pub(crate) slice: HostSlice,
     pub(crate) liveness_percent: u16,
+    #[serde(default)]
+    pub(crate) has_keepers: bool,
+    #[serde(default)]
+    pub(crate) has_share: bool,
     pub(crate) binaries: Binaries,
     pub(crate) members: Vec<Member>,
 }
@@ -180,7 +197,14 @@ impl Plan {
                 .map(|member| Process { name: named(member), program, member: member.clone() })
                 .collect()
         };
-        let mut all = on(MemberKind::Host, Program::NamespaceKeeper, "-keeper");
+        let mut all = on(MemberKind::Host, Program::Namespaces, "-namespaces");
+        if self.has_share {
+            all.extend(on(MemberKind::Host, Program::Share, "-share"));
+        }
+        if self.has_keepers {
+            all.extend(on(MemberKind::Host, Program::Watchdog, "-watchdog"));
+            all.extend(on(MemberKind::Host, Program::Keeper, "-keeper"));
+        }
         all.extend(on(MemberKind::Host, Program::Libvirtd, "-libvirtd"));
         all.extend(on(MemberKind::Controller, Program::Controller, ""));
         all.extend(on(MemberKind::Host, Program::Hostd, ""));
@@ -208,6 +232,14 @@ impl Plan {
 
     pub(crate) fn member_dir(&self, member: &Member) -> PathBuf {
         self.state_dir.join(&member.name)
+    }
+
+    pub(crate) fn watchdog_socket(&self, host: &Member) -> PathBuf {
+        self.member_dir(host).join("watchdog")
+    }
+
+    pub(crate) fn share_dir(&self) -> PathBuf {
+        self.state_dir.join("share")
     }
 
     pub(crate) fn log_path(&self, process: &str) -> PathBuf {
@@ -241,6 +273,8 @@ pub(crate) mod tests {
     pub(crate) fn plan() -> Plan {
         Plan {
             liveness_percent: 100,
+            has_keepers: false,
+            has_share: false,
             number: 7,
             cluster: "labcluster".to_owned(),
             state_dir: PathBuf::from("/srv/lab"),
@@ -250,6 +284,7 @@ pub(crate) mod tests {
                 controller: PathBuf::from("/opt/berth-controller"),
                 hostd: PathBuf::from("/opt/berth-hostd"),
                 libvirtd: PathBuf::from("/usr/sbin/libvirtd"),
+                lab: PathBuf::from("/opt/berth-lab"),
             },
             members: build_members(7, 3, 0, 2).unwrap(),
         }
@@ -273,9 +308,12 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn keepers_and_libvirtd_start_before_daemons() {
+    fn namespaces_and_libvirtd_start_before_daemons() {
         let names: Vec<_> = plan().processes().into_iter().map(|process| process.name).collect();
-        assert_eq!(names, ["h1-keeper", "h2-keeper", "h1-libvirtd", "h2-libvirtd", "c1", "c2", "c3", "h1", "h2"]);
+        assert_eq!(
+            names,
+            ["h1-namespaces", "h2-namespaces", "h1-libvirtd", "h2-libvirtd", "c1", "c2", "c3", "h1", "h2"]
+        );
     }
 
     #[test]

@@ -197,6 +197,17 @@ fn inspect_process(pid: i32, number: u8) -> Option<ScannedProcess> {
     })
 }
 
+/// The processes in the network namespace of this name, except this one.
+pub(crate) fn in_network_namespace(name: &str) -> Vec<ProcessIdentity> {
+    let Some(namespace) = namespace_id(format!("/run/netns/{name}")) else { return Vec::new() };
+    let is_inside = |pid: &i32| namespace_id(format!("/proc/{pid}/ns/net")) == Some(namespace);
+    pids()
+        .filter(|pid| pid.unsigned_abs() != std::process::id())
+        .filter(is_inside)
+        .filter_map(ProcessIdentity::of)
+        .collect()
+}
+
 fn pids() -> impl Iterator<Item = i32> {
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }

@@ -5,6 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::PoisonError;
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
@@ -34,7 +35,7 @@ impl Lab {
             .envs(environment.iter().copied())
             .stdin(Stdio::null())
             .stderr(log.try_clone().with_io_context("open", &log_path)?);
-        if process.program == Program::NamespaceKeeper {
+        if process.program == Program::Namespaces {
             command.stdout(Stdio::piped());
         } else {
             command.stdout(log);
@@ -101,22 +102,15 @@ impl Lab {
                 Err(error) => Some(Err(error)),
             }
         });
-        outcome.unwrap_or_else(|| {
-            let log = tool::tail(&self.plan.log_path(&process.name), 20);
-            Err(Error::Timeout {
-                name: process.name.clone(),
-                expected_state: "ready",
-                seconds: READY_TIMEOUT.as_secs(),
-                log,
-            })
-        })
+        outcome.unwrap_or_else(|| Err(self.timeout_error(&process.name, "ready", READY_TIMEOUT)))
     }
 
     pub(crate) fn process_status(&self, process: &Process) -> Result<ProcessStatus> {
         let pid = self.running_identity(&process.name)?.map(|identity| identity.pid);
         Ok(ProcessStatus {
             name: process.name.clone(),
-            address: (process.program != Program::Libvirtd).then(|| process.member.api_address()),
+            address: matches!(process.program, Program::Controller | Program::Hostd)
+                .then(|| process.member.api_address()),
             pid,
             ready: pid.is_some() && self.is_responding(process),
             log_path: self.plan.log_path(&process.name),
@@ -141,11 +135,25 @@ impl Lab {
             Program::Libvirtd => self
                 .exec_in(&process.member.name, &["virsh", "--quiet", "--connect", "qemu:///system", "capabilities"])
                 .is_ok(),
-            Program::NamespaceKeeper => true,
+            Program::Namespaces => true,
+            Program::Share => {
+                self.proc_file_contains(process, "mounts", &format!("{} fuse", self.share_dir().display()))
+            }
+            Program::Keeper => self.proc_file_contains(process, "net/unix", "/run/berth/keeper/"),
+            Program::Watchdog => {
+                let socket = self.plan.watchdog_socket(&process.member);
+                self.proc_file_contains(process, "net/unix", &socket.to_string_lossy())
+            }
         }
     }
 
-    fn running_identity(&self, process: &str) -> Result<Option<ProcessIdentity>> {
+    /// Looks at the mounts or sockets of a process. Their files may be those of an earlier one.
+    fn proc_file_contains(&self, process: &Process, file: &str, text: &str) -> bool {
+        let Ok(Some(running)) = self.running_identity(&process.name) else { return false };
+        fs::read_to_string(format!("/proc/{}/{file}", running.pid)).is_ok_and(|found| found.contains(text))
+    }
+
+    pub(crate) fn running_identity(&self, process: &str) -> Result<Option<ProcessIdentity>> {
         Ok(ProcessIdentity::load(&self.plan.pid_file(process))?.filter(|identity| identity.is_alive()))
     }
 
@@ -158,15 +166,16 @@ impl Lab {
         Error::NotRunning { name: name.to_owned(), log: tool::tail(&self.plan.log_path(name), 20) }
     }
 
-    fn wait_for_exit(&self, name: &str, process: ProcessIdentity, limit: std::time::Duration) -> Result<()> {
+    pub(crate) fn timeout_error(&self, name: &str, expected_state: &'static str, limit: Duration) -> Error {
+        let log = tool::tail(&self.plan.log_path(name), 20);
+        Error::Timeout { name: name.to_owned(), expected_state, seconds: limit.as_secs(), log }
+    }
+
+    pub(crate) fn wait_for_exit(&self, name: &str, process: ProcessIdentity, limit: Duration) -> Result<()> {
         let gone = process.wait_for_exit(limit);
         let mut children = self.children.lock().unwrap_or_else(PoisonError::into_inner);
         children.retain_mut(|child| !matches!(child.try_wait(), Ok(Some(_))));
-        if gone {
-            return Ok(());
-        }
-        let log = tool::tail(&self.plan.log_path(name), 20);
-        Err(Error::Timeout { name: name.to_owned(), expected_state: "stopped", seconds: limit.as_secs(), log })
+        if gone { Ok(()) } else { Err(self.timeout_error(name, "stopped", limit)) }
     }
 
     /// The command line of a process. Each wrapper command replaces itself by the next one, so that the PID is that of
@@ -175,7 +184,7 @@ impl Lab {
         let member = &process.member;
         let plan = &self.plan;
         let mut command = match process.program {
-            Program::NamespaceKeeper => {
+            Program::Namespaces => {
                 let mut command = command_with_clean_env("setsid", plan.number);
                 command
                     .args([
@@ -187,14 +196,15 @@ impl Lab {
                         "sh",
                         "-c",
                     ])
-                    .args([include_str!("keeper.sh"), "keeper", &member.name])
+                    .args([include_str!("namespaces.sh"), "namespaces", &member.name])
                     .arg(plan.member_dir(member));
                 for (below, over) in libvirt_config::BIND_MOUNTS {
                     command.args([below, over]);
                 }
                 command
             }
-            Program::Libvirtd | Program::Controller | Program::Hostd => {
+            Program::Watchdog => command_with_clean_env("setsid", plan.number),
+            Program::Libvirtd | Program::Controller | Program::Hostd | Program::Share | Program::Keeper => {
                 let nsenter = self.nsenter_command(member)?;
                 let mut command = command_with_clean_env("setsid", plan.number);
                 command.arg(nsenter.get_program()).args(nsenter.get_args());
@@ -202,10 +212,23 @@ impl Lab {
             }
         };
         match process.program {
-            Program::NamespaceKeeper => &mut command,
+            Program::Namespaces => &mut command,
             Program::Libvirtd => command.arg(&plan.binaries.libvirtd),
             Program::Controller => command.arg(&plan.binaries.controller).arg("--config").arg(plan.config_path(member)),
             Program::Hostd => command.arg(&plan.binaries.hostd).arg("--config").arg(plan.config_path(member)),
+            // With the priority that its unit gives it.
+            Program::Keeper => {
+                command.args(["nice", "-n", "-20"]).arg(&plan.binaries.hostd);
+                command.arg("--config").arg(plan.config_path(member)).arg("keeper")
+            }
+            Program::Watchdog => {
+                command.arg(&plan.binaries.lab).arg("--state-dir").arg(&plan.state_dir).args(["watchdog", &member.name])
+            }
+            // Over the directory itself. Nothing is cached, so that a host sees what others have written.
+            Program::Share => {
+                let options = "attr_timeout=0,entry_timeout=0,negative_timeout=0";
+                command.args(["bindfs", "-f", "-o", options]).args([plan.share_dir(), plan.share_dir()])
+            }
         };
         Ok(command)
     }
@@ -216,8 +239,8 @@ impl Lab {
         match member.kind {
             MemberKind::Controller => command.arg(net_namespace_arg(&self.plan.namespace(member))),
             MemberKind::Host => {
-                let keeper = self.require_running(&format!("{}-keeper", member.name))?;
-                command.args(["--target", &keeper.pid.to_string(), "--mount", "--uts", "--net"])
+                let holder = self.require_running(&format!("{}-namespaces", member.name))?;
+                command.args(["--target", &holder.pid.to_string(), "--mount", "--uts", "--net"])
             }
         };
         Ok(command)

@@ -10,7 +10,7 @@ use berth_pki::{Authority, Identity, IssuedCertificate, Role, SealingKey};
 
 use crate::error::{Error, IoContext as _, Result};
 use crate::machine::{self, LabLock, LabRecord, MachineLock};
-use crate::plan::{self, MAX_LABS, MemberKind, Plan};
+use crate::plan::{self, MAX_LABS, MemberKind, Plan, Program};
 use crate::{
     ClientFiles, KILL_TIMEOUT, Lab, Options, config, libvirt_config, network, process, subject_alt_names, tool,
     validity,
@@ -54,6 +54,8 @@ pub(crate) fn start_lab(options: &Options) -> Result<Lab> {
         state_dir: state_dir.clone(),
         keep: options.keep_running,
         slice: options.host_slice.clone(),
+        has_keepers: options.keepers,
+        has_share: options.share,
         binaries: options.binaries.clone(),
         members: plan::build_members(claim.number, options.controllers, options.empty_controllers, options.hosts)?,
     };
@@ -102,6 +104,8 @@ fn check_binaries(options: &Options) -> Result<()> {
         (&binaries.controller, *controllers + *empty_controllers > 0),
         (&binaries.hostd, *hosts > 0),
         (&binaries.libvirtd, *hosts > 0),
+        (&binaries.lab, options.keepers),
+        (&tool::find_program("bindfs").unwrap_or_else(|| "bindfs".into()), options.share),
     ];
     let missing: Vec<_> = needed
         .into_iter()
@@ -231,7 +235,7 @@ fn prepare_files(plan: &Plan) -> Result<()> {
     }
     machine::store_json(&plan.state_dir.join(DESCRIPTION_FILE), plan)?;
     let authority = Authority::generate(&plan.cluster, validity())?;
-    for dir in [plan.authority_dir(), plan.logs_dir(), plan.state_dir.join("pids")] {
+    for dir in [plan.authority_dir(), plan.logs_dir(), plan.share_dir(), plan.state_dir.join("pids")] {
         create_dir(&dir)?;
     }
     authority.save(&plan.authority_dir())?;
@@ -299,11 +303,16 @@ fn start_processes(lab: &Lab, progress: fn(&str)) -> Result<()> {
     for cache in &caches {
         warm &= libvirt_config::load_cache(cache)?;
     }
-    let (mut rest, others): (Vec<_>, Vec<_>) =
-        plan.initial_processes().into_iter().map(|process| process.name).partition(|name| name.ends_with("-libvirtd"));
-    let (keepers, daemons): (Vec<_>, Vec<_>) = others.into_iter().partition(|name| name.ends_with("-keeper"));
-    for keeper in &keepers {
-        lab.start(keeper)?;
+    let (mut rest, mut daemons) = (Vec::new(), Vec::new());
+    for process in plan.initial_processes() {
+        match process.program {
+            Program::Namespaces | Program::Share | Program::Watchdog | Program::Keeper => {
+                lab.start(&process.name)?;
+                lab.wait_ready(&process.name)?;
+            }
+            Program::Libvirtd => rest.push(process.name),
+            Program::Controller | Program::Hostd => daemons.push(process.name),
+        }
     }
     if !warm {
         progress("libvirt detects the capabilities of QEMU (first start only)");

@@ -344,7 +344,7 @@ fn next_up_cleans_partly_started_lab() {
         (181, &|| exists("/run/berth-lab/181.json".to_owned())),
         (182, &|| exists("/run/netns/bl182-sw".to_owned())),
         (183, &|| exists("/run/netns/bl183-h1".to_owned())),
-        (184, &|| state.join("pids/h1-keeper.json").exists()),
+        (184, &|| state.join("pids/h1-namespaces.json").exists()),
         (185, &|| state.join("logs/c1.log").exists()),
     ];
     for (number, stage) in stages {
@@ -357,7 +357,7 @@ fn next_up_cleans_partly_started_lab() {
         lab.down().unwrap();
     }
     // `up` with the same state directory starts a new lab.
-    kill_during_up(&dir, 187, &|| state.join("pids/h1-keeper.json").exists());
+    kill_during_up(&dir, 187, &|| state.join("pids/h1-namespaces.json").exists());
     assert!(lab_up_command(&dir, 187).status().unwrap().success());
     let lab = Lab::attach(&state).unwrap();
     assert!(lab.status().unwrap().is_ready());

@@ -8,6 +8,8 @@ mkdir -p "$2/cgroup"
 mount --rbind /sys/fs/cgroup "$2/cgroup"
 mount -t sysfs sysfs /sys
 mount --move "$2/cgroup" /sys/fs/cgroup
+# A host that was switched on again has another boot ID than the machine.
+[ ! -e "$2/boot_id" ] || mount --bind "$2/boot_id" /proc/sys/kernel/random/boot_id
 while [ $# -gt 2 ]; do
     mount --bind "$2/$3" "$4"
     host=$1 folder=$2
