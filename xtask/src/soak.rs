@@ -66,6 +66,8 @@ enum Part {
     Network,
     /// Migrate guests twenty times and a busy one, and kill each process and cut the link at each step of a migration. Needs root
     Migration,
+    /// Freeze hosts, cut them from controllers and pools, and fence them by emulated BMCs, while a guest writes. Needs root
+    Failover,
     /// Install with cargo from git, and as Debian packages on emulated servers with systemd, as the manual says. Needs root
     Install,
     /// Use every feature that touches libvirt on emulated Debian 12 and 13 with KVM and AppArmor, from the packages. Needs root
@@ -180,6 +182,11 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                 Program::Release("berth-sim"),
                 &format!("histories --scope migrations --first {seed} --histories {count}"),
             );
+            let failovers = Phase::new(
+                format!("{histories} histories of failover"),
+                Program::Release("berth-sim"),
+                &format!("histories --scope failover --first {seed} --histories {histories}"),
+            );
             firsts
                 .map(|done| {
                     let (first, count) = (seed + done, HISTORIES_AT_ONCE.min(histories - done));
@@ -189,7 +196,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                         &format!("histories --first {first} --histories {count}"),
                     )
                 })
-                .chain([migrations])
+                .chain([migrations, failovers])
                 .collect()
         }
         Part::Properties => vec![
@@ -232,6 +239,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::integration_tests("killed QEMU", "test(migration_survives_qemu)"),
             Phase::integration_tests("lost leader or link", "test(migration_survives_lost_leader)"),
         ],
+        Part::Failover => failover_phases(),
         Part::Install => installation::package_phases(),
         Part::Server => installation::server_phases(),
         Part::Appliance => installation::appliance_phases(),
@@ -278,6 +286,23 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             ),
         ],
     })
+}
+
+fn failover_phases() -> Vec<Phase> {
+    let tests = [
+        ("frozen host", "frozen_host"),
+        ("lost controllers or pool", "host_keeps"),
+        ("isolated host", "isolated_host"),
+        ("restarts", "restarts"),
+        ("suspension", "nothing_stops"),
+        ("UEFI and TPM", "uefi"),
+        ("disposable disk", "disposable"),
+        ("BMCs", "host_is_fenced"),
+    ];
+    let in_labs =
+        tests.map(|(name, start)| Phase::integration_tests(name, &format!("test(/^failover::soak::{start}/)")));
+    let protocols = Phase::tests("Redfish and IPMI", "package(berth-bmc) and test(/^soak::/)".into());
+    [protocols].into_iter().chain(in_labs).collect()
 }
 
 /// Phases that passed, and the commit on which they did.
@@ -331,6 +356,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             | Part::Storage
             | Part::Network
             | Part::Migration
+            | Part::Failover
             | Part::Install
             | Part::Server
             | Part::Appliance
@@ -407,7 +433,8 @@ mod tests {
                 "5000 histories from seed 5",
                 "5000 histories from seed 5005",
                 "7 histories from seed 10005",
-                "2002 histories of migrations"
+                "2002 histories of migrations",
+                "10007 histories of failover"
             ]
         );
         assert!(

@@ -17,7 +17,7 @@ const INSIDE_MACHINE_ENV_VAR: &str = "BERTH_METAL";
 /// Mount point of the directory that is shared with the machine.
 const SHARED_DIR: &str = "/given";
 /// Last line of a test that passed.
-pub(crate) const PASSED_LINE: &str = "run ended with 0";
+const PASSED_LINE: &str = "run ended with 0";
 /// Last line of a test that ends with a reset of the machine.
 const AWAITING_RESET_LINE: &str = "waiting until the watchdog resets this machine";
 /// Seconds after which the machine is stopped, so that its output is shown: the test runner would end the test a little
@@ -62,18 +62,15 @@ pub fn boot_machine_unless_inside(test: &str) -> bool {
     let scratch = tempfile::tempdir_in(machine::program_dir()).expect("the directory of the programs is writable");
     prepare_shared_dir(&scratch.path().join("given"), test);
     let mut machine = start_machine(scratch.path());
-    let last = print_output(&mut machine, "metal");
-    // A reset ends QEMU successfully, a timeout does not.
-    let ended = machine.wait().expect("QEMU ends");
-    let has_passed = last == PASSED_LINE || last == AWAITING_RESET_LINE && ended.success();
+    let has_passed = passes(&mut machine, "metal");
     let console = fs::read(scratch.path().join("console")).unwrap_or_default();
     assert!(has_passed, "the test failed inside the machine; kernel messages:\n{}", String::from_utf8_lossy(&console));
     false
 }
 
-/// Prints the output of a machine until it ends, and returns the last line.
+/// Prints the output of a machine until it ends, and returns whether its test has passed.
 #[expect(clippy::print_stdout, reason = "the test runner shows the output of the machine")]
-pub(crate) fn print_output(machine: &mut Child, name: &str) -> String {
+pub(crate) fn passes(machine: &mut Child, name: &str) -> bool {
     let output = BufReader::new(machine.stdout.take().expect("standard output is piped"));
     let mut last = String::new();
     for line in output.split(b'\n') {
@@ -81,7 +78,9 @@ pub(crate) fn print_output(machine: &mut Child, name: &str) -> String {
         String::from_utf8_lossy(&line).trim_end().clone_into(&mut last);
         println!("{name}: {last}");
     }
-    last
+    // A reset ends QEMU successfully, a timeout does not.
+    let ended = machine.wait().expect("QEMU ends");
+    last == PASSED_LINE || last == AWAITING_RESET_LINE && ended.success()
 }
 
 /// Ends a test inside the machine. It passes if the watchdog then resets the machine.

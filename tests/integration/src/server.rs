@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::machine::{self, GuestImage};
-use crate::metal::{PASSED_LINE, print_output};
+use crate::metal::passes;
 
 /// QEMU arguments of the server. The CPU model `max` has AMD's virtualisation, so KVM works in it. Two of its CPUs can be
 /// dedicated to a VM; with a single thread for all of them, KVM's guests would hang. Its two NVMe disks
@@ -31,6 +31,7 @@ pub fn run_on_server(image: &str, script: &str, files: &[PathBuf]) {
 }
 
 /// Like [`run_on_server`] for two servers at once. A cable connects them at their NICs `52:54:00:00:01:01` and `…:02`.
+/// Each has a watchdog of the kind `i6300esb`.
 ///
 /// # Panics
 /// When a server does not boot, or its script fails.
@@ -43,7 +44,9 @@ pub fn run_on_two_servers(image: &str, scripts: [&str; 2], files: &[PathBuf]) {
             let link = format!("dgram,id=link,{},{}", end("local", own), end("remote", other));
             let nic = format!("virtio-net-pci,netdev=link,mac=52:54:00:00:01:0{own}");
             let image = GuestImage { name: format!("{}/{own}", image.name), ..image.clone() };
-            scope.spawn(move || boot_and_run(&image, script, files, &["-netdev", &link, "-device", &nic]));
+            scope.spawn(move || {
+                boot_and_run(&image, script, files, &["-netdev", &link, "-device", &nic, "-device", "i6300esb"]);
+            });
         }
     });
 }
@@ -72,7 +75,7 @@ fn boot_and_run(image: &GuestImage, script: &str, files: &[PathBuf], more_qemu_a
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
     let mut server = qemu.spawn().expect("QEMU is installed");
-    let last = print_output(&mut server, &image.name);
+    let has_passed = passes(&mut server, &image.name);
     let console = fs::read(scratch.path().join("console")).unwrap_or_default();
-    assert_eq!(last, PASSED_LINE, "the script failed; console of the server:\n{}", String::from_utf8_lossy(&console));
+    assert!(has_passed, "the script failed; console of the server:\n{}", String::from_utf8_lossy(&console));
 }

@@ -61,6 +61,15 @@ impl World {
         Self::up_configured(machine::binaries(hosts), configure).await
     }
 
+    /// Like [`Self::up`], with a keeper and a watchdog on each host. See [`Options::share`] for the second argument.
+    pub async fn up_with_keepers(hosts: u8, share: bool) -> Self {
+        let configure = |options: &mut Options| {
+            (options.hosts, options.keepers, options.share) = (hosts, true, share);
+            options.host_slice.hugepages_2m = 0;
+        };
+        Self::up_configured(machine::binaries(hosts), configure).await
+    }
+
     async fn up_with(binaries: Binaries, controllers: u8, empty: u8, hosts: u8) -> Self {
         Self::up_configured(binaries, |options| {
             (options.controllers, options.empty_controllers, options.hosts) = (controllers, empty, hosts);

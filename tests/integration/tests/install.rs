@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use berth_integration::server::{run_on_server, run_on_two_servers};
@@ -16,10 +17,13 @@ const HIGH_TEMPLATE: &str = include_str!("server/high.sh");
 
 /// What must be true after the commands.
 const QUICK_CHECKS: &str = r#"
-for unit in berth-controller berth-hostd; do
+for unit in berth-controller berth-hostd berth-keeper; do
     systemctl is-active $unit
     systemctl is-enabled $unit
 done
+# The keeper works within the restrictions of its unit, and the daemon reaches it.
+expect 'restarts of the keeper' 0 "$(systemctl show --value --property NRestarts berth-keeper)"
+expect 'the keeper' Idle "$(berth host show h1 --output json | jq --raw-output .status.failover.keeper)"
 [ "$(virsh list --name | grep -c berth-)" = 1 ]
 remove_vm web-1
 "#;
@@ -49,10 +53,13 @@ wait_until grep -rqs "eth0 has 10.128.0." /var/log/berth/consoles
 wait_until grep -rqs "^Name:.*web-2" /var/log/berth/consoles
 # The same QEMU runs after the packages were replaced, and after the host daemon was removed.
 qemu=$(cat /run/libvirt/qemu/berth-*.pid)
+keeper=$(systemctl show --value --property MainPID berth-keeper)
 dpkg --install ./berth-controller_*.deb ./berth-hostd_*.deb
+kill -0 "$keeper"
 grep pci_devices /etc/berth/hostd.toml
 wait_until berth vm label web-2 upgraded=yes
 apt-get remove --yes berth-hostd
+[ ! -e "/proc/$keeper" ]
 kill -0 "$qemu"
 "#;
 
@@ -149,6 +156,13 @@ fn install_on(image: &str) {
     run_on_server(image, &script, &[packages(), vec![prometheus]].concat());
 }
 
+/// Runs a script on each of two servers that share a directory. The first one is a cluster already.
+fn run_on_pair(first: &str, second: &str, files: &[PathBuf]) {
+    let start = |number: u8| format!("{PREPARATION}number={number}\n{}", include_str!("server/pair.sh"));
+    let scripts = [start(1) + &first_cluster()[..4].concat() + first, start(2) + second];
+    run_on_two_servers("server-13", [&scripts[0], &scripts[1]], files);
+}
+
 #[test]
 fn five_commands_start_a_vm_under_systemd() {
     let script = [PREPARATION, &first_cluster().concat(), QUICK_CHECKS, HIGH_TEMPLATE].concat();
@@ -167,10 +181,13 @@ fn every_feature_works_on_server_12() {
 
 #[test]
 fn guests_migrate_between_two_servers() {
-    let start = |number: u8| format!("{PREPARATION}number={number}\n{}", include_str!("server/pair.sh"));
-    let first = start(1) + &first_cluster()[..4].concat() + include_str!("server/migration.sh");
-    let second = start(2) + include_str!("server/second-host.sh");
-    run_on_two_servers("server-13", [&first, &second], &packages());
+    run_on_pair(include_str!("server/migration.sh"), include_str!("server/second-host.sh"), &packages());
+}
+
+#[test]
+fn hung_server_is_reset_before_its_vm_starts_elsewhere() {
+    let files = [packages(), vec![checkout().join("tests/integration/tests/lab/failover/records.sh")]].concat();
+    run_on_pair(include_str!("server/failover.sh"), include_str!("server/hanging-host.sh"), &files);
 }
 
 #[test]

@@ -37,6 +37,7 @@ pub(super) fn server_phases() -> Vec<Phase> {
         tests("Debian 13", "every_feature_works_on_server_13"),
         tests("Debian 12", "every_feature_works_on_server_12"),
         tests("migration", "guests_migrate_between_two_servers"),
+        tests("failover", "hung_server_is_reset"),
     ]
 }
 

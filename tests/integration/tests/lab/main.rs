@@ -12,6 +12,7 @@ mod crash_points;
 mod debian;
 mod disk;
 mod exposure;
+mod failover;
 mod failures;
 mod file_server;
 mod images;
