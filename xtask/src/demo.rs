@@ -1,10 +1,9 @@
-//! `./x demo`: boots a real VM on a real cluster, shows how it runs, kills a controller and a host daemon, and migrates the VM.
+//! `./x demo`: boots a real VM on a real cluster, shows how it runs, kills a controller and a host daemon, migrates the VM, and loses its host.
 
-use std::fmt::Write as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use berth_lab::Lab;
 use serde_json::Value;
 
@@ -26,6 +25,7 @@ pub(crate) fn run() -> Result<()> {
     kill_the_leader(&lab, &proof)?;
     kill_hostd(&lab, &proof)?;
     migrate(&lab, &proof)?;
+    lose_the_host(&lab)?;
     title(&format!("Done in {:.0} s. The cluster keeps running; try", started.elapsed().as_secs_f64()));
     println!("  export BERTH_CONFIG={} PATH={}:$PATH", lab.admin_config_path().display(), lab::binaries().display());
     println!("  berth vm show {VM}            # spec, placement and state");
@@ -51,6 +51,23 @@ fn show(lab: &Lab, arguments: &[&str]) -> Result<()> {
 fn ask(lab: &Lab, arguments: &[&str]) -> Result<Value> {
     let text = checkout::output(berth(lab).args(arguments).args(["--output", "json"]))?;
     serde_json::from_str(&text).with_context(|| format!("berth {} printed no valid JSON", arguments.join(" ")))
+}
+
+/// Asks `berth` until its JSON output fits.
+fn wait_for(lab: &Lab, arguments: &[&str], failure: &str, fits: impl Fn(&Value) -> bool) -> Result<()> {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let answer = ask(lab, arguments)?;
+        if fits(&answer) {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "{failure}: {answer}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+fn wait_until_alive(lab: &Lab, host: &str) -> Result<()> {
+    wait_for(lab, &["host", "show", host], "the host is not back", |host| host["status"]["liveness"] == "Alive")
 }
 
 fn create(lab: &Lab) -> Result<()> {
@@ -181,21 +198,8 @@ fn kill_hostd(lab: &Lab, proof: &Proof) -> Result<()> {
     println!("QEMU {} keeps running without the daemon", proof.pid);
     lab.start(&proof.host)?;
     lab.wait_ready(&proof.host)?;
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        let vm = ask(lab, &["vm", "show", VM])?;
-        let host = ask(lab, &["host", "show", &proof.host])?;
-        if vm.pointer("/status/phase").and_then(Value::as_str) == Some("Running") && host.to_string().contains("Alive")
-        {
-            break;
-        }
-        if Instant::now() > deadline {
-            let mut reason = String::new();
-            let _ = write!(reason, "the VM was not adopted: {vm}");
-            bail!(reason);
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    wait_until_alive(lab, &proof.host)?;
+    wait_for(lab, &["vm", "show", VM], "the VM was not adopted", |vm| vm["status"]["phase"] == "Running")?;
     ensure!(qemu_pid(lab, &proof.host, &proof.vm)? == proof.pid, "the VM was restarted");
     println!("adopted: the same QEMU {}", proof.pid);
     show(lab, &["vm", "list"])
@@ -208,6 +212,37 @@ fn migrate(lab: &Lab, before: &Proof) -> Result<()> {
     ensure!(after.host != before.host, "the VM is still on {}", before.host);
     print!("{}", after.on_host(lab, &["virsh", "vcpupin", &after.domain()])?);
     show(lab, &["migration", "list"])
+}
+
+fn lose_the_host(lab: &Lab) -> Result<()> {
+    title("10. The disk moves to a shared pool while the VM runs, and the VM is protected");
+    show(
+        lab,
+        &["pool", "create", "shared", "--kind", "shared-directory", "--path", &lab.share_dir().to_string_lossy()],
+    )?;
+    show(lab, &["volume", "move", &format!("vm/{VM}"), "--class", "shared"])?;
+    show(lab, &["ha", "enable", "--lease-time", "12s"])?;
+    show(lab, &["vm", "update", VM, "--protection", "on"])?;
+    let explain = ["ha", "explain", VM];
+    wait_for(lab, &explain, "the VM would not come back", |explained| {
+        explained["obstacle"].is_null() && explained["target"].is_string()
+    })?;
+    show(lab, &explain)?;
+
+    let lost = Proof::read(lab)?.host;
+    title(&format!("11. {lost} loses its power; the VM starts on the other host as soon as it cannot run twice"));
+    let lost_at = Instant::now();
+    lab.power_off(&lost)?;
+    wait_for(lab, &["vm", "show", VM], "the VM did not come back", |vm| {
+        vm["status"]["host"] != *lost && vm["status"]["phase"] == "Running"
+    })?;
+    println!("running again after {:.1} s", lost_at.elapsed().as_secs_f64());
+    show(lab, &["vm", "console", VM, "--until", "hello from the guest", "--timeout", "180s"])?;
+    println!();
+    show(lab, &["ha", "status"])?;
+    lab.power_on(&lost)?;
+    wait_until_alive(lab, &lost)?;
+    show(lab, &["host", "events", &lost])
 }
 
 #[cfg(test)]

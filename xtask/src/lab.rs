@@ -64,6 +64,7 @@ pub(crate) fn up(controllers: u8, hosts: u8, images: &[String]) -> Result<Lab> {
     build()?;
     let mut options = Options::new(state_dir(), Binaries::in_dir(&binaries()));
     (options.controllers, options.hosts, options.keep_running) = (controllers, hosts, true);
+    options.keepers = true;
     options.on_progress = |stage| eprintln!("    {stage}");
     Lab::down_at(&options.state_dir).context("cannot remove the existing lab")?;
     eprintln!("==> lab: {controllers} controllers, {hosts} hosts");
