@@ -97,6 +97,9 @@ pub struct FleetArgs {
     /// `{name}` in the configuration is replaced by the name of each host.
     #[arg(long, value_name = "N", default_value_t = 1, requires = "backend")]
     pub fleet: usize,
+    /// Number of the first host, so that several fleets can share a cluster
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "backend")]
+    pub first: usize,
     /// Let each start of a VM take this many milliseconds
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 50, requires = "backend")]
     pub boot_ms: u64,
@@ -131,12 +134,13 @@ impl Fleet {
                 "use {PLACEHOLDER} in the settings that differ between hosts: name, data_dir and tls"
             )));
         }
-        let config = |number| {
+        let config = |number: usize| {
             let config = Config::parse(&text.replace(PLACEHOLDER, &format!("sim-{number:04}"))).map_err(invalid)?;
+            let machine_uuid = Some(uuid::Uuid::from_u128(number as u128));
             // The figures of simulated VMs are invented.
-            Ok(Config { usage_days: 0, ..config })
+            Ok(Config { usage_days: 0, machine_uuid, ..config })
         };
-        Ok(Self { configs: (1..=args.fleet).map(config).collect::<Result<_, _>>()?, args })
+        Ok(Self { configs: (args.first..).take(args.fleet).map(config).collect::<Result<_, _>>()?, args })
     }
 
     /// Runs all hosts until `stop`.
@@ -188,6 +192,9 @@ async fn run_host(config: Config, common: Arc<FleetState>, stop: CancellationTok
     let mut daemon =
         Daemon::start(&config, common.writers.clone(), DirectorySync::default(), stop, |_| Ok((backend, None))).await?;
     daemon.metrics.record_thread_counts(&common.inventory);
+    if let Some(uuid) = config.machine_uuid {
+        daemon.handle.send(Input::MachineUuid(uuid.to_string())).await;
+    }
     daemon.handle.send(Input::Conditions(Vec::new())).await;
     daemon.handle.send(Input::Inventory(Box::new(common.inventory.clone()))).await;
     daemon.handle.send(Input::Images(common.images.clone())).await;
@@ -318,8 +325,14 @@ mod tests {
     fn load(text: &str, hosts: usize) -> Result<Fleet, ConfigError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
-        let args =
-            FleetArgs { backend: Some(BackendKind::Sim), fleet: hosts, boot_ms: 50, images: Vec::new(), told: None };
+        let args = FleetArgs {
+            backend: Some(BackendKind::Sim),
+            fleet: hosts,
+            first: 1,
+            boot_ms: 50,
+            images: Vec::new(),
+            told: None,
+        };
         Fleet::load(file.path(), args)
     }
 

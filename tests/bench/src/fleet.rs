@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -52,10 +53,10 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// Starts the given number of hosts.
-    pub(crate) fn start(cluster: &Cluster<'_>, keys: &Keys, dir: &Path, hosts: u64) -> Result<Self> {
+    /// Starts the hosts with these numbers. Fleets in the same directory share their log and [`Self::told`].
+    pub(crate) fn start(cluster: &Cluster<'_>, keys: &Keys, dir: &Path, numbers: RangeInclusive<u64>) -> Result<Self> {
         let tls = dir.join("tls");
-        for number in 1..=hosts {
+        for number in numbers.clone() {
             let name = host_name(number);
             let own = tls.join(&name);
             fs::create_dir_all(&own).with_context(|| format!("cannot create {}", own.display()))?;
@@ -72,18 +73,19 @@ impl Fleet {
             controllers: cluster.members.iter().map(|member| member.api.to_string()).collect(),
             tls: Tls { ca: own.join("ca.pem"), cert: own.join("cert.pem"), key: own.join("key.pem") },
         };
-        let config = dir.join("fleet.toml");
+        let config = dir.join(format!("fleet-{}.toml", numbers.start()));
         fs::write(&config, toml::to_string(&template)?)
             .with_context(|| format!("cannot write {}", config.display()))?;
         let told = dir.join("told");
-        let log = File::create(dir.join("fleet.log"))?;
+        let log = File::options().create(true).append(true).open(dir.join("fleet.log"))?;
         // In reality, each host has its own machine. If the simulated hosts had to wait for CPUs that the
         // controllers use, their heartbeats would be late and they would be marked as lost. So the fleet gets a
         // higher priority. Without root, `nice` prints a warning and starts it with normal priority.
         let child = Command::new("nice")
             .args(["-n", "-15"])
             .arg(std::env::current_exe()?.with_file_name("berth-hostd"))
-            .args(["--backend", "sim", "--fleet", &hosts.to_string(), "--boot-ms", &BOOT_MS.to_string()])
+            .args(["--first", &numbers.start().to_string()])
+            .args(["--backend", "sim", "--fleet", &numbers.count().to_string(), "--boot-ms", &BOOT_MS.to_string()])
             .args(["--image", &format!("{}:{}", vms::SHA256, vms::IMAGE_BYTES), "--log", "warn"])
             .arg("--config")
             .arg(config)

@@ -5,7 +5,9 @@
 //! of each process is shown, so that you can see what limits the results. The hosts stand for 1,000 other machines, so
 //! their process has a higher priority than the measured ones.
 
+mod bmcs;
 pub(crate) mod drive;
+mod rack;
 pub(crate) mod vms;
 
 use std::path::{Path, PathBuf};
@@ -55,7 +57,9 @@ const EMPTY_FOR: Duration = Duration::from_secs(5);
 const REST: Duration = Duration::from_secs(10);
 /// Number of VMs created per second while the delay until hosts receive them is measured.
 const PACE: u64 = 50;
-/// Number of concurrent updates of hosts.
+/// One in so many hosts is in the rack that is lost: 40 of 1,000, with about 2,000 VMs.
+const HOSTS_PER_LOST_HOST: u64 = 25;
+/// Number of concurrent updates of hosts or VMs.
 const UPDATES: usize = 16;
 
 /// Metrics of the controllers.
@@ -79,6 +83,7 @@ async fn measure(args: &Args) -> Result<()> {
     let keys = Keys::make(&dir.join("tls"))?;
     let hosts = args.hosts.unwrap_or(if args.quick { 50 } else { 1000 });
     let vms = args.vms.unwrap_or(hosts * if args.quick { 20 } else { 50 });
+    ensure!(hosts > 1, "--hosts must be at least 2, because some are lost");
     let mut scale = Scale {
         cluster: Cluster::start(System::Controller, &dir.join("controllers"), &keys).await?,
         keys: &keys,
@@ -88,13 +93,14 @@ async fn measure(args: &Args) -> Result<()> {
         rest: if args.quick { 10 } else { 30 },
     };
     scale.empty().await?;
-    let fleet = scale.join(&dir).await?;
-    scale.create(&fleet).await?;
+    let [rack, fleet] = scale.join(&dir).await?;
+    let new_vms_per_s = scale.create([&rack, &fleet]).await?;
     scale.idle().await?;
     scale.read().await?;
     scale.told(&fleet).await?;
     sleep(Duration::from_secs(args.linger)).await;
     scale.failover().await?;
+    scale.lose_rack(rack, new_vms_per_s).await?;
     fleet.stop().await?;
     scale.cluster.discard().await?;
     std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
@@ -178,11 +184,17 @@ impl Scale<'_> {
         Ok(())
     }
 
-    async fn join(&mut self, dir: &Path) -> Result<Fleet> {
+    const fn rack_size(&self) -> u64 {
+        self.hosts.div_ceil(HOSTS_PER_LOST_HOST)
+    }
+
+    /// Returns the fleet of the rack that is lost in the end, and that of all other hosts.
+    async fn join(&mut self, dir: &Path) -> Result<[Fleet; 2]> {
         let (leader, _) = self.cluster.settled().await?;
         let api = self.cluster.members[leader].api.to_string();
         make_image(&api, self.keys).await?;
-        let mut fleet = Fleet::start(&self.cluster, self.keys, dir, self.hosts)?;
+        let rack = Fleet::start(&self.cluster, self.keys, dir, 1..=self.rack_size())?;
+        let mut fleet = Fleet::start(&self.cluster, self.keys, dir, self.rack_size() + 1..=self.hosts)?;
         let channel = wire::channel(&api, &self.keys.client);
         fleet.ready(channel.clone(), self.hosts).await?;
         self.report.progress(format_args!("{} hosts are connected", self.hosts));
@@ -194,13 +206,16 @@ impl Scale<'_> {
             .buffer_unordered(UPDATES)
             .try_for_each(async |_| Ok(()))
             .await?;
-        Ok(fleet)
+        Ok([rack, fleet])
     }
 
-    async fn create(&mut self, fleet: &Fleet) -> Result<()> {
+    /// Returns the VMs per second.
+    async fn create(&mut self, fleets: [&Fleet; 2]) -> Result<f64> {
         let before = self.moment().await?;
         let own = std::process::id();
-        let (fleet_before, own_before) = (usage::of_process(fleet.pid()?)?, usage::of_process(own)?);
+        let pids = [fleets[0].pid()?, fleets[1].pid()?];
+        let cpu_of_hosts = || pids.iter().map(|pid| Ok(usage::of_process(*pid)?.cpu_s)).sum::<Result<f64>>();
+        let (hosts_before, own_before) = (cpu_of_hosts()?, usage::of_process(own)?);
         let mut drive = Drive::new(&self.cluster.members[before.leader].api.to_string(), self.keys);
         let created = drive.create(0..self.vms).await?;
         let accepted = before.at.elapsed().as_secs_f64();
@@ -218,9 +233,9 @@ impl Scale<'_> {
         self.say_cpu(&before, &after);
         self.report.progress(format_args!(
             "CPU time: hosts {:.1} s, load generator {:.1} s; memory of the hosts: {:.0} MiB; load average {}",
-            usage::of_process(fleet.pid()?)?.since(fleet_before).cpu_s,
+            cpu_of_hosts()? - hosts_before,
             usage::of_process(own)?.since(own_before).cpu_s,
-            to_f64(usage::memory(fleet.pid()?)?) / f64::from(1 << 20),
+            to_f64(pids.into_iter().map(usage::memory).sum::<Result<u64>>()?) / f64::from(1 << 20),
             load_average()?,
         ));
         self.show_mix(&placed);
@@ -229,7 +244,7 @@ impl Scale<'_> {
         self.metric("log_bytes_per_vm", to_f64(after.log_bytes - before.log_bytes) / vms, "bytes", Better::Lower);
         self.metric("leader_rss_bytes", to_f64(usage::memory(leader)?), "bytes", Better::Lower);
         self.metric("leader_peak_rss_bytes", to_f64(usage::most_memory(leader)?), "bytes", Better::Lower);
-        Ok(())
+        Ok(vms / elapsed)
     }
 
     fn show_mix(&mut self, placed: &Placed) {
@@ -323,6 +338,23 @@ impl Scale<'_> {
         self.report.progress(format_args!("first VM accepted {accepted:.2} s after the leader was killed"));
         self.metric("leader_kill_to_next_placement_s", gap, "s", Better::Lower);
         self.cluster.spawn(leader)?;
+        Ok(())
+    }
+
+    async fn lose_rack(&mut self, fleet: Fleet, new_vms_per_s: f64) -> Result<()> {
+        // The hosts find the new leader.
+        sleep(REST).await;
+        let before = self.moment().await?;
+        let channel = wire::channel(&self.cluster.members[before.leader].api.to_string(), &self.keys.client);
+        let hosts = (1..=self.rack_size()).map(host_name).collect();
+        let rack::Recovery { vms, elapsed } = rack::lose(&channel, fleet, &hosts).await?;
+        self.moment_since(&before).await?;
+        let (seconds, hosts) = (elapsed.as_secs_f64(), hosts.len());
+        self.report
+            .progress(format_args!("{vms} VMs of {hosts} lost hosts ran again {seconds:.2} s after the first fence"));
+        let rate = to_f64(vms) / seconds;
+        self.metric("recovered_vms_per_s", rate, "1/s", Better::Higher);
+        self.metric("recovered_to_new_vms", rate / new_vms_per_s, "ratio", Better::Higher);
         Ok(())
     }
 
