@@ -295,7 +295,7 @@ impl FaultKind {
     /// Range of the duration.
     const fn duration_range(self) -> Range<u64> {
         match self {
-            Self::LeaderCrash | Self::FollowerCrash => 200..8000,
+            Self::LeaderCrash | Self::FollowerCrash | Self::HostFrozen => 200..8000,
             Self::LeaderIsolated | Self::SlowMember => 1000..9000,
             Self::AllControllersCrash => 500..30_000,
             Self::Transfer
@@ -320,7 +320,6 @@ impl FaultKind {
             Self::ZombieController => 10_000..20_000,
             // Most are shorter than the shortest timeout of the watchdog.
             Self::KeeperKilled | Self::KeeperStalled => 50..3500,
-            Self::HostFrozen => 200..8000,
             Self::LeaderFrozen
             | Self::LeaderStranded
             | Self::PoolCut

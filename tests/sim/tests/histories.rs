@@ -200,3 +200,45 @@ fn abort_after_the_switch_is_found() {
 fn write_lost_by_a_migration_is_found() {
     assert_bug_found_by(1, InjectedBug::DiskNotMirrored, "no acknowledged data is lost");
 }
+
+/// Checks that this invariant finds the bug in a history of failover.
+fn assert_failover_bug_found(bug: InjectedBug, invariant: &str) {
+    let variant = Variant { scope: Scope::Failover, injected_bug: Some(bug) };
+    let mut failures = (1..2000).filter_map(|seed| fleet::run_history(seed, variant, false).failure);
+    assert!(failures.any(|failure| failure.starts_with(invariant)), "{bug:?} was not found by {invariant:?}");
+}
+
+#[test]
+fn vm_that_outlives_its_fence_is_found() {
+    use InjectedBug::{AcceptedIsOff, FedDespiteSurvivor, KeeperPauses, LeaseFromAnswer, ProofUnconfirmed};
+    for bug in [ProofUnconfirmed, LeaseFromAnswer, AcceptedIsOff, KeeperPauses, FedDespiteSurvivor] {
+        assert_failover_bug_found(bug, "a fenced host runs no protected VM");
+    }
+}
+
+#[test]
+fn lease_that_outlives_its_fence_is_found() {
+    use InjectedBug::{
+        CheckBeforeCount, ProofDespiteFence, ReadBeforeRevocation, RevocationIgnored, WaitInherited, WaitTooShort,
+    };
+    for bug in
+        [ProofDespiteFence, ReadBeforeRevocation, RevocationIgnored, CheckBeforeCount, WaitTooShort, WaitInherited]
+    {
+        assert_failover_bug_found(bug, "a fenced host has no lease");
+    }
+}
+
+#[test]
+fn unchecked_uuid_of_a_machine_is_found() {
+    assert_failover_bug_found(InjectedBug::UuidUnchecked, "only the machine of a fenced host is switched off");
+}
+
+#[test]
+fn start_before_the_keeper_has_its_order_is_found() {
+    assert_failover_bug_found(InjectedBug::StartBeforeOrder, "only a guarded VM fails over by lease");
+}
+
+#[test]
+fn fence_after_a_restore_is_found() {
+    assert_failover_bug_found(InjectedBug::FenceAfterRestore, "no fence after a restore until all hosts have reported");
+}

@@ -8,6 +8,7 @@ use berth_state::failover::FailoverCommand;
 use berth_state::{Batch, Body, Change, CommandAnswer, ObjectVersions};
 
 use super::FailoverEvent;
+use crate::plan::failover::SETUP_END;
 use crate::tally::EventGroup;
 use crate::world::World;
 
@@ -31,6 +32,7 @@ impl World {
                 Body::ReportHost { facts, .. } => {
                     self.failover.unreported_hosts.remove(&self.host_by_uid[&facts.uid]);
                 }
+                Body::Assign { host, .. } => self.aim_fault_at_order(self.host_by_uid[host]),
                 Body::Failover(command) => self.check_failover_command(command, changes),
                 _ => {}
             }
@@ -70,13 +72,14 @@ impl World {
                 // The leader cannot see the counts of a keeper that has not confirmed its slots.
                 let is_unconfirmed = self.latest_state().hosts[uid].failover.confirmed_guard().is_none();
                 self.hosts[host].trouble.has_missed_counts |= is_unconfirmed;
+                self.aim_count_at_revocation(host);
                 self.aim_faults_at_fence(host);
             }
             FailoverCommand::CompleteFence { host, proof, .. } => {
                 self.check_completed_fence(*host, *proof, changes);
                 self.aim_faults_at_fence(self.host_by_uid[host]);
             }
-            FailoverCommand::UpdateGuard { host } if self.now > crate::plan::failover::SETUP_END => {
+            FailoverCommand::UpdateGuard { host } if self.now > SETUP_END => {
                 self.aim_faults_at_fence(self.host_by_uid[host]);
             }
             _ => {}
@@ -153,7 +156,7 @@ impl World {
         let keeper = &mut self.hosts[host].keeper;
         match message {
             ToHost::Keeper(order) => {
-                keeper.is_released = is_awake && order.as_ref().is_none_or(|order| !order.stops_vms)
+                keeper.is_released = is_awake && order.as_ref().is_none_or(|order| !order.stops_vms);
             }
             ToHost::HeartbeatAck { may_start_for, .. } if may_start_for.0 > 0 && is_awake && !keeper.is_released => {
                 let sent_at = heartbeat_sent_at.filter(|sent_at| healthy_since.is_some_and(|since| since <= *sent_at));
@@ -167,7 +170,9 @@ impl World {
         let keeper = &self.hosts[host].keeper;
         let lease = keeper.value.order().map_or(0, |order| order.lease.0);
         let has_reached_leader = keeper.leader_reached_at.is_some_and(|at| self.now + CONFIRMATION_AGE < at + lease);
-        if let Some(reason) = self.reason_to_spare(host).or(has_reached_leader.then_some("it reaches the leader")) {
+        if let Some(reason) =
+            self.reason_to_spare(host).or_else(|| has_reached_leader.then_some("it reaches the leader"))
+        {
             self.checker.record_violation(SPARES_VMS, format_args!("{vm} is killed on host {host}, although {reason}"));
         }
     }

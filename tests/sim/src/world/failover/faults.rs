@@ -1,6 +1,7 @@
 //! The faults that only histories of failover have, and those that are aimed at the steps of a fence.
 
 use super::FailoverEvent;
+use crate::plan::failover::SETUP_END;
 use crate::plan::{Fault, FaultKind};
 use crate::world::faults::ActiveFault;
 use crate::world::{Event, World};
@@ -118,6 +119,38 @@ impl World {
                 let pause = self.side_rng.within(0..longest);
                 self.schedule_after(pause, Event::EndFault(number));
             }
+        }
+    }
+
+    /// A fence has begun. The host may reach its pools again while a slow pool or an election delays the revocation.
+    pub(super) fn aim_count_at_revocation(&mut self, host: usize) {
+        let is_cut = |(number, active): (&usize, &ActiveFault)| {
+            matches!(active, ActiveFault::Host(on) if *on == host)
+                && self.has_pool_fault(host, self.faults[*number].kind)
+        };
+        let cuts: Vec<_> =
+            self.active_faults.iter().filter(|entry| is_cut(*entry)).map(|(number, _)| *number).collect();
+        if cuts.is_empty() || !self.failover_setup().has_aimed_faults || !self.side_rng.chance(30) {
+            return;
+        }
+        let pause = self.side_rng.within(100..1500);
+        for number in cuts {
+            self.schedule_after(pause, Event::EndFault(number));
+        }
+        if self.side_rng.chance(40) {
+            return self.add_fault(Fault::on_host(FaultKind::LeaderCrash, host, self.now, 3000));
+        }
+        for witness in (0..self.hosts.len()).filter(|witness| *witness != host) {
+            self.add_fault(Fault::on_host(FaultKind::SlowPool, witness, self.now, 5000));
+        }
+    }
+
+    /// A VM has got a host, whose keeper may learn of it late.
+    pub(super) fn aim_fault_at_order(&mut self, host: usize) {
+        if self.now > SETUP_END && self.failover_setup().has_aimed_faults && self.side_rng.chance(20) {
+            let kind = *self.side_rng.pick(&[FaultKind::KeeperStalled, FaultKind::KeeperKilled]);
+            let duration = kind.draw_duration(&mut self.side_rng);
+            self.add_fault(Fault::on_host(kind, host, self.now, duration));
         }
     }
 
