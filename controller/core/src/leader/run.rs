@@ -174,7 +174,7 @@ impl Controller {
             },
             Request::Bmc(access, BmcCall::Read(reply)) => reply.send(hosts.read_bmc(&access).await),
             Request::Bmc(access, BmcCall::Switch(action, reply)) => {
-                reply.send(hosts.switch_power(&access, action).await)
+                reply.send(hosts.switch_power(&access, action).await);
             }
             Request::AwaitDirectoryReport(reply) => {
                 hosts.directory_report().await;
