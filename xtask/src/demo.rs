@@ -239,7 +239,6 @@ fn lose_the_host(lab: &Lab) -> Result<()> {
     println!("running again after {:.1} s", lost_at.elapsed().as_secs_f64());
     show(lab, &["vm", "console", VM, "--until", "hello from the guest", "--timeout", "180s"])?;
     println!();
-    show(lab, &["ha", "status"])?;
     lab.power_on(&lost)?;
     wait_until_alive(lab, &lost)?;
     show(lab, &["host", "events", &lost])
