@@ -90,6 +90,7 @@ async fn measure(args: &Args) -> Result<()> {
         report: Report::of("scale", args.json),
         hosts,
         vms,
+        pages: if args.quick { 10 } else { 200 },
         rest: if args.quick { 10 } else { 30 },
     };
     scale.empty().await?;
@@ -136,6 +137,8 @@ struct Scale<'a> {
     report: Report,
     hosts: u64,
     vms: u64,
+    /// Number of pages that are listed; ten times as many single VMs are read.
+    pages: u64,
     /// Duration of the idle measurement, and of creating VMs at a fixed rate, in seconds.
     rest: u64,
 }
@@ -283,8 +286,8 @@ impl Scale<'_> {
     async fn read(&mut self) -> Result<()> {
         let (leader, _) = self.cluster.settled().await?;
         let mut drive = Drive::new(&self.cluster.members[leader].api.to_string(), self.keys);
-        let (pages, bytes) = drive.list(200).await?;
-        let gets = drive.get(2000, self.vms).await?;
+        let (pages, bytes) = drive.list(self.pages).await?;
+        let gets = drive.get(10 * self.pages, self.vms).await?;
         self.report.progress(format_args!(
             "lists of 500 VMs: {pages:.2} ms, at most {} KiB; single VMs: {gets:.2} ms",
             bytes >> 10
