@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use berth_control::ports::{CallError, CpuUse, Hosts, Readable};
+use berth_control::ports::{BmcAccess, CallError, CpuUse, Hosts, Readable};
 use berth_model::Uid;
+use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::storage::{BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus};
 use berth_pki::ticket::Right;
@@ -57,6 +58,18 @@ impl Hosts for GrpcHosts {
         };
         let answer = timeout(USAGE_TIMEOUT, reading).await;
         answer.unwrap_or_else(|_| Err(CallError::Failed("the host did not respond in time".into())))
+    }
+
+    async fn witness(&self, host: &Host, calls: &[WitnessCall]) -> Result<Vec<u64>, CallError> {
+        self.storage.witness(host, calls).await.map_err(|status| to_call_error(&status))
+    }
+
+    async fn read_bmc(&self, access: &BmcAccess) -> Result<BmcReading, String> {
+        berth_bmc::read(&access.bmc, &access.credentials.0).await.map_err(|error| error.to_string())
+    }
+
+    async fn switch_power(&self, access: &BmcAccess, action: PowerAction) -> Result<(), String> {
+        berth_bmc::switch(&access.bmc, &access.credentials.0, action).await.map_err(|error| error.to_string())
     }
 
     async fn directory_report(&self) {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use berth_model::failover::WitnessCall;
 use berth_model::host::Host;
 use berth_model::storage::{
     BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Progress, Task, TaskStatus,
@@ -116,6 +117,16 @@ impl StorageHosts {
             return Err(invalid_answer(&ConvertError::new("pools", "does not match the request")));
         }
         answer.pools.into_iter().map(|pool| pool.try_into().map_err(|error| invalid_answer(&error))).collect()
+    }
+
+    /// Returns the value of the counter for each call.
+    pub(crate) async fn witness(&self, host: &Host, calls: &[WitnessCall]) -> Result<Vec<u64>, Status> {
+        let request = v1::WitnessCalls { calls: calls.iter().map(Into::into).collect() };
+        let answer = self.call(host, |mut client| async move { client.witness(request).await }).await?;
+        if answer.values.len() != calls.len() {
+            return Err(invalid_answer(&ConvertError::new("values", "does not match the request")));
+        }
+        Ok(answer.values)
     }
 
     /// Returns the damaged backups, each with the reason.

@@ -41,4 +41,6 @@ pub enum Command {
     /// Test whether KVM can run guest code on this machine, and print the result
     Preflight,
     Join(Join),
+    /// Run the keeper, which stops protected VMs when this host has lost both the leader and its pools
+    Keeper,
 }

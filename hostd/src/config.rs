@@ -127,6 +127,13 @@ pub struct Config {
     /// Hardware watchdog that resets the machine when it hangs.
     #[serde(default)]
     pub watchdog: Option<Watchdog>,
+    /// Watchdog of the keeper, which arms it only while the host has protected VMs. It cannot be that of `[watchdog]`.
+    /// Default `/dev/watchdog`.
+    #[serde(default = "Watchdog::default_device")]
+    pub keeper_watchdog: PathBuf,
+    /// UUID of the machine, which its BMC must report too. Default: from the firmware.
+    #[serde(default, deserialize_with = "optional_text")]
+    pub machine_uuid: Option<uuid::Uuid>,
     pub tls: Tls,
     /// Only for labs: the part of a shared machine that this host uses.
     #[serde(default)]
@@ -242,6 +249,11 @@ pub struct LabSlice {
 }
 
 impl Config {
+    /// Directory of the keeper's socket and state.
+    pub fn keeper_dir(&self) -> PathBuf {
+        self.run_dir.join("keeper")
+    }
+
     fn default_data_dir() -> PathBuf {
         "/var/lib/berth/hostd".into()
     }
@@ -395,6 +407,15 @@ where
     T::Err: fmt::Display,
 {
     String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+}
+
+fn optional_text<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: std::str::FromStr,
+    T::Err: fmt::Display,
+{
+    text(deserializer).map(Some)
 }
 
 /// Deserializes a list of values from their text forms.

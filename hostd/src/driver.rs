@@ -13,6 +13,7 @@ use berth_host::agent::{Agent, Input, LogEvent, Output};
 use berth_host::backend::{Backend, BackendError};
 use berth_host::migration::MigrationEvent;
 use berth_host::session::ConnectionId;
+use berth_keeper::protocol::ToKeeper;
 use berth_model::session::{ToController, Trust};
 use berth_model::{Name, Uid, VmUid};
 use berth_pki::Credentials;
@@ -32,6 +33,7 @@ use crate::ledger_writers::{LedgerWriters, Writer};
 use crate::metrics::DaemonMetrics;
 use crate::placements::{Placement, Placements};
 use crate::step_runner::{StepRunner, catch_panic};
+use crate::storage::firmware::placed::PlacedVms;
 use crate::tap_sync::TapSync;
 
 /// Number of inputs that are queued for the agent. It handles each within microseconds.
@@ -70,7 +72,9 @@ pub struct Handle {
     events: Arc<Notify>,
     placements: watch::Receiver<Arc<Placements>>,
     storage_jobs: watch::Receiver<BTreeMap<VmUid, Uid>>,
+    firmware_vms: watch::Receiver<Arc<PlacedVms>>,
     controllers: watch::Receiver<ControllerInfo>,
+    keeper_messages: watch::Receiver<ToKeeper>,
     loop_monitor: LoopMonitor,
     vms_shut_down: CancellationToken,
     promises: broadcast::Sender<(Uid, bool)>,
@@ -129,9 +133,17 @@ impl Handle {
         self.controllers.clone()
     }
 
+    pub(crate) fn keeper_messages(&self) -> watch::Receiver<ToKeeper> {
+        self.keeper_messages.clone()
+    }
+
     /// See [`Agent::storage_jobs`].
     pub(crate) fn storage_jobs(&self) -> watch::Receiver<BTreeMap<VmUid, Uid>> {
         self.storage_jobs.clone()
+    }
+
+    pub(crate) fn firmware_vms(&self) -> watch::Receiver<Arc<PlacedVms>> {
+        self.firmware_vms.clone()
     }
 
     /// The placements of all VMs that should exist on this host.
@@ -152,9 +164,11 @@ pub struct Driver<B> {
     input_sender: mpsc::Sender<Input>,
     writer: Writer,
     controller_list: watch::Sender<ControllerInfo>,
+    keeper_messages: watch::Sender<ToKeeper>,
     events: Arc<Notify>,
     placements: watch::Sender<Arc<Placements>>,
     storage_jobs: watch::Sender<BTreeMap<VmUid, Uid>>,
+    firmware_vms: watch::Sender<Arc<PlacedVms>>,
     connections: HashMap<ConnectionId, Connection>,
     steps: Arc<StepRunner<B>>,
     taps: TapSync<B>,
@@ -197,10 +211,14 @@ impl<B: Backend> Driver<B> {
         let vms_shut_down = CancellationToken::new();
         let controllers_file = controllers_file.start_writer();
         let storage_jobs = watch::Sender::default();
+        let firmware_vms = watch::Sender::default();
         let promises = broadcast::Sender::new(PROMISE_QUEUE_LENGTH);
+        let keeper_messages = watch::Sender::default();
         let handle = Handle {
+            keeper_messages: keeper_messages.subscribe(),
             promises: promises.clone(),
             storage_jobs: storage_jobs.subscribe(),
+            firmware_vms: firmware_vms.subscribe(),
             input_sender: sender.clone(),
             events: Arc::clone(&events),
             placements: placements_receiver,
@@ -218,10 +236,12 @@ impl<B: Backend> Driver<B> {
             inputs,
             writer: writers.new_writer(store, sender.clone(), metrics.clone()),
             controller_list: controllers_file,
+            keeper_messages,
             input_sender: sender,
             events,
             placements,
             storage_jobs,
+            firmware_vms,
             connections: HashMap::new(),
             wake_at: None,
             loop_monitor: pulse,
@@ -282,6 +302,7 @@ impl<B: Backend> Driver<B> {
         }
         let jobs = self.agent.storage_jobs();
         self.storage_jobs.send_if_modified(|current| std::mem::replace(current, jobs) != *current);
+        self.firmware_vms.send_replace(Arc::new(PlacedVms::of(&self.agent, now())));
         self.metrics.record_reconcile(started.elapsed());
         self.metrics.set_session_open(self.agent.has_session());
     }
@@ -339,6 +360,12 @@ impl<B: Backend> Driver<B> {
             }
             // This fails only if the source no longer waits.
             Output::AnswerPromise { migration, is_given } => drop(self.promises.send((migration, is_given))),
+            Output::OrderKeeper { number, order } => {
+                self.keeper_messages.send_modify(|message| (message.order_number, message.order) = (number, order));
+            }
+            Output::RenewLease(at) => {
+                self.keeper_messages.send_modify(|message| message.proof_at = Some(at.as_millis()));
+            }
             Output::VmsShutDown => self.vms_shut_down.cancel(),
             Output::WakeAt(moment) => {
                 let pause = moment.since(now().boot);

@@ -24,6 +24,7 @@ pub mod fleet;
 pub mod guests;
 mod images;
 pub mod join;
+mod keeper_link;
 pub mod known_controllers;
 pub mod ledger_store;
 pub mod ledger_writers;

@@ -43,6 +43,7 @@ fn main() -> ExitCode {
     match &arguments.command {
         Some(Command::Preflight) => preflight(),
         Some(Command::Join(join)) => report_join(join.run(&arguments.config)),
+        Some(Command::Keeper) => keep(&arguments),
         None => {
             berth_hostsys::memory::configure_allocator();
             serve(&arguments)
@@ -74,6 +75,31 @@ fn report_join(outcome: anyhow::Result<String>) -> ExitCode {
         }
         Err(error) => {
             eprintln!("berth-hostd: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+#[expect(clippy::print_stderr, reason = "there is no log yet")]
+fn keep(arguments: &Arguments) -> ExitCode {
+    let logging =
+        berth_telemetry::init_logging(arguments.log_format, &arguments.log).map_err(|error| error.to_string());
+    let config = match logging.and_then(|()| Config::load(&arguments.config).map_err(|error| error.to_string())) {
+        Ok(config) => config,
+        Err(error) => {
+            eprintln!("berth-hostd: {error}");
+            return ExitCode::from(EXIT_INVALID_CONFIG);
+        }
+    };
+    berth_hostsys::memory::configure_allocator();
+    if let Err(error) = berth_hostsys::memory::lock_process() {
+        tracing::warn!(%error, "cannot lock the keeper in memory; a slow disk may stall it, which resets the host");
+    }
+    let options = berth_keeper::Options { dir: config.keeper_dir(), watchdog: config.keeper_watchdog };
+    match berth_keeper::run(options, || berth_telemetry::supervisor::notify_ready(Vec::new())) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!(%error, "keeper failed");
             ExitCode::FAILURE
         }
     }

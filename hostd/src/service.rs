@@ -39,7 +39,7 @@ use crate::metrics::DaemonMetrics;
 use crate::migration::{self, Migrations};
 use crate::paths::Paths;
 use crate::start_error::{StartError, create_dir, directory_error};
-use crate::{facts, images, needed_addresses, neighbours, renewal, storage, watchdog};
+use crate::{facts, images, keeper_link, needed_addresses, neighbours, renewal, storage, watchdog};
 
 /// How often a failed query to libvirt or to the hardware is repeated.
 const QUERY_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -50,6 +50,8 @@ const GUEST_SUBNET_RANGE: Ipv4Net = Ipv4Net::new_assert(std::net::Ipv4Addr::new(
 const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the free disk space is checked.
 const POOL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a stopping daemon waits for a pool to take the last changes of UEFI variables and TPM state.
+const FIRMWARE_SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How much more time systemd is asked for at once while VMs shut down.
 const STOP_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
@@ -100,6 +102,12 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
         tasks.spawn("migrations", Arc::clone(&migrations).serve(links));
     }
     tasks.spawn("shutdown", stop_after_vms(shutdown, handle.clone(), stop.clone()));
+    if let Some(uuid) = config.machine_uuid.or_else(|| keeper_link::read_machine_uuid(&config.sysfs_root)) {
+        handle.send(Input::MachineUuid(uuid.to_string())).await;
+    }
+    tasks.spawn("keeper", keeper_link::run(berth_keeper::protocol::socket_path(&config.keeper_dir()), handle.clone()));
+    let firmware = storage::firmware::follower::run(Arc::clone(backend.storage()), handle.firmware_vms(), stop.clone());
+    let firmware = berth_telemetry::tasks::spawn_until(&stop, "firmware state", firmware);
     let watch = watch_libvirt(uri, &backend, &handle);
     let (watchdog, watchdog_condition) =
         config.watchdog.as_ref().map(|config| watchdog::arm(config, handle.loop_monitor(), now().wall)).unzip();
@@ -135,6 +143,7 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
     }
     drop((watch, tasks));
     backend.storage().stop().await;
+    berth_telemetry::drain("firmware state", FIRMWARE_SAVE_TIMEOUT, async { drop(firmware.await) }).await;
     daemon.shut_down().await;
     served
 }

@@ -1,8 +1,12 @@
 //! The storage services: tasks for controllers, and images and disks for hosts with a ticket.
 
+use std::collections::HashMap;
 use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use berth_model::Name;
+use berth_model::failover::WitnessCall;
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{BackupCheck, DiskLocation, DiskSearch, PoolProbe};
 use berth_pki::ticket::{Right, TicketVerifier};
@@ -12,8 +16,9 @@ use berth_proto::v1;
 use berth_proto::v1::host_read_request::Subject;
 use berth_proto::v1::host_storage_service_server::HostStorageService;
 use berth_proto::v1::host_transfer_service_server::HostTransferService;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc};
 use tokio::task::{JoinError, spawn_blocking};
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
@@ -24,6 +29,8 @@ use crate::storage::transfer::QUEUE_LENGTH;
 
 /// Files that are sent at the same time. Each takes a thread and a queue of up to 8 MiB.
 const MAX_STREAMS: usize = 32;
+/// The leader asks again every second, also other hosts.
+const WITNESS_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_UPLOAD_CHUNK_BYTES: usize = 2 << 20;
 const EXPORT_CHUNK_BYTES: u64 = 256 << 10;
 
@@ -34,11 +41,13 @@ pub(super) struct Service {
     tasks: Arc<Tasks>,
     tickets: Arc<Mutex<TicketVerifier>>,
     stream_slots: Arc<Semaphore>,
+    /// By pool, so that one that hangs blocks only one thread.
+    witness_turns: Arc<AsyncMutex<HashMap<Name, Arc<AsyncMutex<()>>>>>,
 }
 
 impl Service {
     pub(super) fn new(tasks: Arc<Tasks>, tickets: Arc<Mutex<TicketVerifier>>) -> Self {
-        Self { tasks, tickets, stream_slots: Arc::new(Semaphore::new(MAX_STREAMS)) }
+        Self { tasks, tickets, stream_slots: Arc::new(Semaphore::new(MAX_STREAMS)), witness_turns: Arc::default() }
     }
 
     /// Answers with what a blocking function sends.
@@ -86,6 +95,25 @@ impl HostStorageService for Service {
             pools.push((&probe.await.map_err(panicked)?).into());
         }
         Ok(Response::new(v1::HostPoolStates { pools }))
+    }
+
+    async fn witness(&self, request: Request<v1::WitnessCalls>) -> Result<Response<v1::WitnessCounters>, Status> {
+        let calls: Result<Vec<_>, _> = request.into_inner().calls.into_iter().map(WitnessCall::try_from).collect();
+        let calls = calls.map_err(invalid)?;
+        let Some(first) = calls.first() else { return Ok(Response::new(v1::WitnessCounters::default())) };
+        let mut pools = self.witness_turns.lock().await;
+        let turn = Arc::clone(pools.entry(first.slot.pool.clone()).or_default());
+        drop(pools);
+        let values = timeout(WITNESS_TIMEOUT, async {
+            let turn = turn.lock_owned().await;
+            spawn_blocking(move || {
+                let _turn = turn;
+                calls.iter().map(berth_keeper::slots::witness).collect::<Result<Vec<_>, _>>()
+            })
+            .await
+        });
+        let values = values.await.map_err(|_| Status::unavailable("the pool does not answer"))?.map_err(panicked)?;
+        Ok(Response::new(v1::WitnessCounters { values: values.map_err(failed)? }))
     }
 
     async fn check_backups(

@@ -92,6 +92,14 @@ pub fn swaps(root: &Path) -> Result<Vec<String>, Error> {
     Ok(text.lines().skip(1).filter_map(|line| line.split_whitespace().next().map(str::to_owned)).collect())
 }
 
+/// Keeps all of this process in memory, so that it needs no disk to go on.
+pub fn lock_process() -> std::io::Result<()> {
+    #[expect(unsafe_code, reason = "nix offers this call only with a feature that nothing else needs")]
+    // SAFETY: the call takes no pointers, and changes no content of the memory.
+    let result = unsafe { nix::libc::mlockall(nix::libc::MCL_CURRENT | nix::libc::MCL_FUTURE) };
+    Ok(nix::errno::Errno::result(result).map(drop)?)
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
