@@ -11,7 +11,7 @@ trap 'echo "failed: $BASH_COMMAND" >&2; show_logs' ERR
 
 show_logs() {
     journalctl --no-pager --output cat --lines 30 --unit 'berth-*' --unit libvirtd
-    dmesg | sed -n '/DENIED/p'
+    dmesg | sed -n '/DENIED/p; /NFS/p'
     tail /var/log/berth/consoles/*/* || true
     systemctl --no-pager --failed
 } >&2

@@ -6,7 +6,8 @@ ip link set "$link" up
 mkdir -p /mnt/nfs
 if [ "$number" = 1 ]; then
     mkdir -p /srv/export/pool
-    printf '[nfsd]\ngrace-time=10\nlease-time=10\nvers3=n\n' > /etc/nfs.conf
+    # The lease keeps its default. A starved client misses a short one, and all I/O to the files that it had locked then fails.
+    printf '[nfsd]\ngrace-time=10\nvers3=n\n' > /etc/nfs.conf
     systemctl start nfs-server
     exportfs -o rw,no_root_squash,fsid=0 10.0.0.0/24:/srv/export
 fi
