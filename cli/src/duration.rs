@@ -6,7 +6,9 @@ use std::time::Duration;
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let invalid = || format!("{text:?} is not a duration; use a whole number and a unit: 500ms, 30s, 5m, 1h, 7d");
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match &text[digits.len()..] {
+    let unit = match text[digits.len()..].to_ascii_lowercase().as_str() {
+        // A capital M often means months.
+        "m" if text.ends_with('M') => return Err(invalid()),
         "ms" => 1,
         "" | "s" => 1000,
         "m" => 60_000,
@@ -16,6 +18,15 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     };
     let millis = digits.parse::<u64>().ok().and_then(|count| count.checked_mul(unit)).ok_or_else(invalid)?;
     if millis == 0 { Err("the duration must be longer than zero".into()) } else { Ok(Duration::from_millis(millis)) }
+}
+
+/// Like [`parse`], where a number alone could as well mean milliseconds.
+pub(crate) fn parse_with_unit(text: &str) -> Result<Duration, String> {
+    let span = parse(text)?;
+    if text.ends_with(|last: char| last.is_ascii_digit()) {
+        return Err(format!("{text} has no unit; write {text}ms or {text}s"));
+    }
+    Ok(span)
 }
 
 pub(crate) fn to_millis(span: Duration) -> u64 {
@@ -64,7 +75,9 @@ mod tests {
         assert_eq!(parse("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse("30"), Ok(Duration::from_secs(30)));
         assert_eq!(parse("5m"), Ok(Duration::from_mins(5)));
-        for bad in ["", "s", "-1s", "5 parsecs", "0s", "99999999999999999999h"] {
+        assert_eq!(parse("2H"), Ok(Duration::from_hours(2)));
+        assert_eq!(parse_with_unit("300").unwrap_err(), "300 has no unit; write 300ms or 300s");
+        for bad in ["", "s", "3M", "-1s", "5 parsecs", "0s", "99999999999999999999h"] {
             assert!(parse(bad).is_err(), "{bad}");
         }
     }

@@ -169,7 +169,7 @@ pub(crate) struct PolicySelectors {
 #[derive(Args, Debug, Clone, Copy)]
 pub(crate) struct OwnerOptions {
     /// Pause the guest only when the rest of its memory can be copied in this time, such as 300ms
-    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse, help_heading = "Migration")]
+    #[arg(long, value_name = "SPAN", value_parser = crate::duration::parse_with_unit, help_heading = "Migration")]
     max_downtime: Option<Duration>,
     /// What happens if the guest changes its memory faster than it is copied
     #[arg(long, value_name = "ACTION", help_heading = "Migration")]

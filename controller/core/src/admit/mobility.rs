@@ -27,7 +27,12 @@ pub fn check_migration_overrides(field: &str, overrides: &MigrationOverrides) ->
     let MigrationOverrides { max_downtime, bandwidth, streams, compression: _, auto_converge: _, on_stall: _ } =
         *overrides;
     let downtime_ms = max_downtime.map(|downtime| downtime.0);
-    check_range(&format!("{field}.max_downtime_ms"), downtime_ms, &DOWNTIME_MS, "the default is 300 ms")?;
+    check_range(
+        &format!("{field}.max_downtime_ms"),
+        downtime_ms,
+        &DOWNTIME_MS,
+        "these are milliseconds; the default is 300",
+    )?;
     let limit = bandwidth.filter(|limit| *limit != Bytes(0));
     let hint = "it is in bytes per second, such as 100MiB; 0 means no limit";
     check_range(&format!("{field}.bandwidth_bytes"), limit, &BANDWIDTH, hint)?;

@@ -96,6 +96,18 @@ async fn other_cpu_model_requires_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cpu_model_of_another_host_is_no_error() {
+    let mut world = World::with_migrating_hosts();
+    let mut newer = berth_state::testing::migration::migrating_inventory();
+    newer.machines.cpu_models.insert(0, "SapphireRapids".into());
+    world.add_host(4, newer);
+    world.add_running_vm(1, berth_model::testing::vm_spec(1, berth_model::Bytes::mib(128)), 1);
+    let test = Test::with(world);
+    test.merge(&format!("{VMS}/vm-1"), &template(&json!({"domain": {"cpu": {"model": "SapphireRapids"}}}))).await;
+    assert_ne!(test.only_vm().spec.machine.cpu, CpuModel::Named("SapphireRapids".into()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn policy_applies_to_the_vms_that_it_selects() {
     let test = Test::with_running_vm();
     let settings = || test.cluster().migration_settings(&test.only_vm());

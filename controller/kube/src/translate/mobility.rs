@@ -2,9 +2,12 @@
 //!
 //! Release 0.2 stored them without looking at them. So a value that the cluster cannot follow is a warning, not an error.
 
+use std::sync::Arc;
+
 use berth_control::admit::CreateVm;
+use berth_model::host::Host;
 use berth_model::mobility::EvictionStrategy;
-use berth_model::vm::{CpuModel, MachineSupport};
+use berth_model::vm::{CpuModel, MachineSupport, Vm};
 use berth_state::Cluster;
 use serde_json::Value;
 
@@ -44,7 +47,7 @@ pub(crate) fn cpu_model_name(model: &CpuModel) -> &str {
 }
 
 /// Sets eviction strategy, CPU model and machine type. Returns warnings.
-pub(super) fn set_mobility(view: &Cluster, request: &mut CreateVm, spec: &Value) -> Vec<String> {
+pub(super) fn set_mobility(view: &Cluster, request: &mut CreateVm, spec: &Value, existing: Option<&Vm>) -> Vec<String> {
     let mut warnings = Vec::new();
     if view.has_migrations() {
         request.eviction = eviction_strategy(spec);
@@ -54,12 +57,17 @@ pub(super) fn set_mobility(view: &Cluster, request: &mut CreateVm, spec: &Value)
             "{TEMPLATE}.evictionStrategy has no effect: use LiveMigrate, LiveMigrateIfPossible, None or External"
         ));
     }
+    let own_host = existing.and_then(|vm| view.hosts.get(&vm.assignment.as_ref()?.host));
+    let mut hosts: Vec<_> = own_host.map_or_else(|| view.hosts.values().collect(), |own| vec![own]);
+    // The machine type is looked for only among the hosts that offer the CPU model.
     let mut if_offered = |field: &str, name: &str, offers: fn(&MachineSupport) -> &[String]| {
-        let mut offered = view.hosts.values().flat_map(|host| offers(&host.inventory.machines));
-        if offered.any(|candidate| candidate == name) {
+        let is_offered_by = |host: &&Arc<Host>| offers(&host.inventory.machines).iter().any(|offered| offered == name);
+        if hosts.iter().any(is_offered_by) {
+            hosts.retain(is_offered_by);
             return Some(name.to_owned());
         }
-        warnings.push(format!("{TEMPLATE}.domain.{field} has no effect: no host offers {:?}", shortened(name)));
+        let name = shortened(name);
+        warnings.push(format!("{TEMPLATE}.domain.{field} has no effect: no host for this VM offers {name:?}"));
         None
     };
     request.cpu_model = match spec["domain"]["cpu"]["model"].text() {

@@ -98,7 +98,7 @@ pub(crate) fn machine(
     };
     set_size(&mut request, &spec["domain"], annotations)?;
     set_guest(&mut request, &spec["domain"], &disks, annotations)?;
-    warnings.extend(mobility::set_mobility(view, &mut request, &spec));
+    warnings.extend(mobility::set_mobility(view, &mut request, &spec, existing));
     Ok(Machine { request, disks, warnings })
 }
 
