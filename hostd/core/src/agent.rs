@@ -65,6 +65,8 @@ struct InFlightStep {
 struct ScanState {
     /// The latest scan; `None` if it failed.
     latest: Option<Scan>,
+    /// While scans fail: the last one that has succeeded.
+    last_successful: Option<Scan>,
     /// Number of the latest scan that began.
     last_started: u64,
     in_progress: bool,
@@ -168,6 +170,7 @@ impl Agent {
             last_persist_number: 0,
             scans: ScanState {
                 latest: None,
+                last_successful: None,
                 last_started: 0,
                 in_progress: false,
                 is_due: true,

@@ -122,10 +122,15 @@ fn check_stored_stage(case: &Case<'_>) -> Option<Decision> {
     match case.domain {
         Sighting::Unknown => Some(Decision::Wait(None)),
         Sighting::Active(domain) if domain.metadata.stamp > *stamp && stage.controls_domain() => Some(Decision::Forget),
-        Sighting::Active(domain) if domain.metadata.stamp == *stamp && domain.state == DomainState::Running => {
-            matches!(stage, Stage::Preparing | Stage::Ready).then_some(Decision::Enter(Stage::Arrived))
-        }
-        Sighting::Active(_) | Sighting::Inactive => None,
+        Sighting::Active(domain) => match stage {
+            Stage::Preparing | Stage::Ready if domain.metadata.stamp == *stamp && !domain.is_held_by_migration => {
+                Some(Decision::Enter(Stage::Arrived))
+            }
+            // It may have sent everything. It does not report that, but waits as if it had.
+            Stage::Sending if domain.state == DomainState::Paused => Some(source::decide_sent(case)),
+            _ => None,
+        },
+        Sighting::Inactive => None,
     }
 }
 

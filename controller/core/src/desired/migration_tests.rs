@@ -148,7 +148,7 @@ fn aborted_migration_orders_only_the_source() {
     assert_eq!(scene.notified_by(|scene| _ = scene.world.apply_ok(abort.into())), [true; 2]);
     assert_eq!(scene.present(SOURCE).desired.migration.unwrap().state, MigrationState::Aborting);
     assert!(matches!(scene.entry(TARGET), Some(DesiredEntry::Absent(_))));
-    scene.report(SOURCE, MigrationStage::Stayed { reason: "as ordered".into() }, 0);
+    scene.report(SOURCE, MigrationStage::Stayed { reason: String::new() }, 0);
     assert_eq!(scene.event_texts().pop().unwrap(), "MigrationAborted: from host h1 to host h2: it was cancelled");
 }
 

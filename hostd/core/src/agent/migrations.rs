@@ -189,7 +189,7 @@ impl Agent {
             MigrationEvent::Failed(reason) => {
                 progress.failure.get_or_insert(reason);
             }
-            MigrationEvent::Promised => progress.is_promised |= journal.stage == Stage::Sent,
+            MigrationEvent::Promised => progress.is_promised |= matches!(journal.stage, Stage::Sending | Stage::Sent),
             MigrationEvent::Continued { downtime } => progress.figures.downtime = Some(downtime),
             MigrationEvent::PromiseWanted { by } => {
                 if self.give_promise(migration, &by, now, outputs) {

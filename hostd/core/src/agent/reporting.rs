@@ -168,12 +168,7 @@ impl Agent {
                 plan::find_orphans(&self.desired(), scan),
                 "the orphans changed, but were not searched again"
             );
-            let orphans = unlisted.iter().filter_map(|vm| scan.domains.get(vm)).map(|observed| Orphan {
-                vm: observed.metadata.vm,
-                name: format!("{}/{}", observed.metadata.project, observed.metadata.name),
-                running: observed.state.is_active(),
-            });
-            let mut orphans: Vec<_> = orphans.collect();
+            let mut orphans: Vec<_> = unlisted.iter().filter_map(|vm| scan.domains.get(vm)).map(to_orphan).collect();
             self.unlisted_domains = Some(unlisted);
             // A start that was in progress when its VM left the desired set may still succeed. Until a later scan shows the
             // result, the VM counts as present, so that it is started nowhere else.
@@ -201,9 +196,12 @@ impl Agent {
             // Without a current scan, the known orphans are kept, and VMs that have left the desired set since then may be
             // running.
             observed.retain(|orphan| !self.ledger.entries().contains_key(&orphan.vm));
-            for desired_vm in self.ledger.orphaned().values() {
-                if let Err(at) = observed.binary_search_by_key(&desired_vm.placed.vm, |orphan| orphan.vm) {
-                    observed.insert(at, build_orphan(desired_vm));
+            // One whose removal was ordered and then forgotten by a restore is not among the orphaned entries.
+            let last_seen = self.scans.last_successful.iter().flat_map(|scan| scan.domains.values());
+            let unremoved = last_seen.filter(|domain| !self.ledger.entries().contains_key(&domain.metadata.vm));
+            for orphan in self.ledger.orphaned().values().map(build_orphan).chain(unremoved.map(to_orphan)) {
+                if let Err(at) = observed.binary_search_by_key(&orphan.vm, |known| known.vm) {
+                    observed.insert(at, orphan);
                 }
             }
         }
@@ -259,4 +257,9 @@ fn build_orphan(desired_vm: &DesiredVm) -> Orphan {
         name: format!("{}/{}", desired_vm.placed.project, desired_vm.placed.name),
         running: true,
     }
+}
+
+fn to_orphan(domain: &ObservedDomain) -> Orphan {
+    let name = format!("{}/{}", domain.metadata.project, domain.metadata.name);
+    Orphan { vm: domain.metadata.vm, name, running: domain.state.is_active() }
 }

@@ -35,7 +35,7 @@ impl Agent {
         let observed = match result {
             Ok(observed) => observed,
             Err(error) => {
-                self.scans.latest = None;
+                self.scans.last_successful = self.scans.latest.take().or_else(|| self.scans.last_successful.take());
                 self.replan_all();
                 self.scans.next_at = now.boot.plus(SCAN_RETRY_DELAY);
                 let (_, message) = error_summary(&error);
@@ -43,7 +43,7 @@ impl Agent {
                 return;
             }
         };
-        self.scans.next_at = now.boot.plus(SCAN_INTERVAL);
+        (self.scans.next_at, self.scans.last_successful) = (now.boot.plus(SCAN_INTERVAL), None);
         self.set_scan_condition(
             ConditionStatus::True,
             "Scanned",

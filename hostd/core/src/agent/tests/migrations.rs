@@ -327,6 +327,19 @@ fn older_copy_of_the_ledger_ends_no_arrived_guest() {
 }
 
 #[test]
+fn older_copy_of_the_ledger_continues_no_sent_guest() {
+    let older = Pair::new().copying().source.stored_records;
+    let mut pair = Pair::new().sent();
+    pair.source.stored_records = older;
+    pair.source.kill_and_restart_daemon(0);
+    pair.source.run_until_idle();
+    assert_eq!(pair.guests()[0], Some(Paused));
+    send_event(&mut pair.source, MigrationEvent::Promised);
+    pair.source.run_until_idle();
+    assert_eq!(pair.guests()[0], Some(Running));
+}
+
+#[test]
 fn failed_finish_is_decided_by_the_domain() {
     for (result, has_arrived) in [(WorkResult::AnswerLost, true), (WorkResult::Unreachable, false)] {
         let mut pair = finishing(Pair::new());

@@ -103,6 +103,12 @@ impl World {
     fn fail_step(&mut self, number: usize, task: &PendingStep) -> StepResult {
         let message = "injected by the simulation".to_owned();
         let operation = format!("the step {}", task.step.name());
+        if matches!(&task.step, Step::Migration { action, .. } if matches!(**action, MigrationAction::Finish { .. }))
+            && !self.hosts[number].machine.is_active(task.step.vm())
+        {
+            // The daemon drops the streams of a migration even if it cannot finish it.
+            return self.execute_step(number, task);
+        }
         if self.rng.chance(50) {
             self.checker.count_event(EventGroup::Other, "step failed");
             return StepResult::Failed(BackendError::Failed { reason: "StartFailed", operation, message });
@@ -346,6 +352,12 @@ impl World {
             existing.as_ref().is_some_and(|existing| existing.host == uid && existing.epoch == metadata.stamp.epoch);
         // A lease from before a restore remains valid until it expires.
         let is_from_before_restore = metadata.stamp.incarnation < incarnation && lease_sent_at <= self.restored_at;
+        // A placement may end during a start. The VM then gets no other before this host has removed it.
+        let is_awaited = |host: &std::sync::Arc<berth_model::host::Host>| {
+            host.liveness == berth_model::host::Liveness::Alive
+                && host.evictions.iter().any(|eviction| (eviction.vm, eviction.stamp) == (vm, metadata.stamp))
+        };
+        let is_placed = is_placed || existing.is_none() && state.hosts.get(&uid).is_some_and(is_awaited);
         if !is_from_before_restore && (!is_placed || metadata.stamp.incarnation != incarnation) {
             self.checker.record_violation(
                 "one host per VM",

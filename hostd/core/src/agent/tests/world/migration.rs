@@ -57,7 +57,9 @@ impl World {
             MigrationAction::Discard => matches!(stage, Stage::Refusing { .. } | Stage::Finishing),
             MigrationAction::Send { .. } | MigrationAction::Pause => stage == Stage::Sending,
             MigrationAction::Stay { .. } => matches!(stage, Stage::Staying { .. }),
-            MigrationAction::Release | MigrationAction::AskForPromise { .. } => stage == Stage::Sent,
+            MigrationAction::Release | MigrationAction::AskForPromise { .. } => {
+                matches!(stage, Stage::Sending | Stage::Sent)
+            }
         };
         assert!(is_due, "{step:?} while the stage on disk is {stage:?}");
         true
