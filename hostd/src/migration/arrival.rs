@@ -177,7 +177,7 @@ impl Migrations {
         wire::reply(link, Ok(Vec::new())).await
     }
 
-    /// The last moment at which the loss of this host's QEMU or libvirtd leaves the guest unharmed.
+    /// The last moment at which a known loss of this host's QEMU or libvirtd leaves the guest unharmed.
     async fn accept_guest(&self, arrival: &Arrival, performed: wire::Performed) -> Result<()> {
         let (vm, received_at) = (arrival.vm(), Instant::now());
         self.call(move |backend| backend.libvirt().live_domain(vm)).await?.context("its QEMU has ended")?;

@@ -190,7 +190,8 @@ impl Case<'_> {
     const fn may_crash_guest(&self) -> bool {
         match self.victim {
             Victim::Qemu(Side::Source) => self.point < PERFORMED,
-            Victim::Qemu(Side::Target) => self.point >= RECEIVED,
+            // Libvirt notices its end only some milliseconds later, perhaps after the target has accepted the guest.
+            Victim::Qemu(Side::Target) => self.point >= PERFORMED,
             Victim::Libvirtd(Side::Target) => self.point >= RECEIVED && self.point <= ABOUT_TO_FINISH,
             Victim::Daemon(Side::Target) => self.point == ABOUT_TO_FINISH,
             Victim::Daemon(Side::Source) | Victim::Libvirtd(Side::Source) | Victim::Leader | Victim::Link => false,
