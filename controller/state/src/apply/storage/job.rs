@@ -265,6 +265,9 @@ pub(in crate::apply) fn abandon_host(cluster: &mut Cluster, changes: &mut Vec<Ch
     let jobs: Vec<Job> = cluster.running_jobs().filter(|job| is_affected(job)).map(|job| Job::clone(job)).collect();
     for job in jobs {
         let shared_target = job.copies.first().map(|copy| &copy.target).filter(|file| file.host.is_none());
+        // An earlier confirmation has left it so. Release 0.2 fails it at the next one, and all members must agree.
+        let waits_already =
+            job.is_cancelled && job.vm.is_some() && job.vm_host.is_none() && cluster.has_storage_recovery();
         let executing_host = match shared_target {
             _ if job.host != dead => job.host,
             // The guest may have switched to the target. Another host can see whether it is complete; without one, the
@@ -273,7 +276,7 @@ pub(in crate::apply) fn abandon_host(cluster: &mut Cluster, changes: &mut Vec<Ch
                 copy::choose_host(cluster, None, &BTreeMap::from([(&target.pool, Bytes(0))])).ok().or(dead)
             }
             // The same holds for a local target, which only this host can see.
-            None if matches!(job.action, JobAction::Move { .. }) && job.vm_host == dead => dead,
+            None if matches!(job.action, JobAction::Move { .. }) && (job.vm_host == dead || waits_already) => dead,
             Some(_) | None => None,
         };
         if executing_host.is_some() {

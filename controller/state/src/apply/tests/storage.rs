@@ -234,6 +234,16 @@ fn move_of_dead_host_is_decided_by_another() {
 }
 
 #[test]
+fn local_move_waits_however_often_its_host_is_confirmed() {
+    let (mut world, _, data) = world_with_vm("fast");
+    world.apply_ok(move_volume("move", data, "local"));
+    for _ in 0..2 {
+        confirm_dead(&mut world, 1);
+        assert!(world.job("move").is_running() && removed_from(&world).is_empty());
+    }
+}
+
+#[test]
 fn snapshots_count_against_the_quota() {
     let (mut world, _, data) = world_with_vm("fast");
     let used = |world: &World| world.cluster.usage(&Name::default_project()).amount_of(QuotaResource::Storage);
