@@ -12,7 +12,19 @@ pub fn vm_to_wire(vm: &Vm, status: VmStatus) -> v1::Vm {
 
 /// Converts a VM without its status, which also depends on other objects.
 pub fn partial_vm_to_wire(vm: &Vm) -> v1::Vm {
-    let Vm { meta, spec, restart_count, power, nics, plug_count, detaching: _, assignment, unplaced, observed, protected_since: _ } = vm;
+    let Vm {
+        meta,
+        spec,
+        restart_count,
+        power,
+        nics,
+        plug_count,
+        detaching: _,
+        assignment,
+        unplaced,
+        observed,
+        protected_since: _,
+    } = vm;
     v1::Vm {
         meta: Some(meta.into()),
         spec: Some(spec.into()),

@@ -129,6 +129,7 @@ fn value_of(ty: &Type) -> Option<(String, String)> {
         "SocketAddr" => "`address:port`",
         "Name" => "name",
         "ClusterId" => "cluster ID",
+        "Uuid" => "UUID",
         "ThreadSet" => "CPU list, such as `0-3,8`",
         "DeviceFilter" => "PCI address or `vendor:product`",
         _ => "",
