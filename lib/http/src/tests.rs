@@ -10,7 +10,7 @@ use http::{HeaderMap, Method};
 use rustls::RootCertStore;
 
 use crate::blocking::Client;
-use crate::route::{Route, RouteOptions};
+use crate::route::{Route, RouteOptions, Trust};
 use crate::testing::{Request, Server, respond};
 use crate::{AddressGuard, HttpError, HttpSettings};
 
@@ -66,7 +66,7 @@ async fn route_connects_to_its_addresses_without_dns() {
     let options = RouteOptions {
         proxy: None,
         addresses: vec![server.url.trim_start_matches("http://").parse().unwrap()],
-        authorities: Arc::new(RootCertStore::empty()),
+        trust: Trust::Authorities(Arc::new(RootCertStore::empty())),
         ca_setting: "",
         stall_timeout: HttpSettings::default().stall_timeout,
     };

@@ -236,6 +236,7 @@ fn host_use_sums_assignments_of_that_host() {
         orphans: vec![],
         evictions: vec![],
         awaiting_report_since: None,
+        failover: berth_model::failover::HostFailover::default(),
     };
     let vm = |name: &str, bits, host, threads: [u32; 2]| berth_model::vm::Vm {
         meta: meta(name, bits),
@@ -269,6 +270,7 @@ fn host_use_sums_assignments_of_that_host() {
         nics: vec![],
         plug_count: 0,
         detaching: vec![],
+        protected_since: Revision(0),
         assignment: Some(Assignment {
             host: HostUid(uid(host)),
             epoch: Epoch(5),

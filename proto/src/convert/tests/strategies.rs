@@ -1,5 +1,6 @@
 //! Strategies for all values that are sent between hosts and controllers, whether they make sense or not.
 
+use berth_model::failover::{FailoverReport, KeeperStatus, Protection};
 use berth_model::host::{
     AcceleratorReport, CoreId, HugepagePool, Inventory, NodeId, NodeMemory, Orphan, PciAddress, PciDevice, PciId,
     StoragePool, Thread, ThreadId, ThreadSet, Topology,
@@ -180,17 +181,21 @@ pub(super) fn preference_spec() -> BoxedStrategy<PreferenceSpec> {
         option::of(any::<u32>()),
         option::of(any::<u32>()),
         option::of(any::<u64>().prop_map(Bytes)),
+        option::of(prop_oneof![Just(Protection::Off), Just(Protection::On), Just(Protection::Disposable)]),
     )
-        .prop_map(|(cpu_shape, pages, smt, numa, emulator, dedicated_iothreads, max_cpus, max_memory)| PreferenceSpec {
-            cpu_shape,
-            pages,
-            smt,
-            numa,
-            dedicated_emulator: emulator,
-            dedicated_iothreads,
-            guest: GuestOverrides::default(),
-            max_cpus,
-            max_memory,
+        .prop_map(|(cpu_shape, pages, smt, numa, emulator, dedicated_iothreads, max_cpus, max_memory, protection)| {
+            PreferenceSpec {
+                protection,
+                cpu_shape,
+                pages,
+                smt,
+                numa,
+                dedicated_emulator: emulator,
+                dedicated_iothreads,
+                guest: GuestOverrides::default(),
+                max_cpus,
+                max_memory,
+            }
         })
         .boxed()
 }
@@ -398,6 +403,18 @@ pub(super) fn placed_vm() -> BoxedStrategy<PlacedVm> {
         .boxed()
 }
 
+fn failover_report() -> BoxedStrategy<FailoverReport> {
+    let keeper = prop_oneof![
+        Just(KeeperStatus::Missing),
+        Just(KeeperStatus::Idle),
+        any::<String>().prop_map(|reason| KeeperStatus::Unable { reason }),
+        any::<u64>().prop_map(|version| KeeperStatus::Armed { version: berth_model::Revision(version) }),
+    ];
+    (option::of(keeper), option::of(any::<String>()))
+        .prop_map(|(keeper, machine_uuid)| FailoverReport { keeper, machine_uuid })
+        .boxed()
+}
+
 pub(super) fn report() -> BoxedStrategy<Report> {
     let vm = prop_oneof![observed().prop_map(VmReport::Seen), stamp().prop_map(VmReport::Gone)];
     (
@@ -409,8 +426,10 @@ pub(super) fn report() -> BoxedStrategy<Report> {
         vec((uid().prop_map(VmUid), vm), 0..3),
         option::of(vec(orphan(), 0..3)),
         vec(placed_vm(), 0..3),
+        option::of(failover_report()),
     )
-        .prop_map(|(number, full, inventory, conditions, images, vms, orphans, orphan_placements)| Report {
+        .prop_map(|(number, full, inventory, conditions, images, vms, orphans, orphan_placements, failover)| Report {
+            failover,
             number,
             full,
             inventory,
