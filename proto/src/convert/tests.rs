@@ -162,6 +162,7 @@ fn reflection_lists_every_service() {
             "DirectoryService",
             "DrainService",
             "DryRunService",
+            "FailoverService",
             "HistoryService",
             "HostAccessService",
             "HostService",

@@ -20,6 +20,7 @@ use crate::testing::{
 async fn connect_host(member: &Member) -> FakeHost {
     let mut host = member.connect(1).await;
     assert!(matches!(host.next_message().await, ToHost::Welcome(_)));
+    assert_eq!(host.next_message().await, ToHost::Keeper(None));
     assert!(matches!(host.next_message().await, ToHost::DesiredSet { .. }));
     host
 }

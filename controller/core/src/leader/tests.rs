@@ -76,6 +76,7 @@ fn liveness(member: &Member) -> Liveness {
 async fn spawn_live_host(member: &Member) -> tokio::task::JoinHandle<()> {
     let mut host = member.connect(1).await;
     assert!(matches!(host.next_message().await, ToHost::Welcome(_)));
+    assert_eq!(host.next_message().await, ToHost::Keeper(None));
     assert!(matches!(host.next_message().await, ToHost::DesiredSet { .. }));
     host.report(first_report()).await;
     tokio::spawn(async move {

@@ -95,10 +95,10 @@ fn wrong_name_or_protocol_is_rejected() {
         (renamed.code(), &renamed.to_string()[..]),
         ("BE-4003", "the host's name is \"h2\", but its certificate is for \"h1\"")
     );
-    let newer = refusal_for_hello(|hello| hello.protocol = ProtocolRange { oldest: 2, newest: 3 });
+    let newer = refusal_for_hello(|hello| hello.protocol = ProtocolRange { oldest: 3, newest: 4 });
     assert_eq!(
         (newer.code(), &newer.to_string()[..]),
-        ("BE-5006", "host h1 supports protocol 2 to 3, this controller 1 to 1; upgrade the older of the two")
+        ("BE-5006", "host h1 supports protocol 3 to 4, this controller 1 to 2; upgrade the older of the two")
     );
 }
 

@@ -1,6 +1,6 @@
 //! Strategies for all values that are sent between hosts and controllers, whether they make sense or not.
 
-use berth_model::failover::{FailoverReport, KeeperStatus, Protection};
+use berth_model::failover::{FailoverReport, KeeperStatus};
 use berth_model::host::{
     AcceleratorReport, CoreId, HugepagePool, Inventory, NodeId, NodeMemory, Orphan, PciAddress, PciDevice, PciId,
     StoragePool, Thread, ThreadId, ThreadSet, Topology,
@@ -181,21 +181,18 @@ pub(super) fn preference_spec() -> BoxedStrategy<PreferenceSpec> {
         option::of(any::<u32>()),
         option::of(any::<u32>()),
         option::of(any::<u64>().prop_map(Bytes)),
-        option::of(prop_oneof![Just(Protection::Off), Just(Protection::On), Just(Protection::Disposable)]),
     )
-        .prop_map(|(cpu_shape, pages, smt, numa, emulator, dedicated_iothreads, max_cpus, max_memory, protection)| {
-            PreferenceSpec {
-                protection,
-                cpu_shape,
-                pages,
-                smt,
-                numa,
-                dedicated_emulator: emulator,
-                dedicated_iothreads,
-                guest: GuestOverrides::default(),
-                max_cpus,
-                max_memory,
-            }
+        .prop_map(|(cpu_shape, pages, smt, numa, emulator, dedicated_iothreads, max_cpus, max_memory)| PreferenceSpec {
+            protection: None,
+            cpu_shape,
+            pages,
+            smt,
+            numa,
+            dedicated_emulator: emulator,
+            dedicated_iothreads,
+            guest: GuestOverrides::default(),
+            max_cpus,
+            max_memory,
         })
         .boxed()
 }
