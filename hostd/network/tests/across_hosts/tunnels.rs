@@ -59,7 +59,11 @@ fn directory_says_which_of_two_taps_has_the_guest() {
         serve_echo(&copy.namespace, 80);
     }
     for (running, paused) in [(0, 1), (1, 0), (0, 1)] {
-        copies[paused].namespace.command("nft add table netdev paused; add chain netdev paused in { type filter hook ingress device eth0 priority 0; policy drop; }");
+        // Its kernel would go on repeating packets, each of which moves the entry of the bridge back to its tap.
+        for hook in ["ingress", "egress"] {
+            let chain = format!("{hook}_chain {{ type filter hook {hook} device eth0 priority 0; policy drop; }}");
+            copies[paused].namespace.command(&format!("nft add table netdev paused; add chain netdev paused {chain}"));
+        }
         copies[running].namespace.command("nft flush ruleset");
         directory.members.get_mut(&address).unwrap().host = hosts[running].name().clone();
         program(&mut hosts, &directory);
