@@ -339,8 +339,11 @@ fn check_allowed(view: &Cluster, actor: &Actor, admitted: Result<Body, Error>) -
 
 /// The command that executes all of these for one actor, or none.
 fn all_or_none(view: &Cluster, actor: &Actor, bodies: Vec<Body>) -> Result<Body, Error> {
-    // The error then names the step, and not the transaction.
-    bodies.iter().try_for_each(|body| check_required_version(view, body))?;
+    // A transaction needs no right of its own, and an error should name the step.
+    for body in &bodies {
+        check_required_version(view, body)?;
+        may_ask(view, actor, body)?;
+    }
     Ok(match <[Body; 1]>::try_from(bodies) {
         Ok([body]) => body,
         Err(bodies) => {
