@@ -55,9 +55,9 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     (
         "berth host bmc",
         &[
-            "berth secret create bmc --file user-and-password.txt",
-            "berth host bmc set h1 --url https://h1-bmc.example --secret bmc",
-            "berth host bmc set h2 --url ipmi://h2-bmc.example --secret bmc",
+            "berth secret create bmc --project infra --file user-and-password.txt",
+            "berth host bmc set h1 --url https://h1-bmc.example --secret infra/bmc",
+            "berth host bmc set h2 --url ipmi://h2-bmc.example --secret infra/bmc",
         ],
     ),
     ("berth host power", &["berth host power h1", "berth host power h1 on"]),
