@@ -85,7 +85,7 @@ enum StreamEnd {
     Stopped(String),
     /// Another controller may continue.
     Disconnected(AttemptError),
-    /// Retrying is useless.
+    /// A failure that another attempt would repeat.
     Failed(Failure),
 }
 

@@ -29,7 +29,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(90);
 pub struct LiveDisk {
     /// Name in the domain, such as `vda`.
     pub name: String,
-    /// Its serial number.
+    /// The volume that the disk's serial number names.
     pub volume: Option<VolumeUid>,
     pub path: PathBuf,
     pub kind: DiskKind,

@@ -17,7 +17,7 @@ use crate::Error;
 use crate::program::run_with_input;
 
 pub(crate) const DEVICE: &str = "bw-0";
-/// Its UDP port.
+/// UDP port of WireGuard on every host.
 pub const WIREGUARD_PORT: u16 = 14790;
 /// The addresses of hosts inside of WireGuard.
 pub(crate) const SUBNET: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd62, 0x6572, 0x7468, 0x7767, 0, 0, 0, 0), 64);

@@ -48,7 +48,7 @@ impl Arrival {
         self.spec.metadata.vm
     }
 
-    /// Blocks.
+    /// Returns the progress before the end. Blocks while another thread holds its lock.
     fn end(&self) -> Progress {
         std::mem::replace(&mut lock(&self.progress), Progress::Ended)
     }

@@ -59,7 +59,7 @@ impl Migrations {
         })
     }
 
-    /// Blocks.
+    /// Executes this host's next action in a migration. Blocks the calling thread.
     pub(crate) fn execute(
         self: &Arc<Self>,
         vm: VmUid,

@@ -91,7 +91,7 @@ fn rate(now: u64, before: u64, length: Millis) -> Option<f64> {
     Some(to_float(now.checked_sub(before)?) * 1000.0 / to_float(length.0))
 }
 
-/// Seconds per second.
+/// Growth of a counter of time, in seconds per second. None if the counter has decreased.
 fn time_share(now: Duration, before: Duration, length: Millis) -> Option<f64> {
     Some(now.checked_sub(before)?.as_secs_f64() * 1000.0 / to_float(length.0))
 }

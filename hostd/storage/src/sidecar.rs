@@ -36,7 +36,7 @@ impl Sidecar {
         name.strip_suffix(self.suffix())?.parse().ok()
     }
 
-    /// Leaves [`Self::Owner`].
+    /// Removes the scratch file and the sidecars of a disk, except [`Self::Owner`].
     pub(crate) fn remove_all(dir: &Directory, disk: Uid) -> Result<(), StorageError> {
         dir.remove_written(&scratch_name(disk))?;
         [Self::Record, Self::Firmware].into_iter().try_for_each(|sidecar| dir.remove_written(&sidecar.name(disk)))

@@ -46,7 +46,7 @@ impl BmcReading {
         match self.machine_uuids.first() {
             _ if self.machine_uuids.iter().any(|uuid| uuid == own) => Ok(()),
             Some(other) => Err(format!("it controls the machine {other}, but the host is {own}; check its address")),
-            None => Err("it does not tell the UUID of its machine".into()),
+            None => Err("it does not report the UUID of its machine".into()),
         }
     }
 }

@@ -111,7 +111,7 @@ struct BerthGuest {
 
 struct Cluster<'a> {
     lab: &'a Lab,
-    /// The command line.
+    /// Path of the program `berth`.
     program: PathBuf,
 }
 

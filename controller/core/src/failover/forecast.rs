@@ -36,7 +36,9 @@ impl fmt::Display for Stranding {
             Self::NoMajority => {
                 f.write_str("the machine of its host is a controller, without which the others have no majority")
             }
-            Self::NoHost(_) => f.write_str("no other host has room or its pools, or its rules forbid it"),
+            Self::NoHost(_) => {
+                f.write_str("no other host has enough free capacity, reaches its pools and meets its rules")
+            }
         }
     }
 }

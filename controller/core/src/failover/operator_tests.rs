@@ -60,7 +60,10 @@ fn vms_that_stay_behind_take_no_room() {
     assert_eq!(next_host(&world.cluster, world.current_vm(vm), &[], world.now).unwrap(), host_uid(2));
     assert_eq!(stranded(&world, &[]), [""; 0]);
     cordon(&mut world, "h2");
-    assert_eq!(stranded(&world, &[]), ["vm-1: no other host has room or its pools, or its rules forbid it"]);
+    assert_eq!(
+        stranded(&world, &[]),
+        ["vm-1: no other host has enough free capacity, reaches its pools and meets its rules"]
+    );
 }
 
 #[test]
@@ -91,7 +94,7 @@ fn limit_of_fences_strands_the_vms_of_other_hosts() {
     world.add_protected_vm(2, Protection::On, "nfs", 2);
     world.arm(2);
     world.begin_fence(1, FenceProof::Lease);
-    let expected = "vm-2: the cluster has reached its limit of 1 fenced hosts within 5 minutes";
+    let expected = "vm-2: the cluster has reached its limit of 1 fenced host within 5 minutes";
     assert_eq!(stranded(&world, &[]), [expected]);
 }
 

@@ -249,7 +249,7 @@ impl NotProtected {
             Self::Storage(RecoveryObstacle::LocalDisk { volume, .. }) => {
                 let remedy = "store it in a shared pool, by --class for a new disk or by 'berth volume move'";
                 if volume.starts_with("vm/") {
-                    format!("{remedy}, or choose the protection 'disposable' if it may be created anew")
+                    format!("{remedy}, or choose the protection 'disposable' if it may be recreated")
                 } else {
                     remedy.into()
                 }

@@ -27,7 +27,7 @@ pub struct DurationEstimator<'a> {
 }
 
 impl<'a> DurationEstimator<'a> {
-    /// Visits all migrations.
+    /// Visits all migrations, so create one estimator for many VMs.
     pub fn new(view: &'a Cluster) -> Self {
         let mut measured: Vec<_> = view.mobility.migrations.values().collect();
         measured.retain(|migration| {

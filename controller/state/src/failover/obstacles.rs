@@ -61,7 +61,8 @@ impl fmt::Display for FenceObstacle {
             Self::NothingToRecover => f.write_str("no VM of the host could start elsewhere"),
             Self::Limit { limit } => {
                 let minutes = FailoverSettings::FENCE_WINDOW.0 / 60_000;
-                write!(f, "the cluster has reached its limit of {limit} fenced hosts within {minutes} minutes")
+                let hosts = if *limit == 1 { "host" } else { "hosts" };
+                write!(f, "the cluster has reached its limit of {limit} fenced {hosts} within {minutes} minutes")
             }
         }
     }

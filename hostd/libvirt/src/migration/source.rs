@@ -166,7 +166,7 @@ impl Outgoing {
         let cookie =
             self.client.perform(&self.domain, &request, &answer.for_libvirt(self.backend.options().cluster, vm))?;
         let figures = self.backend.migration_figures(vm).unwrap_or_else(|error| {
-            tracing::warn!(vm.id = %vm, %error, "the migration goes on without its figures");
+            tracing::warn!(vm.id = %vm, %error, "cannot read the metrics of the migration, which continues");
             None
         });
         let paused_for = cookie::time_since_pause(&cookie, SystemTime::now()).unwrap_or_default();

@@ -35,7 +35,7 @@ pub(super) const PAUSE_AFTER_FAILURE: Millis = Millis::seconds(2);
 /// File systems take their times from a clock that advances in steps of up to 10 ms.
 const FILE_TIME_STEP: Duration = Duration::from_millis(20);
 
-/// What tests replace.
+/// The clock and the VMs of the host. A trait, so that tests can replace them.
 pub(super) trait Surroundings: Send + Sync + 'static {
     fn now(&self) -> BootTime;
     fn placed(&self) -> Arc<PlacedVms>;

@@ -103,7 +103,7 @@ True Bmc: it fails over when its host is switched off
 False FailoverOff: failover is off in this cluster; an operator switches it on with 'berth ha enable'
 False Suspended: failover is suspended until UNTIL; an operator ends that sooner with 'berth ha resume'
 False LocalDisk: its volume vm/vm-1 is in the local pool fast; store it in a shared pool, by --class for a new disk or by \
-'berth volume move', or choose the protection 'disposable' if it may be created anew
+'berth volume move', or choose the protection 'disposable' if it may be recreated
 False NoDirectIo: its host has no direct I/O to pool nfs; mount the pool so that it allows direct I/O, or give the host a BMC
 False Stopped: it is stopped or paused, and would stay so; it is protected again when it runs
 False NotRestarted: its run strategy Once would not start it again; choose 'berth vm update --run-strategy always'
