@@ -109,7 +109,7 @@ impl DesiredNetworks {
     /// Whether a NIC may reach only its gateway, because the policies for it are not known yet.
     pub(crate) fn is_waiting_for_policies(&self, nic: &HostNic) -> bool {
         match self.overlays.get(&nic.network) {
-            Some(overlay) => overlay.directory.holds_back(nic.address),
+            Some(overlay) => overlay.directory.holds_back(nic),
             None => self.unknown.contains(&nic.network),
         }
     }
@@ -123,7 +123,10 @@ impl DesiredNetworks {
 
 #[cfg(test)]
 mod tests {
+    use berth_model::network::{CompiledPolicy, Directory, GroupId, Member};
+
     use super::*;
+    use crate::surroundings::Surroundings;
     use crate::testing::{network, nic};
 
     #[test]
@@ -134,6 +137,25 @@ mod tests {
         assert_eq!(values.networks.len(), 1);
         values.remove(nic(1, 1).vm, 1);
         assert_eq!(values, DesiredNetworks::default());
+    }
+
+    #[test]
+    fn nic_waits_while_its_addresses_are_listed_for_another_vm() {
+        let (own, host) = (nic(1, 0), "h1".parse::<berth_model::Name>().unwrap());
+        let waits_if_listed_for = |vm| {
+            let mut directory = Directory::new(network(1));
+            let (name, group) = ("closed".parse().unwrap(), GroupId(1));
+            directory.rules.policies.push(CompiledPolicy { name, group, ingress: None, egress: Some(Vec::new()) });
+            let (mac, name) = (own.address.mac, own.hostname.clone());
+            directory.members.insert(own.address.v4, Member { mac, vm, name, host: host.clone(), groups: Vec::new() });
+            let overlay =
+                Overlay::new(directory.into(), host.clone(), &BTreeMap::new(), &Surroundings::default(), |_| None);
+            let values = DesiredNetworks { overlays: [(own.network, overlay)].into(), ..DesiredNetworks::default() };
+            values.is_waiting_for_policies(&own)
+        };
+        assert!(waits_if_listed_for(Some(nic(1, 1).vm)));
+        assert!(!waits_if_listed_for(Some(own.vm)));
+        assert!(!waits_if_listed_for(None), "a leader of release 0.2 names no VM");
     }
 
     #[test]

@@ -299,8 +299,8 @@ pub fn directory_of<'a>(
         let (address, public_key) = (lan_addresses(host.number)[family].to_string(), host.daemon.net.public_key());
         ends.insert(host.name().clone(), TunnelEnd { address, public_key });
         for Guest { nic, host, .. } in host.guests.iter().filter(|guest| guest.nic.network == network.uid) {
-            let member =
-                Member { mac: nic.address.mac, name: nic.hostname.clone(), host: host.clone(), groups: Vec::new() };
+            let (name, host) = (nic.hostname.clone(), host.clone());
+            let member = Member { mac: nic.address.mac, vm: Some(nic.vm), name, host, groups: Vec::new() };
             members.insert(nic.address.v4, member);
         }
     }

@@ -127,7 +127,7 @@ impl Overlay {
 
     /// Whether the directory knows a NIC of this host yet.
     pub(crate) fn lists(&self, nic: &HostNic) -> bool {
-        self.directory.lists(nic.address)
+        self.directory.lists(nic)
     }
 
     /// The members that the tunnel leads to, with their hosts' addresses. A tap on this host does not count against

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::{
-    AddressRange, BalancedPort, HealthCheck, HostNetwork, InterfaceName, MacAddress, NicAddress, PortRange, Protocol,
+    AddressRange, BalancedPort, HealthCheck, HostNetwork, HostNic, InterfaceName, MacAddress, PortRange, Protocol,
 };
-use crate::{Epoch, Name, Uid};
+use crate::{Epoch, Name, Uid, VmUid};
 
 /// The members that one selector matches.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -45,6 +45,8 @@ pub struct TunnelEnd {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Member {
     pub mac: MacAddress,
+    /// None from a leader of release 0.2.
+    pub vm: Option<VmUid>,
     /// Name of its VM.
     pub name: Name,
     pub host: Name,
@@ -204,14 +206,16 @@ impl Directory {
         Self { rules, hosts: BTreeMap::new(), members: BTreeMap::new() }
     }
 
-    /// Whether a NIC is a member. Its address may still be listed for the NIC that had it before.
-    pub fn lists(&self, nic: NicAddress) -> bool {
-        self.members.get(&nic.v4).is_some_and(|member| member.mac == nic.mac)
+    /// Whether a NIC is a member. Its address may still be listed for the NIC that had it before. That one usually had the
+    /// same MAC address, which is derived from the IP address, and its VM may have had the same name and host.
+    pub fn lists(&self, nic: &HostNic) -> bool {
+        let member = self.members.get(&nic.address.v4);
+        member.is_some_and(|member| member.mac == nic.address.mac && member.vm.is_none_or(|vm| vm == nic.vm))
     }
 
     /// Whether a NIC may reach only its gateway, because policies may select it that do not know it yet (invariant: No
     /// traffic before policies).
-    pub fn holds_back(&self, nic: NicAddress) -> bool {
+    pub fn holds_back(&self, nic: &HostNic) -> bool {
         !self.rules.policies.is_empty() && !self.lists(nic)
     }
 

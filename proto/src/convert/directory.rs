@@ -49,13 +49,14 @@ impl From<&DirectoryChange> for v1::DirectoryChange {
         for (address, member) in members {
             let address = address.to_bits();
             match member {
-                Some(Member { mac, name, host, groups }) => wire.members.push(v1::DirectoryMember {
+                Some(Member { mac, vm, name, host, groups }) => wire.members.push(v1::DirectoryMember {
                     address_step: address.wrapping_sub(std::mem::replace(&mut previous, address)),
                     mac_difference: mac.0.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte))
                         ^ usual_mac_end(address),
                     name: name.to_string(),
                     host: host.to_string(),
                     groups: groups.iter().map(|group| group.0).collect(),
+                    vm: text_or_empty(*vm),
                 }),
                 None => wire.removed.push(address),
             }
@@ -73,12 +74,13 @@ impl TryFrom<v1::DirectoryChange> for DirectoryChange {
             Ok((parse_field(&name, "hosts.name")?, TunnelEnd { address, public_key }))
         };
         let mut address = 0_u32;
-        let member = |v1::DirectoryMember { address_step, mac_difference, name, host, groups }| {
+        let member = |v1::DirectoryMember { address_step, mac_difference, name, host, groups, vm }| {
             address = address.wrapping_add(address_step);
             let [_, _, mac @ ..] = (mac_difference ^ usual_mac_end(address)).to_be_bytes();
             let (name, host) = (parse_field(&name, "members.name")?, parse_field(&host, "members.host")?);
             let groups = groups.into_iter().map(GroupId).collect();
-            Ok((address.into(), Some(Member { mac: MacAddress(mac), name, host, groups })))
+            let vm = parse_optional(&vm, "members.vm")?;
+            Ok((address.into(), Some(Member { mac: MacAddress(mac), vm, name, host, groups })))
         };
         let removed = removed.into_iter().map(|address| Ok((address.into(), None)));
         Ok(Self {

@@ -137,7 +137,8 @@ impl Directories {
             for nic in vm.all_nics() {
                 let Some(network) = self.networks.get(&nic.network) else { continue };
                 let (name, host) = (vm.meta.name.clone(), host.meta.name.clone());
-                let member = Member { mac: nic.address.mac, name, host, groups: network.groups.of(&self.view, vm) };
+                let groups = network.groups.of(&self.view, vm);
+                let member = Member { mac: nic.address.mac, vm: Some(vm.uid()), name, host, groups };
                 candidates.entry(nic.network).or_default().insert(nic.address.v4, Some(member));
             }
         }

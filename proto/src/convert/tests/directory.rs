@@ -6,7 +6,7 @@ use berth_model::network::{
     AnnouncedTarget, Announcement, BalancedPort, Balancer, CompiledPolicy, CompiledRule, DirectoryChange, GroupId,
     HealthCheck, MacAddress, Member, NetworkRules, PortRange, Protocol, SharedAddress, Transport, TunnelEnd,
 };
-use berth_model::testing::{host_network, name};
+use berth_model::testing::{host_network, name, vm_uid};
 use berth_model::{Epoch, Uid};
 
 use crate::convert::{decode_directory_change, encode_directory_change};
@@ -45,8 +45,13 @@ fn every_part_of_a_directory_round_trips() {
         target,
     });
     let shared_addresses = vec![SharedAddress { address: v6, members: vec![v4] }];
-    let member =
-        Member { mac: MacAddress([1, 2, 3, 4, 5, 6]), name: name("web"), host: name("h1"), groups: vec![group] };
+    let member = Member {
+        mac: MacAddress([1, 2, 3, 4, 5, 6]),
+        vm: Some(vm_uid(1)),
+        name: name("web"),
+        host: name("h1"),
+        groups: vec![group],
+    };
     let whole = DirectoryChange {
         rules: Some(NetworkRules {
             network,
@@ -58,7 +63,7 @@ fn every_part_of_a_directory_round_trips() {
         // Addresses are sent as differences, in any order.
         members: vec![
             (v4, Some(member.clone())),
-            (Ipv4Addr::BROADCAST, Some(member.clone())),
+            (Ipv4Addr::BROADCAST, Some(Member { vm: None, ..member.clone() })),
             (Ipv4Addr::new(10, 0, 0, 1), Some(member)),
             (Ipv4Addr::new(10, 128, 16, 3), None),
         ],

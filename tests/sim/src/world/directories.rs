@@ -195,7 +195,7 @@ impl World {
         let Some(domain) = self.hosts[host].machine.domains().get(&vm) else { return };
         for nic in domain.spec.nics().map(|(_, nic)| nic.clone()).collect::<Vec<_>>() {
             let directory = self.hosts[host].directories.get(&nic.network).map(|programmed| &programmed.directory);
-            let is_held_back = directory.is_none_or(|directory| directory.holds_back(nic.address));
+            let is_held_back = directory.is_none_or(|directory| directory.holds_back(&nic));
             if is_held_back && self.settings.injected_bug != Some(InjectedBug::NicOpenEarly) {
                 self.checker.count_event(EventGroup::Network, "packet held back");
                 continue;
