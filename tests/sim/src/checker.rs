@@ -27,7 +27,7 @@
 //! | a failover takes at most its worst case | the VMs of a host whose loss is the only fault (the same file) |
 //! | no fence after a restore until all hosts have reported | every fence (the same file) |
 //! | only the machine of a fenced host is switched off | every request to a BMC (`world/failover/bmc.rs`) |
-//! | strategy Once starts a VM at most once | every start of a VM that never had another strategy |
+//! | strategy Once starts a VM at most once | every start of a VM that never had another strategy, unless its host has lost both the record and the domain |
 //! | strategy RerunOnFailure ends with a clean shutdown | every start after a clean shutdown, against the requested runs |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,12 +53,21 @@ struct VmCommands {
     was_paused: bool,
     /// All run strategies that it ever had.
     run_strategies: Vec<RunStrategy>,
-    /// Number of starts since the last restore.
+    /// Number of starts since the last restore, or since its host lost all evidence of them.
     starts: u64,
+    /// What hosts have lost since its last start.
+    lost_evidence: BTreeSet<(usize, StartEvidence)>,
     /// Host and run in which its guest shut itself down; absent once the host may have lost that information.
     clean_shutdown: Option<(usize, Stamp, u64)>,
     /// Highest number of requested restarts.
     requested_restarts: u64,
+}
+
+/// What tells a host that a VM may have run. Either is enough.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum StartEvidence {
+    LedgerRecord,
+    Domain,
 }
 
 /// ID and hash of a request.
@@ -154,6 +163,7 @@ impl Checker {
     pub(crate) fn check_start(&mut self, host: usize, vm: VmUid, stamp: Stamp, run: u64) {
         let Some(commands) = self.vm_commands.get_mut(&vm) else { return };
         commands.starts += 1;
+        commands.lost_evidence.clear();
         let (starts, clean) = (commands.starts, commands.clean_shutdown.take());
         let is_always = |only| commands.run_strategies.iter().all(|run| *run == only);
         let (is_once, is_rerun) = (is_always(RunStrategy::Once), is_always(RunStrategy::RerunOnFailure));
@@ -190,6 +200,16 @@ impl Checker {
             if commands.clean_shutdown.is_some_and(|(on, ..)| host.is_none_or(|host| host == on)) {
                 commands.clean_shutdown = None;
             }
+        }
+    }
+
+    /// A fault has destroyed evidence of a VM's start. A host without any cannot tell the VM from a new one.
+    pub(crate) fn lose_start_evidence(&mut self, host: usize, vm: VmUid, evidence: StartEvidence) {
+        let Some(commands) = self.vm_commands.get_mut(&vm) else { return };
+        commands.lost_evidence.insert((host, evidence));
+        let is_lost = |evidence| commands.lost_evidence.contains(&(host, evidence));
+        if is_lost(StartEvidence::LedgerRecord) && is_lost(StartEvidence::Domain) {
+            commands.starts = 0;
         }
     }
 

@@ -5,9 +5,11 @@ use berth_model::HostUid;
 use berth_model::vm::{DomainState, StopReason};
 use berth_model::{Incarnation, Name, Uid, VmUid};
 
+use super::ledger::{complete_records_len, vms_that_may_have_run};
 use super::member::Member;
 use super::{Event, MEMBER_COUNT, World, failover, specs};
 use crate::bugs::InjectedBug;
+use crate::checker::StartEvidence;
 use crate::plan::{Fault, FaultKind};
 use crate::tally::EventGroup;
 
@@ -231,6 +233,7 @@ impl World {
                 for vm in defined {
                     if self.rng.chance(40) {
                         self.change_domain(number, vm, |machine| machine.lose_domain(vm));
+                        self.checker.lose_start_evidence(number, vm, StartEvidence::Domain);
                     }
                 }
                 self.checker.clear_clean_shutdowns(Some(number));
@@ -295,7 +298,11 @@ impl World {
                 if self.rng.chance(30) {
                     // The restored data is a copy from shortly before the fault.
                     let kept = data.len() - self.rng.index(data.len() / 4 + 1);
-                    data.truncate(super::ledger::complete_records_len(&data[..kept]));
+                    let recorded = vms_that_may_have_run(&data);
+                    data.truncate(complete_records_len(&data[..kept]));
+                    for vm in recorded.difference(&vms_that_may_have_run(&data)) {
+                        self.checker.lose_start_evidence(host, *vm, StartEvidence::LedgerRecord);
+                    }
                     self.checker.count_event(EventGroup::Other, "older data restored");
                 }
                 (self.hosts[host].uid, self.hosts[host].ledger) = (uid, data);

@@ -1,6 +1,9 @@
 //! Encodes and decodes a host's ledger file, also after a torn write.
 
+use std::collections::BTreeSet;
+
 use berth_host::ledger::{Ledger, LedgerRecord};
+use berth_model::VmUid;
 
 pub(super) fn encode_records(records: Vec<LedgerRecord>) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -34,4 +37,9 @@ pub(super) fn complete_records_len(bytes: &[u8]) -> usize {
 /// Reads the ledger as a daemon does when it starts.
 pub(super) fn read_ledger(bytes: &[u8]) -> Option<Ledger> {
     Ledger::replay(decode_records(bytes).0)
+}
+
+pub(super) fn vms_that_may_have_run(bytes: &[u8]) -> BTreeSet<VmUid> {
+    let Some(ledger) = read_ledger(bytes) else { return BTreeSet::new() };
+    ledger.journals().iter().filter(|(_, journal)| journal.may_have_run).map(|(vm, _)| *vm).collect()
 }
