@@ -58,4 +58,23 @@ fn main() {
         .out_dir(&out)
         .compile_fds(descriptors)
         .expect("code can be generated from the descriptors");
+    let file = out.join("berth.v1.rs");
+    let code = fs::read_to_string(&file).expect("the code was just generated");
+    fs::write(file, without_async_trait(&code)).expect("OUT_DIR is writable");
+}
+
+/// Makes the methods of the servers' traits return `impl Future`, so that they are implemented with plain `async fn`.
+///
+/// `#[async_trait]` gives each method bounds on lifetimes. Under these the compiler remembers no proof that a type is `Send`, and
+/// repeats it for the whole state of the cluster in each handler, which doubles the time to build the controller.
+fn without_async_trait(code: &str) -> String {
+    let code = code.replace("#[async_trait]", "");
+    // The methods of clients start with `pub`.
+    let mut parts = code.split("  async fn ");
+    let start = parts.next().unwrap_or_default().to_owned();
+    parts.fold(start, |code, method| {
+        let (head, rest) = method.split_once(" -> ").expect("a method returns a result");
+        let (result, rest) = rest.split_once(';').expect("a method of a server has no body");
+        format!("{code}  fn {head} -> impl Future<Output = {result}> + Send;{rest}")
+    })
 }

@@ -30,7 +30,6 @@ struct ScriptedController {
 
 type Events = tokio_stream::Pending<Result<v1::WatchVmsEvent, Status>>;
 
-#[tonic::async_trait]
 impl VmService for ScriptedController {
     type WatchVmsStream = Events;
 

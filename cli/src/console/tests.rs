@@ -28,7 +28,6 @@ fn scripted_controller(outputs: impl IntoIterator<Item = Output>) -> ScriptedCon
     ScriptedController { outputs: outputs.into_iter().collect(), ends_with_error: false, requests: Arc::default() }
 }
 
-#[tonic::async_trait]
 impl AccessService for ScriptedController {
     type AttachStream = OutputStream;
 

@@ -42,7 +42,6 @@ const RESPONSE_MARGIN: Duration = Duration::from_secs(15);
 /// Maximum size of a host's response: a screenshot of a large screen that shows noise.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
-#[tonic::async_trait]
 impl AccessService for Service {
     type AttachStream = Output;
 

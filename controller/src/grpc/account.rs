@@ -45,7 +45,6 @@ fn visible_account(reader: &Reader, account: &Account) -> Option<v1::Account> {
     (!grants.is_empty()).then(|| v1::Account { grants, ..account_to_wire(account) })
 }
 
-#[tonic::async_trait]
 impl AccountService for Service {
     async fn list_accounts(
         &self,

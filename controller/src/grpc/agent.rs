@@ -19,7 +19,6 @@ const MAX_INBOUND_MESSAGES: usize = 8;
 /// Messages that may wait for a slow host. When they are full, its session waits too, until missing heartbeats end it.
 const MAX_OUTBOUND_MESSAGES: usize = 16;
 
-#[tonic::async_trait]
 impl AgentService for Service {
     type SessionStream = Pin<Box<dyn Stream<Item = Result<v1::ToHost, Status>> + Send>>;
 

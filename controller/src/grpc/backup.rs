@@ -23,7 +23,6 @@ const MAX_QUEUED_PIECES: usize = 4;
 /// Bytes in one message of the stream.
 const PIECE_BYTES: usize = 256 << 10;
 
-#[tonic::async_trait]
 impl BackupService for Service {
     type BackupStream = BoxStream<'static, Result<v1::BackupPiece, Status>>;
 

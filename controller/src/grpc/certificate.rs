@@ -92,7 +92,6 @@ impl Service {
     }
 }
 
-#[tonic::async_trait]
 impl CertificateService for Service {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let client_address = auth::client_address(&request);

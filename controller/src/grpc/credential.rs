@@ -50,7 +50,6 @@ async fn authority_answer(
     Ok(Response::new(v1::AuthorityAnswer { authority: token, behind, revision: view.revision.0, request_id }))
 }
 
-#[tonic::async_trait]
 impl CredentialService for Service {
     async fn list_tokens(
         &self,

@@ -68,7 +68,6 @@ fn parse_report(wire: v1::DirectoryReport) -> Result<HostReport, ConvertError> {
     })
 }
 
-#[tonic::async_trait]
 impl DirectoryService for Service {
     type SyncDirectoriesStream = Pin<Box<dyn Stream<Item = Result<v1::DirectoryUpdates, Status>> + Send>>;
 

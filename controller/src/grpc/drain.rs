@@ -61,7 +61,6 @@ pub(super) async fn voters(context: &ServiceContext) -> Vec<Voter> {
     members.into_iter().filter(|member| member.voter).map(to_voter).collect()
 }
 
-#[tonic::async_trait]
 impl DrainService for Service {
     async fn plan_drain(
         &self,

@@ -122,7 +122,6 @@ fn rejected(status: &Status) -> v1::VmPlan {
     v1::VmPlan { error: Some(error), ..v1::VmPlan::default() }
 }
 
-#[tonic::async_trait]
 impl DryRunService for Service {
     async fn dry_run(&self, request: Request<v1::DryRunRequest>) -> Result<Response<v1::DryRunResponse>, Status> {
         let control = &self.context.cluster_handle;

@@ -83,7 +83,6 @@ fn check_bmc(bmc: &Bmc) -> Result<(), String> {
     berth_bmc::check_settings(bmc).map_err(|error| error.to_string())
 }
 
-#[tonic::async_trait]
 impl FailoverService for Service {
     async fn get_failover_settings(
         &self,

@@ -155,7 +155,6 @@ pub(super) async fn run_query<T: Send + 'static>(
     }
 }
 
-#[tonic::async_trait]
 impl HistoryService for Service {
     async fn list_history(
         &self,

@@ -100,7 +100,6 @@ fn orphan_answer(answer: &Answer, request_id: String) -> Response<v1::OrphanAnsw
     })
 }
 
-#[tonic::async_trait]
 impl HostService for Service {
     async fn list_hosts(
         &self,

@@ -44,7 +44,6 @@ fn image_answer(answer: &Answer, request_id: String) -> Response<v1::ImageAnswer
     Response::new(v1::ImageAnswer { image, revision: answer.revision.0, request_id })
 }
 
-#[tonic::async_trait]
 impl ImageService for Service {
     async fn create_image(
         &self,

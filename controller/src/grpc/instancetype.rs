@@ -14,7 +14,6 @@ fn instance_type_answer(answer: &Answer, name: &str, request_id: String) -> Resp
     Response::new(v1::InstanceTypeAnswer { instance_type, revision: answer.revision.0, request_id })
 }
 
-#[tonic::async_trait]
 impl InstanceTypeService for Service {
     async fn list_instance_types(
         &self,

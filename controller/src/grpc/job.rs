@@ -59,7 +59,6 @@ pub(super) fn answer(answer: &Answer, request_id: String) -> Response<v1::JobAns
     })
 }
 
-#[tonic::async_trait]
 impl JobService for Service {
     async fn get_job(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::JobAnswer>, Status> {
         let (reader, request) = caller::parse_read_request(&self.0, request).await?;

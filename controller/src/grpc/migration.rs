@@ -76,7 +76,6 @@ impl Service {
     }
 }
 
-#[tonic::async_trait]
 impl MigrationService for Service {
     async fn migrate_vm(
         &self,

@@ -97,7 +97,6 @@ pub fn update_request(request: v1::UpdateNetworkRequest) -> Result<(Target, Upda
     Ok((caller::target(write.as_ref(), &project, &name), UpdateNetwork { labels, dns: dns.flatten(), fixed }))
 }
 
-#[tonic::async_trait]
 impl NetworkService for Service {
     async fn list_networks(
         &self,

@@ -148,7 +148,6 @@ fn authorise<'a>(
     }
 }
 
-#[tonic::async_trait]
 impl NetworkObjectService for Service {
     async fn list_network_objects(
         &self,

@@ -15,7 +15,6 @@ use crate::access_log;
 
 pub(super) struct Service(pub(super) ServiceContext);
 
-#[tonic::async_trait]
 impl PeerService for Service {
     async fn get_checkpoints(
         &self,

@@ -151,7 +151,6 @@ pub(super) fn to_u32(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }
 
-#[tonic::async_trait]
 impl PlacementService for Service {
     async fn get_capacity(
         &self,

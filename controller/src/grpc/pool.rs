@@ -110,7 +110,6 @@ fn class_answer(answer: &Answer, name: &str, request_id: String) -> Response<v1:
     Response::new(v1::StorageClassAnswer { storage_class, revision: answer.revision.0, request_id })
 }
 
-#[tonic::async_trait]
 impl PoolService for Service {
     async fn create_pool(&self, request: Request<v1::CreatePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("CreatePool", request)?;

@@ -32,7 +32,6 @@ pub fn create_request(request: v1::CreatePreferenceRequest) -> Result<(String, P
     Ok((name, PreferenceSpec { guest, protection, ..preference }))
 }
 
-#[tonic::async_trait]
 impl PreferenceService for Service {
     async fn list_preferences(
         &self,

@@ -24,7 +24,6 @@ fn answer(answer: &Answer, target: &Target, request_id: String) -> Response<v1::
     Response::new(v1::ProjectAnswer { project, revision: answer.revision.0, request_id })
 }
 
-#[tonic::async_trait]
 impl ProjectService for Service {
     async fn list_projects(
         &self,

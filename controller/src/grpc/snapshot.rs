@@ -45,7 +45,6 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
     }
 }
 
-#[tonic::async_trait]
 impl SnapshotService for Service {
     type ExportSnapshotStream = export::ExportStream;
 

@@ -62,7 +62,6 @@ impl Service {
     }
 }
 
-#[tonic::async_trait]
 impl SystemService for Service {
     async fn get_system(&self, request: Request<v1::GetSystemRequest>) -> Result<Response<v1::SystemInfo>, Status> {
         caller::authorise_cluster_wide(&self.0, &request, Right::ClusterRead).await?;

@@ -41,7 +41,6 @@ const MAX_SEARCHED_CHANGES: usize = 10_000;
 /// Default and maximum number of VMs in a list.
 const LIST_LIMITS: (usize, usize) = (100, 1000);
 
-#[tonic::async_trait]
 impl UsageService for Service {
     async fn get_vm_usage(
         &self,

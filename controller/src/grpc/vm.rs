@@ -54,7 +54,6 @@ fn answer(answer: &Answer, request_id: String) -> Response<v1::VmAnswer> {
     Response::new(v1::VmAnswer { vm, revision: answer.revision.0, request_id, explanation: None, warnings: Vec::new() })
 }
 
-#[tonic::async_trait]
 impl VmService for Service {
     type WatchVmsStream = watch::VmEventStream;
 

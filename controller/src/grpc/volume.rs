@@ -82,7 +82,6 @@ pub fn create_request(request: v1::CreateVolumeRequest) -> Result<CreateVolume, 
     })
 }
 
-#[tonic::async_trait]
 impl VolumeService for Service {
     async fn create_volume(
         &self,

@@ -180,7 +180,6 @@ struct OpenStream {
     _slot: OwnedSemaphorePermit,
 }
 
-#[tonic::async_trait]
 impl HostAccessService for Service {
     type AttachStream = ReceiverStream<Result<v1::AttachOutput, Status>>;
 

@@ -69,7 +69,6 @@ impl Service {
     }
 }
 
-#[tonic::async_trait]
 impl HostStorageService for Service {
     type ReadExportStream = Stream<v1::HostExportChunk>;
 
@@ -170,7 +169,6 @@ impl HostStorageService for Service {
     }
 }
 
-#[tonic::async_trait]
 impl HostTransferService for Service {
     type ReadStream = Stream<v1::HostReadChunk>;
 

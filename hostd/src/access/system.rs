@@ -13,7 +13,6 @@ pub(super) struct Service {
     pub(super) updates_dir: PathBuf,
 }
 
-#[tonic::async_trait]
 impl HostSystemService for Service {
     async fn read_system(&self, _: Request<v1::ReadSystemRequest>) -> Result<Response<v1::SystemInfo>, Status> {
         let uptime = berth_hostsys::time_since_boot().as_millis();

@@ -30,7 +30,6 @@ impl Service {
     }
 }
 
-#[tonic::async_trait]
 impl HostUsageService for Service {
     async fn read_usage(
         &self,

@@ -118,7 +118,6 @@ impl Drop for Leader {
 
 struct Service(Arc<LeaderState>, CancellationToken);
 
-#[tonic::async_trait]
 impl AgentService for Service {
     type SessionStream = ReceiverStream<Result<v1::ToHost, Status>>;
 

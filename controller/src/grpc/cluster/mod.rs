@@ -15,7 +15,6 @@ pub(super) use status::{own_status, query_members};
 
 pub(super) struct Service(pub(super) ServiceContext);
 
-#[tonic::async_trait]
 impl ClusterService for Service {
     async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Result<Response<v1::ClusterStatus>, Status> {
         status::get_cluster_status(&self.0, &request).await.map(Response::new)

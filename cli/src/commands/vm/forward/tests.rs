@@ -21,7 +21,6 @@ struct EchoGuest {
     disconnects: bool,
 }
 
-#[tonic::async_trait]
 impl AccessService for EchoGuest {
     type AttachStream = OutputStream;
 
