@@ -78,21 +78,25 @@ fn run_suites(args: &Args, steps: &mut Steps, reports: &mut Reports) {
     // Built in parallel with the compiler, which often leaves a CPU idle.
     let images = (!args.unit).then(|| thread::spawn(guest_images));
     let is_built = steps.run("build programs and tests", "fix the errors above", build);
+    let mut background = is_built.then(Background::start);
     let is_sound = is_built
         && steps.run("unit tests", TEST_REMEDY, || {
             checkout::run(in_workspace(&mut nextest()).args(["-E", &format!("not ({NEED_ROOT})")]))
         });
     reports.collect("default");
-    if !is_sound {
+    let Some(background) = background.take_if(|_| is_sound) else {
+        if let Some(background) = background {
+            background.finish(steps, reports);
+        }
         // An image that is half built would leave its mounts and processes behind.
         if let Some(images) = images {
             let _ = images.join();
         }
         return;
-    }
+    };
 
     let has_its_turn = |package: &&str| *package != "berth-raftsim" || turns.contains(&Turn::Consensus);
-    let background = Background::start(SIMULATIONS.into_iter().filter(has_its_turn).collect());
+    background.add_simulations(SIMULATIONS.into_iter().filter(has_its_turn).collect());
     if let Some(images) = images {
         let mut tests = nextest();
         let filter = provide_files(steps, &mut tests, images);

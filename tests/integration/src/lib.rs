@@ -50,4 +50,4 @@ pub use provider::IdentityProvider;
 pub use raw::{RawLists, call_for_first_message};
 pub use scrape::scrape;
 pub use wait::{print_duration, wait_until};
-pub use world::World;
+pub use world::{HOST_HUGEPAGES, World};

@@ -14,6 +14,10 @@ use crate::{Api, Cli, GuestImage, Host, Programs, RawLists, idle_image, machine,
 /// Lines of each log that are printed when a test fails.
 const MAX_LOG_LINES: usize = 40;
 
+/// Hugepages of each host: enough for two VMs of 256 MiB, which occupy both of its threads. The kernel may need a second of CPU time
+/// to provide them.
+pub const HOST_HUGEPAGES: u64 = 256;
+
 /// A running lab, with clients for it.
 #[derive(Debug)]
 pub struct World {
@@ -81,6 +85,7 @@ impl World {
         let dir = tempfile::Builder::new().prefix("berth-it-").tempdir_in("/var/tmp");
         let dir = dir.expect("/var/tmp is writable");
         let mut options = Options::new(dir.path().join("lab"), binaries);
+        options.host_slice.hugepages_2m = HOST_HUGEPAGES;
         configure(&mut options);
         let started = Instant::now();
         let lab = Lab::up(&options).unwrap_or_else(|error| panic!("cannot start the lab: {error}"));

@@ -1,6 +1,7 @@
 //! Simulations and doc tests. They only compute, so they get the CPU time in which other tests wait for timers and guests.
 
 use std::process::{Command, Output};
+use std::sync::mpsc::{self, Sender};
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Result, anyhow, ensure};
@@ -15,12 +16,16 @@ struct Finished {
     output: std::io::Result<Output>,
 }
 
-pub(super) struct Background(JoinHandle<(Vec<Finished>, Reports)>);
+pub(super) struct Background {
+    thread: JoinHandle<(Vec<Finished>, Reports)>,
+    simulations: Sender<Vec<&'static str>>,
+}
 
 impl Background {
-    /// Starts the doc tests and the tests of these crates with simulations.
-    pub(super) fn start(simulations: Vec<&'static str>) -> Self {
-        Self(thread::spawn(move || {
+    /// Starts the doc tests.
+    pub(super) fn start() -> Self {
+        let (simulations, requested) = mpsc::channel::<Vec<&'static str>>();
+        let thread = thread::spawn(move || {
             let (mut finished, mut reports) = (Vec::new(), Reports::default());
             let mut run = |name: String, remedy, command: &Command| {
                 finished.push(Finished { name, remedy, output: with_lowest_priority(command).output() });
@@ -28,21 +33,30 @@ impl Background {
             };
             // The same packages as in the builds of the tests: otherwise dependencies would get other features and be built again.
             run("doc tests".to_owned(), "fix the examples above", super::in_workspace(&mut doc_tests()));
-            for package in simulations {
+            let Ok(packages) = requested.recv() else { return (finished, reports) };
+            for package in packages {
                 run(package.to_owned(), "each failure above shows the command that replays it", &simulation(package));
             }
             // The other simulation is only a program, and has no doc tests.
             let selection = ["--profile", "simulation", "--package", "berth-sim"];
             run("doc tests of berth-sim".to_owned(), "fix the examples above", doc_tests().args(selection));
             (finished, reports)
-        }))
+        });
+        Self { thread, simulations }
+    }
+
+    /// Lets the tests of these crates follow the doc tests.
+    pub(super) fn add_simulations(&self, packages: Vec<&'static str>) {
+        // If the thread has panicked, `finish` reports it.
+        let _ = self.simulations.send(packages);
     }
 
     /// Waits for the end, and shows each command as a step. Returns whether all passed.
     pub(super) fn finish(self, steps: &mut Steps, reports: &mut Reports) -> bool {
+        drop(self.simulations);
         let mut all = Vec::new();
         let mut have_passed = steps.run("rest of the simulations and doc tests", "see the panic above", || {
-            let (finished, their_reports) = self.0.join().map_err(|_| anyhow!("their thread panicked"))?;
+            let (finished, their_reports) = self.thread.join().map_err(|_| anyhow!("their thread panicked"))?;
             all = finished;
             reports.append(their_reports);
             Ok(())

@@ -10,8 +10,10 @@ use crate::checkout;
 pub(super) enum Turn {
     /// A real cluster under faults and load
     Faults,
-    /// A daemon that is killed at each step, and the backend and the lab on their own
+    /// A daemon that is killed at each step
     KillPoints,
+    /// The libvirt backend and the lab on their own
+    Backend,
     /// The simulation of the replicated log
     Consensus,
 }
@@ -37,9 +39,8 @@ impl Turn {
             Self::Faults => {
                 "binary_id(berth-integration::faults) or test(killed_leader_is_replaced_within_three_seconds)"
             }
-            Self::KillPoints => {
-                "test(/^(crash_points|storage::crashes|migration::faults)::/) or package(/^berth-(libvirt|lab)$/) and kind(test)"
-            }
+            Self::KillPoints => "test(/^(crash_points|storage::crashes|migration::faults)::/)",
+            Self::Backend => "package(/^berth-(libvirt|lab)$/) and kind(test)",
             Self::Consensus => "package(berth-raftsim)",
         }
     }
@@ -65,6 +66,9 @@ mod tests {
     #[test]
     fn only_other_turns_are_left_out() {
         assert_eq!(restrict("a or b", Turn::value_variants()), "(a or b)");
-        assert_eq!(restrict("a", &[Turn::Faults, Turn::KillPoints]), "(a) and not (package(berth-raftsim))");
+        assert_eq!(
+            restrict("a", &[Turn::Faults, Turn::KillPoints, Turn::Backend]),
+            "(a) and not (package(berth-raftsim))"
+        );
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use berth_integration::request::{self, MIB};
-use berth_integration::{World, connection_rejection, error_code, print_duration};
+use berth_integration::{HOST_HUGEPAGES, World, connection_rejection, error_code, print_duration};
 use berth_pki::{ConnectionProblem, Role};
 use berth_proto::v1;
 use serde_json::json;
@@ -194,7 +194,7 @@ async fn unplaceable_vm_waits_until_capacity_is_free() {
     assert_eq!(status(&c).host_name, status(&b).host_name);
     assert_eq!(c.unplaced, None);
     // A VM that finds a free thread but too few hugepages waits too.
-    let request = request::create_sized_vm("d", 1, 1024 - 64);
+    let request = request::create_sized_vm("d", 1, 2 * HOST_HUGEPAGES - 64);
     api.send_ok(request).await;
     let has_reason = |vm: Option<&v1::Vm>| vm.is_some_and(|vm| vm.unplaced.is_some());
     let (d, _) = api.wait_for_vm("d", "has a reason to wait", Duration::from_secs(10), has_reason).await;
