@@ -70,7 +70,7 @@ pub struct HostStorage {
     running_probes: Mutex<HashMap<Uid, Instant>>,
     /// VMs that a job is pausing or freezing, and whether they ran before.
     interrupted_vms: Mutex<HashMap<VmUid, bool>>,
-    /// VMs that the last scan found paused, other than by a start or a migration.
+    /// VMs that the last scan found paused, other than by a migration. One that is starting is paused too.
     paused_vms: Mutex<HashSet<VmUid>>,
     /// According to the last scan.
     guest_states: Mutex<HashMap<VmUid, GuestState>>,

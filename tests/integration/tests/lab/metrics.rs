@@ -15,6 +15,9 @@ use crate::{DOMAIN_CHANGE_TIMEOUT, status, uid};
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Number of starts and stops, unless `BERTH_CYCLES` is set.
 const DEFAULT_CYCLES: u32 = 10;
+/// The daemon opens two of its connections to libvirt when it first needs them, each with two files. The one for disks is
+/// needed when a scan happens to see a starting domain as paused. A leak of one file in each cycle exceeds this.
+const LATE_OPEN_FILES: usize = 4;
 /// Maximum growth of the daemon's memory, in bytes. With two hundred cycles, a leak in each cycle exceeds it.
 const MAX_MEMORY_GROWTH: u64 = 8 << 20;
 
@@ -128,8 +131,9 @@ async fn host_metrics_survive_hung_vm_and_nothing_leaks() {
     print_duration(&format!("{cycles} starts and stops"), started.elapsed());
     wait_until("the host has released all resources of the VM", DOMAIN_CHANGE_TIMEOUT, async || {
         let mut now = HostResources::collect(&world);
-        // The first count may include a file that was open only for a moment.
-        now.open_files = now.open_files.max(resources.open_files);
+        if now.open_files <= resources.open_files + LATE_OPEN_FILES {
+            now.open_files = resources.open_files;
+        }
         if now == resources { Ok(()) } else { Err(format!("{now:#?}\nbefore: {resources:#?}")) }
     })
     .await;
