@@ -4,24 +4,36 @@ use std::fs;
 
 use berth_host::backend::BackendError;
 use berth_host::step::{DiskLocations, DomainSpec};
+use berth_hoststorage::overlay::nvram_name;
 use berth_libvirt::SpareSlots;
 use berth_libvirt::migration::{Incoming, MigrationOptions, Offer};
 use berth_model::{VmUid, VolumeUid};
 
 use super::{HostBackend, network_error};
 
+/// What the target needs besides the domain and its disks.
+#[derive(Debug)]
+pub(crate) struct GuestFiles {
+    pub(crate) seed: Option<Vec<u8>>,
+    /// They arrive in the guest's memory too, but QEMU stores them only when the guest runs. A paused one may be stopped first.
+    pub(crate) uefi_variables: Option<Vec<u8>>,
+    pub(crate) spare_slots: SpareSlots,
+}
+
 impl HostBackend {
-    /// Returns what the target needs besides the domain: the guest's seed, and its kind of spare slots.
     pub(crate) fn prepare_departure(
         &self,
         vm: VmUid,
         local_disks: &[VolumeUid],
         locations: &DiskLocations,
-    ) -> Result<(Option<Vec<u8>>, SpareSlots), BackendError> {
+    ) -> Result<GuestFiles, BackendError> {
         let what = || format!("sending VM {vm}");
         let has_seed = self.seeds.exists(vm).map_err(|error| error.into_backend_error(what()))?;
         let seed = has_seed.then(|| fs::read(self.seeds.path(vm))).transpose().map_err(storage_error(what()))?;
-        Ok((seed, self.storage.mark_departure(vm, local_disks, locations).map_err(storage_error(what()))?))
+        let uefi_variables =
+            self.storage.pools.local().directory().read(&nvram_name(vm)).map_err(storage_error(what()))?;
+        let spare_slots = self.storage.mark_departure(vm, local_disks, locations).map_err(storage_error(what()))?;
+        Ok(GuestFiles { seed, uefi_variables, spare_slots })
     }
 
     /// Finds what this host lacks before the source begins.
@@ -38,14 +50,16 @@ impl HostBackend {
         domain: &DomainSpec,
         offer: &Offer,
         options: &MigrationOptions,
-        seed: Option<&[u8]>,
-        spare_slots: SpareSlots,
+        GuestFiles { seed, uefi_variables, spare_slots }: GuestFiles,
     ) -> Result<(Incoming, Vec<u8>), BackendError> {
         let vm = domain.metadata.vm;
         let what = || format!("receiving VM {}", domain.metadata.name);
         let disks = self.storage.prepare_arrival(domain, &options.local_disks, &offer.disk_sizes()?, spare_slots);
         let mut disks = disks.map_err(storage_error(what()))?;
-        self.seeds.write_image(vm, seed).map_err(|error| error.into_backend_error(what()))?;
+        self.seeds.write_image(vm, seed.as_deref()).map_err(|error| error.into_backend_error(what()))?;
+        if let Some(variables) = uefi_variables {
+            self.storage.pools.local().directory().write(&nvram_name(vm), &variables).map_err(storage_error(what()))?;
+        }
         let queues = offer.nic_queues()?;
         let taps = domain.nics().filter_map(|(_, nic)| Some((nic.index, *queues.get(&nic.address.mac)?)));
         self.lock_arrived_queues().insert(vm, taps.collect());

@@ -38,6 +38,8 @@ use crate::paths::Paths;
 use crate::storage::HostStorage;
 use crate::vnc::VncSockets;
 
+pub(crate) use migration::GuestFiles;
+
 /// Kernel device that processes guests' packets without QEMU, if it exists.
 const VHOST_NET: &str = "/dev/vhost-net";
 

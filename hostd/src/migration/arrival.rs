@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::wire::{self, Purpose, Request};
 use super::{Migrations, failed, lock, options_of, relay};
+use crate::backend::GuestFiles;
 
 /// A VM that this host expects.
 #[derive(Debug)]
@@ -198,10 +199,11 @@ impl Migrations {
                 return Err(failed(format!("receiving VM {}", arrival.spec.metadata.name), "it was offered before"));
             }
             *progress = Progress::Ended;
-            let wire::Offer { xml, cookie, seed, has_bridges } = offer;
+            let wire::Offer { xml, cookie, seed, has_bridges, uefi_variables } = offer;
             let spare_slots = if has_bridges { SpareSlots::Bridges } else { SpareSlots::RootPorts };
             let (offer, options) = (Offer { xml, cookie }, options_of(&arrival.order));
-            let (incoming, cookie) = backend.receive(&arrival.spec, &offer, &options, seed.as_deref(), spare_slots)?;
+            let files = GuestFiles { seed, uefi_variables, spare_slots };
+            let (incoming, cookie) = backend.receive(&arrival.spec, &offer, &options, files)?;
             arrival.sockets.get_or_init(|| incoming.sockets().clone());
             *progress = Progress::Receiving(incoming);
             Ok(cookie)

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::relay::{self, RateLimit};
 use super::wire::{self, Link, Purpose, Request, SILENCE_LIMIT};
 use super::{Migrations, PROTOCOL, lock, options_of};
+use crate::backend::GuestFiles;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the target may take to start its QEMU, which clears all hugepages of the VM first.
@@ -55,8 +56,10 @@ impl Migrations {
         locations: &DiskLocations,
     ) -> Result<(), BackendError> {
         self.end_departure(vm);
-        let (seed, spare_slots) = self.backend.prepare_departure(vm, &order.local_disks, locations)?;
-        let offer = wire::Offer { seed, has_bridges: spare_slots == SpareSlots::Bridges, ..wire::Offer::default() };
+        let GuestFiles { seed, uefi_variables, spare_slots } =
+            self.backend.prepare_departure(vm, &order.local_disks, locations)?;
+        let has_bridges = spare_slots == SpareSlots::Bridges;
+        let offer = wire::Offer { seed, has_bridges, uefi_variables, ..wire::Offer::default() };
         let limit = RateLimit::new(order.settings.bandwidth);
         let transfer = Arc::new(Transfer { migrations: Arc::clone(self), vm, order: order.clone(), limit });
         let (stop, _runtime) = (CancellationToken::new(), self.runtime.enter());

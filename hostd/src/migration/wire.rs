@@ -50,6 +50,8 @@ pub(super) struct Offer {
     /// Whether the guest's spare PCI slots are on bridges, which its later starts must keep.
     #[prost(bool, tag = "4")]
     pub(super) has_bridges: bool,
+    #[prost(bytes = "vec", optional, tag = "5")]
+    pub(super) uefi_variables: Option<Vec<u8>>,
 }
 
 /// The end of libvirt's Perform.

@@ -77,8 +77,11 @@ async fn pinned_vm_with_uefi_and_tpm_migrates_also_paused() {
     wait_until_host_is_empty(world, &first).await;
     assert_eq!(file_names(&world.host(&first).path("lib-libvirt/swtpm"), ""), [""; 0]);
 
+    let variables_on = |host: &str| std::fs::read(world.host(host).path(&format!("volumes/{uid}.nvram"))).unwrap();
     berth(world, "vm pause fast").await;
+    let variables = variables_on(second);
     migrate(world, "fast").await;
+    assert!(variables_on(&first) == variables, "a guest that is stopped while it is paused would lose its variables");
     assert_eq!(world.host(&first).virsh(&["domstate", &format!("berth-{uid}")]).trim(), "paused");
     berth(world, "vm resume fast").await;
 
