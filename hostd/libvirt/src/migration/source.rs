@@ -27,6 +27,8 @@ use crate::{ffi, metadata};
 
 /// Libvirt has no event for the end of an aborted migration.
 const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// The part of the pause that QEMU does not count: a commit, a synced write on each host, and libvirt's Finish.
+const SWITCH_DURATION: Millis = Millis(120);
 /// Earlier versions reject the parameter that keeps the copy of a raw disk sparse. Only a migration could probe that.
 const FIRST_LIBVIRT_WITH_ZERO_DETECTION: u64 = 10_009_000;
 
@@ -80,7 +82,7 @@ impl LibvirtBackend {
         // Only now is it certain that no other migration uses the sockets.
         directory.create_empty()?;
         self.run_on_disks(vm, "limiting the downtime of", move |domain| {
-            Ok(domain.migrate_set_max_downtime(settings.max_downtime.0.max(1), 0)?)
+            Ok(domain.migrate_set_max_downtime(time_for_last_pass(settings.max_downtime).0, 0)?)
         })?;
         let detects_zeroes = version >= FIRST_LIBVIRT_WITH_ZERO_DETECTION;
         let outgoing =
@@ -192,6 +194,11 @@ fn unless_stopped<T>(result: Result<T, BackendError>) -> Result<Option<T>, Backe
     }
 }
 
+/// Half of a limit that no switch can keep, so that the migration still ends.
+fn time_for_last_pass(max_downtime: Millis) -> Millis {
+    Millis(max_downtime.0.saturating_sub(SWITCH_DURATION.0).max(max_downtime.0 / 2).max(1))
+}
+
 /// The statistics of the domain's job, if that is an outgoing migration and not, say, a backup.
 fn outgoing_job(domain: &Domain) -> Result<Option<BTreeMap<String, u64>>, DomainAccessError> {
     let statistics = ffi::query_job(domain)?;
@@ -215,5 +222,16 @@ fn figures(statistics: &BTreeMap<String, u64>) -> MigrationFigures {
         passes: count("memory_iteration"),
         throttle_percent: count("auto_converge_throttle"),
         downtime: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_pass_leaves_time_for_the_switch() {
+        let limits = [0, 100, 300, 5000].map(|millis| time_for_last_pass(Millis(millis)).0);
+        assert_eq!(limits, [1, 50, 180, 4880]);
     }
 }
