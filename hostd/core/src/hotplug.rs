@@ -33,6 +33,8 @@ pub struct RepeatedRequest {
 pub struct HotplugState {
     /// When the guest was asked to release devices that it still has.
     pub detaching: BTreeMap<DeviceKey, RepeatedRequest>,
+    /// The latest request for a device that is desired again. A request cannot be taken back, so the guest may still obey it.
+    pub withdrawn_request: Option<BootTime>,
     /// Devices that the last step attached; empty after the next scan.
     pub attaching: BTreeSet<DeviceKey>,
     /// Devices whose settings were applied, with these settings. The settings of other devices are unknown.
@@ -52,11 +54,18 @@ impl HotplugState {
         let is_present = |key: &DeviceKey| observed.iter().any(|device| device.key() == *key);
         self.attaching.clear();
         self.applied_settings.retain(|key, _| is_present(key));
+        self.withdrawn_request = self.latest_withdrawn_request(desired, observed);
         self.detaching
             .retain(|key, _| observed.iter().any(|device| device.key() == *key && !is_desired(desired, device)));
         if desired.len() == observed.len() && observed.iter().all(|device| is_desired(desired, device)) {
             self.last_error = None;
         }
+    }
+
+    fn latest_withdrawn_request(&self, desired: &[Device], observed: &[ObservedDevice]) -> Option<BootTime> {
+        let staying = observed.iter().filter(|device| is_desired(desired, device));
+        let requests = staying.filter_map(|device| self.detaching.get(&device.key()));
+        requests.map(|request| request.last).chain(self.withdrawn_request).max()
     }
 }
 
@@ -88,7 +97,10 @@ pub(crate) fn next_step(
     locations: &DiskLocations,
     now: BootTime,
 ) -> NextStep {
-    let mut next = NextStep::default();
+    // Until then the devices are not settled, which keeps the VM from migrating: the target would get a device that the
+    // guest has released.
+    let settled_at = history.latest_withdrawn_request(desired, observed).map(|at| at.plus(DETACH_RETRY_INTERVAL));
+    let mut next = NextStep { wake_at: settled_at.filter(|at| now < *at), ..NextStep::default() };
     for device in observed.iter().filter(|device| !is_desired(desired, device)) {
         let key = device.key();
         let Some(requested_at) = history.detaching.get(&key) else {

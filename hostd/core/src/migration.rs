@@ -42,7 +42,7 @@ pub(crate) enum Decision {
     Wait(Option<BootTime>),
     Enter(Stage),
     Execute(MigrationAction),
-    /// End the source's domain, because [`MigrationAction::Release`] has not.
+    /// End the source's domain, because its VM is removed or [`MigrationAction::Release`] has not ended it.
     ForceOff,
     /// Remove the migration from the ledger.
     Forget,

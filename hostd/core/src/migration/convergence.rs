@@ -9,8 +9,10 @@ use berth_model::{Bytes, Millis};
 
 use crate::clock::BootTime;
 
-/// Limit until the first figures. The target's QEMU starts in this time, and may have to clear a lot of memory.
-const START_TIMEOUT: Millis = Millis::seconds(120);
+/// Limit until the first figures, in which the target's QEMU starts. A busy host with UEFI, TPM and AppArmor needs a minute.
+const START_TIMEOUT: Millis = Millis::seconds(180);
+/// The limit is a second longer for each of these, because the target may have to clear the guest's memory first.
+const CLEARED_PER_SECOND: Bytes = Bytes::gib(1);
 /// Limit for a transfer that sends nothing. TCP would take longer to notice a cut link.
 const SILENCE_TIMEOUT: Millis = Millis::seconds(20);
 /// Limit for passes that do not improve. With one [`ROUND`] before it, it is well below 40 s.
@@ -116,8 +118,11 @@ impl Convergence {
         can_throttle_rise || figures.dirty_rate.0 < rate / 10 * 9
     }
 
-    pub fn verdict(&self, now: BootTime) -> Verdict {
-        let silent_at = self.moved_at.plus(if self.latest.is_some() { SILENCE_TIMEOUT } else { START_TIMEOUT });
+    pub fn verdict(&self, guest_memory: Bytes, now: BootTime) -> Verdict {
+        let silent_at = match self.latest {
+            Some(_) => self.moved_at.plus(SILENCE_TIMEOUT),
+            None => self.moved_at.plus(START_TIMEOUT).plus(Millis::seconds(guest_memory.0 / CLEARED_PER_SECOND.0)),
+        };
         let stalled_at = self.improved_at.plus(STALL_TIMEOUT);
         if now >= silent_at {
             Verdict::Silent
@@ -191,7 +196,7 @@ mod tests {
             if millis % 1000 == 0 {
                 let now = BootTime::from_millis(millis);
                 convergence.record(figures, transfer.is_auto_converging, now);
-                match convergence.verdict(now) {
+                match convergence.verdict(Bytes::mib(512), now) {
                     Verdict::Advancing { .. } => {}
                     Verdict::Stalled { .. } => return Some((millis - first_pass_ended) / 1000),
                     Verdict::Silent => panic!("silent after {millis} ms"),
@@ -229,14 +234,15 @@ mod tests {
     fn disk_copy_may_take_long_but_must_move() {
         let at = |seconds: u64| BootTime::from_millis(seconds * 1000);
         let mut convergence = Convergence::new(at(0));
-        assert_eq!(convergence.verdict(at(119)), Verdict::Advancing { until: at(120) });
-        assert_eq!(convergence.verdict(at(120)), Verdict::Silent);
+        assert_eq!(convergence.verdict(Bytes::gib(1024), at(180)), Verdict::Advancing { until: at(1204) });
+        assert_eq!(convergence.verdict(Bytes::mib(512), at(179)), Verdict::Advancing { until: at(180) });
+        assert_eq!(convergence.verdict(Bytes::mib(512), at(180)), Verdict::Silent);
         for second in 1..=3619 {
             let disk_remaining = Bytes::mib(5000 - second.min(3600));
             let figures = MigrationFigures { disk_remaining, ..MigrationFigures::default() };
             convergence.record(figures, true, at(second));
-            assert!(matches!(convergence.verdict(at(second)), Verdict::Advancing { .. }), "{second}");
+            assert!(matches!(convergence.verdict(Bytes::mib(512), at(second)), Verdict::Advancing { .. }), "{second}");
         }
-        assert_eq!(convergence.verdict(at(3620)), Verdict::Silent);
+        assert_eq!(convergence.verdict(Bytes::mib(512), at(3620)), Verdict::Silent);
     }
 }

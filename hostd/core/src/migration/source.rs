@@ -87,10 +87,12 @@ pub(super) fn decide_sending(case: &Case<'_>) -> Decision {
 }
 
 fn watch_transfer(case: &Case<'_>, order: &MigrationOrder) -> Decision {
-    let Some(convergence) = &case.progress.convergence else { return Decision::Wait(None) };
+    let (Some(convergence), Some(desired_vm)) = (&case.progress.convergence, case.desired_vm()) else {
+        return Decision::Wait(None);
+    };
     let figures = &case.progress.figures;
     let is_paused_copy = order.method == MigrationMethod::Paused;
-    let (should_pause, silent_at) = match convergence.verdict(case.now) {
+    let (should_pause, silent_at) = match convergence.verdict(desired_vm.placed.memory, case.now) {
         Verdict::Silent => {
             let target = &order.peer.name;
             return stay(format!("the transfer has stopped; check host {target} and the network to it"));
@@ -190,6 +192,14 @@ pub(super) fn decide_staying(case: &Case<'_>, reason: &str) -> Decision {
         case.progress.action(ActionKind::Stay).is_some() && matches!(case.domain, Sighting::Inactive);
     if case.progress.is_done(ActionKind::Stay) || has_nothing_to_continue {
         return Decision::Enter(Stage::Stayed { reason: reason.into() });
+    }
+    // A guest that is to be removed stays paused, so the migration answers for it until it has ended: a restore of the
+    // controllers may bring the VM back, and nothing else would continue it then.
+    let is_removed = matches!(case.entry, Some(LedgerEntry::Absent(absent)) if absent.stamp >= case.journal.stamp);
+    match case.domain {
+        Sighting::Active(_) if is_removed => return Decision::ForceOff,
+        Sighting::Unknown if is_removed => return Decision::Wait(None),
+        Sighting::Active(_) | Sighting::Unknown | Sighting::Inactive => {}
     }
     // This needs no start lease: the guest has never ceased to belong to this host, and a lost leader must not pause it.
     let resume = case.desired_vm().or(case.orphaned).is_some_and(|desired_vm| !desired_vm.power.paused);

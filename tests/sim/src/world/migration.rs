@@ -35,6 +35,12 @@ pub(super) struct HostMigrations {
     promise_requests: BTreeMap<Uid, Vec<(usize, u64, VmUid)>>,
 }
 
+impl HostMigrations {
+    pub(super) fn is_sending(&self, vm: VmUid) -> bool {
+        self.transfers.contains_key(&vm)
+    }
+}
+
 /// A migration that the target accepts.
 #[derive(Clone, Debug)]
 pub(super) struct Arrival {

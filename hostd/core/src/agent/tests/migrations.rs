@@ -14,6 +14,7 @@ use crate::agent::Input;
 use crate::history::{DiskFault, DiskFaultCause};
 use crate::ledger::LedgerRecord;
 use crate::migration::{MigrationEvent, Stage};
+use crate::step::Step;
 use crate::testing::{absent_entry, desired_nic, images, present_entry, stamp, vm};
 
 fn assert_stayed(pair: &mut Pair, reason: &str) {
@@ -126,6 +127,23 @@ fn source_sends_only_after_earlier_changes() {
     let domain = &pair.source.domains[&vm(1)];
     assert_eq!((domain.devices.len(), domain.cpus), (2, 2));
     assert_eq!(pair.source.agent.ledger().journal(vm(1)).last_reset_count, 1);
+}
+
+#[test]
+fn source_waits_for_the_end_of_a_withdrawn_detach() {
+    let mut pair = Pair::new();
+    let nics = std::mem::take(&mut pair.desired.placed.nics);
+    assert!(!nics.is_empty());
+    pair.enter(MigrationState::Queued);
+    while !pair.source.pending.is_empty() {
+        pair.source.finish_work(0, WorkResult::GuestIgnores);
+    }
+    pair.desired.placed.nics = nics;
+    pair.enter(MigrationState::Booked);
+    pair.run_seconds(9);
+    assert_eq!(pair.state, MigrationState::Prepared);
+    pair.run_seconds(2);
+    assert_eq!(pair.state, MigrationState::Copying);
 }
 
 #[test]
@@ -412,6 +430,23 @@ fn undecided_guest_is_ended_by_a_stop_or_a_removal() {
     set_entry(&mut pair.source, absent_entry(1, SOURCE_EPOCH));
     pair.source.finish_all_work();
     assert!(pair.source.domains.is_empty() && pair.source.overlays.is_empty());
+}
+
+#[test]
+fn paused_guest_continues_if_a_restore_undoes_its_removal() {
+    let mut pair = Pair::new();
+    pair.method = MigrationMethod::Paused;
+    let mut pair = pair.copying();
+    send_hopeless_figures(&mut pair, 1);
+    set_entry(&mut pair.source, absent_entry(1, SOURCE_EPOCH));
+    while let Some(work) = pair.source.pending.first() {
+        let is_force_off = matches!(work, PendingWork::Execute(Step::ForceOff(_)));
+        pair.source.finish_work(0, if is_force_off { WorkResult::Failed } else { WorkResult::Success });
+    }
+    assert_eq!(pair.guests()[0], Some(Paused));
+    restore(&mut pair);
+    pair.run_seconds(5);
+    assert_eq!((pair.guests()[0], pair.source.start_count), (Some(Running), 1));
 }
 
 #[test]

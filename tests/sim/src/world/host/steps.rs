@@ -212,6 +212,10 @@ impl World {
     }
 
     pub(in crate::world) fn guest_detaches(&mut self, number: usize, vm: VmUid) {
+        // libvirt removes no device while it sends a guest, and goes on copying a disk that the guest has released.
+        if self.hosts[number].migrations.is_sending(vm) {
+            return self.schedule_after(1000, Event::GuestDetaches { host: number, vm });
+        }
         let has_detached = self.hosts[number].machine.finish_detach(vm);
         self.close_released_disks(number, vm);
         if has_detached {
