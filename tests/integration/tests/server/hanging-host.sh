@@ -4,7 +4,8 @@ pid_of() { systemctl show --value --property MainPID "$1"; }
 watchdog_is() { grep -qx "$1" /sys/class/watchdog/watchdog0/state; }
 
 step 'a watchdog'
-# The chipset has one too, which may have become the first.
+# The chipset has one too, which may have become the first. It runs from the start, and its driver is in use until it is stopped.
+for device in /dev/watchdog[0-9]; do printf V > "$device"; done
 for driver in iTCO_wdt i6300esb; do modprobe --remove $driver; done
 printf 'blacklist i6300esb\nblacklist iTCO_wdt\n' > /etc/modprobe.d/watchdogs.conf
 [ ! -e /dev/watchdog ]
