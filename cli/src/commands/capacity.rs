@@ -77,7 +77,7 @@ pub(super) async fn list_proposals(mut session: Session<'_>) -> Result<ExitStatu
         .await?;
     let moves: Vec<_> = answer.proposals.into_iter().map(ProposalView::from).collect();
     if moves.is_empty() && session.global.output == Output::Table {
-        session.printer.print_note("there are no proposals: no known move would improve the cluster");
+        session.printer.print_note(render::capacity::NO_PROPOSALS);
     }
     let list = ListView::new("Proposal", answer.revision, moves);
     session.print(&list, |style| render::capacity::proposals(&list.items, style))?;

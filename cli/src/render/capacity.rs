@@ -10,6 +10,9 @@ use berth_view::capacity::{
 use super::table::{Cell, Table, Tone};
 use super::{Style, fields, indented, text_or_dash};
 
+pub(crate) const NO_PROPOSALS: &str = "there are no proposals: no known move would improve the cluster; a search runs every \
+    five minutes, and leaves out VMs that were placed or migrated in the last ten";
+
 pub(crate) fn explanation(view: &ExplanationView, style: Style) -> String {
     let ExplanationView { vm, placed_on, chosen, looked_at, hosts, smallest_change, .. } = view;
     let mut text = match (placed_on.as_str(), chosen.as_str()) {

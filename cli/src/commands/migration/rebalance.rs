@@ -12,6 +12,7 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::progress::Progress;
 use crate::render;
+use crate::render::capacity::NO_PROPOSALS;
 use crate::render::table::single_line;
 
 const CHECK_COMMAND: &str = "berth migration list -A";
@@ -24,7 +25,7 @@ pub(in crate::commands) async fn run(
     let (write, kind) = plain_write(request_id.as_deref(), CHECK_COMMAND.into());
     let answer = send!(session, &kind, service_client, rebalance, v1::RebalanceRequest { write })?;
     if answer.migrations.is_empty() && answer.skipped.is_empty() {
-        session.printer.print_note("there are no proposals: no known move would improve the cluster");
+        session.printer.print_note(NO_PROPOSALS);
     }
     for v1::SkippedProposal { project, name, reason } in answer.skipped {
         session.printer.print_warning(&single_line(format!("{project}/{name} is not moved: {reason}")));
