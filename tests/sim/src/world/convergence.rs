@@ -10,6 +10,7 @@ use berth_model::VolumeUid;
 use berth_model::host::Liveness;
 use berth_model::mobility::DrainState;
 use berth_model::vm::{DeviceKey, DomainState, RunStrategy, StopReason, Vm, VmPhase};
+use berth_state::Cluster;
 
 use super::client::Operation;
 use super::{MEMBER_COUNT, World};
@@ -208,6 +209,22 @@ impl World {
         })
     }
 
+    /// A guest keeps the threads and pages that it got after the backup, while the restored state may give them to another VM.
+    fn restart_guests_in_the_way(&mut self, state: &Cluster) {
+        for number in 0..self.hosts.len() {
+            let host = self.hosts[number].uid;
+            if !state.vms_on(host).any(|vm| status::derive_vm_status(state, vm).phase == VmPhase::Failing) {
+                continue;
+            }
+            for vm in state.vms_on(host) {
+                if self.hosts[number].machine.is_active(vm.uid()) && self.is_unknown_guest(number, vm.uid()) {
+                    let target = Target { name: vm.meta.name.to_string(), ..Target::default() };
+                    self.submit(Operation::Restart(target, true));
+                }
+            }
+        }
+    }
+
     /// Does what only operators may decide: adopts or removes orphans, uncordons hosts, and cancels what waits too long.
     pub(crate) fn act_as_operator(&mut self, faults_ended_at: u64) {
         let state = self.latest_state().clone();
@@ -234,6 +251,9 @@ impl World {
             if is_bound && vm.unplaced.is_some() && self.now > faults_ended_at + OPERATOR_TIMEOUT {
                 self.submit(Operation::DeleteVm(Target { name: vm.meta.name.to_string(), ..Target::default() }));
             }
+        }
+        if self.now > faults_ended_at + OPERATOR_TIMEOUT {
+            self.restart_guests_in_the_way(&state);
         }
         if self.now > faults_ended_at + MOVE_TIMEOUT {
             self.give_up_waiting_moves(&state);

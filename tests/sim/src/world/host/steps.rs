@@ -398,7 +398,7 @@ impl World {
 
     /// Whether a guest runs with a placement that the controllers do not know. After a restore, it may use resources that the
     /// restored state assigns to another VM.
-    fn is_unknown_guest(&self, number: usize, vm: VmUid) -> bool {
+    pub(in crate::world) fn is_unknown_guest(&self, number: usize, vm: VmUid) -> bool {
         let (state, host) = (self.latest_state(), &self.hosts[number]);
         let placed =
             state.vms.get(&vm).and_then(|vm| vm.assignment.as_ref()).filter(|existing| existing.host == host.uid);
