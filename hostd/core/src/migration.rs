@@ -113,7 +113,7 @@ pub(crate) fn decide(
 }
 
 /// Compares a stage that this daemon has read from disk with the domain, before anything is ended or promised. The ledger
-/// may be an older copy, and the guest may have arrived since.
+/// may be an older copy, and the guest may have arrived or continued since.
 fn check_stored_stage(case: &Case<'_>) -> Option<Decision> {
     let MigrationJournal { stage, stamp, .. } = case.journal;
     if case.progress.stage_since.is_some() || !(stage.controls_domain() || *stage == Stage::Preparing) {
@@ -125,6 +125,10 @@ fn check_stored_stage(case: &Case<'_>) -> Option<Decision> {
         Sighting::Active(domain) => match stage {
             Stage::Preparing | Stage::Ready if domain.metadata.stamp == *stamp && !domain.is_held_by_migration => {
                 Some(Decision::Enter(Stage::Arrived))
+            }
+            // The guest has continued here since. Its new epoch must not be taken for a placement that replaces a paused copy.
+            Stage::Sent if domain.state == DomainState::Running && case.has_ordinary_entry() => {
+                Some(Decision::Enter(Stage::Stayed { reason: String::new() }))
             }
             // It may have sent everything. It does not report that, but waits as if it had.
             Stage::Sending if domain.state == DomainState::Paused => Some(source::decide_sent(case)),
@@ -140,6 +144,10 @@ impl<'a> Case<'a> {
             LedgerEntry::Present(desired_vm) => Some(desired_vm),
             LedgerEntry::Absent(_) => None,
         }
+    }
+
+    fn has_ordinary_entry(&self) -> bool {
+        self.desired_vm().is_some() && self.order().is_none()
     }
 
     /// The order of this migration.

@@ -358,6 +358,21 @@ fn older_copy_of_the_ledger_continues_no_sent_guest() {
 }
 
 #[test]
+fn older_copy_of_the_ledger_ends_no_continued_guest() {
+    let mut pair = Pair::new().sent();
+    let older = pair.source.stored_records.clone();
+    pair.enter(MigrationState::Switched);
+    pair.enter(MigrationState::Aborting);
+    pair.source.run_until_idle();
+    pair.enter(MigrationState::Aborted);
+    pair.source.run_until_idle();
+    pair.source.stored_records = older;
+    pair.source.kill_and_restart_daemon(0);
+    pair.source.run_until_idle();
+    assert_eq!((pair.guests()[0], pair.source.start_count), (Some(Running), 1));
+}
+
+#[test]
 fn failed_finish_is_decided_by_the_domain() {
     for (result, has_arrived) in [(WorkResult::AnswerLost, true), (WorkResult::Unreachable, false)] {
         let mut pair = finishing(Pair::new());
