@@ -101,7 +101,7 @@ pub(crate) struct Checker {
     requested_deletions: BTreeSet<VmUid>,
     /// Hosts that an operator confirmed dead in the current entry, or whose fence it completes.
     confirmed_dead: BTreeSet<HostUid>,
-    /// VMs that follow their disks to another host in the current entry.
+    /// VMs that follow their disks, or their guest after a restore, to another host in the current entry.
     moved_vms: BTreeSet<VmUid>,
     /// VMs whose migration switches in the current entry, or undoes that.
     switched_vms: BTreeSet<VmUid>,
@@ -302,7 +302,7 @@ impl Checker {
                 self.check_repeated_answer(index, key, answer);
             }
         }
-        self.moved_vms = changes.iter().filter_map(moved_vm).collect();
+        self.moved_vms = changes.iter().filter_map(moved_vm).chain(adopted_and_evicted_vms(batch, changes)).collect();
         self.switched_vms.clear();
         for change in changes {
             if let ObjectVersions::Migration { before: Some(before), after: Some(after) } = &change.object
@@ -494,4 +494,18 @@ pub(crate) fn moved_vm(change: &Change) -> Option<VmUid> {
     let ObjectVersions::Volume { before, after: Some(after) } = &change.object else { return None };
     let old_target = before.as_ref().and_then(|volume| volume.storage.next_host);
     (after.storage.next_host.is_some() && after.storage.next_host != old_target).then_some(VmUid(after.meta.uid))
+}
+
+/// VMs that are adopted on one host, while an eviction keeps their bookings on another.
+fn adopted_and_evicted_vms<'a>(batch: &'a Batch, changes: &'a [Change]) -> impl Iterator<Item = VmUid> + 'a {
+    let adopted = batch.commands.iter().filter_map(|command| match command.body {
+        Body::AdoptOrphan { vm, .. } => Some(vm),
+        _ => None,
+    });
+    adopted.filter(|vm| {
+        changes.iter().any(|change| match &change.object {
+            ObjectVersions::Host { after: Some(host), .. } => host.evictions.iter().any(|eviction| eviction.vm == *vm),
+            _ => false,
+        })
+    })
 }
