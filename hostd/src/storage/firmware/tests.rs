@@ -124,6 +124,9 @@ impl Host {
         let disk = self.storage.disk(location).unwrap();
         spare_slots(&disk).unwrap();
         self.storage.install_firmware(vm_uid(1), stamp(epoch), &disk).unwrap();
+        for path in self.storage.own_firmware_paths(vm_uid(1)).iter().filter(|path| path.exists()) {
+            backdate(path);
+        }
         self.set(GuestState::Running);
     }
 
@@ -140,10 +143,7 @@ impl Host {
         for path in self.storage.own_firmware_paths(vm_uid(vm)) {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(&path, text).unwrap();
-            // Old enough not to count as changed twice, and different for each text.
-            let seconds = text.bytes().map(u64::from).sum();
-            let modified = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
-            fs::File::open(path).unwrap().set_modified(modified).unwrap();
+            backdate(&path);
         }
     }
 
@@ -179,6 +179,13 @@ impl Host {
         }
         assert!(self.follower.writers.is_empty());
     }
+}
+
+/// Gives a file a time that depends on its content. A recent one would count as changed once more, at any moment of a test.
+fn backdate(path: &Path) {
+    let seconds = fs::read(path).unwrap().into_iter().map(u64::from).sum();
+    let modified = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
+    fs::File::open(path).unwrap().set_modified(modified).unwrap();
 }
 
 fn stamp(epoch: u64) -> Stamp {

@@ -102,13 +102,14 @@ async fn run_jobs(killer: &Killer<'_>, url: &str) {
     let shared = create_shared_pool(world, "shared", "shared-directory").await;
     create_shared_pool(world, "vault", "backup-directory").await;
     killer.complete(&format!("image create tiny --url {url}"), "").await;
-    shell(dir, &format!("qemu-img convert -O vmdk {} tiny.vmdk", tiny_image().path.display()));
-    killer.complete(&format!("image create upload --file {}/tiny.vmdk", dir.display()), "").await;
     let digest = async |image: &str| berth_json(world, &format!("image show {image}")).await["spec"]["sha256"].clone();
-    assert_eq!(digest("tiny").await, digest("upload").await, "the same disk is converted to the same file");
+    // The upload yields the same file. On the host that still fetches it, that would make the remaining steps needless.
     for host in world.hosts() {
         world.wait_for_verified_image(&host, digest("tiny").await.as_str().unwrap()).await;
     }
+    shell(dir, &format!("qemu-img convert -O vmdk {} tiny.vmdk", tiny_image().path.display()));
+    killer.complete(&format!("image create upload --file {}/tiny.vmdk", dir.display()), "").await;
+    assert_eq!(digest("tiny").await, digest("upload").await, "the same disk is converted to the same file");
 
     berth(world, "volume create data --size 16MiB").await;
     berth(world, &format!("{} --volume data", create_vm("db", "h1"))).await;
