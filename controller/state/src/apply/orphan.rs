@@ -15,7 +15,7 @@ use berth_model::session::PlacedVm;
 use berth_model::vm::{
     Assignment, DetachingDevice, Guest, GuestDns, Machine, Performance, Resources, RunStrategy, Tuning, Vm, VmSpec,
 };
-use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid};
+use berth_model::{Bytes, Epoch, HostUid, Meta, Name, Stamp, Timestamp, VmUid, VolumeUid};
 
 use super::{check_revision, hotplug, migration, network, storage, vm, volume};
 use crate::cluster::Cluster;
@@ -122,6 +122,7 @@ fn adopt_unplaced(
             if cluster.vm_by_name(&placement.project, &placement.name).is_some() {
                 return Err(Rejection::NameTaken { kind: "VM".into(), name: placement.name.to_string() });
             }
+            volume::check_not_being_removed(cluster, VolumeUid(uid.0), &placement.name)?;
             vm_from_orphan(cluster, &placement, at)
         }
     };
@@ -253,7 +254,7 @@ fn place_vm(
     for disk in &vm.spec.disks {
         volume::set_owner(cluster, changes, disk.volume, Some(vm.uid()), Some(host));
     }
-    volume::set_owner(cluster, changes, berth_model::VolumeUid(vm.meta.uid), Some(vm.uid()), Some(host));
+    volume::set_owner(cluster, changes, VolumeUid(vm.meta.uid), Some(vm.uid()), Some(host));
     // The domain may be what an eviction left there. From now on the new placement controls it.
     let listing =
         cluster.hosts.get(&host).filter(|host| host.evictions.iter().any(|eviction| eviction.vm == vm.uid())).cloned();

@@ -327,8 +327,18 @@ pub(super) fn check_readopt(
             None if cluster.volume_by_name(project, &disk.name).is_some() => {
                 return Err(Rejection::NameTaken { kind: "volume".into(), name: disk.name.to_string() });
             }
-            None => {}
+            None => check_not_being_removed(cluster, disk.volume, &disk.name)?,
         }
+    }
+    Ok(())
+}
+
+/// A volume that is created again has the file that it had, which a job that still runs would remove under its guest.
+pub(super) fn check_not_being_removed(cluster: &Cluster, volume: VolumeUid, name: &Name) -> Result<(), Rejection> {
+    let mut removed = cluster.running_jobs().filter(|job| job.copies.is_empty()).flat_map(|job| job.files());
+    if cluster.has_storage_recovery() && removed.any(|file| file.id == volume.0) {
+        let reason = "it was deleted, and its disk is being removed; try again when that job has ended".into();
+        return Err(Rejection::VolumeOperationRejected { name: name.to_string(), action: "adopted".into(), reason });
     }
     Ok(())
 }

@@ -117,6 +117,7 @@ impl World {
                     self.storage.expectations.volumes.entry(disk.volume).and_modify(|(_, on)| *on = host);
                 }
             }
+            self.give_up_deleted_disk(member, &change.object);
             let ObjectVersions::Job { before, after: Some(job) } = &change.object else { continue };
             match &job.end {
                 None if before.is_none() => {
@@ -138,6 +139,18 @@ impl World {
                     *on != number || state.volume(*volume).is_some_and(|volume| volume.host == Some(*host))
                 });
             }
+        }
+    }
+
+    /// The adoption of an orphan can bring the UID of a deleted VM or volume back, but not what its owner has deleted.
+    fn give_up_deleted_disk(&mut self, member: usize, object: &ObjectVersions) {
+        let volume = match object {
+            ObjectVersions::Vm { before: Some(vm), after: None } => VolumeUid(vm.meta.uid),
+            ObjectVersions::Volume { before: Some(volume), after: None } => volume.uid(),
+            _ => return,
+        };
+        if self.members[member].cluster.volume(volume).is_none() {
+            self.storage.expectations.volumes.remove(&volume);
         }
     }
 
