@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_model::host::{Host, Inventory, Liveness, Overcommit, PciAddress, PciId, ThreadId, ThreadSet};
 use berth_model::kube::KubeKind;
+use berth_model::mobility::MigrationState;
 use berth_model::vm::{Assignment, NodePages, NumaPolicy, Resources, SmtPolicy, Unplaced, Vm, VmSpec};
 use berth_model::{Epoch, Generation, HostUid, Meta, Name, Revision, Timestamp, VmUid, VolumeUid};
 
@@ -238,6 +239,7 @@ pub(super) fn delete(
     }
     check_revision("VM", &vm.meta.name, vm.meta.revision, expect)?;
     storage::check_no_job(cluster, VolumeUid(uid.0))?;
+    migration::delete_kept_files(cluster, changes, uid, &[MigrationState::Aborting]);
     migration::end_for_vm(cluster, changes, uid, "the VM was deleted");
     super::host_admin::delete_disks_after_eviction(cluster, changes, uid);
     if vm.assignment.is_none() {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_model::failover::{Fence, FenceProof};
 use berth_model::host::Liveness;
+use berth_model::mobility::MigrationState;
 use berth_model::storage::Job;
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
@@ -46,6 +47,10 @@ pub(super) fn complete(
     let recoverable = cluster.protected_vms_on(uid).filter(|vm| cluster.recovery_obstacle(vm, &host, proof).is_none());
     let vms: BTreeSet<VmUid> = recoverable.map(|vm| vm.uid()).collect();
     storage::abandon_host(cluster, changes, &host, |job: &Job| job.vm.is_some_and(|vm| vms.contains(&vm)));
+    let placed: Vec<VmUid> = cluster.vms_on(uid).map(|vm| vm.uid()).filter(|vm| vms.contains(vm)).collect();
+    for vm in placed {
+        migration::delete_kept_files(cluster, changes, vm, &[MigrationState::Switched, MigrationState::Aborting]);
+    }
     migration::abandon_host(cluster, changes, &host, |vm| vms.contains(&vm));
     // Its migrations may have left evictions on it, and may have returned VMs to their sources.
     let mut host = find_host(cluster, uid, Precondition::default())?;

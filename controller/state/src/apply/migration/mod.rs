@@ -172,6 +172,22 @@ pub(super) fn end_for_vm(cluster: &mut Cluster, changes: &mut Vec<Change>, vm: V
     }
 }
 
+/// Removes the files that a migration has kept on a dead host, in case they are the only good ones. The caller gives up
+/// the VM's local disks, and ends the migration.
+pub(super) fn delete_kept_files(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    vm: VmUid,
+    states: &[MigrationState],
+) {
+    let is_keeping = |migration: &Migration| migration.is_source_outdated && states.contains(&migration.state);
+    let Some(migration) = active(cluster, vm).filter(is_keeping) else { return };
+    for disk in migration.disks {
+        let file = if migration.state == MigrationState::Switched { disk.source } else { disk.target };
+        super::storage::delete_file(cluster, changes, &migration.meta.project, file);
+    }
+}
+
 /// Rejects a change of a VM, or of its volumes, while its hosts work on a migration.
 pub(super) fn check_not_migrating(cluster: &Cluster, vm: VmUid) -> Result<(), Rejection> {
     match cluster.active_migration(vm).filter(|migration| migration.state != MigrationState::Queued) {
