@@ -104,15 +104,16 @@ pub(crate) fn default_check_port(spec: &v1::LoadBalancerSpec) -> Option<u32> {
 pub(crate) fn parse_check(text: &str) -> Result<CheckArg, String> {
     let (head, path) = text.split_at(text.find('/').unwrap_or(text.len()));
     let (kind, port) = head.split_once(':').map_or((head, None), |(kind, port)| (kind, Some(port)));
-    let http_path = match (kind.to_ascii_lowercase().as_str(), path) {
+    let kind = kind.to_ascii_lowercase();
+    let http_path = match (kind.as_str(), path) {
         ("none", "") if port.is_none() => return Ok(CheckArg(None)),
         ("tcp", "") => "",
-        ("http", "") => "/",
-        ("http", path) => path,
-        _ => return Err("write tcp, tcp:PORT, http/PATH, http:PORT/PATH or none".into()),
+        ("http" | "https", "") => "/",
+        ("http" | "https", path) => path,
+        _ => return Err("write tcp, tcp:PORT, http/PATH, http:PORT/PATH, the same with https, or none".into()),
     };
     let port = port.map(parse_port).transpose()?.unwrap_or_default();
-    Ok(CheckArg(Some(v1::HealthCheck { port, http_path: http_path.into() })))
+    Ok(CheckArg(Some(v1::HealthCheck { port, http_path: http_path.into(), https: kind == "https" })))
 }
 
 #[cfg(test)]

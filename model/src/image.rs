@@ -99,6 +99,14 @@ pub struct ImageRef {
     pub virtual_size: Bytes,
 }
 
+impl ImageRef {
+    /// Stands for the image of a blank boot disk, because the stored layout of a VM always has one.
+    pub fn none() -> Self {
+        let name = "blank".parse().expect("a lower-case word is a name");
+        Self { name, sha256: Sha256Digest([0; 32]), virtual_size: Bytes(0) }
+    }
+}
+
 /// Result of a host's check of an image file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ImageOnHost {

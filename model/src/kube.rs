@@ -9,7 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{Right, operator_rights};
-use crate::{Actor, Bytes, Meta, Name, Sealed};
+use crate::{Actor, Bytes, Meta, Name, Sealed, Uid};
 
 /// Kinds that are stored. All others are computed from Berth's own objects.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -30,6 +30,15 @@ pub enum KubeKind {
     Namespace,
     Migration,
     MigrationPolicy,
+    Service,
+    EndpointSlice,
+    NetworkPolicy,
+    AttachmentDefinition,
+    VolumeSnapshot,
+    VmSnapshot,
+    VmRestore,
+    VmClone,
+    DataSource,
 }
 
 /// What a client does to an object, which decides the rights that it needs.
@@ -55,9 +64,13 @@ impl KubeKind {
         };
         match self {
             Self::VirtualMachine => by_action(Right::VmCreate, Right::VmUpdate, Right::VmDelete),
-            Self::DataVolume | Self::PersistentVolumeClaim => {
-                by_action(Right::VolumeCreate, Right::VolumeUpdate, Right::VolumeDelete)
-            }
+            // It decides what DataVolumes copy.
+            Self::DataSource if action != KubeAction::Delete => vec![Right::VolumeCreate, Right::VolumeUse],
+            Self::DataVolume
+            | Self::PersistentVolumeClaim
+            | Self::VolumeSnapshot
+            | Self::VmSnapshot
+            | Self::DataSource => by_action(Right::VolumeCreate, Right::VolumeUpdate, Right::VolumeDelete),
             // The response to an update contains the data.
             Self::Secret if action == KubeAction::Update => vec![Right::SecretUpdate, Right::SecretReveal],
             Self::Secret => vec![Right::SecretUpdate],
@@ -72,8 +85,12 @@ impl KubeKind {
                 vec![Right::ProjectDelete, Right::VmDelete, Right::VolumeDelete, Right::SecretUpdate]
             }
             Self::Namespace => by_action(Right::ProjectCreate, Right::ProjectUpdate, Right::ProjectDelete),
-            Self::Migration => vec![Right::VmUpdate],
+            Self::Migration | Self::VmRestore | Self::VmClone => vec![Right::VmUpdate],
             Self::MigrationPolicy => vec![Right::HostUpdate],
+            // They decide who can reach a VM.
+            Self::Service | Self::EndpointSlice => vec![Right::NetworkUse, Right::VmUpdate],
+            Self::NetworkPolicy => vec![Right::NetworkCreate],
+            Self::AttachmentDefinition => by_action(Right::NetworkCreate, Right::NetworkCreate, Right::NetworkDelete),
         }
     }
 
@@ -95,7 +112,16 @@ impl KubeKind {
             Self::ClusterPreference => "clusterpreference",
             Self::Namespace => "namespace",
             Self::Migration => "vmim",
+            Self::VolumeSnapshot => "volumesnapshot",
+            Self::VmSnapshot => "vmsnapshot",
+            Self::VmRestore => "vmrestore",
+            Self::VmClone => "vmclone",
+            Self::DataSource => "datasource",
             Self::MigrationPolicy => "migrationpolicy",
+            Self::Service => "service",
+            Self::EndpointSlice => "endpointslice",
+            Self::NetworkPolicy => "networkpolicy",
+            Self::AttachmentDefinition => "net-attach-def",
         }
     }
 }
@@ -143,6 +169,10 @@ pub struct KubeProgress {
     pub obstacle: Option<(String, String)>,
     /// Whether the VM has got the eviction strategy of its object. Below cluster version 3, that is only stored.
     pub is_eviction_applied: bool,
+    /// Set if clients see no VirtualMachine, but only one instance, which has this UID.
+    pub instance_uid: Option<Uid>,
+    /// The instance that passes its readiness probe. A later run has another UID, and so is not ready by this.
+    pub ready_instance: Option<Uid>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

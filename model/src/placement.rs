@@ -9,7 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{HostUid, Name, Timestamp, VmUid};
+use crate::{HostUid, Meta, Name, Timestamp, VmUid};
 
 /// How a label's value is compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -51,11 +51,15 @@ pub struct Requirement {
 
 impl Requirement {
     pub fn is_met_by(&self, labels: &BTreeMap<String, String>) -> bool {
-        let value = labels.get(&self.key);
+        self.is_met_by_value(labels.get(&self.key).map(String::as_str))
+    }
+
+    /// `value` is that of the label with its key.
+    fn is_met_by_value(&self, value: Option<&str>) -> bool {
         let number = |text: &str| text.parse::<i64>().ok();
         let compared = |expected: std::cmp::Ordering| {
             let bound = self.values.first().and_then(|text| number(text));
-            value.and_then(|text| number(text)).zip(bound).is_some_and(|(have, bound)| have.cmp(&bound) == expected)
+            value.and_then(number).zip(bound).is_some_and(|(have, bound)| have.cmp(&bound) == expected)
         };
         match self.operator {
             Operator::In if self.values.is_empty() => value.is_some(),
@@ -105,6 +109,22 @@ impl Selector {
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         self.0.iter().all(|requirement| requirement.is_met_by(labels))
     }
+
+    /// For policies and load balancers, which also see the [`implied_labels`] of a VM.
+    pub fn selects_vm(&self, vm: &Meta) -> bool {
+        let label = |key: &str| {
+            let implied = || implied_labels(vm).into_iter().find_map(|(own, value)| (own == key).then_some(value));
+            vm.labels.get(key).map(String::as_str).or_else(implied)
+        };
+        self.0.iter().all(|requirement| requirement.is_met_by_value(label(&requirement.key)))
+    }
+}
+
+/// The labels that KubeVirt gives the pod of a VM, and for which its clients write their selectors. A label of the VM
+/// with the same key wins.
+pub fn implied_labels(vm: &Meta) -> [(&'static str, &str); 3] {
+    let name = vm.name.as_str();
+    [("kubevirt.io", "virt-launcher"), ("vm.kubevirt.io/name", name), ("vmi.kubevirt.io/id", name)]
 }
 
 impl fmt::Display for Selector {

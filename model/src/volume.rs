@@ -72,7 +72,7 @@ impl Volume {
     pub fn boot_disk_of(vm: &Vm) -> Self {
         let name = format!("boot-{}", vm.uid()).trim_end_matches('-').parse().expect("a UID is valid in a name");
         let meta = Meta::new(vm.meta.project.clone(), name, vm.meta.uid, vm.meta.created_at);
-        let source = VolumeSource::Image(vm.spec.image.clone());
+        let source = vm.spec.boot_image().cloned().map_or(VolumeSource::Blank, VolumeSource::Image);
         Self {
             meta,
             spec: VolumeSpec { size: vm.spec.disk_size, source, limits: IoLimits::default() },
@@ -112,10 +112,20 @@ pub enum DiskBus {
     Virtio,
     /// The virtio-scsi controller of the VM: for very many disks, and for guests that need SCSI commands.
     Scsi,
+    /// For guests without virtio drivers. A running VM can neither get nor lose such a disk, and it is always writable.
+    Sata,
 }
 
 impl DiskBus {
-    pub const ALL: [Self; 2] = [Self::Virtio, Self::Scsi];
+    pub const ALL: [Self; 3] = [Self::Virtio, Self::Scsi, Self::Sata];
+
+    /// The longest serial number that a guest can read.
+    pub const fn max_serial_length(self) -> usize {
+        match self {
+            Self::Virtio | Self::Sata => 20,
+            Self::Scsi => 36,
+        }
+    }
 }
 
 impl fmt::Display for DiskBus {
@@ -123,6 +133,7 @@ impl fmt::Display for DiskBus {
         f.pad(match self {
             Self::Virtio => "virtio",
             Self::Scsi => "scsi",
+            Self::Sata => "sata",
         })
     }
 }
@@ -131,11 +142,12 @@ impl fmt::Display for DiskBus {
 /// its host needs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Disk {
-    /// Also its serial number in the guest.
     pub volume: VolumeUid,
     pub name: Name,
     pub bus: DiskBus,
     /// Whether the guest can only read it.
     pub read_only: bool,
     pub spec: VolumeSpec,
+    /// Its serial number in the guest; none: the UID of the volume.
+    pub serial: Option<String>,
 }

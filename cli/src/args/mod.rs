@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod account;
 pub(crate) mod catalog;
+pub(crate) mod cd;
 pub(crate) mod clone;
 pub(crate) mod cluster;
 pub(crate) mod common;

@@ -166,11 +166,14 @@ pub(crate) struct NewBalancerArgs {
     network: String,
     #[command(flatten)]
     address: AddressArgs,
+    /// Take no address from a pool, and answer only in the network
+    #[arg(long)]
+    internal: bool,
 }
 
 impl Settings<v1::LoadBalancerSpec> for NewBalancerArgs {
     fn put_into(self, spec: &mut v1::LoadBalancerSpec) {
-        (spec.network, spec.address) = (self.network, Some(self.address.into()));
+        (spec.network, spec.address, spec.internal) = (self.network, Some(self.address.into()), self.internal);
         self.balancer.put_into(spec);
     }
 }
@@ -189,8 +192,8 @@ pub(crate) struct BalancerArgs {
     /// Remove all fixed endpoints
     #[arg(long, conflicts_with = "endpoints")]
     no_fixed_endpoints: bool,
-    /// How endpoints are checked: tcp, http/PATH, either with a port as in http:8080/healthz, or none [default: tcp, on the
-    /// target of the first TCP port]
+    /// How endpoints are checked: tcp, http/PATH, https/PATH, each with a port as in http:8080/healthz, or none [default:
+    /// tcp, on the target of the first TCP port]
     #[arg(long, value_name = "CHECK", value_parser = parse_check)]
     check: Option<CheckArg>,
     /// Let endpoints see the addresses of clients; only those on the announcing host then get connections

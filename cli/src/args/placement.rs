@@ -5,8 +5,9 @@ use berth_model::placement::{Selector, TopologyKey};
 use berth_model::{Bytes, Name};
 use berth_proto::v1;
 use berth_view::spec::{
-    AffinitySpec, AsText, Device, Effect, FirmwareWord, GuestSettings, Numa, Pages, PerformanceTemplate,
-    PreferredHostsSpec, RulesSpec, SeedWord, Shape, Smt, SpreadSpec, SystemWord, TolerationSpec, Tuning, Unsatisfiable,
+    AffinitySpec, AsText, Device, Effect, FirmwareWord, GuestSettings, HardwareSettings, Numa, Pages,
+    PerformanceTemplate, PreferredHostsSpec, RulesSpec, SeedWord, Shape, Smt, SpreadSpec, SystemWord, TolerationSpec,
+    Tuning, Unsatisfiable,
 };
 use clap::{Args, ValueEnum};
 
@@ -79,7 +80,7 @@ impl TuningArgs {
     /// Converts the guest arguments to the type that manifests use.
     pub(crate) fn to_guest_settings(&self, media: &[String]) -> GuestSettings {
         let GuestArgs { system, firmware, tpm, seed } = self.guest;
-        GuestSettings { system, firmware, tpm, seed, media: media.to_vec() }
+        GuestSettings { system, firmware, tpm, seed, media: media.to_vec(), hardware: None }
     }
 }
 
@@ -94,7 +95,7 @@ pub(crate) struct PlacementArgs {
     pub(crate) preference: Option<String>,
     #[command(flatten)]
     pub(crate) tuning: TuningArgs,
-    /// Image to attach as a CD, such as drivers or an installation medium; may be repeated
+    /// Image to attach as a CD, such as drivers or an installation medium, or '' for an empty drive; may be repeated
     #[arg(long = "cd", value_name = "IMAGE", help_heading = "Guest")]
     pub(crate) media: Vec<String>,
     /// PCI devices to assign, by vendor and product as in 'lspci -n': 10de:2204, or 10de:2204=2 for two; may be repeated
@@ -125,6 +126,8 @@ pub(crate) struct PlacementArgs {
     /// Priority of the VM; waiting VMs with a higher priority are placed first
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     pub(crate) priority: Option<i32>,
+    #[command(flatten)]
+    pub(crate) hardware: HardwareSettings,
 }
 
 impl PlacementArgs {
@@ -142,12 +145,17 @@ impl PlacementArgs {
         }
     }
 
+    fn has_hardware(&self) -> bool {
+        self.hardware != HardwareSettings::default()
+    }
+
     /// Copies the arguments into an API request.
     pub(crate) fn put_into(&self, spec: &mut v1::VmSpec) {
         spec.performance = self.performance.map_or(v1::Performance::Unspecified, Into::into).into();
         spec.preference = self.preference.clone().unwrap_or_default();
         let (tuning, rules, guest) =
             (self.tuning.to_tuning(), self.to_rules(), self.tuning.to_guest_settings(&self.media));
+        let guest = GuestSettings { hardware: self.has_hardware().then(|| self.hardware.clone()), ..guest };
         spec.guest = (!guest.is_empty()).then(|| (&guest).into());
         spec.tuning = (tuning != Tuning::default()).then(|| (&tuning).into());
         spec.devices = self.devices.iter().map(Into::into).collect();
@@ -161,6 +169,7 @@ impl PlacementArgs {
             ("preference", self.preference.is_some()),
             ("tuning", self.tuning.to_tuning() != Tuning::default()),
             ("guest", !self.tuning.to_guest_settings(&self.media).is_empty()),
+            ("guest.hardware", self.has_hardware()),
             ("devices", !self.devices.is_empty()),
             ("rules.hosts", !self.on_hosts.is_empty()),
             ("rules.host_wishes", !self.prefer_hosts.is_empty()),

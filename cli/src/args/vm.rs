@@ -73,8 +73,9 @@ pub(crate) enum Verb {
     ///
     /// Each option replaces all earlier values of its kind. Some options are one kind: --near and --apart; the CPU and
     /// memory settings from --pages to --max-memory, which --performance and --preference reset too; the guest settings
-    /// from --system to --seed, and --cd; the DNS options. To remove the values of a kind, use --drop. Placement rules
-    /// apply when the VM is placed the next time, --cpu-model and --machine-type when it is started the next time.
+    /// from --system to --seed, and --cd; the hardware options; the DNS options. To remove the values of a kind, use --drop.
+    /// Placement rules apply when the VM is placed the next time, --cpu-model and --machine-type when it is started the next
+    /// time.
     #[command(after_help = super::common::UPDATE_HELP)]
     Update(Box<Update>),
     /// Adopt an orphan, which runs on a host but is unknown to the cluster, as a VM
@@ -110,6 +111,9 @@ pub(crate) enum Verb {
     /// Attach and detach volumes of a VM
     #[command(subcommand)]
     Disk(DiskVerb),
+    /// Insert and eject CDs of a VM
+    #[command(subcommand)]
+    Cd(super::cd::CdVerb),
     /// Attach and detach NICs of a VM
     #[command(subcommand)]
     Nic(NicVerb),
@@ -172,8 +176,8 @@ pub(crate) struct Create {
 
 #[derive(Args, Debug, Default)]
 pub(crate) struct VmSpecArgs {
-    /// Image from which the disk is created
-    #[arg(long, value_name = "NAME", required_unless_present_any = ["file", "boot_volume"], conflicts_with = "file")]
+    /// Image from which the disk is created; without one, --cd and --disk-size give a blank disk to install on
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["file", "boot_volume", "media"], conflicts_with = "file")]
     pub(crate) image: Option<String>,
     /// Instance type, which sets CPUs and memory
     #[arg(long, value_name = "NAME", conflicts_with = "file")]
@@ -291,6 +295,8 @@ pub(crate) enum ResetField {
     Tuning,
     /// Guest settings, including CDs
     Guest,
+    /// All hardware options
+    Hardware,
     /// PCI devices
     Devices,
     /// All placement rules
@@ -320,6 +326,7 @@ impl ResetField {
             Self::Preference => "preference",
             Self::Tuning => "tuning",
             Self::Guest => "guest",
+            Self::Hardware => "guest.hardware",
             Self::Devices => "devices",
             Self::Rules => "rules",
             Self::OnHosts => "rules.hosts",

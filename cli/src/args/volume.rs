@@ -1,8 +1,7 @@
 //! Arguments of `berth volume` and `berth vm disk`.
 
 use berth_model::Bytes;
-use berth_proto::v1;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 
 use super::common::{JobWaitArgs, ListArgs, WaitArgs, parse_key_value};
 
@@ -153,8 +152,11 @@ pub(crate) struct Attach {
     /// Name of the volume
     pub(crate) volume: String,
     /// Bus of the virtual disk
-    #[arg(long, value_enum, default_value_t)]
-    pub(crate) bus: Bus,
+    #[arg(long, value_enum, default_value = "virtio")]
+    pub(crate) bus: berth_view::spec::BusWord,
+    /// Serial number of the disk in the guest, instead of the UID of the volume
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) serial: Option<String>,
     /// Attach the volume read-only
     #[arg(long)]
     pub(crate) read_only: bool,
@@ -176,22 +178,4 @@ pub(crate) struct Detach {
     pub(crate) request_id: Option<String>,
     #[command(flatten)]
     pub(crate) waiting: WaitArgs,
-}
-
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Bus {
-    /// Own virtio-blk device with several queues; the fastest
-    #[default]
-    Virtio,
-    /// Disk on the SCSI controller of the VM; allows more disks than virtio, up to 64 volumes in total
-    Scsi,
-}
-
-impl From<Bus> for v1::DiskBus {
-    fn from(bus: Bus) -> Self {
-        match bus {
-            Bus::Virtio => Self::Virtio,
-            Bus::Scsi => Self::Scsi,
-        }
-    }
 }

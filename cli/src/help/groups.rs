@@ -23,7 +23,7 @@ const VM: &[Group] = &[
     ("Create and delete", &["create", "clone", "adopt", "delete"]),
     ("Inspect", &["list", "show", "events", "usage", "explain", "watch"]),
     ("Start and stop", &["start", "stop", "restart", "reboot", "reset", "pause", "resume"]),
-    ("Change", &["update", "label", "rename", "move", "migrate", "disk", "nic"]),
+    ("Change", &["update", "label", "rename", "move", "migrate", "disk", "cd", "nic"]),
     ("Connect", &["console", "ssh", "port-forward", "vnc", "screenshot", "agent"]),
 ];
 

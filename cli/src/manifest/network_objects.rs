@@ -191,6 +191,8 @@ pub(crate) struct LoadBalancerSpec {
     health_check: Option<HealthCheck>,
     #[serde(default)]
     preserves_clients: bool,
+    #[serde(default)]
+    internal: bool,
 }
 
 #[derive(Deserialize, Debug)]
@@ -208,6 +210,7 @@ struct BalancedPort {
 struct HealthCheck {
     port: Option<u32>,
     http_path: String,
+    https: bool,
     disabled: bool,
 }
 
@@ -215,7 +218,7 @@ impl NetworkObjectSpec for LoadBalancerSpec {
     type Wire = v1::LoadBalancerSpec;
 
     fn into_wire(self, current: Option<&Self::Wire>) -> Result<Self::Wire, ConvertError> {
-        let Self { network, address, ports, vms, endpoints, health_check, preserves_clients } = self;
+        let Self { network, address, ports, vms, endpoints, health_check, preserves_clients, internal } = self;
         let (network, address) =
             network_and_address((network, address), current.map(|current| (&current.network, &current.address)))?;
         let port = |BalancedPort { protocol, port, target_port }| v1::BalancedPort { protocol, port, target_port };
@@ -228,12 +231,13 @@ impl NetworkObjectSpec for LoadBalancerSpec {
             endpoints,
             health_check: None,
             preserves_clients,
+            internal,
         })?;
         let is_requested = health_check.is_some();
-        let HealthCheck { port, http_path, disabled } = health_check.unwrap_or_default();
+        let HealthCheck { port, http_path, https, disabled } = health_check.unwrap_or_default();
         spec.health_check = match port.or_else(|| default_check_port(&spec)) {
             _ if disabled => None,
-            Some(port) => Some(v1::HealthCheck { port, http_path }),
+            Some(port) => Some(v1::HealthCheck { port, http_path, https }),
             None if is_requested => return Err(ConvertError::missing("health_check.port")),
             None => None,
         };
@@ -328,6 +332,7 @@ mod tests {
         assert_eq!(check(both).unwrap(), "80");
         assert_eq!(check(&format!("{both}\n  healthCheck: {{ httpPath: /up }}")).unwrap(), "80/up");
         assert_eq!(check(&format!("{both}\n  healthCheck: {{ disabled: true }}")).unwrap(), "");
+        assert!(check(&format!("{both}\n  healthCheck: {{ https: true }}")).unwrap_err().contains("needs a path"));
         assert_eq!(check(udp).unwrap(), "");
         assert_eq!(check(&format!("{udp}\n  healthCheck: {{ port: 8080 }}")).unwrap(), "8080");
         assert!(check(&format!("{udp}\n  healthCheck: {{ httpPath: /up }}")).unwrap_err().contains("port"));

@@ -3,12 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use berth_model::network::MacAddress;
+use berth_model::volume::DiskBus;
 use berth_model::{Bytes, Name};
 use berth_proto::v1;
 use berth_view::keywords;
 use berth_view::spec::{
-    ByteAmount, Device, EvictionWord, GuestSettings, MigrationOptions, PerformanceTemplate, ProtectionWord, RulesSpec,
-    Tuning,
+    BusWord, ByteAmount, Device, EvictionWord, GuestSettings, MigrationOptions, PerformanceTemplate, ProtectionWord,
+    RulesSpec, Tuning,
 };
 use serde::Deserialize;
 
@@ -123,8 +124,9 @@ impl From<Dns> for v1::GuestDns {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Disk {
     name: Name,
+    bus: Option<BusWord>,
     #[serde(default)]
-    bus: Bus,
+    serial: String,
     #[serde(default)]
     read_only: bool,
     #[serde(rename = "volume")]
@@ -133,26 +135,11 @@ struct Disk {
     _size: Ignored,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Bus {
-    #[default]
-    Virtio,
-    Scsi,
-}
-
-keywords!(Bus {
-    "virtio" => Virtio,
-    "scsi" => Scsi,
-});
-
 impl From<Disk> for v1::Disk {
     fn from(disk: Disk) -> Self {
-        let Disk { name, bus, read_only, _volume: _, _size: _ } = disk;
-        let bus = match bus {
-            Bus::Virtio => v1::DiskBus::Virtio,
-            Bus::Scsi => v1::DiskBus::Scsi,
-        };
-        Self { name: name.to_string(), bus: bus.into(), read_only, ..Self::default() }
+        let Disk { name, bus, serial, read_only, _volume: _, _size: _ } = disk;
+        let bus = v1::DiskBus::from(bus.map(DiskBus::from).unwrap_or_default());
+        Self { name: name.to_string(), bus: bus.into(), read_only, serial, ..Self::default() }
     }
 }
 

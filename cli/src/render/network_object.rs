@@ -87,8 +87,8 @@ pub(crate) fn show(object: &NetworkObjectView, style: Style) -> String {
     if !matches!(spec, Some(Kind::AddressPool(_))) {
         rows.extend([("Project", metadata.project.clone()), ("Ready", readiness(status))]);
     }
-    let announced =
-        [("Address", format!("{} of pool {}", status.address, status.pool)), ("Announced by", status.host.clone())];
+    let origin = if status.pool.is_empty() { "in its network".to_owned() } else { format!("of pool {}", status.pool) };
+    let announced = [("Address", format!("{} {origin}", status.address)), ("Announced by", status.host.clone())];
     match spec {
         Some(Kind::Policy(spec)) => {
             rows.extend([("Network", or_all(&spec.network)), ("VMs", spec.vms.clone())]);
@@ -105,8 +105,9 @@ pub(crate) fn show(object: &NetworkObjectView, style: Style) -> String {
         Some(Kind::LoadBalancer(spec)) => {
             let check = spec.health_check.as_ref().map_or_else(
                 || "none".into(),
-                |v1::HealthCheck { port, http_path }| {
-                    format!("{}:{port}{http_path}", if http_path.is_empty() { "tcp" } else { "http" })
+                |v1::HealthCheck { port, http_path, https }| {
+                    let with_path = if *https { "https" } else { "http" };
+                    format!("{}:{port}{http_path}", if http_path.is_empty() { "tcp" } else { with_path })
                 },
             );
             let source = if spec.preserves_clients { "the addresses of clients" } else { &status.inner_address };
@@ -115,6 +116,7 @@ pub(crate) fn show(object: &NetworkObjectView, style: Style) -> String {
                 ("Ports", ports_text(&spec.ports)),
                 ("Network", spec.network.clone()),
                 ("VMs", spec.vms.clone()),
+                ("DNS name", status.dns_name.clone()),
                 ("Check", check),
                 ("Endpoints see", source.to_owned()),
             ]);

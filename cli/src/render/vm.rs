@@ -122,7 +122,12 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
         ("Performance", template_description(&spec.performance)),
         (
             "Image",
-            format!("{} (sha256 {}, {})", spec.image, short_digest(&status.image_sha256), status.image_virtual_size),
+            match spec.image.as_str() {
+                "" => "none: the disk was blank".to_owned(),
+                image => {
+                    format!("{image} (sha256 {}, {})", short_digest(&status.image_sha256), status.image_virtual_size)
+                }
+            },
         ),
         ("Disk", boot_disk(spec)),
         ("Run strategy", run_strategy(vm)),
@@ -161,7 +166,8 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
     }
     spec_rows.extend(spec.disks.iter().map(|disk| {
         let read_only = if disk.read_only { ", read-only" } else { "" };
-        ("Volume", format!("{} ({}, {}{read_only}, serial {})", disk.name, disk.size, disk.bus, disk.volume))
+        let serial = if disk.serial.is_empty() { &disk.volume } else { &disk.serial };
+        ("Volume", format!("{} ({}, {}{read_only}, serial {serial})", disk.name, disk.size, disk.bus))
     }));
     spec_rows.extend(spec.devices.iter().map(|device| ("Device", format!("{} of {}", device.count, device.kind.0))));
     match &spec.rules {

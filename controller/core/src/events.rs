@@ -120,7 +120,8 @@ fn events_of_change(view: &Cluster, change: &VmChange) -> Vec<Event> {
 type ReasonAndMessage = (String, String);
 
 fn size_text(vm: &Vm) -> String {
-    format!("with {} CPUs, {} of memory and image {}", vm.spec.cpus, vm.spec.memory, vm.spec.image.name)
+    let disk = vm.spec.boot_image().map_or_else(|| "a blank disk".to_owned(), |image| format!("image {}", image.name));
+    format!("with {} CPUs, {} of memory and {disk}", vm.spec.cpus, vm.spec.memory)
 }
 
 fn placement_event(view: &Cluster, assignment: &Assignment) -> ReasonAndMessage {

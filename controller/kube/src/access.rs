@@ -78,8 +78,17 @@ impl Access {
                 _ if self.is_read() || resource.is_review() => {
                     return Some((resource, resource.read_right().into_iter().collect()));
                 }
-                _ if resource == Resource::Instance => return Some((resource, vec![Right::VmPower])),
+                // Deleting one that has no VirtualMachine deletes a VM, and the state checks the right for that.
+                _ if resource == Resource::Instance => {
+                    let right = match verb {
+                        "create" => Right::VmCreate,
+                        "update" | "patch" => Right::VmUpdate,
+                        _ => Right::VmPower,
+                    };
+                    return Some((resource, vec![right]));
+                }
                 _ if resource == Resource::Node => return Some((resource, vec![Right::HostUpdate])),
+                _ if resource == Resource::UploadToken => return Some((resource, vec![Right::VolumeCreate])),
                 "create" => KubeAction::Create,
                 "update" | "patch" => KubeAction::Update,
                 _ => KubeAction::Delete,
@@ -156,6 +165,17 @@ impl<'a> Permissions<'a> {
         let name = access.name.split_once('.').map(|(_, claim)| claim.to_owned()).unwrap_or_default();
         let claim = Access { resource: Resource::Claim.plural().into(), name, ..access.clone() };
         bound.contains(&Right::VolumeRead) || rules.iter().any(|rule| permits(rule, access) || permits(rule, &claim))
+    }
+
+    /// Whether a ServiceAccount may get the zone of a Node, which a cloud controller manager copies to the node of its
+    /// cluster. Its Role must list the request, and a VM of its project must be on that host.
+    pub(crate) fn allow_zone_of(&self, node: &Target) -> bool {
+        let (Some((rules, _)), Some((project, _))) = (&self.bindings, self.actor.as_service_account()) else {
+            return false;
+        };
+        let host = node.name.parse().ok().and_then(|name| self.view.host_by_name(&name));
+        rules.iter().any(|rule| permits(rule, &Access::to(node, "get")))
+            && host.is_some_and(|host| self.view.vms_on(host.uid()).any(|vm| vm.meta.project.as_str() == project))
     }
 
     pub(crate) fn check(&self, access: &Access) -> Result<()> {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use berth_control::failover::protection;
 use berth_model::kube::KubeKind;
 use berth_model::mobility::{Migration, MigrationState};
+use berth_model::network::NetworkObjectKind;
 use berth_model::{HostUid, Meta, Revision, VmUid};
 use berth_state::{Change, Cluster, ObjectVersions};
 use bytes::Bytes;
@@ -31,7 +32,7 @@ pub(crate) struct Entry {
     pub(crate) before: Option<Source>,
     pub(crate) after: Option<Source>,
     /// Its events for each resource that a source can give. The first watch that needs them builds them for all.
-    pub(crate) transitions: [OnceLock<Vec<Transition>>; 4],
+    pub(crate) transitions: [OnceLock<Vec<Transition>>; 5],
 }
 
 /// One object before and after a change.
@@ -139,8 +140,9 @@ impl Journal {
             Family::MigrationPolicy,
             Family::Budget,
         ];
-        let catalog = [KubeKind::ClusterInstancetype, KubeKind::ClusterPreference].map(Family::Stored);
-        let keys = native.into_iter().chain(catalog).flat_map(|family| family.keys(view, None));
+        let mixed = [KubeKind::ClusterInstancetype, KubeKind::ClusterPreference, KubeKind::AttachmentDefinition]
+            .map(Family::Stored);
+        let keys = native.into_iter().chain(mixed).flat_map(|family| family.keys(view, None));
         let keys = keys.chain(view.kube.all().map(|stored| Key::of_stored(stored)));
         let sources = keys.filter_map(|key| key.source(view).map(|source| (key, source))).collect();
         *self.sources.lock().unwrap_or_else(PoisonError::into_inner) = sources;
@@ -221,6 +223,13 @@ fn affected_keys(
                 report_changed_moves(view, sources, holder, &mut report);
             }
         }
+        ObjectVersions::Snapshot { before, after } => {
+            for meta in metas!(before, after).into_iter().flatten() {
+                for kind in [KubeKind::VolumeSnapshot, KubeKind::VmSnapshot] {
+                    report(Key::of(Family::Stored(kind), meta), true);
+                }
+            }
+        }
         ObjectVersions::Migration { before, after } => {
             let is_visible = before.as_deref().map(visible_progress) != after.as_deref().map(visible_progress);
             if let Some(migration) = after.as_ref().or(before.as_ref()) {
@@ -229,6 +238,16 @@ fn affected_keys(
         }
         ObjectVersions::MigrationPolicy { before, after } => both(Family::MigrationPolicy, metas!(before, after)),
         ObjectVersions::DisruptionBudget { before, after } => both(Family::Budget, metas!(before, after)),
+        ObjectVersions::Network { before, after } => {
+            both(Family::Stored(KubeKind::AttachmentDefinition), metas!(before, after));
+        }
+        ObjectVersions::NetworkObject { before, after } => {
+            match after.as_ref().or(before.as_ref()).map(|object| object.spec.kind()) {
+                Some(NetworkObjectKind::LoadBalancer) => both(Family::Stored(KubeKind::Service), metas!(before, after)),
+                Some(NetworkObjectKind::Policy) => both(Family::Stored(KubeKind::NetworkPolicy), metas!(before, after)),
+                _ => {}
+            }
+        }
         ObjectVersions::Drain { before, after } => {
             for drained in before.iter().chain(after).flat_map(|drain| &drain.remaining) {
                 report_changed_moves(view, sources, drained.vm, &mut report);
@@ -251,6 +270,9 @@ fn affected_keys(
             if let Some(before) = before
                 && after.as_ref().is_none_or(|after| after.meta.name != before.meta.name)
             {
+                for volume in view.volumes.values().filter(|volume| volume.host == Some(before.uid())) {
+                    report(Key::of(Family::Volume, &volume.meta), true);
+                }
                 for migration in
                     view.mobility.migrations.values().filter(|migration| names_host(migration, before.uid()))
                 {

@@ -12,6 +12,7 @@ mod journal;
 mod json;
 mod list;
 mod patch;
+mod prober;
 mod quantity;
 mod reconcile;
 mod resource;
@@ -28,6 +29,7 @@ pub mod testing;
 mod tests;
 mod token;
 mod translate;
+mod upload;
 mod watch;
 mod wire;
 mod write;
@@ -46,7 +48,8 @@ use tokio_util::sync::CancellationToken;
 pub use journal::Journal;
 pub use reconcile::leader::Reconciliation;
 pub use status::Status;
-pub use subresource::guest::{GuestEndpoint, GuestFileSystem, GuestInfo, GuestOperation, Guests};
+pub use subresource::guest::{GuestCheck, GuestEndpoint, GuestFileSystem, GuestInfo, GuestOperation, Guests};
+pub use wire::kind::RequestKind;
 pub use wire::response::Response;
 
 use status::Result;
@@ -66,12 +69,19 @@ pub struct Client {
     pub address: String,
     /// The token of a ServiceAccount. Streams end when it is no longer valid.
     token: Option<token::Token>,
+    /// With such a token, it can do nothing but this upload.
+    upload: Option<upload::UploadToken>,
 }
 
 impl Client {
     /// An account, by its certificate or token.
     pub const fn account(actor: Actor, address: String) -> Self {
-        Self { actor, address, token: None }
+        Self { actor, address, token: None, upload: None }
+    }
+
+    /// Whether its request may take as long as it sends data.
+    pub const fn is_uploading(&self) -> bool {
+        self.upload.is_some()
     }
 }
 
@@ -93,8 +103,8 @@ impl std::fmt::Debug for Api {
 }
 
 impl Api {
-    /// The journal must get every log entry before `control` shows it. [`Api::drop_expired_pages`] must run too, and
-    /// the leader needs a [`Reconciliation`] among its duties.
+    /// The journal must get every log entry before `control` shows it. [`Api::drop_expired_pages`] and
+    /// [`Api::run_probes`] must run too, and the leader needs a [`Reconciliation`] among its duties.
     pub fn new(control: Control, journal: Journal, guests: Arc<dyn Guests>, shutdown: CancellationToken) -> Self {
         Self { control, journal, guests, pinned_views: Arc::default(), shutdown }
     }
@@ -107,14 +117,17 @@ impl Api {
         }
     }
 
-    /// The ServiceAccount that has this token; none if it is not valid.
+    /// The ServiceAccount that has this token, or the client that has got it for an upload; none if it is not valid.
     pub async fn service_account(&self, token: &str, address: String) -> Result<Option<Client>> {
+        if let Some(upload) = upload::UploadToken::verify(token, self.control.seal(), self.control.now()) {
+            return Ok(Some(Client { actor: upload.actor.clone(), address, token: None, upload: Some(upload) }));
+        }
         let Some(token) = token::Token::parse(token) else { return Ok(None) };
         // It may have been created through another controller a moment ago.
         for consistency in [Consistency::Stale, Consistency::Linearizable] {
             let view = self.control.view(consistency).await?;
             if let Some(actor) = token.verify(&view, self.control.seal(), self.control.now()) {
-                return Ok(Some(Client { actor, address, token: Some(token) }));
+                return Ok(Some(Client { actor, address, token: Some(token), upload: None }));
             }
         }
         Ok(None)
@@ -136,6 +149,13 @@ impl Api {
         let client = client.ok_or_else(|| Status::new(401, "Unauthorized"))?;
         if parts.headers.keys().any(|name| name.as_str().starts_with("impersonate-")) {
             return Err(Status::new(403, "impersonation is not supported; use a token of that account instead"));
+        }
+        if let Some(token) = &client.upload {
+            return self.upload(token, &parts, body).await;
+        }
+        // HTTP/2 has no such header.
+        if let Some(host) = parts.uri.authority().and_then(|authority| authority.as_str().parse().ok()) {
+            parts.headers.insert(http::header::HOST, host);
         }
         let call = Call {
             client,

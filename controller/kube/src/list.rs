@@ -65,6 +65,7 @@ impl Selection {
     fn source_name(&self, family: Family) -> Option<&str> {
         match (self.resource, family) {
             (Resource::Event, Family::Vm) => self.filter.required("involvedObject.name"),
+            (Resource::ModernEvent, Family::Vm) => self.filter.required("regarding.name"),
             (Resource::PersistentVolume, _) => None,
             (Resource::Pod, _) => self.filter.name().map(|name| pod::vm_name(name).unwrap_or(name)),
             _ => self.filter.name(),
@@ -124,6 +125,7 @@ impl Cursor {
         let (source, resource) = (self.next_source()?, self.selection.resource);
         if let (Some(Source::Stored(stored)), Format::Object) = (&source, format)
             && self.selection.filter.selects_all()
+            && resource != Resource::ModernEvent
             && let Some(json) = show::encode_stored(resource, stored, seal)
         {
             return Some(vec![json]);
@@ -219,9 +221,15 @@ impl Api {
 
     pub(crate) async fn get(&self, call: &Call, target: &Target) -> Result<Response> {
         let (format, view) = (Format::of(call)?, self.view_since(call.resource_version()?).await?);
-        self.authorise(&view, call, target, "get")?;
-        let found = show::find(&view, self.control.seal(), target).ok_or_else(|| target.not_found())?;
-        Ok(response::json(200, &format.single(target.resource, found.object, self.control.now())))
+        let seal = self.control.seal();
+        let is_only_zone = target.resource == Resource::Node
+            && access::Permissions::of(&view, seal, &call.client.actor).allow_zone_of(target);
+        if !is_only_zone {
+            self.authorise(&view, call, target, "get")?;
+        }
+        let found = show::find(&view, seal, target).ok_or_else(|| target.not_found())?;
+        let object = if is_only_zone { show::cluster::zone_of_node(&found.object) } else { found.object };
+        Ok(response::json(200, &format.single(target.resource, object, self.control.now())))
     }
 
     pub(crate) async fn list(&self, call: &Call, target: &Target) -> Result<Response> {

@@ -42,6 +42,7 @@ resources! {
     PersistentVolume: "" "v1" "PersistentVolume" "persistentvolumes" ["pv"] Cluster,
     Pod: "" "v1" "Pod" "pods" ["po"] Namespaced,
     Secret: "" "v1" "Secret" "secrets" [] Namespaced,
+    Service: "" "v1" "Service" "services" ["svc"] Namespaced,
     ServiceAccount: "" "v1" "ServiceAccount" "serviceaccounts" ["sa"] Namespaced,
     VirtualMachine: "kubevirt.io" "v1" "VirtualMachine" "virtualmachines" ["vm", "vms"] Namespaced,
     Instance: "kubevirt.io" "v1" "VirtualMachineInstance" "virtualmachineinstances" ["vmi", "vmis"] Namespaced,
@@ -58,10 +59,27 @@ resources! {
         "virtualmachineclusterpreferences" ["vmcp"] Cluster,
     DataVolume: "cdi.kubevirt.io" "v1beta1" "DataVolume" "datavolumes" ["dv", "dvs"] Namespaced,
     StorageProfile: "cdi.kubevirt.io" "v1beta1" "StorageProfile" "storageprofiles" [] Cluster,
+    DataSource: "cdi.kubevirt.io" "v1beta1" "DataSource" "datasources" ["das"] Namespaced,
+    UploadConfig: "cdi.kubevirt.io" "v1beta1" "CDIConfig" "cdiconfigs" [] Cluster,
+    UploadToken: "upload.cdi.kubevirt.io" "v1beta1" "UploadTokenRequest" "uploadtokenrequests" ["utr"] Namespaced,
+    VmSnapshot: "snapshot.kubevirt.io" "v1beta1" "VirtualMachineSnapshot" "virtualmachinesnapshots"
+        ["vmsnapshot", "vmsnapshots"] Namespaced,
+    VmRestore: "snapshot.kubevirt.io" "v1beta1" "VirtualMachineRestore" "virtualmachinerestores"
+        ["vmrestore", "vmrestores"] Namespaced,
+    VmClone: "clone.kubevirt.io" "v1beta1" "VirtualMachineClone" "virtualmachineclones"
+        ["vmclone", "vmclones"] Namespaced,
+    VolumeSnapshot: "snapshot.storage.k8s.io" "v1" "VolumeSnapshot" "volumesnapshots" ["vs"] Namespaced,
+    SnapshotClass: "snapshot.storage.k8s.io" "v1" "VolumeSnapshotClass" "volumesnapshotclasses" ["vsclass"] Cluster,
     StorageClass: "storage.k8s.io" "v1" "StorageClass" "storageclasses" ["sc"] Cluster,
+    EndpointSlice: "discovery.k8s.io" "v1" "EndpointSlice" "endpointslices" [] Namespaced,
+    NetworkPolicy: "networking.k8s.io" "v1" "NetworkPolicy" "networkpolicies" ["netpol"] Namespaced,
+    AttachmentDefinition: "k8s.cni.cncf.io" "v1" "NetworkAttachmentDefinition" "network-attachment-definitions"
+        ["net-attach-def", "nad"] Namespaced,
     DisruptionBudget: "policy" "v1" "PodDisruptionBudget" "poddisruptionbudgets" ["pdb"] Namespaced,
     Role: "rbac.authorization.k8s.io" "v1" "Role" "roles" [] Namespaced,
     RoleBinding: "rbac.authorization.k8s.io" "v1" "RoleBinding" "rolebindings" [] Namespaced,
+    ModernEvent: "events.k8s.io" "v1" "Event" "events" [] Namespaced,
+    Definition: "apiextensions.k8s.io" "v1" "CustomResourceDefinition" "customresourcedefinitions" ["crd", "crds"] Cluster,
     AccessReview: "authorization.k8s.io" "v1" "SelfSubjectAccessReview" "selfsubjectaccessreviews" [] Cluster,
     RulesReview: "authorization.k8s.io" "v1" "SelfSubjectRulesReview" "selfsubjectrulesreviews" [] Cluster,
     SelfReview: "authentication.k8s.io" "v1" "SelfSubjectReview" "selfsubjectreviews" [] Cluster,
@@ -92,7 +110,9 @@ impl Resource {
 
     /// Whether Kubernetes has it without extensions. Only those take protobuf and strategic merge patches.
     pub(crate) fn is_built_in(self) -> bool {
-        !self.group().ends_with("kubevirt.io")
+        self != Self::AttachmentDefinition
+            && !self.group().ends_with("kubevirt.io")
+            && self.group() != Self::VolumeSnapshot.group()
     }
 
     /// Whether it is a question to the server, and not an object.
@@ -100,15 +120,25 @@ impl Resource {
         matches!(self, Self::AccessReview | Self::RulesReview | Self::SelfReview)
     }
 
+    /// Two groups have the same events, with other names for some fields.
+    pub(crate) const fn is_event(self) -> bool {
+        matches!(self, Self::Event | Self::ModernEvent)
+    }
+
+    /// Its name in the schemas: its kind, after a prefix if another group has the same kind.
+    pub(crate) const fn type_name(self) -> &'static str {
+        if matches!(self, Self::ModernEvent) { "events.Event" } else { self.kind() }
+    }
+
     pub(crate) fn schema(self) -> Schema {
-        Schema::named(self.kind())
+        Schema::named(self.type_name())
     }
 
     /// None if clients cannot write it.
     pub(crate) const fn stored_kind(self) -> Option<KubeKind> {
         Some(match self {
             Self::ConfigMap => KubeKind::ConfigMap,
-            Self::Event => KubeKind::Event,
+            Self::Event | Self::ModernEvent => KubeKind::Event,
             Self::Namespace => KubeKind::Namespace,
             Self::Claim => KubeKind::PersistentVolumeClaim,
             Self::Secret => KubeKind::Secret,
@@ -119,17 +149,30 @@ impl Resource {
             Self::Preference => KubeKind::Preference,
             Self::ClusterPreference => KubeKind::ClusterPreference,
             Self::DataVolume => KubeKind::DataVolume,
+            Self::DataSource => KubeKind::DataSource,
+            Self::VolumeSnapshot => KubeKind::VolumeSnapshot,
+            Self::VmSnapshot => KubeKind::VmSnapshot,
+            Self::VmRestore => KubeKind::VmRestore,
+            Self::VmClone => KubeKind::VmClone,
             Self::Role => KubeKind::Role,
             Self::RoleBinding => KubeKind::RoleBinding,
             Self::Migration => KubeKind::Migration,
             Self::MigrationPolicy => KubeKind::MigrationPolicy,
+            Self::Service => KubeKind::Service,
+            Self::EndpointSlice => KubeKind::EndpointSlice,
+            Self::NetworkPolicy => KubeKind::NetworkPolicy,
+            Self::AttachmentDefinition => KubeKind::AttachmentDefinition,
             Self::Node
             | Self::DisruptionBudget
             | Self::PersistentVolume
             | Self::Pod
             | Self::Instance
             | Self::StorageProfile
+            | Self::SnapshotClass
+            | Self::UploadConfig
+            | Self::UploadToken
             | Self::StorageClass
+            | Self::Definition
             | Self::AccessReview
             | Self::RulesReview
             | Self::SelfReview => return None,
@@ -142,19 +185,34 @@ impl Resource {
             Self::VirtualMachine
             | Self::Instance
             | Self::Event
+            | Self::ModernEvent
             | Self::Pod
             | Self::Migration
+            | Self::VmRestore
+            | Self::VmClone
             | Self::DisruptionBudget => Right::VmRead,
-            Self::DataVolume | Self::Claim | Self::PersistentVolume => Right::VolumeRead,
+            Self::DataVolume
+            | Self::Claim
+            | Self::PersistentVolume
+            | Self::DataSource
+            | Self::VolumeSnapshot
+            | Self::VmSnapshot => Right::VolumeRead,
             Self::ConfigMap | Self::Instancetype | Self::Preference => Right::ConfigRead,
             Self::ServiceAccount | Self::Role | Self::RoleBinding => Right::MemberRead,
+            Self::Service | Self::EndpointSlice | Self::NetworkPolicy | Self::AttachmentDefinition => {
+                Right::NetworkRead
+            }
             Self::Secret => Right::SecretReveal,
             Self::Namespace => Right::ProjectRead,
             Self::Node | Self::MigrationPolicy => Right::HostRead,
             Self::ClusterInstancetype
             | Self::ClusterPreference
             | Self::StorageProfile
+            | Self::SnapshotClass
+            | Self::UploadConfig
+            | Self::UploadToken
             | Self::StorageClass
+            | Self::Definition
             | Self::AccessReview
             | Self::RulesReview
             | Self::SelfReview => return None,
@@ -164,10 +222,11 @@ impl Resource {
     pub(crate) const fn verbs(self) -> &'static [&'static str] {
         match self {
             _ if self.is_review() => &["create"],
-            Self::Instance => &["delete", "deletecollection", "get", "list", "watch"],
+            Self::UploadToken => &["create"],
+            Self::UploadConfig => &["get"],
             Self::Node => &["get", "list", "patch", "watch"],
             Self::Namespace => &["create", "delete", "get", "list", "patch", "update", "watch"],
-            _ if self.stored_kind().is_some() => {
+            _ if self.stored_kind().is_some() || matches!(self, Self::Instance) => {
                 &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"]
             }
             _ => &["get", "list", "watch"],
@@ -176,7 +235,7 @@ impl Resource {
 
     /// Whether `kubectl get all` lists it.
     pub(crate) const fn is_in_category_all(self) -> bool {
-        matches!(self, Self::VirtualMachine | Self::Instance | Self::Migration | Self::DataVolume)
+        matches!(self, Self::Service | Self::VirtualMachine | Self::Instance | Self::Migration | Self::DataVolume)
     }
 
     /// Fields that selectors can name, besides name and namespace.
@@ -186,6 +245,10 @@ impl Resource {
             Self::Pod => &["spec.nodeName", "status.phase"],
             Self::Namespace => &["status.phase"],
             Self::Secret => &["type"],
+            Self::Service => &["spec.clusterIP", "spec.type"],
+            Self::ModernEvent => {
+                &["regarding.kind", "regarding.name", "regarding.namespace", "regarding.uid", "reason", "type"]
+            }
             Self::Event => &[
                 "involvedObject.apiVersion",
                 "involvedObject.kind",

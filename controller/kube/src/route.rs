@@ -40,7 +40,10 @@ impl Api {
             _ if call.method != Method::GET => return Err(Status::no_such_path()),
             [root @ ("api" | "apis")] => return discovery::root(call, *root == "api"),
             ["apis", group] => return ok(discovery::group(group)?),
-            ["openapi", "v2"] => return Ok(response::bytes(200, "application/octet-stream", openapi::EMPTY_V2)),
+            ["openapi", "v2"] if call.header(&http::header::ACCEPT).contains("protobuf") => {
+                return Ok(response::bytes(200, "application/octet-stream", openapi::EMPTY_V2));
+            }
+            ["openapi", "v2"] => return Ok(response::bytes(200, "application/json", openapi::V2.clone())),
             ["openapi", "v3", path @ ..] => {
                 let document = openapi::document(&path.join("/")).ok_or_else(Status::no_such_path)?;
                 return Ok(response::bytes(200, "application/json", document));
@@ -58,17 +61,7 @@ impl Api {
 
     async fn route_resource(&self, call: &Call, group: &str, path: Path) -> Result<Response> {
         let resource = Resource::find(group, &path.plural).ok_or_else(Status::no_such_path)?;
-        let verb = match (call.method.as_str(), path.name.is_empty()) {
-            ("GET", _) if call.flag("watch") => "watch",
-            ("GET", true) => "list",
-            ("GET", false) => "get",
-            ("POST", true) => "create",
-            ("PUT", false) => "update",
-            ("PATCH", false) => "patch",
-            ("DELETE", false) => "delete",
-            ("DELETE", true) => "deletecollection",
-            _ => "",
-        };
+        let verb = path.verb(&call.method, call.flag("watch")).unwrap_or_default();
         let is_across_namespaces = path.name.is_empty() && matches!(verb, "list" | "watch");
         if path.namespace.is_some() != resource.is_namespaced() && !(resource.is_namespaced() && is_across_namespaces) {
             return Err(Status::no_such_path());
@@ -81,12 +74,13 @@ impl Api {
             (["eviction"], _) if resource == Resource::Pod && call.method == Method::POST => {
                 self.evict(call, target).await
             }
+            ([], "get") if resource == Resource::UploadConfig => self.upload_config(call, target).await,
+            ([], "create") if resource == Resource::UploadToken => self.create_upload_token(call, target).await,
             ([] | ["status"], "get") if !resource.is_review() => self.get(call, target).await,
             (["status"], _) => Err(Status::new(405, "the status is computed by Berth, and cannot be written")),
             ([_, ..], _) => Err(Status::no_such_path()),
             ([], _) if !resource.verbs().contains(&verb) => {
                 let hint = match resource {
-                    Resource::Instance => "; create or change a VirtualMachine instead",
                     Resource::Pod => "; a Pod stands for a VM, so evict it, or change its VirtualMachine",
                     Resource::DisruptionBudget => "; use 'berth budget'",
                     _ => "",

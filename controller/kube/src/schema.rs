@@ -6,7 +6,8 @@
 //!
 //! - `#3`: its number in protobuf;
 //! - `pointer`: protobuf sends it only if it is set, so a zero counts;
-//! - `key=uid` or `set`: patches merge the list by this field, or by value. Other lists are replaced.
+//! - `key=uid` or `set`: patches merge the list by this field, or by value. Other lists are replaced. Of several
+//!   keys, such as `key=port,protocol`, a strategic merge patch uses only the first.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -21,6 +22,8 @@ pub(crate) enum Type {
     Time,
     MicroTime,
     Quantity,
+    /// A port by its number or its name.
+    IntOrString,
     /// A set of managed fields.
     Fields,
     Any,
@@ -44,6 +47,7 @@ pub(crate) struct Field {
 pub(crate) enum Merge {
     Replace,
     ByValue,
+    /// The names of the keys, with commas between them.
     ByKey(&'static str),
 }
 
@@ -54,8 +58,13 @@ pub(crate) struct Definition {
     pub(crate) fields: Vec<Field>,
 }
 
-const FILES: [&str; 3] =
-    [include_str!("../schemas/meta.txt"), include_str!("../schemas/core.txt"), include_str!("../schemas/kubevirt.txt")];
+const FILES: [&str; 5] = [
+    include_str!("../schemas/storage.txt"),
+    include_str!("../schemas/network.txt"),
+    include_str!("../schemas/meta.txt"),
+    include_str!("../schemas/core.txt"),
+    include_str!("../schemas/kubevirt.txt"),
+];
 const FIELDS_OF_KINDS: [&str; 3] = ["apiVersion string", "kind string", "metadata ObjectMeta #1"];
 
 static DEFINITIONS: LazyLock<BTreeMap<&str, Definition>> = LazyLock::new(|| {
@@ -98,6 +107,7 @@ fn parse_type(word: &'static str) -> Type {
         "time" => Type::Time,
         "microtime" => Type::MicroTime,
         "quantity" => Type::Quantity,
+        "int-or-string" => Type::IntOrString,
         "fields" => Type::Fields,
         "any" => Type::Any,
         _ if word.starts_with("[]") => Type::List(Box::new(parse_type(&word[2..]))),
@@ -166,9 +176,19 @@ mod tests {
     use crate::resource::Resource;
 
     #[test]
+    fn nothing_is_defined_twice() {
+        let lines = FILES.iter().flat_map(|file| file.lines());
+        assert_eq!(lines.filter(|line| line.starts_with(char::is_alphabetic)).count(), DEFINITIONS.len());
+        for (name, Definition { fields, .. }) in DEFINITIONS.iter() {
+            let by_name: BTreeMap<_, _> = fields.iter().map(|field| (field.name, field)).collect();
+            assert_eq!(by_name.len(), fields.len(), "{name}");
+        }
+    }
+
+    #[test]
     fn every_named_type_is_defined() {
         let fields = DEFINITIONS.values().flat_map(|definition| &definition.fields);
-        let kinds = Resource::ALL.iter().map(|resource| resource.kind());
+        let kinds = Resource::ALL.iter().map(|resource| resource.type_name());
         for name in fields.filter_map(|field| field.kind.object_name()).chain(kinds) {
             assert!(DEFINITIONS.get(name).is_some_and(|definition| !definition.description.is_empty()), "{name}");
         }

@@ -100,6 +100,16 @@ impl Status {
         self
     }
 
+    /// Changes the names of fields wherever they occur.
+    #[must_use]
+    pub(crate) fn renaming(mut self, rename: fn(&str) -> String) -> Self {
+        self.message = rename(&self.message);
+        for cause in self.details.get_mut("causes").and_then(Value::as_array_mut).into_iter().flatten() {
+            cause["field"] = rename(cause["field"].text()).into();
+        }
+        self
+    }
+
     /// Names the object whose field is invalid.
     #[must_use]
     pub(crate) fn about(mut self, resource: Resource, name: &str) -> Self {

@@ -51,7 +51,9 @@ fn transitions(entry: &Entry, resource: Resource, seal: &dyn Seal) -> Vec<Transi
     let removed = before.iter().filter(|old| same(&after, old).is_none()).map(|old| transition(Some(old), None, old));
     // A client that writes needs each new version, even if nothing else differs.
     let is_writable = entry.after.as_ref().is_some_and(|source| {
-        resource.stored_kind().is_some() && (resource != Resource::Event || matches!(source, Source::Stored(_)))
+        let is_standalone = matches!(source, Source::Vm(source) if show::instance::standalone_uid(source).is_some());
+        resource == Resource::Instance && is_standalone
+            || resource.stored_kind().is_some() && (!resource.is_event() || matches!(source, Source::Stored(_)))
     });
     let changed = after.iter().filter_map(|new| {
         let old = same(&before, new).map(|position| &before[position]);
@@ -249,8 +251,9 @@ impl Watch {
         };
         let slot = match resource {
             Resource::Instance | Resource::Claim | Resource::StorageProfile => &entry.transitions[1],
-            Resource::Event | Resource::PersistentVolume => &entry.transitions[2],
+            Resource::Event | Resource::PersistentVolume | Resource::SnapshotClass => &entry.transitions[2],
             Resource::Pod => &entry.transitions[3],
+            Resource::ModernEvent => &entry.transitions[4],
             _ => &entry.transitions[0],
         };
         let is_current = |stored: &&Arc<berth_model::kube::KubeObject>| {

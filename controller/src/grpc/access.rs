@@ -96,8 +96,8 @@ impl Service {
             ticket_request.project.clone(),
         );
         let description = describe_target(&ticket_request);
-        let (mut host, ticket) = self.connect_to_host(caller, ticket_request).await?;
-        self.record_access(&actor, from, "AccessService/Attach", description);
+        let (mut host, ticket) = self.connect_to_host(caller.clone(), ticket_request).await?;
+        self.record_access(&caller, from, "AccessService/Attach", description);
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_INPUTS);
         let open = v1::host_attach_input::Input::Open(v1::HostAttachOpen { ticket, door: endpoint, actor });
         let open = v1::HostAttachInput { input: Some(open) };
@@ -127,8 +127,8 @@ impl Service {
         let ticket_request =
             v1::IssueTicketRequest { project, name, expected_uid, right: right.into(), actor: actor.clone() };
         let description = describe_target(&ticket_request);
-        let (mut host, ticket) = self.connect_to_host(caller, ticket_request).await?;
-        self.record_access(&actor, from, "AccessService/Operate", description);
+        let (mut host, ticket) = self.connect_to_host(caller.clone(), ticket_request).await?;
+        self.record_access(&caller, from, "AccessService/Operate", description);
         let timeout = if within_ms == 0 {
             OPERATION_TIMEOUTS.0
         } else {
@@ -148,8 +148,12 @@ impl Service {
     }
 
     /// Records in the access log that a client got access to a VM.
-    fn record_access(&self, actor: &str, from: String, method: &str, description: String) {
-        let (actor, method, outcome) = (actor.to_owned(), method.to_owned(), "ok".to_owned());
+    fn record_access(&self, caller: &Actor, from: String, method: &str, description: String) {
+        // The leader's probes would fill the log.
+        if *caller == Actor::leader() {
+            return;
+        }
+        let (actor, method, outcome) = (caller.to_string(), method.to_owned(), "ok".to_owned());
         self.0.access_log.record(AccessLogEntry {
             actor,
             from,

@@ -187,6 +187,7 @@ pub(crate) async fn serve(
         (MAX_OPERATOR_REQUEST_BYTES, limits::RateLimitLayer::with_access_log(context.access_log.clone()));
     let kube = kube::Server::new(context.clone(), journal, by_token.clone(), rate_limits.clone());
     let _page_expiry = AbortOnDropHandle::new(tasks::spawn("expiry of pages", kube.api().drop_expired_pages()));
+    let _probes = AbortOnDropHandle::new(tasks::spawn("probes", kube.api().run_probes()));
     Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))

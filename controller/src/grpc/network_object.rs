@@ -53,14 +53,18 @@ pub(super) fn to_wire(view: &Cluster, object: &NetworkObject) -> v1::NetworkObje
         ready: object.is_ready(),
         message: object.observed.message.clone(),
         address: text_or_empty(assignment.map(|assignment| assignment.address)),
-        pool: text_or_empty(assignment.map(|assignment| &assignment.pool)),
+        pool: text_or_empty(object.pool()),
         host: text_or_empty(host.map(|host| &host.meta.name)),
         inner_address: text_or_empty(assignment.and_then(|assignment| assignment.inner_address)),
         ..v1::NetworkObjectStatus::default()
     };
     let kind = match &object.spec {
         NetworkObjectSpec::Policy(spec) => Kind::Policy(spec.into()),
-        NetworkObjectSpec::LoadBalancer(spec) => Kind::LoadBalancer(spec.into()),
+        NetworkObjectSpec::LoadBalancer(spec) => {
+            let domain = berth_model::network::LoadBalancerSpec::domain(&object.meta.project);
+            status.dns_name = format!("{}.{domain}", object.meta.name);
+            Kind::LoadBalancer(spec.into())
+        }
         NetworkObjectSpec::ExternalAddress(spec) => Kind::ExternalAddress(v1::ExternalAddressSpec {
             network: spec.network.to_string(),
             address: Some((&spec.address).into()),
@@ -77,8 +81,7 @@ pub(super) fn to_wire(view: &Cluster, object: &NetworkObject) -> v1::NetworkObje
             })
         }
         NetworkObjectSpec::AddressPool(spec) => {
-            let assignments = view.network_objects.values().filter_map(|user| user.assignment.as_ref());
-            let used = assignments.filter(|assignment| assignment.pool == object.meta.name).count();
+            let used = view.network_objects.values().filter(|user| user.pool() == Some(&object.meta.name)).count();
             status.used_addresses = u32::try_from(used).unwrap_or(u32::MAX);
             let needed = berth_control::network::NeededAddresses::all(view, &[]);
             let found = spec.ranges.iter().find_map(|range| needed.find_in(*range));

@@ -22,6 +22,9 @@ pub fn create_request(request: v1::CreatePreferenceRequest) -> Result<(String, P
     let protection = protection_request(protection, "protection")?;
     let preference = tuning.map(PreferenceSpec::try_from).transpose();
     let preference = preference.map_err(|reason| error::malformed(&reason.within_field("tuning")))?.unwrap_or_default();
+    if guest.as_ref().is_some_and(|guest| guest.hardware.is_some()) {
+        return Err(error::malformed(&berth_proto::ConvertError::new("guest.hardware", "only supported for VMs")));
+    }
     let guest = guest.map(berth_proto::convert::guest_overrides_from_wire).transpose();
     let (guest, media) = guest.map_err(|reason| error::malformed(&reason.within_field("guest")))?.unwrap_or_default();
     if !media.is_empty() {

@@ -47,14 +47,14 @@ pub fn create_request(request: v1::CreateVmRequest) -> Result<CreateVm, Status> 
 
 /// Converts a VM's request for a volume. Read-only fields are rejected.
 pub fn disk_request(disk: v1::Disk, field: &str) -> Result<DiskRequest, Status> {
-    let v1::Disk { name, bus, read_only, volume, spec } = disk;
+    let v1::Disk { name, bus, read_only, volume, spec, serial } = disk;
     if !volume.is_empty() || spec.is_some() {
         let message = format!("{field}.volume and {field}.spec are read-only");
         let hint = "specify the volume in 'name', and change it with 'berth volume'";
         return Err(to_status(Code::InvalidArgument, "BE-1007", message, Some(hint)));
     }
     let bus = disk_bus_from_wire(bus, &format!("{field}.bus")).map_err(|reason| error::malformed(&reason))?;
-    Ok(DiskRequest { volume_name: name, bus, read_only })
+    Ok(DiskRequest { volume_name: name, bus, read_only, serial: (!serial.is_empty()).then_some(serial) })
 }
 
 /// Converts a protection that a request may leave out.
@@ -101,6 +101,8 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
         .map_err(|reason| error::malformed(&reason))?;
     let malformed = |field: String| move |reason: ConvertError| error::malformed(&reason.within_field(field));
     let tuning_spec = tuning.map(PreferenceSpec::try_from).transpose().map_err(malformed("spec.tuning".into()))?;
+    let hardware = guest.as_ref().and_then(|guest| guest.hardware.clone()).map(TryInto::try_into);
+    let hardware = hardware.transpose().map_err(malformed("spec.guest.hardware".into()))?;
     let guest = guest.map(convert::guest_overrides_from_wire).transpose().map_err(malformed("spec.guest".into()))?;
     let (guest, media) = guest.unwrap_or_default();
     let demands = devices
@@ -132,6 +134,7 @@ pub fn spec_request(spec: v1::VmSpec) -> Result<CreateVm, Status> {
         preference: (!preference.is_empty()).then_some(preference),
         tuning: PreferenceSpec { guest, ..tuning_spec.unwrap_or_default() },
         media,
+        hardware,
         devices: demands,
         nics: nics.transpose()?,
         dns: dns.unwrap_or_default(),

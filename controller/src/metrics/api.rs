@@ -5,6 +5,7 @@
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use berth_kube::RequestKind;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -32,11 +33,26 @@ struct MethodLabels {
     method: String,
 }
 
-/// Metrics of the API. Cheap to clone; all clones share the same counters.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct KubeRequestLabels {
+    verb: &'static str,
+    resource: &'static str,
+    subresource: &'static str,
+    code: u16,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct VerbLabels {
+    verb: &'static str,
+}
+
+/// Metrics of both APIs. Cheap to clone; all clones share the same counters.
 #[derive(Clone, Debug)]
 pub(crate) struct ApiMetrics {
     requests: Family<RequestLabels, Counter>,
     request_seconds: Family<MethodLabels, Histogram, fn() -> Histogram>,
+    kube_requests: Family<KubeRequestLabels, Counter>,
+    kube_request_seconds: Family<VerbLabels, Histogram, fn() -> Histogram>,
 }
 
 impl ApiMetrics {
@@ -44,7 +60,12 @@ impl ApiMetrics {
     pub(crate) fn new(registry: &mut Registry) -> Self {
         let histogram: fn() -> Histogram =
             || Histogram::new(exponential_buckets(FIRST_BUCKET_SECONDS, 2.0, BUCKET_COUNT));
-        let counted = Self { requests: Family::default(), request_seconds: Family::new_with_constructor(histogram) };
+        let counted = Self {
+            requests: Family::default(),
+            request_seconds: Family::new_with_constructor(histogram),
+            kube_requests: Family::default(),
+            kube_request_seconds: Family::new_with_constructor(histogram),
+        };
         registry.register(
             "berth_api_requests",
             "Requests to the API, by method and gRPC code; a stream counts when it is opened",
@@ -55,7 +76,23 @@ impl ApiMetrics {
             "Time until a request to the API was answered, or its stream was opened",
             counted.request_seconds.clone(),
         );
+        registry.register(
+            "berth_kube_requests",
+            "Requests to the Kubernetes API, by verb, resource and HTTP status; a watch counts when it is opened",
+            counted.kube_requests.clone(),
+        );
+        registry.register(
+            "berth_kube_request_duration_seconds",
+            "Time until the response to a request to the Kubernetes API began",
+            counted.kube_request_seconds.clone(),
+        );
         counted
+    }
+
+    pub(crate) fn record_kube_request(&self, kind: RequestKind, code: u16, took: Duration) {
+        let RequestKind { verb, resource, subresource } = kind;
+        self.kube_requests.get_or_create(&KubeRequestLabels { verb, resource, subresource, code }).inc();
+        self.kube_request_seconds.get_or_create(&VerbLabels { verb }).observe(took.as_secs_f64());
     }
 
     pub(super) fn record_request(&self, method: &str, code: Code, took: Duration) {

@@ -90,7 +90,9 @@ async fn metric_names_match_list() {
         views,
     );
     register(&metrics, &log, &control, &credentials);
-    metrics.register(ApiMetrics::new).record_request("VmService/GetVm", tonic::Code::Ok, Duration::from_millis(1));
+    let (api, took) = (metrics.register(ApiMetrics::new), Duration::from_millis(1));
+    api.record_request("VmService/GetVm", tonic::Code::Ok, took);
+    api.record_kube_request(berth_kube::RequestKind { verb: "get", resource: "nodes", subresource: "" }, 200, took);
     let (mut names, listed) =
         (metrics.describe_metrics(), include_str!("../../../packaging/monitoring/metrics/controller.txt"));
     log.shutdown().await;

@@ -344,6 +344,7 @@ pub enum Body {
         volume: VolumeUid,
         bus: DiskBus,
         read_only: bool,
+        serial: Option<String>,
         /// Expected revision of the VM.
         expect: Precondition,
     },

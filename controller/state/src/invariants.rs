@@ -241,7 +241,7 @@ fn check_networks(cluster: &Cluster, broken: &mut Vec<String>) {
             broken.push(format!("the address of {key:?} in its network is assigned twice"));
         }
         addresses.replace_address(None, reserved);
-        if let Some(AddressAssignment { pool, address, .. }) = &object.assignment
+        if let Some((AddressAssignment { address, .. }, pool)) = object.assignment.as_ref().zip(object.pool())
             && !(external.insert(*address) && cluster.address_pool(pool).is_some_and(|pool| pool.contains(*address)))
         {
             broken.push(format!("{address} of {key:?} is assigned twice, or is not in its pool"));

@@ -162,6 +162,13 @@ impl Cluster {
         }
     }
 
+    /// The address of a load balancer in its network, in the family of its outside address.
+    pub fn inner_address(&self, balancer: &NetworkObject) -> Option<IpAddr> {
+        let network = self.network_by_name(&balancer.meta.project, balancer.spec.network()?)?;
+        let assignment = balancer.assignment.as_ref()?;
+        Some(network.spec.address_like(assignment.inner_address?, assignment.address))
+    }
+
     /// Stores or removes an object, updates the index of addresses, and returns the previous one.
     pub(crate) fn replace_network_object(
         &mut self,

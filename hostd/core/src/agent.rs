@@ -662,6 +662,7 @@ impl Agent {
                 | Step::ReadBack(_)
                 | Step::Plug { .. }
                 | Step::Adjust { .. }
+                | Step::ChangeCd { .. }
                 | Step::Grow { .. }
                 | Step::Remove { .. } => None,
             };

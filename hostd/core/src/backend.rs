@@ -3,6 +3,7 @@
 //! Calls block; the daemon makes them on a bounded thread pool. A backend makes no decisions.
 
 use berth_model::host::ThreadSet;
+use berth_model::image::Sha256Digest;
 use berth_model::vm::{Accelerator, DomainState, Machine};
 use berth_model::{Bytes, Timestamp, VmUid};
 
@@ -31,6 +32,8 @@ pub struct ObservedDomain {
     pub pinned_threads: ThreadSet,
     /// Devices that can be detached, in ascending order; meaningless if the domain does not run.
     pub devices: Vec<ObservedDevice>,
+    /// The image in each CD drive; meaningless if the domain does not run.
+    pub cds: Vec<Option<Sha256Digest>>,
     /// Whether it was checked since the start how far the domain runs as defined; meaningless if the domain does not run.
     pub is_verified: bool,
     /// Whether a migration has paused the domain: it has not arrived yet, or it has left.

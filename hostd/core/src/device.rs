@@ -3,7 +3,7 @@
 use berth_model::VolumeUid;
 use berth_model::network::{HostNetwork, HostNic, MacAddress};
 use berth_model::session::PlacedVm;
-use berth_model::vm::DeviceKey;
+use berth_model::vm::{DeviceKey, NicModel};
 use berth_model::volume::{Disk, DiskBus};
 
 /// A device that a VM should have.
@@ -11,7 +11,7 @@ use berth_model::volume::{Disk, DiskBus};
 pub enum Device {
     Disk(Disk),
     /// A NIC as this host configures it, and its network.
-    Nic(HostNetwork, HostNic),
+    Nic(HostNetwork, HostNic, NicModel),
 }
 
 /// A device in a domain: only properties that cannot change while it is attached.
@@ -39,7 +39,7 @@ impl Device {
     pub const fn key(&self) -> DeviceKey {
         match self {
             Self::Disk(disk) => DeviceKey::Disk(disk.volume),
-            Self::Nic(_, nic) => DeviceKey::Nic(nic.address.mac),
+            Self::Nic(_, nic, _) => DeviceKey::Nic(nic.address.mac),
         }
     }
 
@@ -49,7 +49,7 @@ impl Device {
             Self::Disk(Disk { volume, bus, read_only, .. }) => {
                 ObservedDevice::Disk { volume: *volume, bus: *bus, read_only: *read_only }
             }
-            Self::Nic(_, nic) => ObservedDevice::Nic(nic.address.mac),
+            Self::Nic(_, nic, _) => ObservedDevice::Nic(nic.address.mac),
         }
     }
 
@@ -64,6 +64,6 @@ impl Device {
 
 /// The devices that a VM should have and that can be attached while it runs.
 pub fn devices_of(vm: &PlacedVm) -> Vec<Device> {
-    let nics = vm.host_nics().map(|(network, nic)| Device::Nic(network.clone(), nic));
+    let nics = vm.host_nics().map(|(network, nic)| Device::Nic(network.clone(), nic, vm.guest.hardware.nic_model));
     vm.disks.iter().cloned().map(Device::Disk).chain(nics).collect()
 }

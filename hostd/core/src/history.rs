@@ -23,7 +23,7 @@ pub enum StepKind {
     /// [`Step::Shutdown`] or [`Step::ForceOff`].
     Stopping,
     /// [`Step::Repin`], [`Step::ReadBack`], [`Step::Plug`], [`Step::Unplug`], [`Step::Adjust`],
-    /// [`Step::Grow`] or [`Step::Migration`].
+    /// [`Step::ChangeCd`], [`Step::Grow`] or [`Step::Migration`].
     Updating,
     /// Only [`Step::Remove`]: definition and files are being deleted.
     Removing,
@@ -41,6 +41,7 @@ impl StepKind {
             | Step::Plug { .. }
             | Step::Unplug { .. }
             | Step::Adjust { .. }
+            | Step::ChangeCd { .. }
             | Step::Grow { .. }
             | Step::Migration { .. } => Self::Updating,
             Step::Remove { .. } => Self::Removing,
@@ -80,6 +81,8 @@ pub struct VmProgress {
     pub repin_error: Option<String>,
     /// Why the VM could not get all CPUs and memory that it should have, while it runs.
     pub grow_error: Option<String>,
+    /// Why the last change of a CD has failed, while the VM runs.
+    pub cd_error: Option<String>,
     /// State of attaching and detaching devices, while the VM runs.
     pub hotplug: HotplugState,
     /// Set while the guest is paused because a request to a disk has failed.
@@ -159,6 +162,7 @@ impl VmProgress {
                 self.shutdown_request = None;
                 self.repin_error = None;
                 self.grow_error = None;
+                self.cd_error = None;
                 self.hotplug = HotplugState::default();
                 if let LedgerEntry::Present(desired_vm) = entry
                     && should_start(

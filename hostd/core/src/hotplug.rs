@@ -148,6 +148,7 @@ mod tests {
             name,
             bus: DiskBus::Virtio,
             read_only: false,
+            serial: None,
             spec: empty_volume_spec(Bytes::gib(1)),
         })
     }
@@ -155,7 +156,7 @@ mod tests {
     fn nic(number: u8) -> Device {
         let (each_nic, name_text) = (crate::testing::desired_nic(number), name("web"));
         let nic = each_nic.to_host_nic(vm_uid(1), &name_text, &GuestDns::default(), 1);
-        Device::Nic(each_nic.network, nic)
+        Device::Nic(each_nic.network, nic, berth_model::vm::NicModel::Virtio)
     }
 
     fn seconds_after_boot(seconds: u64) -> BootTime {

@@ -264,6 +264,7 @@ mod tests {
             memory: berth_model::Bytes::mib(64),
             affinity: None,
             pinned_threads: berth_model::host::ThreadSet::default(),
+            cds: Vec::new(),
             devices: vec![],
             is_verified: true,
             is_held_by_migration: false,

@@ -11,6 +11,7 @@
 //!  shared CPUs changed  running ──Repin──> running on other threads
 //!  device is missing    running ──Plug──> running with the device
 //!  device is extra      running ──Unplug──(the guest releases it)──> running without the device
+//!  other CD             running ──ChangeCd──> running with that CD
 //!  too small            running ──Grow──> running with all CPUs and memory
 //!  start not verified   running ──ReadBack──> running, differences are known
 //!  restart requested    running ──(start lease)──Shutdown──(grace period)──ForceOff──> stopped
@@ -616,7 +617,7 @@ impl VmContext<'_> {
             plan.schedule_wake(wake_at);
         }
         let is_smaller = observed.cpus < desired_vm.placed.cpus || observed.memory < desired_vm.placed.memory;
-        match step {
+        match step.or_else(|| self.next_cd_change(desired_vm, observed, plan)) {
             Some(step) => plan.steps.push(step),
             None if is_smaller => {
                 plan.steps.push(Step::Grow {

@@ -183,6 +183,11 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
     if let Some(reason) = &progress.repin_error {
         add(format!("its CPUs may still run on threads that are reserved for other VMs: {reason}"));
     }
+    if let Some(reason) = &progress.cd_error {
+        add(format!(
+            "the last change of a CD has failed; this host tries again while a drive has another CD: {reason}"
+        ));
+    }
     if let Some(reason) = &progress.grow_error {
         add(format!(
             "it has fewer CPUs or less memory than requested; this host tries again to add them, and a restart of the VM \

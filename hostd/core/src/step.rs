@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_model::image::Sha256Digest;
+use berth_model::image::{ImageRef, Sha256Digest};
 use berth_model::network::{HostNetwork, HostNic};
 use berth_model::session::SeedData;
 use berth_model::storage::DiskLocation;
@@ -62,6 +62,11 @@ pub struct DomainSpec {
 }
 
 impl DomainSpec {
+    /// None for a blank boot disk.
+    pub fn boot_image(&self) -> Option<Sha256Digest> {
+        self.guest.boot_image(self.image)
+    }
+
     pub fn disks(&self) -> impl Iterator<Item = &Disk> {
         self.devices.iter().filter_map(|device| match device {
             Device::Disk(disk) => Some(disk),
@@ -73,7 +78,7 @@ impl DomainSpec {
     pub fn nics(&self) -> impl Iterator<Item = (&HostNetwork, &HostNic)> {
         self.devices.iter().filter_map(|device| match device {
             Device::Disk(_) => None,
-            Device::Nic(network, nic) => Some((network, nic)),
+            Device::Nic(network, nic, _) => Some((network, nic)),
         })
     }
 }
@@ -125,6 +130,8 @@ pub enum Step {
         devices: Vec<Device>,
         locations: DiskLocations,
     },
+    /// Put a CD into a drive of a running VM, or eject it. Planned when the drive has another one than the entry.
+    ChangeCd { vm: VmUid, drive: usize, image: Option<ImageRef> },
     /// Add CPUs and memory to a running VM. Planned when the entry has more than the domain.
     Grow {
         vm: VmUid,
@@ -178,6 +185,7 @@ impl Step {
             | Self::Plug { vm, .. }
             | Self::Unplug { vm, .. }
             | Self::Adjust { vm, .. }
+            | Self::ChangeCd { vm, .. }
             | Self::Grow { vm, .. }
             | Self::Remove { vm, .. }
             | Self::Migration { vm, .. } => *vm,
@@ -196,6 +204,7 @@ impl Step {
             | Self::ReadBack(_)
             | Self::Unplug { .. }
             | Self::Adjust { .. }
+            | Self::ChangeCd { .. }
             | Self::Grow { .. }
             | Self::Pause(_)
             | Self::Resume { .. }
@@ -217,6 +226,7 @@ impl Step {
             Self::Plug { .. } => "plug",
             Self::Unplug { .. } => "unplug",
             Self::Adjust { .. } => "adjust",
+            Self::ChangeCd { .. } => "change-cd",
             Self::Grow { .. } => "grow",
             Self::Pause(_) => "pause",
             Self::Resume { .. } => "resume",

@@ -181,6 +181,7 @@ pub(crate) fn observed_domain(number: u8, epoch: u64, state: DomainState) -> Obs
         memory: Bytes::mib(256),
         affinity: None,
         pinned_threads: berth_model::host::ThreadSet::default(),
+        cds: Vec::new(),
         devices: vec![ObservedDevice::Nic(desired_nic(number).address.mac)],
         is_verified: true,
         is_held_by_migration: false,

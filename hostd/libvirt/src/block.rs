@@ -182,16 +182,18 @@ fn parse_disk(disk: Node<'_, '_>) -> Option<LiveDisk> {
         source.attribute("file").or_else(|| source.attribute("dev")).map(PathBuf::from)
     };
     let mirror = child(disk, "mirror");
+    let alias = child(disk, "alias").and_then(|alias| alias.attribute("name"));
+    let serial = child(disk, "serial").and_then(|serial| serial.text());
     Some(LiveDisk {
         name: child(disk, "target")?.attribute("dev")?.into(),
-        volume: child(disk, "serial").and_then(|serial| serial.text()?.parse().ok()),
+        volume: crate::xml::disk::uid_of(alias, serial).and_then(|uid| uid.parse().ok()),
         path: path_of(disk)?,
         kind: if disk.attribute("type") == Some("block") { DiskKind::RawDevice } else { DiskKind::Qcow2File },
         image: child(disk, "backingStore").and_then(path_of),
         is_read_only: child(disk, "readonly").is_some(),
         mirror: mirror.and_then(path_of),
         is_mirror_ready: mirror.is_some_and(|mirror| mirror.attribute("ready") == Some("yes")),
-        alias: child(disk, "alias").and_then(|alias| alias.attribute("name")).unwrap_or_default().into(),
+        alias: alias.unwrap_or_default().into(),
     })
 }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_host::backend::BackendError;
 use berth_host::device::Device;
 use berth_model::network::HostNic;
-use berth_model::vm::DeviceKey;
+use berth_model::vm::{DeviceKey, NicModel};
 use berth_model::volume::{Disk, DiskBus};
 use berth_model::{Bytes, VmUid};
 use roxmltree::{Document, Node};
@@ -25,6 +25,7 @@ use crate::metadata::child;
 use crate::xml::disk::{self, DiskSlot, VolumeFile};
 use crate::xml::nic::{self, TapDevices};
 use crate::xml::slots::{self, PciSlot};
+use crate::xml::{BaseImage, guest};
 use crate::{backup, block, scan, xml};
 
 const AFFECT_LIVE: u32 = sys::VIR_DOMAIN_AFFECT_LIVE;
@@ -119,7 +120,7 @@ pub enum HotplugDevice {
     /// A volume and its file.
     Disk(Disk, VolumeFile),
     /// A NIC and its tap device.
-    Nic(HostNic, TapDevices),
+    Nic(HostNic, NicModel, TapDevices),
 }
 
 impl LibvirtBackend {
@@ -128,10 +129,11 @@ impl LibvirtBackend {
         let capabilities = capabilities.clone();
         self.run_on_domain(vm, "PlugFailed", "attaching a device to", move |domain| match &plug {
             HotplugDevice::Disk(disk, file) => plug_disk(domain, disk, file, &capabilities),
-            HotplugDevice::Nic(nic, taps) => {
+            HotplugDevice::Nic(nic, model, taps) => {
                 let (both, alias) = (LiveAndConfig::of(domain)?, nic::alias(nic.address.mac));
                 let slot = both.bridge_slot_for(&alias);
-                let mut interface = nic::nic_elements(std::iter::once(nic), taps, capabilities.accelerator, slot);
+                let mut interface =
+                    nic::nic_elements(std::iter::once(nic), *model, taps, capabilities.accelerator, slot);
                 interface.try_for_each(|interface| both.attach(domain, &alias, &interface))
             }
         })?;
@@ -199,6 +201,29 @@ impl LibvirtBackend {
                 Ok(())
             },
         )
+    }
+
+    /// Puts a CD into a drive of a running VM, or ejects it, even if the guest has locked the tray. Does nothing if the VM
+    /// is not running.
+    pub fn change_cd(&self, vm: VmUid, drive: usize, image: Option<BaseImage>) -> Result<(), BackendError> {
+        self.run_on_domain(vm, "ChangeCdFailed", "changing a CD of", move |domain| -> Result<(), DomainAccessError> {
+            let xml = domain.get_xml_desc(0)?;
+            let document = Document::parse(&xml).map_err(block::unexpected)?;
+            let found = scan::cd_drives(document.root_element()).nth(drive);
+            let (target, found) =
+                found.ok_or_else(|| block::unexpected(format!("it has no CD drive {}", drive + 1)))?;
+            // libvirt replaces the whole element in the definition.
+            let order = child(found, "boot").and_then(|boot| boot.attribute("order"));
+            let element = guest::cd_drive(target, image.as_ref()).map_err(block::unexpected)?;
+            let element = element.children(order.map(|order| Element::new("boot").attr("order", order)));
+            let xml = element.render().map_err(block::unexpected)?;
+            // The running domain comes last, because scans check it.
+            for flags in [AFFECT_CONFIG, AFFECT_LIVE | sys::VIR_DOMAIN_DEVICE_MODIFY_FORCE] {
+                domain.update_device_flags(&xml, flags)?;
+            }
+            tracing::info!(vm.id = %vm, drive = drive + 1, "CD changed");
+            Ok(())
+        })
     }
 
     /// Applies the size and I/O limits of disks to a running VM. Does nothing if the VM is not running.

@@ -28,9 +28,13 @@ pub fn vm_of_name(name: &str) -> Option<VmUid> {
 ///
 /// It consists of the first 16 bytes of the SHA-256 digest of `berth/<cluster>/<vm>`, as a UUID of version 8.
 pub fn domain_uuid(cluster: ClusterId, vm: VmUid) -> String {
+    uuid_of(&format!("berth/{cluster}/{vm}"))
+}
+
+pub(crate) fn uuid_of(name: &str) -> String {
     use std::fmt::Write as _;
 
-    let digest = Sha256::digest(format!("berth/{cluster}/{vm}"));
+    let digest = Sha256::digest(name);
     let mut bytes: [u8; 16] = digest[..16].try_into().expect("SHA-256 has 32 bytes");
     bytes[6] = (bytes[6] & 0x0f) | 0x80;
     bytes[8] = (bytes[8] & 0x3f) | 0x80;

@@ -7,6 +7,7 @@ use berth_host::backend::{BackendError, ObservedDomain};
 use berth_host::device::ObservedDevice;
 use berth_host::shared_cpus::CpuAffinity;
 use berth_model::host::ThreadSet;
+use berth_model::image::Sha256Digest;
 use berth_model::vm::{Accelerator, CpuModel, DomainState, Machine, StopReason};
 use berth_model::volume::DiskBus;
 use berth_model::{Bytes, ClusterId};
@@ -18,7 +19,7 @@ use virt_sys as sys;
 use crate::connection::{Connection, LazyConnection};
 use crate::live_xml;
 use crate::metadata::{self, StoredMetadata};
-use crate::xml::{disk, nic};
+use crate::xml::{disk, guest, nic};
 
 /// Maximum length of a definition in bytes. Ours have a few kilobytes; only foreign metadata can make one longer.
 pub(crate) const MAX_XML_BYTES: usize = 1 << 20;
@@ -42,6 +43,8 @@ pub struct OwnDomain {
     pub pinned_threads: ThreadSet,
     /// Devices that can be detached, in ascending order.
     pub devices: Vec<ObservedDevice>,
+    /// The image in each CD drive.
+    pub cds: Vec<Option<Sha256Digest>>,
 }
 
 /// Whose domain a definition describes.
@@ -90,7 +93,24 @@ pub fn read_domain(cluster: ClusterId, xml: &str) -> DomainOwnership {
         pinned_threads: if affinity.is_none() { read_pinned_threads(domain) } else { ThreadSet::default() },
         affinity,
         devices,
+        cds: cd_drives(domain).map(|(_, drive)| read_cd(drive)).collect(),
     }))
+}
+
+/// The drives for images in their order, with their targets. A volume that was attached later can have such a target too.
+pub(crate) fn cd_drives<'a>(domain: Node<'a, 'a>) -> impl Iterator<Item = (&'static str, Node<'a, 'a>)> {
+    guest::CD_TARGETS.into_iter().map_while(move |target| {
+        let is_drive = |device: &Node<'_, '_>| {
+            device.attribute("device") == Some("cdrom")
+                && metadata::child(*device, "target").is_some_and(|found| found.attribute("dev") == Some(target))
+        };
+        Some((target, metadata::child(domain, "devices")?.children().find(is_drive)?))
+    })
+}
+
+/// Images are named after their digests.
+fn read_cd(drive: Node<'_, '_>) -> Option<Sha256Digest> {
+    metadata::child(drive, "source")?.attribute("file")?.rsplit('/').next()?.parse().ok()
 }
 
 pub(crate) fn read_machine(domain: Node<'_, '_>) -> Machine {
@@ -124,7 +144,8 @@ fn read_devices(domain: Node<'_, '_>) -> Vec<ObservedDevice> {
             return (alias == nic::alias(mac)).then_some(ObservedDevice::Nic(mac));
         }
         let volume = disk::volume_of(alias)?;
-        let bus = if part("target", "bus") == Some("scsi") { DiskBus::Scsi } else { DiskBus::Virtio };
+        let bus =
+            DiskBus::ALL.into_iter().find(|bus| part("target", "bus") == Some(&bus.to_string())).unwrap_or_default();
         Some(ObservedDevice::Disk { volume, bus, read_only: metadata::child(device, "readonly").is_some() })
     };
     let mut devices: Vec<_> = all.filter_map(device).collect();
@@ -233,6 +254,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 affinity,
                 pinned_threads,
                 devices,
+                cds,
             } = *own;
             let is_held_by_migration = is_held_by_migration(domain, state, reason)?;
             let state = domain_state(state, reason);
@@ -248,6 +270,7 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 affinity,
                 pinned_threads,
                 devices,
+                cds,
                 is_verified: is_read_back,
                 is_held_by_migration,
                 degraded,

@@ -10,11 +10,12 @@
 //! `xml/guest.rs` renders firmware, TPM, CDs, seed and Hyper-V enlightenments.
 //!
 //! Deliberately absent: `<locked/>` (hugepages are never swapped, and the limit that it needs cannot always be set), a
-//! balloon for pinned VMs (it cannot return hugepages), USB and tablet devices (their polling costs CPU time), libvirt's
-//! own networks.
+//! balloon for pinned VMs (it cannot return hugepages), USB and a tablet unless requested (their polling costs CPU
+//! time), libvirt's own networks.
 
 pub mod disk;
-mod guest;
+pub(crate) mod guest;
+mod hardware;
 pub(crate) mod slots;
 
 use std::collections::BTreeMap;
@@ -23,7 +24,8 @@ use std::path::{Path, PathBuf};
 use berth_host::step::DomainSpec;
 use berth_model::host::{NodeId, PciAddress};
 use berth_model::vm::{
-    Accelerator, CpuModel, CpuShape, Firmware, GuestSupport, Machine, MachineSupport, NodePages, Performance,
+    Accelerator, CpuModel, CpuShape, Firmware, GuestSupport, Machine, MachineSupport, NodePages, Performance, Tuning,
+    VideoModel,
 };
 use berth_model::volume::DiskBus;
 use berth_model::{Bytes, PageSize};
@@ -82,6 +84,8 @@ pub struct VmFiles {
     pub media: Vec<BaseImage>,
     /// The seed, in the format that the guest expects.
     pub seed: Option<PathBuf>,
+    /// Images of the disks with files, in the order of the seed data.
+    pub file_disks: Vec<PathBuf>,
     /// Unix socket on which QEMU serves VNC, in a directory that only the daemon and QEMU can enter.
     pub vnc_socket: Option<PathBuf>,
     /// Tap devices of the VM's NICs.
@@ -178,6 +182,7 @@ pub(crate) fn domain(
         .attr("type", domain_type(spec.accelerator))
         .child(Element::with_text("name", metadata::domain_name(metadata.vm)))
         .child(Element::with_text("uuid", metadata::domain_uuid(metadata.cluster, metadata.vm)))
+        .children(hardware::generation_id(spec))
         .child(Element::with_text("title", format_args!("{}/{}", metadata.project, metadata.name)))
         .child(Element::new("metadata").child(marked.to_element()))
         .children(max_memory(spec))
@@ -298,6 +303,11 @@ impl Iothreads {
             degraded.push("The disk has no IOThread: this host's QEMU does not support IOThreads.".to_owned());
             return Self { count: 0, for_main_disk: 0 };
         }
+        if spec.dedicated_iothreads == 0 && spec.guest.hardware.iothread_per_disk {
+            let volumes = spec.disks().filter(|disk| disk.bus == DiskBus::Virtio).count();
+            let count = u32::try_from(volumes + 1).unwrap_or(u32::MAX).min(Tuning::MAX_IOTHREADS);
+            return Self { count, for_main_disk: 1 };
+        }
         let count = spec.dedicated_iothreads.max(1);
         let useful = if features.queues { count.min(spec.queues) } else { 1 };
         if useful > 1 && !features.virtqueue_mapping {
@@ -400,6 +410,7 @@ fn cpu_tune(spec: &DomainSpec, iothreads: &Iothreads) -> Element {
         .children(vcpus)
         .child(Element::new("emulatorpin").attr("cpuset", emulator))
         .children(iothreads)
+        .children(hardware::realtime_scheduling(spec))
 }
 
 fn features(spec: &DomainSpec, capabilities: &Capabilities) -> Element {
@@ -491,13 +502,19 @@ fn devices(
     iothreads: &Iothreads,
     degraded: &mut Vec<String>,
 ) -> Result<Element, RenderError> {
-    let model_none = |name: &'static str| Element::new(name).attr("model", "none");
+    let options = &spec.guest.hardware;
+    // Targets of the VM's own disk, seed and CDs.
+    let mut taken: Vec<_> = ["vda", "vdb", "sda", disk::boot_target(options.boot_bus)]
+        .into_iter()
+        .chain(guest::CD_TARGETS)
+        .map(str::to_owned)
+        .collect();
     let vnc = match &files.vnc_socket {
         Some(_) if !capabilities.vnc => {
             degraded.push("There is no graphical console: this host's QEMU was built without VNC.".to_owned());
             Vec::new()
         }
-        Some(socket) => graphics(socket)?,
+        Some(socket) => graphics(socket, options.video)?,
         None => Vec::new(),
     };
     let rng = Element::new("rng")
@@ -518,10 +535,13 @@ fn devices(
         .children(slots::controllers(spec, files.spare_slots))
         .child(disk::main_disk(spec, files, capabilities, iothreads, degraded)?)
         .children(guest::seed(spec, files, capabilities)?)
-        .children(guest::media(files)?)
+        .children(guest::media(spec, files)?)
+        .children(guest::file_disks(spec, files, capabilities, &mut taken)?)
         .children(nic::interfaces(spec, &files.taps, degraded))
-        .children(volumes(spec, files, capabilities, iothreads)?)
-        .child(model_none("controller").attr("type", "usb"))
+        .children(volumes(spec, files, capabilities, iothreads, taken)?)
+        .child(hardware::usb_controller(options))
+        .children(hardware::tablet(options))
+        .children(hardware::watchdog(options))
         .child(serial(&files.console_socket)?)
         .children(capabilities.unix_channel.then_some(agent))
         .children(spec.guest.tpm.then(guest::tpm))
@@ -538,21 +558,24 @@ fn volumes(
     files: &VmFiles,
     capabilities: &Capabilities,
     iothreads: &Iothreads,
+    mut taken: Vec<String>,
 ) -> Result<Vec<Element>, RenderError> {
     let (volumes, found) = (spec.disks().count(), files.volumes.len());
     if volumes != found {
         return Err(RenderError::VolumeFileCount { volumes, files: found });
     }
     let mut elements = Vec::new();
-    // Targets of the VM's own disk, seed and CDs.
-    let mut taken = ["vda", "vdb", "sda", "sdb", "sdc", "sdd", "sde"].map(str::to_owned).to_vec();
-    elements.extend(spec.disks().any(|disk| disk.bus == DiskBus::Scsi).then(|| disk::scsi_controller(None)));
-    for ((disk, file), at) in spec.disks().zip(&files.volumes).zip(0..) {
+    let mut buses = spec.disks().map(|disk| disk.bus).chain([spec.guest.hardware.boot_bus]);
+    elements.extend(buses.any(|bus| bus == DiskBus::Scsi).then(|| disk::scsi_controller(None)));
+    // With an IOThread for each disk, the first is that of the boot disk.
+    let mut at = u32::from(spec.guest.hardware.iothread_per_disk);
+    for (disk, file) in spec.disks().zip(&files.volumes) {
         let target = disk::free_target(disk.bus, |name| taken.iter().any(|candidate| candidate == name));
         let iothread = u32::checked_rem(at, iothreads.count).map_or(0, |at| at + 1);
         let slot = DiskSlot { target: &target, iothread, cpus: spec.cpus, on_bridge: None };
         elements.push(disk::volume_disk(disk, file, capabilities, slot)?);
         taken.push(target);
+        at += u32::from(disk.bus == DiskBus::Virtio);
     }
     Ok(elements)
 }
@@ -607,10 +630,9 @@ fn serial(socket: &Path) -> Result<Element, RenderError> {
         .child(Element::new("target").attr("type", "isa-serial").attr("port", 0).child(model)))
 }
 
-fn graphics(socket: &Path) -> Result<Vec<Element>, RenderError> {
+fn graphics(socket: &Path, video: VideoModel) -> Result<Vec<Element>, RenderError> {
     let listen = Element::new("listen").attr("type", "socket").attr("socket", require_absolute(socket)?);
-    let model = Element::new("model").attr("type", "vga").attr("vram", 16384).attr("heads", 1);
-    Ok(vec![Element::new("graphics").attr("type", "vnc").child(listen), Element::new("video").child(model)])
+    Ok(vec![Element::new("graphics").attr("type", "vnc").child(listen), hardware::video(video)])
 }
 
 fn require_absolute(path: &Path) -> Result<&str, RenderError> {

@@ -114,6 +114,7 @@ fn each_vm_has_its_own_user_and_files() {
     // A hotplugged disk belongs to the VM's user, too.
     let (vm, uid) = one;
     let disk = Disk {
+        serial: None,
         volume: volume_uid(1),
         name: "data".parse().unwrap(),
         bus: DiskBus::Virtio,

@@ -120,7 +120,7 @@ fn vm_on(host: &'static TestLibvirt, epoch: u64) -> TestVm {
 
 fn add_volume(vm: &mut TestVm, number: u128, bus: DiskBus, directory: &Path) -> HotplugDevice {
     let (name, spec) = (format!("data{number}").parse().unwrap(), empty_volume_spec(Bytes::mib(1)));
-    let disk = Disk { volume: volume_uid(number), name, bus, read_only: false, spec };
+    let disk = Disk { volume: volume_uid(number), name, bus, read_only: false, spec, serial: None };
     let path = directory.join(format!("files/data{number}.qcow2"));
     if !path.exists() {
         run(Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&path).arg("1M"));
@@ -144,9 +144,9 @@ fn add_nic(vm: &mut TestVm, tap: &Tap) -> HotplugDevice {
         queues: 1,
         has_default_route: true,
     };
-    vm.spec.devices.push(Device::Nic(network, nic.clone()));
+    vm.spec.devices.push(Device::Nic(network, nic.clone(), vm.spec.guest.hardware.nic_model));
     vm.files.taps = TapDevices { names_and_mtus: vec![(tap.0.clone(), 1500)], vhost: false };
-    HotplugDevice::Nic(nic, vm.files.taps.clone())
+    HotplugDevice::Nic(nic, vm.spec.guest.hardware.nic_model, vm.files.taps.clone())
 }
 
 /// Carries the bytes of every connection to `from` on to `to`, until the process ends.

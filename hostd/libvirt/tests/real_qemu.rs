@@ -354,7 +354,13 @@ fn nic_hotplug_is_idempotent() {
     };
     let taps = TapDevices { names_and_mtus: vec![(tap.0.clone(), 1500)], vhost: false };
     for _ in 0..2 {
-        vm.backend.plug(vm.uid(), HotplugDevice::Nic(nic.clone(), taps.clone()), &host.capabilities).unwrap();
+        vm.backend
+            .plug(
+                vm.uid(),
+                HotplugDevice::Nic(nic.clone(), vm.spec.guest.hardware.nic_model, taps.clone()),
+                &host.capabilities,
+            )
+            .unwrap();
     }
     let observed = || vm.backend.scan().unwrap().into_iter().find(|observed| observed.metadata.vm == vm.uid()).unwrap();
     assert_eq!((observed().devices, observed().degraded), (vec![ObservedDevice::Nic(mac)], vec![]));

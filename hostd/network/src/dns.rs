@@ -1,6 +1,6 @@
 //! Decides about a guest's DNS query: answer it here, reject it, or forward it. A pure function.
 //!
-//! The host knows the names of guests in the networks of the VM that asks. Private names of the host's environment, and names for addresses
+//! The host knows the names of guests and load balancers in the networks of the VM that asks. Private names of the host's environment, and names for addresses
 //! in blocked ranges, are never resolved. All other queries go to upstream servers.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -72,6 +72,12 @@ fn look_up_name(networks: &[&NetworkGuests], private: &PrivateNames, query: &Que
     let (name, kind) = (query.name(), query.query_type());
     if let Ok(range) = name.parse_arpa_name() {
         return reverse_lookup(networks, private, name, range, kind);
+    }
+    if let Some(address) = networks.iter().find_map(|guests| guests.balancer_named(name)) {
+        let data = Some(RData::from(address)).filter(|data| data.record_type() == kind);
+        return NameLookup::Local(
+            data.map(|data| Record::from_rdata(name.clone(), TTL_SECONDS, data)).into_iter().collect(),
+        );
     }
     for guests in networks {
         let may_be_guest =
@@ -170,10 +176,27 @@ pub(crate) fn is_response_to(query: &[u8], id: [u8; 2], answer: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use berth_model::network::{AnnouncedTarget, Announcement, Balancer, Directory};
+    use berth_model::{Epoch, Uid};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::testing::{guests, nic};
+    use crate::testing::{guests, network, nic};
+
+    fn balancer(name: &str, answers_inside: bool) -> Announcement {
+        let target = AnnouncedTarget::Balancer(Balancer {
+            name: name.parse().ok(),
+            inner_address: [10, 1, 255, 254].into(),
+            answers_inside,
+            ports: Vec::new(),
+            group: None,
+            fixed_endpoints: Vec::new(),
+            health_check: None,
+            preserves_clients: false,
+        });
+        let (address, host) = ([198, 51, 100, 7].into(), "h1".parse().unwrap());
+        Announcement { uid: Uid::from_bits(1), address, interface: None, host, epoch: Epoch(1), target }
+    }
 
     fn build_query(name: &str, kind: RecordType) -> Vec<u8> {
         let mut message = Message::new(7, MessageType::Query, OpCode::Query);
@@ -187,7 +210,10 @@ mod tests {
             domains: vec![Name::from_ascii("hosts.example.").unwrap()],
             blocked: vec!["192.0.2.0/24".parse().unwrap()],
         };
-        match decide_action(&[&guests(1, 2)], &private, &build_query(name, kind)) {
+        let mut directory = Directory::new(network(1));
+        directory.rules.announcements = vec![balancer("guest-1-1", true), balancer("old", false)];
+        let guests = NetworkGuests { directory: Some(directory.into()), ..guests(1, 2) };
+        match decide_action(&[&guests], &private, &build_query(name, kind)) {
             DnsAction::Drop => "dropped".to_owned(),
             DnsAction::Forward => "asked outside".to_owned(),
             DnsAction::Answer(bytes) => {
@@ -209,6 +235,19 @@ mod tests {
         assert_eq!(decision_text("guest-1-1.", RecordType::MX), "NoError ");
         let reverse = "1.1.1.10.in-addr.arpa.";
         assert_eq!(decision_text(reverse, RecordType::PTR), "NoError guest-1-1.project-1.berth.internal.");
+    }
+
+    #[test]
+    fn load_balancers_resolve_in_their_own_domain() {
+        for (name, kind, answer) in [
+            ("GUEST-1-1.lb.project-1", RecordType::A, "NoError 10.1.255.254"),
+            ("guest-1-1.lb.project-1", RecordType::AAAA, "NoError "),
+            ("old.lb.project-1", RecordType::A, "NoError 198.51.100.7"),
+            ("old.project-1", RecordType::A, "NXDomain "),
+            ("old.lb.project-2", RecordType::A, "NXDomain "),
+        ] {
+            assert_eq!(decision_text(&format!("{name}.berth.internal."), kind), answer, "{name}");
+        }
     }
 
     #[test]

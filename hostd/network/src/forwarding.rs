@@ -7,18 +7,21 @@ use std::net::IpAddr;
 
 use berth_model::Uid;
 use berth_model::network::{AnnouncedTarget, BalancedPort};
+use ipnet::IpNet;
 
 use crate::desired::DesiredNetworks;
 use crate::netlink::{Connection, end_connections};
 
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
-    /// Outside address, with an address that it leads to.
+    /// Outside or inner address, with an address that it leads to.
     targets: BTreeSet<(IpAddr, IpAddr)>,
-    /// By outside address.
+    /// By outside and by inner address.
     balancers: BTreeMap<IpAddr, BalancerSettings>,
     /// By the address of their VM.
     external_addresses: BTreeMap<IpAddr, IpAddr>,
+    /// Addresses of other hosts, each with the subnet whose guests send to it through the tunnel.
+    tunnelled: BTreeMap<IpAddr, IpNet>,
 }
 
 /// What decides the translation of a load balancer's connections, apart from its endpoints.
@@ -33,20 +36,26 @@ impl Forwarding {
     fn of(values: &DesiredNetworks) -> Self {
         let mut forwarding = Self::default();
         for overlay in values.overlays.values() {
+            for (other, _) in overlay.tunnelled_balancers() {
+                let subnet = if other.address.is_ipv4() { overlay.spec().v4.into() } else { overlay.spec().v6.into() };
+                forwarding.tunnelled.insert(other.address, subnet);
+            }
             for own in overlay.own_announcements() {
-                let targets = match &own.target {
+                match &own.target {
                     AnnouncedTarget::Vm(vm) => {
                         forwarding.external_addresses.insert(*vm, own.address);
-                        vec![*vm]
+                        forwarding.targets.insert((own.address, *vm));
                     }
                     AnnouncedTarget::Balancer(balancer) => {
-                        let (ports, preserves_clients) = (balancer.ports.clone(), balancer.preserves_clients);
-                        let settings = BalancerSettings { uid: own.uid, ports, preserves_clients };
-                        forwarding.balancers.insert(own.address, settings);
-                        overlay.usable_endpoints(own, balancer)
+                        let endpoints = overlay.usable_endpoints(own, balancer);
+                        for address in [own.address, overlay.inner_address(own, balancer)] {
+                            let (ports, preserves_clients) = (balancer.ports.clone(), balancer.preserves_clients);
+                            let settings = BalancerSettings { uid: own.uid, ports, preserves_clients };
+                            forwarding.balancers.insert(address, settings);
+                            forwarding.targets.extend(endpoints.iter().map(|endpoint| (address, *endpoint)));
+                        }
                     }
-                };
-                forwarding.targets.extend(targets.into_iter().map(|target| (own.address, target)));
+                }
             }
         }
         forwarding
@@ -67,7 +76,8 @@ impl Forwarding {
         };
         let reconfigured: BTreeSet<_> = before.balancers.keys().copied().filter(is_changed).collect();
         let has_new_owner = self.external_addresses != before.external_addresses;
-        if removed.is_empty() && appeared.is_empty() && reconfigured.is_empty() && !has_new_owner {
+        let has_new_route = self.tunnelled != before.tunnelled;
+        if removed.is_empty() && appeared.is_empty() && reconfigured.is_empty() && !has_new_owner && !has_new_route {
             return;
         }
         let stays = |address| {
@@ -75,7 +85,7 @@ impl Forwarding {
             both.is_some_and(|(old, new)| old.uid == new.uid)
         };
         let must_end = |Connection { is_tcp, original: [source, destination], reply: [target, outside] }| {
-            let has_lost_source = removed.contains(&(outside, source));
+            let has_lost_source = removed.contains(&(outside, source)) && !before.balancers.contains_key(&outside);
             let has_lost_target = removed.contains(&(destination, target)) && !(is_tcp && stays(destination));
             // It began while the address was elsewhere or nowhere. The filter now drops its packets.
             let is_untranslated = target == destination && appeared.contains(&destination);
@@ -84,7 +94,12 @@ impl Forwarding {
                 && outside != source
                 && self.external_addresses.get(&source).is_some_and(|external| *external != outside);
             let has_old_settings = is_masqueraded || reconfigured.contains(&destination);
-            has_lost_source || has_lost_target || is_untranslated || (has_old_settings && !is_tcp)
+            // Its source is translated for the way out of this host, but it now takes the tunnel, or the other way round.
+            let [was_tunnelled, is_tunnelled] = [&before.tunnelled, &self.tunnelled]
+                .map(|tunnelled| tunnelled.get(&destination).is_some_and(|subnet| subnet.contains(&source)));
+            let has_old_route =
+                target == destination && was_tunnelled != is_tunnelled && is_tunnelled == (outside != source);
+            has_lost_source || has_lost_target || is_untranslated || has_old_route || (has_old_settings && !is_tcp)
         };
         if let Err(error) = end_connections(must_end) {
             tracing::warn!(%error, "cannot end the connections that a change of outside addresses has outdated");

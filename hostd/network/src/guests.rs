@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use berth_model::network::{Directory, HostNetwork, HostNic, MacAddress};
+use berth_model::network::{Directory, HostNetwork, HostNic, LoadBalancerSpec, MacAddress};
 use berth_model::vm::{DnsPolicy, GuestDns};
 use berth_model::{NetworkUid, Uid};
 use hickory_proto::rr::Name;
@@ -56,6 +56,17 @@ impl NetworkGuests {
         addresses.sort();
         addresses.dedup();
         addresses
+    }
+
+    /// The address at which guests reach the load balancer with this name.
+    pub(crate) fn balancer_named(&self, name: &Name) -> Option<IpAddr> {
+        let domain = parse_domain(&LoadBalancerSpec::domain(&self.network.project))?;
+        let label = name.iter().next().filter(|_| name.base_name() == domain)?;
+        let (announcement, balancer) = self.directory.as_ref()?.rules.balancers().find(|(_, balancer)| {
+            balancer.name.as_ref().is_some_and(|own| label.eq_ignore_ascii_case(own.as_str().as_bytes()))
+        })?;
+        let inner = self.network.spec.address_like(balancer.inner_address, announcement.address);
+        Some(if balancer.answers_inside { inner } else { announcement.address })
     }
 
     /// The domain of the network's guests: `PROJECT.berth.internal`.

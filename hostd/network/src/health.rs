@@ -1,16 +1,13 @@
 //! Checks the endpoints of the load balancers that this host announces, on the path that connections take.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use berth_model::network::HealthCheck;
 use berth_model::{Name, Uid};
 use futures::future::join_all;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -19,6 +16,7 @@ use crate::findings::Findings;
 use crate::guests::Networks;
 use crate::host::{HostNet, Shared};
 use crate::overlay::HealthyEndpoints;
+use crate::probe::probe;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -121,17 +119,6 @@ fn due_checks(networks: &Networks, host: &Name) -> Vec<Vec<(Endpoint, HealthChec
     all
 }
 
-async fn probe(endpoint: IpAddr, check: &HealthCheck) -> io::Result<bool> {
-    let address = SocketAddr::new(endpoint, check.port);
-    let mut connection = TcpStream::connect(address).await?;
-    let Some(path) = &check.http_path else { return Ok(true) };
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: berth\r\nConnection: close\r\n\r\n");
-    connection.write_all(request.as_bytes()).await?;
-    let mut status = [0; "HTTP/1.1 2".len()];
-    connection.read_exact(&mut status).await?;
-    Ok(matches!(status, [b'H', b'T', b'T', b'P', .., b' ', b'2' | b'3']))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -139,7 +126,7 @@ mod tests {
     #[test]
     fn large_network_takes_turns_and_delays_no_other() {
         let network = |uid: u128, count: u32| -> Vec<_> {
-            let check = HealthCheck { port: 80, http_path: None };
+            let check = HealthCheck { port: 80, http_path: None, is_https: false };
             (0..count).map(|number| ((Uid::from_bits(uid), IpAddr::V4(number.into())), check.clone())).collect()
         };
         let (networks, mut records) = (vec![network(1, 1000), network(2, 3)], BTreeMap::new());

@@ -338,6 +338,9 @@ impl HostNet {
         self.shared.refusals.send_if_modified(|current| std::mem::replace(current, refusals) != *current);
         let resolve = |address: &str| state.host_addresses.get(address).copied().flatten();
         let mut failures = state.uplinks.apply(&mut netlink, &values, observed, (options, resolve));
+        if has_br_netfilter {
+            crate::hairpin::apply(&mut netlink, &values, *cluster, &links).map_err(Error::DevicesUnreadable)?;
+        }
         failures
             .extend(values.networks.values().filter_map(|network| Some((network.uid, refusal_of(&values, network)?))));
         Ok(failures)

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use berth_model::network::{
-    Announcement, Balancer, Directory, HostNic, MacAddress, NeededAddress, NetworkSpec, Transport,
+    AnnouncedTarget, Announcement, Balancer, Directory, HostNic, MacAddress, NeededAddress, NetworkSpec, Transport,
 };
 use berth_model::{Name, NetworkUid, Uid};
 
@@ -52,6 +52,12 @@ pub(crate) struct TunnelEntries {
 /// The identifier of a network in its tunnel packets (VNI).
 pub(crate) const fn tunnel_id(network_number: u32) -> u32 {
     network_number % 0xff_ffff + 1
+}
+
+/// False for a load balancer that has only its inner address.
+pub(crate) fn is_outside(network: &NetworkSpec, announcement: &Announcement) -> bool {
+    let AnnouncedTarget::Balancer(balancer) = &announcement.target else { return true };
+    announcement.address != network.address_like(balancer.inner_address, announcement.address)
 }
 
 impl Overlay {
@@ -100,7 +106,15 @@ impl Overlay {
         own.filter(|announcement| !self.refused.contains_key(&announcement.uid))
     }
 
-    /// The address from which a load balancer forwards.
+    /// The load balancers of other hosts to whose outside addresses guests send through the tunnel.
+    pub(crate) fn tunnelled_balancers(&self) -> impl Iterator<Item = (&Announcement, &Balancer)> {
+        self.directory.rules.balancers().filter(|(announcement, balancer)| {
+            let is_peer = self.tunnel.as_ref().is_some_and(|tunnel| tunnel.peers.contains_key(&announcement.host));
+            is_peer && balancer.answers_inside && is_outside(self.spec(), announcement)
+        })
+    }
+
+    /// The address from which a load balancer forwards, and at which it answers guests of its network.
     pub(crate) fn inner_address(&self, announcement: &Announcement, balancer: &Balancer) -> IpAddr {
         self.spec().address_like(balancer.inner_address, announcement.address)
     }

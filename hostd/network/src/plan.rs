@@ -227,6 +227,7 @@ mod tests {
                 mtu: 1500,
                 is_up: false,
                 has_carrier: false,
+                is_hairpin: false,
                 kind,
             });
             self.link(name)

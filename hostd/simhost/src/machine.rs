@@ -182,6 +182,7 @@ impl SimMachine {
             affinity: domain.spec.affinity.clone(),
             pinned_threads: domain.spec.resources.exclusive_threads().collect(),
             devices: to_observed_devices(&domain.spec.devices),
+            cds: domain.spec.guest.drives().into_iter().map(|cd| cd.map(|image| image.sha256)).collect(),
             is_verified: domain.is_verified,
             is_held_by_migration: self.is_held_by_migration(domain.spec.metadata.vm),
             degraded: Vec::new(),
@@ -295,6 +296,13 @@ impl SimMachine {
                     (domain.spec.cpus, domain.spec.memory) = (*cpus, *memory);
                 }
             }
+            Step::ChangeCd { vm, drive, image } => {
+                if let Some(guest) = self.domains.get_mut(vm).map(|domain| &mut domain.spec.guest) {
+                    let mut drives: Vec<_> = guest.drives().into_iter().map(Option::<&_>::cloned).collect();
+                    drives[*drive].clone_from(image);
+                    *guest = guest.clone().with_drives(drives);
+                }
+            }
             Step::Pause(vm) => self.change_state(*vm, DomainState::Running, DomainState::Paused, now),
             Step::Resume { vm, .. } => self.change_state(*vm, DomainState::Paused, DomainState::Running, now),
             Step::Migration { vm, migration, action } => self.execute_migration(*vm, *migration, action, now)?,
@@ -351,7 +359,7 @@ impl SimMachine {
     fn is_expected(&self, device: &Device) -> bool {
         match device {
             Device::Disk(_) => true,
-            Device::Nic(_, nic) => self.expected_taps.contains(&(nic.vm, nic.index)),
+            Device::Nic(_, nic, _) => self.expected_taps.contains(&(nic.vm, nic.index)),
         }
     }
 
@@ -364,7 +372,7 @@ impl SimMachine {
                     self.disks.insert(VmUid(disk.volume.0));
                     self.volumes.insert(disk.volume);
                 }
-                Device::Nic(_, nic) => {
+                Device::Nic(_, nic, _) => {
                     self.taps.insert((nic.vm, nic.index));
                 }
             }
@@ -601,7 +609,7 @@ mod tests {
             queues: 1,
             has_default_route: true,
         };
-        let devices = [0, 1].map(|index| Device::Nic(network.clone(), nic(index)));
+        let devices = [0, 1].map(|index| Device::Nic(network.clone(), nic(index), berth_model::vm::NicModel::Virtio));
         let before = DomainSpec { devices: devices.to_vec(), ..*domain_spec(1, [0], Bytes::mib(64)) };
         let vms = [(vm_uid(1), vec![(network.clone(), nic(1))])].into();
         machine.update_expected_nics(NicChanges { is_complete: true, vms });

@@ -185,7 +185,7 @@ impl HostBackend {
         self.storage.prepare_boot_disk(domain)?;
         reached("prepare: its disk");
         let generated = netconfig::render(domain);
-        let SeedData { user_data, vendor_data, network_config } = &domain.seed_data;
+        let SeedData { user_data, vendor_data, network_config, file_disks: _ } = &domain.seed_data;
         self.seeds.write(&Seed {
             vm: domain.metadata.vm,
             hostname: &domain.metadata.name,
@@ -221,14 +221,14 @@ impl HostBackend {
                     self.storage.prepare_volume(disk, locations).map_err(|error| error.into_backend_error(what()))?;
                 HotplugDevice::Disk(disk.clone(), file)
             }
-            Device::Nic(_, nic) => {
+            Device::Nic(_, nic, model) => {
                 let _turn = self.lock_taps();
                 self.lock_arrived_queues().get_mut(&vm).map(|queues| queues.remove(&nic.index));
                 let Some((network, nic)) = &self.find_expected_nic(nic) else { return Ok(()) };
                 let what =
                     |error| network_error(format!("creating the tap device for {} of VM {vm}", device.key()), &error);
                 self.net.ensure_nic(network, nic).map_err(what)?;
-                HotplugDevice::Nic(nic.clone(), tap_devices([(network, nic)]))
+                HotplugDevice::Nic(nic.clone(), *model, tap_devices([(network, nic)]))
             }
         };
         reached(if device.key().volume().is_some() { "plug: its file" } else { "plug: its tap" });
@@ -302,6 +302,7 @@ impl HostBackend {
             nvram: self.storage.pools.local().nvram_path(vm),
             media: media.collect::<Result<_, _>>().map_err(storage_error)?,
             seed: self.seeds.exists(vm).map_err(storage_error)?.then(|| self.seeds.path(vm)),
+            file_disks: self.seeds.write_file_disks(vm, &domain.seed_data.file_disks).map_err(storage_error)?,
             taps: tap_devices(domain.nics()),
             vnc_socket: Some(self.vnc_sockets.socket(vm)),
             console_socket,
@@ -356,6 +357,11 @@ impl Backend for HostBackend {
             Step::Plug { vm, device, locations } => self.plug(*vm, device, locations),
             Step::Unplug { vm, device } => self.libvirt.unplug(*vm, *device),
             Step::Adjust { vm, devices, locations } => self.adjust(*vm, devices, locations),
+            Step::ChangeCd { vm, drive, image } => {
+                let file = image.as_ref().map(|image| self.storage.image(image.sha256)).transpose();
+                let file = file.map_err(|error| error.into_backend_error(format!("changing a CD of VM {vm}")));
+                file.and_then(|file| self.libvirt.change_cd(*vm, *drive, file))
+            }
             Step::Grow { vm, cpus, memory } => self.libvirt.grow(*vm, *cpus, *memory),
             Step::Pause(vm) => self.libvirt.pause(*vm),
             Step::Resume { vm, .. } => self.storage.resume(*vm),

@@ -20,6 +20,12 @@ pub(super) fn load(path: &Path) -> Received {
         ),
         _ => {}
     }
+    // A daemon of release 0.2 has left out the fields that it did not know, so the leader must send them again.
+    for (uid, directory) in &received.directories {
+        if directory.rules.balancers().any(|(_, balancer)| balancer.name.is_none()) {
+            received.digests.entry(*uid).and_modify(|digests| digests.whole = 0);
+        }
+    }
     received
 }
 

@@ -105,7 +105,7 @@ fn disks_of(domain: &DomainSpec) -> impl Iterator<Item = (VolumeUid, DiskLocatio
         };
         (disk.volume, image, disk.spec.size)
     });
-    let boot_disk = (VolumeUid(domain.metadata.vm.0), Some(domain.image), domain.disk_size);
+    let boot_disk = (VolumeUid(domain.metadata.vm.0), domain.boot_image(), domain.disk_size);
     let all = std::iter::once(boot_disk).chain(volumes);
     all.map(|(volume, image, size)| (volume, locate(volume, image, size, &domain.locations)))
 }

@@ -119,9 +119,9 @@ impl HostStorage {
     /// Creates, checks or grows the boot disk of a VM that is not running.
     pub(crate) fn prepare_boot_disk(&self, domain: &DomainSpec) -> Result<(VolumeFile, SpareSlots), StorageError> {
         let vm = domain.metadata.vm;
-        let location = locate(VolumeUid(vm.0), Some(domain.image), domain.disk_size, &domain.locations);
+        let location = locate(VolumeUid(vm.0), domain.boot_image(), domain.disk_size, &domain.locations);
         let spare_slots = firmware::spare_slots(&self.disk(&location)?)?;
-        let disk = self.prepare(VolumeUid(vm.0), Some(domain.image), domain.disk_size, &domain.locations)?;
+        let disk = self.prepare(VolumeUid(vm.0), domain.boot_image(), domain.disk_size, &domain.locations)?;
         self.install_firmware(vm, domain.metadata.stamp, &disk)?;
         moved::unmark_vm_leaving(self.pools.local().directory(), vm)?;
         Ok((self.volume_file(&disk)?, spare_slots))

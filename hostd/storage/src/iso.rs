@@ -29,7 +29,7 @@ const PADDING: u32 = 150;
 
 /// A file in the image.
 pub(crate) struct IsoFile<'a> {
-    /// Path in the image, such as `a/b/name`. Each part has at most 30 characters: letters, digits, `-`, `_`, `.`.
+    /// Path in the image, such as `a/b/name`. Each part has at most 62 characters: letters, digits, `-`, `_`, `.`.
     pub(crate) path: &'a str,
     pub(crate) bytes: &'a [u8],
 }

@@ -79,7 +79,11 @@ mod tests {
     fn spec(nics: Vec<DesiredNic>, dns: &GuestDns) -> DomainSpec {
         let spec = vm_spec(1, Bytes::mib(64));
         let nic = |each_nic: DesiredNic| {
-            Device::Nic(each_nic.network.clone(), each_nic.to_host_nic(vm_uid(1), &name("web"), dns, 1))
+            Device::Nic(
+                each_nic.network.clone(),
+                each_nic.to_host_nic(vm_uid(1), &name("web"), dns, 1),
+                berth_model::vm::NicModel::Virtio,
+            )
         };
         DomainSpec {
             metadata: DomainMetadata {
@@ -142,7 +146,7 @@ mod tests {
     #[test]
     fn routes_of_a_later_nic_have_a_high_metric() {
         let mut spec = spec(vec![card()], &GuestDns::default());
-        let Device::Nic(_, nic) = &mut spec.devices[0] else { unreachable!() };
+        let Device::Nic(_, nic, _) = &mut spec.devices[0] else { unreachable!() };
         nic.has_default_route = false;
         let metrics =
             "    dhcp4-overrides:\n      route-metric: 2003\n    dhcp6-overrides:\n      route-metric: 2003\n";

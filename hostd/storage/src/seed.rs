@@ -13,6 +13,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use berth_model::session::FileDisk;
 use berth_model::vm::{SeedFormat, VmSpec};
 use berth_model::{Name, VmUid};
 use nix::fcntl::OFlag;
@@ -141,21 +142,35 @@ impl Seeds {
 
     /// Like [`Self::write`], with the content that [`render`] has returned, perhaps on another host.
     pub fn write_image(&self, vm: VmUid, image: Option<&[u8]>) -> Result<Option<PathBuf>, StorageError> {
-        let path = self.path(vm);
-        let Some(image) = image else {
-            self.remove(vm)?;
-            return Ok(None);
+        match image {
+            Some(image) => self.write_file(&file_name(vm), image).map(Some),
+            None => self.remove_file(&file_name(vm)).map(|_| None),
+        }
+    }
+
+    /// Writes the images of a VM's disks with files, and returns their paths. Every host writes the same bytes.
+    pub fn write_file_disks(&self, vm: VmUid, disks: &[FileDisk]) -> Result<Vec<PathBuf>, StorageError> {
+        let write = |(number, disk): (usize, &FileDisk)| {
+            let name = file_disk_name(vm, number);
+            let invalid = |reason| StorageError::io("writing", self.dir.path_of(&name))(std::io::Error::other(reason));
+            disk.validate().map_err(invalid)?;
+            let files: Vec<_> = disk.files.iter().map(|(path, data)| IsoFile { path, bytes: &data.0 }).collect();
+            self.write_file(&name, &iso::build_image(&disk.label, &files))
         };
-        let temporary = format!(".{}.new", file_name(vm));
+        disks.iter().enumerate().map(write).collect()
+    }
+
+    fn write_file(&self, name: &str, content: &[u8]) -> Result<PathBuf, StorageError> {
+        let (path, temporary) = (self.dir.path_of(name), format!(".{name}.new"));
         let write = || {
             self.dir.remove(&temporary)?;
             let mut file = self.dir.create_new(&temporary, OFlag::empty())?;
-            file.write_all(image)?;
+            file.write_all(content)?;
             file.sync_all()?;
-            self.dir.rename(&temporary, &file_name(vm), true)
+            self.dir.rename(&temporary, name, true)
         };
         write().map_err(StorageError::io("writing", &path))?;
-        Ok(Some(path))
+        Ok(path)
     }
 
     pub fn exists(&self, vm: VmUid) -> Result<bool, StorageError> {
@@ -164,12 +179,23 @@ impl Seeds {
         Ok(status.is_some())
     }
 
-    /// Removes a VM's seed and temporary files of a crash. Returns whether there was a seed.
+    /// Removes a VM's seed, its disks with files, and temporary files of a crash. Returns whether there was a seed.
     pub fn remove(&self, vm: VmUid) -> Result<bool, StorageError> {
-        let failed = || StorageError::io("removing", self.path(vm));
-        self.dir.remove(&format!(".{}.new", file_name(vm))).map_err(failed())?;
-        self.dir.remove(&file_name(vm)).map_err(failed())
+        for number in 0..FileDisk::MAX_PER_VM {
+            self.remove_file(&file_disk_name(vm, number))?;
+        }
+        self.remove_file(&file_name(vm))
     }
+
+    fn remove_file(&self, name: &str) -> Result<bool, StorageError> {
+        let failed = || StorageError::io("removing", self.dir.path_of(name));
+        self.dir.remove(&format!(".{name}.new")).map_err(failed())?;
+        self.dir.remove(name).map_err(failed())
+    }
+}
+
+fn file_disk_name(vm: VmUid, number: usize) -> String {
+    format!("{vm}.files-{number}")
 }
 
 fn file_name(vm: VmUid) -> String {
@@ -185,6 +211,28 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
     use std::process::Command;
+
+    #[test]
+    fn fullest_disks_with_files_are_readable_and_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (seeds, vm) = (Seeds::open(dir.path()).unwrap(), berth_model::testing::vm_uid(1));
+        let disk = |count: usize, length: usize| {
+            let file = |at: usize| (format!("{at:0length$}"), berth_model::session::UserData(vec![b'x'; at]));
+            FileDisk { label: "cfgdata".into(), serial: None, is_cd: false, files: (0..count).map(file).collect() }
+        };
+        let disks = [disk(22, 2), disk(9, 62), disk(0, 1)];
+        for (disk, path) in disks.iter().zip(seeds.write_file_disks(vm, &disks).unwrap()) {
+            let expected: Vec<_> = disk.files.iter().map(|(name, data)| (name.clone(), data.0.clone())).collect();
+            let image = fs::read(path).unwrap();
+            assert_eq!(files(&image, true).len(), expected.len());
+            assert_eq!(files(&image, false), expected);
+        }
+        for too_large in [disk(23, 2), disk(10, 62), disk(1, 63)] {
+            assert!(seeds.write_file_disks(vm, &[too_large]).is_err());
+        }
+        seeds.remove(vm).unwrap();
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
 
     fn seed<'a>(name: &'a Name, user_data: Option<&'a [u8]>) -> Seed<'a> {
         Seed {

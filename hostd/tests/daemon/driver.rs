@@ -141,6 +141,7 @@ impl Backend for FakeBackend {
                     memory: domain.memory,
                     affinity: domain.affinity.clone(),
                     pinned_threads: domain.resources.vcpus.iter().copied().collect(),
+                    cds: Vec::new(),
                     devices: vec![],
                     is_verified: true,
                     is_held_by_migration: false,
@@ -170,6 +171,7 @@ impl Backend for FakeBackend {
             | Step::Plug { .. }
             | Step::Unplug { .. }
             | Step::Adjust { .. }
+            | Step::ChangeCd { .. }
             | Step::Grow { .. }
             | Step::Migration { .. } => panic!("unexpected step: {step:?}"),
             Step::Remove { vm, .. } => drop(domains.remove(vm)),

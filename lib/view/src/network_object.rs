@@ -90,19 +90,30 @@ pub fn spec_to_json(spec: Option<&Kind>) -> Value {
             json!({"network": network, "vms": vms, "ingress": ingress, "egress": egress})
         }
         Some(Kind::LoadBalancer(spec)) => {
-            let v1::LoadBalancerSpec { network, address, ports, vms, endpoints, health_check, preserves_clients } =
-                spec;
+            let v1::LoadBalancerSpec {
+                network,
+                address,
+                ports,
+                vms,
+                endpoints,
+                health_check,
+                preserves_clients,
+                internal,
+            } = spec;
             let ports = each(
                 ports,
                 |port| json!({"protocol": port.protocol, "port": port.port, "targetPort": port.target_port}),
             );
             let check = match health_check {
-                Some(check) => compact(json!({"port": check.port, "httpPath": check.http_path})),
+                Some(check) => compact(
+                    json!({"port": check.port, "httpPath": check.http_path, "https": check.https.then_some(true)}),
+                ),
                 None => json!({"disabled": true}),
             };
             json!({
                 "network": network, "address": address.as_ref().map(request_to_json), "ports": ports, "vms": vms,
                 "endpoints": endpoints, "healthCheck": check, "preservesClients": preserves_clients,
+                "internal": internal.then_some(true),
             })
         }
         Some(Kind::ExternalAddress(v1::ExternalAddressSpec { network, address, vm })) => {
@@ -129,6 +140,7 @@ fn serialize_status<S: serde::Serializer>(status: &v1::NetworkObjectStatus, seri
         holder,
         used_addresses,
         serving,
+        dns_name,
     } = status;
     let endpoints = (!endpoints.is_empty()).then(|| {
         each(endpoints, |v1::BalancerEndpoint { address, vm, state }| {
@@ -137,7 +149,7 @@ fn serialize_status<S: serde::Serializer>(status: &v1::NetworkObjectStatus, seri
     });
     compact(json!({
         "ready": ready, "serving": serving, "message": message, "address": address, "pool": pool, "host": host,
-        "innerAddress": inner_address,
+        "innerAddress": inner_address, "dnsName": dns_name,
         "endpoints": endpoints, "holder": holder, "usedAddresses": (*used_addresses > 0).then_some(used_addresses),
     }))
     .serialize(serializer)

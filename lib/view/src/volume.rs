@@ -124,9 +124,11 @@ impl From<v1::Volume> for VolumeView {
 #[serde(rename_all = "camelCase")]
 pub struct DiskView {
     pub name: String,
-    /// UID of the volume, which is the serial number of the disk in the guest.
+    /// UID of the volume, which is the default for the serial number of the disk in the guest.
     pub volume: String,
     pub bus: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub serial: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
     #[serde(serialize_with = "serialize_bytes")]
@@ -135,8 +137,8 @@ pub struct DiskView {
 
 impl From<v1::Disk> for DiskView {
     fn from(wire: v1::Disk) -> Self {
-        let v1::Disk { name, bus, read_only, volume, spec } = wire;
+        let v1::Disk { name, bus, read_only, volume, spec, serial } = wire;
         let bus = enum_name::<v1::DiskBus>(bus).to_lowercase();
-        Self { name, volume, bus, read_only, size: Bytes(spec.unwrap_or_default().size_bytes) }
+        Self { name, volume, bus, serial, read_only, size: Bytes(spec.unwrap_or_default().size_bytes) }
     }
 }

@@ -87,6 +87,12 @@ impl Inventory {
         self.versions.iter().any(|version| version.starts_with(Self::DAEMON_PREFIX))
     }
 
+    /// Whether the daemon is of release 0.3 or newer.
+    pub fn has_release_0_3(&self) -> bool {
+        let mut versions = self.versions.iter().filter_map(|version| version.strip_prefix(Self::DAEMON_PREFIX));
+        versions.any(|version| !version.starts_with("0.2."))
+    }
+
     pub fn device(&self, address: PciAddress) -> Option<&PciDevice> {
         self.devices.binary_search_by_key(&address, |device| device.address).ok().map(|at| &self.devices[at])
     }

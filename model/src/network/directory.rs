@@ -124,7 +124,12 @@ pub enum AnnouncedTarget {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Balancer {
+    /// None from a leader of release 0.2.
+    pub name: Option<Name>,
     pub inner_address: Ipv4Addr,
+    /// Whether its host takes connections out of the network itself, to the announced and to the inner address. One of
+    /// release 0.2 does not.
+    pub answers_inside: bool,
     pub ports: Vec<BalancedPort>,
     /// The members that are endpoints.
     pub group: Option<GroupId>,

@@ -62,6 +62,11 @@ impl NetworkObject {
         NetworkObjectKey { kind: self.spec.kind(), project: self.meta.project.clone(), name: self.meta.name.clone() }
     }
 
+    /// The pool from which it has its address.
+    pub fn pool(&self) -> Option<&Name> {
+        self.spec.address_request().and(self.assignment.as_ref()).map(|assignment| &assignment.pool)
+    }
+
     /// Whether every host that it concerns has programmed its current spec (invariant: Ready means verified).
     pub fn is_ready(&self) -> bool {
         !self.spec.kind().is_in_project() || self.observed.generation == self.meta.generation
@@ -102,9 +107,9 @@ impl NetworkObjectSpec {
     /// None if it takes no address from a pool.
     pub const fn address_request(&self) -> Option<&AddressRequest> {
         match self {
-            Self::LoadBalancer(LoadBalancerSpec { address, .. })
+            Self::LoadBalancer(LoadBalancerSpec { address, is_internal: false, .. })
             | Self::ExternalAddress(ExternalAddressSpec { address, .. }) => Some(address),
-            Self::Policy(_) | Self::SharedAddress(_) | Self::AddressPool(_) => None,
+            Self::LoadBalancer(_) | Self::Policy(_) | Self::SharedAddress(_) | Self::AddressPool(_) => None,
         }
     }
 }
@@ -168,11 +173,23 @@ pub struct LoadBalancerSpec {
     pub health_check: Option<HealthCheck>,
     /// Whether endpoints see the addresses of clients. Only those on the announcing host are used then.
     pub preserves_clients: bool,
+    /// Whether it takes no address from a pool, and so answers only in its network.
+    pub is_internal: bool,
 }
 
 impl LoadBalancerSpec {
     pub const MAX_PORTS: usize = 100;
     pub const MAX_FIXED_ENDPOINTS: usize = 1000;
+
+    /// Whether an older host would ignore one of its settings.
+    pub fn needs_release_0_3(&self) -> bool {
+        self.is_internal || self.health_check.as_ref().is_some_and(|check| check.is_https)
+    }
+
+    /// The domain of a project's load balancers. It is not that of its VMs, which may have the same names.
+    pub fn domain(project: &Name) -> String {
+        format!("lb.{project}.berth.internal")
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -188,6 +205,8 @@ pub struct BalancedPort {
 pub struct HealthCheck {
     pub port: u16,
     pub http_path: Option<String>,
+    /// Whether the GET is sent over TLS, whatever certificate the endpoint has. Only with a path.
+    pub is_https: bool,
 }
 
 /// An address outside that belongs to one VM: all its ports lead to the VM, whose own connections come from it.
@@ -238,9 +257,11 @@ impl AddressPoolSpec {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AddressAssignment {
+    /// For an internal load balancer, the name of its network; [`NetworkObject::pool`] tells them apart.
     pub pool: Name,
+    /// For an internal load balancer, its inner address in the requested family.
     pub address: IpAddr,
-    /// Address of a load balancer in its network, from which it forwards.
+    /// Address of a load balancer in its network, at which it answers too, and from which it forwards.
     pub inner_address: Option<Ipv4Addr>,
     /// The host that announces the address; none while no host can.
     pub host: Option<HostUid>,

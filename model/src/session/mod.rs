@@ -18,6 +18,7 @@
 //!   | <------ DesiredDelta ... / Report{number 2 ...} ->
 //! ```
 
+mod file_disk;
 mod placed;
 
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,7 @@ use crate::network::{HostNetwork, HostNic, NicAddress};
 use crate::vm::{GuestDns, Observed};
 use crate::{BootId, ClusterId, Condition, HostUid, Incarnation, Millis, Name, Revision, Stamp, Term, VmUid};
 
+pub use file_disk::FileDisk;
 pub use placed::{DesiredVm, PlacedVm, Present};
 
 /// Range of protocol versions that one side supports.
@@ -128,6 +130,7 @@ pub struct SeedData {
     pub vendor_data: Option<UserData>,
     /// Network configuration for cloud-init, instead of the one that the host generates.
     pub network_config: Option<UserData>,
+    pub file_disks: Vec<FileDisk>,
 }
 
 /// A VM that must not exist on the host. The entry stays until the host reports the VM gone (invariant: Absence is not

@@ -7,7 +7,9 @@ use crate::image::Sha256Digest;
 use crate::mobility::MigrationOrder;
 use crate::network::{HostNetwork, HostNic};
 use crate::storage::VmStorage;
-use crate::vm::{DeviceDemand, Guest, GuestDns, Machine, Performance, Power, Resources, RunStrategy, Tuning, budget};
+use crate::vm::{
+    DeviceDemand, Guest, GuestDns, Machine, NicModel, Performance, Power, Resources, RunStrategy, Tuning, budget,
+};
 use crate::volume::Disk;
 use crate::{Bytes, HostUid, Millis, Name, Stamp, VmUid};
 
@@ -57,7 +59,7 @@ impl PlacedVm {
 
     /// The NICs as the host creates them, each with its network.
     pub fn host_nics(&self) -> impl Iterator<Item = (&HostNetwork, HostNic)> + '_ {
-        let first = self.virtio_queue_count();
+        let first = if self.guest.hardware.nic_model == NicModel::Virtio { self.virtio_queue_count() } else { 1 };
         let routed = self.nics.iter().position(|desired| desired.network.spec.offers_router());
         self.nics.iter().enumerate().map(move |(at, desired)| {
             // Further NICs have one queue pair: a VM may get many, and each queue takes an interrupt vector.

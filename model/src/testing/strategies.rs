@@ -51,7 +51,7 @@ pub fn volume_specs() -> BoxedStrategy<VolumeSpec> {
 pub fn disks() -> BoxedStrategy<Disk> {
     let buses = prop_oneof![Just(DiskBus::Virtio), Just(DiskBus::Scsi)];
     (volume_uids(), names(), buses, any::<bool>(), volume_specs())
-        .prop_map(|(volume, name, bus, read_only, spec)| Disk { volume, name, bus, read_only, spec })
+        .prop_map(|(volume, name, bus, read_only, spec)| Disk { volume, name, bus, read_only, spec, serial: None })
         .boxed()
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Hardware;
 use crate::image::ImageRef;
 
 /// Firmware of a VM.
@@ -76,9 +77,15 @@ pub struct Guest {
     /// Whether the VM has a TPM 2.0.
     pub tpm: bool,
     pub seed: SeedFormat,
-    /// Images that the guest gets as CDs, with drivers or an installer. It boots from them only if it cannot boot from
-    /// its disk.
+    /// Images that the guest gets as CDs, with drivers or an installer, in the order of their drives.
     pub media: Vec<ImageRef>,
+    /// Positions of the drives that have no CD, from 0, in ascending order.
+    pub empty_drives: Vec<u8>,
+    /// Whether the boot disk began with zeros. The image in the spec is then [`ImageRef::none`].
+    pub has_blank_disk: bool,
+    /// Whether the sealed user data includes disks with files.
+    pub has_file_disks: bool,
+    pub hardware: Hardware,
 }
 
 impl Guest {
@@ -86,14 +93,57 @@ impl Guest {
     pub const MAX_MEDIA: usize = 4;
 
     /// Default settings: a BIOS, no TPM, a NoCloud seed.
-    pub const fn defaults() -> Self {
+    pub fn defaults() -> Self {
         Self {
             system: GuestSystem::Linux,
             firmware: Firmware::Bios,
             tpm: false,
             seed: SeedFormat::NoCloud,
             media: Vec::new(),
+            empty_drives: Vec::new(),
+            has_blank_disk: false,
+            has_file_disks: false,
+            hardware: Hardware::default(),
         }
+    }
+
+    pub fn drive_count(&self) -> usize {
+        self.media.len() + self.empty_drives.len()
+    }
+
+    /// The CD in each drive.
+    pub fn drives(&self) -> Vec<Option<&ImageRef>> {
+        self.put_into_drives(&self.media)
+    }
+
+    /// Distributes one value for each CD over the drives.
+    pub fn put_into_drives<'a, T>(&self, cds: &'a [T]) -> Vec<Option<&'a T>> {
+        let (count, mut cds) = (cds.len() + self.empty_drives.len(), cds.iter());
+        let is_empty = |drive| self.empty_drives.iter().any(|empty| usize::from(*empty) == drive);
+        (0..count).map(|drive| if is_empty(drive) { None } else { cds.next() }).collect()
+    }
+
+    #[must_use]
+    pub fn with_drives(self, drives: Vec<Option<ImageRef>>) -> Self {
+        let empty_drives = (0..=u8::MAX).zip(&drives).filter(|(_, cd)| cd.is_none()).map(|(at, _)| at).collect();
+        Self { empty_drives, media: drives.into_iter().flatten().collect(), ..self }
+    }
+
+    /// Whether only the CDs in the drives differ, which a running VM can change.
+    pub fn differs_only_in_cds(&self, other: &Self) -> bool {
+        let (media, empty_drives) = (other.media.clone(), other.empty_drives.clone());
+        self.drive_count() == other.drive_count() && Self { media, empty_drives, ..self.clone() } == *other
+    }
+
+    /// Whether only drives and hardware differ, which a stopped VM can change. The rest has shaped its disk.
+    pub fn differs_only_in_devices(&self, other: &Self) -> bool {
+        let Self { media, empty_drives, hardware, .. } = other.clone();
+        Self { media, empty_drives, hardware, ..self.clone() } == *other
+    }
+
+    /// The image of the boot disk, unless it is the placeholder of a blank one.
+    pub fn boot_image<T>(&self, image: T) -> Option<T> {
+        (!self.has_blank_disk).then_some(image)
     }
 }
 
@@ -132,6 +182,7 @@ impl GuestOverrides {
             tpm: self.tpm.unwrap_or(plain.tpm),
             seed: self.seed.unwrap_or(seed),
             media,
+            ..plain
         }
     }
 }
@@ -186,6 +237,17 @@ mod tests {
         let expected = Guest { system: GuestSystem::Windows, seed: SeedFormat::Unattended, ..Guest::defaults() };
         assert_eq!(guest, expected);
         assert_eq!(GuestOverrides::default().resolve(Vec::new()), Guest::defaults());
+    }
+
+    #[test]
+    fn cds_keep_their_drives_beside_empty_ones() {
+        let cd = |name: &str| Some(ImageRef { name: name.parse().unwrap(), ..ImageRef::none() });
+        let drives = vec![None, cd("setup"), None, cd("drivers")];
+        let guest = Guest::defaults().with_drives(drives.clone());
+        assert_eq!(guest.drives(), drives.iter().map(Option::as_ref).collect::<Vec<_>>());
+        assert!(guest.differs_only_in_cds(&Guest::defaults().with_drives(vec![None; 4])));
+        assert!(!guest.differs_only_in_cds(&Guest::defaults()) && guest.differs_only_in_devices(&Guest::defaults()));
+        assert!(!guest.differs_only_in_devices(&Guest { tpm: true, ..guest.clone() }));
     }
 
     #[test]

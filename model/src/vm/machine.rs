@@ -50,4 +50,9 @@ impl MachineSupport {
     pub fn can_migrate(&self) -> bool {
         !self.machine_types.is_empty()
     }
+
+    /// Whether the host knows [`super::Hardware`] and can change CDs. Both came with the release that reports machines.
+    pub fn has_hardware_support(&self) -> bool {
+        self.can_migrate()
+    }
 }

@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Guest, GuestDns, GuestSupport, Machine, NicSpec, Performance, Tuning};
+use super::{Guest, GuestDns, GuestSupport, Hardware, Machine, NicSpec, Performance, Tuning};
 use crate::host::{Overcommit, PciId};
 use crate::image::ImageRef;
 use crate::mobility::VmMobility;
 use crate::placement::Rules;
-use crate::volume::Disk;
+use crate::volume::{Disk, DiskBus};
 use crate::{Bytes, Millis, Name, PageSize, Sealed};
 
 /// When a VM should run.
@@ -118,7 +118,22 @@ impl VmSpec {
 
     /// Images that the host needs: for the disk and for the CDs.
     pub fn images(&self) -> impl Iterator<Item = &ImageRef> {
-        std::iter::once(&self.image).chain(&self.guest.media)
+        self.boot_image().into_iter().chain(&self.guest.media)
+    }
+
+    /// None for a blank boot disk.
+    pub fn boot_image(&self) -> Option<&ImageRef> {
+        self.guest.boot_image(&self.image)
+    }
+
+    /// Whether it has devices that release 0.2 does not know.
+    pub fn needs_hardware_support(&self) -> bool {
+        let Guest { empty_drives, has_blank_disk, has_file_disks, hardware, .. } = &self.guest;
+        !empty_drives.is_empty()
+            || *has_blank_disk
+            || *has_file_disks
+            || *hardware != Hardware::default()
+            || self.disks.iter().any(|disk| disk.bus == DiskBus::Sata || disk.serial.is_some())
     }
 
     pub fn nic_count(&self) -> u32 {

@@ -36,7 +36,7 @@ impl TryFrom<v1::DesiredEntry> for DesiredEntry {
 impl From<&Present> for v1::Present {
     fn from(present: &Present) -> Self {
         let Present { host, desired, seed_data, storage } = present;
-        let SeedData { user_data, vendor_data, network_config } = seed_data;
+        let SeedData { user_data, vendor_data, network_config, file_disks } = seed_data;
         let to_bytes = |data: &Option<UserData>| data.as_ref().map(|UserData(bytes)| bytes.clone());
         let DesiredVm { placed, stamp, grace, power, plug_count, migration } = desired;
         let PlacedVm {
@@ -96,6 +96,7 @@ impl From<&Present> for v1::Present {
             user_data: to_bytes(user_data),
             vendor_data: to_bytes(vendor_data),
             network_config: to_bytes(network_config),
+            file_disks: each_to_wire(file_disks),
             storage: (*storage != VmStorage::default()).then(|| storage.into()),
             machine: unless_default(machine),
             migration: migration.as_ref().map(Into::into),
@@ -121,6 +122,7 @@ impl TryFrom<v1::Present> for Present {
             user_data,
             vendor_data,
             network_config,
+            file_disks,
             storage,
             machine,
             migration,
@@ -181,6 +183,7 @@ impl TryFrom<v1::Present> for Present {
             user_data: user_data.map(UserData),
             vendor_data: vendor_data.map(UserData),
             network_config: network_config.map(UserData),
+            file_disks: file_disks.into_iter().map(Into::into).collect(),
         };
         Ok(Self { host, desired, seed_data, storage: convert_optional(storage, "storage")?.unwrap_or_default() })
     }

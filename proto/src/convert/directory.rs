@@ -206,9 +206,20 @@ impl TryFrom<v1::Announcement> for Announcement {
 
 impl From<&Balancer> for v1::Balancer {
     fn from(balancer: &Balancer) -> Self {
-        let Balancer { inner_address, ports, group, fixed_endpoints, health_check, preserves_clients } = balancer;
+        let Balancer {
+            name,
+            inner_address,
+            answers_inside,
+            ports,
+            group,
+            fixed_endpoints,
+            health_check,
+            preserves_clients,
+        } = balancer;
         Self {
+            name: text_or_empty(name.as_ref()),
             inner_address: (*inner_address).into(),
+            answers_inside: *answers_inside,
             ports: each_to_wire(ports),
             group: group.map(|group| group.0),
             fixed_endpoints: each_to_text(fixed_endpoints),
@@ -222,9 +233,20 @@ impl TryFrom<v1::Balancer> for Balancer {
     type Error = ConvertError;
 
     fn try_from(wire: v1::Balancer) -> Result<Self, ConvertError> {
-        let v1::Balancer { inner_address, ports, group, fixed_endpoints, health_check, preserves_clients } = wire;
+        let v1::Balancer {
+            name,
+            inner_address,
+            answers_inside,
+            ports,
+            group,
+            fixed_endpoints,
+            health_check,
+            preserves_clients,
+        } = wire;
         Ok(Self {
+            name: parse_optional(&name, "name")?,
             inner_address: inner_address.into(),
+            answers_inside,
             ports: convert_each(ports, "ports")?,
             group: group.map(GroupId),
             fixed_endpoints: parse_each(&fixed_endpoints, "fixed_endpoints")?,

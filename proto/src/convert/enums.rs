@@ -8,8 +8,9 @@ use berth_model::mobility::{
 };
 use berth_model::placement::{Operator, TaintEffect, WhenUnsatisfiable};
 use berth_model::vm::{
-    Accelerator, AddressSource, CpuShape, DnsPolicy, Firmware, GuestSystem, NumaPolicy, Performance, RunStrategy,
-    SeedFormat, SmtPolicy, StopReason, VmPhase,
+    Accelerator, AddressSource, BootDevice, ClockOffset, CpuShape, DnsPolicy, Firmware, GuestSystem, NicModel,
+    NumaPolicy, Performance, RunStrategy, SeedFormat, SmtPolicy, StopReason, TabletBus, VideoModel, VmPhase,
+    WatchdogAction,
 };
 use berth_model::volume::DiskBus;
 use berth_model::{ConditionStatus, PageSize};
@@ -80,7 +81,13 @@ enums! {
     }
     DnsPolicy <=> DnsPolicy as dns_policy { Network = Network, Own = Own }
     AddressSource <=> AddressSource as address_source { Assigned = Assigned, Neighbour = Neighbour, Agent = Agent }
-    DiskBus <=> DiskBus as exact_disk_bus { Virtio = Virtio, Scsi = Scsi }
+    DiskBus <=> DiskBus as exact_disk_bus { Virtio = Virtio, Scsi = Scsi, Sata = Sata }
+    BootDevice <=> BootDevice as boot_device { Disk = Disk, Cd1 = Cd1, Cd2 = Cd2, Cd3 = Cd3, Cd4 = Cd4 }
+    NicModel <=> NicModel as nic_model { Virtio = Virtio, E1000e = E1000e, E1000 = E1000, Rtl8139 = Rtl8139 }
+    WatchdogAction <=> WatchdogAction as watchdog_action { Reset = Reset, Poweroff = Poweroff, Shutdown = Shutdown }
+    ClockOffset <=> ClockOffset as clock_offset { Utc = Utc, Local = Local }
+    TabletBus <=> TabletBus as tablet_bus { Usb = Usb, Virtio = Virtio }
+    VideoModel <=> VideoModel as video_model { Vga = Vga, Virtio = Virtio, Bochs = Bochs }
     StopReason <=> StopReason as stop_reason {
         NeverStarted = NeverStarted, GuestShutdown = GuestShutdown, Asked = Asked, Crashed = Crashed,
         StartFailed = StartFailed, Unknown = Unknown, Panicked = Panicked,

@@ -2,18 +2,23 @@
 
 use berth_model::vm::{Guest, GuestOverrides, GuestSupport};
 
-use super::{ConvertError, convert_each, each_to_wire, enums};
+use super::mobility::unless_default;
+use super::{ConvertError, convert_optional, enums};
 use crate::v1;
 
 impl From<&Guest> for v1::Guest {
     fn from(guest: &Guest) -> Self {
-        let Guest { system, firmware, tpm, seed, media } = guest;
+        let Guest { system, firmware, tpm, seed, media: _, empty_drives: _, has_blank_disk, has_file_disks, hardware } =
+            guest;
         Self {
             system: v1::GuestSystem::from(*system).into(),
             firmware: v1::Firmware::from(*firmware).into(),
             tpm: Some(*tpm),
             seed: v1::SeedFormat::from(*seed).into(),
-            media: each_to_wire(media),
+            media: guest.drives().into_iter().map(|cd| cd.map(Into::into).unwrap_or_default()).collect(),
+            hardware: unless_default(hardware),
+            has_blank_disk: *has_blank_disk,
+            has_file_disks: *has_file_disks,
         }
     }
 }
@@ -22,14 +27,23 @@ impl TryFrom<v1::Guest> for Guest {
     type Error = ConvertError;
 
     fn try_from(wire: v1::Guest) -> Result<Self, ConvertError> {
-        let v1::Guest { system, firmware, tpm, seed, media } = wire;
-        Ok(Self {
+        let v1::Guest { system, firmware, tpm, seed, media, hardware, has_blank_disk, has_file_disks } = wire;
+        let drive = |(at, cd): (usize, v1::ImageRef)| {
+            convert_optional((cd != v1::ImageRef::default()).then_some(cd), &format!("media[{at}]"))
+        };
+        let drives = media.into_iter().enumerate().map(drive).collect::<Result<_, _>>()?;
+        let guest = Self {
             system: enums::guest_system(system, "system")?,
             firmware: enums::firmware(firmware, "firmware")?,
             tpm: tpm.ok_or_else(|| ConvertError::missing("tpm"))?,
             seed: enums::seed_format(seed, "seed")?,
-            media: convert_each(media, "media")?,
-        })
+            media: Vec::new(),
+            empty_drives: Vec::new(),
+            has_blank_disk,
+            has_file_disks,
+            hardware: convert_optional(hardware, "hardware")?.unwrap_or_default(),
+        };
+        Ok(guest.with_drives(drives))
     }
 }
 
@@ -41,15 +55,15 @@ impl From<&GuestOverrides> for v1::Guest {
             firmware: firmware.map_or(0, |firmware| v1::Firmware::from(firmware).into()),
             tpm,
             seed: seed.map_or(0, |seed| v1::SeedFormat::from(seed).into()),
-            media: Vec::new(),
+            ..Self::default()
         }
     }
 }
 
 /// Reads overrides and the names of media. Unspecified fields are no overrides. Media may contain only names; their
-/// other fields are set only in responses.
+/// other fields are set only in responses. The hardware is no override, and is left to the caller.
 pub fn guest_overrides_from_wire(wire: v1::Guest) -> Result<(GuestOverrides, Vec<String>), ConvertError> {
-    let v1::Guest { system, firmware, tpm, seed, media } = wire;
+    let v1::Guest { system, firmware, tpm, seed, media, hardware: _, has_blank_disk: _, has_file_disks: _ } = wire;
     let given = |number: i32| (number != 0).then_some(number);
     let overrides = GuestOverrides {
         system: given(system).map(|number| enums::guest_system(number, "system")).transpose()?,

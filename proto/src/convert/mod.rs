@@ -16,6 +16,7 @@ mod enums;
 mod failover;
 mod guest;
 mod handshake;
+mod hardware;
 mod host;
 mod host_storage;
 mod host_use;

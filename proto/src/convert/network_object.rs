@@ -178,15 +178,15 @@ impl TryFrom<v1::BalancedPort> for BalancedPort {
 }
 
 impl From<&HealthCheck> for v1::HealthCheck {
-    fn from(HealthCheck { port, http_path }: &HealthCheck) -> Self {
-        Self { port: (*port).into(), http_path: text_or_empty(http_path.as_ref()) }
+    fn from(HealthCheck { port, http_path, is_https }: &HealthCheck) -> Self {
+        Self { port: (*port).into(), http_path: text_or_empty(http_path.as_ref()), https: *is_https }
     }
 }
 
 impl TryFrom<v1::HealthCheck> for HealthCheck {
     type Error = ConvertError;
 
-    fn try_from(v1::HealthCheck { port, http_path }: v1::HealthCheck) -> Result<Self, ConvertError> {
+    fn try_from(v1::HealthCheck { port, http_path, https }: v1::HealthCheck) -> Result<Self, ConvertError> {
         let is_path = |path: &str| {
             path.starts_with('/') && path.len() <= 1024 && path.bytes().all(|byte| byte.is_ascii_graphic())
         };
@@ -194,13 +194,21 @@ impl TryFrom<v1::HealthCheck> for HealthCheck {
             let problem = "a path starts with / and has at most 1,024 ASCII characters, without spaces";
             return Err(ConvertError::new("http_path", problem));
         }
-        Ok(Self { port: parse_port(port, "port")?, http_path: parse_optional(&http_path, "http_path")? })
+        if https && http_path.is_empty() {
+            return Err(ConvertError::new("http_path", "a check with HTTPS needs a path, such as /"));
+        }
+        Ok(Self {
+            port: parse_port(port, "port")?,
+            http_path: parse_optional(&http_path, "http_path")?,
+            is_https: https,
+        })
     }
 }
 
 impl From<&LoadBalancerSpec> for v1::LoadBalancerSpec {
     fn from(spec: &LoadBalancerSpec) -> Self {
-        let LoadBalancerSpec { network, address, ports, vms, endpoints, health_check, preserves_clients } = spec;
+        let LoadBalancerSpec { network, address, ports, vms, endpoints, health_check, preserves_clients, is_internal } =
+            spec;
         Self {
             network: network.to_string(),
             address: Some(address.into()),
@@ -209,6 +217,7 @@ impl From<&LoadBalancerSpec> for v1::LoadBalancerSpec {
             endpoints: each_to_text(endpoints),
             health_check: health_check.as_ref().map(Into::into),
             preserves_clients: *preserves_clients,
+            internal: *is_internal,
         }
     }
 }
@@ -217,7 +226,8 @@ impl TryFrom<v1::LoadBalancerSpec> for LoadBalancerSpec {
     type Error = ConvertError;
 
     fn try_from(wire: v1::LoadBalancerSpec) -> Result<Self, ConvertError> {
-        let v1::LoadBalancerSpec { network, address, ports, vms, endpoints, health_check, preserves_clients } = wire;
+        let v1::LoadBalancerSpec { network, address, ports, vms, endpoints, health_check, preserves_clients, internal } =
+            wire;
         Ok(Self {
             network: parse_optional(&network, "network")?.unwrap_or_else(Name::default_network),
             address: convert_optional(address, "address")?.unwrap_or_default(),
@@ -226,6 +236,7 @@ impl TryFrom<v1::LoadBalancerSpec> for LoadBalancerSpec {
             endpoints: parse_each(&endpoints, "endpoints")?,
             health_check: convert_optional(health_check, "health_check")?,
             preserves_clients,
+            is_internal: internal,
         })
     }
 }

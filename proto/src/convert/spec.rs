@@ -1,6 +1,5 @@
 //! Conversion of a VM's spec to the API. User data is not returned, only whether there is any.
 
-use berth_model::image::ImageRef;
 use berth_model::vm::VmSpec;
 
 use super::each_to_wire;
@@ -31,13 +30,14 @@ impl From<&VmSpec> for v1::VmSpec {
             machine,
             mobility,
         } = spec;
-        let ImageRef { name, sha256, virtual_size } = image;
+        let v1::ImageRef { name, sha256, virtual_size_bytes } =
+            guest.boot_image(image).map(Into::into).unwrap_or_default();
         Self {
             instance_type: instance_type.as_ref().map(ToString::to_string).unwrap_or_default(),
             cpus: Some(*cpus),
             memory_bytes: Some(memory.0),
             performance: v1::Performance::from(*performance).into(),
-            image: name.to_string(),
+            image: name,
             disk_size_bytes: Some(disk_size.0),
             run_strategy: v1::RunStrategy::from(*run).into(),
             user_data: None,
@@ -45,8 +45,8 @@ impl From<&VmSpec> for v1::VmSpec {
             vendor_data: None,
             network_config: None,
             has_user_data: user_data.is_some(),
-            image_sha256: sha256.to_string(),
-            image_virtual_size_bytes: virtual_size.0,
+            image_sha256: sha256,
+            image_virtual_size_bytes: virtual_size_bytes,
             preference: preference.as_ref().map(ToString::to_string).unwrap_or_default(),
             tuning: Some(tuning.into()),
             guest: Some(guest.into()),

@@ -76,8 +76,9 @@ impl TryFrom<v1::VolumeSpec> for VolumeSpec {
 
 impl From<&Disk> for v1::Disk {
     fn from(disk: &Disk) -> Self {
-        let Disk { volume, name, bus, read_only, spec } = disk;
+        let Disk { volume, name, bus, read_only, spec, serial } = disk;
         Self {
+            serial: serial.clone().unwrap_or_default(),
             name: name.to_string(),
             bus: v1::DiskBus::from(*bus).into(),
             read_only: *read_only,
@@ -91,8 +92,9 @@ impl TryFrom<v1::Disk> for Disk {
     type Error = ConvertError;
 
     fn try_from(wire: v1::Disk) -> Result<Self, ConvertError> {
-        let v1::Disk { name, bus, read_only, volume, spec } = wire;
+        let v1::Disk { name, bus, read_only, volume, spec, serial } = wire;
         Ok(Self {
+            serial: (!serial.is_empty()).then_some(serial),
             volume: parse_field(&volume, "volume")?,
             name: parse_field(&name, "name")?,
             bus: enums::exact_disk_bus(bus, "bus")?,

@@ -260,6 +260,7 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         memory: placed.memory,
         affinity,
         pinned_threads: placed.resources.vcpus.iter().copied().collect(),
+        cds: Vec::new(),
         devices: Vec::new(),
         is_verified: true,
         is_held_by_migration: false,

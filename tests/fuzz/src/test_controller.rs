@@ -26,7 +26,7 @@ pub(crate) static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
     let spec = VmSpec { nics: vec![NicSpec::in_default_network()], ..vm_spec(2, Bytes::mib(256)) };
     let vm = world.add_vm(1, spec);
     let (volume, expect) = (volume_uid(1), Precondition::default());
-    world.apply_ok(Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: false, expect });
+    world.apply_ok(Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: false, serial: None, expect });
     let epoch = world.assign(vm, host, [2, 3], 0);
     world.add_vm(2, vm_spec(1, Bytes::mib(128)));
     let vms = vec![(vm, VmReport::Seen(observed(epoch, DomainState::Running)))];

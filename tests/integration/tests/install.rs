@@ -141,6 +141,7 @@ fn use_every_feature_on(image: &str) {
         HIGH_TEMPLATE,
         include_str!("server/templates.sh"),
         include_str!("server/tpm.sh"),
+        include_str!("server/hardware.sh"),
         include_str!("server/running.sh"),
         include_str!("server/pools.sh"),
         include_str!("server/uefi.sh"),

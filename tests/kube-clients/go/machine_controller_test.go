@@ -105,13 +105,15 @@ func getUntil(client dynamic.ResourceInterface, name string, isDone func(*unstru
 	}
 }
 
+func kind(group, version, plural string) dynamic.NamespaceableResourceInterface {
+	resource := schema.GroupVersionResource{Group: group, Version: version, Resource: plural}
+	return must(dynamic.NewForConfig(settings())).Resource(resource)
+}
+
 func isGone(found *unstructured.Unstructured) bool { return found == nil }
 
 func TestMachineControllerCreatesAndDeletesWorker(t *testing.T) {
-	typed, untyped := protobufClient(settings()), must(dynamic.NewForConfig(settings()))
-	kind := func(group, version, plural string) dynamic.NamespaceableResourceInterface {
-		return untyped.Resource(schema.GroupVersionResource{Group: group, Version: version, Resource: plural})
-	}
+	typed := protobufClient(settings())
 	vms := kind("kubevirt.io", "v1", "virtualmachines").Namespace(namespace)
 	instances := kind("kubevirt.io", "v1", "virtualmachineinstances").Namespace(namespace)
 	instancetypes := kind("instancetype.kubevirt.io", "v1beta1", "virtualmachineinstancetypes").Namespace(namespace)

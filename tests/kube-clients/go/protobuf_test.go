@@ -9,12 +9,15 @@ import (
 	authentication "k8s.io/api/authentication/v1"
 	authorization "k8s.io/api/authorization/v1"
 	core "k8s.io/api/core/v1"
+	discovery "k8s.io/api/discovery/v1"
+	networking "k8s.io/api/networking/v1"
 	rbac "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/resource"
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/intstr"
 	"k8s.io/client-go/rest"
 	"k8s.io/utils/ptr"
 )
@@ -160,6 +163,47 @@ func TestClaim(t *testing.T) {
 			Resources:        core.VolumeResourceRequirements{Requests: size},
 			StorageClassName: ptr.To("local"),
 			VolumeMode:       ptr.To(core.PersistentVolumeBlock),
+		},
+	})
+}
+
+func TestService(t *testing.T) {
+	lifeOf(t, protobufClient(settings()).CoreV1().Services(namespace), &core.Service{
+		ObjectMeta: metadata("service"),
+		Spec: core.ServiceSpec{
+			Type:           core.ServiceTypeNodePort,
+			Selector:       map[string]string{"app": "web"},
+			IPFamilies:     []core.IPFamily{core.IPv6Protocol},
+			IPFamilyPolicy: ptr.To(core.IPFamilyPolicySingleStack),
+			Ports: []core.ServicePort{
+				{Name: "dns", Protocol: core.ProtocolUDP, Port: 53, TargetPort: intstr.FromInt32(5353), NodePort: 30053},
+			},
+		},
+	})
+}
+
+func TestEndpointSlice(t *testing.T) {
+	lifeOf(t, protobufClient(settings()).DiscoveryV1().EndpointSlices(namespace), &discovery.EndpointSlice{
+		ObjectMeta:  metadata("slice"),
+		AddressType: discovery.AddressTypeIPv4,
+		Ports:       []discovery.EndpointPort{{Name: ptr.To(""), Port: ptr.To[int32](80)}},
+		Endpoints: []discovery.Endpoint{{
+			Addresses:  []string{"192.0.2.1"},
+			Conditions: discovery.EndpointConditions{Ready: ptr.To(false), Terminating: ptr.To(true)},
+			NodeName:   ptr.To("h1"),
+		}},
+	})
+}
+
+func TestNetworkPolicy(t *testing.T) {
+	ports := []networking.NetworkPolicyPort{{Port: ptr.To(intstr.FromInt32(80)), EndPort: ptr.To[int32](89)}}
+	peers := []networking.NetworkPolicyPeer{{NamespaceSelector: &meta.LabelSelector{}}}
+	lifeOf(t, protobufClient(settings()).NetworkingV1().NetworkPolicies(namespace), &networking.NetworkPolicy{
+		ObjectMeta: metadata("policy"),
+		Spec: networking.NetworkPolicySpec{
+			PodSelector: meta.LabelSelector{MatchLabels: map[string]string{"app": "none"}},
+			Ingress:     []networking.NetworkPolicyIngressRule{{Ports: ports, From: peers}},
+			Egress:      []networking.NetworkPolicyEgressRule{{}},
 		},
 	})
 }

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import subprocess
 
 from kubernetes import client, config, watch
 
@@ -25,6 +26,13 @@ def manifest(name):
 
 def equal(found, expected):
     assert found == expected, f"found {found!r}, expected {expected!r}"
+
+
+def run(*command):
+    """Runs a program that must succeed, and returns its output."""
+    result = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+    assert result.returncode == 0, f"{command} ended with {result.returncode}:\n{result.stdout}"
+    return result.stdout
 
 
 @contextlib.contextmanager

@@ -12,7 +12,8 @@ use crate::image::{self, apt::Archive};
 use crate::lab;
 
 /// The clients that `tests/kube-clients/run` can install.
-const CLIENTS: [&str; 7] = ["kubernetes", "kr8s", "kopf", "fence", "client-go", "node", "kube-rs"];
+const CLIENTS: [&str; 10] =
+    ["kubernetes", "kr8s", "kopf", "fence", "client-go", "node", "kube-rs", "opentofu", "ansible", "helm"];
 /// Debian release of the packages, whatever this machine runs. It pins their versions.
 const RELEASE: &str = "trixie";
 /// Dropbear is the SSH server to which virtctl connects.

@@ -49,6 +49,7 @@ pub(super) async fn apply<S: Spec + Clone>(
             Change::Updated(changes)
         }
     };
+    network_object::require_support(session, &spec).await?;
     let (write, request_kind) = plain_write(None, network_object::check_command(session, S::KIND));
     let (project, wire_spec) =
         (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.clone()) }));

@@ -79,7 +79,7 @@ pub(super) async fn apply(
     if changes == VmChanges::default() {
         return Ok(Change::Unchanged);
     }
-    if migration::update_needs_support(&changes.fields) {
+    if migration::update_needs_support(&changes.fields) || migration::has_hardware_options(&spec) {
         migration::require_support(session).await?;
     }
     Box::pin(execute(session, options, &current, &changes, &metadata, spec)).await?;
@@ -141,7 +141,22 @@ fn compare(
                 continue;
             }
             // These are completed by templates and preferences.
-            "tuning" | "guest" => differences(&path, desired, existing),
+            "tuning" => differences(&path, desired, existing),
+            "guest" => {
+                let mut found = differences(&path, desired, existing);
+                // Options that the hardware of a manifest leaves out return to their defaults.
+                if let Some(hardware) = &requested.guest.hardware {
+                    let current = current.spec.guest.hardware.clone().unwrap_or_default();
+                    found.retain(|difference| !difference.field.starts_with("spec.guest.hardware"));
+                    let field = "spec.guest.hardware".to_owned();
+                    found.extend((*hardware != current).then(|| Difference {
+                        field,
+                        from: json!(current),
+                        to: json!(hardware),
+                    }));
+                }
+                found
+            }
             // "network" is the default.
             "dns" if requested.dns.is_default() && current.spec.dns.is_default() => Vec::new(),
             "cpuModel" if has_cpu_model(&current.spec, &requested.cpu_model) => Vec::new(),
@@ -227,7 +242,9 @@ fn compare_nics(requested: &[NicView], current: &VmView, changes: &mut VmChanges
 fn compare_disks(requested: &VmSpecView, current: &VmView, changes: &mut VmChanges) -> Result<(), Failure> {
     for disk in &requested.disks {
         let attached = current.spec.disks.iter().find(|attached| attached.name == disk.name);
-        if attached.is_some_and(|attached| (&attached.bus, attached.read_only) != (&disk.bus, disk.read_only)) {
+        if attached.is_some_and(|attached| {
+            (&attached.bus, attached.read_only, &attached.serial) != (&disk.bus, disk.read_only, &disk.serial)
+        }) {
             return Err(Failure::failed(format!(
                 "volume {} is attached in another way, which cannot be changed",
                 disk.name
@@ -326,7 +343,8 @@ async fn execute(
                 plan.restart = options.restart.then(|| update::check_restartable(current));
             }
             None => {
-                update::change_spec(session, &request_kind, request, options.restart, options.wait_timeout).await?;
+                Box::pin(update::change_spec(session, &request_kind, request, options.restart, options.wait_timeout))
+                    .await?;
             }
         }
     }

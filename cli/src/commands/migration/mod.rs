@@ -45,19 +45,27 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
 
 /// Whether a request has fields that controllers of release 0.2 would ignore.
 pub(super) fn needs_support(request: &v1::CreateVmRequest) -> bool {
-    request.spec.as_ref().is_some_and(|spec| spec.machine.is_some() || spec.mobility.is_some())
+    request
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.machine.is_some() || spec.mobility.is_some() || has_hardware_options(spec))
+}
+
+pub(super) fn has_hardware_options(spec: &v1::VmSpec) -> bool {
+    spec.guest.as_ref().is_some_and(|guest| guest.hardware.is_some())
+        || spec.disks.iter().any(|disk| !disk.serial.is_empty())
 }
 
 /// Whether an update names such fields.
 pub(super) fn update_needs_support(fields: &[String]) -> bool {
-    fields.iter().any(|field| field.starts_with("machine.") || field.starts_with("mobility."))
+    fields.iter().any(|field| ["machine.", "mobility.", "guest."].iter().any(|prefix| field.starts_with(prefix)))
 }
 
 /// Fails if the controller is too old to know these fields.
 pub(super) async fn require_support(session: &mut Session<'_>) -> Result<(), Failure> {
     match settings::get(session).await {
         Err(failure) if failure.code_text() == Some("BE-5062") => Err(failure
-            .note("it knows no CPU models, machine types, eviction strategies, settings of migrations or failover")),
+            .note("it knows no internal load balancers, HTTPS checks, CPU models, machine types, hardware options, eviction strategies, settings of migrations or failover")),
         Err(failure) if failure.status() != ExitStatus::Denied => Err(failure),
         Ok(_) | Err(_) => Ok(()),
     }

@@ -139,6 +139,16 @@ async fn show(mut session: Session<'_>, kind: NetworkObjectKind, name: &str) -> 
     Ok(ExitStatus::Ok)
 }
 
+/// Fails if the controller would ignore a setting.
+pub(super) async fn require_support(session: &mut Session<'_>, spec: &Kind) -> Result<(), Failure> {
+    if let Kind::LoadBalancer(spec) = spec
+        && (spec.internal || spec.health_check.as_ref().is_some_and(|check| check.https))
+    {
+        super::migration::require_support(session).await?;
+    }
+    Ok(())
+}
+
 async fn create<S: Spec>(
     mut session: Session<'_>,
     name: String,
@@ -146,7 +156,9 @@ async fn create<S: Spec>(
     new: NewObjectArgs,
 ) -> Result<ExitStatus, Failure> {
     let (write, request_kind) = plain_write(new.request_id.as_deref(), check_command(&session, S::KIND));
-    let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.wrap()) }));
+    let spec = spec.wrap();
+    require_support(&mut session, &spec).await?;
+    let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec) }));
     let request = v1::PutNetworkObjectRequest { write, project, name, spec, labels: new.labels.into_iter().collect() };
     let answer = send!(session, &request_kind, service_client, create_network_object, request);
     let answer = holder::explain(&mut session, answer).await?;
@@ -165,7 +177,9 @@ async fn update<S: Spec>(
     change(&mut spec);
     object.expected_uid.get_or_insert(current.metadata.uid);
     let (write, request_kind) = object_write(&object, check_command(&session, S::KIND));
-    let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec.wrap()) }));
+    let spec = spec.wrap();
+    require_support(&mut session, &spec).await?;
+    let (project, spec) = (session.global.project.clone(), Some(v1::NetworkObjectSpec { kind: Some(spec) }));
     let request = v1::PutNetworkObjectRequest { write, project, name: object.name, spec, ..Default::default() };
     let answer = send!(session, &request_kind, service_client, update_network_object, request)?;
     let updated = answer.object.as_ref().and_then(|object| object.spec.as_ref()?.kind.as_ref());

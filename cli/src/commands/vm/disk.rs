@@ -1,9 +1,10 @@
 //! `berth vm disk`.
 
+use berth_model::volume::DiskBus;
 use berth_proto::v1;
 use berth_view::VmView;
 
-use super::super::{Session, WriteOptions, require_field};
+use super::super::{Session, WriteOptions, migration, require_field};
 use super::{service_client, wait_for_effect};
 use crate::args::common::WaitArgs;
 use crate::args::volume::{Attach, Detach, DiskVerb};
@@ -14,11 +15,14 @@ use crate::wait::{self, Goal};
 pub(in crate::commands) async fn run(mut session: Session<'_>, verb: DiskVerb) -> Result<ExitStatus, Failure> {
     let project = session.global.project.clone();
     let (answer, waiting, volume) = match verb {
-        DiskVerb::Attach(Attach { vm: name, volume, bus, read_only, request_id, waiting }) => {
+        DiskVerb::Attach(Attach { vm: name, volume, bus, serial, read_only, request_id, waiting }) => {
+            if serial.is_some() {
+                migration::require_support(&mut session).await?;
+            }
             let WriteOptions { write, request_kind } =
                 WriteOptions::new(request_id.as_deref(), None, None, wait::check_command(&project, &name));
-            let bus = v1::DiskBus::from(bus).into();
-            let disk = Some(v1::Disk { name: volume.clone(), bus, read_only, ..v1::Disk::default() });
+            let (bus, serial) = (v1::DiskBus::from(DiskBus::from(bus)).into(), serial.unwrap_or_default());
+            let disk = Some(v1::Disk { name: volume.clone(), bus, read_only, serial, ..v1::Disk::default() });
             let request = v1::AttachDiskRequest { write: Some(write), project, name, disk };
             let call = session.client.call(&request_kind, request, |channel, request| async move {
                 service_client(channel).attach_disk(request).await

@@ -2,6 +2,7 @@
 
 pub(super) mod adopt;
 pub(super) mod agent;
+pub(super) mod cd;
 pub(super) mod clone;
 pub(super) mod console;
 pub(super) mod create;

@@ -77,7 +77,7 @@ fn build_spec_update(update: &Update) -> Result<(v1::VmSpec, Vec<String>), Failu
 /// Code of a change that is possible once the VM is stopped.
 pub(in crate::commands) const MUST_BE_STOPPED_CODE: &str = "BE-2015";
 
-async fn request_update(
+pub(super) async fn request_update(
     session: &mut Session<'_>,
     request_kind: &RequestKind,
     request: v1::UpdateVmRequest,
@@ -161,7 +161,8 @@ pub(in crate::commands) async fn change_spec(
 }
 
 /// Fields of the API whose change replaces the values of several options.
-const FIELDS_OF_SEVERAL_OPTIONS: [&str; 6] = ["performance", "preference", "tuning", "guest", "dns", "rules.affinity"];
+const FIELDS_OF_SEVERAL_OPTIONS: [&str; 7] =
+    ["performance", "preference", "tuning", "guest", "guest.hardware", "dns", "rules.affinity"];
 
 /// The earlier values that an update has replaced only because their options belong to one that it named.
 fn unnamed_changes(requested: &VmSpecView, before: &VmSpecView, after: &VmSpecView) -> Vec<String> {
@@ -174,12 +175,14 @@ fn unnamed_changes(requested: &VmSpecView, before: &VmSpecView, after: &VmSpecVi
         }
     }
     let [requested, before, after] = [requested, before, after].map(|spec| serde_json::json!(spec));
-    for group in ["tuning", "guest", "dns"] {
-        for (key, value) in before[group].as_object().into_iter().flatten() {
-            let is_named = !requested[group][key].is_null() && requested[group][key] != "";
+    for group in ["tuning", "guest", "guest.hardware", "dns"] {
+        let [requested, before, after] =
+            [&requested, &before, &after].map(|spec| group.split('.').fold(spec, |part, key| &part[key]));
+        for (key, value) in before.as_object().into_iter().flatten() {
+            let is_named = !requested[key].is_null() && requested[key] != "";
             // The output leaves out a default policy if it is the only DNS setting.
             let is_default_policy = key == "policy" && value == "network";
-            if !is_named && !is_default_policy && after[group][key] != *value {
+            if !is_named && !is_default_policy && after[key] != *value {
                 changes.push(format!("{group}.{key} (was {value})"));
             }
         }
@@ -213,7 +216,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, update: Update) -
     };
     let requested = VmSpecView::from(spec.clone());
     let request = v1::UpdateVmRequest { write: Some(write), project, name, spec: Some(spec), fields: fields.clone() };
-    let answer = change_spec(&mut session, &request_kind, request, restart, wait_timeout).await?;
+    let answer = Box::pin(change_spec(&mut session, &request_kind, request, restart, wait_timeout)).await?;
     let mut vm = VmView::from(require_field(answer.vm, "VM")?);
     if !labels.is_empty() {
         // The API changes labels with a request of their own; the user's preconditions were for the first one.

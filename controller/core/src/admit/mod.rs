@@ -10,6 +10,7 @@ mod drain;
 mod fencing;
 mod fields;
 mod find;
+mod hardware;
 mod host;
 mod import;
 mod machine;
@@ -65,8 +66,8 @@ pub use network::{
     update_network,
 };
 pub use network_object::{
-    AllowAddress, NetworkObjectRequest, allow_address, create_network_object, delete_network_object,
-    find_network_object, update_network_object,
+    AllowAddress, NetworkObjectRequest, allow_address, check_balancer, check_policy, create_network_object,
+    delete_network_object, find_network_object, update_network_object,
 };
 pub use orphan::{OrphanTarget, resolve_orphan_target};
 pub use pool::{CreatePool, CreateStorageClass, create_pool, create_storage_class, set_witness_lun, update_pool};

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use berth_model::kube::KubeKind;
 use berth_model::network::{
     AddressPoolSpec, AddressRequest, ExternalAddressSpec, LoadBalancerSpec, MacAddress, NetworkObject,
     NetworkObjectKind, NetworkObjectSpec, Peer, PolicySpec,
@@ -84,8 +85,19 @@ pub fn create_network_object(
 }
 
 pub fn update_network_object(view: &Cluster, target: &Target, request: &NetworkObjectRequest) -> Result<Body, Error> {
-    let Meta { uid, project, name, .. } = find_network_object(view, request.kind(), target)?.meta.clone();
+    let current = find_network_object(view, request.kind(), target)?;
+    let Meta { uid, project, name, .. } = current.meta.clone();
+    for (kind, title) in [(KubeKind::Service, "Service"), (KubeKind::NetworkPolicy, "NetworkPolicy")] {
+        if view.kube.find(kind, &project, name.as_str()).is_some_and(|stored| stored.meta.uid == uid) {
+            let problem = format!("it follows the {title} {name:?} of the Kubernetes API; change that instead");
+            return Err(invalid("name", problem));
+        }
+    }
     let spec = to_spec(view, &project, request)?;
+    // A client that does not know this setting would open an internal load balancer to the outside.
+    if current.spec.address_request().is_some() != spec.address_request().is_some() {
+        return Err(invalid("internal", "it cannot be changed"));
+    }
     Ok(NetworkCommand::Update { uid, project, name, spec, expect: target.precondition() }.into())
 }
 
@@ -121,7 +133,11 @@ fn to_spec(view: &Cluster, project: &Name, request: &NetworkObjectRequest) -> Re
     Ok(match request.clone() {
         NetworkObjectRequest::Policy(spec) => check_policy(&spec).map(|()| NetworkObjectSpec::Policy(spec))?,
         NetworkObjectRequest::LoadBalancer(spec) => {
-            check_balancer(&spec).map(|()| NetworkObjectSpec::LoadBalancer(spec))?
+            check_balancer(&spec)?;
+            if spec.vms.is_none() && spec.endpoints.is_empty() {
+                return Err(invalid("vms", "the selector is empty, and there are no fixed endpoints"));
+            }
+            NetworkObjectSpec::LoadBalancer(spec)
         }
         NetworkObjectRequest::AddressPool(spec) => check_pool(&spec).map(|()| NetworkObjectSpec::AddressPool(spec))?,
         NetworkObjectRequest::ExternalAddress { vm, network, address } => {
@@ -133,7 +149,7 @@ fn to_spec(view: &Cluster, project: &Name, request: &NetworkObjectRequest) -> Re
     })
 }
 
-fn check_policy(spec: &PolicySpec) -> Result<(), Error> {
+pub fn check_policy(spec: &PolicySpec) -> Result<(), Error> {
     if spec.ingress.is_none() && spec.egress.is_none() {
         return Err(invalid("ingress", "a policy must restrict ingress, egress or both"));
     }
@@ -159,7 +175,8 @@ fn check_policy(spec: &PolicySpec) -> Result<(), Error> {
     check_count("rules, peers and ports", terms, PolicySpec::MAX_TERMS)
 }
 
-fn check_balancer(spec: &LoadBalancerSpec) -> Result<(), Error> {
+/// Accepts one without endpoints, because a Service gets its endpoints later.
+pub fn check_balancer(spec: &LoadBalancerSpec) -> Result<(), Error> {
     check_count("ports", spec.ports.len(), LoadBalancerSpec::MAX_PORTS)?;
     check_count("endpoints", spec.endpoints.len(), LoadBalancerSpec::MAX_FIXED_ENDPOINTS)?;
     if spec.ports.is_empty() {
@@ -174,13 +191,10 @@ fn check_balancer(spec: &LoadBalancerSpec) -> Result<(), Error> {
         let problem = format!("{endpoint} is not an IPv{version} address, as that of the load balancer is");
         return Err(invalid(&format!("endpoints[{index}]"), problem));
     }
-    match &spec.vms {
-        Some(vms) => check_selector("vms", vms),
-        None if spec.endpoints.is_empty() => {
-            Err(invalid("vms", "the selector is empty, and there are no fixed endpoints"))
-        }
-        None => Ok(()),
+    if spec.is_internal && (spec.address.pool.is_some() || spec.address.address.is_some() || spec.preserves_clients) {
+        return Err(invalid("internal", "without an outside address, there is no pool, address or client to preserve"));
     }
+    spec.vms.iter().try_for_each(|vms| check_selector("vms", vms))
 }
 
 fn check_pool(spec: &AddressPoolSpec) -> Result<(), Error> {

@@ -43,9 +43,10 @@ pub(super) fn resize_stopped(
     expect: Precondition,
 ) -> Result<Body, Error> {
     let name = vm.meta.name.as_str();
-    if spec.image != vm.spec.image || spec.guest != vm.spec.guest {
+    if spec.image != vm.spec.image || !view.allows_guest_change(&vm.spec.guest, &spec.guest) {
+        let cds = if view.has_hardware_options() { "" } else { "CDs, " };
         let message = format!(
-            "VM {name:?} has a disk already, so its image, guest system, firmware, TPM, seed format and CDs can no \
+            "VM {name:?} has a disk already, so its image, {cds}guest system, firmware, TPM and seed format can no \
              longer change"
         );
         return Err(Error::new(ErrorKind::Precondition, "BE-2010", message)

@@ -8,7 +8,7 @@ use berth_state::{Cluster, Rejection};
 
 use super::user_data::{USER_DATA, decode_to_text, warning};
 use super::vm_request::CreateVm;
-use super::{network_config, secret};
+use super::{hardware, network_config, secret};
 use crate::error::{Error, ErrorKind};
 use crate::ports::Seal;
 
@@ -47,7 +47,9 @@ pub(super) fn admit(
             Rejection::NeedsClusterVersion { command, required_version: CLOUD_INIT_VERSION, current_version };
         return Err(rejection.into());
     }
+    hardware::check_file_disks(&request.file_disks)?;
     let seed = SeedData {
+        file_disks: request.file_disks.clone(),
         user_data: user_data.map(to_data),
         vendor_data: vendor_data.map(to_data),
         network_config: network_config.map(to_data),

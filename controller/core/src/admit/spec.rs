@@ -159,17 +159,9 @@ pub(super) fn merge_guest_settings(
     overrides: &PreferenceSpec,
     media: &[String],
 ) -> Result<Guest, Error> {
-    let (count, max) = (media.len(), Guest::MAX_MEDIA);
-    if count > max {
-        return Err(Error::invalid(
-            "BE-1045",
-            format!("guest.media: {count} CDs are given, a VM can have at most {max}"),
-        )
-        .hint("combine several CDs in one image"));
-    }
-    let media = media.iter().map(|name| find_image(view, name)).collect::<Result<Vec<_>, _>>()?;
+    let drives = resolve_drives(view, media)?;
     let preferred = preference.map(|(_, spec)| spec.guest).unwrap_or_default();
-    let guest = overrides.guest.or(preferred).resolve(media);
+    let guest = overrides.guest.or(preferred).resolve(Vec::new()).with_drives(drives);
     let refuse = |reason: &str, hint: &str| Err(Error::invalid("BE-1045", reason).hint(hint));
     match (guest.system, guest.seed) {
         (GuestSystem::Linux, SeedFormat::Unattended) => refuse(
@@ -183,6 +175,19 @@ pub(super) fn merge_guest_settings(
         (GuestSystem::Linux, SeedFormat::NoCloud | SeedFormat::ConfigDrive | SeedFormat::Ignition)
         | (GuestSystem::Windows, SeedFormat::NoCloud | SeedFormat::ConfigDrive | SeedFormat::Unattended) => Ok(guest),
     }
+}
+
+/// The CD in each drive. An empty name is a drive without one.
+pub(super) fn resolve_drives(view: &Cluster, media: &[String]) -> Result<Vec<Option<ImageRef>>, Error> {
+    let (count, max) = (media.len(), Guest::MAX_MEDIA);
+    if count > max {
+        return Err(Error::invalid(
+            "BE-1045",
+            format!("guest.media: {count} CDs are given, a VM can have at most {max}"),
+        )
+        .hint("combine several CDs in one image"));
+    }
+    media.iter().map(|name| (!name.is_empty()).then(|| find_image(view, name)).transpose()).collect()
 }
 
 /// The first setting that only a pinned VM can have.

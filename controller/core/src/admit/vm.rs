@@ -7,8 +7,8 @@ use berth_model::image::ImageRef;
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::mobility::VmMobility;
 use berth_model::placement::Rules;
-use berth_model::vm::{Machine, Performance, RunStrategy, Vm, VmSpec};
-use berth_model::volume::VolumeSource;
+use berth_model::vm::{Guest, Machine, Performance, RunStrategy, Vm, VmSpec};
+use berth_model::volume::{VolumeSource, VolumeSpec};
 use berth_model::{Bytes, Meta, Name, Uid, VmUid};
 use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
 use berth_state::{Body, Cluster, Precondition};
@@ -18,7 +18,7 @@ use super::fields::{check_labels, parse_name, parse_project, truncated};
 use super::find::{Target, find_class, find_vm, find_volume};
 use super::machine::MachineChoice;
 use super::vm_request::{BootDiskRequest, CreateVm};
-use super::{mobility, network, protection, resize, rules, seed_data, spec};
+use super::{hardware, mobility, network, protection, resize, rules, seed_data, spec};
 use crate::error::{Error, ErrorKind};
 use crate::failover::reserve;
 use crate::ports::Seal;
@@ -56,25 +56,36 @@ pub fn create_vm(view: &Cluster, request: &CreateVm, random: u128, seal: &dyn Se
     })
 }
 
-/// The boot disk with its image, and its size unless the request has one.
-fn resolve_boot_disk(view: &Cluster, request: &CreateVm) -> Result<(BootDisk, ImageRef, Bytes), Error> {
+/// The boot disk with its image, unless it is blank, and its size unless the request has one.
+fn resolve_boot_disk(view: &Cluster, request: &CreateVm) -> Result<(BootDisk, Option<ImageRef>, Bytes), Error> {
     let BootDiskRequest { storage_class, keep, volume } = &request.boot_disk;
     let boot = BootDisk { content: BootContent::Image, class: find_class(view, storage_class)?, is_retained: *keep };
     if volume.is_empty() {
+        if request.image.is_empty() && !request.media.is_empty() {
+            let size = request.disk_size.ok_or_else(|| {
+                Error::invalid("BE-1012", "image is missing")
+                    .hint("for a blank boot disk, give its size: --disk-size, or diskSize in a manifest")
+            })?;
+            return Ok((boot, None, Bytes(size)));
+        }
         let image = spec::find_image(view, &request.image)?;
         let size = image.virtual_size;
-        return Ok((boot, image, size));
+        return Ok((boot, Some(image), size));
     }
     if !request.image.is_empty() || boot.class.is_some() {
         return Err(Error::invalid("BE-1007", "boot_disk.volume excludes an image and a storage class"));
     }
     let volume = find_volume(view, &Target::named(&request.project, volume))?;
-    let VolumeSource::Image(image) = &volume.spec.source else {
-        let message =
-            format!("volume {:?} cannot be a boot disk, because it was not made from an image", volume.meta.name);
-        return Err(Error::invalid("BE-1007", message));
+    let image = match &volume.spec.source {
+        VolumeSource::Image(image) => Some(image.clone()),
+        VolumeSource::Blank if view.has_hardware_options() => None,
+        VolumeSource::Blank => {
+            let message =
+                format!("volume {:?} cannot be a boot disk, because it was not made from an image", volume.meta.name);
+            return Err(Error::invalid("BE-1007", message).hint("raise the cluster version to 3"));
+        }
     };
-    Ok((BootDisk { content: BootContent::Volume(volume.uid()), ..boot }, image.clone(), volume.spec.size))
+    Ok((BootDisk { content: BootContent::Volume(volume.uid()), ..boot }, image, volume.spec.size))
 }
 
 /// Project and spec of VMs like this one, for questions about capacity. The name does not matter, and the image is
@@ -88,7 +99,7 @@ pub(crate) fn preview_spec(view: &Cluster, request: &CreateVm) -> Result<(Name, 
         spec::find_image(view, &request.image)?
     };
     let disks = resolve_disks(view, &project, &request.disks)?;
-    let spec = VmSpec { disks, ..build_spec(view, request, image)? };
+    let spec = VmSpec { disks, ..build_spec(view, request, Some(image))? };
     spec::check_device_budget(&spec)?;
     Ok((project, spec))
 }
@@ -96,13 +107,22 @@ pub(crate) fn preview_spec(view: &Cluster, request: &CreateVm) -> Result<(Name, 
 /// Validates a request whose image and volumes may not exist yet.
 pub fn check_vm(view: &Cluster, request: &CreateVm, seal: &dyn Seal) -> Result<(), Error> {
     check_labels("labels", &request.labels, 63)?;
-    let spec = build_spec(view, request, crate::capacity::placeholder_image())?;
+    let spec = build_spec(view, request, Some(crate::capacity::placeholder_image()))?;
+    for disk in &request.disks {
+        hardware::check_disk(disk.bus, disk.read_only, disk.serial.as_deref())?;
+    }
     seed_data::admit(view, &parse_project(&request.project)?, request, spec.guest.seed, seal).map(drop)
 }
 
-/// Builds the spec without user data and volumes.
-fn build_spec(view: &Cluster, request: &CreateVm, image: ImageRef) -> Result<VmSpec, Error> {
+/// Builds the spec without user data and volumes. Without an image, the boot disk is blank.
+fn build_spec(view: &Cluster, request: &CreateVm, image: Option<ImageRef>) -> Result<VmSpec, Error> {
+    let has_blank_disk = image.is_none();
+    let image = image.unwrap_or_else(ImageRef::none);
     let disk_size = spec::resolve_disk_size(request.disk_size, &image)?;
+    if has_blank_disk && request.disk_size.is_some() && disk_size < VolumeSpec::MIN_SIZE {
+        return Err(Error::invalid("BE-1006", format!("disk size {disk_size} is below {}", VolumeSpec::MIN_SIZE))
+            .hint("a number without a unit is in bytes; write 20GiB, for example"));
+    }
     let (instance_type, cpus, memory) =
         spec::resolve_size(view, request.instance_type.as_deref(), request.cpus, request.memory)?;
     let performance = request.performance.unwrap_or(Performance::High);
@@ -113,7 +133,12 @@ fn build_spec(view: &Cluster, request: &CreateVm, image: ImageRef) -> Result<VmS
         memory,
         performance,
         tuning: spec::merge_tuning(performance, preference.as_ref(), &request.tuning)?,
-        guest: spec::merge_guest_settings(view, preference.as_ref(), &request.tuning, &request.media)?,
+        guest: Guest {
+            has_blank_disk,
+            has_file_disks: !request.file_disks.is_empty(),
+            hardware: request.hardware.clone().unwrap_or_default(),
+            ..spec::merge_guest_settings(view, preference.as_ref(), &request.tuning, &request.media)?
+        },
         preference: preference.map(|(name, _)| name),
         devices: request.devices.clone(),
         nics: network::validate_nics(request.nics.as_ref())?,
@@ -148,6 +173,7 @@ fn validate_spec(view: &Cluster, spec: &VmSpec) -> Result<(), Error> {
     spec::check_whole_pages(spec)?;
     spec::check_devices(&spec.devices, spec.performance)?;
     spec::check_device_budget(spec)?;
+    hardware::check_hardware(view, spec)?;
     network::check_guest_dns(&spec.dns)?;
     mobility::check_vm_mobility(&spec.mobility)?;
     rules::validate_rules(&spec.rules)?;
@@ -170,7 +196,7 @@ impl std::fmt::Debug for UpdateVm {
 }
 
 /// Fields that can be changed. User data is missing because the guest reads it only at its first boot.
-const UPDATABLE_FIELDS: [&str; 31] = [
+const UPDATABLE_FIELDS: [&str; 33] = [
     "instance_type",
     "cpus",
     "memory_bytes",
@@ -178,6 +204,8 @@ const UPDATABLE_FIELDS: [&str; 31] = [
     "preference",
     "tuning",
     "guest",
+    "guest.media",
+    "guest.hardware",
     "devices",
     "nics",
     "dns",
@@ -261,16 +289,7 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     if ["performance", "preference", "tuning"].iter().any(|field| requested_fields.contains(field)) {
         update_tuning(view, &requested_fields, new_values, &mut spec)?;
     }
-    if requested_fields.contains("guest") || requested_fields.contains("preference") {
-        let existing = spec.preference.as_ref().map(Name::as_str).filter(|name| view.preferences.contains_key(*name));
-        let preference = spec::find_preference(view, existing)?;
-        let (overrides, media) = if requested_fields.contains("guest") {
-            (new_values.tuning, new_values.media.clone())
-        } else {
-            (PreferenceSpec::default(), spec.guest.media.iter().map(|image| image.name.to_string()).collect())
-        };
-        spec.guest = spec::merge_guest_settings(view, preference.as_ref(), &overrides, &media)?;
-    }
+    update_guest(view, &requested_fields, new_values, &mut spec)?;
     if requested_fields.contains("devices") {
         spec.devices.clone_from(&new_values.devices);
     }
@@ -289,6 +308,7 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     }
     if requested_fields.contains("image") {
         spec.image = spec::find_image(view, &new_values.image)?;
+        spec.guest.has_blank_disk = false;
     }
     if requested_fields.contains("image") || requested_fields.contains("disk_size_bytes") {
         let requested_size = if requested_fields.contains("disk_size_bytes") {
@@ -314,7 +334,7 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     reserve::check(view, &vm.meta.name, Some(current), &spec)?;
     match &vm.assignment {
         None => spec::check_fits_some_host(view, &spec)?,
-        Some(current) if !applies_in_place(&vm.spec, &spec) => {
+        Some(current) if !applies_in_place(view, &vm.spec, &spec) => {
             return resize::resize_stopped(view, vm, current, spec.clone(), expect)
                 .map_err(|error| resize::name_earlier_code(error, &vm.spec, &spec));
         }
@@ -324,9 +344,11 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     Ok(Body::SetSpec { vm: vm.uid(), spec: Box::new(spec), expect })
 }
 
-/// Whether a VM takes a new spec without a restart: other rules, run and migration settings, and more CPUs and memory up to its maximum,
-/// unless it is pinned.
-fn applies_in_place(from: &VmSpec, to: &VmSpec) -> bool {
+/// Whether a VM takes a new spec without a restart: other rules, run and migration settings, other CDs, and more CPUs and
+/// memory up to its maximum, unless it is pinned.
+fn applies_in_place(view: &Cluster, from: &VmSpec, to: &VmSpec) -> bool {
+    let may_change_cds = view.has_hardware_options() && from.guest.differs_only_in_cds(&to.guest);
+    let from = &VmSpec { guest: if may_change_cds { to.guest.clone() } else { from.guest.clone() }, ..from.clone() };
     let (cpus, memory) = (to.cpus, to.memory);
     let grows = (from.cpus..=from.max_cpus()).contains(&cpus)
         && (from.memory..=from.max_memory()).contains(&memory)
@@ -355,6 +377,31 @@ fn update_machine(
         spec.machine.machine_type = choice.machine_type(new_values.machine_type.as_deref())?;
     }
     choice.check_together(&spec.machine)
+}
+
+fn update_guest(
+    view: &Cluster,
+    requested_fields: &BTreeSet<&str>,
+    new_values: &CreateVm,
+    spec: &mut VmSpec,
+) -> Result<(), Error> {
+    let is_whole = requested_fields.contains("guest");
+    if is_whole || requested_fields.contains("preference") {
+        let existing = spec.preference.as_ref().map(Name::as_str).filter(|name| view.preferences.contains_key(*name));
+        let preference = spec::find_preference(view, existing)?;
+        let overrides = if is_whole { new_values.tuning } else { PreferenceSpec::default() };
+        let Guest { system, firmware, tpm, seed, .. } =
+            spec::merge_guest_settings(view, preference.as_ref(), &overrides, &[])?;
+        spec.guest = Guest { system, firmware, tpm, seed, ..spec.guest.clone() };
+    }
+    if is_whole || requested_fields.contains("guest.media") {
+        spec.guest = spec.guest.clone().with_drives(spec::resolve_drives(view, &new_values.media)?);
+    }
+    // Clients of earlier releases send no hardware, and must not remove it.
+    if requested_fields.contains("guest.hardware") || is_whole && new_values.hardware.is_some() {
+        spec.guest.hardware = new_values.hardware.clone().unwrap_or_default();
+    }
+    Ok(())
 }
 
 fn update_size(

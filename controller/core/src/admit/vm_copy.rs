@@ -37,6 +37,7 @@ pub fn clone_vm(view: &Cluster, request: &CloneVm, random: u128) -> Result<Body,
     // The disks have the effects of the user data, and cloud-init would run it again in a new instance.
     let run = run_strategy.unwrap_or(original.run);
     let mut spec = VmSpec { run, user_data: None, disks: Vec::new(), ..original.clone() };
+    spec.guest.has_file_disks = false;
     for nic in &mut spec.nics {
         nic.mac = None;
     }

@@ -6,7 +6,8 @@ use berth_model::failover::Protection;
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::mobility::{EvictionStrategy, MigrationOverrides};
 use berth_model::placement::Rules;
-use berth_model::vm::{DeviceDemand, GuestDns, NicSpec, Performance, RunStrategy};
+use berth_model::session::FileDisk;
+use berth_model::vm::{DeviceDemand, GuestDns, Hardware, NicSpec, Performance, RunStrategy};
 
 use super::disk::DiskRequest;
 
@@ -31,8 +32,11 @@ pub struct CreateVm {
     pub preference: Option<String>,
     /// Overrides, which take precedence over the preference.
     pub tuning: PreferenceSpec,
-    /// Names of images that are attached as CDs.
+    /// Names of images that are attached as CDs; an empty name is a drive without a CD.
     pub media: Vec<String>,
+    /// None: the default for a new VM, and no change for an existing one.
+    pub hardware: Option<Hardware>,
+    pub file_disks: Vec<FileDisk>,
     /// PCI devices to pass through.
     pub devices: Vec<DeviceDemand>,
     /// NICs; none means one in the default network of the project.
@@ -40,7 +44,7 @@ pub struct CreateVm {
     /// DNS settings of the guest.
     pub dns: GuestDns,
     pub rules: Rules,
-    /// Name of the image.
+    /// Name of the image. Without one, a VM with a disk size and a CD drive gets a blank boot disk.
     pub image: String,
     /// Size of the boot disk in bytes; none means the virtual size of the image.
     pub disk_size: Option<u64>,

@@ -71,10 +71,15 @@ fn choose_host(
     assignment: &AddressAssignment,
     counts: &BTreeMap<HostUid, u32>,
 ) -> Option<HostUid> {
-    let pool = view.address_pool(&assignment.pool)?;
-    let is_permitted = |host: &Host| host.inventory.supports_tunnels() && pool.hosts.matches(&host.meta.labels);
+    let pool = if spec.is_internal { None } else { Some(view.address_pool(&assignment.pool)?) };
+    let is_permitted = |host: &Host| {
+        host.inventory.supports_tunnels() && pool.is_none_or(|pool| pool.hosts.matches(&host.meta.labels))
+    };
     let current = assignment.host.and_then(|host| view.hosts.get(&host)).filter(|host| is_permitted(host));
-    let healthy = current.filter(|host| host.liveness == Liveness::Alive).map(|host| host.uid());
+    let is_able = |host: &Host| {
+        host.liveness == Liveness::Alive && (host.inventory.has_release_0_3() || !spec.needs_release_0_3())
+    };
+    let healthy = current.filter(|host| is_able(host)).map(|host| host.uid());
     let network = view.network_by_name(&object.meta.project, &spec.network)?;
     let serves = |host| view.vms_on(host).any(|vm| endpoint_address(view, network, spec, vm).is_some());
     if healthy.is_some_and(|host| !spec.preserves_clients || serves(host)) {
@@ -90,7 +95,7 @@ fn choose_host(
         let load = counts.get(&uid).copied().unwrap_or_default();
         (std::cmp::Reverse(usable), Some(uid) != healthy, host.spec.cordoned, load, local == 0, uid)
     };
-    let candidates = view.hosts.values().filter(|host| host.liveness == Liveness::Alive && is_permitted(host));
+    let candidates = view.hosts.values().filter(|host| is_able(host) && is_permitted(host));
     candidates.min_by_key(|host| rank(host)).or(current).map(|host| host.uid())
 }
 
@@ -98,7 +103,7 @@ fn choose_host(
 fn endpoint_address(view: &Cluster, network: &Network, spec: &LoadBalancerSpec, vm: &Vm) -> Option<IpAddr> {
     let v4 = nic_in(vm, network.uid())?.address.v4;
     let address = if spec.address.is_ipv6 { network.spec.v6_address_for(v4).into() } else { v4.into() };
-    let is_selected = spec.vms.as_ref().is_some_and(|vms| vms.matches(&vm.meta.labels)) && is_running(view, vm);
+    let is_selected = spec.vms.as_ref().is_some_and(|vms| vms.selects_vm(&vm.meta)) && is_running(view, vm);
     (is_selected || spec.endpoints.contains(&address)).then_some(address)
 }
 

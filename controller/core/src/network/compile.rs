@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use berth_model::host::{Host, Liveness};
 use berth_model::network::{
-    AddressRange, AnnouncedTarget, Announcement, Balancer, CompiledPolicy, CompiledRule, Directory, GroupId, Network,
-    NetworkObject, NetworkObjectKind, NetworkObjectSpec, NetworkRules, Peer, PolicyRule, SharedAddress,
+    AddressRange, AnnouncedTarget, Announcement, Balancer, CompiledPolicy, CompiledRule, Direction, Directory, GroupId,
+    Network, NetworkObject, NetworkObjectKind, NetworkObjectSpec, NetworkRules, Peer, PolicyRule, SharedAddress,
     SharedAddressSpec,
 };
 use berth_model::placement::Selector;
@@ -43,7 +43,7 @@ impl Groups {
 
     pub(super) fn of(&self, view: &Cluster, vm: &Vm) -> Vec<GroupId> {
         let has = |(selector, must_run): &(Selector, bool)| {
-            selector.matches(&vm.meta.labels) && (!must_run || is_running(view, vm))
+            selector.selects_vm(&vm.meta) && (!must_run || is_running(view, vm))
         };
         self.0.iter().filter(|(_, group)| has(group)).map(|(id, _)| *id).collect()
     }
@@ -82,8 +82,10 @@ pub(super) fn compile(view: &Cluster, network: &Network) -> (NetworkRules, Group
     for object in view.network_objects_in(&network.meta.project).filter(|object| concerns(object, network)) {
         match &object.spec {
             NetworkObjectSpec::Policy(policy) => {
-                let [ingress, egress] = [&policy.ingress, &policy.egress]
-                    .map(|rules| rules.as_ref().map(|rules| rules.iter().map(|rule| compiler.rule(rule)).collect()));
+                let directions = [(Direction::Ingress, &policy.ingress), (Direction::Egress, &policy.egress)];
+                let [ingress, egress] = directions.map(|(direction, rules)| {
+                    rules.as_ref().map(|rules| rules.iter().map(|rule| compiler.rule(direction, rule)).collect())
+                });
                 let group = compiler.groups.add(&policy.vms, false);
                 rules.policies.push(CompiledPolicy { name: object.meta.name.clone(), group, ingress, egress });
             }
@@ -136,7 +138,7 @@ struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
-    fn rule(&mut self, rule: &PolicyRule) -> CompiledRule {
+    fn rule(&mut self, direction: Direction, rule: &PolicyRule) -> CompiledRule {
         let (mut groups, mut ranges) = (Vec::new(), Vec::new());
         for peer in &rule.peers {
             match peer {
@@ -147,6 +149,9 @@ impl Compiler<'_> {
                 Peer::Vms { projects, vms } => {
                     if self.selects_project(projects.as_ref(), &self.network.meta.project) {
                         groups.push(self.groups.add(vms, false));
+                        if direction == Direction::Egress {
+                            ranges.extend(self.inner_addresses(vms, rule).map(AddressRange::from));
+                        }
                     }
                     ranges.extend(self.external_addresses(projects.as_ref(), vms).map(AddressRange::from));
                 }
@@ -163,6 +168,19 @@ impl Compiler<'_> {
         selector.matches(&labels)
     }
 
+    /// Egress is judged before a load balancer chooses an endpoint. So a rule for VMs includes the inner address of each
+    /// load balancer that can only make connections which the rule allows.
+    fn inner_addresses<'a>(&'a self, vms: &'a Selector, rule: &'a PolicyRule) -> impl Iterator<Item = IpAddr> + 'a {
+        let balancers = self.view.network_objects_of(NetworkObjectKind::LoadBalancer, Some(&self.network.meta.project));
+        balancers.filter(|object| concerns(object, self.network)).filter_map(move |object| {
+            let NetworkObjectSpec::LoadBalancer(spec) = &object.spec else { return None };
+            let is_required = |requirement| spec.vms.as_ref().is_some_and(|own| own.0.contains(requirement));
+            let has_only_peers = vms.0.is_empty() || spec.endpoints.is_empty() && vms.0.iter().all(is_required);
+            let keeps_ports = rule.ports.is_empty() || spec.ports.iter().all(|port| port.port == port.target_port);
+            (has_only_peers && keeps_ports).then(|| self.view.inner_address(object)).flatten()
+        })
+    }
+
     /// A VM of another network can be recognised only by such an address.
     fn external_addresses<'a>(
         &'a self,
@@ -172,7 +190,7 @@ impl Compiler<'_> {
         let only_project = projects.is_none().then_some(&self.network.meta.project);
         self.view.network_objects_of(NetworkObjectKind::ExternalAddress, only_project).filter_map(move |object| {
             let NetworkObjectSpec::ExternalAddress(external) = &object.spec else { return None };
-            let is_selected = vms.matches(&self.view.vms.get(&external.vm)?.meta.labels)
+            let is_selected = vms.selects_vm(&self.view.vms.get(&external.vm)?.meta)
                 && self.selects_project(projects, &object.meta.project);
             object.assignment.as_ref().filter(|_| is_selected).map(|assignment| assignment.address)
         })
@@ -190,9 +208,12 @@ impl Compiler<'_> {
 
     fn announcement(&mut self, object: &NetworkObject) -> Option<Announcement> {
         let assignment = object.assignment.as_ref()?;
+        let host = self.view.hosts.get(&assignment.host?)?;
         let target = match &object.spec {
             NetworkObjectSpec::LoadBalancer(spec) => AnnouncedTarget::Balancer(Balancer {
+                name: Some(object.meta.name.clone()),
                 inner_address: assignment.inner_address?,
+                answers_inside: host.inventory.has_release_0_3(),
                 ports: spec.ports.clone(),
                 group: spec.vms.as_ref().map(|selector| self.groups.add(selector, true)),
                 fixed_endpoints: spec.endpoints.clone(),
@@ -208,8 +229,8 @@ impl Compiler<'_> {
         Some(Announcement {
             uid: object.meta.uid,
             address: assignment.address,
-            interface: self.view.address_pool(&assignment.pool)?.interface.clone(),
-            host: self.view.hosts.get(&assignment.host?)?.meta.name.clone(),
+            interface: object.pool().and_then(|pool| self.view.address_pool(pool)?.interface.clone()),
+            host: host.meta.name.clone(),
             epoch: assignment.epoch,
             target,
         })

@@ -106,9 +106,13 @@ fn network_obstacle(
 
 fn observe_announcer(view: &Cluster, object: &NetworkObject, reports: &HostReports, observed: &mut ObservedRules) {
     let Some(assignment) = &object.assignment else { return };
-    let Some(host) = assignment.host.and_then(|host| view.hosts.get(&host)) else {
+    let needs_release_0_3 = matches!(&object.spec, NetworkObjectSpec::LoadBalancer(spec) if spec.needs_release_0_3());
+    let host = assignment.host.and_then(|host| view.hosts.get(&host));
+    let Some(host) = host.filter(|host| host.inventory.has_release_0_3() || !needs_release_0_3) else {
         let message = match object.spec {
             NetworkObjectSpec::ExternalAddress(_) => "its VM is on no host, or has no NIC in its network",
+            _ if object.pool().is_none() => "no host is alive",
+            _ if needs_release_0_3 => "no host that may announce it is alive and has release 0.3 or newer",
             _ => "no host that its pool selects is alive",
         };
         *observed = ObservedRules { message: message.into(), ..ObservedRules::default() };

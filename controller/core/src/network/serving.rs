@@ -123,7 +123,7 @@ fn check_ingress(view: &Cluster, object: &NetworkObject, vms: &[&Vm], ports: &[O
     let is_ipv6 = object.assignment.as_ref().is_some_and(|assignment| assignment.address.is_ipv6());
     let (mut admitted, mut names) = (vec![Admitted::Nobody; ports.len()], BTreeSet::new());
     for vm in vms {
-        let selecting: Vec<_> = policies.iter().filter(|(_, selector, _)| selector.matches(&vm.meta.labels)).collect();
+        let selecting: Vec<_> = policies.iter().filter(|(_, selector, _)| selector.selects_vm(&vm.meta)).collect();
         for rule in selecting.iter().flat_map(|(_, _, rules)| rules.iter()) {
             for (max, port) in admitted.iter_mut().zip(ports) {
                 *max = admitted_by(rule, *port, is_ipv6).max(*max);

@@ -11,6 +11,7 @@ use berth_model::network::{
     AddressRequest, CompiledPolicy, Directory, DirectoryChange, ExternalAddressSpec, HealthCheck, LoadBalancerSpec,
     NetworkObjectSpec, Peer, PolicyRule, PolicySpec, Protocol, Transport,
 };
+use berth_model::session::Report;
 use berth_model::testing::{NOW, host_uid, name, vm_uid};
 use berth_model::vm::{DomainState, NicSpec, VmSpec};
 use berth_model::{HostUid, Millis, NetworkUid, Timestamp};
@@ -19,7 +20,7 @@ use berth_state::testing::migration::migrating_inventory;
 use berth_state::testing::network::{
     app, balancer, create_object, external_address, ingress_policy, new_network, pool, set_app, update_object,
 };
-use berth_state::testing::{World, delete_vm_command};
+use berth_state::testing::{World, delete_vm_command, report_host_command};
 use berth_state::{Body, LabelChanges, Precondition};
 use proptest::prelude::*;
 
@@ -350,6 +351,14 @@ impl Leader {
         steps.last().map(|step| format!("{} {}: {}", step.stage, step.passes, step.message)).unwrap()
     }
 
+    fn upgrade(&mut self, host: u32) {
+        let mut inventory = Inventory::clone(&self.world.cluster.hosts[&host_uid(host.into())].inventory);
+        inventory.versions = vec![Inventory::daemon_version("0.3.0")];
+        let report = Report { number: 2, inventory: Some(inventory), ..Report::default() };
+        self.world.apply_ok(report_host_command(host, report));
+        self.settle();
+    }
+
     fn create(&mut self, object_name: &str, spec: NetworkObjectSpec) {
         self.world.apply_ok(create_object(object_name, spec));
         self.settle();
@@ -387,6 +396,56 @@ fn trace_follows_outside_addresses_to_their_vms() {
 }
 
 #[test]
+fn balancer_recognises_vms_once_both_hosts_are_upgraded() {
+    let mut leader = Leader::with_apps(["web", "db"]);
+    leader.create("lb", NetworkObjectSpec::LoadBalancer(balancer("db")));
+    leader.create("open", ingress_policy("db", "web", 80));
+    let state = |leader: &Leader| {
+        let (_, balancer) = leader.directory().rules.balancers().next().unwrap();
+        (balancer.answers_inside, leader.last_step([192, 0, 2, 10], 80).starts_with("destination true"))
+    };
+    assert_eq!((leader.announcer("lb"), state(&leader)), (Some(host_uid(3)), (false, false)));
+    leader.upgrade(3);
+    assert_eq!(state(&leader), (true, false));
+    leader.upgrade(2);
+    assert_eq!(state(&leader), (true, true));
+}
+
+#[test]
+fn egress_to_vms_includes_their_inner_addresses() {
+    let mut leader = Leader::with_apps(["web", "db", "cache"]);
+    (1..=3).for_each(|host| leader.upgrade(host));
+    let [db, cache] = ["db", "cache"].map(|target| {
+        let spec = LoadBalancerSpec { is_internal: true, ..balancer(target) };
+        leader.create(target, NetworkObjectSpec::LoadBalancer(spec));
+        let assignment = leader.world.network_object(LoadBalancer, target).assignment.clone().unwrap();
+        assignment.inner_address.unwrap().octets()
+    });
+    assert_eq!(leader.last_step(cache, 80), "destination true: vm-3 runs on h1");
+    let rule = PolicyRule { peers: vec![Peer::Vms { projects: None, vms: app("db") }], ports: Vec::new() };
+    let policy = PolicySpec { network: None, vms: app("web"), ingress: None, egress: Some(vec![rule]) };
+    leader.create("only-db", NetworkObjectSpec::Policy(policy));
+    assert_eq!(leader.last_step(db, 80), "destination true: vm-2 runs on h3");
+    assert!(leader.last_step(cache, 80).starts_with("egress false"));
+}
+
+#[test]
+fn https_check_waits_for_an_upgraded_host() {
+    let mut leader = Leader::with_apps(["web"]);
+    leader.create("web", NetworkObjectSpec::LoadBalancer(balancer("web")));
+    let health_check = Some(HealthCheck { port: 443, http_path: Some("/".into()), is_https: true });
+    let spec = NetworkObjectSpec::LoadBalancer(LoadBalancerSpec { health_check, ..balancer("web") });
+    leader.world.apply_ok(update_object("web", spec));
+    leader.settle();
+    leader.confirm("h2");
+    let object = leader.world.network_object(LoadBalancer, "web");
+    assert!(!object.is_ready() && object.observed.message.contains("release 0.3"));
+    assert_eq!(leader.announcer("web"), Some(host_uid(2)), "its connections go on");
+    leader.upgrade(1);
+    assert_eq!(leader.announcer("web"), Some(host_uid(1)));
+}
+
+#[test]
 fn policies_follow_the_labels_of_projects() {
     let mut leader = Leader::with_apps(["web", "db"]);
     let peers = vec![Peer::Vms { projects: Some(app("shop")), vms: app("web") }];
@@ -419,7 +478,7 @@ fn trace_says_what_it_does_not_check() {
 #[test]
 fn balancer_says_why_it_serves_nothing() {
     let mut leader = Leader::with_apps(["db"]);
-    let health_check = Some(HealthCheck { port: 80, http_path: None });
+    let health_check = Some(HealthCheck { port: 80, http_path: None, is_https: false });
     leader.create("lb", NetworkObjectSpec::LoadBalancer(LoadBalancerSpec { health_check, ..balancer("web") }));
     for host in ["h1", "h2", "h3"] {
         leader.confirm(host);

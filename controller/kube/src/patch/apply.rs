@@ -129,7 +129,7 @@ impl Writer<'_> {
         let mut own = self.take_own(&mut managers, APPLY);
         let sent = Fields::of(schema, &ownable(configuration)).below_root();
         let mut result = live.clone();
-        strategic::merge(schema, &mut result, configuration)?;
+        strategic::merge(schema, strategic::Keys::All, &mut result, configuration)?;
         let mut owned = sent.clone();
         for other in &managers {
             owned.add(&other.fields);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use crate::json::Json as _;
 use crate::schema::{Merge, Schema};
@@ -22,7 +22,12 @@ const SELF: &str = ".";
 
 /// The step to an item of a list that is merged.
 fn item_step(merge: Merge, item: &Value) -> String {
-    if let Merge::ByKey(key) = merge { format!("k:{}", json!({key: item[key]})) } else { format!("v:{item}") }
+    if let Merge::ByKey(keys) = merge { format!("k:{}", key_members(keys, item)) } else { format!("v:{item}") }
+}
+
+/// The members of an item that tell it from the others.
+pub(super) fn key_members(keys: &str, item: &Value) -> Value {
+    keys.split(',').map(|key| (key, item[key].clone())).collect()
 }
 
 /// The parts of a value that can have different owners.
@@ -109,10 +114,10 @@ impl Fields {
             if owned.is_none() && child.is_member && (key.is_some() || child.children.is_empty() && !part.is_object()) {
                 return false;
             }
-            let key = key.map(|key| (key, part[key].clone()));
+            let identity = key.map(|keys| key_members(keys, part)).unwrap_or_default();
             child.prune(schema, part, owned.unwrap_or(&empty));
-            if let Some((key, identity)) = key.filter(|_| part.is_object()) {
-                part[key] = identity;
+            if let Some(members) = part.as_object_mut() {
+                members.extend(identity.entries().map(|(key, value)| (key.clone(), value.clone())));
             }
             owned.is_some() || !(part.is_blank() && (part.is_object() || part.is_array()))
         };

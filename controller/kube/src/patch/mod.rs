@@ -59,7 +59,7 @@ impl Patch {
                 json_patch::merge(object, patch);
                 Ok(())
             }
-            Self::Strategic | Self::Apply => strategic::merge(resource.schema(), object, patch),
+            Self::Strategic | Self::Apply => strategic::merge(resource.schema(), strategic::Keys::First, object, patch),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
+use super::fields::key_members;
 use crate::json::Json as _;
 use crate::schema::{Merge, Schema};
 use crate::status::{Result, Status};
@@ -14,10 +15,19 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const DELETE_FROM_LIST: &str = "$deleteFromPrimitiveList/";
 const SET_ORDER: &str = "$setElementOrder/";
 
-pub(super) fn merge(schema: Schema, target: &mut Value, patch: &Value) -> Result<()> {
+/// Which keys tell the items of a list apart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Keys {
+    /// Clients leave the others out of a patch, or change them with it.
+    First,
+    /// For a server-side apply, whose items are complete.
+    All,
+}
+
+pub(super) fn merge(schema: Schema, keys: Keys, target: &mut Value, patch: &Value) -> Result<()> {
     match patch {
-        Value::Object(members) => merge_object(schema, target, members),
-        Value::Array(items) if schema.merge != Merge::Replace => merge_list(schema, target, items),
+        Value::Object(members) => merge_object(schema, keys, target, members),
+        Value::Array(items) if schema.merge != Merge::Replace => merge_list(schema, keys, target, items),
         _ => {
             target.clone_from(patch);
             Ok(())
@@ -25,7 +35,7 @@ pub(super) fn merge(schema: Schema, target: &mut Value, patch: &Value) -> Result
     }
 }
 
-fn merge_object(schema: Schema, target: &mut Value, patch: &Map<String, Value>) -> Result<()> {
+fn merge_object(schema: Schema, keys: Keys, target: &mut Value, patch: &Map<String, Value>) -> Result<()> {
     let directive = patch.get(PATCH).map(Value::text);
     if !matches!(directive, None | Some("replace" | "delete")) {
         return Err(Status::bad_request("$patch must be replace or delete"));
@@ -49,11 +59,11 @@ fn merge_object(schema: Schema, target: &mut Value, patch: &Map<String, Value>) 
         } else if member.is_null() {
             target.remove(name);
         } else if ![PATCH, RETAIN_KEYS].contains(&name.as_str()) && !name.starts_with(SET_ORDER) {
-            merge(schema.member(name), &mut target[name], member)?;
+            merge(schema.member(name), keys, &mut target[name], member)?;
         }
     }
     for (list, order) in patch.iter().filter_map(|(name, order)| Some((name.strip_prefix(SET_ORDER)?, order))) {
-        let merge = schema.member(list).merge;
+        let merge = keys.of(schema.member(list));
         let positions: BTreeMap<_, _> = order.items().iter().map(|item| identity(merge, item)).zip(0..).collect();
         if let Some(Value::Array(items)) = target.get_mut(list) {
             items.sort_by_cached_key(|item| positions.get(&identity(merge, item)).copied().unwrap_or(usize::MAX));
@@ -62,23 +72,24 @@ fn merge_object(schema: Schema, target: &mut Value, patch: &Map<String, Value>) 
     Ok(())
 }
 
-fn merge_list(schema: Schema, target: &mut Value, patch: &[Value]) -> Result<()> {
+fn merge_list(schema: Schema, keys: Keys, target: &mut Value, patch: &[Value]) -> Result<()> {
+    let list_merge = keys.of(schema);
     let is_replacement = |item: &Value| item[PATCH] == "replace" && item.entries().count() == 1;
     let mut items = match target.take() {
         Value::Array(items) if !patch.iter().any(is_replacement) => items,
         _ => Vec::new(),
     };
-    let mut positions: BTreeMap<_, _> = items.iter().map(|item| identity(schema.merge, item)).zip(0..).collect();
+    let mut positions: BTreeMap<_, _> = items.iter().map(|item| identity(list_merge, item)).zip(0..).collect();
     let mut deleted = BTreeSet::new();
     for item in patch.iter().filter(|item| !is_replacement(item)) {
-        if let Merge::ByKey(key) = schema.merge
-            && item[key].is_null()
+        if let Merge::ByKey(names) = list_merge
+            && let Some(key) = names.split(',').find(|key| item[*key].is_null())
         {
             return Err(Status::bad_request(format!(
                 "an item of a list lacks the field {key}, by which the list is merged"
             )));
         }
-        let id = identity(schema.merge, item);
+        let id = identity(list_merge, item);
         if item[PATCH] == "delete" {
             deleted.insert(id);
             continue;
@@ -87,17 +98,26 @@ fn merge_list(schema: Schema, target: &mut Value, patch: &[Value]) -> Result<()>
             items.push(Value::Null);
             items.len() - 1
         });
-        merge(schema.item(), &mut items[position], item)?;
+        merge(schema.item(), keys, &mut items[position], item)?;
     }
-    items.retain(|item| !deleted.contains(&identity(schema.merge, item)));
+    items.retain(|item| !deleted.contains(&identity(list_merge, item)));
     *target = items.into();
     Ok(())
+}
+
+impl Keys {
+    fn of(self, list: Schema) -> Merge {
+        match (self, list.merge) {
+            (Self::First, Merge::ByKey(keys)) => Merge::ByKey(keys.split_once(',').map_or(keys, |(first, _)| first)),
+            (_, merge) => merge,
+        }
+    }
 }
 
 /// What tells an item from the others of its list.
 fn identity(merge: Merge, item: &Value) -> String {
     match merge {
-        Merge::ByKey(key) => item[key].to_string(),
+        Merge::ByKey(keys) => key_members(keys, item).to_string(),
         Merge::ByValue | Merge::Replace => item.to_string(),
     }
 }

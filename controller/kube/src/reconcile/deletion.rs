@@ -5,20 +5,20 @@
 
 use berth_control::Draft;
 use berth_control::admit::{self, Target as NativeTarget};
-use berth_model::kube::{KubeAction, KubeKind, KubeObject};
+use berth_model::kube::{KubeAction, KubeKind, KubeObject, KubeProgress};
 use berth_model::mobility::MigrationState;
 use berth_model::volume::Volume;
-use berth_model::{Actor, Meta, VmUid};
+use berth_model::{Actor, Meta, NetworkUid, VmUid};
 use berth_state::kube::KubeCommand;
 use berth_state::mobility::MigrationCommand;
 use berth_state::{Cluster, Precondition};
 use serde_json::Value;
 
-use super::{Blocked, Mode, Step, advance};
+use super::{Blocked, Mode, Step, adoption, advance};
 use crate::json::Json as _;
 use crate::resource::Resource;
 use crate::show;
-use crate::source::{Body, Family, Key, Source};
+use crate::source::{Body, Family, Key, Source, network_object_of};
 use crate::status::Result;
 use crate::store::has_label;
 use crate::store::record::{owner_uids, precondition, put, seal};
@@ -35,13 +35,23 @@ fn has_finalizer(stored: &KubeObject, name: &str) -> bool {
     stored.meta.finalizers.iter().any(|finalizer| finalizer == name)
 }
 
+/// The UID that owner references name.
+fn shown_uid(stored: &KubeObject) -> &str {
+    stored.progress.instance_uid.as_ref().unwrap_or(&stored.meta.uid).as_str()
+}
+
 const fn has_native_object(kind: KubeKind) -> bool {
     matches!(
         kind,
         KubeKind::VirtualMachine
             | KubeKind::DataVolume
             | KubeKind::PersistentVolumeClaim
+            | KubeKind::VolumeSnapshot
+            | KubeKind::VmSnapshot
             | KubeKind::Namespace
+            | KubeKind::Service
+            | KubeKind::NetworkPolicy
+            | KubeKind::AttachmentDefinition
             | KubeKind::Migration
             | KubeKind::MigrationPolicy
     )
@@ -88,7 +98,7 @@ pub(super) fn is_garbage(draft: &Draft, stored: &KubeObject) -> bool {
 fn is_gone(view: &Cluster, dependent: &KubeObject, owner: &Value) -> bool {
     let Some(resource) = Resource::of_kind(owner["apiVersion"].text(), owner["kind"].text()) else { return false };
     // Their objects have derived UIDs that are not checked here.
-    if matches!(resource, Resource::Event | Resource::PersistentVolume) {
+    if resource.is_event() || matches!(resource, Resource::PersistentVolume | Resource::Definition) {
         return false;
     }
     let target = Target::new(resource, &dependent.meta.project, owner["name"].text());
@@ -100,6 +110,7 @@ fn is_gone(view: &Cluster, dependent: &KubeObject, owner: &Value) -> bool {
             && (resource != Resource::DataVolume || source.stored(resource).is_some())
             && !source
                 .stored(resource)
+                .or_else(|| source.stored_objects().find(|stored| owner["uid"] == shown_uid(stored)).filter(|_| resource == Resource::Instance))
                 .is_some_and(|owner| owner.meta.is_deleting() && has_finalizer(owner, FOREGROUND))
     })
 }
@@ -107,6 +118,12 @@ fn is_gone(view: &Cluster, dependent: &KubeObject, owner: &Value) -> bool {
 /// Deletes an object, at once if nothing must happen first.
 pub(crate) fn begin(draft: &mut Draft, actor: &Actor, mut stored: KubeObject) -> Result<()> {
     let key = stored.key();
+    let job = match stored.kind {
+        KubeKind::VmRestore | KubeKind::VmClone => Some(super::restore::job_uid(&stored)),
+        KubeKind::DataVolume | KubeKind::PersistentVolumeClaim => super::upload::job_uid(draft, &stored),
+        _ => None,
+    };
+    job.map_or(Ok(()), |job| super::snapshot::cancel_job(draft, job))?;
     if stored.meta.finalizers.is_empty() && !has_native_object(stored.kind) {
         return Ok(draft.push(actor, KubeCommand::Remove { key, expect: precondition(&stored) })?);
     }
@@ -116,7 +133,7 @@ pub(crate) fn begin(draft: &mut Draft, actor: &Actor, mut stored: KubeObject) ->
 }
 
 /// Goes on with an object that has a deletion time.
-pub(super) fn finish(draft: &mut Draft, stored: &KubeObject) -> Step {
+pub(super) fn finish(draft: &mut Draft, stored: &KubeObject, progress: &mut KubeProgress) -> Step {
     if stored.kind == KubeKind::Namespace {
         empty_namespace(draft, stored)?;
     }
@@ -129,6 +146,9 @@ pub(super) fn finish(draft: &mut Draft, stored: &KubeObject) -> Step {
     let is_orphaning = has_finalizer(stored, ORPHAN);
     if is_orphaning {
         release_dependents(draft, stored)?;
+        if adoption::keep_instance(draft, stored, progress)? {
+            return Ok(());
+        }
     }
     // The claim of a DataVolume is one of its dependents. If a client has written it, it is collected as any other.
     let has_stored_claim =
@@ -163,7 +183,7 @@ fn cancel_migration(draft: &mut Draft, stored: &KubeObject) -> Step {
 }
 
 fn dependents<'a>(view: &'a Cluster, owner: &'a KubeObject) -> impl Iterator<Item = &'a KubeObject> {
-    let all = view.kube.dependents(owner.meta.uid.as_str()).map(AsRef::as_ref);
+    let all = view.kube.dependents(shown_uid(owner)).map(AsRef::as_ref);
     all.filter(|dependent| dependent.meta.uid != owner.meta.uid)
         .filter(|dependent| !owner.kind.is_namespaced() || dependent.meta.project == owner.meta.project)
 }
@@ -171,7 +191,7 @@ fn dependents<'a>(view: &'a Cluster, owner: &'a KubeObject) -> impl Iterator<Ite
 /// Whether a deletion in the foreground waits for this dependent. One that has other owners will not be deleted.
 fn blocks(draft: &Draft, dependent: &KubeObject, owner: &KubeObject) -> bool {
     let is_blocking =
-        |reference: &Value| reference["uid"] == owner.meta.uid.as_str() && reference["blockOwnerDeletion"].is_true();
+        |reference: &Value| reference["uid"] == shown_uid(owner) && reference["blockOwnerDeletion"].is_true();
     (dependent.meta.is_deleting() || is_garbage(draft, dependent))
         && Body::open(draft.seal(), dependent)
             .is_ok_and(|body| body.object["metadata"]["ownerReferences"].items().iter().any(is_blocking))
@@ -193,7 +213,7 @@ fn release_dependents(draft: &mut Draft, owner: &KubeObject) -> Step {
         let mut body = Body::open(draft.seal(), &dependent)?;
         let metadata = &mut body.object["metadata"];
         let others =
-            metadata["ownerReferences"].items().iter().filter(|reference| reference["uid"] != owner.meta.uid.as_str());
+            metadata["ownerReferences"].items().iter().filter(|reference| reference["uid"] != shown_uid(owner));
         let others: Value = others.cloned().collect();
         metadata.set("ownerReferences", others);
         (dependent.owner_uids, dependent.body) = (owner_uids(&body.object), seal(draft, dependent.meta.uid, &body)?);
@@ -225,6 +245,7 @@ fn delete_native(draft: &mut Draft, stored: &KubeObject) -> Step {
                 Err(_) => {}
             }
         }
+        KubeKind::VolumeSnapshot | KubeKind::VmSnapshot => super::snapshot::delete(draft, stored)?,
         // Otherwise it would be listed again, as one of Berth's own.
         KubeKind::Migration if let Some(migration) = view.mobility.migrations.get(&stored.meta.uid) => {
             if !view.is_migration_cleaned_up(migration) {
@@ -239,6 +260,12 @@ fn delete_native(draft: &mut Draft, stored: &KubeObject) -> Step {
                 draft.push(&leader, MigrationCommand::DeletePolicy { name: meta.name.clone(), expect })?;
             }
         }
+        KubeKind::Service | KubeKind::NetworkPolicy if let Some(object) = network_object_of(view, stored) => {
+            draft.push(&leader, admit::delete_network_object(view, object.spec.kind(), &target)?)?;
+        }
+        KubeKind::AttachmentDefinition if view.networks.contains_key(&NetworkUid(stored.meta.uid)) => {
+            draft.push(&leader, admit::delete_network(view, &target)?)?;
+        }
         KubeKind::Namespace => {
             draft.push(
                 &leader,
@@ -250,11 +277,13 @@ fn delete_native(draft: &mut Draft, stored: &KubeObject) -> Step {
     Ok(())
 }
 
-/// Deletes what clients can see in a namespace. Snapshots, backups and the secrets of `berth secret` are not shown there,
+/// Deletes what clients can see in a namespace. Snapshots, backups and secrets of `berth` are not shown there,
 /// so they stay, and the namespace waits for them.
 fn empty_namespace(draft: &mut Draft, namespace: &KubeObject) -> Step {
     let (view, project, leader) = (draft.view().clone(), &namespace.meta.project, Actor::leader());
     let kinds = Resource::ALL.iter().filter_map(|resource| resource.stored_kind()).filter(|kind| kind.is_namespaced());
+    // Two resources may have one kind.
+    let kinds = kinds.collect::<std::collections::BTreeSet<_>>().into_iter();
     let is_deletable = |stored: &&KubeObject| {
         let object = || Body::open(draft.seal(), stored).map(|body| body.object).unwrap_or_default();
         !stored.meta.is_deleting()

@@ -39,6 +39,13 @@ fn imports(view: &Cluster) -> impl Iterator<Item = (&Name, &Job)> {
     all.filter(|(_, job)| is_private(&job.meta))
 }
 
+/// For the name of a private image, which every project can use that knows it.
+pub(super) fn unguessable(draft: &Draft, identity: &str) -> Uid {
+    let identity = digest(&SHA256, identity.as_bytes());
+    let hash = draft.seal().keyed_hash(identity.as_ref().try_into().expect("SHA-256 has 32 bytes"));
+    Uid::from_bits(hash.iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte)))
+}
+
 /// Returns the name of the image, or starts its import.
 pub(super) fn ensure(draft: &mut Draft, user: &KubeObject, source: &ImageSource) -> Step<String> {
     let download = match source {
@@ -51,11 +58,8 @@ pub(super) fn ensure(draft: &mut Draft, user: &KubeObject, source: &ImageSource)
     let (view, project, credentials) = (draft.view(), &user.meta.project, credentials(draft, user, download)?);
     let ImportImage { urls, registry, checksum, .. } = &download.request;
     let project_uid = view.projects.get(project).map(|project| project.meta.uid);
-    let identity =
-        digest(&SHA256, format!("{project_uid:?} {urls:?} {registry:?} {checksum:?} {credentials:?}").as_bytes());
-    let hash = draft.seal().keyed_hash(identity.as_ref().try_into().expect("SHA-256 has 32 bytes"));
-    let name =
-        format!("import-{}", Uid::from_bits(hash.iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte))));
+    let identity = format!("{project_uid:?} {urls:?} {registry:?} {checksum:?} {credentials:?}");
+    let name = format!("import-{}", unguessable(draft, &identity));
     if view.images.contains_key(name.as_str()) {
         return Ok(name);
     }
@@ -72,18 +76,22 @@ pub(super) fn ensure(draft: &mut Draft, user: &KubeObject, source: &ImageSource)
         }
         _ => {}
     }
-    let own: Vec<_> = imports(view).filter(|(_, job)| job.meta.project == *project).collect();
-    if own.iter().filter(|(_, job)| job.is_running()).count() >= MAX_RUNNING_IN_PROJECT {
-        return Err(Blocked::Waiting(IMPORTING, "it waits for other downloads of the project".into()));
-    }
-    if previous.is_none() && own.len() >= MAX_IN_PROJECT {
-        return Err(Blocked::Waiting(
-            IMPORT_FAILED,
-            format!("the project has {MAX_IN_PROJECT} downloaded images; unused ones are removed after an hour"),
-        ));
-    }
+    check_limits(view, project, previous.is_none()).map_err(|(reason, message)| Blocked::Waiting(reason, message))?;
     start(draft, project, &name, download, credentials)?;
     Err(importing())
+}
+
+/// Whether a project may start another import; otherwise the reason and the message of the obstacle.
+pub(super) fn check_limits(view: &Cluster, project: &Name, is_new: bool) -> Result<(), (&'static str, String)> {
+    let own: Vec<_> = imports(view).filter(|(_, job)| job.meta.project == *project).collect();
+    if own.iter().filter(|(_, job)| job.is_running()).count() >= MAX_RUNNING_IN_PROJECT {
+        return Err((IMPORTING, "it waits for other downloads or uploads of the project".into()));
+    }
+    if is_new && own.len() >= MAX_IN_PROJECT {
+        let message = format!("the project has {MAX_IN_PROJECT} private images; unused ones are removed after an hour");
+        return Err((IMPORT_FAILED, message));
+    }
+    Ok(())
 }
 
 /// What the host must send to the server, in the form of an import's secret; may be empty.

@@ -17,6 +17,7 @@ use crate::journal::Journal;
 use crate::show;
 use crate::source::Source;
 use crate::status::Result;
+use crate::store::network::service_key;
 
 /// Pause between two rounds, so that a busy cluster's changes are seen in batches.
 const BATCH_DELAY: Millis = Millis(20);
@@ -73,7 +74,10 @@ impl Reconciliation {
         while position < view.revision && view.kube.all().next().is_some() {
             let (entries, reached) = self.journal.after(position, |_| true)?;
             for entry in &entries {
+                keys.extend(super::data_source::concerned(view, entry));
                 keys.extend(entry.after.iter().flat_map(Source::stored_objects).map(|stored| stored.key()));
+                let objects = entry.before.iter().chain(&entry.after).flat_map(Source::stored_objects);
+                keys.extend(objects.filter_map(|slice| service_key(slice)));
                 for uid in entry.before.iter().filter(|_| view.kube.has_dependents()).flat_map(show::uids) {
                     keys.extend(view.kube.dependents(uid.as_str()).map(|dependent| dependent.key()));
                 }

@@ -4,10 +4,17 @@
 //! [`advance`] is a function of the state. A request calls it for the object that it writes, and the leader whenever
 //! something has changed. So nothing must be remembered, and a new leader just goes on.
 
+mod adoption;
+mod data_source;
 pub(crate) mod deletion;
+mod disks;
 mod image;
 pub(crate) mod leader;
+mod restore;
 mod secret;
+mod service;
+pub(crate) mod snapshot;
+pub(crate) mod upload;
 mod vm;
 mod volume;
 
@@ -87,12 +94,18 @@ fn advance(draft: &mut Draft, key: &KubeKey, mode: Mode) -> Result<()> {
         return deletion::begin(draft, &Actor::leader(), KubeObject::clone(&stored));
     }
     let stored = vm::catch_up_with_eviction(draft, stored)?;
-    if stored.is_settled() && stored.progress.obstacle.is_none() {
+    // The record of a Service does not tell whether its EndpointSlices have changed.
+    // A DataSource can lose its source again.
+    if key.kind != KubeKind::DataSource
+        && stored.is_settled()
+        && stored.progress.obstacle.is_none()
+        && stored.kind != KubeKind::Service
+    {
         return Ok(());
     }
     let mut progress = stored.progress.clone();
     let result = if stored.meta.is_deleting() {
-        deletion::finish(draft, &stored)
+        deletion::finish(draft, &stored, &mut progress)
     } else {
         provision(draft, &stored, &mut progress)
     };
@@ -124,6 +137,16 @@ fn provision(draft: &mut Draft, stored: &KubeObject, progress: &mut KubeProgress
         }
         KubeKind::DataVolume | KubeKind::PersistentVolumeClaim if !progress.is_created => {
             volume::create(draft, stored, &object)?;
+        }
+        KubeKind::Service => service::update(draft, stored, &object, progress)?,
+        KubeKind::VolumeSnapshot | KubeKind::VmSnapshot | KubeKind::VmRestore | KubeKind::VmClone
+            if !progress.is_created =>
+        {
+            snapshot::advance(draft, stored, &object["spec"])?;
+        }
+        KubeKind::DataSource => {
+            progress.is_created = false;
+            data_source::check(draft.view(), &stored.meta.project, &object["spec"])?;
         }
         KubeKind::Secret if !progress.is_created => secret::add_token(draft, stored, object)?,
         _ => {}

@@ -14,6 +14,7 @@ use super::{Blocked, Step};
 use crate::json::{Json as _, shortened};
 use crate::show::vm::PROVISIONING;
 use crate::source::Body;
+use crate::status::Status;
 use crate::store::record::{put, seal};
 use crate::token::{self, ACCOUNT_ANNOTATION};
 
@@ -27,13 +28,28 @@ impl SecretData {
         view.authorise(&user.author, Right::SecretUse, Some(project))?;
         let missing = || Blocked::Waiting(PROVISIONING, format!("it waits for the Secret {:?}", shortened(name)));
         let secret = view.kube.find(KubeKind::Secret, project, name).ok_or_else(missing)?;
-        Ok(Self(Body::open(draft.seal(), secret)?.object.remove("data")))
+        let mut object = Body::open(draft.seal(), secret)?.object;
+        refuse_token(name, &object)?;
+        Ok(Self(object.remove("data")))
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.0.entries().filter_map(|(key, _)| self.get(&[key]))
     }
 
     /// The value of the first of these keys that it has.
     pub(super) fn get(&self, keys: &[&str]) -> Option<Vec<u8>> {
         keys.iter().find_map(|key| BASE64_STANDARD.decode(self.0[key].as_str()?).ok())
     }
+}
+
+/// The right to use Secrets must not be a way to act as a ServiceAccount.
+pub(super) fn refuse_token(name: &str, secret: &Value) -> Step {
+    if secret["type"] == token::TOKEN_TYPE {
+        let reason = format!("the Secret {:?} cannot be used: it has the token of a ServiceAccount", shortened(name));
+        return Err(Status::invalid("spec", reason).into());
+    }
+    Ok(())
 }
 
 pub(super) fn add_token(draft: &mut Draft, stored: &KubeObject, mut secret: Value) -> Step {

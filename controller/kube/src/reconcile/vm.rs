@@ -7,17 +7,18 @@ use std::sync::Arc;
 
 use berth_control::Draft;
 use berth_control::admit::{self, BootDiskRequest, CreateVm, DiskRequest, UpdateVm};
-use berth_model::kube::{KubeKind, KubeObject, KubeProgress};
+use berth_model::kube::{KubeAction, KubeKind, KubeObject, KubeProgress};
 use berth_model::mobility::VmMobility;
 use berth_model::vm::{SeedFormat, Vm};
-use berth_model::volume::{Disk, VolumeSource};
+use berth_model::volume::Disk;
 use berth_model::{Actor, Bytes, VmUid};
 use berth_state::apply::is_confirmed_down;
 use berth_state::{Body, Precondition};
 use serde_json::{Value, json};
 
+use super::disks::{create_empty_disk, read_files};
 use super::secret::SecretData;
-use super::{Blocked, Step, image, note_progress, store_and_advance, volume};
+use super::{Blocked, Step, adoption, image, note_progress, store_and_advance, volume};
 use crate::json::Json as _;
 use crate::resource::Resource;
 use crate::show::owner_reference;
@@ -26,10 +27,12 @@ use crate::show::volume::IMPORT_FAILED;
 use crate::source::{self, Family, Key};
 use crate::status::Result;
 use crate::store::Change;
-use crate::store::record::uid_bits;
-use crate::translate::disks::DiskSource;
+use crate::store::record::{put, seal, uid_bits};
+use crate::translate::catalog::INSTANCETYPE;
+use crate::translate::credentials;
+use crate::translate::disks::{DiskSource, Disks};
 use crate::translate::mobility::eviction_strategy;
-use crate::translate::vm::{DISKS, Machine, machine};
+use crate::translate::vm::{DISKS, FIELDS_OF_INSTANCETYPE, MEDIA, Machine, machine};
 use crate::wire::request::Target;
 
 const USER_DATA_KEYS: [&str; 2] = ["userdata", "userData"];
@@ -38,33 +41,50 @@ const NETWORK_DATA_KEYS: [&str; 2] = ["networkdata", "networkData"];
 /// Returns the CPUs and memory that the VM got.
 pub(super) fn create(draft: &mut Draft, stored: &KubeObject, object: &Value) -> Step<(u32, Bytes)> {
     let project = &stored.meta.project;
-    let Machine { mut request, disks, .. } =
+    let Machine { mut request, disks, catalog, key_secrets, .. } =
         machine(draft.view(), draft.seal(), (project, &stored.name), object, None)?;
+    if let Some((_, object)) = &catalog.missing {
+        return Err(Blocked::Waiting(PROVISIONING, format!("it waits for {object}")));
+    }
+    catalog.check_requirements(&request)?;
     create_data_volumes(draft, stored, object)?;
+    disks.empty.iter().try_for_each(|(name, size)| create_empty_disk(draft, stored, name, size))?;
     match &disks.boot {
         DiskSource::Volume(name) => {
-            if volume::ready(draft.view(), project, name)?.spec.source == VolumeSource::Blank {
-                return Err(Blocked::Waiting(
-                    DATA_VOLUME_ERROR,
-                    format!("volume {name} cannot be a boot disk: it was not made from an image"),
-                ));
-            }
+            volume::ready(draft.view(), project, name)?;
             // Its DataVolume decides whether it is deleted with the VM.
             request.boot_disk = BootDiskRequest { volume: name.clone(), keep: true, ..BootDiskRequest::default() };
         }
         source @ DiskSource::Image(_) => request.image = image_name(draft, stored, source)?,
     }
-    request.media = disks.media.iter().map(|source| image_name(draft, stored, source)).collect::<Step<_>>()?;
+    request.media = media_names(draft, stored, &disks)?;
+    request.file_disks = disks.files.iter().map(|source| read_files(draft, stored, source)).collect::<Step<_>>()?;
     for disk in &disks.attached {
         volume::ready(draft.view(), project, &disk.volume_name)?;
     }
-    request.disks = disks.attached;
     if let Some((_, source)) = disks.cloud_init.filter(|_| request.tuning.guest.seed != Some(SeedFormat::Ignition)) {
         read_secrets(draft, stored, &source, &mut request)?;
     }
+    if !key_secrets.is_empty() {
+        let secrets = key_secrets.iter().map(|name| SecretData::open(draft, stored, name)).collect::<Step<Vec<_>>>()?;
+        let files: Vec<_> = secrets.iter().flat_map(SecretData::values).collect();
+        request.vendor_data = Some(credentials::vendor_data(&files, request.user_data.as_deref())?);
+    }
     draft.push(&stored.author, admit::create_vm(draft.view(), &request, uid_bits(stored.meta.uid), draft.seal())?)?;
+    keep_copies(draft, stored, catalog.copies)?;
     let vm = find(draft, stored)?;
     Ok((vm.spec.cpus, vm.spec.memory))
+}
+
+/// Stores the instance type and the preference with the VM that has got them.
+fn keep_copies(draft: &mut Draft, stored: &KubeObject, copies: Value) -> Result<()> {
+    let Some(stored) = draft.view().kube.get(&stored.key()).cloned() else { return Ok(()) };
+    let body = source::Body::open(draft.seal(), &stored)?;
+    if body.copies == copies || !draft.view().has_migrations() {
+        return Ok(());
+    }
+    let body = seal(draft, stored.meta.uid, &source::Body { copies, ..body })?;
+    put(draft, &Actor::leader(), KubeAction::Update, KubeObject { body, ..KubeObject::clone(&stored) })
 }
 
 fn find(draft: &Draft, stored: &KubeObject) -> Step<Arc<Vm>> {
@@ -88,6 +108,7 @@ fn create_data_volumes(draft: &mut Draft, stored: &KubeObject, object: &Value) -
             .source(draft.view())
             .is_some()
         {
+            adoption::adopt_data_volume(draft, stored, name)?;
             continue;
         }
         let owners = [owner_reference(Resource::VirtualMachine, &stored.name, uid)];
@@ -100,6 +121,12 @@ fn create_data_volumes(draft: &mut Draft, stored: &KubeObject, object: &Value) -
         store_and_advance(draft, change, &mut data_volume)?;
     }
     Ok(())
+}
+
+/// The image in each drive; no name for an empty one.
+fn media_names(draft: &mut Draft, stored: &KubeObject, disks: &Disks) -> Step<Vec<String>> {
+    let name = |cd: &Option<DiskSource>| cd.as_ref().map_or(Ok(String::new()), |cd| image_name(draft, stored, cd));
+    disks.media.iter().map(name).collect()
 }
 
 /// The image for a container disk or a CD.
@@ -171,14 +198,32 @@ pub(super) fn update(draft: &mut Draft, stored: &KubeObject, object: &Value, pro
 }
 
 fn apply_pending(draft: &mut Draft, stored: &KubeObject, object: &Value, vm: &Vm, progress: &mut KubeProgress) -> Step {
-    let Machine { request, disks, .. } =
+    let Machine { mut request, disks, catalog, .. } =
         machine(draft.view(), draft.seal(), (&stored.meta.project, &stored.name), object, Some(vm))?;
+    if progress.pending_fields.contains(INSTANCETYPE) {
+        if let Some((INSTANCETYPE, object)) = &catalog.missing {
+            return Err(Blocked::Waiting(PROVISIONING, format!("it waits for {object}")));
+        }
+        catalog.check_requirements(&request)?;
+        progress.pending_fields.remove(INSTANCETYPE);
+        progress.pending_fields.extend(FIELDS_OF_INSTANCETYPE.iter().map(|field| (*field).to_owned()));
+    }
+    keep_copies(draft, stored, catalog.copies)?;
     let target = admit::Target::named(stored.meta.project.as_str(), &stored.name);
     let mut disks_result = Ok(());
     if progress.pending_fields.contains(DISKS) {
         disks_result =
-            create_data_volumes(draft, stored, object).and_then(|()| replace_disks(draft, stored, vm, &disks.attached));
+            create_data_volumes(draft, stored, object).and_then(|()| replace_disks(draft, stored, vm, &disks));
         progress.pending_fields.retain(|field| field != DISKS || disks_result.is_err());
+    }
+    if progress.pending_fields.contains(MEDIA) {
+        request.media = media_names(draft, stored, &disks)?;
+        // Another CD must not wait for a restart together with a change that needs one.
+        if request.media.len() == vm.spec.guest.drive_count() {
+            let update = UpdateVm { fields: vec![MEDIA.into()], new_values: request.clone() };
+            draft.push(&stored.author, admit::update_vm(draft.view(), &target, &update)?)?;
+            progress.pending_fields.remove(MEDIA);
+        }
     }
     let fields: Vec<_> = progress.pending_fields.iter().filter(|field| *field != DISKS).cloned().collect();
     if !fields.is_empty() {
@@ -196,7 +241,8 @@ fn apply_pending(draft: &mut Draft, stored: &KubeObject, object: &Value, vm: &Vm
     disks_result
 }
 
-fn replace_disks(draft: &mut Draft, stored: &KubeObject, vm: &Vm, requested: &[DiskRequest]) -> Step {
+fn replace_disks(draft: &mut Draft, stored: &KubeObject, vm: &Vm, disks: &Disks) -> Step {
+    let requested = &disks.attached;
     let target = admit::Target::named(stored.meta.project.as_str(), &stored.name);
     let is_same = |disk: &Disk, request: &DiskRequest| {
         disk.name.as_str() == request.volume_name && (disk.bus, disk.read_only) == (request.bus, request.read_only)
@@ -207,8 +253,13 @@ fn replace_disks(draft: &mut Draft, stored: &KubeObject, vm: &Vm, requested: &[D
     // One volume that is not ready must not hold up the others.
     let missing = requested.iter().filter(|request| !vm.spec.disks.iter().any(|disk| is_same(disk, request)));
     let attach = |request: &DiskRequest| -> Step {
-        volume::ready(draft.view(), &stored.meta.project, &request.volume_name)?;
-        Ok(draft.push(&stored.author, admit::attach_disk(draft.view(), &target, request)?)?)
+        if let Some((name, size)) = disks.empty.iter().find(|(name, _)| *name == request.volume_name) {
+            create_empty_disk(draft, stored, name, size)?;
+        }
+        let volume = volume::ready(draft.view(), &stored.meta.project, &request.volume_name)?;
+        let command = admit::attach_disk(draft.view(), &target, request)?;
+        volume::follow(draft, &stored.author, &volume, vm)?;
+        Ok(draft.push(&stored.author, command)?)
     };
     missing.map(attach).collect::<Vec<_>>().into_iter().collect()
 }

@@ -18,6 +18,7 @@ use crate::quantity;
 use crate::translate::mobility::HOSTNAME_LABEL;
 
 pub(super) const PROVISIONER: &str = "berth.dev";
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 pub(super) fn namespace(stored: Option<&KubeObject>, project: &Project, seal: &dyn Seal) -> Value {
     let mut namespace = stored.map_or_else(|| native(&project.meta), |stored| super::stored(stored, seal));
@@ -34,7 +35,7 @@ pub(super) fn node(host: &Host) -> Value {
     let mut node = native(&host.meta);
     let labels = [
         (HOSTNAME_LABEL, Some(&host.meta.name)),
-        ("topology.kubernetes.io/zone", host.spec.zone.as_ref()),
+        (ZONE_LABEL, host.spec.zone.as_ref()),
         ("berth.dev/rack", host.spec.rack.as_ref()),
     ];
     for (key, value) in labels.into_iter().filter_map(|(key, value)| Some((key, value?))) {
@@ -64,6 +65,15 @@ pub(super) fn node(host: &Host) -> Value {
         "conditions": [ready],
     });
     node
+}
+
+/// A Node with nothing but its name and its zone.
+pub(crate) fn zone_of_node(node: &Value) -> Value {
+    let mut metadata = json!({"name": node["metadata"]["name"]});
+    if let Some(zone) = node["metadata"]["labels"].get(ZONE_LABEL) {
+        metadata["labels"][ZONE_LABEL] = zone.clone();
+    }
+    json!({"apiVersion": node["apiVersion"], "kind": node["kind"], "metadata": metadata})
 }
 
 pub(super) fn storage_class(meta: &Meta, pool: &Name, is_default: bool) -> Value {

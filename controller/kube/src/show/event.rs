@@ -14,12 +14,43 @@ use crate::source::VmSource;
 const NORMAL: &str = "Normal";
 const WARNING: &str = "Warning";
 
+/// Names of fields in the core group, in which events are stored, and in `events.k8s.io`.
+const RENAMED: [(&str, &str); 7] = [
+    ("involvedObject", "regarding"),
+    ("message", "note"),
+    ("reportingComponent", "reportingController"),
+    ("source", "deprecatedSource"),
+    ("firstTimestamp", "deprecatedFirstTimestamp"),
+    ("lastTimestamp", "deprecatedLastTimestamp"),
+    ("count", "deprecatedCount"),
+];
+
+pub(super) fn to_modern(event: &mut Value) {
+    for (core, modern) in RENAMED {
+        rename(event, core, modern);
+    }
+}
+
+pub(crate) fn to_core(event: &mut Value) {
+    for (core, modern) in RENAMED {
+        rename(event, modern, core);
+    }
+}
+
+fn rename(object: &mut Value, from: &str, to: &str) {
+    if let Some(value) = object.as_object_mut().and_then(|members| members.remove(from)) {
+        object[to] = value;
+    }
+}
+
 pub(super) fn of_vm(source: &VmSource) -> Vec<Value> {
     let stored = source.stored.as_deref();
     let Some(meta) = stored.map(|stored| &stored.meta).or_else(|| Some(&source.vm.as_ref()?.meta)) else {
         return Vec::new();
     };
     let name = stored.map_or(meta.name.as_str(), |stored| &stored.name);
+    let standalone = super::instance::standalone_uid(source).map(|uid| (Resource::Instance, uid));
+    let (resource, uid) = standalone.unwrap_or((Resource::VirtualMachine, meta.uid));
     let mut events = Vec::new();
     // An event is named after its step, because two steps may have the same reason.
     let mut add = |step: &str, kind: &str, reason: &str, message: &str, at: Timestamp| {
@@ -29,8 +60,8 @@ pub(super) fn of_vm(source: &VmSource) -> Vec<Value> {
                 "uid": derived_uid(&format!("event {} {step}", meta.uid)).as_str(),
             },
             "involvedObject": {
-                "apiVersion": Resource::VirtualMachine.api_version(), "kind": Resource::VirtualMachine.kind(),
-                "namespace": meta.project, "name": name, "uid": meta.uid.as_str(),
+                "apiVersion": resource.api_version(), "kind": resource.kind(),
+                "namespace": meta.project, "name": name, "uid": uid.as_str(),
             },
             "type": kind, "reason": reason, "message": message, "count": 1, "source": {"component": "berth"},
             "firstTimestamp": json::time(at), "lastTimestamp": json::time(at),

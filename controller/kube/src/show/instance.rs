@@ -1,11 +1,13 @@
 //! VirtualMachineInstances: one for each run of a VM.
 //!
 //! An instance has no record. It is computed from the VM, and its UID from the run, so every controller shows the same
-//! one and a client can tell a restart by the new UID.
+//! one and a client can tell a restart by the new UID. One that a client has created is computed from a VirtualMachine
+//! that is hidden, and has the metadata of that.
 
 use berth_control::Seal;
 use berth_control::status::vm_status_on;
-use berth_model::vm::{DetachingDevice, DeviceKey, DomainState, RunStrategy, StopReason, Vm, VmPhase, VmStatus};
+use berth_model::kube::KubeProgress;
+use berth_model::vm::{DeviceKey, DomainState, RunStrategy, StopReason, Vm, VmPhase, VmStatus};
 use berth_model::{ConditionStatus, Timestamp, Uid};
 use berth_state::apply::{is_confirmed_down, stays_down};
 use serde_json::{Value, json};
@@ -17,6 +19,9 @@ use crate::resource::Resource;
 use crate::source::VmSource;
 use crate::translate::disks;
 use crate::translate::mobility::{cpu_model_name, eviction_name};
+use crate::translate::probe::{READINESS, probe};
+
+pub(crate) const NODE_LABEL: &str = "kubevirt.io/nodeName";
 
 /// How the run ended, if it did so by itself and the instance stays to show that.
 fn final_phase(vm: &Vm) -> Option<&'static str> {
@@ -42,11 +47,23 @@ fn previous_end(vm: &Vm) -> Option<Timestamp> {
 }
 
 /// None if there is no instance.
-pub(super) fn uid(source: &VmSource) -> Option<Uid> {
+pub(crate) fn uid(source: &VmSource) -> Option<Uid> {
+    if let Some(uid) = standalone_uid(source) {
+        return Some(uid);
+    }
     let vm = source.vm.as_ref().filter(|vm| is_active(vm) || final_phase(vm).is_some())?;
     let requests = if vm.spec.run == RunStrategy::Manual { vm.restart_count } else { 0 };
     let run = previous_end(vm).map_or(requests, Timestamp::as_millis);
-    Some(derived_uid(&format!("instance {} {run}", vm.meta.uid)))
+    Some(uid_of_run(vm.meta.uid, run))
+}
+
+pub(crate) fn uid_of_run(vm: Uid, run: u64) -> Uid {
+    derived_uid(&format!("instance {vm} {run}"))
+}
+
+/// None unless the source gives an instance that has no VirtualMachine.
+pub(crate) fn standalone_uid(source: &VmSource) -> Option<Uid> {
+    source.stored.as_ref()?.progress.instance_uid
 }
 
 /// Clients look for the name `default`.
@@ -58,11 +75,22 @@ pub(super) fn last_change(vm: &Vm) -> Timestamp {
     vm.observed.as_ref().map_or(vm.meta.created_at, |observed| observed.since)
 }
 
+/// True without a probe.
+pub(super) fn passes_readiness_probe(source: &VmSource, spec: &Value) -> bool {
+    // An earlier release may have stored a probe as an unknown field. It runs from cluster version 3 on, which is also when
+    // the eviction strategy is applied.
+    let is_probed =
+        |progress: &&KubeProgress| progress.is_eviction_applied && matches!(probe(spec, READINESS), Ok(Some(_)));
+    let progress = source.stored.as_ref().map(|stored| &stored.progress);
+    progress.filter(is_probed).is_none_or(|progress| progress.ready_instance == uid(source))
+}
+
 /// The conditions that a VM and its instance share.
-pub(super) fn conditions(source: &VmSource, vm: &Vm, status: &VmStatus) -> Vec<Value> {
-    let is_ready = status.phase == VmPhase::Running;
+pub(super) fn conditions(source: &VmSource, spec: &Value, vm: &Vm, status: &VmStatus) -> Vec<Value> {
+    let is_ready = status.phase == VmPhase::Running && passes_readiness_probe(source, spec);
     let reason = match status.phase {
-        VmPhase::Running => "",
+        VmPhase::Running if is_ready => "",
+        VmPhase::Running => "ReadinessProbeFailed",
         _ if !is_active(vm) => "VMINotExists",
         _ => "GuestNotRunning",
     };
@@ -98,10 +126,36 @@ pub(crate) fn phase(vm: &Vm, status: &VmStatus) -> &'static str {
 }
 
 pub(super) fn instance(source: &VmSource, seal: &dyn Seal) -> Option<Value> {
+    let Some(uid) = standalone_uid(source) else { return run(source, seal) };
+    let mut hidden = super::vm::virtual_machine(source, seal)?;
+    let mut instance = run(source, seal).unwrap_or_else(|| {
+        let (template, conditions) = (&hidden["spec"]["template"], &hidden["status"]["conditions"]);
+        let metadata =
+            json!({"labels": hidden["metadata"]["labels"], "annotations": template["metadata"]["annotations"]});
+        let has_failed = conditions.items().iter().any(|condition| condition["type"] == "Failure");
+        let status = json!({"phase": if has_failed { "Failed" } else { "Pending" }, "conditions": conditions});
+        json!({"metadata": metadata, "spec": template["spec"], "status": status})
+    });
+    // It was stopped, by its liveness probe or through another API.
+    if source.vm.as_ref().is_some_and(|vm| !is_active(vm) && final_phase(vm).is_none()) {
+        instance["status"]["phase"] = "Failed".into();
+    }
+    let mut metadata = hidden.remove("metadata");
+    for map in ["labels", "annotations"] {
+        metadata.set(map, instance["metadata"].remove(map));
+    }
+    metadata["uid"] = uid.as_str().into();
+    instance["metadata"] = metadata;
+    Some(instance)
+}
+
+/// The instance as a part of its VirtualMachine.
+fn run(source: &VmSource, seal: &dyn Seal) -> Option<Value> {
     let (uid, vm) = (uid(source)?, source.vm.as_deref()?);
     let mut parent = super::vm::without_status(source, seal, true)?;
     let mut template = parent["spec"].remove("template");
     let status = vm_status_on(vm, source.host.as_deref());
+    let conditions = conditions(source, &template["spec"], vm, &status);
     let mut instance = json!({
         "metadata": {
             "name": vm.meta.name, "namespace": vm.meta.project, "uid": uid.as_str(), "generation": 1,
@@ -109,7 +163,7 @@ pub(super) fn instance(source: &VmSource, seal: &dyn Seal) -> Option<Value> {
             "ownerReferences": [owner_reference(Resource::VirtualMachine, vm.meta.name.as_str(), vm.meta.uid)],
         },
         "spec": template.remove("spec"),
-        "status": {"phase": phase(vm, &status), "conditions": conditions(source, vm, &status)},
+        "status": {"phase": phase(vm, &status), "conditions": conditions},
     });
     instance["metadata"].set("labels", json::from_text_map(&vm.meta.labels));
     instance["metadata"].set("annotations", template["metadata"].remove("annotations"));
@@ -129,9 +183,10 @@ pub(super) fn instance(source: &VmSource, seal: &dyn Seal) -> Option<Value> {
     }
     mark_deleted(&mut instance, vm.meta.deleted_at);
     if let Some((_, host)) = &status.host {
-        instance["metadata"]["labels"]["kubevirt.io/nodeName"] = host.as_str().into();
+        instance["metadata"]["labels"][NODE_LABEL] = host.as_str().into();
         instance["status"]["nodeName"] = host.as_str().into();
-        let (interfaces, volumes) = (interfaces(&instance["spec"], vm, &status), volume_status(&instance["spec"], vm));
+        let (interfaces, volumes) =
+            (interfaces(&instance["spec"], vm, &status), volume_status(&instance["spec"], source, vm));
         instance["status"].set("interfaces", interfaces);
         instance["status"].set("volumeStatus", volumes);
         if source.moves.evacuation.is_some() {
@@ -164,8 +219,8 @@ fn interfaces(spec: &Value, vm: &Vm, status: &VmStatus) -> Value {
     vm.nics.iter().enumerate().map(interface).collect()
 }
 
-fn volume_status(spec: &Value, vm: &Vm) -> Value {
-    let attached = disks::attached(spec);
+fn volume_status(spec: &Value, source: &VmSource, vm: &Vm) -> Value {
+    let attached = disks::attached(spec, vm);
     let status = |volume: &Value| {
         let mut status = json!({"name": volume["name"], "target": ""});
         let claim = attached.iter().find(|(name, _)| volume["name"] == name.as_str()).map(|(_, claim)| claim);
@@ -181,11 +236,9 @@ fn volume_status(spec: &Value, vm: &Vm) -> Value {
         }
         status
     };
-    let detaching = vm.detaching.iter().filter_map(|device| match device {
-        DetachingDevice::Disk(uid) => {
-            Some(json!({"name": uid.to_string(), "target": "", "phase": "Detaching", "hotplugVolume": {}}))
-        }
-        DetachingDevice::Nic(_) => None,
-    });
+    // The CSI driver takes a volume for released when its name is no longer listed.
+    let detaching = source.detaching_volumes.iter();
+    let detaching =
+        detaching.map(|name| json!({"name": name, "target": "", "phase": "Detaching", "hotplugVolume": {}}));
     spec["volumes"].items().iter().map(status).chain(detaching).collect()
 }

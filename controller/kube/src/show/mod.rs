@@ -1,12 +1,16 @@
 //! Computes the objects that clients read from their sources, as pure functions (invariant: Same status everywhere).
 
-mod cluster;
+pub(crate) mod cluster;
+pub(crate) mod definition;
 mod encoded;
-mod event;
+pub(crate) mod event;
+mod hardware;
 pub(crate) mod instance;
 pub(crate) mod migration;
+mod network;
 pub(crate) mod pod;
 mod policy;
+pub(crate) mod snapshot;
 pub(crate) mod vm;
 pub(crate) mod volume;
 
@@ -41,19 +45,36 @@ pub(crate) fn find(view: &Cluster, seal: &dyn Seal, target: &Target) -> Option<F
     })
 }
 
+/// The VirtualMachine with the target's name, also if it is hidden behind an instance.
+pub(crate) fn find_machine(view: &Cluster, seal: &dyn Seal, target: &Target) -> Option<Found> {
+    let source = Key::locate(Family::Vm, target)?.source(view)?;
+    let Source::Vm(parts) = &source else { return None };
+    let mut object = vm::virtual_machine(parts, seal)?;
+    add_type_and_version(&mut object, Resource::VirtualMachine, source.revision());
+    Some(Found { source, object })
+}
+
 /// The objects of this resource that a source gives. Only for events and Pods can there be several.
 pub(crate) fn objects(resource: Resource, source: &Source, seal: &dyn Seal) -> Vec<Value> {
     let one = |object: Option<Value>| object.into_iter().collect();
     let mut objects: Vec<Value> = match (source, resource) {
-        (Source::Vm(source), Resource::Event) => event::of_vm(source),
+        (Source::Vm(source), Resource::Event | Resource::ModernEvent) => event::of_vm(source),
         (Source::Vm(source), Resource::Instance) => one(instance::instance(source, seal)),
         (Source::Vm(source), Resource::Pod) => pod::pods(source),
+        (Source::Vm(source), _) if instance::standalone_uid(source).is_some() => Vec::new(),
         (Source::Vm(source), _) => one(vm::virtual_machine(source, seal)),
         (Source::Volume(source), Resource::DataVolume) => one(volume::data_volume(source, seal)),
         (Source::Volume(source), Resource::Claim) => one(volume::claim(source, seal)),
         (Source::Volume(source), _) => one(volume::persistent_volume(source, seal)),
         (Source::Project { stored, project }, _) => vec![cluster::namespace(stored.as_deref(), project, seal)],
         (Source::Host(host), _) => vec![cluster::node(host)],
+        (Source::Class { meta, pool, holds_snapshots, .. }, Resource::SnapshotClass) => {
+            one(holds_snapshots.then(|| snapshot::snapshot_class(meta, pool)))
+        }
+        (Source::Snapshot { stored, snapshot }, _) => vec![snapshot::snapshot(stored, snapshot.as_deref(), seal)],
+        (Source::Stored(object), Resource::VmRestore | Resource::VmClone | Resource::DataSource) => {
+            vec![snapshot::with_progress(object, seal)]
+        }
         (Source::Class { meta, is_shared, .. }, Resource::StorageProfile) => {
             vec![cluster::storage_profile(meta, *is_shared)]
         }
@@ -62,12 +83,21 @@ pub(crate) fn objects(resource: Resource, source: &Source, seal: &dyn Seal) -> V
         (Source::MigrationPolicy { stored, policy }, _) => {
             one(policy::migration_policy(stored.as_deref(), policy.as_deref(), seal))
         }
+        (Source::NetworkObject(source), Resource::Service) => vec![network::service(source, seal)],
+        (Source::NetworkObject(source), _) => vec![stored(&source.stored, seal)],
+        (Source::Network { stored, network }, _) => {
+            one(network::attachment_definition(stored.as_deref(), network.as_deref(), seal))
+        }
+        (Source::Definition { resource, created_at }, _) => vec![definition::definition(*resource, *created_at)],
         (Source::Budget(budget), _) => vec![policy::disruption_budget(budget)],
         (Source::InstanceType(instance_type), _) => vec![cluster::instancetype(instance_type)],
         (Source::Preference(preference), _) => vec![cluster::preference(preference)],
         (Source::Stored(object), _) => vec![stored(object, seal)],
     };
     for object in &mut objects {
+        if resource == Resource::ModernEvent {
+            event::to_modern(object);
+        }
         add_type_and_version(object, resource, source.revision());
     }
     objects

@@ -5,6 +5,7 @@
 
 use berth_control::status::vm_status_on;
 use berth_model::mobility::{Evacuation, MigrationState};
+use berth_model::placement::implied_labels;
 use berth_model::vm::{Vm, VmPhase};
 use berth_model::{Epoch, HostUid, Name, Uid};
 use serde_json::{Value, json};
@@ -98,13 +99,11 @@ fn pod(source: &VmSource, stay: &Stay<'_>) -> Value {
         "spec": {"nodeName": stay.host_name, "containers": [{"name": "compute"}]},
         "status": {"phase": phase, "conditions": [condition("Ready", is_ready, "", "", instance::last_change(vm))]},
     });
-    for (key, value) in [
-        ("kubevirt.io", "virt-launcher"),
-        ("kubevirt.io/created-by", owner_uid.as_str()),
-        ("kubevirt.io/nodeName", stay.host_name.as_str()),
-        ("vm.kubevirt.io/name", name),
-        ("vmi.kubevirt.io/id", name),
-    ] {
+    for (key, value) in
+        [("kubevirt.io/created-by", owner_uid.as_str()), ("kubevirt.io/nodeName", stay.host_name.as_str())]
+            .into_iter()
+            .chain(implied_labels(&vm.meta).into_iter().filter(|(key, _)| !vm.meta.labels.contains_key(*key)))
+    {
         pod["metadata"]["labels"][key] = value.into();
     }
     pod["status"].set("podIP", status.addresses.first().map(|first| first.address.to_string()));

@@ -17,7 +17,9 @@ use crate::quantity;
 use crate::source::VmSource;
 use crate::translate::disks::{self, CLUSTER_IMAGES};
 use crate::translate::mobility::{PROTECTION_ANNOTATION, eviction_name, eviction_strategy, protection_name};
-use crate::translate::vm::{DISKS, PERFORMANCE_ANNOTATION, labels_of, run_strategy, set_run_strategy};
+use crate::translate::vm::{
+    DISKS, PERFORMANCE_ANNOTATION, labels_of, may_need_restart, run_strategy, set_run_strategy,
+};
 
 /// Reasons of obstacles that are also values of `printableStatus`.
 pub(crate) const UNSCHEDULABLE: &str = "ErrorUnschedulable";
@@ -38,7 +40,10 @@ pub(super) fn virtual_machine(source: &VmSource, seal: &dyn Seal) -> Option<Valu
         Some(vm) => {
             let status = vm_status_on(vm, source.host.as_deref());
             let is_migrating = source.moves.migration_state().is_some_and(MigrationState::is_under_way);
-            (printable_status(vm, status.phase, is_migrating), instance::conditions(source, vm, &status))
+            (
+                printable_status(vm, status.phase, is_migrating),
+                instance::conditions(source, &object["spec"]["template"]["spec"], vm, &status),
+            )
         }
         None => {
             let is_printable = [UNSCHEDULABLE, CLAIM_NOT_FOUND, DATA_VOLUME_ERROR, IMAGE_PULL_ERROR].contains(&reason);
@@ -55,7 +60,9 @@ pub(super) fn virtual_machine(source: &VmSource, seal: &dyn Seal) -> Option<Valu
         }
         (super::volume::FAILED, _) => conditions.push(condition("Failure", true, "FailedCreate", message, created_at)),
         (_, false) => {}
-        (_, true) if progress.is_some_and(|progress| progress.pending_fields.iter().any(|field| field != DISKS)) => {
+        (_, true)
+            if progress.is_some_and(|progress| progress.pending_fields.iter().any(|field| may_need_restart(field))) =>
+        {
             conditions.push(condition("RestartRequired", true, "", message, created_at));
         }
         (_, true) => conditions.push(condition("DataVolumesReady", false, reason, message, created_at)),
@@ -77,7 +84,9 @@ pub(super) fn virtual_machine(source: &VmSource, seal: &dyn Seal) -> Option<Valu
     if instance::uid(source).is_some() {
         status["created"] = true.into();
     }
-    if ["Running", "Migrating"].contains(&printable) {
+    if ["Running", "Migrating"].contains(&printable)
+        && instance::passes_readiness_probe(source, &object["spec"]["template"]["spec"])
+    {
         status["ready"] = true.into();
     }
     object["status"] = status;
@@ -117,7 +126,7 @@ pub(super) fn without_status(source: &VmSource, seal: &dyn Seal, is_actual: bool
     let run = if *is_restarting && vm.spec.run == RunStrategy::Halted { RunStrategy::Always } else { vm.spec.run };
     set_run_strategy(&mut shown["spec"], run);
     let is_resized = *applied_size != Some((vm.spec.cpus, vm.spec.memory));
-    let is_resizing = pending_fields.iter().any(|field| field != DISKS);
+    let is_resizing = pending_fields.iter().any(|field| may_need_restart(field));
     let has_instancetype = !shown["spec"]["instancetype"].is_null();
     let shows_own_size =
         if is_actual { is_resized || is_resizing || has_instancetype } else { is_resized && !is_resizing };
@@ -189,13 +198,16 @@ pub(crate) fn set_size(domain: &mut Value, vm: &Vm) {
     if tuning.pages != PageSize::Small {
         memory["hugepages"] = json!({"pageSize": quantity::format(tuning.pages.bytes())});
     }
+    if spec.guest.hardware.realtime {
+        cpu["realtime"] = json!({});
+    }
     cpu.set("model", domain["cpu"]["model"].clone());
     (domain["cpu"], domain["memory"], domain["resources"]) = (cpu, memory, json!({}));
 }
 
 /// Drops the volumes that were detached, and adds those that were attached.
 fn correct_disks(spec: &mut Value, vm: &Vm) {
-    let listed = disks::attached(spec);
+    let listed = disks::attached(spec, vm);
     for (name, claim) in &listed {
         if !vm.spec.disks.iter().any(|disk| disk.name.as_str() == claim) {
             disks::remove(spec, name);
@@ -209,7 +221,9 @@ fn correct_disks(spec: &mut Value, vm: &Vm) {
             claim["readOnly"] = true.into();
         }
         spec["volumes"].push(json!({"name": name, "persistentVolumeClaim": claim}));
-        spec["domain"]["devices"]["disks"].push(json!({"name": name, "disk": {"bus": disk.bus.to_string()}}));
+        let mut device = json!({"name": name, "disk": {"bus": disk.bus.to_string()}});
+        device.set("serial", disk.serial.clone());
+        spec["domain"]["devices"]["disks"].push(device);
     }
 }
 
@@ -262,5 +276,6 @@ fn from_native(vm: &Vm) -> Value {
             vm.spec.performance.to_string().into();
     }
     correct_protection(&mut object["spec"]["template"], vm);
+    super::hardware::add(&mut object["spec"]["template"], vm);
     object
 }

@@ -4,6 +4,7 @@
 //! is cheap to keep, and JSON is built only when a client asks for it.
 
 mod mobility;
+mod network;
 
 use std::sync::Arc;
 
@@ -13,8 +14,9 @@ use berth_model::host::Host;
 use berth_model::instancetype::{InstanceType, Preference};
 use berth_model::kube::{KubeKey, KubeKind, KubeObject};
 use berth_model::mobility::{DisruptionBudget, MigrationPolicy};
+use berth_model::network::Network;
 use berth_model::project::Project;
-use berth_model::storage::Pool;
+use berth_model::storage::{Pool, PoolKind, Snapshot};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{Meta, Name, Revision, Timestamp};
@@ -23,9 +25,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub(crate) use mobility::{MigrationSource, Moves, NamedMigration, drained_vm};
+pub(crate) use network::{NetworkObjectSource, network_object_of};
 
 use crate::resource::Resource;
-use crate::show::pod;
+use crate::show::{definition, pod};
 use crate::status::{Result, Status};
 use crate::wire::request::Target;
 
@@ -40,6 +43,7 @@ pub(crate) enum Family {
     Migration,
     MigrationPolicy,
     Budget,
+    Definition,
     /// Objects that stand for no other. Instance types and preferences of the cluster may be Berth's own instead.
     Stored(KubeKind),
 }
@@ -58,10 +62,14 @@ pub(crate) enum Source {
     Volume(VolumeSource),
     Project { stored: Option<Arc<KubeObject>>, project: Arc<Project> },
     Host(Arc<Host>),
-    Class { meta: Arc<Meta>, pool: Name, is_default: bool, is_shared: bool },
+    Class { meta: Arc<Meta>, pool: Name, is_default: bool, is_shared: bool, holds_snapshots: bool },
+    Snapshot { stored: Arc<KubeObject>, snapshot: Option<Arc<Snapshot>> },
     Migration(MigrationSource),
     MigrationPolicy { stored: Option<Arc<KubeObject>>, policy: Option<Arc<MigrationPolicy>> },
     Budget(Arc<DisruptionBudget>),
+    Definition { resource: Resource, created_at: Timestamp },
+    NetworkObject(NetworkObjectSource),
+    Network { stored: Option<Arc<KubeObject>>, network: Option<Arc<Network>> },
     InstanceType(Arc<InstanceType>),
     Preference(Arc<Preference>),
     Stored(Arc<KubeObject>),
@@ -74,6 +82,8 @@ pub(crate) struct VmSource {
     pub(crate) vm: Option<Arc<Vm>>,
     pub(crate) host: Option<Arc<Host>>,
     pub(crate) moves: Moves,
+    /// The volumes that its guest has not released yet.
+    pub(crate) detaching_volumes: Vec<Name>,
 }
 
 /// It has at least one of the three.
@@ -82,6 +92,8 @@ pub(crate) struct VolumeSource {
     pub(crate) data_volume: Option<Arc<KubeObject>>,
     pub(crate) claim: Option<Arc<KubeObject>>,
     pub(crate) volume: Option<Arc<Volume>>,
+    /// Where the volume is stored, in a pool that is not shared.
+    pub(crate) host: Option<Name>,
 }
 
 /// The sealed part of a stored object. This layout is a stored format.
@@ -92,6 +104,13 @@ pub(crate) struct Body {
     /// For a ServiceAccount, the key that signs its tokens. No client gets it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) token_key: String,
+    /// For a snapshot or restore of a VM: UID, labels, annotations and spec of the VirtualMachine. No client gets it.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub(crate) saved_vm: Value,
+    /// For a VirtualMachine from cluster version 3 on: by the field that names them, the `matcher` and the `spec` of the
+    /// instance type and the preference that its VM got.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub(crate) copies: Value,
 }
 
 impl Body {
@@ -106,6 +125,12 @@ impl Body {
     }
 }
 
+/// The snapshot of a VolumeSnapshot or VirtualMachineSnapshot. One of `berth` may have its name instead.
+pub(crate) fn snapshot_of<'a>(view: &'a Cluster, stored: &KubeObject) -> Option<&'a Arc<Snapshot>> {
+    view.snapshot(&stored.meta.project, &stored.name.parse().ok()?)
+        .filter(|snapshot| snapshot.meta.uid == stored.meta.uid)
+}
+
 fn unreadable(stored: &KubeObject, reason: &str) -> Status {
     Status::new(500, format!("{} cannot be decrypted: {reason}", stored.key()))
 }
@@ -114,13 +139,14 @@ impl Family {
     /// The families whose sources give objects of this resource.
     pub(crate) fn giving(resource: Resource) -> Vec<Self> {
         match (resource, resource.stored_kind()) {
-            (Resource::Event, _) => vec![Self::Stored(KubeKind::Event), Self::Vm],
+            (Resource::Event | Resource::ModernEvent, _) => vec![Self::Stored(KubeKind::Event), Self::Vm],
             (_, Some(kind)) => vec![Self::of(kind)],
             (Resource::Instance | Resource::Pod, _) => vec![Self::Vm],
             (Resource::DisruptionBudget, _) => vec![Self::Budget],
+            (Resource::Definition, _) => vec![Self::Definition],
             (Resource::PersistentVolume, _) => vec![Self::Volume],
             (Resource::Node, _) => vec![Self::Host],
-            (Resource::StorageClass | Resource::StorageProfile, _) => vec![Self::Class],
+            (Resource::StorageClass | Resource::StorageProfile | Resource::SnapshotClass, _) => vec![Self::Class],
             (_, None) => Vec::new(),
         }
     }
@@ -182,6 +208,11 @@ impl Family {
             Self::MigrationPolicy => {
                 [stored(KubeKind::MigrationPolicy), first_name(&mut view.mobility.policies.keys()), None]
             }
+            Self::Definition => {
+                let names = definition::defined().map(Resource::full_name);
+                let next = names.filter(|name| after.is_none_or(|after| *name > after.name)).min();
+                return next.map(|name| key(&Name::default_project(), &name));
+            }
             Self::Budget => {
                 let next = view.next_budget(project, native_after.as_ref());
                 [next.map(|budget| of_meta(&budget.meta)), None, None]
@@ -191,6 +222,10 @@ impl Family {
             }
             Self::Stored(kind @ KubeKind::ClusterPreference) => {
                 [stored(kind), first_name(&mut view.preferences.keys()), None]
+            }
+            Self::Stored(kind @ KubeKind::AttachmentDefinition) => {
+                let native = view.networks_by_name(project, native_after.as_ref()).next();
+                [stored(kind), native.map(|network| of_meta(&network.meta)), None]
             }
             Self::Stored(kind) => [stored(kind), None, None],
         };
@@ -216,7 +251,7 @@ impl Key {
         let namespace = || target.namespace.clone().unwrap_or_else(Name::default_project);
         let (project, name) = match (target.resource, family) {
             (Resource::Namespace, _) => (target.name.parse().ok()?, target.name.as_str()),
-            (Resource::Event, Family::Vm) => (namespace(), target.name.split_once('.')?.0),
+            (Resource::Event | Resource::ModernEvent, Family::Vm) => (namespace(), target.name.split_once('.')?.0),
             (Resource::Pod, _) => (namespace(), pod::vm_name(&target.name)?),
             (Resource::PersistentVolume, _) => {
                 let (project, name) = target.name.split_once('.')?;
@@ -237,13 +272,23 @@ impl Key {
                 let vm = vm.filter(|vm| stored.as_ref().is_none_or(|stored| stored.meta.uid == vm.meta.uid)).cloned();
                 let host = vm.as_ref().and_then(|vm| view.hosts.get(&vm.assignment.as_ref()?.host)).cloned();
                 let moves = vm.as_ref().map(|vm| Moves::of(view, vm)).unwrap_or_default();
-                (stored.is_some() || vm.is_some()).then_some(Source::Vm(VmSource { stored, vm, host, moves }))
+                let detaching = vm.iter().flat_map(|vm| &vm.detaching).filter_map(|device| device.key().volume());
+                let detaching_volumes =
+                    detaching.filter_map(|uid| Some(view.volumes.get(&uid)?.meta.name.clone())).collect();
+                (stored.is_some() || vm.is_some()).then_some(Source::Vm(VmSource {
+                    stored,
+                    vm,
+                    host,
+                    moves,
+                    detaching_volumes,
+                }))
             }
             Family::Volume => {
                 let (data_volume, claim) = (stored(KubeKind::DataVolume), stored(KubeKind::PersistentVolumeClaim));
                 let volume = view.volume_by_name(&self.project, &name()?).cloned();
                 let exists = data_volume.is_some() || claim.is_some() || volume.is_some();
-                exists.then_some(Source::Volume(VolumeSource { data_volume, claim, volume }))
+                let host = volume.as_ref().and_then(|volume| Some(view.hosts.get(&volume.host?)?.meta.name.clone()));
+                exists.then_some(Source::Volume(VolumeSource { data_volume, claim, volume, host }))
             }
             Family::Project => Some(Source::Project {
                 project: view.projects.get(&self.project)?.clone(),
@@ -264,7 +309,8 @@ impl Key {
                 let is_default = spec.is_default || view.default_class().is_none() && name == Pool::local_name();
                 let (meta, is_shared) =
                     (Arc::new(Meta { created_at, ..meta.clone() }), view.is_shared_pool(&spec.pool));
-                Some(Source::Class { meta, pool: spec.pool, is_default, is_shared })
+                let holds_snapshots = !matches!(view.pool(&spec.pool)?.spec.kind, PoolKind::Block { .. });
+                Some(Source::Class { meta, pool: spec.pool, is_default, is_shared, holds_snapshots })
             }
             Family::Migration => MigrationSource::find(view, self).map(Source::Migration),
             Family::MigrationPolicy => {
@@ -275,7 +321,24 @@ impl Key {
                     .cloned();
                 (stored.is_some() || policy.is_some()).then_some(Source::MigrationPolicy { stored, policy })
             }
+            Family::Definition => Some(Source::Definition {
+                resource: definition::defined().find(|resource| resource.full_name() == self.name)?,
+                created_at: view.info?.created_at,
+            }),
             Family::Budget => view.budget(&self.project, &name()?).cloned().map(Source::Budget),
+            Family::Stored(kind @ (KubeKind::Service | KubeKind::NetworkPolicy)) => {
+                Some(Source::NetworkObject(NetworkObjectSource::of(view, stored(kind)?)))
+            }
+            Family::Stored(kind @ KubeKind::AttachmentDefinition) => {
+                let (stored, network) = (stored(kind), view.network_by_name(&self.project, &name()?));
+                let network = network
+                    .filter(|network| stored.as_ref().is_none_or(|stored| stored.meta.uid == network.meta.uid))
+                    .cloned();
+                (stored.is_some() || network.is_some()).then_some(Source::Network { stored, network })
+            }
+            Family::Stored(kind @ (KubeKind::VolumeSnapshot | KubeKind::VmSnapshot)) => {
+                stored(kind).map(|stored| Source::Snapshot { snapshot: snapshot_of(view, &stored).cloned(), stored })
+            }
             Family::Stored(kind) => stored(kind).map(Source::Stored).or_else(|| match kind {
                 KubeKind::ClusterInstancetype => {
                     view.instance_types.get(self.name.as_str()).cloned().map(Source::InstanceType)
@@ -295,13 +358,19 @@ impl Source {
         let (first, second) = match self {
             Self::Vm(VmSource { stored, .. })
             | Self::Project { stored, .. }
+            | Self::Network { stored, .. }
             | Self::Migration(MigrationSource { stored, .. })
             | Self::MigrationPolicy { stored, .. } => (stored.as_ref(), None),
             Self::Volume(VolumeSource { data_volume, claim, .. }) => (data_volume.as_ref(), claim.as_ref()),
-            Self::Stored(stored) => (Some(stored), None),
-            Self::Host(_) | Self::Class { .. } | Self::Budget(_) | Self::InstanceType(_) | Self::Preference(_) => {
-                (None, None)
-            }
+            Self::Stored(stored)
+            | Self::Snapshot { stored, .. }
+            | Self::NetworkObject(NetworkObjectSource { stored, .. }) => (Some(stored), None),
+            Self::Host(_)
+            | Self::Class { .. }
+            | Self::Budget(_)
+            | Self::Definition { .. }
+            | Self::InstanceType(_)
+            | Self::Preference(_) => (None, None),
         };
         first.into_iter().chain(second)
     }
@@ -318,12 +387,15 @@ impl Source {
             Self::Project { project, .. } => Some(&project.meta),
             Self::Host(host) => Some(&host.meta),
             Self::Class { meta, .. } => Some(meta),
+            Self::Snapshot { snapshot, .. } => snapshot.as_ref().map(|snapshot| &snapshot.meta),
             Self::Migration(source) => source.native.as_ref().map(|named| &named.migration.meta),
             Self::MigrationPolicy { policy, .. } => policy.as_ref().map(|policy| &policy.meta),
             Self::Budget(budget) => Some(&budget.meta),
+            Self::NetworkObject(source) => source.native.as_ref().map(|native| &native.meta),
+            Self::Network { network, .. } => network.as_ref().map(|network| &network.meta),
             Self::InstanceType(instance_type) => Some(&instance_type.meta),
             Self::Preference(preference) => Some(&preference.meta),
-            Self::Stored(_) => None,
+            Self::Stored(_) | Self::Definition { .. } => None,
         }
     }
 
@@ -341,6 +413,8 @@ impl Source {
         match self {
             // Only hosts and the leader change a migration, and watchers do not hear of its figures.
             Self::Migration(source) => source.stored.as_ref().map(|stored| stored.meta.revision).unwrap_or_default(),
+            // What hosts report about a load balancer or a policy is in no field that a client writes.
+            Self::NetworkObject(source) => source.stored.meta.revision,
             _ => self.metas().map(|meta| meta.revision).max().unwrap_or_default(),
         }
     }

@@ -16,11 +16,13 @@ use serde_json::Value;
 use super::change::{Change, native_vm};
 use crate::json::{Json as _, shortened};
 use crate::resource::Resource;
-use crate::source::{Body, Family, Key};
+use crate::source::{Body, Family, Key, network_object_of};
 use crate::status::{Result, Status};
 use crate::translate::catalog::is_namespaced;
 use crate::translate::disks::DiskSource;
-use crate::translate::vm::{DISKS, Machine, machine, run_strategy};
+use crate::translate::probe::{LIVENESS, READINESS};
+use crate::translate::service::service;
+use crate::translate::vm::{DISKS, MEDIA, Machine, machine, run_strategy};
 use crate::translate::volume::{self, Content, Download, ImageSource};
 
 /// Something that an object asks for, and that needs a right.
@@ -29,19 +31,27 @@ enum Action {
     CreateVm,
     ChangeVm,
     StartOrStop,
+    Probe,
     BootFrom(String),
     Attach(String),
     Connect(Name),
     PassThrough(DeviceDemand),
     ReadSecret(String),
+    ReadConfigMap(String),
     /// The data of its Secret goes to its server, so another server makes it another action.
     DownloadWithSecret(Box<Download>),
     CreateVolume(String),
+    /// The volume is deleted with the VM afterwards.
+    Adopt(String),
     Copy {
         project: Name,
-        volume: Name,
+        /// Or the name of a snapshot or DataSource.
+        volume: String,
     },
     IssueToken,
+    /// What a snapshot, restore or clone does.
+    Execute(KubeKind),
+    TakeOutsideAddress,
 }
 
 impl fmt::Display for Action {
@@ -50,14 +60,21 @@ impl fmt::Display for Action {
             Self::CreateVm => write!(f, "create the VM"),
             Self::ChangeVm => write!(f, "change the VM"),
             Self::StartOrStop => write!(f, "start or stop the VM"),
+            Self::Probe => write!(f, "probe the guest"),
             Self::BootFrom(volume) => write!(f, "boot from the volume {volume}"),
             Self::Attach(volume) => write!(f, "attach the volume {volume}"),
             Self::Connect(network) => write!(f, "use the network {network}"),
             Self::PassThrough(device) => write!(f, "use the device {}", device.kind),
             Self::ReadSecret(secret) => write!(f, "use the Secret {:?}", shortened(secret)),
+            Self::ReadConfigMap(name) => write!(f, "use the ConfigMap {:?}", shortened(name)),
             Self::DownloadWithSecret(download) => write!(f, "use the Secret {:?}", shortened(&download.secret)),
             Self::CreateVolume(volume) => write!(f, "create the volume {volume}"),
+            Self::Adopt(volume) => write!(f, "give the volume {volume} to the VM"),
             Self::Copy { project, volume } => write!(f, "copy the volume {project}/{volume}"),
+            Self::TakeOutsideAddress => write!(f, "take an address from a pool"),
+            Self::Execute(KubeKind::VmRestore) => write!(f, "restore a VM"),
+            Self::Execute(KubeKind::VmClone) => write!(f, "clone a VM"),
+            Self::Execute(_) => write!(f, "take a snapshot"),
             Self::IssueToken => write!(f, "create a token"),
         }
     }
@@ -69,12 +86,19 @@ impl Action {
             Self::CreateVm => vec![Right::VmCreate],
             Self::ChangeVm => vec![Right::VmUpdate],
             Self::StartOrStop => vec![Right::VmPower],
+            Self::Probe => vec![Right::VmPort, Right::VmAgent, Right::VmPower],
             Self::BootFrom(_) => vec![Right::VolumeUse, Right::VolumeDelete],
-            Self::Attach(_) | Self::Copy { .. } => vec![Right::VolumeUse],
+            Self::Attach(_) | Self::Copy { .. } | Self::Execute(KubeKind::VolumeSnapshot) => vec![Right::VolumeUse],
             Self::Connect(_) => vec![Right::NetworkUse],
             Self::PassThrough(_) => vec![Right::DeviceUse],
             Self::ReadSecret(_) | Self::DownloadWithSecret(_) => vec![Right::SecretUse],
+            Self::ReadConfigMap(_) => vec![Right::ConfigRead],
             Self::CreateVolume(_) => vec![Right::VolumeCreate],
+            Self::Adopt(_) => vec![Right::VolumeUpdate, Right::VolumeDelete],
+            Self::TakeOutsideAddress => KubeKind::Service.required_rights(KubeAction::Update),
+            Self::Execute(KubeKind::VmSnapshot) => vec![Right::VolumeUse, Right::VmRead, Right::VmUpdate],
+            Self::Execute(KubeKind::VmRestore) => vec![Right::VolumeUse, Right::VolumeUpdate, Right::VolumeDelete],
+            Self::Execute(_) => vec![Right::VmCreate, Right::VolumeCreate, Right::VolumeUse],
             // Whoever gets a token can act as its ServiceAccount.
             Self::IssueToken => KubeKind::ServiceAccount.required_rights(KubeAction::Update),
         }
@@ -140,8 +164,16 @@ fn open_actions(draft: &Draft, stored: &KubeObject, object: &Value, vm: Option<&
             actions.extend(template_actions(draft.view(), project, object));
             return actions;
         }
+        KubeKind::Service => {
+            let balancer = network_object_of(draft.view(), stored).map(AsRef::as_ref);
+            let waits = service(object, &[]).is_ok_and(|service| service.lacks_address(balancer));
+            return waits.then_some(Action::TakeOutsideAddress).into_iter().collect();
+        }
         _ if stored.progress.is_created => return Vec::new(),
         KubeKind::Secret => return vec![Action::IssueToken],
+        kind @ (KubeKind::VolumeSnapshot | KubeKind::VmSnapshot | KubeKind::VmRestore | KubeKind::VmClone) => {
+            return vec![Action::Execute(kind)];
+        }
         KubeKind::DataVolume => volume::data_volume(spec, "spec"),
         KubeKind::PersistentVolumeClaim => volume::claim(spec, "spec"),
         _ => return Vec::new(),
@@ -156,6 +188,15 @@ fn implied_actions(draft: &Draft, change: Change<'_>, stored: &KubeObject, old: 
     let old_copies = foreign_copies(project, old);
     let mut actions = foreign_copies(project, new);
     actions.retain(|copy| !old_copies.contains(copy));
+    // The author of an existing object may be another one, with whose rights the DataVolume would be adopted.
+    let is_adoptable = |name: &&str| {
+        !old.is_null()
+            && templates(project, old).all(|(other, _)| other != *name)
+            && draft.view().kube.find(KubeKind::DataVolume, project, name).is_some()
+    };
+    actions.extend(
+        templates(project, new).map(|(name, _)| name).filter(is_adoptable).map(|name| Action::Adopt(name.into())),
+    );
     let is_machine_changed =
         ["template", "instancetype", "preference"].iter().any(|field| old["spec"][field] != new["spec"][field]);
     match vm {
@@ -163,6 +204,13 @@ fn implied_actions(draft: &Draft, change: Change<'_>, stored: &KubeObject, old: 
         // Whoever decides what the guest runs gets everything that the VM gets.
         None if is_machine_changed => actions.extend(machine_actions(draft, stored, new, None)),
         Some(_) | None => {}
+    }
+    let [old_machine, new_machine] = [old, new].map(|vm| &vm["spec"]["template"]["spec"]);
+    if [READINESS, LIVENESS]
+        .iter()
+        .any(|probe| !new_machine[probe].is_null() && old_machine[probe] != new_machine[probe])
+    {
+        actions.push(Action::Probe);
     }
     let is_run_changed = run_strategy(&old["spec"]) != run_strategy(&new["spec"]);
     if is_run_changed && vm.is_none() && !draft.view().is_allowed(change.actor, Right::VmCreate, Some(project)) {
@@ -174,8 +222,8 @@ fn implied_actions(draft: &Draft, change: Change<'_>, stored: &KubeObject, old: 
 /// What the VM must still get.
 fn machine_actions(draft: &Draft, stored: &KubeObject, object: &Value, vm: Option<&Vm>) -> Vec<Action> {
     let mut actions = if vm.is_none() { vec![Action::CreateVm] } else { Vec::new() };
-    // The instance type of an earlier spec may have been deleted.
-    let Ok(Machine { request, disks, .. }) =
+    // An earlier spec may no longer fit its instance type.
+    let Ok(Machine { request, disks, key_secrets, .. }) =
         machine(draft.view(), draft.seal(), (&stored.meta.project, &stored.name), object, vm)
     else {
         return actions;
@@ -193,20 +241,35 @@ fn machine_actions(draft: &Draft, stored: &KubeObject, object: &Value, vm: Optio
     }
     for name in disks.attached.into_iter().map(|disk| disk.volume_name) {
         if vm.is_none_or(|vm| is_pending(DISKS) && vm.spec.disks.iter().all(|own| own.name.as_str() != name)) {
+            let is_created_for_it = disks.empty.iter().any(|(empty, _)| *empty == name);
+            actions.extend(is_created_for_it.then(|| Action::CreateVolume(name.clone())));
             actions.push(Action::Attach(name));
+        }
+    }
+    for source in disks.media.into_iter().flatten().filter(|_| vm.is_none() || is_pending(MEDIA)) {
+        if let DiskSource::Image(image) = source {
+            actions.extend(download_action(image));
         }
     }
     if vm.is_some() {
         return actions;
     }
-    if let DiskSource::Volume(name) = &disks.boot {
-        actions.push(Action::BootFrom(name.clone()));
-    }
-    for source in disks.media.into_iter().chain([disks.boot]) {
-        if let DiskSource::Image(image) = source {
-            actions.extend(download_action(image));
+    match disks.boot {
+        DiskSource::Volume(name) => {
+            let is_created_for_it = disks.empty.iter().any(|(empty, _)| *empty == name);
+            actions.extend(is_created_for_it.then(|| Action::CreateVolume(name.clone())));
+            actions.push(Action::BootFrom(name));
         }
+        DiskSource::Image(image) => actions.extend(download_action(image)),
     }
+    for source in disks.files {
+        actions.push(if source.is_secret {
+            Action::ReadSecret(source.name)
+        } else {
+            Action::ReadConfigMap(source.name)
+        });
+    }
+    actions.extend(key_secrets.into_iter().map(Action::ReadSecret));
     if let Some((_, seed)) = disks.cloud_init {
         let names = ["secretRef", "networkDataSecretRef"].into_iter().filter_map(|field| seed[field]["name"].as_str());
         actions.extend(names.map(|name| Action::ReadSecret(name.to_owned())));
@@ -237,9 +300,12 @@ fn foreign_copies(own_project: &Name, object: &Value) -> Vec<Action> {
 
 fn volume_actions(project: &Name, name: &str, content: Content) -> Vec<Action> {
     let filling = match content {
-        Content::Blank => None,
+        Content::Blank | Content::Upload => None,
         Content::Image(image) => download_action(image),
-        Content::Copy { namespace, name } => {
+        Content::Copy { namespace, name } | Content::Snapshot { namespace, name } => {
+            Some(Action::Copy { project: namespace.unwrap_or_else(|| project.clone()), volume: name.to_string() })
+        }
+        Content::Reference { namespace, name } => {
             Some(Action::Copy { project: namespace.unwrap_or_else(|| project.clone()), volume: name })
         }
     };

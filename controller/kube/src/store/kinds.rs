@@ -22,7 +22,10 @@ use crate::show::migration::INSTANCE_LABEL;
 use crate::source::{Source, VolumeSource};
 use crate::status::{Result, Status};
 use crate::token::{ACCOUNT_ANNOTATION, TOKEN_TYPE};
+use crate::translate::catalog;
+use crate::translate::snapshot;
 use crate::translate::volume::{self, requested_size};
+use crate::translate::{network_policy, service};
 
 const MAX_DATA_BYTES: usize = 1 << 20;
 /// Of all Roles and RoleBindings in a namespace. Each request of a ServiceAccount may have to read them all.
@@ -31,6 +34,9 @@ const RBAC_GROUP: &str = Resource::Role.group();
 
 /// Brings what a client sent into the form in which it is stored.
 pub(crate) fn convert(resource: Resource, object: &mut Value) {
+    if resource == Resource::Service {
+        service::add_protocols(object);
+    }
     if resource == Resource::Secret {
         for (key, text) in object.remove("stringData").entries() {
             object["data"][key] = BASE64_STANDARD.encode(text.text()).into();
@@ -38,8 +44,10 @@ pub(crate) fn convert(resource: Resource, object: &mut Value) {
     }
 }
 
-pub(super) fn add_defaults(resource: Resource, object: &mut Value) {
+pub(super) fn add_defaults(resource: Resource, old: &Value, object: &mut Value) {
     match resource {
+        Resource::Service => service::add_defaults(old, object),
+        Resource::NetworkPolicy => network_policy::add_default_types(&mut object["spec"]),
         Resource::Secret if object["type"].is_blank() => object["type"] = "Opaque".into(),
         Resource::Namespace => {
             object["metadata"]["labels"]["kubernetes.io/metadata.name"] = object["metadata"]["name"].clone();
@@ -57,7 +65,15 @@ pub(super) fn add_defaults(resource: Resource, object: &mut Value) {
 /// Whether a new object stands for something that must be created.
 pub(super) fn needs_provisioning(kind: KubeKind, object: &Value) -> bool {
     match kind {
-        KubeKind::VirtualMachine | KubeKind::DataVolume | KubeKind::PersistentVolumeClaim => true,
+        KubeKind::VirtualMachine
+        | KubeKind::DataVolume
+        | KubeKind::PersistentVolumeClaim
+        | KubeKind::Service
+        | KubeKind::VolumeSnapshot
+        | KubeKind::VmSnapshot
+        | KubeKind::VmRestore
+        | KubeKind::VmClone
+        | KubeKind::DataSource => true,
         KubeKind::Secret => object["type"] == TOKEN_TYPE,
         _ => false,
     }
@@ -93,12 +109,23 @@ pub(super) fn check(draft: &Draft, change: Change<'_>, old: &Value, new: &Value)
             }
             quantity::parse(&new["spec"]["memory"]["guest"]).ok_or_else(|| Status::required("spec.memory.guest"))?;
             deferred::check_instancetype_devices(draft, change, old, new)?;
+            return Ok(catalog_warnings(draft, change, old, new));
+        }
+        Resource::Preference | Resource::ClusterPreference => return Ok(catalog_warnings(draft, change, old, new)),
+        resource @ (Resource::VolumeSnapshot | Resource::VmSnapshot | Resource::VmRestore | Resource::VmClone) => {
+            keep("spec")?;
+            snapshot::check(resource, &new["spec"])?;
         }
         Resource::DataVolume if old.is_null() => drop(volume::data_volume(&new["spec"], "spec")?),
         Resource::DataVolume | Resource::Migration => keep("spec")?,
         Resource::MigrationPolicy if new["spec"].is_null() => return Err(Status::required("spec")),
         Resource::Claim if old.is_null() => drop(volume::claim(&new["spec"], "spec")?),
         Resource::Claim => {
+            let [was_target, is_target] =
+                [old, new].map(|claim| !claim["metadata"]["annotations"][volume::UPLOAD_ANNOTATION].is_null());
+            if is_target && !was_target {
+                return Err(Status::invalid("metadata.annotations", "only a new claim can ask for an upload"));
+            }
             // What the server has filled in may be missing in a manifest that is applied again.
             let mut settings = new["spec"].entries().filter(|(name, _)| *name != "resources");
             if let Some((name, _)) = settings.find(|(name, value)| old["spec"][name] != **value) {
@@ -108,6 +135,15 @@ pub(super) fn check(draft: &Draft, change: Change<'_>, old: &Value, new: &Value)
         _ => {}
     }
     Ok(Vec::new())
+}
+
+fn catalog_warnings(draft: &Draft, change: Change<'_>, old: &Value, new: &Value) -> Vec<String> {
+    if old["spec"] == new["spec"] {
+        return Vec::new();
+    }
+    let mut warnings = catalog::warnings(draft.view(), draft.seal(), change.target.resource, &new["spec"]);
+    warnings.extend((!old.is_null()).then(|| "the change has no effect on VMs that use it already".to_owned()));
+    warnings
 }
 
 fn check_data(resource: Resource, object: &Value) -> Result<()> {

@@ -64,9 +64,14 @@ pub(super) fn check_name(resource: Resource, name: &str, field: &str) -> Result<
         Resource::VirtualMachine
         | Resource::DataVolume
         | Resource::Claim
+        | Resource::VolumeSnapshot
+        | Resource::VmSnapshot
         | Resource::Namespace
+        | Resource::Service
+        | Resource::NetworkPolicy
+        | Resource::AttachmentDefinition
         | Resource::MigrationPolicy => name.parse::<Name>().err().map(|error| error.to_string()),
-        Resource::Role | Resource::RoleBinding | Resource::Event => {
+        Resource::Role | Resource::RoleBinding | Resource::Event | Resource::ModernEvent => {
             let is_wrong = [".", ".."].contains(&name) || name.contains(['/', '%']) || name.contains(char::is_control);
             is_wrong.then(|| "a name must not be '.' or '..', or contain '/' or '%'".to_owned())
         }

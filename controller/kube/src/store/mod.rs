@@ -9,6 +9,7 @@ mod deferred;
 pub(crate) mod kinds;
 mod metadata;
 mod mobility;
+pub(crate) mod network;
 pub(crate) mod record;
 mod vm;
 
@@ -29,6 +30,7 @@ use crate::show::Found;
 use crate::source::{Body, Family, Key, Source};
 use crate::status::{Result, Status};
 use crate::token;
+use crate::translate::service::SERVICE_LABEL;
 use crate::wire::request::Target;
 use change::native_vm;
 use record::{owner_uids, put, seal};
@@ -111,7 +113,7 @@ impl Change<'_> {
             Some(current) => check_preconditions(draft, self.target, current, &object["metadata"])?,
             None => self.check_place(draft, &key)?,
         }
-        kinds::add_defaults(resource, object);
+        kinds::add_defaults(resource, old, object);
         if let Some(manager) = self.manager {
             Writer { resource, manager, now: draft.now() }.record_update(old, object);
         }
@@ -124,12 +126,13 @@ impl Change<'_> {
         if is_spec_changed && self.current.is_some() {
             stored.meta.generation = stored.meta.generation.next();
         }
-        let warnings = match resource {
+        let mut warnings = match resource {
             Resource::VirtualMachine => vm::check(draft, self, old, object, &mut stored.progress)?,
             _ => kinds::check(draft, self, old, object)?,
         };
         // A change of metadata asks for nothing new, so it neither needs these rights nor makes its writer the author.
         if is_spec_changed {
+            warnings.extend(crate::translate::ignored::of_object(resource, object));
             stored.author = deferred::authorise(draft, self, &stored, old, object)?;
         }
         if matches!(key.kind, KubeKind::Role | KubeKind::RoleBinding) {
@@ -154,6 +157,9 @@ impl Change<'_> {
             Resource::Claim => kinds::update_volume(draft, self, old, object)?,
             Resource::Namespace if self.current.is_some() => kinds::update_project_labels(draft, self, old, object)?,
             Resource::Migration if self.current.is_none() => mobility::request_migration(draft, self, uid, object)?,
+            Resource::Service | Resource::EndpointSlice | Resource::NetworkPolicy | Resource::AttachmentDefinition => {
+                warnings.extend(network::follow(draft, self, &key, old, object)?);
+            }
             Resource::MigrationPolicy if is_spec_changed => mobility::put_policy(draft, self, uid, old, object)?,
             _ => {}
         }
@@ -209,6 +215,7 @@ impl Change<'_> {
                         source @ (Source::Vm(_)
                         | Source::Volume(_)
                         | Source::Project { .. }
+                        | Source::Network { .. }
                         | Source::Migration(_)
                         | Source::MigrationPolicy { .. }),
                     object,
@@ -240,7 +247,24 @@ impl Change<'_> {
                 )
             }
         };
+        if self.target.resource == Resource::ModernEvent {
+            crate::show::event::to_core(&mut content);
+        }
         meta.finalizers = content["metadata"].remove("finalizers").texts().map(str::to_owned).collect();
+        let copies = previous.filter(|_| key.kind == KubeKind::VirtualMachine);
+        let copies =
+            copies.and_then(|previous| Some(Body::open(draft.seal(), previous).ok()?.copies)).unwrap_or_default();
+        if key.kind == KubeKind::EndpointSlice {
+            // So that the slices of a Service are found without decrypting all.
+            meta.labels = content["metadata"]["labels"].text_map();
+            meta.labels.retain(|key, _| key == SERVICE_LABEL);
+        }
+        let saved_vm = match previous {
+            Some(previous) if matches!(key.kind, KubeKind::VmSnapshot | KubeKind::VmRestore) => {
+                Body::open(draft.seal(), previous)?.saved_vm
+            }
+            _ => Value::Null,
+        };
         let token_key = match previous {
             _ if key.kind != KubeKind::ServiceAccount => String::new(),
             Some(previous) => Body::open(draft.seal(), previous)?.token_key,
@@ -252,7 +276,7 @@ impl Change<'_> {
             owner_uids: owner_uids(&content),
             author: previous.map_or(self.actor, |previous| &previous.author).clone(),
             progress,
-            body: seal(draft, meta.uid, &Body { object: content, token_key })?,
+            body: seal(draft, meta.uid, &Body { object: content, copies, token_key, saved_vm })?,
             meta,
         })
     }

@@ -19,7 +19,10 @@ use super::metadata;
 use crate::json::Json as _;
 use crate::resource::Resource;
 use crate::status::{Result, Status};
-use crate::translate::vm::{labels_of, machine, run_strategy};
+use crate::translate::catalog::INSTANCETYPE;
+use crate::translate::disks::claim_of;
+use crate::translate::probe::{LIVENESS, READINESS, probe};
+use crate::translate::vm::{DISKS, labels_of, machine, run_strategy};
 use crate::translate::{mobility, volume};
 
 /// More than a VM can attach. Each is created in the same transaction.
@@ -42,25 +45,63 @@ pub(super) fn check(
     progress.is_restarting &= run_strategy(&old["spec"]) == run_strategy(&new["spec"]);
     metadata::check_labels(&new["spec"]["template"]["metadata"], "spec.template.metadata")?;
     check_templates(&new["spec"]["dataVolumeTemplates"])?;
+    let [old_machine, new_machine] = [old, new].map(|vm| &vm["spec"]["template"]["spec"]);
+    for field in [READINESS, LIVENESS].into_iter().filter(|field| old_machine[field] != new_machine[field]) {
+        if probe(new_machine, field)?.is_some() && !view.has_migrations() {
+            return Err(Status::invalid(&format!("spec.template.spec.{field}"), "probes need cluster version 3"));
+        }
+    }
     let project = change.target.namespace.clone().unwrap_or_else(Name::default_project);
     let name = (&project, change.target.name.as_str());
     let keeps_instancetype = old["spec"]["instancetype"] == new["spec"]["instancetype"];
-    let mut requested = machine(view, seal, name, new, existing.filter(|_| keeps_instancetype))?;
+    let mut requested = machine(view, seal, name, new, existing)?;
+    let is_waiting = |field| existing.is_none() || field == INSTANCETYPE && !keeps_instancetype;
+    let missing = requested.catalog.missing.take().filter(|(field, _)| is_waiting(*field));
+    requested.warnings.extend(missing.iter().map(|(_, object)| format!("the VM waits for {object}")));
     if existing.is_none() {
-        admit::check_vm(view, &requested.request, seal)?;
+        if missing.is_none() {
+            requested.catalog.check_requirements(&requested.request)?;
+            admit::check_vm(view, &requested.request, seal)?;
+        }
         return Ok(requested.warnings);
+    }
+    if !keeps_instancetype {
+        progress.pending_fields.remove(INSTANCETYPE);
+    }
+    if let Some((field, object)) = missing {
+        // Controllers of earlier releases would take the mark for a field of the VM.
+        if !view.has_migrations() {
+            return Err(Status::invalid("spec.instancetype.name", format!("{object} does not exist")));
+        }
+        progress.pending_fields.insert(field.to_owned());
     }
     if old["spec"]["preference"] != new["spec"]["preference"] {
         return Err(Status::immutable("spec.preference"));
     }
     let previous = machine(view, seal, name, old, existing)?;
     progress.pending_fields.append(&mut requested.changes_from(&previous)?);
+    if (requested.request.cpus, requested.request.memory) != (previous.request.cpus, previous.request.memory) {
+        requested.catalog.check_requirements(&requested.request)?;
+    }
+    let [old_templates, templates] = [old, new].map(|vm| vm["spec"]["dataVolumeTemplates"].items());
+    for template in templates.iter().filter(|template| !old_templates.contains(template)) {
+        let name = &template["metadata"]["name"];
+        if old_templates.iter().any(|old| old["metadata"]["name"] == *name) {
+            requested.warnings.push(format!("the changed template has no effect while the DataVolume {name} exists"));
+        } else if new_machine["volumes"].items().iter().any(|volume| name == claim_of(volume)) {
+            progress.pending_fields.insert(DISKS.to_owned());
+        } else {
+            requested.warnings.push(format!("the template {name} has no effect until a volume names it"));
+        }
+    }
     if requested.request.protection.is_none() && previous.request.protection.is_some_and(Protection::is_on) {
         let annotation = mobility::PROTECTION_ANNOTATION;
         requested.warnings.push(format!("the VM stays protected; to end that, set the annotation {annotation} to off"));
     }
-    if !requested.has_same_seed(&previous) {
-        requested.warnings.push("the new user data has no effect: a guest gets it only at its first boot".to_owned());
+    if !requested.has_same_seed(&previous) || old_machine["accessCredentials"] != new_machine["accessCredentials"] {
+        requested
+            .warnings
+            .push("new user data or SSH keys have no effect: a guest gets them only at its first boot".to_owned());
     }
     Ok(requested.warnings)
 }

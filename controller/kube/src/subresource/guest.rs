@@ -1,7 +1,10 @@
 //! Requests to the guest of a VM, which the controller passes on to its host.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
-use berth_model::{Meta, Millis};
+use berth_model::host::Host;
+use berth_model::{Meta, Millis, Uid};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use serde_json::{Value, json};
@@ -31,6 +34,19 @@ pub enum GuestOperation {
     Thaw,
 }
 
+/// What a probe tries.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum GuestCheck {
+    /// The guest accepts a connection at this TCP port.
+    Port(u16),
+    /// The guest answers this request with a status from 200 to 399.
+    Http {
+        port: u16,
+        request: String,
+    },
+    Agent,
+}
+
 /// What the agent of a guest reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GuestInfo {
@@ -53,9 +69,13 @@ pub struct GuestFileSystem {
     pub total_bytes: u64,
 }
 
-/// The way to the guests of running VMs.
+/// The way to the guests of running VMs, and to the hosts of uploads.
 #[async_trait]
 pub trait Guests: Send + Sync + 'static {
+    /// Gives a host the part of an upload that begins at `offset`, and returns how much it has now. Fails with 503 while
+    /// the host cannot be reached or does not know the job yet.
+    async fn write_upload(&self, host: &Host, job: Uid, offset: u64, data: Vec<u8>) -> Result<u64>;
+
     /// Connects to the VM with this metadata, and returns its output. The connection ends when that is dropped.
     async fn attach(
         &self,
@@ -64,6 +84,9 @@ pub trait Guests: Send + Sync + 'static {
         endpoint: GuestEndpoint,
         input: BoxStream<'static, Bytes>,
     ) -> Result<BoxStream<'static, Bytes>>;
+
+    /// Whether the guest passes; none if it could not be asked. `timeout` is for its answer, not for the way to it.
+    async fn check(&self, vm: &Meta, check: &GuestCheck, timeout: Duration) -> Option<bool>;
 
     /// Returns information only for [`GuestOperation::Info`].
     async fn operate(&self, client: &Client, vm: &Meta, operation: GuestOperation) -> Result<GuestInfo>;

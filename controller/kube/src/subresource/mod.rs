@@ -96,8 +96,14 @@ impl Api {
         existing: Option<&berth_model::vm::Vm>,
     ) -> Result<Response> {
         let namespace = target.namespace.as_ref().ok_or_else(Status::no_such_path)?;
-        vm["spec"]["template"]["spec"] =
-            catalog::expand(view, self.control.seal(), namespace, &vm["spec"], existing)?.spec;
+        let expanded = catalog::expand(view, self.control.seal(), namespace, &vm["spec"], existing)?;
+        if let Some((field, object)) = expanded.catalog.missing.filter(|_| existing.is_none()) {
+            return Err(Status::invalid(&format!("spec.{field}.name"), format!("{object} does not exist")));
+        }
+        vm["spec"]["template"]["spec"] = expanded.spec;
+        if !expanded.annotations.is_null() {
+            vm["spec"]["template"]["metadata"]["annotations"] = expanded.annotations;
+        }
         for matcher in ["instancetype", "preference"] {
             vm["spec"].remove(matcher);
         }

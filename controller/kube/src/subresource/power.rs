@@ -2,7 +2,7 @@
 
 use berth_control::Draft;
 use berth_model::Actor;
-use berth_model::kube::KubeProgress;
+use berth_model::kube::{KubeAction, KubeObject, KubeProgress};
 use berth_model::vm::{DomainState, RunStrategy, Vm};
 use berth_state::apply::stays_down;
 use berth_state::{Body, Precondition};
@@ -10,11 +10,13 @@ use serde_json::Value;
 
 use super::Subject;
 use crate::json::Json as _;
+use crate::patch::apply::Writer;
 use crate::reconcile::{note_progress, store_and_advance};
 use crate::show::instance::is_active;
-use crate::source::VmSource;
+use crate::source::{self, VmSource};
 use crate::status::{Result, Status};
 use crate::store::Change;
+use crate::store::record::{put, seal};
 use crate::translate::vm::{run_strategy, set_run_strategy};
 
 const ANY: Precondition = Precondition { revision: None };
@@ -30,6 +32,22 @@ impl Subject {
         set_run_strategy(&mut object["spec"], run);
         let change = Change { actor, manager: Some("berth"), target: &self.target, current: Some(&self.found) };
         store_and_advance(draft, change, &mut object).map(drop)
+    }
+
+    /// Records who has changed the run strategy, so that a server-side apply of the previous one gets a conflict.
+    ///
+    /// The leader writes the record, because the client needs no right to change the object.
+    fn own_run_strategy(&self, draft: &mut Draft, run: RunStrategy) {
+        let Some(mut stored) = current_record(draft, &self.source) else { return };
+        let Ok(mut body) = source::Body::open(draft.seal(), &stored) else { return };
+        let old = body.object.clone();
+        set_run_strategy(&mut body.object["spec"], run);
+        Writer { resource: self.target.resource, manager: "berth", now: draft.now() }
+            .record_update(&old, &mut body.object);
+        stored.meta.generation = stored.meta.generation.next();
+        // A project that has no space for the longer record must still be able to stop its VMs.
+        let sealed = seal(draft, stored.meta.uid, &body);
+        drop(sealed.and_then(|body| put(draft, &Actor::leader(), KubeAction::Update, KubeObject { body, ..stored })));
     }
 
     /// The VM, if its guest runs or is paused.
@@ -56,7 +74,13 @@ pub(super) fn start(draft: &mut Draft, actor: &Actor, subject: &Subject, options
         (run @ (RunStrategy::Always | RunStrategy::Once), _) => {
             subject.refuse(&format!("{run} does not support manual start requests"))
         }
-        (_, Some(vm)) => Ok(draft.push(actor, Body::StartVm { vm: vm.uid(), expect: ANY })?),
+        (run, Some(vm)) => {
+            draft.push(actor, Body::StartVm { vm: vm.uid(), expect: ANY })?;
+            if run == RunStrategy::Halted {
+                subject.own_run_strategy(draft, RunStrategy::Always);
+            }
+            Ok(())
+        }
         (RunStrategy::Halted, None) => subject.store_run_strategy(draft, actor, RunStrategy::Always),
         (_, None) => subject.refuse("the VM is still being provisioned; start it when it is Stopped"),
     }
@@ -72,6 +96,7 @@ pub(super) fn stop(draft: &mut Draft, actor: &Actor, subject: &Subject, options:
             set_restarting(draft, &subject.source, false)?;
             if halts {
                 draft.push(actor, Body::SetRun { vm: vm.uid(), run: RunStrategy::Halted, expect: ANY })?;
+                subject.own_run_strategy(draft, RunStrategy::Halted);
             }
             Ok(draft.push(actor, Body::StopVm { vm: vm.uid(), force, expect: ANY })?)
         }
@@ -79,9 +104,12 @@ pub(super) fn stop(draft: &mut Draft, actor: &Actor, subject: &Subject, options:
     }
 }
 
+fn current_record(draft: &Draft, source: &VmSource) -> Option<KubeObject> {
+    draft.view().kube.get(&source.stored.as_ref()?.key()).map(|stored| KubeObject::clone(stored))
+}
+
 fn set_restarting(draft: &mut Draft, source: &VmSource, is_restarting: bool) -> Result<()> {
-    let current = source.stored.as_ref().and_then(|stored| draft.view().kube.get(&stored.key())).cloned();
-    current.map_or(Ok(()), |stored| {
+    current_record(draft, source).map_or(Ok(()), |stored| {
         note_progress(draft, &stored.key(), KubeProgress { is_restarting, ..stored.progress.clone() })
     })
 }

@@ -23,11 +23,13 @@ fn change_template(
     change: impl FnOnce(&mut Value) -> Result<()>,
 ) -> Result<()> {
     let target = Target { resource: Resource::VirtualMachine, ..subject.target.clone() };
-    let current = show::find(draft.view(), draft.seal(), &target).ok_or_else(|| target.not_found())?;
+    let current = show::find_machine(draft.view(), draft.seal(), &target).ok_or_else(|| target.not_found())?;
     let mut object = current.object.clone();
     change(&mut object["spec"]["template"]["spec"])?;
     validate::check(target.resource, &mut object)?;
-    let change = Change { actor, manager: Some("berth"), target: &target, current: Some(&current) };
+    // The managed fields of an instance without a VirtualMachine have other paths.
+    let manager = show::instance::standalone_uid(&subject.source).is_none().then_some("berth");
+    let change = Change { actor, manager, target: &target, current: Some(&current) };
     store_and_advance(draft, change, &mut object).map(drop)
 }
 
@@ -40,12 +42,18 @@ pub(super) fn add(draft: &mut Draft, actor: &Actor, subject: &Subject, options: 
     let (mut volume, mut disk) = (json!({"name": name, kind: source[kind]}), options["disk"].clone());
     volume[kind]["hotpluggable"] = true.into();
     disk["name"] = name.into();
+    if !disk["bootOrder"].is_null() {
+        return Err(Status::invalid("disk.bootOrder", "a VM cannot boot from a volume that is plugged in later"));
+    }
     change_template(draft, actor, subject, |spec| {
         if spec["volumes"].items().iter().any(|other| other["name"] == name || claim_of(other) == claim_of(&volume)) {
             return Err(subject.target.conflict(&format!("Unable to add volume [{name}] because it already exists")));
         }
         spec["volumes"].push(volume);
-        spec["domain"]["devices"]["disks"].push(disk);
+        // An empty CD drive of this name gets the volume.
+        if spec["domain"]["devices"]["disks"].items().iter().all(|drive| drive["name"] != name) {
+            spec["domain"]["devices"]["disks"].push(disk);
+        }
         Ok(())
     })
 }

@@ -1,5 +1,9 @@
 //! What a ServiceAccount may do.
 
+use berth_model::testing::{host_uid, name, vm_spec, vm_uid};
+use berth_state::testing::create_vm_command;
+use berth_state::{HostPatch, Precondition};
+
 use super::*;
 
 const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
@@ -68,6 +72,34 @@ async fn widest_role_ends_at_its_project() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn role_for_nodes_shows_only_the_zones_of_its_own_vms() {
+    let mut world = World::with_address_pool();
+    world.run_app(1, "web", 1);
+    world.apply_ok(create_project_command("shop", []));
+    let mut create = create_vm_command(2, vm_spec(1, berth_model::Bytes::mib(64)));
+    let Body::CreateVm { project, .. } = &mut create else { panic!("not a new VM") };
+    *project = name("shop");
+    world.apply_ok(create);
+    world.assign(vm_uid(2), host_uid(2), [2], 0);
+    let patch = Box::new(HostPatch { zone: Some(Some(name("east"))), ..HostPatch::default() });
+    world.apply_ok(Body::UpdateHost { host: host_uid(1), patch, expect: Precondition::default() });
+    let mut test = Test::without_leader(&world.cluster);
+    let token = test.robot_token(json!([{"apiGroups": [""], "resources": ["nodes"], "verbs": ["*"]}])).await;
+    let operator = test.client.clone();
+    test.client = test.client_of(&token).await.unwrap();
+    let metadata = json!({"name": "h1", "labels": {"topology.kubernetes.io/zone": "east"}});
+    assert_eq!(test.get("/api/v1/nodes/h1").await, json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}));
+    for path in ["/h2", "/h3", "/h9", "", "/h1?watch=true"] {
+        test.refused(403, &format!("GET /api/v1/nodes{path}"), &Value::Null).await;
+    }
+    let robot = std::mem::replace(&mut test.client, operator);
+    let rules = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}]);
+    test.merge(&format!("{ROLES}/robot"), &json!({"rules": rules})).await;
+    test.client = robot;
+    test.refused(403, "GET /api/v1/nodes/h1", &Value::Null).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn token_ends_with_its_account() {
     let test = Test::new();
     let token = test.robot_token(json!([])).await;
@@ -120,7 +152,7 @@ async fn account_without_a_binding_reads_nothing() {
     test.client = operator;
     test.delete(&format!("{BINDINGS}/robot")).await;
     test.client = robot;
-    for resource in crate::resource::Resource::ALL.iter().filter(|resource| !resource.is_review()) {
+    for resource in crate::resource::Resource::ALL.iter().filter(|resource| resource.verbs().contains(&"list")) {
         let prefix = if resource.group().is_empty() { "api" } else { "apis" };
         let namespace = if resource.is_namespaced() { "namespaces/default/" } else { "" };
         let path = format!("/{prefix}/{}/{namespace}{}", resource.api_version(), resource.plural());

@@ -157,3 +157,48 @@ async fn waiting_vm_gets_no_device_from_an_operator() {
     test.refused(403, &format!("PATCH {WEB} {MERGE}"), &device).await;
     test.refused(403, &format!("PATCH {INSTANCETYPES}/small {MERGE}"), &json!({"spec": {"gpus": gpus()}})).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn missing_instance_type_hides_no_device() {
+    let mut test = Test::with_accounts().await;
+    let mut object = vm("web");
+    object["spec"]["instancetype"] = json!({"kind": "VirtualMachineInstancetype", "name": "small"});
+    object["spec"]["template"]["spec"]["domain"].as_object_mut().unwrap().remove("memory");
+    test.act_as("ada");
+    test.create(VMS, &object).await;
+    test.act_as("bo");
+    let device = json!({"spec": {"template": {"spec": {"domain": {"devices": {"gpus": gpus()}}}}}});
+    test.refused(403, &format!("PATCH {WEB} {MERGE}"), &device).await;
+    let size = json!({"cpu": {"guest": 1}, "memory": {"guest": "128Mi"}, "gpus": gpus()});
+    test.refused(403, &format!("POST {INSTANCETYPES}"), &json!({"metadata": {"name": "small"}, "spec": size})).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn service_gets_its_address_by_its_author() {
+    let mut test = Test::with_accounts().await;
+    test.create(networks::SERVICES, &networks::service("LoadBalancer")).await;
+    test.act_as("ada");
+    test.merge(networks::WEB, &json!({"spec": {"selector": {"app": "db"}}})).await;
+    test.apply(Body::DeleteAccount { name: name("bo"), expect: Precondition::default() });
+    test.add_address_pool();
+    test.settle().await;
+    let change = json!({"spec": {"selector": {"app": "web"}}});
+    test.refused(403, &format!("PATCH {} {MERGE}", networks::WEB), &change).await;
+    assert!(test.balancer_spec().is_internal);
+}
+
+#[tokio::test(start_paused = true)]
+async fn operator_changes_no_policy_and_no_network() {
+    let mut test = Test::with_accounts().await;
+    for collection in [networks::POLICIES, networks::DEFINITIONS] {
+        let object = json!({"metadata": {"name": "closed"}, "spec": {}});
+        test.refused(403, &format!("POST {collection}"), &object).await;
+        test.act_as("ada");
+        test.create(collection, &object).await;
+        test.act_as("bo");
+        test.refused(403, &format!("DELETE {collection}/closed"), &Value::Null).await;
+        let owned =
+            owned_by(object, &json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a", "uid": "a"}}));
+        test.refused(403, &format!("PUT {collection}/closed"), &owned).await;
+    }
+}

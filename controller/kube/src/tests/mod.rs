@@ -2,13 +2,25 @@
 
 mod access;
 mod bad_input;
+mod catalog;
 mod deferred;
 mod drains;
+mod earlier_objects;
 mod failover;
+mod fields;
+mod hardware;
+mod instances;
+mod isolation;
 mod migrations;
 mod mobility_settings;
+mod networks;
 mod objects;
+mod probes;
+mod snapshots;
+mod tools;
+mod uploads;
 mod vms;
+mod volumes;
 mod watches;
 
 use std::time::Duration;
@@ -42,11 +54,17 @@ impl Test {
 
     fn with(mut world: World) -> Self {
         world.apply_ok(create_project_command("shop", []));
-        let inner = TestApi::new(&world.cluster);
+        let test = Self::without_leader(&world.cluster);
+        let inner = &test.inner;
         let (control, journal) = (inner.controller.control.clone(), inner.api.journal.clone());
         let duties = move |_| vec![AnyDuty::new(Reconciliation::new(control.clone(), journal.clone()))];
         tokio::spawn(leader::run(inner.controller.control.clone(), std::sync::Arc::new(SilentHosts), duties));
-        Self { inner, client: TestApi::operator() }
+        test
+    }
+
+    /// Only what requests do by themselves is done.
+    fn without_leader(cluster: &Cluster) -> Self {
+        Self { inner: TestApi::new(cluster), client: TestApi::operator() }
     }
 
     fn cluster(&self) -> std::sync::Arc<Cluster> {

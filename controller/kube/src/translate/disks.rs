@@ -1,4 +1,4 @@
-//! The disks and volumes of a VM: which one it boots from, which are attached, and which are CDs or its seed.
+//! The disks and volumes of a VM: which one it boots from, which are attached, and which are CDs, files or its seed.
 //!
 //! KubeVirt has one list of disks, while a VM of Berth has one boot disk, attached volumes, CDs and a seed, each with
 //! its own rules. So each volume first gets a role; the boot disk is the one with the lowest `bootOrder`, or else the
@@ -8,21 +8,33 @@ use std::collections::BTreeSet;
 
 use berth_control::admit::DiskRequest;
 use berth_model::Name;
-use berth_model::vm::SeedFormat;
-use berth_model::volume::DiskBus;
+use berth_model::session::FileDisk;
+use berth_model::vm::{BootDevice, Guest, SeedFormat, Vm};
+use berth_model::volume::{Disk, DiskBus};
+use berth_state::Cluster;
 use serde_json::Value;
 
+use super::TEMPLATE;
+use super::hardware::{choose, needs_version};
 use super::volume::ImageSource;
-use super::{TEMPLATE, unsupported};
 use crate::json::{Json as _, shortened};
 use crate::status::{Result, Status};
 
 /// Beginning of the reference of a container disk that stands for an image of the cluster.
 pub(crate) const CLUSTER_IMAGES: &str = "berth.dev/images/";
 /// More than a VM can have; it limits the time for comparing the lists.
-const MAX_VOLUMES: usize = 512;
-const SOURCES: [&str; 5] =
-    ["dataVolume", "persistentVolumeClaim", "containerDisk", "cloudInitNoCloud", "cloudInitConfigDrive"];
+pub(super) const MAX_VOLUMES: usize = 512;
+const SOURCES: [&str; 9] = [
+    "dataVolume",
+    "persistentVolumeClaim",
+    "containerDisk",
+    "emptyDisk",
+    "cloudInitNoCloud",
+    "cloudInitConfigDrive",
+    "configMap",
+    "secret",
+    "sysprep",
+];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum DiskSource {
@@ -31,11 +43,31 @@ pub(crate) enum DiskSource {
     Image(ImageSource),
 }
 
+/// A disk with the keys of a Secret or ConfigMap as files.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct FileSource {
+    pub(crate) is_secret: bool,
+    pub(crate) name: String,
+    /// Whether the disk is empty if the object does not exist.
+    pub(crate) is_optional: bool,
+    pub(crate) is_sysprep: bool,
+    /// Still without its files.
+    pub(crate) disk: FileDisk,
+}
+
 #[derive(Debug)]
 pub(crate) struct Disks {
     pub(crate) boot: DiskSource,
+    pub(crate) boot_bus: DiskBus,
+    pub(crate) boot_serial: Option<String>,
+    /// Empty for the default.
+    pub(crate) boot_order: Vec<BootDevice>,
     pub(crate) attached: Vec<DiskRequest>,
-    pub(crate) media: Vec<DiskSource>,
+    /// The CD in each drive.
+    pub(crate) media: Vec<Option<DiskSource>>,
+    /// Name and size of the DataVolume for each `emptyDisk`.
+    pub(crate) empty: Vec<(String, Value)>,
+    pub(crate) files: Vec<FileSource>,
     /// The format, and the source of the volume.
     pub(crate) cloud_init: Option<(SeedFormat, Value)>,
 }
@@ -46,26 +78,64 @@ enum Role {
     Attached,
     Cd,
     Seed,
+    Files,
 }
 
 /// Each volume with its disk, which may be null, and with what it is for.
-fn roles(spec: &Value) -> Vec<(&Value, &Value, Role)> {
+fn roles<'a>(spec: &'a Value, existing: Option<&Vm>) -> Vec<(&'a Value, &'a Value, Role)> {
     let disks = spec["domain"]["devices"]["disks"].items();
     let position = |volume: &Value| disks.iter().position(|disk| disk["name"] == volume["name"]);
     let mut roles = Vec::new();
     for volume in spec["volumes"].items() {
         let disk = position(volume).map_or(&Value::Null, |position| &disks[position]);
         let is_seed = !volume["cloudInitNoCloud"].is_null() || !volume["cloudInitConfigDrive"].is_null();
-        let role = if disk["cdrom"].is_null() { Role::Attached } else { Role::Cd };
+        let has_files = ["configMap", "secret", "sysprep"].iter().any(|source| !volume[source].is_null());
+        let role = match &disk["cdrom"] {
+            _ if has_files => Role::Files,
+            Value::Null => Role::Attached,
+            _ => Role::Cd,
+        };
         roles.push((volume, disk, if is_seed { Role::Seed } else { role }));
     }
+    // Release 0.2 has also booted from a hotpluggable volume if there were others. The VM then has those attached.
+    let boots_from_hotpluggable = existing.is_some_and(|vm| {
+        let mut fixed = roles.iter().filter(|(volume, _, role)| *role == Role::Attached && !is_hotpluggable(volume));
+        fixed.all(|(volume, _, _)| native_disk(vm, volume).is_some())
+    });
     let candidates = roles.iter_mut().filter(|(_, _, role)| *role == Role::Attached);
-    let order =
-        |volume, disk: &Value| (disk["bootOrder"].as_u64().unwrap_or(u64::MAX), position(volume).unwrap_or(usize::MAX));
+    // A volume that was plugged in later may be the only one that has a disk.
+    let order = |volume: &Value, disk: &Value| {
+        let is_empty = !volume["emptyDisk"].is_null();
+        (
+            boot_order_of(disk).unwrap_or(u64::MAX),
+            is_hotpluggable(volume) && !boots_from_hotpluggable,
+            is_empty,
+            position(volume).unwrap_or(usize::MAX),
+        )
+    };
     if let Some((_, _, role)) = candidates.min_by_key(|(volume, disk, _)| order(volume, disk)) {
         *role = Role::Boot;
     }
     roles
+}
+
+/// The disk as which a VM has this volume attached.
+pub(super) fn native_disk<'a>(vm: &'a Vm, volume: &Value) -> Option<&'a Disk> {
+    let name = volume_name(volume, vm.meta.name.as_str());
+    vm.spec.disks.iter().find(|disk| disk.name.as_str() == name)
+}
+
+fn boot_order_of(disk: &Value) -> Option<u64> {
+    disk["bootOrder"].as_u64()
+}
+
+/// Like [`claim_of`], but also for the DataVolume that Berth creates for an `emptyDisk` of this VM.
+fn volume_name(volume: &Value, vm: &str) -> String {
+    if volume["emptyDisk"].is_null() {
+        claim_of(volume).to_owned()
+    } else {
+        format!("{vm}-empty-{}", volume["name"].text())
+    }
 }
 
 /// The name of the DataVolume or claim; empty for other sources.
@@ -78,16 +148,17 @@ pub(crate) fn is_hotpluggable(volume: &Value) -> bool {
 }
 
 /// The volumes besides the boot disk: their names in the VM, and those of their claims.
-pub(crate) fn attached(spec: &Value) -> Vec<(String, String)> {
-    let attached = roles(spec).into_iter().filter(|(_, _, role)| *role == Role::Attached);
-    attached.map(|(volume, _, _)| (volume["name"].text().to_owned(), claim_of(volume).to_owned())).collect()
+pub(crate) fn attached(spec: &Value, vm: &Vm) -> Vec<(String, String)> {
+    let name = vm.meta.name.as_str();
+    let attached = roles(spec, Some(vm)).into_iter().filter(|(_, _, role)| *role == Role::Attached);
+    attached.map(|(volume, _, _)| (volume["name"].text().to_owned(), volume_name(volume, name))).collect()
 }
 
-/// Removes a volume and its disk.
+/// Removes a volume and its disk. A CD drive stays.
 pub(crate) fn remove(spec: &mut Value, name: &str) {
     for list in ["/volumes", "/domain/devices/disks"] {
         if let Some(Value::Array(items)) = spec.pointer_mut(list) {
-            items.retain(|item| item["name"] != name);
+            items.retain(|item| item["name"] != name || !item["cdrom"].is_null());
         }
     }
 }
@@ -113,7 +184,9 @@ fn check_names(spec: &Value) -> Result<()> {
             }
         }
     }
-    match disks.iter().position(|disk| !names.remove(disk["name"].text())) {
+    let mut seen = BTreeSet::new();
+    let is_valid = |disk: &Value| names.contains(disk["name"].text()) || !disk["cdrom"].is_null();
+    match disks.iter().position(|disk| !seen.insert(disk["name"].text()) || !is_valid(disk)) {
         Some(index) => {
             let reason =
                 format!("{:?} needs a volume with this name, for itself", shortened(disks[index]["name"].text()));
@@ -123,26 +196,35 @@ fn check_names(spec: &Value) -> Result<()> {
     }
 }
 
-pub(super) fn disks(spec: &Value, warnings: &mut Vec<String>) -> Result<Disks> {
+pub(super) fn disks(
+    view: &Cluster,
+    spec: &Value,
+    vm: &str,
+    existing: Option<&Vm>,
+    warnings: &mut Vec<String>,
+) -> Result<Disks> {
     check_names(spec)?;
-    let (mut boot, mut attached, mut media, mut cloud_init) = (None, Vec::new(), Vec::new(), None);
-    for (index, (volume, disk, role)) in roles(spec).into_iter().enumerate() {
-        let (field, name) = (format!("{TEMPLATE}.volumes[{index}]"), volume["name"].text());
-        let source = || match &volume["containerDisk"] {
-            Value::Null => Ok(DiskSource::Volume(claim_of(volume).to_owned())),
-            container => ImageSource::registry(container["image"].text(), container["imagePullSecret"].text(), &field)
-                .map(DiskSource::Image),
-        };
-        let bus = || match disk["disk"]["bus"].text() {
-            "" | "virtio" => Ok(DiskBus::Virtio),
-            "scsi" => Ok(DiskBus::Scsi),
-            _ => Err(unsupported(
-                &format!("{TEMPLATE}.domain.devices.disks"),
-                &disk["disk"]["bus"],
-                "the bus virtio or scsi",
-            )),
-        };
+    let roles = roles(spec, existing);
+    let mut orders = BTreeSet::new();
+    if let Some(order) =
+        roles.iter().filter_map(|(_, disk, _)| boot_order_of(disk)).find(|order| !orders.insert(*order))
+    {
+        warnings
+            .push(format!("several disks have the bootOrder {order}; give each its own to choose which boots first"));
+    }
+    let (mut boot, mut cloud_init) = (None, None);
+    let (mut attached, mut empty, mut files) = (Vec::new(), Vec::new(), Vec::new());
+    for (index, (volume, disk, role)) in roles.iter().copied().enumerate() {
+        let field = format!("{TEMPLATE}.volumes[{index}]");
+        let bus = choose("domain.devices.disks", &disk["disk"]["bus"], &DiskBus::ALL)?.unwrap_or_default();
         let read_only = disk["disk"]["readonly"].is_true() || volume["persistentVolumeClaim"]["readOnly"].is_true();
+        // QEMU shows a guest no more of it.
+        let serial = Some(disk["serial"].text().chars().take(bus.max_serial_length()).collect::<String>());
+        let serial = serial.filter(|serial| !serial.is_empty());
+        warnings.extend(ignored_settings(view, disk, role, bus));
+        if !volume["emptyDisk"].is_null() {
+            empty.push(empty_disk(volume, role, vm, &field)?);
+        }
         match role {
             Role::Seed if cloud_init.is_some() => {
                 return Err(Status::invalid(&field, "a VM can have only one cloud-init volume"));
@@ -151,25 +233,120 @@ pub(super) fn disks(spec: &Value, warnings: &mut Vec<String>) -> Result<Disks> {
                 cloud_init = Some((SeedFormat::ConfigDrive, volume["cloudInitConfigDrive"].clone()));
             }
             Role::Seed => cloud_init = Some((SeedFormat::NoCloud, volume["cloudInitNoCloud"].clone())),
-            Role::Cd => media.push(source()?),
-            Role::Boot if read_only => return Err(Status::invalid(&field, "the boot disk cannot be read-only")),
-            Role::Boot => {
-                if bus()? != DiskBus::Virtio {
-                    warnings.push(format!("the boot disk {name:?} is attached with the bus virtio"));
-                }
-                boot = Some(source()?);
+            Role::Files => {
+                files.push(file_source(volume, bus == DiskBus::Sata || !disk["cdrom"].is_null(), serial, &field)?);
             }
-            Role::Attached => match source()? {
-                DiskSource::Volume(volume_name) => attached.push(DiskRequest { volume_name, bus: bus()?, read_only }),
-                DiskSource::Image(_) => {
+            Role::Cd => {}
+            Role::Boot if read_only => return Err(Status::invalid(&field, "the boot disk cannot be read-only")),
+            Role::Boot => boot = Some((source(volume, vm, &field)?, bus, serial, disk)),
+            Role::Attached => {
+                let DiskSource::Volume(volume_name) = source(volume, vm, &field)? else {
                     return Err(Status::invalid(
                         &field,
                         "only the boot disk and CDs can be container disks; use a DataVolume",
                     ));
-                }
-            },
+                };
+                let serial = serial.filter(|_| view.has_hardware_options());
+                attached.push(DiskRequest { volume_name, bus, read_only, serial });
+            }
         }
     }
-    let boot = boot.ok_or_else(|| Status::invalid(&format!("{TEMPLATE}.volumes"), "a VM needs a disk to boot from"))?;
-    Ok(Disks { boot, attached, media, cloud_init })
+    let field = format!("{TEMPLATE}.volumes");
+    let (boot, boot_bus, boot_serial, boot_disk) =
+        boot.ok_or_else(|| Status::invalid(&field, "a VM needs a disk to boot from"))?;
+    let drives = drives(spec, &roles)?;
+    let cd = |(_, volume): &(&Value, Option<&Value>)| volume.map(|volume| source(volume, vm, &field)).transpose();
+    let media = drives.iter().map(cd).collect::<Result<Vec<_>>>()?;
+    if !view.has_hardware_options() && (media.contains(&None) || !files.is_empty()) {
+        return Err(needs_version(&field, "an empty CD drive, or a volume from a ConfigMap or Secret,"));
+    }
+    let boot_order = boot_order(boot_disk, &drives);
+    Ok(Disks { boot, boot_bus, boot_serial, boot_order, attached, media, empty, files, cloud_init })
+}
+
+fn source(volume: &Value, vm: &str, field: &str) -> Result<DiskSource> {
+    match &volume["containerDisk"] {
+        Value::Null => Ok(DiskSource::Volume(volume_name(volume, vm))),
+        container => ImageSource::registry(container["image"].text(), container["imagePullSecret"].text(), field)
+            .map(DiskSource::Image),
+    }
+}
+
+/// The disk of each CD drive, with its volume unless it is empty.
+fn drives<'a>(spec: &'a Value, roles: &[(&'a Value, &'a Value, Role)]) -> Result<Vec<(&'a Value, Option<&'a Value>)>> {
+    let mut drives = Vec::new();
+    for disk in spec["domain"]["devices"]["disks"].items().iter().filter(|disk| !disk["cdrom"].is_null()) {
+        match roles.iter().find(|(volume, _, _)| volume["name"] == disk["name"]) {
+            Some((volume, _, Role::Cd)) => drives.push((disk, Some(*volume))),
+            Some(_) => {}
+            None => drives.push((disk, None)),
+        }
+    }
+    if drives.len() > Guest::MAX_MEDIA {
+        let reason = format!("a VM can have at most {} CD drives", Guest::MAX_MEDIA);
+        return Err(Status::invalid(&format!("{TEMPLATE}.domain.devices.disks"), reason));
+    }
+    Ok(drives)
+}
+
+fn boot_order(boot_disk: &Value, drives: &[(&Value, Option<&Value>)]) -> Vec<BootDevice> {
+    let cds = BootDevice::DRIVES.into_iter().zip(drives.iter().map(|(disk, _)| *disk));
+    let all: Vec<_> = std::iter::once((BootDevice::Disk, boot_disk)).chain(cds).collect();
+    let mut listed: Vec<_> = all.iter().filter_map(|(device, disk)| Some((boot_order_of(disk)?, *device))).collect();
+    listed.sort_unstable();
+    let order: Vec<_> = listed.into_iter().map(|(_, device)| device).collect();
+    // The default can run on hosts of every release.
+    if order.iter().eq(all.iter().map(|(device, _)| device)) { Vec::new() } else { order }
+}
+
+fn empty_disk(volume: &Value, role: Role, vm: &str, field: &str) -> Result<(String, Value)> {
+    let (name, capacity) = (volume_name(volume, vm), &volume["emptyDisk"]["capacity"]);
+    if role == Role::Cd {
+        return Err(Status::invalid(field, "an emptyDisk cannot be a CD"));
+    }
+    if capacity.is_null() {
+        return Err(Status::required(&format!("{field}.emptyDisk.capacity")));
+    }
+    let invalid =
+        |error| Status::invalid(field, format!("its DataVolume cannot be named {:?}: {error}", shortened(&name)));
+    name.parse::<Name>().map_err(invalid)?;
+    Ok((name, capacity.clone()))
+}
+
+fn file_source(volume: &Value, is_cd: bool, serial: Option<String>, field: &str) -> Result<FileSource> {
+    let is_sysprep = !volume["sysprep"].is_null();
+    let sources = if is_sysprep { &volume["sysprep"] } else { volume };
+    let is_secret = !sources["secret"].is_null();
+    let source = &sources[if is_secret { "secret" } else { "configMap" }];
+    let name = source[if is_secret && !is_sysprep { "secretName" } else { "name" }].text();
+    if name.is_empty() || is_secret && !sources["configMap"].is_null() {
+        return Err(Status::invalid(field, "it must name one Secret or ConfigMap"));
+    }
+    let label = match source["volumeLabel"].text() {
+        "" if is_sysprep => "unattendCD",
+        "" => "cfgdata",
+        label => label,
+    };
+    // Windows Setup has no virtio driver.
+    let disk = FileDisk { label: label.to_owned(), serial, is_cd: is_cd || is_sysprep, files: [].into() };
+    Ok(FileSource { is_secret, name: name.to_owned(), is_optional: source["optional"].is_true(), is_sysprep, disk })
+}
+
+/// Warnings about the settings of a disk that its role does not have.
+fn ignored_settings(view: &Cluster, disk: &Value, role: Role, bus: DiskBus) -> impl Iterator<Item = String> + use<> {
+    let lacks_serial = matches!(role, Role::Seed | Role::Cd) || role == Role::Attached && !view.has_hardware_options();
+    let settings = [
+        (
+            "bootOrder",
+            boot_order_of(disk).is_some() && !matches!(role, Role::Boot | Role::Cd),
+            "a VM boots only from one disk and its CDs",
+        ),
+        ("serial", lacks_serial && !disk["serial"].is_blank(), "only disks have one, from cluster version 3 on"),
+        ("cdrom.bus", !["", "sata"].contains(&disk["cdrom"]["bus"].text()), "CDs are on sata"),
+        ("cdrom.readonly", disk["cdrom"]["readonly"] == false, "CDs are read-only"),
+        ("disk.bus", bus == DiskBus::Scsi && matches!(role, Role::Seed | Role::Files), "it is on virtio or sata"),
+    ];
+    let name = shortened(disk["name"].text());
+    let ignored = settings.into_iter().filter(|(_, is_ignored, _)| *is_ignored);
+    ignored.map(move |(field, _, why)| format!("{field} of the disk {name:?} has no effect: {why}"))
 }

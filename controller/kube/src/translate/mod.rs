@@ -2,11 +2,20 @@
 //!
 //! What Berth cannot do is refused here if the VM would not work without it, and is a warning otherwise.
 
+pub(crate) mod attachment;
 pub(crate) mod catalog;
+pub(crate) mod credentials;
 pub(crate) mod disks;
+pub(crate) mod hardware;
+pub(crate) mod ignored;
 pub(crate) mod mobility;
+pub(crate) mod network_policy;
 pub(crate) mod policy;
+mod preference;
+pub(crate) mod probe;
 mod rules;
+pub(crate) mod service;
+pub(crate) mod snapshot;
 pub(crate) mod vm;
 pub(crate) mod volume;
 

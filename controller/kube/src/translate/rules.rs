@@ -60,7 +60,7 @@ fn topology_key(rule: &Value) -> TopologyKey {
     }
 }
 
-fn selector(selector: &Value, field: &str) -> Result<Selector> {
+pub(super) fn selector(selector: &Value, field: &str) -> Result<Selector> {
     let mut requirements = Selector::from_labels(&selector["matchLabels"].text_map()).0;
     for expression in selector["matchExpressions"].items() {
         let operators =

@@ -12,15 +12,16 @@ use berth_control::admit::CreateVm;
 use berth_model::instancetype::PreferenceSpec;
 use berth_model::vm::{
     CpuShape, DeviceDemand, DnsPolicy, Firmware, GuestDns, GuestOverrides, NicSpec, Performance, RunStrategy,
-    SeedFormat, Vm,
+    SeedFormat, Vm, VmSpec,
 };
 use berth_model::{Bytes, Name, PageSize};
 use berth_state::Cluster;
 use serde_json::Value;
 
-use super::catalog::{self, Expanded};
+use super::catalog::{self, Catalog, Expanded};
 use super::disks::{self, Disks};
-use super::{TEMPLATE, count, mobility, rules, unsupported};
+use super::hardware::Unsupported;
+use super::{TEMPLATE, count, credentials, hardware, ignored, mobility, rules, unsupported};
 use crate::json::Json as _;
 use crate::quantity;
 use crate::status::{Result, Status};
@@ -28,16 +29,32 @@ use crate::status::{Result, Status};
 /// Annotation of the template that chooses `standard` or `density` for a VM without dedicated CPUs.
 pub(crate) const PERFORMANCE_ANNOTATION: &str = "berth.dev/performance";
 const IGNITION_ANNOTATION: &str = "kubevirt.io/ignitiondata";
-const SUBNET_ANNOTATION: &str = "ovn.kubernetes.io/logical_switch";
+pub(super) const SUBNET_ANNOTATION: &str = "ovn.kubernetes.io/logical_switch";
 /// Among the pending fields of a VM, its attached volumes. The others have the names that `UpdateVm` gives them.
 pub(crate) const DISKS: &str = "disks";
+/// A pending field that a running VM can take, unless the number of its drives changes.
+pub(crate) const MEDIA: &str = "guest.media";
+const HARDWARE: &str = "guest.hardware";
+/// The fields that another instance type may change.
+pub(crate) const FIELDS_OF_INSTANCETYPE: &[&str] =
+    &["cpus", "memory_bytes", "performance", "tuning", "devices", "rules", HARDWARE];
 
 /// A VM as far as it is known without its volumes and Secrets.
 #[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) request: CreateVm,
     pub(crate) disks: Disks,
+    pub(crate) catalog: Catalog,
+    /// Names of the Secrets with SSH keys for a guest that is not created yet.
+    pub(crate) key_secrets: Vec<String>,
     pub(crate) warnings: Vec<String>,
+    /// Release 0.2 has stored these as unknown fields. A VM that has them can still be changed, but none can get them.
+    unsupported: Vec<Unsupported>,
+}
+
+/// Whether a pending field may have to wait until the VM is stopped.
+pub(crate) fn may_need_restart(field: &str) -> bool {
+    ![DISKS, MEDIA].contains(&field)
 }
 
 /// The labels of Berth's VM. Placement rules select by those of the template.
@@ -77,10 +94,15 @@ pub(crate) fn machine(
     if object["spec"]["template"]["spec"].is_null() {
         return Err(Status::required(TEMPLATE));
     }
-    let Expanded { spec, instance_type, preference } = catalog::expand(view, seal, project, &object["spec"], existing)?;
-    let annotations = &object["spec"]["template"]["metadata"]["annotations"];
+    let Expanded { spec, ref annotations, instance_type, preference, catalog } =
+        catalog::expand(view, seal, project, &object["spec"], existing)?;
     let mut warnings = check_fixed_settings(&spec, name)?;
-    let disks = disks::disks(&spec, &mut warnings)?;
+    let disks = disks::disks(view, &spec, name, existing, &mut warnings)?;
+    let unsupported = hardware::unsupported_settings(&spec["domain"]);
+    if let Some(first) = unsupported.first().filter(|_| existing.is_none()) {
+        return Err(first.refusal());
+    }
+    warnings.extend(unsupported.iter().map(Unsupported::warning));
     let grace = spec["terminationGracePeriodSeconds"].as_i64();
     let mut request = CreateVm {
         project: project.to_string(),
@@ -91,6 +113,8 @@ pub(crate) fn machine(
         devices: devices(&spec["domain"]["devices"])?,
         nics: Some(nics(&spec, project, annotations)?),
         dns: dns(&spec)?,
+        disks: disks.attached.clone(),
+        file_disks: disks.files.iter().map(|source| source.disk.clone()).collect(),
         rules: rules::rules(&spec)?,
         run_strategy: Some(run_strategy(&object["spec"])?),
         protection: mobility::protection(view, annotations)?,
@@ -99,8 +123,12 @@ pub(crate) fn machine(
     };
     set_size(&mut request, &spec["domain"], annotations)?;
     set_guest(&mut request, &spec["domain"], &disks, annotations)?;
+    warnings.extend(hardware::set_hardware(view, &mut request, (&spec, annotations), &disks, existing)?);
     warnings.extend(mobility::set_mobility(view, &mut request, &spec, existing));
-    Ok(Machine { request, disks, warnings })
+    warnings.extend(ignored::of_machine(&spec, &object["spec"]["template"]["metadata"]));
+    let key_secrets =
+        if existing.is_some() { Vec::new() } else { credentials::key_secrets(&spec, request.tuning.guest.seed)? };
+    Ok(Machine { request, disks, catalog, key_secrets, warnings, unsupported })
 }
 
 /// Settings of which Berth has only one value.
@@ -135,7 +163,11 @@ fn set_size(request: &mut CreateVm, domain: &Value, annotations: &Value) -> Resu
     // Rounded up, because a quantity such as `2048M` is no whole number of MiB.
     let whole_mib = |bytes: u64| bytes.next_multiple_of(Bytes::mib(1).0);
     let guest = quantity::parse(&memory["guest"]).or_else(|| resource(["requests", "limits"], "memory"));
-    request.memory = Some(whole_mib(guest.ok_or_else(|| Status::required(&format!("{field}.memory.guest")))?));
+    let guest = guest.ok_or_else(|| Status::required(&format!("{field}.memory.guest")))?;
+    // Less is refused, with the amount that was written.
+    let guest = if guest < Bytes::mib(1).0 { guest } else { whole_mib(guest) };
+    // KubeVirt's smallest examples have `64M`.
+    request.memory = Some(if guest >= 64_000_000 { guest.max(VmSpec::MIN_MEMORY.0) } else { guest });
     let performance = match &annotations[PERFORMANCE_ANNOTATION] {
         _ if cpu["dedicatedCpuPlacement"].is_true() => Performance::High,
         chosen if chosen == "density" => Performance::Density,
@@ -221,9 +253,6 @@ fn nics(spec: &Value, project: &Name, annotations: &Value) -> Result<Vec<NicSpec
     }
     let nic = |(index, interface): (usize, &Value)| {
         let own_field = format!("{TEMPLATE}.domain.devices.interfaces[{index}]");
-        if !["", "virtio"].contains(&interface["model"].text()) {
-            return Err(unsupported(&format!("{own_field}.model"), &interface["model"], "virtio"));
-        }
         let network = networks[interface["name"].text()];
         let network = match network["multus"]["networkName"].as_str() {
             Some(name) => parse(name.strip_prefix(&format!("{project}/")).unwrap_or(name))?,
@@ -262,11 +291,30 @@ fn dns(spec: &Value) -> Result<GuestDns> {
 impl Machine {
     /// The fields in which this differs from what an existing VM was made from. Refuses those that cannot change.
     pub(crate) fn changes_from(&self, old: &Self) -> Result<BTreeSet<String>> {
+        if let Some(added) = self.unsupported.iter().find(|setting| !old.unsupported.contains(setting)) {
+            return Err(added.refusal());
+        }
         let (a, b) = (&old.request, &self.request);
-        if old.disks.boot != self.disks.boot || old.disks.media != self.disks.media {
+        let field = format!("{TEMPLATE}.volumes");
+        if old.disks.boot != self.disks.boot || old.disks.files != self.disks.files {
+            return Err(Status::invalid(&field, "the boot disk of a VM and its volumes with files cannot be changed"));
+        }
+        if old.disks.media != self.disks.media && b.hardware.is_none() {
+            return Err(hardware::needs_version(&field, "a change of CDs"));
+        }
+        for disk in &self.disks.attached {
+            let before = old.disks.attached.iter().find(|before| before.volume_name == disk.volume_name);
+            if before.is_some_and(|before| before.bus == disk.bus && before.serial != disk.serial) {
+                let reason = format!("{:?} keeps its serial number until it is detached", disk.volume_name);
+                return Err(Status::invalid(&field, reason));
+            }
+        }
+        let resized =
+            |(name, size): &&(String, Value)| old.disks.empty.iter().any(|(other, was)| other == name && was != size);
+        if let Some((name, _)) = self.disks.empty.iter().find(resized) {
             return Err(Status::invalid(
-                &format!("{TEMPLATE}.volumes"),
-                "the boot disk and the CDs of a VM cannot be changed",
+                &field,
+                format!("the capacity of an emptyDisk cannot be changed; enlarge the claim {name}"),
             ));
         }
         if (a.tuning.guest.firmware, a.tuning.guest.tpm) != (b.tuning.guest.firmware, b.tuning.guest.tpm) {
@@ -286,6 +334,8 @@ impl Machine {
             ("dns", a.dns != b.dns),
             ("rules", a.rules != b.rules),
             ("grace_ms", a.grace_period_ms != b.grace_period_ms),
+            (HARDWARE, a.hardware != b.hardware || old.disks.media.len() != self.disks.media.len()),
+            (MEDIA, old.disks.media != self.disks.media),
             (DISKS, old.disks.attached != self.disks.attached),
         ];
         Ok(fields.into_iter().filter(|(_, differs)| *differs).map(|(field, _)| field.to_owned()).collect())

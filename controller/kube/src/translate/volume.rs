@@ -13,6 +13,10 @@ use crate::quantity;
 use crate::resource::Resource;
 use crate::status::{Result, Status};
 
+/// A claim that is created with it waits for an upload.
+pub(crate) const UPLOAD_ANNOTATION: &str = "cdi.kubevirt.io/storage.upload.target";
+const CONTENT_TYPE_ANNOTATION: &str = "cdi.kubevirt.io/storage.contentType";
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ImageSource {
     /// The name of an image of the cluster.
@@ -38,6 +42,17 @@ pub(crate) enum Content {
         namespace: Option<Name>,
         name: Name,
     },
+    /// A VolumeSnapshot.
+    Snapshot {
+        namespace: Option<Name>,
+        name: Name,
+    },
+    /// What a DataSource stands for.
+    Reference {
+        namespace: Option<Name>,
+        name: String,
+    },
+    Upload,
 }
 
 #[derive(Debug)]
@@ -71,7 +86,7 @@ impl ImageSource {
     }
 }
 
-fn parse_name(text: &str, field: &str) -> Result<Name> {
+pub(crate) fn parse_name(text: &str, field: &str) -> Result<Name> {
     text.parse().map_err(|error| Status::invalid(field, error))
 }
 
@@ -91,8 +106,10 @@ pub(crate) fn claim(spec: &Value, field: &str) -> Result<VolumeRequest> {
 }
 
 pub(crate) fn data_volume(spec: &Value, field: &str) -> Result<VolumeRequest> {
-    if spec["storage"].is_null() == spec["pvc"].is_null() {
-        return Err(Status::invalid(field, "it must have either storage or pvc"));
+    for [one, other] in [["storage", "pvc"], ["source", "sourceRef"]] {
+        if !spec[one].is_null() && !spec[other].is_null() {
+            return Err(Status::invalid(field, format!("it must have either {one} or {other}")));
+        }
     }
     if !["", "kubevirt"].contains(&spec["contentType"].text()) {
         return Err(unsupported(&format!("{field}.contentType"), &spec["contentType"], "kubevirt"));
@@ -100,9 +117,12 @@ pub(crate) fn data_volume(spec: &Value, field: &str) -> Result<VolumeRequest> {
     let claim_field = format!("{field}.{}", if spec["pvc"].is_null() { "storage" } else { "pvc" });
     let (field, mut sources) = (format!("{field}.source"), spec["source"].entries());
     let content = match (sources.next().map(|(kind, source)| (kind.as_str(), source)), sources.next()) {
-        (None, _) if !data_source(claim_spec(spec)).is_null() => None,
+        (None, _) if !spec["sourceRef"].is_null() => Some(reference(&spec["sourceRef"], &format!("{field}Ref"))?),
+        (None, _) if !claim_source(claim_spec(spec)).is_null() => None,
         (Some(("blank", _)), None) => Some(Content::Blank),
         (Some(("pvc", source)), None) => Some(copy(source, &field)?),
+        (Some(("snapshot", source)), None) => Some(snapshot(source, &field)?),
+        (Some(("upload", _)), None) => Some(Content::Upload),
         (Some(("registry", source)), None) => {
             Some(Content::Image(ImageSource::registry(source["url"].text(), source["secretRef"].text(), &field)?))
         }
@@ -117,28 +137,100 @@ pub(crate) fn data_volume(spec: &Value, field: &str) -> Result<VolumeRequest> {
                 &field,
             )?))
         }
-        _ => return Err(Status::invalid(&field, "it must have exactly one of blank, http, registry and pvc")),
+        _ => {
+            return Err(Status::invalid(
+                &field,
+                "it must have exactly one of blank, http, registry, pvc, snapshot and upload",
+            ));
+        }
     };
     request(claim_spec(spec), content, &claim_field)
 }
 
-fn data_source(claim: &Value) -> &Value {
+/// Whether a claim asks for an upload.
+pub(crate) fn is_upload_target(claim: &Value) -> Result<bool> {
+    let annotations = &claim["metadata"]["annotations"];
+    let (is_target, content_type) = (!annotations[UPLOAD_ANNOTATION].is_null(), &annotations[CONTENT_TYPE_ANNOTATION]);
+    if is_target && !["", "kubevirt"].contains(&content_type.text()) {
+        return Err(unsupported(&format!("metadata.annotations[{CONTENT_TYPE_ANNOTATION}]"), content_type, "kubevirt"));
+    }
+    Ok(is_target)
+}
+
+/// What a DataSource of this project stands for. In another namespace, its status would reveal what exists there.
+pub(crate) fn data_source(project: &Name, spec: &Value) -> Result<Content> {
+    let (field, mut sources) = ("spec.source", spec["source"].entries());
+    let (read, source): (fn(&Value, &str) -> Result<Content>, _) = match (sources.next(), sources.next()) {
+        (Some((kind, source)), None) if kind == "pvc" => (copy, source),
+        (Some((kind, source)), None) if kind == "snapshot" => (snapshot, source),
+        _ => return Err(Status::invalid(field, "it must have exactly one of pvc and snapshot")),
+    };
+    if namespace(source, field)?.is_some_and(|namespace| namespace != *project) {
+        return Err(Status::invalid(field, "it must be in the namespace of the DataSource"));
+    }
+    read(&serde_json::json!({"namespace": project, "name": source["name"]}), field)
+}
+
+fn claim_source(claim: &Value) -> &Value {
     claim.get("dataSourceRef").unwrap_or_else(|| &claim["dataSource"])
 }
 
-fn copy(source: &Value, field: &str) -> Result<Content> {
+fn namespace(source: &Value, field: &str) -> Result<Option<Name>> {
     let namespace = Some(source["namespace"].text()).filter(|namespace| !namespace.is_empty());
-    let namespace = namespace.map(|namespace| parse_name(namespace, field)).transpose()?;
-    Ok(Content::Copy { namespace, name: parse_name(source["name"].text(), field)? })
+    namespace.map(|namespace| parse_name(namespace, field)).transpose()
+}
+
+fn copy(source: &Value, field: &str) -> Result<Content> {
+    Ok(Content::Copy { namespace: namespace(source, field)?, name: parse_name(source["name"].text(), field)? })
+}
+
+fn snapshot(source: &Value, field: &str) -> Result<Content> {
+    Ok(Content::Snapshot { namespace: namespace(source, field)?, name: parse_name(source["name"].text(), field)? })
+}
+
+fn reference(source: &Value, field: &str) -> Result<Content> {
+    if source["kind"] != Resource::DataSource.kind() {
+        return Err(unsupported(&format!("{field}.kind"), &source["kind"], Resource::DataSource.kind()));
+    }
+    let name = source["name"].as_str().filter(|name| (1..=253).contains(&name.len()));
+    let name = name.ok_or_else(|| Status::required(&format!("{field}.name")))?.to_owned();
+    Ok(Content::Reference { namespace: namespace(source, field)?, name })
+}
+
+/// Refuses modes that a pool cannot give. As for KubeVirt, `ReadWriteMany` means that every host reaches the volume.
+pub(crate) fn check_modes(claim: &Value, pool: &Name, is_shared: bool) -> Result<()> {
+    if !["", "Block", "Filesystem"].contains(&claim["volumeMode"].text()) {
+        return Err(unsupported("spec.volumeMode", &claim["volumeMode"], "Block or Filesystem"));
+    }
+    for mode in claim["accessModes"].items() {
+        match mode.text() {
+            "ReadWriteOnce" | "ReadWriteOncePod" => {}
+            "ReadWriteMany" if is_shared => {}
+            "ReadWriteMany" => {
+                let reason = format!(
+                    "ReadWriteMany needs a shared pool, and pool {pool} is not shared; use ReadWriteOnce or another StorageClass"
+                );
+                return Err(Status::invalid("spec.accessModes", reason));
+            }
+            _ => return Err(unsupported("spec.accessModes", mode, "ReadWriteOnce or ReadWriteMany")),
+        }
+    }
+    Ok(())
 }
 
 fn request(claim: &Value, content: Option<Content>, field: &str) -> Result<VolumeRequest> {
-    let (source, source_field) = (data_source(claim), format!("{field}.dataSourceRef"));
+    let (source, source_field) = (claim_source(claim), format!("{field}.dataSourceRef"));
+    let group = if source["kind"] == Resource::VolumeSnapshot.kind() { Resource::VolumeSnapshot.group() } else { "" };
     let content = match content {
-        Some(content) => content,
+        Some(content) if source.is_null() => content,
+        Some(_) => return Err(Status::invalid(&source_field, "the DataVolume has a source already")),
+        None if !["", group].contains(&source["apiGroup"].text()) => {
+            return Err(Status::invalid(&source_field, "its apiGroup is not that of a claim or a VolumeSnapshot"));
+        }
         None if source.is_null() => Content::Blank,
         None if source["kind"] == Resource::Claim.kind() => copy(source, &source_field)?,
-        None => return Err(unsupported(&source_field, &source["kind"], Resource::Claim.kind())),
+        None if source["kind"] == Resource::VolumeSnapshot.kind() => snapshot(source, &source_field)?,
+        None => return Err(unsupported(&source_field, &source["kind"], "PersistentVolumeClaim or VolumeSnapshot")),
     };
     if let Some(name) = ["selector", "volumeName"].into_iter().find(|name| !claim[name].is_blank()) {
         return Err(Status::invalid(
@@ -146,9 +238,12 @@ fn request(claim: &Value, content: Option<Content>, field: &str) -> Result<Volum
             "Berth creates a volume for each claim, and binds no existing ones",
         ));
     }
-    let size = requested_size(claim);
-    if size.is_none() && matches!(content, Content::Blank) {
-        return Err(Status::required(&format!("{field}.resources.requests.storage")));
+    let mut size = requested_size(claim);
+    if matches!(content, Content::Blank) {
+        // A request is a minimum. The CSI driver sends 0 if its client leaves the size to it.
+        quantity::parse(&claim["resources"]["requests"]["storage"])
+            .ok_or_else(|| Status::required(&format!("{field}.resources.requests.storage")))?;
+        size = size.max(Some(VolumeSpec::MIN_SIZE));
     }
     Ok(VolumeRequest { content, size, class: claim["storageClassName"].text().to_owned() })
 }

@@ -3,6 +3,7 @@
 pub(crate) mod body;
 pub(crate) mod discovery;
 pub(crate) mod filter;
+pub(crate) mod kind;
 pub(crate) mod openapi;
 mod protobuf;
 pub(crate) mod request;

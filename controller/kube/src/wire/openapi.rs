@@ -1,5 +1,5 @@
-//! OpenAPI 3 documents. kubectl learns from them that the server validates fields, how to merge lists, and what
-//! `kubectl explain` prints.
+//! OpenAPI documents. kubectl learns from them that the server validates fields, how to merge lists, and what
+//! `kubectl explain` prints. OpenTofu takes its types from version 2 and from the CustomResourceDefinitions.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -16,6 +16,24 @@ use crate::schema::{Field, Merge, Type, definition};
 /// An OpenAPI 2 document in protobuf, with only its version and empty paths. kubectl asks for one before it sends a `List`
 /// or reports an unknown kind, and validates nothing that is not in it.
 pub(crate) const EMPTY_V2: &[u8] = b"\x0a\x032.0\x42\x00";
+
+/// The forms in which a schema is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    V2,
+    V3,
+    /// Without references, for a CustomResourceDefinition.
+    Inline,
+}
+
+/// The OpenAPI 2 document in JSON. Its clients read only the definitions.
+pub(crate) static V2: LazyLock<Bytes> = LazyLock::new(|| {
+    let mut definitions = json!({});
+    for resource in Resource::ALL {
+        add_kind(&mut definitions, *resource, Dialect::V2);
+    }
+    to_bytes(&json!({"swagger": "2.0", "info": info(), "paths": {}, "definitions": definitions})).into()
+});
 
 /// By their paths below `/openapi/v3`; the index has the empty one.
 static DOCUMENTS: LazyLock<BTreeMap<String, Bytes>> = LazyLock::new(|| {
@@ -38,8 +56,7 @@ pub(crate) fn document(path: &str) -> Option<Bytes> {
 fn build(group: &str, prefix: &str) -> Value {
     let (mut paths, mut schemas) = (json!({}), json!({}));
     for resource in resources_in(group) {
-        add_definition(&mut schemas, resource.kind());
-        schemas[resource.kind()]["x-kubernetes-group-version-kind"] = json!([group_version_kind(resource)]);
+        add_kind(&mut schemas, resource, Dialect::V3);
         let namespace = if resource.is_namespaced() { "namespaces/{namespace}/" } else { "" };
         let collection = format!("/{prefix}/{namespace}{}", resource.plural());
         let object = format!("{collection}/{{name}}");
@@ -54,8 +71,17 @@ fn build(group: &str, prefix: &str) -> Value {
             paths[path][method] = operation(resource, verb, path);
         }
     }
-    let info = json!({"title": "Berth", "version": env!("CARGO_PKG_VERSION")});
-    json!({"openapi": "3.0.0", "info": info, "paths": paths, "components": {"schemas": schemas}})
+    json!({"openapi": "3.0.0", "info": info(), "paths": paths, "components": {"schemas": schemas}})
+}
+
+fn info() -> Value {
+    json!({"title": "Berth", "version": env!("CARGO_PKG_VERSION")})
+}
+
+pub(crate) fn inline_schema(resource: Resource) -> Value {
+    let mut schema = object_schema(resource.type_name(), Dialect::Inline);
+    schema["properties"]["metadata"] = json!({"type": "object"});
+    schema
 }
 
 fn group_version_kind(resource: Resource) -> Value {
@@ -77,36 +103,57 @@ fn operation(resource: Resource, verb: &str, path: &str) -> Value {
         operation["parameters"].push(json!({"name": name, "in": "query", "schema": {"type": "string"}}));
     }
     for media_type in media_types {
-        operation["requestBody"]["content"][media_type] = json!({"schema": reference(resource.kind())});
+        operation["requestBody"]["content"][media_type] = json!({"schema": reference(resource.type_name())});
     }
     operation
 }
 
+fn add_kind(schemas: &mut Value, resource: Resource, dialect: Dialect) {
+    add_definition(schemas, resource.type_name(), dialect);
+    schemas[resource.type_name()]["x-kubernetes-group-version-kind"] = json!([group_version_kind(resource)]);
+}
+
 /// Adds a type, and all that it contains.
-fn add_definition(schemas: &mut Value, name: &str) {
-    if schemas.get(name).is_some() {
+fn add_definition(schemas: &mut Value, name: &str, dialect: Dialect) {
+    if schemas.get(key(name, dialect)).is_some() {
         return;
     }
-    let definition = definition(name);
-    schemas[name] = json!({"type": "object", "description": definition.description});
-    for field in &definition.fields {
-        schemas[name]["properties"][field.name] = property(field);
-        if let Some(inner) = field.kind.object_name() {
-            add_definition(schemas, inner);
-        }
+    schemas[key(name, dialect)] = object_schema(name, dialect);
+    for inner in definition(name).fields.iter().filter_map(|field| field.kind.object_name()) {
+        add_definition(schemas, inner, dialect);
     }
 }
 
-fn property(field: &Field) -> Value {
-    let mut property = schema_of(&field.kind);
-    property.set("description", field.description);
+/// OpenTofu looks for the metadata under the name that it has in Kubernetes.
+fn key(name: &str, dialect: Dialect) -> &str {
+    if (name, dialect) == ("ObjectMeta", Dialect::V2) {
+        "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"
+    } else {
+        name
+    }
+}
+
+fn object_schema(name: &str, dialect: Dialect) -> Value {
+    let definition = definition(name);
+    let mut schema = json!({"type": "object", "description": definition.description});
+    for field in &definition.fields {
+        schema["properties"][field.name] = property(field, dialect);
+    }
+    schema
+}
+
+fn property(field: &Field, dialect: Dialect) -> Value {
+    let mut property = schema_of(&field.kind, dialect);
+    if !field.description.is_empty() {
+        property["description"] = field.description.into();
+    }
     match field.merge {
         Merge::Replace => return property,
         Merge::ByValue => property.set("x-kubernetes-list-type", "set"),
-        Merge::ByKey(key) => {
+        Merge::ByKey(keys) => {
             property.set("x-kubernetes-list-type", "map");
-            property.set("x-kubernetes-list-map-keys", vec![key]);
-            property.set("x-kubernetes-patch-merge-key", key);
+            property.set("x-kubernetes-list-map-keys", keys.split(',').collect::<Value>());
+            property.set("x-kubernetes-patch-merge-key", keys.split(',').next());
         }
     }
     property.set("x-kubernetes-patch-strategy", "merge");
@@ -117,16 +164,21 @@ fn reference(name: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
-fn schema_of(kind: &Type) -> Value {
+fn schema_of(kind: &Type, dialect: Dialect) -> Value {
     match kind {
+        Type::Object(name) if dialect == Dialect::Inline => object_schema(name, dialect),
+        Type::Object(name) if dialect == Dialect::V2 => {
+            json!({"$ref": format!("#/definitions/{}", key(name, dialect))})
+        }
         Type::String | Type::Quantity => json!({"type": "string"}),
         Type::Integer => json!({"type": "integer", "format": "int64"}),
+        Type::IntOrString => json!({"type": "string", "format": "int-or-string"}),
         Type::Boolean => json!({"type": "boolean"}),
         Type::Bytes => json!({"type": "string", "format": "byte"}),
         Type::Time | Type::MicroTime => json!({"type": "string", "format": "date-time"}),
         Type::Fields | Type::Any => json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
-        Type::List(items) => json!({"type": "array", "items": schema_of(items)}),
-        Type::Map(values) => json!({"type": "object", "additionalProperties": schema_of(values)}),
+        Type::List(items) => json!({"type": "array", "items": schema_of(items, dialect)}),
+        Type::Map(values) => json!({"type": "object", "additionalProperties": schema_of(values, dialect)}),
         Type::Object(name) => json!({"allOf": [reference(name)]}),
     }
 }

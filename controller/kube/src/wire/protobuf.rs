@@ -26,7 +26,7 @@ pub(super) fn decode(bytes: &[u8], kind: &str) -> Result<Value> {
     let decoded = bytes.strip_prefix(MAGIC).and_then(|envelope| {
         let type_meta = part(envelope, 1)?;
         let (api_version, sent_kind) = (text(part(type_meta, 1)?)?, text(part(type_meta, 2)?)?);
-        let is_expected = sent_kind.is_empty() || sent_kind == kind;
+        let is_expected = sent_kind.is_empty() || kind.rsplit('.').next().is_some_and(|kind| sent_kind == kind);
         let mut object = if is_expected { message(part(envelope, 2)?, kind)? } else { Map::new().into() };
         object.set("apiVersion", api_version);
         object.set("kind", sent_kind);
@@ -104,6 +104,13 @@ fn value(raw: Raw<'_>, kind: &Type) -> Option<Value> {
         (Type::String, Raw::Bytes(bytes)) => text(bytes)?.into(),
         (Type::Bytes, Raw::Bytes(bytes)) => BASE64_STANDARD.encode(bytes).into(),
         (Type::Quantity, Raw::Bytes(bytes)) => text(part(bytes, 1)?)?.into(),
+        (Type::IntOrString, Raw::Bytes(bytes)) => {
+            let fields = fields(bytes)?;
+            match last(&fields, 1) {
+                Some(Raw::Number(1)) => text(part(bytes, 3)?)?.into(),
+                _ => value(last(&fields, 2).unwrap_or(Raw::Number(0)), &Type::Integer)?,
+            }
+        }
         (Type::Time | Type::MicroTime | Type::Fields, Raw::Bytes([])) => Value::Null,
         (Type::Time | Type::MicroTime, Raw::Bytes(bytes)) => {
             let fields = fields(bytes)?;

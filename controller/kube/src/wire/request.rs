@@ -47,6 +47,21 @@ impl Path {
         Ok(Self { namespace, plural, name, rest: segments.collect() })
     }
 
+    /// As in a Role; none if the method means nothing here.
+    pub(crate) fn verb(&self, method: &Method, is_watch: bool) -> Option<&'static str> {
+        Some(match (method.as_str(), self.name.is_empty()) {
+            ("GET", _) if is_watch => "watch",
+            ("GET", true) => "list",
+            ("GET", false) => "get",
+            ("POST", true) => "create",
+            ("PUT", false) => "update",
+            ("PATCH", false) => "patch",
+            ("DELETE", false) => "delete",
+            ("DELETE", true) => "deletecollection",
+            _ => return None,
+        })
+    }
+
     pub(crate) fn subresource(&self) -> &str {
         self.rest.first().map_or("", String::as_str)
     }
@@ -81,9 +96,8 @@ impl Call {
         self.query.get(name).map_or("", String::as_str)
     }
 
-    /// As in Kubernetes, every value but `0` and `false` is true.
     pub(crate) fn flag(&self, name: &str) -> bool {
-        self.query.get(name).is_some_and(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
+        self.query.get(name).is_some_and(|value| is_true(value))
     }
 
     pub(crate) fn number(&self, name: &str) -> Result<Option<u64>> {
@@ -136,6 +150,11 @@ impl Call {
         let given = Some(self.parameter("fieldManager")).filter(|manager| !manager.is_empty());
         given.or(program).unwrap_or("unknown").chars().take(128).collect()
     }
+}
+
+/// As in Kubernetes, every value of a parameter but `0` and `false` is true.
+pub(super) fn is_true(value: &str) -> bool {
+    value != "0" && !value.eq_ignore_ascii_case("false")
 }
 
 pub(crate) fn not_acceptable() -> Status {

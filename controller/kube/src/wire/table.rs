@@ -60,6 +60,23 @@ fn layout(resource: Resource) -> Vec<(&'static str, Cell)> {
         Resource::DataVolume => {
             vec![NAME, ("Phase", Field("/status/phase")), ("Progress", Field("/status/progress")), AGE]
         }
+        Resource::VolumeSnapshot => vec![
+            NAME,
+            ("ReadyToUse", Computed(|snapshot| snapshot["status"]["readyToUse"].to_string())),
+            ("SourcePVC", Field("/spec/source/persistentVolumeClaimName")),
+            ("RestoreSize", Field("/status/restoreSize")),
+            AGE,
+        ],
+        Resource::VmSnapshot => {
+            vec![NAME, ("SourceName", Field("/spec/source/name")), ("Phase", Field("/status/phase")), AGE]
+        }
+        Resource::VmRestore => {
+            vec![NAME, ("TargetName", Field("/spec/target/name")), ("Complete", Condition("Ready")), AGE]
+        }
+        Resource::VmClone => {
+            vec![NAME, ("Phase", Field("/status/phase")), ("TargetName", Field("/status/targetName")), AGE]
+        }
+        Resource::DataSource => vec![NAME, ("Ready", Condition("Ready")), AGE],
         Resource::Claim => vec![
             NAME,
             ("Status", Computed(phase)),
@@ -88,6 +105,18 @@ fn layout(resource: Resource) -> Vec<(&'static str, Cell)> {
         Resource::Node => {
             vec![NAME, ("Status", Computed(node_status)), AGE, ("Internal-IP", Field("/status/addresses/0/address"))]
         }
+        Resource::Service => vec![
+            NAME,
+            ("Type", Field("/spec/type")),
+            ("Cluster-IP", Field("/spec/clusterIP")),
+            ("External-IP", Computed(external_address)),
+            ("Port(s)", Computed(service_ports)),
+            AGE,
+        ],
+        Resource::EndpointSlice => {
+            let count = Computed(|slice| slice["endpoints"].items().len().to_string());
+            vec![NAME, ("AddressType", Field("/addressType")), ("Endpoints", count), AGE]
+        }
         Resource::Secret => vec![NAME, ("Type", Field("/type")), data, AGE],
         Resource::ConfigMap => vec![NAME, data, AGE],
         Resource::RoleBinding => {
@@ -95,6 +124,9 @@ fn layout(resource: Resource) -> Vec<(&'static str, Cell)> {
                 format!("{}/{}", binding["roleRef"]["kind"].text(), binding["roleRef"]["name"].text())
             };
             vec![NAME, ("Role", Computed(role)), AGE]
+        }
+        Resource::ModernEvent => {
+            vec![NAME, ("Type", Field("/type")), ("Reason", Field("/reason")), ("Note", Field("/note")), AGE]
         }
         Resource::Event => {
             let object = |event: &Value| {
@@ -160,7 +192,24 @@ fn access_modes(object: &Value) -> String {
     object["spec"]["accessModes"].texts().map(short).collect::<Vec<_>>().join(",")
 }
 
+fn external_address(service: &Value) -> String {
+    let is_internal = service["spec"]["type"] == "ClusterIP" && service["spec"]["externalIPs"].is_blank();
+    let address = service["status"]["loadBalancer"]["ingress"][0]["ip"].as_str();
+    address.unwrap_or(if is_internal { "<none>" } else { "<pending>" }).into()
+}
+
+fn service_ports(service: &Value) -> String {
+    let text = |port: &Value| {
+        let node_port = port.get("nodePort").map(|number| format!(":{number}")).unwrap_or_default();
+        format!("{}{node_port}/{}", port["port"], port["protocol"].text())
+    };
+    service["spec"]["ports"].items().iter().map(text).collect::<Vec<_>>().join(",")
+}
+
 fn node_status(node: &Value) -> String {
+    if node["status"].is_null() {
+        return "Unknown".into();
+    }
     let ready = if condition(node, "Ready") == "True" { "Ready" } else { "NotReady" };
     if node["spec"]["unschedulable"].is_true() { format!("{ready},SchedulingDisabled") } else { ready.into() }
 }

@@ -61,6 +61,7 @@ impl Walk {
             | (Type::Boolean, Value::Bool(_))
             | (Type::Fields, Value::Object(_)) => return,
             (Type::Integer, number) if number.is_i64() => return,
+            (Type::IntOrString, port) if port.is_i64() || port.is_string() => return,
             (Type::Quantity, amount) if quantity::parse(amount).is_some() => return,
             // Go ignores line ends in base64, and `base64` writes them.
             (Type::Bytes, Value::String(text)) => {
@@ -90,6 +91,7 @@ impl Walk {
             }
             (Type::String | Type::Time | Type::MicroTime | Type::Bytes, _) => "of type string; put it in quotes",
             (Type::Integer, _) => "of type integer, without quotes",
+            (Type::IntOrString, _) => "a number or a name",
             (Type::Boolean, _) => "of type boolean: true or false, without quotes",
             (Type::Quantity, _) => "a quantity, such as 2, 500m or 4Gi",
             (Type::List(_), _) => "of type array",

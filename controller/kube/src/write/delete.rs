@@ -3,8 +3,10 @@
 //! A deletion of a collection is one transaction for each object, because all together might not fit into a log entry.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_control::Draft;
+use berth_model::vm::DetachingDevice;
 use berth_model::volume::Volume;
 use berth_model::{Meta, Name};
 use serde_json::{Value, json};
@@ -16,7 +18,7 @@ use crate::reconcile::deletion::{self, FOREGROUND, ORPHAN};
 use crate::resource::Resource;
 use crate::schema::Schema;
 use crate::show::{self, Found};
-use crate::source::Source;
+use crate::source::{Family, Key, Source};
 use crate::status::{Result, Status};
 use crate::store::{Change, check_migration_right, check_preconditions};
 use crate::subresource::power;
@@ -25,6 +27,9 @@ use crate::wire::response::{self, Format, Response};
 use crate::wire::{body, validate};
 
 const OPTIONS: &str = "DeleteOptions";
+/// A guest that works releases a disk within a few seconds.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 struct Options {
     is_dry_run: bool,
@@ -73,8 +78,37 @@ impl Api {
         // The answer must not be a way to read a Secret.
         let remaining =
             remaining.filter(|object| object["metadata"]["uid"] == done.value && target.resource != Resource::Secret);
+        let is_released = remaining.is_some() && !options.is_dry_run && self.wait_for_release(target).await;
+        let remaining = remaining.filter(|_| !is_released);
         let details = json!({"name": target.name, "group": target.resource.group(), "kind": target.resource.plural(), "uid": done.value});
         Ok(response::json(200, &remaining.unwrap_or_else(|| success(&details))))
+    }
+
+    /// Waits for the deletion of a volume that was detached just before, because the CSI driver would take it for a new
+    /// one with its name. Returns whether it is gone.
+    async fn wait_for_release(&self, target: &Target) -> bool {
+        let deadline = tokio::time::Instant::now() + RELEASE_TIMEOUT;
+        while matches!(target.resource, Resource::DataVolume | Resource::Claim)
+            && tokio::time::Instant::now() < deadline
+        {
+            let view = self.control.applied_state();
+            let Some(Source::Volume(source)) = Key::locate(Family::Volume, target).and_then(|key| key.source(&view))
+            else {
+                return true;
+            };
+            let is_used = |volume: &Volume| {
+                let holder = volume.holder.and_then(|vm| view.vms.get(&vm));
+                holder.is_some_and(|vm| !vm.detaching.contains(&DetachingDevice::Disk(volume.uid())))
+                    || view.job_of_volume(volume.uid()).is_some()
+            };
+            let has_finalizers =
+                source.data_volume.iter().chain(&source.claim).any(|stored| !stored.meta.finalizers.is_empty());
+            if has_finalizers || source.volume.as_deref().is_none_or(is_used) {
+                break;
+            }
+            tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
+        }
+        false
     }
 
     pub(crate) async fn delete_collection(&self, call: &Call, collection: &Target) -> Result<Response> {
@@ -113,8 +147,8 @@ fn success(details: &Value) -> Value {
 
 /// The events of VMs and Berth's own instance types are left out of a deletion of all.
 fn is_deletable(target: &Target, current: &Found) -> bool {
-    let is_mixed =
-        matches!(target.resource, Resource::Event | Resource::ClusterInstancetype | Resource::ClusterPreference);
+    let is_mixed = target.resource.is_event()
+        || matches!(target.resource, Resource::ClusterInstancetype | Resource::ClusterPreference);
     !is_mixed || matches!(current.source, Source::Stored(_))
 }
 
@@ -122,6 +156,9 @@ fn delete_found(draft: &mut Draft, call: &Call, target: &Target, current: &Found
     let actor = &call.client.actor;
     check_preconditions(draft, target, current, &options.preconditions)?;
     if let (Resource::Instance, Source::Vm(source)) = (target.resource, &current.source) {
+        if let Some((target, hidden)) = super::instance::hidden_vm(draft, target) {
+            return delete_found(draft, call, &target, &hidden, &Options { preconditions: Value::Null, ..*options });
+        }
         return power::end_run(draft, actor, source, options.is_forced);
     }
     let refuse = |reason: &str| Err(Status::forbidden(target.resource, &target.name, reason));

@@ -5,6 +5,7 @@
 //! rejects it. So each closure here may run several times, and must have no effect outside its draft.
 
 mod delete;
+mod instance;
 mod node;
 
 use std::sync::Arc;
@@ -181,7 +182,7 @@ pub(crate) fn generate_name(draft: &Draft, prefix: &str) -> String {
 }
 
 fn decode_object(call: &Call, resource: Resource) -> Result<Decoded> {
-    body::decode(&call.media_type(), &call.body, resource.is_built_in().then_some(resource.kind()))
+    body::decode(&call.media_type(), &call.body, resource.is_built_in().then_some(resource.type_name()))
 }
 
 /// Checks that the object is the target and fits its schema. Returns the warnings.
@@ -243,9 +244,14 @@ fn finish(
     }
     let manager = (!is_applied).then(|| call.field_manager());
     let change = Change { actor: &call.client.actor, manager: manager.as_deref(), target: &target, current };
-    warnings.extend(
-        store_and_advance(draft, change, &mut object).map_err(|status| status.about(target.resource, &target.name))?,
-    );
+    let stored = match (target.resource, current) {
+        (Resource::Instance, _) => instance::store(draft, change, &mut object),
+        (Resource::VirtualMachine, None) if let Some((_, hidden)) = instance::hidden_vm(draft, &target) => {
+            instance::adopt(draft, change, &hidden, &mut object)
+        }
+        _ => store_and_advance(draft, change, &mut object),
+    };
+    warnings.extend(stored.map_err(|status| status.about(target.resource, &target.name))?);
     let previous_version = current.map(|current| current.object["metadata"]["resourceVersion"].clone());
     Ok(Written { target, previous_version, object, warnings })
 }

@@ -21,6 +21,7 @@ struct HostConstraints {
     /// Images of the boot disk and of the CDs.
     images: Vec<(Sha256Digest, Bytes)>,
     guest: GuestSupport,
+    needs_hardware_support: bool,
     machine: Machine,
     hosts: Vec<Selector>,
     group: Option<Name>,
@@ -33,6 +34,7 @@ impl HostConstraints {
         let rules = &spec.rules;
         required_images(spec).eq(self.images.iter().copied())
             && self.guest == GuestSupport::required_by(&spec.guest)
+            && self.needs_hardware_support == spec.needs_hardware_support()
             && self.machine == spec.machine
             && self.hosts == rules.hosts
             && self.group == rules.host_group
@@ -137,6 +139,7 @@ impl EquivalenceCache {
         let constraints = HostConstraints {
             images: required_images(spec).collect(),
             guest: GuestSupport::required_by(&spec.guest),
+            needs_hardware_support: spec.needs_hardware_support(),
             machine: spec.machine.clone(),
             hosts: rules.hosts.clone(),
             group: rules.host_group.clone(),
@@ -223,7 +226,7 @@ fn host_fit(host: &Host, constraints: &HostConstraints) -> HostFit {
     HostFit {
         is_eligible: counts,
         is_schedulable: counts
-            && check_guest_support(host, constraints.guest).is_ok()
+            && check_guest_support(host, constraints.guest, constraints.needs_hardware_support).is_ok()
             && machine_refusal(host, &constraints.machine).is_none()
             && constraints.images.iter().all(|image| check_image(host, *image).is_ok()),
         untolerated_taints: u32::try_from(untolerated(TaintEffect::PreferNoSchedule)).unwrap_or(u32::MAX),
@@ -247,7 +250,10 @@ fn required_images(spec: &VmSpec) -> impl Iterator<Item = (Sha256Digest, Bytes)>
 }
 
 /// Whether VMs on the host can have the features that the guest needs.
-fn check_guest_support(host: &Host, needed: GuestSupport) -> Result<(), Refusal> {
+fn check_guest_support(host: &Host, needed: GuestSupport, needs_hardware_support: bool) -> Result<(), Refusal> {
+    if needs_hardware_support && !host.inventory.machines.has_hardware_support() {
+        return Err(Refusal::Guest("support for the devices of this VM: upgrade berth-hostd there"));
+    }
     host.inventory.guests.first_missing_feature(needed).map_or(Ok(()), |what| Err(Refusal::Guest(what)))
 }
 
@@ -300,7 +306,7 @@ pub(crate) fn filter_host(host: &Host, overbooked: Option<&String>, spec: &VmSpe
         return Err(Refusal::Overbooked(reason.clone()));
     }
     required_images(spec).try_for_each(|image| check_image(host, image))?;
-    check_guest_support(host, GuestSupport::required_by(&spec.guest))?;
+    check_guest_support(host, GuestSupport::required_by(&spec.guest), spec.needs_hardware_support())?;
     machine_refusal(host, &spec.machine).map_or(Ok(()), Err)?;
     let Rules { hosts, host_group, tolerations, .. } = &spec.rules;
     check_constraints(host, hosts, host_group.as_ref(), tolerations)

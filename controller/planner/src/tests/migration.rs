@@ -142,7 +142,7 @@ fn target_needs_pools_with_room_for_all_planned_disks() {
         world.apply_ok(create_volume_in(number, "fast", VolumeContent::Spec));
         world.finish_jobs(true);
         let (volume, expect) = (volume_uid(number.into()), Precondition::default());
-        world.apply_ok(Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: false, expect });
+        world.apply_ok(Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: false, serial: None, expect });
         world.report_running(1, vm);
     }
     world.note_pools(3, Bytes(0));

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use berth_control::Consistency;
-use berth_kube::{Api, Client, Journal, RequestBody, Status};
+use berth_kube::{Api, Client, Journal, RequestBody, RequestKind, Status};
 use berth_model::{Actor, ActorRole};
 use berth_pki::{AcceptedAny, Role, Token};
 use futures::future::{BoxFuture, Either};
@@ -23,6 +23,7 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::time::timeout_at;
 use tonic::body::Body;
 use tonic::transport::server::Connected as _;
 use tower::{Layer, Service};
@@ -115,9 +116,13 @@ impl Server {
         let bearer = bearer
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"))
             .map(|(_, token)| token.trim().to_owned());
+        let (kind, started) = (RequestKind::of(request.method(), request.uri()), Instant::now());
         let mut actor = String::new();
+        let (deadline, late) = (tokio::time::Instant::now() + RESPONSE_TIMEOUT, |_| {
+            Status::new(504, "no response in time; a requested change may have been made")
+        });
         let handling = async {
-            let client = self.authenticate(&info, bearer.as_deref()).await?;
+            let client = timeout_at(deadline, self.authenticate(&info, bearer.as_deref())).await.map_err(late)??;
             let key = match (&info.peer, &client) {
                 (Ok(identity), _) => CallerKey::Certificate(identity.role(), identity.name().to_owned()),
                 (Err(_), Some(client)) => CallerKey::Actor(client.actor.name.clone()),
@@ -129,17 +134,14 @@ impl Server {
                 .rate_limits
                 .admit(&key, Instant::now())
                 .map_err(|refused| Status::new(429, refused.message()))?;
+            let is_upload = client.as_ref().is_some_and(Client::is_uploading);
+            let answer = self.0.api.handle(client, request);
+            let response = if is_upload { answer.await } else { timeout_at(deadline, answer).await.map_err(late)? };
             // A watch counts until its last event.
-            Ok(self
-                .0
-                .api
-                .handle(client, request)
-                .await
-                .map(|body| body.map_frame(move |frame| (frame, &permit).0).boxed_unsync()))
+            Ok(response.map(|body| body.map_frame(move |frame| (frame, &permit).0).boxed_unsync()))
         };
-        let late = |_| Err(Status::new(504, "no response in time; a requested change may have been made"));
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, handling).await.unwrap_or_else(late);
-        let response = response.unwrap_or_else(|status| status.to_response());
+        let response = handling.await.unwrap_or_else(|status: Status| status.to_response());
+        self.0.context.request_counter.0.record_kube_request(kind, response.status().as_u16(), started.elapsed());
         let outcome = match response.status().as_u16() {
             401 => "BE-4001",
             403 => "BE-4005",

@@ -6,6 +6,7 @@ mod catalog;
 mod credential;
 mod drain;
 mod failover;
+mod hardware;
 mod host;
 mod host_admin;
 mod hotplug;
@@ -193,8 +194,9 @@ fn dispatch(
             volume::update(cluster, changes, *volume, *size, *limits, *expect)
         }
         Body::DeleteVolume { volume, expect } => volume::delete(cluster, changes, *volume, *expect),
-        Body::AttachDisk { vm, volume, bus, read_only, expect } => {
-            let request = volume::DiskRequest { volume: *volume, bus: *bus, read_only: *read_only };
+        Body::AttachDisk { vm, volume, bus, read_only, serial, expect } => {
+            let request =
+                volume::DiskRequest { volume: *volume, bus: *bus, read_only: *read_only, serial: serial.as_ref() };
             volume::attach(cluster, changes, *vm, request, *expect)
         }
         Body::DetachDisk { vm, volume, expect } => volume::detach(cluster, changes, *vm, *volume, *expect),

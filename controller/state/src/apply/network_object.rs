@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use berth_model::network::{
-    AddressAssignment, AddressPoolSpec, AddressRange, AddressRequest, MacAddress, Network, NetworkObject,
-    NetworkObjectKey, NetworkObjectKind, NetworkObjectSpec, ObservedRules, Peer, PolicySpec, SharedAddressSpec,
-    reserved_range_reason,
+    AddressAssignment, AddressPoolSpec, AddressRange, AddressRequest, LoadBalancerSpec, MacAddress, Network,
+    NetworkObject, NetworkObjectKey, NetworkObjectKind, NetworkObjectSpec, ObservedRules, Peer, PolicySpec,
+    SharedAddressSpec, reserved_range_reason,
 };
 use berth_model::{Epoch, HostUid, Meta, Name, Timestamp, Uid, VmUid};
 use ipnet::IpNet;
@@ -125,24 +125,52 @@ fn create(cluster: &Cluster, meta: Meta, spec: NetworkObjectSpec) -> Result<Netw
         return Err(Rejection::LimitExceeded { name, items, count: count as u64, max: max as u64 });
     }
     check_spec(cluster, &meta, &spec)?;
-    let mut assignment = spec.address_request().map(|request| assign_address(cluster, project, request)).transpose()?;
-    if let (NetworkObjectSpec::LoadBalancer(balancer), Some(assignment)) = (&spec, &mut assignment) {
-        let Network { meta, spec, .. } = find_overlay(cluster, project, &balancer.network)?;
-        let full = || Rejection::NetworkFull { name: meta.name.clone(), subnet: spec.v4.to_string() };
-        assignment.inner_address = Some(cluster.ipam.last_free_address(spec).ok_or_else(full)?);
-    }
+    let assignment = match &spec {
+        NetworkObjectSpec::LoadBalancer(balancer) => Some(assign_balancer(cluster, project, balancer, None)?),
+        other => other.address_request().map(|request| assign_address(cluster, project, request)).transpose()?,
+    };
     Ok(NetworkObject { meta, spec, assignment, observed: ObservedRules::default() })
 }
 
 fn update(cluster: &Cluster, current: &NetworkObject, spec: NetworkObjectSpec) -> Result<NetworkObject, Rejection> {
-    if current.spec.address_request() != spec.address_request() {
+    let (old_request, new_request) = (current.spec.address_request(), spec.address_request());
+    if old_request.zip(new_request).is_some_and(|(old, new)| old != new) {
         return Err(refused("address", "it cannot be changed"));
     }
-    if spec.address_request().is_some() && current.spec.network() != spec.network() {
+    if current.assignment.is_some() && current.spec.network() != spec.network() {
         return Err(refused("network", "it cannot be changed"));
     }
     check_spec(cluster, &current.meta, &spec)?;
-    Ok(with_spec(current, spec))
+    let mut assignment = current.assignment.clone();
+    if let (NetworkObjectSpec::LoadBalancer(old), NetworkObjectSpec::LoadBalancer(new)) = (&current.spec, &spec) {
+        if old.address.is_ipv6 != new.address.is_ipv6 {
+            return Err(refused("address", "it cannot be changed"));
+        }
+        if old.is_internal != new.is_internal {
+            let inner_address = assignment.and_then(|assignment| assignment.inner_address);
+            assignment = Some(assign_balancer(cluster, &current.meta.project, new, inner_address)?);
+        }
+    }
+    Ok(NetworkObject { assignment, ..with_spec(current, spec) })
+}
+
+/// A load balancer keeps its inner address when it gets or loses an outside one.
+fn assign_balancer(
+    cluster: &Cluster,
+    project: &Name,
+    balancer: &LoadBalancerSpec,
+    inner_address: Option<Ipv4Addr>,
+) -> Result<AddressAssignment, Rejection> {
+    let outside = (!balancer.is_internal).then(|| assign_address(cluster, project, &balancer.address)).transpose()?;
+    let Network { meta, spec, .. } = find_overlay(cluster, project, &balancer.network)?;
+    let full = || Rejection::NetworkFull { name: meta.name.clone(), subnet: spec.v4.to_string() };
+    let inner = inner_address.or_else(|| cluster.ipam.last_free_address(spec)).ok_or_else(full)?;
+    let (pool, address) = match outside {
+        Some(AddressAssignment { pool, address, .. }) => (pool, address),
+        None if balancer.address.is_ipv6 => (meta.name.clone(), spec.v6_address_for(inner).into()),
+        None => (meta.name.clone(), inner.into()),
+    };
+    Ok(AddressAssignment { pool, address, inner_address: Some(inner), host: None, epoch: Epoch::default() })
 }
 
 fn with_spec(current: &NetworkObject, spec: NetworkObjectSpec) -> NetworkObject {
@@ -263,7 +291,7 @@ fn range_conflict(cluster: &Cluster, pool: &Name, range: AddressRange) -> Option
 fn check_pool_keeps_addresses(cluster: &Cluster, pool: &Name, spec: Option<&AddressPoolSpec>) -> Result<(), Rejection> {
     for object in cluster.network_objects.values() {
         let Some(AddressAssignment { address, .. }) =
-            object.assignment.as_ref().filter(|assigned| assigned.pool == *pool)
+            object.assignment.as_ref().filter(|_| object.pool() == Some(pool))
         else {
             continue;
         };

@@ -10,7 +10,7 @@ use berth_model::{Timestamp, VmUid};
 
 use super::power::{check_confirmed_down, power_under_strategy};
 use super::vm::{check_resources_match_spec, find_undeleted_vm};
-use super::{migration, network, storage};
+use super::{hardware, migration, network, storage};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::ledger::HostBookings;
@@ -38,12 +38,13 @@ pub(super) fn resize(
     };
     migration::check_not_migrating(cluster, uid)?;
     check_confirmed_down(&vm, "resized")?;
-    if spec.image != vm.spec.image || spec.guest != vm.spec.guest {
+    if spec.image != vm.spec.image || !cluster.allows_guest_change(&vm.spec.guest, &spec.guest) {
         return Err(Rejection::NotChangeableWhilePlaced { name: vm.meta.name.to_string() });
     }
     if spec.disk_size < vm.spec.disk_size {
         return refused("a disk cannot become smaller");
     }
+    hardware::check_change(cluster, &vm, &spec)?;
     storage::check_spec_change(cluster, &vm, &spec)?;
     let host = cluster
         .hosts

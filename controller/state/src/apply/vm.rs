@@ -9,7 +9,7 @@ use berth_model::mobility::MigrationState;
 use berth_model::vm::{Assignment, NodePages, NumaPolicy, Resources, SmtPolicy, Unplaced, Vm, VmSpec};
 use berth_model::{Epoch, Generation, HostUid, Meta, Name, Revision, Timestamp, VmUid, VolumeUid};
 
-use super::{check_revision, migration, network, storage, volume};
+use super::{check_revision, hardware, migration, network, storage, volume};
 use crate::cluster::{Cluster, UnfencedReason};
 use crate::command::Precondition;
 use crate::ledger::HostBookings;
@@ -104,8 +104,8 @@ fn find_vm(cluster: &Cluster, uid: VmUid) -> Result<Arc<Vm>, Rejection> {
 }
 
 /// Changes the spec of a VM. Before placement, everything can change. Afterwards only these can: the rules, which count
-/// for the next placement, run strategy, grace period and mobility, the machine of its next start, and CPUs and memory,
-/// which can grow within the limits that the VM was started with. Volumes have commands of their own.
+/// for the next placement, run strategy, grace period and mobility, the machine of its next start, the CDs in its
+/// drives, and CPUs and memory, which can grow within the limits that the VM was started with. Volumes have commands of their own.
 pub(super) fn set_spec(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
@@ -128,8 +128,11 @@ pub(super) fn set_spec(
         migration::check_not_migrating(cluster, uid)?;
     }
     if let Some(assignment) = &vm.assignment {
+        let may_change_cds = cluster.has_hardware_options() && spec.guest.differs_only_in_cds(&vm.spec.guest);
+        let guest = if may_change_cds { vm.spec.guest.clone() } else { spec.guest.clone() };
         let is_same_otherwise =
-            VmSpec { rules, run, grace, instance_type, cpus, memory, machine, mobility, ..spec.clone() } == vm.spec;
+            VmSpec { rules, run, grace, instance_type, cpus, memory, machine, mobility, guest, ..spec.clone() }
+                == vm.spec;
         let is_resized = (spec.cpus, spec.memory) != (cpus, memory);
         // The threads and pages of a pinned VM were chosen together.
         if !is_same_otherwise || !has_nics || is_resized && spec.performance.is_pinned() {
@@ -140,6 +143,7 @@ pub(super) fn set_spec(
             vm.assignment = Some(Assignment { resources, ..assignment.clone() });
         }
     }
+    hardware::check_change(cluster, &before, spec)?;
     storage::check_spec_change(cluster, &before, spec)?;
     if !has_nics {
         let nic_plan = network::plan_nics(cluster, at, &vm, requested, network::current_nics(cluster, &vm))?;
@@ -306,6 +310,7 @@ pub(super) fn check_host_takes(
 ) -> Result<(), Rejection> {
     let host = target.uid();
     check_resources_match_spec(&vm.spec, target, Some(target.spec.overcommit), resources)?;
+    hardware::check_host(target, &vm.spec)?;
     let booked = cluster.bookings.get(&host).cloned().unwrap_or_default();
     let blocked =
         |reason: &str| Rejection::PlacementBlockedByHost { name: target.meta.name.to_string(), reason: reason.into() };

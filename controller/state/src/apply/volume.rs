@@ -161,23 +161,24 @@ pub(super) fn delete(
 
 /// Request of a VM for a volume.
 #[derive(Clone, Copy)]
-pub(super) struct DiskRequest {
+pub(super) struct DiskRequest<'a> {
     pub(super) volume: VolumeUid,
     pub(super) bus: DiskBus,
     pub(super) read_only: bool,
+    pub(super) serial: Option<&'a String>,
 }
 
 pub(super) fn attach(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     uid: VmUid,
-    request: DiskRequest,
+    request: DiskRequest<'_>,
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
-    let DiskRequest { volume: volume_uid, bus, read_only } = request;
+    let DiskRequest { volume: volume_uid, bus, read_only, serial } = request;
     let mut vm = Vm::clone(&*vm::find_undeleted_vm(cluster, uid, expect)?);
     if let Some(disk) = vm.spec.disks.iter().find(|disk| disk.volume == volume_uid) {
-        if (disk.bus, disk.read_only) == (bus, read_only) {
+        if (disk.bus, disk.read_only, disk.serial.as_ref()) == (bus, read_only, serial) {
             return Ok(Outcome::Vm(uid));
         }
         let volume = find_volume(cluster, volume_uid, Precondition::default())?;
@@ -190,7 +191,11 @@ pub(super) fn attach(
     storage::check_no_job(cluster, VolumeUid(uid.0))?;
     migration::check_not_migrating(cluster, uid)?;
     let disk = disk_from_volume(cluster, uid, &vm.meta.project, request)?;
+    if bus == DiskBus::Sata {
+        super::power::check_confirmed_down(&vm, "given a SATA disk")?;
+    }
     vm.spec.disks.push(disk);
+    super::hardware::check_change(cluster, &vm, &vm.spec)?;
     if let Some(excess) = vm.spec.exceeded_machine_limit() {
         let (name, reason) = (vm.meta.name.to_string(), excess.to_string());
         return Err(Rejection::InvalidVmState { name, action: "given another volume".into(), reason });
@@ -229,6 +234,9 @@ pub(super) fn detach(
     };
     storage::check_no_job(cluster, VolumeUid(uid.0))?;
     migration::check_not_migrating(cluster, uid)?;
+    if vm.spec.disks[at].bus == DiskBus::Sata {
+        super::power::check_confirmed_down(&vm, "changed to lose a SATA disk")?;
+    }
     vm.spec.disks.remove(at);
     hotplug::count_device_change(&mut vm);
     if vm.assignment.is_some() {
@@ -241,7 +249,7 @@ pub(super) fn detach(
 }
 
 /// Returns the volume as a disk of this VM, if no other VM has it.
-fn disk_from_volume(cluster: &Cluster, vm: VmUid, project: &Name, request: DiskRequest) -> Result<Disk, Rejection> {
+fn disk_from_volume(cluster: &Cluster, vm: VmUid, project: &Name, request: DiskRequest<'_>) -> Result<Disk, Rejection> {
     let volume = find_volume(cluster, request.volume, Precondition::default())?;
     if volume.meta.project != *project {
         return Err(Rejection::NotFound { kind: "volume".into(), name: volume.meta.name.to_string() });
@@ -254,6 +262,7 @@ fn disk_from_volume(cluster: &Cluster, vm: VmUid, project: &Name, request: DiskR
             name: volume.meta.name,
             bus: request.bus,
             read_only: request.read_only,
+            serial: request.serial.cloned(),
             spec: volume.spec,
         }),
     }
@@ -268,7 +277,8 @@ pub(super) fn disks_of_new_vm(
 ) -> Result<Vec<Disk>, Rejection> {
     let mut listed = BTreeSet::new();
     let disk = |disk: &Disk| {
-        let request = DiskRequest { volume: disk.volume, bus: disk.bus, read_only: disk.read_only };
+        let request =
+            DiskRequest { volume: disk.volume, bus: disk.bus, read_only: disk.read_only, serial: disk.serial.as_ref() };
         let disk = disk_from_volume(cluster, vm, project, request)?;
         if listed.insert(disk.volume) {
             return Ok(disk);

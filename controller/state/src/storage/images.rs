@@ -43,7 +43,7 @@ impl Cluster {
 
     /// Images that a host needs to run a VM: below its disks, and as CDs.
     pub fn required_images<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a ImageRef> {
-        let boot = (!self.volumes.contains_key(&VolumeUid(vm.meta.uid))).then_some(&vm.spec.image);
+        let boot = vm.spec.boot_image().filter(|_| !self.volumes.contains_key(&VolumeUid(vm.meta.uid)));
         let volumes = self.stored_volumes_of(vm).filter_map(Volume::required_image);
         boot.into_iter().chain(&vm.spec.guest.media).chain(volumes)
     }
@@ -70,7 +70,9 @@ impl Cluster {
         let jobs = self.running_jobs().filter(|job| is_on_host(job.host));
         used.extend(jobs.flat_map(|job| job.files()).filter_map(|file| file.image));
         for (_, orphan) in self.orphan_placements.iter().filter(|((place, _), _)| is_on_host(Some(*place))) {
-            used.extend(orphan.guest.media.iter().map(|image| image.sha256).chain([orphan.image]));
+            used.extend(
+                orphan.guest.media.iter().map(|image| image.sha256).chain(orphan.guest.boot_image(orphan.image)),
+            );
         }
         used
     }

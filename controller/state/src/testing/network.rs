@@ -76,6 +76,7 @@ pub fn balancer(app_name: &str) -> LoadBalancerSpec {
         endpoints: Vec::new(),
         health_check: None,
         preserves_clients: false,
+        is_internal: false,
     }
 }
 

@@ -82,6 +82,7 @@ impl Agent {
                     }
                     Step::Repin { .. } => progress.repin_error = None,
                     Step::Grow { .. } => progress.grow_error = None,
+                    Step::ChangeCd { .. } => progress.cd_error = None,
                     Step::Plug { device, .. } => {
                         progress.hotplug.last_error = None;
                         progress.hotplug.applied_settings.insert(device.key(), *device);
@@ -99,6 +100,7 @@ impl Agent {
                     // The VM continues to run on its old threads.
                     Step::Repin { .. } => progress.repin_error = Some(error.to_string()),
                     Step::Grow { .. } => progress.grow_error = Some(error.to_string()),
+                    Step::ChangeCd { .. } => progress.cd_error = Some(error.to_string()),
                     // The domain itself shows that the check is still missing, and a migration reports its own errors.
                     Step::ReadBack(_) | Step::Migration { .. } => {}
                     Step::Plug { .. } | Step::Unplug { .. } | Step::Adjust { .. } => {
@@ -137,6 +139,7 @@ impl Agent {
                     | Step::Plug { .. }
                     | Step::Unplug { .. }
                     | Step::Adjust { .. }
+                    | Step::ChangeCd { .. }
                     | Step::Grow { .. }
                     | Step::Pause(_)
                     | Step::Resume { .. }

@@ -7,9 +7,10 @@ use berth_model::volume::{Disk, VolumeSource};
 use berth_model::{Name, VmUid, VolumeUid};
 
 use super::{HostPlan, VmContext};
+use crate::backend::ObservedDomain;
 use crate::device::{Device, ObservedDevice};
 use crate::history::{DiskFault, DiskFaultCause};
-use crate::step::DiskLocations;
+use crate::step::{DiskLocations, Step};
 
 /// Reason and message of a note.
 type Blocker = (&'static str, String);
@@ -67,6 +68,26 @@ impl VmContext<'_> {
         }
     }
 
+    /// The next change of a CD whose image this host has. A drive keeps its old CD until then.
+    pub(super) fn next_cd_change(
+        &self,
+        desired_vm: &DesiredVm,
+        observed: &ObservedDomain,
+        plan: &mut HostPlan,
+    ) -> Option<Step> {
+        let vm = desired_vm.placed.vm;
+        let drives = desired_vm.placed.guest.drives().into_iter().zip(&observed.cds).enumerate();
+        let mut changed = drives.filter(|(_, (desired, found))| desired.map(|image| image.sha256) != **found);
+        changed.find_map(|(drive, (image, _))| {
+            if let Some((reason, message)) = image.and_then(|image| self.image_error(image.name.as_str(), image.sha256))
+            {
+                plan.add_note(vm, reason, message);
+                return None;
+            }
+            Some(Step::ChangeCd { vm, drive, image: image.cloned() })
+        })
+    }
+
     pub(super) fn describe_disk_fault(&self, desired_vm: &DesiredVm, fault: DiskFault) -> Blocker {
         let volume = fault.volume;
         let location =
@@ -93,7 +114,7 @@ impl VmContext<'_> {
 
     pub(super) fn find_image_error(&self, desired_vm: &DesiredVm, locations: &DiskLocations) -> Option<Blocker> {
         let vm = &desired_vm.placed;
-        self.disk_image_error(locations.get(&VolumeUid(vm.vm.0)), Some((&vm.image_name, vm.image)))
+        self.disk_image_error(locations.get(&VolumeUid(vm.vm.0)), vm.guest.boot_image((&vm.image_name, vm.image)))
             .or_else(|| vm.guest.media.iter().find_map(|image| self.image_error(image.name.as_str(), image.sha256)))
             .or_else(|| vm.disks.iter().find_map(|disk| self.volume_image_error(disk, locations)))
     }

@@ -326,6 +326,24 @@ fn vm_with_too_few_resources_grows() {
     assert_eq!(plan.steps, [grow]);
 }
 
+#[test]
+fn cd_is_changed_when_its_image_is_on_the_host() {
+    use berth_model::image::ImageRef;
+    let present = ImageRef { sha256: desired_vm(1, 5).placed.image, ..ImageRef::none() };
+    let host = |desired: Option<&ImageRef>, found: Option<&ImageRef>| {
+        let mut vm = desired_vm(1, 5);
+        vm.placed.guest = vm.placed.guest.with_drives(vec![None, desired.cloned()]);
+        let cds = vec![None, found.map(|image| image.sha256)];
+        Host::new(&[present_entry(vm)], vec![ObservedDomain { cds, ..running_domain(1, 5) }])
+    };
+    let change = |image| [Step::ChangeCd { vm: vm(1), drive: 1, image }];
+    assert_eq!(host(Some(&present), None).plan().steps, change(Some(present.clone())));
+    assert_eq!(host(None, Some(&present)).plan().steps, change(None));
+    assert_eq!(host(Some(&present), Some(&present)).plan().steps, []);
+    let waiting = host(Some(&ImageRef::none()), Some(&present));
+    assert_eq!((waiting.step_names(), waiting.note_reason()), (vec![], Some("ImageMissing")));
+}
+
 /// The ledger may come from an older copy, and the addresses of its NICs may belong to other VMs by now.
 #[test]
 fn devices_are_attached_only_after_a_controller_confirmed_them() {
@@ -339,7 +357,14 @@ fn devices_are_attached_only_after_a_controller_confirmed_them() {
 #[test]
 fn volume_in_use_by_another_domain_is_not_attached() {
     let (volume, name) = (volume_uid(1), "data".parse().unwrap());
-    let disk = Disk { volume, name, bus: DiskBus::Virtio, read_only: false, spec: empty_volume_spec(Bytes::gib(1)) };
+    let disk = Disk {
+        volume,
+        name,
+        bus: DiskBus::Virtio,
+        read_only: false,
+        serial: None,
+        spec: empty_volume_spec(Bytes::gib(1)),
+    };
     let mut successor = desired_vm(1, 5);
     successor.placed.disks = vec![disk.clone()];
     let entries = [present_entry(successor), always_entry(3, 5)];
@@ -381,7 +406,8 @@ fn domain_spec_matches_placement() {
 fn disks_are_opened_only_when_located_and_without_job() {
     let mut with_volume = desired_vm(1, 5);
     let (name, spec) = ("data".parse().unwrap(), empty_volume_spec(Bytes::gib(1)));
-    with_volume.placed.disks = vec![Disk { volume: volume_uid(1), name, bus: DiskBus::Virtio, read_only: false, spec }];
+    with_volume.placed.disks =
+        vec![Disk { volume: volume_uid(1), name, bus: DiskBus::Virtio, read_only: false, serial: None, spec }];
     for (entry, domain, step) in [
         (always_entry(1, 5), stopped_domain(1, 5), "prepare"),
         (restarted_entry(1, 5, 1), running_domain(1, 5), "shutdown"),

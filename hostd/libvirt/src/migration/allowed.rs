@@ -67,7 +67,7 @@ const KIB: &str = "unit=KiB";
 const ALIAS: Rule = ignored("alias");
 const ADDRESS: Rule = empty(
     "address",
-    "type=pci|drive|virtio-serial|dimm|isa domain bus slot function multifunction controller target unit port base iobase",
+    "type=pci|drive|virtio-serial|dimm|isa|usb domain bus slot function multifunction controller target unit port base iobase",
 );
 
 const CPU: Rule = parent(
@@ -118,7 +118,7 @@ const DISK: Rule = parent(
         empty("readonly", ""),
         word("serial", ""),
         empty("boot", "order"),
-        ALIAS,
+        empty("alias", "name"),
         ADDRESS,
     ],
 );
@@ -126,7 +126,7 @@ const DISK: Rule = parent(
 const CONTROLLER: Rule = parent(
     "controller",
     "type=pci|usb|sata|scsi|virtio-serial index \
-     model=pcie-root|pcie-root-port|pci-bridge|pcie-to-pci-bridge|none|virtio-scsi|virtio-non-transitional",
+     model=pcie-root|pcie-root-port|pci-bridge|pcie-to-pci-bridge|none|virtio-scsi|virtio-non-transitional|qemu-xhci",
     &[empty("model", "name"), empty("target", "chassis chassisNr port"), ALIAS, ADDRESS],
 );
 
@@ -136,7 +136,7 @@ const INTERFACE: Rule = parent(
     &[
         empty("mac", "address"),
         ignored("target"),
-        empty("model", "type=virtio|virtio-non-transitional"),
+        empty("model", "type=virtio|virtio-non-transitional|e1000e|e1000|rtl8139"),
         empty("driver", "-name queues"),
         empty("mtu", "size"),
         empty("rom", "enabled=no"),
@@ -161,12 +161,12 @@ const DEVICES: Rule = parent(
             "type=unix",
             &[ignored("source"), empty("target", "type=virtio name=org.qemu.guest_agent.0 -state"), ALIAS, ADDRESS],
         ),
-        many(parent("input", "type=mouse|keyboard bus=ps2", &[ALIAS])),
+        many(parent("input", "type=mouse|keyboard|tablet bus=ps2|usb|virtio", &[ALIAS, ADDRESS])),
         parent("tpm", "model=tpm-crb", &[ignored("backend"), ALIAS]),
         parent("graphics", "type=vnc -socket -port -autoport", &[ignored("listen")]),
         empty("audio", "id type=none"),
-        parent("video", "", &[empty("model", "type=vga vram=16384 heads=1 primary"), ALIAS, ADDRESS]),
-        parent("watchdog", "model=itco action=reset", &[ALIAS]),
+        parent("video", "", &[empty("model", "type=vga|virtio|bochs vram=16384 heads=1 primary"), ALIAS, ADDRESS]),
+        many(parent("watchdog", "model=itco|i6300esb action=reset|poweroff|shutdown", &[ALIAS, ADDRESS])),
         parent(
             "memballoon",
             "model=virtio|none autodeflate freePageReporting",
@@ -188,6 +188,7 @@ const DOMAIN: Rule = parent(
     &[
         word("name", ""),
         word("uuid", ""),
+        word("genid", ""),
         ignored("title"),
         ignored("description"),
         ignored("metadata"),

@@ -21,7 +21,7 @@ use crate::element::Element;
 use crate::metadata::child;
 
 /// Parts of the domain that the guest sees, beside `vcpu`, `os` and `devices`.
-const FROM_SOURCE: [&str; 7] = ["maxMemory", "memory", "currentMemory", "vcpus", "features", "cpu", "clock"];
+const FROM_SOURCE: [&str; 8] = ["genid", "maxMemory", "memory", "currentMemory", "vcpus", "features", "cpu", "clock"];
 /// Libvirt rounds the size of each part of the memory up, to at most this.
 const MEMORY_ALIGNMENT_KIB: u64 = 2048;
 
@@ -106,7 +106,11 @@ fn devices_named<'a>(domain: &'a Element, name: &'a str) -> impl Iterator<Item =
 }
 
 fn volume_of(disk: &Element) -> Option<VolumeUid> {
-    disk.text_of("serial")?.parse().ok()
+    serial_or_uid(disk)?.parse().ok()
+}
+
+fn serial_or_uid(disk: &Element) -> Option<&str> {
+    crate::xml::disk::uid_of(disk.attribute_of("alias", "name"), disk.text_of("serial"))
 }
 
 fn differs(what: &str, found: impl Display, booked: impl Display) -> Rejection {
@@ -225,7 +229,7 @@ fn os(source: &Element, unchecked: Node<'_, '_>, booking: &Booking<'_>) -> Resul
 /// What identifies a disk or a NIC on both hosts. CDs have no serial number.
 fn identity(device: &Element) -> Option<&str> {
     match device.name() {
-        "disk" => device.text_of("serial").or_else(|| device.attribute_of("target", "dev")),
+        "disk" => serial_or_uid(device).or_else(|| device.attribute_of("target", "dev")),
         "interface" => device.attribute_of("mac", "address"),
         _ => None,
     }
@@ -286,6 +290,7 @@ fn disk(source: &Element, own: &Element, booking: &Booking<'_>) -> Result<Elemen
     let name = identity(own).unwrap_or_default();
     let access = |disk: &Element| Some(if disk.find("readonly").is_some() { "read-only" } else { "writable" });
     require_same(&format!("the access to disk {name}"), access(source), access(own))?;
+    require_same(&format!("the serial number of disk {name}"), source.text_of("serial"), own.text_of("serial"))?;
     require_same(&format!("the kind of disk {name}"), source.attribute("device"), own.attribute("device"))?;
     require_same(
         &format!("the bus of disk {name}"),
@@ -331,7 +336,9 @@ fn check_user(unchecked: Node<'_, '_>, booking: &Booking<'_>) -> Result<(), Reje
 /// their digests, and a device may have old data.
 fn has_same_image(disk: &Element, unchecked: Node<'_, '_>) -> bool {
     let is_counterpart = |node: &Node<'_, '_>| {
-        node.has_tag_name("disk") && child(*node, "serial").and_then(|serial| serial.text()) == disk.text_of("serial")
+        let alias = child(*node, "alias").and_then(|alias| alias.attribute("name"));
+        let serial = child(*node, "serial").and_then(|serial| serial.text());
+        node.has_tag_name("disk") && crate::xml::disk::uid_of(alias, serial) == serial_or_uid(disk)
     };
     let Some(source) = child(unchecked, "devices").and_then(|devices| devices.children().find(is_counterpart)) else {
         return false;

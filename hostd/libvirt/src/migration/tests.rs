@@ -47,14 +47,15 @@ impl Target {
         let mut spec = testing::shared_cpu_spec(Accelerator::Tcg);
         (spec.cpus, spec.queues, spec.memory) = (2, 2, Bytes::mib(192));
         spec.resources.memory.clear();
-        let Device::Nic(network, mut nic) = with_nics.devices[0].clone() else { unreachable!() };
+        let Device::Nic(network, mut nic, model) = with_nics.devices[0].clone() else { unreachable!() };
         nic.address.mac = "52:54:00:80:00:03".parse().unwrap();
-        spec.devices.push(Device::Nic(network, nic));
+        spec.devices.push(Device::Nic(network, nic, model));
         files.taps.names_and_mtus.truncate(1);
         files.base_image = Some(BaseImage { path: "/images/0123456789abcdefghjk.img".into(), format: DiskFormat::Raw });
         for (number, bus) in [(2, DiskBus::Scsi), (1, DiskBus::Virtio)] {
             let (volume, name) = (volume_uid(number), "data".parse().unwrap());
-            let disk = Disk { volume, name, bus, read_only: false, spec: empty_volume_spec(Bytes::mib(1)) };
+            let disk =
+                Disk { volume, name, bus, read_only: false, serial: None, spec: empty_volume_spec(Bytes::mib(1)) };
             spec.devices.push(Device::Disk(disk));
             let (path, io_support) = (format!("/volumes/{number}").into(), files.io_support);
             let file = VolumeFile { path, base_image: None, kind: DiskKind::Qcow2File, sector_size: 512, io_support };
@@ -116,6 +117,7 @@ fn everything_that_berth_renders_is_accepted() {
         (testing::two_iothread_spec(Accelerator::Kvm), testing::files()),
         (testing::shared_cpu_spec(Accelerator::Kvm), testing::files()),
         testing::two_nic_spec(Accelerator::Kvm),
+        testing::all_hardware_spec(),
     ] {
         let target = Target::new(spec, files);
         let sorted_words = |xml: String| {

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use berth_host::step::DomainSpec;
 use berth_model::VolumeUid;
-use berth_model::vm::budget;
+use berth_model::vm::{BootDevice, budget};
 use berth_model::volume::{Disk, DiskBus, IoLimits};
 
 use super::slots::{MODEL_ON_BRIDGE, PciSlot};
-use super::{BaseImage, DiskFormat, Iothreads, RenderError, VmFiles, no_relabel, require_absolute};
+use super::{BaseImage, DiskFormat, Iothreads, RenderError, VmFiles, hardware, no_relabel, require_absolute};
 use crate::capabilities::Capabilities;
 use crate::element::Element;
 
@@ -24,6 +24,24 @@ pub(crate) fn alias(volume: VolumeUid) -> String {
 /// The volume whose disk has this alias.
 pub(crate) fn volume_of(alias: &str) -> Option<VolumeUid> {
     alias.strip_prefix(ALIAS_PREFIX)?.parse().ok()
+}
+
+/// Prefix of the alias of a boot disk whose serial number is not its UID. It differs because such a disk is never detached.
+const BOOT_ALIAS_PREFIX: &str = "ua-boot-";
+
+/// The UID of the volume or boot disk with this alias and this serial number.
+pub(crate) fn uid_of<'a>(alias: Option<&'a str>, serial: Option<&'a str>) -> Option<&'a str> {
+    alias
+        .and_then(|alias| alias.strip_prefix(ALIAS_PREFIX).or_else(|| alias.strip_prefix(BOOT_ALIAS_PREFIX)))
+        .or(serial)
+}
+
+/// The names before `sdf` belong to the seed and the CDs.
+pub(super) const fn boot_target(bus: DiskBus) -> &'static str {
+    match bus {
+        DiskBus::Virtio => "vda",
+        DiskBus::Scsi | DiskBus::Sata => "sdf",
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -156,17 +174,10 @@ pub(crate) fn volume_disk(
 ) -> Result<Element, RenderError> {
     let features = capabilities.disk;
     let driver = file.io_support.driver(file.kind, capabilities);
-    let (bus, driver) = match disk.bus {
-        DiskBus::Virtio => {
-            let driver = driver.attr_if(features.iothread && slot.iothread > 0, "iothread", slot.iothread).attr_if(
-                features.queues,
-                "queues",
-                budget::queues_per_volume(slot.cpus),
-            );
-            ("virtio", driver)
-        }
-        DiskBus::Scsi => ("scsi", driver),
-    };
+    let is_virtio = disk.bus == DiskBus::Virtio;
+    let driver = driver
+        .attr_if(is_virtio && features.iothread && slot.iothread > 0, "iothread", slot.iothread)
+        .attr_if(is_virtio && features.queues, "queues", budget::queues_per_volume(slot.cpus));
     Ok(file
         .kind
         .disk()
@@ -175,13 +186,23 @@ pub(crate) fn volume_disk(
         .child(driver)
         .child(file.kind.source(&file.path)?)
         .child(backing(file.base_image.as_ref())?)
-        .child(Element::new("target").attr("dev", slot.target).attr("bus", bus))
+        .child(Element::new("target").attr("dev", slot.target).attr("bus", disk.bus))
         .children(block_io(file.sector_size))
         .children(io_tune(disk.spec.limits))
         .children(disk.read_only.then(|| Element::new("readonly")))
-        .child(Element::with_text("serial", disk.volume))
+        .child(Element::with_text("serial", disk.serial.as_deref().unwrap_or(disk.volume.0.as_str())))
         .child(Element::new("alias").attr("name", alias(disk.volume)))
-        .children(slot.on_bridge.map(PciSlot::to_element)))
+        .children(slot.on_bridge.map(PciSlot::to_element))
+        .children(scsi_address(slot.target).filter(|_| disk.bus == DiskBus::Scsi)))
+}
+
+/// Keeps a disk on the virtio controller. From `sdh` on, libvirt would add controllers of a model that few guests know.
+fn scsi_address(target: &str) -> Option<Element> {
+    const UNITS_THAT_LIBVIRT_USES: u32 = 7;
+    let letters = target.strip_prefix("sd")?.bytes();
+    let unit = letters.fold(0, |number, letter| number * 26 + u32::from(letter - b'a') + 1).checked_sub(1)?;
+    let address = Element::new("address").attr("type", "drive").attr("controller", 0).attr("unit", unit);
+    (unit >= UNITS_THAT_LIBVIRT_USES).then_some(address)
 }
 
 fn block_io(sector_size: u32) -> Option<Element> {
@@ -207,7 +228,7 @@ pub(crate) fn scsi_controller(on_bridge: Option<PciSlot>) -> Element {
 pub(crate) fn free_target(bus: DiskBus, is_taken: impl Fn(&str) -> bool) -> String {
     let prefix = match bus {
         DiskBus::Virtio => "vd",
-        DiskBus::Scsi => "sd",
+        DiskBus::Scsi | DiskBus::Sata => "sd",
     };
     let letters = |mut number: u32| {
         let mut name = String::new();
@@ -259,13 +280,17 @@ pub(super) fn main_disk(
     if !features.queues && spec.queues > 1 {
         degraded.push(format!("The disk has one queue instead of {}: QEMU does not support more.", spec.queues));
     }
+    let (options, vm) = (&spec.guest.hardware, spec.metadata.vm);
+    let is_virtio = options.boot_bus == DiskBus::Virtio;
+    let iothread_count = if is_virtio { iothreads.for_main_disk } else { 0 };
+    let alias = Element::new("alias").attr("name", format_args!("{BOOT_ALIAS_PREFIX}{vm}"));
     let driver = files
         .io_support
         .driver(files.disk_kind, capabilities)
-        .attr_if(iothreads.for_main_disk == 1, "iothread", 1)
-        .attr_if(features.queues, "queues", spec.queues);
-    let mapped = (1..=iothreads.for_main_disk).map(|id| Element::new("iothread").attr("id", id));
-    let driver = driver.children((iothreads.for_main_disk > 1).then(|| Element::new("iothreads").children(mapped)));
+        .attr_if(iothread_count == 1, "iothread", 1)
+        .attr_if(is_virtio && features.queues, "queues", spec.queues);
+    let mapped = (1..=iothread_count).map(|id| Element::new("iothread").attr("id", id));
+    let driver = driver.children((iothread_count > 1).then(|| Element::new("iothreads").children(mapped)));
     Ok(files
         .disk_kind
         .disk()
@@ -273,10 +298,11 @@ pub(super) fn main_disk(
         .child(driver)
         .child(files.disk_kind.source(&files.disk)?)
         .child(backing(files.base_image.as_ref())?)
-        .child(Element::new("target").attr("dev", "vda").attr("bus", "virtio"))
+        .child(Element::new("target").attr("dev", boot_target(options.boot_bus)).attr("bus", options.boot_bus))
         .children(block_io(files.sector_size))
-        .child(Element::with_text("serial", spec.metadata.vm))
-        .child(Element::new("boot").attr("order", 1)))
+        .child(Element::with_text("serial", options.boot_serial.as_deref().unwrap_or(vm.0.as_str())))
+        .children(options.boot_serial.is_some().then_some(alias))
+        .children(hardware::boot_order(options, BootDevice::Disk)))
 }
 
 #[cfg(test)]
@@ -295,6 +321,12 @@ mod tests {
         };
         assert_eq!([1, 2, 26, 27, 28, 53].map(nth), ["vda", "vdb", "vdz", "vdaa", "vdab", "vdba"]);
         assert_eq!(free_target(DiskBus::Scsi, |name| name == "sda"), "sdb");
+    }
+
+    #[test]
+    fn every_scsi_disk_is_on_the_first_controller() {
+        let unit = |target| scsi_address(target).and_then(|address| address.attribute("unit").map(str::to_owned));
+        assert_eq!(["sdg", "sdh", "sdaa"].map(unit), [None, Some("7".into()), Some("26".into())]);
     }
 
     #[test]

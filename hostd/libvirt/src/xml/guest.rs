@@ -6,9 +6,10 @@
 //! omitted, because Windows also runs without them.
 
 use berth_host::step::DomainSpec;
-use berth_model::vm::{Accelerator, Firmware, GuestSystem, SeedFormat};
+use berth_model::vm::{Accelerator, BootDevice, ClockOffset, Firmware, Guest, GuestSystem, Hardware, SeedFormat};
+use berth_model::volume::DiskBus;
 
-use super::{DiskFormat, RenderError, VmFiles, no_relabel, require_absolute};
+use super::{BaseImage, DiskFormat, RenderError, VmFiles, disk, hardware, no_relabel, require_absolute};
 use crate::capabilities::{Capabilities, os_type};
 use crate::element::Element;
 
@@ -28,46 +29,37 @@ pub(super) fn os(spec: &DomainSpec, files: &VmFiles, capabilities: &Capabilities
         .child(Element::with_text("nvram", require_absolute(&files.nvram)?)))
 }
 
-/// Hyper-V enlightenments that make Windows faster, in the order of libvirt's schema. Those for nested hypervisors are
-/// omitted.
-const HYPERV_ENLIGHTENMENTS: [&str; 11] = [
-    "relaxed",
-    "vapic",
-    "spinlocks",
-    "vpindex",
-    "runtime",
-    "synic",
-    "stimer",
-    "reset",
-    "frequencies",
-    "tlbflush",
-    "ipi",
-];
-
 /// Whether the host supports an enlightenment. If libvirt does not report them, the kernel is new enough to support all.
 fn supports_enlightenment(capabilities: &Capabilities, name: &str) -> bool {
     capabilities.hyperv.as_ref().is_none_or(|supported| supported.contains(name))
 }
 
-fn needs_enlightenments(spec: &DomainSpec) -> bool {
+/// The enlightenments that the VM should have and the host supports.
+fn enlightenments(spec: &DomainSpec, capabilities: &Capabilities) -> Vec<&'static str> {
+    let is_requested = |name: &str| match spec.guest.hardware.hyperv.as_slice() {
+        [] => spec.guest.system == GuestSystem::Windows,
+        names => names.iter().any(|requested| requested == name),
+    };
     // They require KVM.
-    spec.guest.system == GuestSystem::Windows && spec.accelerator == Accelerator::Kvm
+    let is_possible = |name| spec.accelerator == Accelerator::Kvm && supports_enlightenment(capabilities, name);
+    let names = Hardware::ENLIGHTENMENTS.into_iter().map(|(name, _)| name);
+    names.filter(|name| is_requested(name) && is_possible(name)).collect()
 }
 
 pub(super) fn hyperv(spec: &DomainSpec, capabilities: &Capabilities) -> Option<Element> {
-    if !needs_enlightenments(spec) {
+    let names = enlightenments(spec, capabilities);
+    if names.is_empty() {
         return None;
     }
-    let supported =
-        HYPERV_ENLIGHTENMENTS.into_iter().filter(|name| supports_enlightenment(capabilities, name)).map(|name| {
-            let element = Element::new(name).attr("state", "on");
-            match name {
-                // Number of attempts before the guest reports that it waits for a lock; the value that Hyper-V itself uses.
-                "spinlocks" => element.attr("retries", 8191),
-                "stimer" => element.child(Element::new("direct").attr("state", "on")),
-                _ => element,
-            }
-        });
+    let supported = names.into_iter().map(|name| {
+        let element = Element::new(name).attr("state", "on");
+        match name {
+            // Number of attempts before the guest reports that it waits for a lock; the value that Hyper-V itself uses.
+            "spinlocks" => element.attr("retries", 8191),
+            "stimer" => element.child(Element::new("direct").attr("state", "on")),
+            _ => element,
+        }
+    });
     Some(Element::new("hyperv").attr("mode", "custom").children(supported))
 }
 
@@ -78,13 +70,13 @@ pub(super) fn clock(spec: &DomainSpec, capabilities: &Capabilities) -> Element {
         timer("pit").attr("tickpolicy", "delay"),
         timer("hpet").attr("present", "no"),
     ];
-    let offset = match spec.guest.system {
-        GuestSystem::Linux => "utc",
+    let offset = match (spec.guest.hardware.clock, spec.guest.system) {
+        (Some(ClockOffset::Utc), _) | (None, GuestSystem::Linux) => "utc",
         // Windows expects the hardware clock to show local time.
-        GuestSystem::Windows => "localtime",
+        (Some(ClockOffset::Local), _) | (None, GuestSystem::Windows) => "localtime",
     };
     // The synthetic timer uses this clock, so both are enabled together.
-    let reference = needs_enlightenments(spec) && supports_enlightenment(capabilities, "stimer");
+    let reference = !enlightenments(spec, capabilities).is_empty() && supports_enlightenment(capabilities, "stimer");
     // Tick policies require KVM. Under TCG they are rejected or have no effect, so the defaults are used.
     Element::new("clock")
         .attr("offset", offset)
@@ -108,7 +100,8 @@ pub(super) fn ignition(spec: &DomainSpec, files: &VmFiles) -> Result<Option<Elem
 /// The seed as a disk.
 ///
 /// Linux gets a virtio disk: cloud kernels have no driver for the CD-ROM of a q35 machine, and cloud-init finds a seed by
-/// its label on any block device. Windows gets a CD, because its Setup has no virtio driver.
+/// its label on any block device. Windows gets a CD, because its Setup has no virtio driver, and so does a
+/// guest that boots from SATA.
 pub(super) fn seed(
     spec: &DomainSpec,
     files: &VmFiles,
@@ -119,44 +112,61 @@ pub(super) fn seed(
         SeedFormat::Ignition => return Ok(None),
         SeedFormat::NoCloud | SeedFormat::ConfigDrive | SeedFormat::Unattended => {}
     }
-    let source = Element::new("source").attr("file", require_absolute(path)?);
-    Ok(Some(match spec.guest.system {
-        GuestSystem::Linux => {
-            read_only_disk("disk", DiskFormat::Raw, source, "vdb", "virtio", capabilities.disk.queues)
-                .child(Element::with_text("serial", "seed"))
-        }
-        GuestSystem::Windows => read_only_disk("cdrom", DiskFormat::Raw, source, "sda", "sata", false),
+    let source = Some(Element::new("source").attr("file", require_absolute(path)?));
+    Ok(Some(if spec.guest.system == GuestSystem::Windows || spec.guest.hardware.boot_bus == DiskBus::Sata {
+        read_only_disk(DiskBus::Sata, DiskFormat::Raw, source, "sda", false)
+    } else {
+        read_only_disk(DiskBus::Virtio, DiskFormat::Raw, source, "vdb", capabilities.disk.queues)
+            .child(Element::with_text("serial", "seed"))
     }))
 }
 
-/// Images as CDs. The VM's own disk has a higher boot priority, so that an installation from CD does not start again
-/// after a reboot.
-pub(super) fn media(files: &VmFiles) -> Result<Vec<Element>, RenderError> {
-    let cd = |((target, order), image): ((&str, u32), &super::BaseImage)| {
-        let source = Element::new("source").attr("file", require_absolute(&image.path)?).child(no_relabel());
-        let boot = Element::new("boot").attr("order", order);
-        Ok(read_only_disk("cdrom", image.format, source, target, "sata", false).child(boot))
+/// The targets of the CD drives, in their order.
+pub(crate) const CD_TARGETS: [&str; Guest::MAX_MEDIA] = ["sdb", "sdc", "sdd", "sde"];
+
+pub(super) fn media(spec: &DomainSpec, files: &VmFiles) -> Result<Vec<Element>, RenderError> {
+    let drive = |((target, device), image)| {
+        Ok(cd_drive(target, image)?.children(hardware::boot_order(&spec.guest.hardware, device)))
     };
-    ["sdb", "sdc", "sdd", "sde"].into_iter().zip(2..).zip(&files.media).map(cd).collect()
+    CD_TARGETS.into_iter().zip(BootDevice::DRIVES).zip(spec.guest.put_into_drives(&files.media)).map(drive).collect()
 }
 
-fn read_only_disk(
-    device: &str,
-    format: DiskFormat,
-    source: Element,
-    target: &str,
-    bus: &str,
-    one_queue: bool,
-) -> Element {
+/// A drive, which may be empty, without its place in the boot order.
+pub(crate) fn cd_drive(target: &str, image: Option<&BaseImage>) -> Result<Element, RenderError> {
+    let path = image.map(|image| require_absolute(&image.path)).transpose()?;
+    let source = path.map(|path| Element::new("source").attr("file", path).child(no_relabel()));
+    Ok(read_only_disk(DiskBus::Sata, image.map_or(DiskFormat::Raw, |image| image.format), source, target, false))
+}
+
+/// The disks with files. They get their targets before the volumes, so that these are the same on every host.
+pub(super) fn file_disks(
+    spec: &DomainSpec,
+    files: &VmFiles,
+    capabilities: &Capabilities,
+    taken: &mut Vec<String>,
+) -> Result<Vec<Element>, RenderError> {
+    let mut elements = Vec::new();
+    for (disk, path) in spec.seed_data.file_disks.iter().zip(&files.file_disks) {
+        let bus = if disk.is_cd { DiskBus::Sata } else { DiskBus::Virtio };
+        let target = disk::free_target(bus, |name| taken.iter().any(|candidate| candidate == name));
+        let source = Some(Element::new("source").attr("file", require_absolute(path)?));
+        let element = read_only_disk(bus, DiskFormat::Raw, source, &target, !disk.is_cd && capabilities.disk.queues);
+        elements.push(element.children(disk.serial.as_ref().map(|serial| Element::with_text("serial", serial))));
+        taken.push(target);
+    }
+    Ok(elements)
+}
+
+/// On SATA, only a CD can be read-only.
+fn read_only_disk(bus: DiskBus, format: DiskFormat, source: Option<Element>, target: &str, one_queue: bool) -> Element {
     // A disk that is read only once needs a single queue. Each queue uses an interrupt vector.
     let driver =
         Element::new("driver").attr("name", "qemu").attr("type", format.name()).attr_if(one_queue, "queues", 1);
     Element::new("disk")
         .attr("type", "file")
-        .attr("device", device)
+        .attr("device", if bus == DiskBus::Sata { "cdrom" } else { "disk" })
         .child(driver)
-        .child(source)
-        .child(Element::new("backingStore"))
+        .children(source.into_iter().flat_map(|source| [source, Element::new("backingStore")]))
         .child(Element::new("target").attr("dev", target).attr("bus", bus))
         .child(Element::new("readonly"))
 }

@@ -3,7 +3,7 @@
 
 use berth_host::step::DomainSpec;
 use berth_model::network::{HostNic, MacAddress};
-use berth_model::vm::Accelerator;
+use berth_model::vm::{Accelerator, NicModel};
 
 use super::slots::{MODEL_ON_BRIDGE, PciSlot};
 use crate::element::Element;
@@ -29,39 +29,46 @@ pub struct TapDevices {
 /// Renders the NICs of a VM.
 pub(super) fn interfaces(spec: &DomainSpec, taps: &TapDevices, degraded: &mut Vec<String>) -> Vec<Element> {
     // vhost-net requires KVM. A VM without KVM already has a warning that it is slow.
-    if !taps.vhost && spec.accelerator == Accelerator::Kvm && spec.nics().next().is_some() {
+    let model = spec.guest.hardware.nic_model;
+    if model == NicModel::Virtio && !taps.vhost && spec.accelerator == Accelerator::Kvm && spec.nics().next().is_some()
+    {
         degraded.push(
             "QEMU processes network packets itself, which is slower: berth-hostd cannot open /dev/vhost-net \
              (kernel module vhost_net)."
                 .to_owned(),
         );
     }
-    nic_elements(spec.nics().map(|(_, nic)| nic), taps, spec.accelerator, None).collect()
+    nic_elements(spec.nics().map(|(_, nic)| nic), model, taps, spec.accelerator, None).collect()
 }
 
 /// Renders NICs with their tap devices. `on_bridge` is only for a single NIC.
 pub(crate) fn nic_elements<'a>(
     nics: impl Iterator<Item = &'a HostNic>,
+    model: NicModel,
     taps: &'a TapDevices,
     accelerator: Accelerator,
     on_bridge: Option<PciSlot>,
 ) -> impl Iterator<Item = Element> {
     let driver = if taps.vhost && accelerator == Accelerator::Kvm { "vhost" } else { "qemu" };
-    nics.zip(&taps.names_and_mtus).map(move |(nic, (tap, mtu))| interface(nic, tap, *mtu, driver, on_bridge))
+    nics.zip(&taps.names_and_mtus).map(move |(nic, (tap, mtu))| interface(nic, model, tap, *mtu, driver, on_bridge))
 }
 
 /// Renders a NIC. Its boot ROM is disabled, because guests boot from disks. The ACPI index keeps the interface name in
 /// the guest stable when other NICs are attached or detached.
-fn interface(nic: &HostNic, tap: &str, mtu: u16, driver: &str, on_bridge: Option<PciSlot>) -> Element {
+fn interface(nic: &HostNic, model: NicModel, tap: &str, mtu: u16, driver: &str, on_bridge: Option<PciSlot>) -> Element {
     let mac = nic.address.mac;
+    // An emulated NIC has no settings, and learns its MTU by DHCP.
+    let is_virtio = model == NicModel::Virtio;
+    let model = if is_virtio && on_bridge.is_some() { MODEL_ON_BRIDGE.to_owned() } else { model.to_string() };
+    let driver = Element::new("driver").attr("name", driver).attr_if(nic.queues > 1, "queues", nic.queues);
     Element::new("interface")
         .attr("type", "ethernet")
         .child(Element::new("mac").attr("address", mac))
         .child(Element::new("target").attr("dev", tap).attr("managed", "no"))
-        .child(Element::new("model").attr("type", if on_bridge.is_some() { MODEL_ON_BRIDGE } else { "virtio" }))
-        .child(Element::new("driver").attr("name", driver).attr_if(nic.queues > 1, "queues", nic.queues))
+        .child(Element::new("model").attr("type", model))
+        .children(is_virtio.then_some(driver))
         .child(Element::new("alias").attr("name", alias(mac)))
-        .child(Element::new("mtu").attr("size", mtu))
+        .children(is_virtio.then(|| Element::new("mtu").attr("size", mtu)))
         .child(Element::new("rom").attr("enabled", "no"))
         .child(Element::new("acpi").attr("index", nic.index + 1))
         .children(on_bridge.map(PciSlot::to_element))

@@ -140,6 +140,7 @@ pub(crate) fn two_iothread_spec(accelerator: Accelerator) -> DomainSpec {
 
 pub(crate) fn files() -> VmFiles {
     VmFiles {
+        file_disks: Vec::new(),
         disk: "/var/lib/berth/volumes/0123456789abcdefghjk.qcow2".into(),
         base_image: Some(BaseImage {
             path: Path::new("/var/lib/berth/images").join(Sha256Digest([7; 32]).to_string()),
@@ -170,9 +171,53 @@ pub(crate) fn two_nic_spec(accelerator: Accelerator) -> (DomainSpec, VmFiles) {
         let address = NicAddress { mac, v4, v6: network.spec.v6_address_for(v4) };
         let nic = DesiredNic { index, address, network: network.clone() };
         let queues = if index == 0 { 4 } else { 1 };
-        Device::Nic(network, nic.to_host_nic(spec.metadata.vm, &spec.metadata.name, &spec.dns, queues))
+        Device::Nic(
+            network,
+            nic.to_host_nic(spec.metadata.vm, &spec.metadata.name, &spec.dns, queues),
+            spec.guest.hardware.nic_model,
+        )
     };
     spec.devices = vec![nic(0, 1), nic(3, 2)];
     let names = ["bt-cdefghjk.0", "bt-cdefghjk.3"].map(|name| (name.to_owned(), 1450)).to_vec();
     (spec, VmFiles { taps: super::TapDevices { names_and_mtus: names, vhost: true }, ..files() })
+}
+
+/// A pinned VM with every hardware option, a CD beside an empty drive, disks with files, and a volume on each bus.
+pub(crate) fn all_hardware_spec() -> (DomainSpec, VmFiles) {
+    use berth_model::session::FileDisk;
+    use berth_model::testing::{empty_volume_spec, name, volume_uid};
+    use berth_model::vm::{BootDevice, ClockOffset, Hardware, NicModel, TabletBus, VideoModel, WatchdogAction};
+    use berth_model::volume::{Disk, DiskBus};
+
+    let (mut spec, mut files) = two_nic_spec(Accelerator::Kvm);
+    spec.guest.hardware = Hardware {
+        boot_bus: DiskBus::Sata,
+        boot_serial: Some("ROOT-1".into()),
+        boot_order: vec![BootDevice::Cd2, BootDevice::Disk],
+        nic_model: NicModel::E1000e,
+        generation_id: true,
+        watchdog: Some(WatchdogAction::Poweroff),
+        clock: Some(ClockOffset::Local),
+        hyperv: vec!["relaxed".into(), "spinlocks".into()],
+        tablet: Some(TabletBus::Usb),
+        video: VideoModel::Virtio,
+        iothread_per_disk: true,
+        realtime: true,
+    };
+    spec.guest.empty_drives = vec![0];
+    let path = Path::new("/var/lib/berth/images").join(Sha256Digest([7; 32]).to_string());
+    files.media = vec![super::BaseImage { path, format: super::DiskFormat::Raw }];
+    for (number, is_cd) in [false, true].into_iter().enumerate() {
+        let serial = (!is_cd).then(|| "settings".to_owned());
+        spec.seed_data.file_disks.push(FileDisk { label: "cfgdata".into(), serial, is_cd, files: [].into() });
+        files.file_disks.push(format!("/run/berth/seeds/files-{number}").into());
+    }
+    for (number, bus) in (1..).zip(DiskBus::ALL) {
+        let (volume, serial, size) =
+            (volume_uid(number), Some("same".into()), empty_volume_spec(berth_model::Bytes::mib(1)));
+        spec.devices.push(Device::Disk(Disk { volume, name: name("data"), bus, read_only: false, spec: size, serial }));
+        let (path, kind, io_support) = (format!("/volumes/{number}").into(), files.disk_kind, files.io_support);
+        files.volumes.push(super::VolumeFile { path, base_image: None, kind, sector_size: 512, io_support });
+    }
+    (spec, files)
 }

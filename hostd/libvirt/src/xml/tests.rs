@@ -32,6 +32,21 @@ fn windows_guest_matches_golden_file() {
 }
 
 #[test]
+fn all_hardware_matches_golden_file() {
+    let (spec, files) = testing::all_hardware_spec();
+    let host = Capabilities { hyperv: None, ..capabilities(LibvirtRelease::Libvirt11Qemu10, Accelerator::Kvm) };
+    let xml = render(&spec, &files, &host).unwrap().xml;
+    assert_golden(LibvirtRelease::Libvirt11Qemu10, "all-hardware-kvm.xml", &xml);
+    let crate::scan::DomainOwnership::Own(found) = crate::scan::read_domain(spec.metadata.cluster, &xml) else {
+        panic!("{xml}")
+    };
+    assert_eq!(found.cds, [None, Some(berth_model::image::Sha256Digest([7; 32]))]);
+    let mut devices: Vec<_> = spec.devices.iter().map(berth_host::device::Device::as_observed).collect();
+    devices.sort_unstable();
+    assert_eq!(found.devices, devices);
+}
+
+#[test]
 fn ignition_config_is_passed_by_firmware() {
     let mut spec = pinned_spec(Accelerator::Tcg, &[2], &[(0, 64)]);
     spec.guest = Guest { seed: SeedFormat::Ignition, firmware: Firmware::Uefi, ..Guest::defaults() };

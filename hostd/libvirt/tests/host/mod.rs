@@ -139,6 +139,7 @@ impl TestLibvirt {
         let seed = self.root.join("files").join(format!("{vm}.seed"));
         fs::write(&seed, [0; 2048]).unwrap();
         let files = VmFiles {
+            file_disks: Vec::new(),
             disk,
             base_image: Some(BaseImage { path: base, format: DiskFormat::Raw }),
             disk_kind: DiskKind::Qcow2File,

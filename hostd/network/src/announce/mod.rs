@@ -27,6 +27,7 @@ pub use frames::parse_neighbour_frame;
 use crate::findings::Findings;
 use crate::guests::Networks;
 use crate::netlink::{Link, LinkAddress, Netlink};
+use crate::overlay::is_outside;
 use frames::NeighbourFrame;
 use speaker::Speaker;
 
@@ -62,8 +63,8 @@ pub(crate) struct Announcer {
     ports: BTreeMap<u32, Port>,
     frame_sender: mpsc::Sender<(u32, NeighbourFrame)>,
     addresses: BTreeMap<Uid, OwnAddress>,
-    /// Why the others cannot be announced.
-    problems: BTreeMap<Uid, String>,
+    /// Why the others cannot be announced; empty for those that need not be.
+    states: BTreeMap<Uid, String>,
     /// The NIC that each shared address leads to.
     holders: BTreeMap<IpAddr, MacAddress>,
 }
@@ -72,8 +73,8 @@ impl Announcer {
     /// Runs until it is aborted.
     pub(crate) async fn run(host: Name, networks: watch::Receiver<Networks>, findings: watch::Sender<Findings>) {
         let (frame_sender, mut frames) = mpsc::channel(MAX_WAITING_FRAMES);
-        let (ports, addresses, problems, holders) = Default::default();
-        let mut this = Self { host, networks, findings, ports, frame_sender, addresses, problems, holders };
+        let (ports, addresses, states, holders) = Default::default();
+        let mut this = Self { host, networks, findings, ports, frame_sender, addresses, states, holders };
         let [mut ticks, mut refreshes] = [TICK_INTERVAL, REFRESH_INTERVAL].map(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -89,13 +90,17 @@ impl Announcer {
 
     async fn refresh(&mut self) {
         let networks = Arc::clone(&self.networks.borrow_and_update());
-        let all = networks
-            .values()
-            .filter_map(|guests| guests.directory.as_ref())
-            .flat_map(|directory| &directory.rules.announcements);
-        self.problems = networks.values().flat_map(|guests| guests.refused_announcements.clone()).collect();
-        let all = all.filter(|announcement| !self.problems.contains_key(&announcement.uid));
-        let own: Vec<&Announcement> = all.filter(|announcement| announcement.host == self.host).collect();
+        self.states = networks.values().flat_map(|guests| guests.refused_announcements.clone()).collect();
+        let mut own = Vec::new();
+        for rules in networks.values().filter_map(|guests| Some(&guests.directory.as_ref()?.rules)) {
+            for announcement in rules.announcements.iter().filter(|announcement| announcement.host == self.host) {
+                if !is_outside(&rules.network.spec, announcement) {
+                    self.states.entry(announcement.uid).or_default();
+                } else if !self.states.contains_key(&announcement.uid) {
+                    own.push(announcement);
+                }
+            }
+        }
         let (mut previous, mut links) = (std::mem::take(&mut self.addresses), BTreeSet::new());
         if !own.is_empty() {
             let read = || Netlink::open().and_then(|mut netlink| Ok((netlink.links()?, netlink.addresses()?)));
@@ -105,7 +110,7 @@ impl Announcer {
                 let link = devices.and_then(|(links, addresses)| find_interface(announcement, links, addresses));
                 match link.and_then(|link| self.begin(announcement, link, previous.remove(&announcement.uid))) {
                     Ok(address) => drop(self.addresses.insert(announcement.uid, address)),
-                    Err(problem) => drop(self.problems.insert(announcement.uid, problem)),
+                    Err(problem) => drop(self.states.insert(announcement.uid, problem)),
                 }
             }
         }
@@ -194,7 +199,7 @@ impl Announcer {
     }
 
     fn tick(&mut self) {
-        let (now, mut states) = (Instant::now(), self.problems.clone());
+        let (now, mut states) = (Instant::now(), self.states.clone());
         for (uid, OwnAddress { link, speaker, .. }) in &mut self.addresses {
             if let Some(frame) = speaker.tick(now) {
                 send(&self.ports, *link, &frame);

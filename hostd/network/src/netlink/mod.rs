@@ -17,8 +17,8 @@ use netlink_packet_core::{
 };
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope};
 use netlink_packet_route::link::{
-    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridge, InfoData, InfoKind, InfoTun, LinkAttribute, LinkFlags,
-    LinkInfo, LinkMessage,
+    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoTun,
+    LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
@@ -55,6 +55,8 @@ pub(crate) struct Link {
     pub(crate) is_up: bool,
     /// Whether the other end is connected: for a tap, whether a program has it open.
     pub(crate) has_carrier: bool,
+    /// Whether its bridge sends frames back through it.
+    pub(crate) is_hairpin: bool,
     pub(crate) kind: LinkKind,
 }
 
@@ -322,6 +324,7 @@ fn read_link(message: LinkMessage) -> Link {
         mtu: 0,
         is_up: flags.contains(LinkFlags::Up),
         has_carrier: false,
+        is_hairpin: false,
         kind: LinkKind::Other,
     };
     for attribute in message.attributes {
@@ -332,7 +335,13 @@ fn read_link(message: LinkMessage) -> Link {
             LinkAttribute::Controller(bridge) => link.bridge_index = Some(bridge),
             LinkAttribute::Mtu(mtu) => link.mtu = mtu,
             LinkAttribute::Carrier(carrier) => link.has_carrier = carrier == 1,
-            LinkAttribute::LinkInfo(information) => link.kind = read_kind(&information),
+            LinkAttribute::LinkInfo(information) => {
+                link.kind = read_kind(&information);
+                link.is_hairpin = information.iter().any(|one| {
+                    matches!(one, LinkInfo::PortData(InfoPortData::BridgePort(settings))
+                        if settings.contains(&InfoBridgePort::HairpinMode(true)))
+                });
+            }
             _ => {}
         }
     }

@@ -78,6 +78,14 @@ impl Netlink {
             InfoBridgePort::UnicastFlood(false),
             InfoBridgePort::MulticastRouter(BridgeMulticastRouterType::Permanent),
         ];
+        self.set_port(index, settings)
+    }
+
+    pub(crate) fn set_hairpin(&mut self, index: u32, is_hairpin: bool) -> io::Result<()> {
+        self.set_port(index, vec![InfoBridgePort::HairpinMode(is_hairpin)])
+    }
+
+    fn set_port(&mut self, index: u32, settings: Vec<InfoBridgePort>) -> io::Result<()> {
         self.set_link_info(
             index,
             vec![LinkInfo::PortKind(InfoPortKind::Bridge), LinkInfo::PortData(InfoPortData::BridgePort(settings))],

@@ -109,16 +109,10 @@ fn bridge_table(values: &DesiredNetworks, has_br_netfilter: bool) -> Table {
     let leaving = ["iifname vmap @taps".to_owned()].into_iter().chain(unknown);
     table.add_chain("leaves", Some("type filter hook prerouting priority -300; policy accept;"), leaving);
     let to_tunnel = format!("oifname \"{TUNNEL_PREFIX}*\"");
-    table.add_chain(
-        "between",
-        Some("type filter hook forward priority filter; policy accept;"),
-        [
-            &format!("{to_tunnel} jump without_link_local"),
-            "iifname vmap @senders",
-            "oifname vmap @receivers",
-            "jump policies",
-        ],
-    );
+    let mut between = if has_br_netfilter { translation::add_hairpin(&mut table, values) } else { Vec::new() };
+    between.push(format!("{to_tunnel} jump without_link_local"));
+    between.extend(["iifname vmap @senders", "oifname vmap @receivers", "jump policies"].map(String::from));
+    table.add_chain("between", Some("type filter hook forward priority filter; policy accept;"), between);
     let from_host = [format!("{to_tunnel} goto host_to_tunnel")];
     table.add_chain("from_host", Some("type filter hook output priority filter; policy accept;"), from_host);
     let link_local = [ALLOW_NEIGHBOUR_DISCOVERY, "ip saddr 0.0.0.0 drop", "ip6 saddr fe80::/10 drop"];

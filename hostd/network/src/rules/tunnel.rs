@@ -25,9 +25,11 @@ pub(super) fn add_frame_checks(table: &mut Table, overlay: &Overlay) {
         let set = family.name(&format!("{name}-"));
         table.add_set(&set, &format!("type ether_addr . {};", family.address_type()), pairs);
         checks.push(format!("ether saddr . {family} saddr @{set} accept"));
-        // With br_netfilter, a guest's connection to a load balancer on its own host keeps the guest's MAC address.
-        let inner: Vec<_> = inner.iter().map(|(_, address)| *address).filter(|address| family.has(*address)).collect();
-        checks.extend((!inner.is_empty()).then(|| format!("{family} saddr {} accept", list(inner))));
+        // With br_netfilter, what a load balancer sends may lack its MAC address.
+        let outside = rules.balancers().map(|(announcement, _)| announcement.address);
+        let sources = inner.iter().map(|(_, address)| *address).chain(outside);
+        let sources: BTreeSet<_> = sources.filter(|address| family.has(*address)).collect();
+        checks.extend((!sources.is_empty()).then(|| format!("{family} saddr {} accept", list(sources))));
     }
     checks.extend([format!("arp saddr ether . arp saddr ip @{name}-4 accept"), "counter drop".to_owned()]);
     table.add_element("taps", format!("\"{name}\" : goto {name}"));

@@ -52,11 +52,13 @@ fn expected(guests: &[&Guest], client: IpAddr) -> BTreeSet<String> {
 fn balancer(network: &HostNetwork, family: u8) -> Balancer {
     let port = |protocol, port, target_port| BalancedPort { protocol, port, target_port };
     Balancer {
+        name: "web".parse().ok(),
+        answers_inside: true,
         inner_address: Ipv4Addr::from(u32::from(network.spec.v4.broadcast()) - 1 - u32::from(family)),
         ports: vec![port(Protocol::Tcp, 80, 8080), port(Protocol::Tcp, 7, 7), port(Protocol::Udp, 53, 5353)],
         group: Some(WEB),
         fixed_endpoints: Vec::new(),
-        health_check: Some(HealthCheck { port: 8080, http_path: Some("/".into()) }),
+        health_check: Some(HealthCheck { port: 8080, http_path: Some("/".into()), is_https: false }),
         preserves_clients: false,
     }
 }
@@ -222,7 +224,7 @@ fn external_address_leads_to_and_from_one_guest() {
             send(&guest.namespace, (client_address, 9), source.to_string());
             assert_eq!(outside.wait_for(&source.to_string()), source);
         }
-        for client in [&client, &other.namespace] {
+        for client in [&client, &other.namespace, &owner.namespace] {
             assert_echoes(&mut connect(client, (address, 7)));
         }
     }
@@ -331,5 +333,153 @@ fn external_address_works_without_the_default_route() {
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
         let gateway = network.spec.address_like(network.spec.gateway_v4(), address);
         assert!(std::io::read_to_string(stream).unwrap().ends_with(&format!("vm-2 {gateway}")));
+    }
+}
+
+/// Whether `br_netfilter`, if the kernel has it, translates the packets on the bridges of a host without policies.
+fn translate_on_bridges(host: &TestHost, is_on: bool) {
+    for setting in ["iptables", "ip6tables"].map(|name| format!("/proc/sys/net/bridge/bridge-nf-call-{name}")) {
+        if std::fs::exists(&setting).unwrap() {
+            host.namespace.run(|| std::fs::write(&setting, u8::from(is_on).to_string()).unwrap());
+        }
+    }
+}
+
+#[test]
+fn endpoints_reach_their_own_load_balancer() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<2>(&lan);
+    let [near, far] = [2, 3].map(|at| hosts[usize::from(at % 2)].add_guest(&network, at));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &[&near, &far]);
+    serve_http(&near);
+    serve_http(&far);
+    for (is_on, preserves_clients) in [(true, false), (true, true), (false, false), (false, true)] {
+        for host in &hosts {
+            translate_on_bridges(host, is_on);
+        }
+        let spec = |family| Balancer { preserves_clients, health_check: None, ..balancer(&network, family) };
+        directory.rules.announcements = announcements(&hosts[0], 1, |family| AnnouncedTarget::Balancer(spec(family)));
+        program(&mut hosts, &directory);
+        let endpoints = if preserves_clients { &[&near][..] } else { &[&near, &far] };
+        for (family, outside) in (0..).zip(lan_addresses(80)) {
+            let [inner, gateway] = [spec(family).inner_address, network.spec.gateway_v4()]
+                .map(|v4| network.spec.address_like(v4, outside));
+            for client in [&near.namespace, &far.namespace] {
+                assert_eq!(answers(client, inner), expected(endpoints, inner));
+                assert_eq!(
+                    answers(client, outside),
+                    expected(endpoints, if preserves_clients { gateway } else { inner })
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn guest_does_not_get_its_own_broadcast_back() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<1>(&lan);
+    let [sender, other] = [2, 3].map(|position| hosts[0].add_guest(&network, position));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    directory.rules.announcements =
+        announcements(&hosts[0], 1, |family| AnnouncedTarget::Vm(sender.addresses()[usize::from(family)]));
+    program(&mut hosts, &directory);
+    let [mut own, mut others] = [&sender, &other].map(|guest| Inbox::open(&guest.namespace, 9));
+    sender.namespace.run(|| {
+        let socket = UdpSocket::bind("[::]:0").unwrap();
+        socket.set_multicast_loop_v6(false).unwrap();
+        socket.send_to(b"to all", "[ff02::1]:9").unwrap();
+    });
+    others.wait_for("to all");
+    send(&other.namespace, (sender.addresses()[1], 9), "later");
+    own.wait_for("later");
+    assert_eq!(own.sender_of("to all"), None);
+
+    directory.rules.announcements.clear();
+    program(&mut hosts, &directory);
+    assert!(!hosts[0].namespace.command("ip -d link").contains("hairpin on"));
+}
+
+#[test]
+fn policies_recognise_guests_behind_a_load_balancer() {
+    const FRIENDS: GroupId = GroupId(2);
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<3>(&lan);
+    let web = hosts[1].add_guest(&network, 2);
+    let [friends, enemies] =
+        [10, 20].map(|first| [0, 1, 2].map(|at| hosts[usize::from(at)].add_guest(&network, first + at)));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &[&web]);
+    add_to_group(&mut directory, FRIENDS, &friends.each_ref());
+    directory.rules.policies = vec![policy(WEB, Some(vec![rule(&[FRIENDS], Vec::new(), &[])]), None)];
+    directory.rules.announcements =
+        announcements(&hosts[0], 1, |family| AnnouncedTarget::Balancer(balancer(&network, family)));
+    program(&mut hosts, &directory);
+    serve_echo(&web.namespace, 7);
+    let mut inbox = Inbox::open(&web.namespace, 5353);
+    for (family, outside) in (0..).zip(lan_addresses(80)) {
+        for address in [outside, network.spec.address_like(balancer(&network, family).inner_address, outside)] {
+            for (friend, enemy) in friends.iter().zip(&enemies) {
+                send(&enemy.namespace, (address, 53), "enemy");
+                assert_echoes(&mut connect(&friend.namespace, (address, 7)));
+                let text = format!("{} {address}", friend.host);
+                send(&friend.namespace, (address, 53), &text);
+                inbox.wait_for(&text);
+            }
+        }
+    }
+    assert_eq!(inbox.sender_of("enemy"), None);
+}
+
+#[test]
+fn inner_address_alone_serves_only_its_network() {
+    let (lan, [network, other]) = (Lan::default(), [1, 2].map(network));
+    let mut hosts = hosts::<2>(&lan);
+    let [web, client] = [2, 3].map(|position| hosts[1].add_guest(&network, position));
+    let (outsider, machine) = (hosts[0].add_guest(&other, 2), lan.add_machine(99));
+    machine.ip(&format!(
+        "route add default via {}; route add default via {}",
+        lan_addresses(1)[0],
+        lan_addresses(1)[1]
+    ));
+    connect_hosts(&mut hosts[..1], &other);
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &[&web]);
+    directory.rules.announcements =
+        announcements(&hosts[0], 1, |family| AnnouncedTarget::Balancer(balancer(&network, family)));
+    for (family, own) in (0..).zip(&mut directory.rules.announcements) {
+        own.address = network.spec.address_like(balancer(&network, family).inner_address, own.address);
+    }
+    program(&mut hosts, &directory);
+    wait_until_announced(&hosts[0], false);
+    let mut inbox = Inbox::open(&web.namespace, 5353);
+    for address in directory.rules.announcements.iter().map(|own| own.address) {
+        send(&outsider.namespace, (address, 53), "enemy");
+        send(&machine, (address, 53), "enemy");
+        send(&client.namespace, (address, 53), address.to_string());
+        assert_eq!(inbox.wait_for(&address.to_string()), address);
+    }
+    assert_eq!(inbox.sender_of("enemy"), None);
+}
+
+#[test]
+fn udp_client_changes_between_tunnel_and_outside() {
+    let (lan, network) = (Lan::default(), network(1));
+    let mut hosts = hosts::<2>(&lan);
+    let (server, client) = (hosts[0].add_guest(&network, 2), hosts[1].add_guest(&network, 3));
+    let mut directory = connect_hosts(&mut hosts, &network);
+    add_to_group(&mut directory, WEB, &[&server]);
+    let (sockets, mut inbox) = (fixed_sockets(&client), Inbox::open(&server.namespace, 5353));
+    for (step, answers_inside) in [true, false, true].into_iter().enumerate() {
+        let spec = |family| Balancer { answers_inside, preserves_clients: true, ..balancer(&network, family) };
+        directory.rules.announcements = announcements(&hosts[0], 1, |family| AnnouncedTarget::Balancer(spec(family)));
+        program(&mut hosts, &directory);
+        wait_until_announced(&hosts[0], false);
+        for ((socket, address), host) in sockets.iter().zip(lan_addresses(80)).zip(lan_addresses(2)) {
+            let text = format!("{step} {address}");
+            socket.send_to(text.as_bytes(), (address, 53)).unwrap();
+            assert_eq!(inbox.wait_for(&text) == host, !answers_inside);
+        }
     }
 }

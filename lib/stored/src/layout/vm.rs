@@ -21,7 +21,13 @@ stored_enum! {
     SeedFormat = model::vm::SeedFormat { NoCloud, ConfigDrive, Ignition, Unattended }
     RunStrategy = model::vm::RunStrategy { Always, Halted, RerunOnFailure, Manual, Once }
     StopReason = model::vm::StopReason { NeverStarted, GuestShutdown, Asked, Crashed, StartFailed, Unknown, Panicked }
-    DiskBus = model::volume::DiskBus { Virtio, Scsi }
+    DiskBus = model::volume::DiskBus { Virtio, Scsi, #[since(3)] Sata }
+    BootDevice = model::vm::BootDevice { Disk, Cd1, Cd2, Cd3, Cd4 }
+    NicModel = model::vm::NicModel { Virtio, E1000e, E1000, Rtl8139 }
+    WatchdogAction = model::vm::WatchdogAction { Reset, Poweroff, Shutdown }
+    ClockOffset = model::vm::ClockOffset { Utc, Local }
+    TabletBus = model::vm::TabletBus { Usb, Virtio }
+    VideoModel = model::vm::VideoModel { Vga, Virtio, Bochs }
     VolumeSource = model::volume::VolumeSource { Blank, Image(image: ImageRef) }
 }
 
@@ -39,14 +45,35 @@ stored_struct! {
         max_memory: Bytes,
     }
     Guest = model::vm::Guest {
-        system: GuestSystem, firmware: Firmware, tpm: bool, seed: SeedFormat, media: Vec<ImageRef>,
+        system: GuestSystem, firmware: Firmware, tpm: bool, seed: SeedFormat, media: Vec<ImageRef>;
+        #[tag(2, since = 3)] hardware: Hardware,
+        #[tag(3, since = 3)] empty_drives: Vec<u8>,
+        #[tag(4, since = 3)] has_blank_disk: bool,
+        #[tag(5, since = 3)] has_file_disks: bool,
+    }
+    Hardware = model::vm::Hardware {
+        boot_bus: DiskBus,
+        boot_serial: Option<String>,
+        boot_order: Vec<BootDevice>,
+        nic_model: NicModel,
+        generation_id: bool,
+        watchdog: Option<WatchdogAction>,
+        clock: Option<ClockOffset>,
+        hyperv: Vec<String>,
+        tablet: Option<TabletBus>,
+        video: VideoModel,
+        iothread_per_disk: bool,
+        realtime: bool,
     }
     PciId = model::host::PciId { vendor: u16, product: u16 }
     PciAddress = model::host::PciAddress { domain: u32, bus: u8, device: u8, function: u8 }
     DeviceDemand = model::vm::DeviceDemand { kind: PciId, count: u32 }
     IoLimits = model::volume::IoLimits { iops: Option<u64>, bandwidth: Option<Bytes> }
     VolumeSpec = model::volume::VolumeSpec { size: Bytes, source: VolumeSource, limits: IoLimits }
-    Disk = model::volume::Disk { volume: VolumeUid, name: Name, bus: DiskBus, read_only: bool, spec: VolumeSpec }
+    Disk = model::volume::Disk {
+        volume: VolumeUid, name: Name, bus: DiskBus, read_only: bool, spec: VolumeSpec;
+        #[tag(6, since = 3)] serial: Option<String>,
+    }
     NodePages = model::vm::NodePages { node: NodeId, page: PageSize, count: u64 }
     Resources = model::vm::Resources {
         vcpus: Vec<ThreadId>,

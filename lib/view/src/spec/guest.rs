@@ -1,9 +1,10 @@
 //! Guest settings of a VM, in the names of manifests and of the command line.
 
-use berth_model::vm::{Firmware, GuestOverrides, GuestSystem, SeedFormat};
+use berth_model::vm::{Firmware, GuestOverrides, GuestSystem, Hardware, SeedFormat};
 use berth_proto::v1;
 use serde::{Deserialize, Serialize};
 
+use super::HardwareSettings;
 use super::keyword::words;
 
 words! {
@@ -48,14 +49,16 @@ pub struct GuestSettings {
     pub tpm: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seed: Option<SeedWord>,
-    /// Images that are attached as CDs.
+    /// Images that are attached as CDs; an empty name is a drive without a CD.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub media: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hardware: Option<HardwareSettings>,
 }
 
 impl From<&GuestSettings> for v1::Guest {
     fn from(text: &GuestSettings) -> Self {
-        let GuestSettings { system, firmware, tpm, seed, media } = text;
+        let GuestSettings { system, firmware, tpm, seed, media, hardware } = text;
         let overrides = GuestOverrides {
             system: system.map(Into::into),
             firmware: firmware.map(Into::into),
@@ -63,7 +66,8 @@ impl From<&GuestSettings> for v1::Guest {
             seed: seed.map(Into::into),
         };
         let media = media.iter().map(|name| v1::ImageRef { name: name.clone(), ..v1::ImageRef::default() });
-        Self { media: media.collect(), ..Self::from(&overrides) }
+        let hardware = hardware.clone().map(|settings| (&Hardware::from(settings)).into());
+        Self { media: media.collect(), hardware, ..Self::from(&overrides) }
     }
 }
 
@@ -75,6 +79,7 @@ impl GuestSettings {
     /// Converts settings from the API; unknown values are omitted.
     pub fn from_wire(mut wire: v1::Guest) -> Self {
         let media = std::mem::take(&mut wire.media).into_iter().map(|image| image.name).collect();
+        let hardware = wire.hardware.take().and_then(|hardware| Hardware::try_from(hardware).ok()).map(Into::into);
         let (overrides, _) = berth_proto::convert::guest_overrides_from_wire(wire).unwrap_or_default();
         let GuestOverrides { system, firmware, tpm, seed } = overrides;
         Self {
@@ -83,19 +88,22 @@ impl GuestSettings {
             tpm,
             seed: seed.map(Into::into),
             media,
+            hardware,
         }
     }
 
     /// One text for each setting, for people; unset ones are omitted.
     pub fn to_lines(&self) -> Vec<String> {
-        let Self { system, firmware, tpm, seed, media } = self;
+        let Self { system, firmware, tpm, seed, media, hardware } = self;
         let words = [
             system.map(|system| format!("system {}", GuestSystem::from(system))),
             firmware.map(|firmware| format!("firmware {}", Firmware::from(firmware))),
             tpm.map(|tpm| if tpm { "a TPM" } else { "no TPM" }.to_owned()),
             seed.map(|seed| format!("seed {}", SeedFormat::from(seed))),
         ];
-        words.into_iter().flatten().chain(media.iter().map(|name| format!("CD {name}"))).collect()
+        let drives =
+            media.iter().map(|name| if name.is_empty() { "an empty CD drive".into() } else { format!("CD {name}") });
+        words.into_iter().flatten().chain(drives).chain(hardware.iter().flat_map(HardwareSettings::to_lines)).collect()
     }
 }
 
@@ -105,12 +113,14 @@ mod tests {
 
     #[test]
     fn settings_survive_round_trips() {
-        let text = "{ system: windows, firmware: secure-boot, tpm: true, seed: config-drive, media: [virtio-win] }";
+        let text = "{ system: windows, firmware: secure-boot, tpm: true, seed: config-drive, media: [virtio-win, ''], \
+                    hardware: { bootOrder: [cd1, disk], generationId: true, nicModel: e1000e } }";
         let read: GuestSettings = serde_saphyr::from_str(text).unwrap();
         let printed = serde_json::to_string(&read).unwrap();
         assert_eq!(serde_json::from_str::<GuestSettings>(&printed).unwrap(), read);
         assert_eq!(GuestSettings::from_wire((&read).into()), read);
-        let words = "system windows, firmware secure-boot, a TPM, seed config-drive, CD virtio-win";
+        let words = "system windows, firmware secure-boot, a TPM, seed config-drive, CD virtio-win, an empty CD drive, \
+                     bootOrder cd1 disk, generationId, nicModel e1000e";
         assert_eq!(read.to_lines().join(", "), words);
         assert!(serde_saphyr::from_str::<GuestSettings>("{ firmware: efi }").is_err());
     }

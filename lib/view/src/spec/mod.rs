@@ -2,12 +2,14 @@
 
 mod amount;
 mod guest;
+mod hardware;
 mod keyword;
 mod mobility;
 mod placement;
 
 pub use amount::ByteAmount;
 pub use guest::{FirmwareWord, GuestSettings, SeedWord, SystemWord};
+pub use hardware::{BusWord, HardwareSettings};
 pub use keyword::deserialize_keyword;
 pub use mobility::{
     BudgetSpec, EvictionWord, MigrationOptions, MigrationPolicySpec, ProtectionWord, Selection, Share, StallWord,

@@ -29,11 +29,13 @@ fn every_part_of_a_directory_round_trips() {
         egress,
     });
     let balancer = Balancer {
+        name: Some(name("web")),
         inner_address: v4,
+        answers_inside: true,
         ports: vec![BalancedPort { protocol: Protocol::Udp, port: 53, target_port: 5353 }],
         group: Some(GroupId(0)),
         fixed_endpoints: vec![v6],
-        health_check: Some(HealthCheck { port: 80, http_path: Some("/ready".into()) }),
+        health_check: Some(HealthCheck { port: 80, http_path: Some("/ready".into()), is_https: true }),
         preserves_clients: true,
     };
     let announcements = [AnnouncedTarget::Vm(v6), AnnouncedTarget::Balancer(balancer)].map(|target| Announcement {

@@ -547,6 +547,7 @@ pub(super) fn disks() -> BoxedStrategy<Vec<Disk>> {
     });
     let bus = proptest::sample::select(DiskBus::ALL.to_vec());
     let disk = (uid(), name(), bus, any::<bool>(), spec).prop_map(|(volume, name, bus, read_only, spec)| Disk {
+        serial: read_only.then(|| "S-1".to_owned()),
         volume: VolumeUid(volume),
         name,
         bus,
@@ -597,6 +598,12 @@ pub(super) fn desired_entry() -> BoxedStrategy<DesiredEntry> {
     );
     let data = || option::of(vec(any::<u8>(), 0..16).prop_map(UserData));
     let seed_data = (data(), data(), data()).prop_map(|(user_data, vendor_data, network_config)| SeedData {
+        file_disks: Vec::from_iter(vendor_data.clone().map(|data| berth_model::session::FileDisk {
+            label: "cfg".into(),
+            serial: Some("s".into()),
+            is_cd: true,
+            files: [("f".into(), data)].into(),
+        })),
         user_data,
         vendor_data,
         network_config,

@@ -177,7 +177,7 @@ impl World {
             let assignment = host.machine.domains().iter().filter(|(_, domain)| domain.state == DomainState::Paused);
             let kept = assignment.flat_map(|(vm, domain)| {
                 domain.spec.devices.iter().filter_map(|device| match device {
-                    Device::Nic(_, nic) => Some((*vm, nic.index)),
+                    Device::Nic(_, nic, _) => Some((*vm, nic.index)),
                     Device::Disk(_) => None,
                 })
             });

@@ -82,7 +82,7 @@ fn follow(
     let source = Party { address: network.spec.address_like(nic.address.v4, address), groups: &own_groups };
     let target = Party { address, groups: &peer_groups };
     let mut findings = vec![("egress", judge(&rules, Direction::Egress, &from.meta.name, (source, target), port))];
-    match (to, outside::object_with_address(view, address)) {
+    match (to, outside::object_with_address(view, network, address)) {
         (Some(to), _) => findings.extend([
             (
                 "path",

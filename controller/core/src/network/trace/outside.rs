@@ -28,9 +28,15 @@ struct Forwarding<'a> {
     port: Option<(Protocol, u16)>,
 }
 
-pub(super) fn object_with_address(view: &Cluster, address: IpAddr) -> Option<&NetworkObject> {
-    let mut objects = view.network_objects.values().map(AsRef::as_ref);
-    objects.find(|object: &&NetworkObject| object.assignment.as_ref().is_some_and(|own| own.address == address))
+/// An inner address answers only in its own network.
+pub(super) fn object_with_address<'a>(view: &'a Cluster, from: &Network, address: IpAddr) -> Option<&'a NetworkObject> {
+    view.network_objects.values().map(AsRef::as_ref).find(|object: &&NetworkObject| {
+        if from.spec.is_for_guests(address) {
+            view.inner_address(object) == Some(address)
+        } else {
+            object.pool().and(object.assignment.as_ref()).is_some_and(|own| own.address == address)
+        }
+    })
 }
 
 pub(super) fn follow(
@@ -45,7 +51,9 @@ pub(super) fn follow(
     let Some((announcer, network)) = announcer.zip(network) else {
         return vec![("path", Err(format!("no host announces {title}")))];
     };
-    let source = source_address(view, client, announcer);
+    let is_own_balancer =
+        object.spec.kind() == NetworkObjectKind::LoadBalancer && network.uid() == client.network.uid();
+    let source = source_address(view, client, announcer, is_own_balancer);
     let mut path = format!("to {title} on {}", announcer.meta.name);
     if let Some(source) = source {
         path = format!("from {source} {path}");
@@ -89,9 +97,10 @@ pub(super) fn follow(
 
 /// The source that the policies on the announcing host see. None if it is an address of the client's host that the
 /// cluster does not know.
-fn source_address(view: &Cluster, client: Client<'_>, announcer: &Host) -> Option<IpAddr> {
+fn source_address(view: &Cluster, client: Client<'_>, announcer: &Host, is_own_balancer: bool) -> Option<IpAddr> {
     let host = host_of(view, client.vm)?;
-    if host.uid() == announcer.uid() {
+    let is_tunnelled = is_own_balancer && host.inventory.has_release_0_3() && announcer.inventory.has_release_0_3();
+    if is_tunnelled || host.uid() == announcer.uid() {
         return Some(client.address);
     }
     let is_clients = |object: &NetworkObject| {

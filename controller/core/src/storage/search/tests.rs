@@ -26,7 +26,7 @@ fn restored_world() -> World {
     world.assign(vm, host_uid(1), [2], 0);
     world.apply_ok(create_volume_in(1, "fast", VolumeContent::Spec));
     let (bus, expect) = (DiskBus::Virtio, Precondition::default());
-    world.apply_ok(Body::AttachDisk { vm, volume: volume_uid(1), bus, read_only: false, expect });
+    world.apply_ok(Body::AttachDisk { vm, volume: volume_uid(1), bus, read_only: false, serial: None, expect });
     world.cluster.info.as_mut().unwrap().incarnation = Incarnation(1);
     world
 }

@@ -187,8 +187,14 @@ fn attached_resources_need_their_use_right() {
     let device = DeviceDemand { kind: "8086:1572".parse().unwrap(), count: 1 };
     let with_device = VmSpec { devices: vec![device], ..plain.clone() };
     let spec = |spec: &VmSpec| Body::SetSpec { vm, spec: Box::new(spec.clone()), expect: ANY_REVISION };
-    let disk =
-        Body::AttachDisk { vm, volume: volume_uid(1), bus: DiskBus::Virtio, read_only: true, expect: ANY_REVISION };
+    let disk = Body::AttachDisk {
+        vm,
+        volume: volume_uid(1),
+        bus: DiskBus::Virtio,
+        read_only: true,
+        serial: None,
+        expect: ANY_REVISION,
+    };
     for (command, right) in [
         (create_vm_command(2, with_nic.clone()), Right::NetworkUse),
         (spec(&with_nic), Right::NetworkUse),

@@ -60,7 +60,7 @@ fn weighted_commands() -> BoxedStrategy<Body> {
         2 => (vm_uids(), prop_oneof![extras, vm_specs()])
             .prop_map(|(vm, spec)| Body::SetSpec { vm, spec: Box::new(spec), expect: ANY_REVISION }),
         2 => (vm_uids(), volume_uids(), any::<bool>()).prop_map(|(vm, volume, read_only)| {
-            Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only, expect: ANY_REVISION }
+            Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only, serial: None, expect: ANY_REVISION }
         }),
         2 => vm_uids().prop_map(|vm| Body::AttachNic { vm, nic: NicSpec::in_default_network(), expect: ANY_REVISION }),
         1 => Just(Body::AdoptOrphan { host: host_uid(1), vm: orphan().vm, expect: ANY_REVISION }),
@@ -171,7 +171,7 @@ fn every_attempt_succeeds_with_all_rights() {
         create_vm_command(2, spec.clone()),
         Body::SetSpec { vm: vm_uid(1), spec: Box::new(spec), expect: ANY_REVISION },
         Body::AttachNic { vm, nic: NicSpec::in_default_network(), expect: ANY_REVISION },
-        Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: true, expect: ANY_REVISION },
+        Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: true, serial: None, expect: ANY_REVISION },
         Body::AdoptOrphan { host: host_uid(1), vm: orphan().vm, expect: ANY_REVISION },
     ];
     for variant in variants {

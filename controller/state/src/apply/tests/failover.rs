@@ -63,7 +63,7 @@ fn local_volume_is_never_disposable() {
     protect(&mut world, vm, Protection::Disposable);
     world.apply_ok(create_volume_in(1, "fast", VolumeContent::Spec));
     let (volume, bus) = (berth_model::testing::volume_uid(1), berth_model::volume::DiskBus::Virtio);
-    world.apply_ok(Body::AttachDisk { vm, volume, bus, read_only: false, expect: ANY });
+    world.apply_ok(Body::AttachDisk { vm, volume, bus, read_only: false, serial: None, expect: ANY });
     let obstacle = RecoveryObstacle::LocalDisk { volume: "data-1".into(), pool: name("fast") };
     assert_eq!(world.cluster.disk_obstacle_to_recovery(world.current_vm(vm)), Some(obstacle));
     assert_eq!(world.apply_rejected(FailoverCommand::Fence { host: host_uid(1) }.into()), Rejection::PlanOutdated);

@@ -148,7 +148,14 @@ impl Step {
                 Some(match choice {
                     0 => create_volume_command(number, Bytes::mib(8)),
                     1 => Body::DetachDisk { vm: uid(holder), volume, expect },
-                    _ => Body::AttachDisk { vm: uid(holder), volume, bus: DiskBus::Virtio, read_only: false, expect },
+                    _ => Body::AttachDisk {
+                        vm: uid(holder),
+                        volume,
+                        bus: DiskBus::Virtio,
+                        read_only: false,
+                        serial: None,
+                        expect,
+                    },
                 })
             }
             Self::ChangeNic(number, choice) => {
@@ -293,6 +300,7 @@ pub(super) fn command_bodies() -> BoxedStrategy<Body> {
         volume,
         bus: DiskBus::Virtio,
         read_only,
+        serial: None,
         expect: Precondition::default(),
     });
     let volumes = prop_oneof![

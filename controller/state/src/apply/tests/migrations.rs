@@ -27,7 +27,14 @@ const ANY: Precondition = Precondition { revision: None };
 const BEFORE_SWITCH: [MigrationState; 3] = [Booked, Prepared, Copying];
 
 fn attach(vm: VmUid, volume: u128) -> Body {
-    Body::AttachDisk { vm, volume: volume_uid(volume), bus: DiskBus::Virtio, read_only: false, expect: ANY }
+    Body::AttachDisk {
+        vm,
+        volume: volume_uid(volume),
+        bus: DiskBus::Virtio,
+        read_only: false,
+        serial: None,
+        expect: ANY,
+    }
 }
 
 /// A VM that runs on host 1, with the default boot disk, volume 1 in a local pool and volume 2 in a shared one.

@@ -26,7 +26,7 @@ fn assert_rejected(world: &mut World, body: Body, reason: &str) {
 }
 
 fn attach_volume(vm: VmUid, read_only: bool) -> Body {
-    Body::AttachDisk { vm, volume: volume_uid(1), bus: DiskBus::Virtio, read_only, expect: ANY_REVISION }
+    Body::AttachDisk { vm, volume: volume_uid(1), bus: DiskBus::Virtio, read_only, serial: None, expect: ANY_REVISION }
 }
 
 /// A host with a VM that has a volume, and a second host.

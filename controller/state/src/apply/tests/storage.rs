@@ -17,7 +17,7 @@ use crate::{Body, Precondition, Rejection};
 const ANY: Precondition = Precondition { revision: None };
 
 fn attach(vm: VmUid, volume: VolumeUid) -> Body {
-    Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: false, expect: ANY }
+    Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: false, serial: None, expect: ANY }
 }
 
 fn halted_spec() -> VmSpec {

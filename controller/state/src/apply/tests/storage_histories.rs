@@ -51,9 +51,14 @@ pub(super) fn command(world: &World, serial: u32, kind: u8, a: usize, b: usize) 
             let vm = vm?.uid();
             world.assign_command(vm, host, world.resources_on_host(vm, host, [2 + serial % 6], 0))
         }
-        11 | 12 => {
-            Body::AttachDisk { vm: vm?.uid(), volume: volume?, bus: DiskBus::Virtio, read_only: false, expect: ANY }
-        }
+        11 | 12 => Body::AttachDisk {
+            vm: vm?.uid(),
+            volume: volume?,
+            bus: DiskBus::Virtio,
+            read_only: false,
+            serial: None,
+            expect: ANY,
+        },
         13 => Body::DetachDisk { vm: vm?.uid(), volume: vm?.spec.disks.first()?.volume, expect: ANY },
         14 => delete_vm_command(vm?.uid()),
         15 => Body::DeleteVolume { volume: volume?, expect: ANY },

@@ -12,7 +12,14 @@ use crate::outcome::Rejection;
 use crate::testing::{World, create_volume_command, delete_vm_command, report_host_command};
 
 fn attach_volume(vm: VmUid, volume: VolumeUid) -> Body {
-    Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: false, expect: Precondition::default() }
+    Body::AttachDisk {
+        vm,
+        volume,
+        bus: DiskBus::Virtio,
+        read_only: false,
+        serial: None,
+        expect: Precondition::default(),
+    }
 }
 
 fn detach_volume(vm: VmUid, volume: VolumeUid) -> Body {
@@ -178,6 +185,7 @@ fn disk_beyond_free_ports_is_rejected() {
 fn new_vm_takes_volumes_as_stored() {
     let (mut world, _, vm, data) = world_with_volume();
     let disk = Disk {
+        serial: None,
         volume: data,
         name: name("called-otherwise"),
         bus: DiskBus::Scsi,

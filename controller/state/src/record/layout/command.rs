@@ -80,7 +80,10 @@ stored_enum! {
         },
         UpdateVolume { volume: VolumeUid, size: Option<Bytes>, limits: Option<IoLimits>, expect: Precondition },
         DeleteVolume { volume: VolumeUid, expect: Precondition },
-        AttachDisk { vm: VmUid, volume: VolumeUid, bus: DiskBus, read_only: bool, expect: Precondition },
+        AttachDisk {
+            vm: VmUid, volume: VolumeUid, bus: DiskBus, read_only: bool, expect: Precondition;
+            #[tag(1014, since = 3)] serial: Option<String>,
+        },
         DetachDisk { vm: VmUid, volume: VolumeUid, expect: Precondition },
         AttachNic { vm: VmUid, nic: NicSpec, expect: Precondition },
         DetachNic { vm: VmUid, mac: [u8; 6], expect: Precondition },

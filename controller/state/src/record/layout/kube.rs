@@ -1,7 +1,7 @@
 //! Layouts of the objects of the Kubernetes API, and of the commands about them.
 
 use berth_model as model;
-use berth_model::{Bytes, Name};
+use berth_model::{Bytes, Name, Uid};
 use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
@@ -13,6 +13,15 @@ stored_enum! {
         Instancetype, Preference, ClusterInstancetype, ClusterPreference, Namespace,
         #[since(3)] Migration,
         #[since(3)] MigrationPolicy,
+        #[since(3)] Service,
+        #[since(3)] EndpointSlice,
+        #[since(3)] NetworkPolicy,
+        #[since(3)] AttachmentDefinition,
+        #[since(3)] VolumeSnapshot,
+        #[since(3)] VmSnapshot,
+        #[since(3)] VmRestore,
+        #[since(3)] VmClone,
+        #[since(3)] DataSource,
     }
     KubeAction = model::kube::KubeAction { Create, Update, Delete }
     KubeCommand = crate::kube::KubeCommand {
@@ -31,6 +40,8 @@ stored_struct! {
         applied_size: Option<(u32, Bytes)>,
         obstacle: Option<(String, String)>;
         #[tag(1090, since = 3)] is_eviction_applied: bool,
+        #[tag(1091, since = 3)] instance_uid: Option<Uid>,
+        #[tag(1092, since = 3)] ready_instance: Option<Uid>,
     }
     KubeObject = model::kube::KubeObject {
         meta: Meta,

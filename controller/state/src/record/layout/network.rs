@@ -51,7 +51,10 @@ stored_struct! {
     }
     AddressRequest = model::network::AddressRequest { pool: Option<Name>, address: Option<IpAddr>, is_ipv6: bool }
     BalancedPort = model::network::BalancedPort { protocol: Protocol, port: u16, target_port: u16 }
-    HealthCheck = model::network::HealthCheck { port: u16, http_path: Option<String> }
+    HealthCheck = model::network::HealthCheck {
+        port: u16, http_path: Option<String>;
+        #[tag(1030, since = 3)] is_https: bool,
+    }
     LoadBalancerSpec = model::network::LoadBalancerSpec {
         network: Name,
         address: AddressRequest,
@@ -59,7 +62,8 @@ stored_struct! {
         vms: Option<Selector>,
         endpoints: Vec<IpAddr>,
         health_check: Option<HealthCheck>,
-        preserves_clients: bool,
+        preserves_clients: bool;
+        #[tag(1040, since = 3)] is_internal: bool,
     }
     ExternalAddressSpec = model::network::ExternalAddressSpec { network: Name, address: AddressRequest, vm: VmUid }
     SharedAddressSpec = model::network::SharedAddressSpec {

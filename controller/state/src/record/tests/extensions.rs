@@ -1,10 +1,11 @@
 //! Commands of cluster version 3, with extensions and appended variants.
 
-use berth_model::network::DnsConfig;
+use berth_model::network::{DnsConfig, HealthCheck, LoadBalancerSpec, NetworkObjectSpec};
 use berth_model::testing::{NOW, name, network_uid, operator_actor};
 
 use super::{assert_golden, parse_golden};
 use crate::record::{decode_batch, encode_batch};
+use crate::testing::network::{balancer, create_object};
 use crate::{Batch, Body, Command, LabelChanges, Precondition};
 
 const GOLDEN_BATCHES: &str = include_str!("../golden/cluster-3-batches.hex");
@@ -46,4 +47,55 @@ fn extension_at_its_default_needs_no_version() {
     let body = update_project(LabelChanges::default());
     assert_eq!(body.required_cluster_version(), 1);
     assert_eq!(Body::Transaction { steps: vec![command(body)] }.required_cluster_version(), 2);
+}
+
+#[test]
+fn internal_balancer_is_an_extension() {
+    let spec = NetworkObjectSpec::LoadBalancer(LoadBalancerSpec { is_internal: true, ..balancer("api") });
+    let batch = Batch { proposed_at: NOW, commands: vec![command(create_object("api", spec))] };
+    assert_eq!(batch.commands[0].body.required_cluster_version(), 3);
+    let bytes = encode_batch(&batch).unwrap();
+    assert!(bytes.ends_with(&[0x90, 0x08, 0, 1, 1]), "tag 1040, first occurrence, one byte, true");
+    assert_eq!(decode_batch(&bytes).unwrap(), batch);
+}
+
+#[test]
+fn https_check_is_an_extension() {
+    let batches = [false, true].map(|is_https| {
+        let health_check = Some(HealthCheck { port: 6443, http_path: Some("/readyz".into()), is_https });
+        let spec = NetworkObjectSpec::LoadBalancer(LoadBalancerSpec { health_check, ..balancer("api") });
+        Batch { proposed_at: NOW, commands: vec![command(create_object("api", spec))] }
+    });
+    assert_eq!(batches.each_ref().map(|batch| batch.commands[0].body.required_cluster_version()), [2, 3]);
+    let bytes = encode_batch(&batches[1]).unwrap();
+    assert!(bytes.ends_with(&[0x86, 0x08, 0, 1, 1]), "tag 1030, first occurrence, one byte, true");
+    assert_eq!(decode_batch(&bytes).unwrap(), batches[1]);
+}
+
+#[test]
+fn hardware_and_serial_numbers_are_extensions() {
+    use berth_model::testing::{vm_spec, vm_uid, volume_uid};
+    use berth_model::vm::{BootDevice, Guest, Hardware, NicModel, VmSpec};
+    use berth_model::volume::DiskBus;
+
+    let hardware = Hardware {
+        boot_bus: DiskBus::Sata,
+        boot_order: vec![BootDevice::Cd1],
+        nic_model: NicModel::E1000e,
+        ..Hardware::default()
+    };
+    let guest =
+        Guest { hardware, has_blank_disk: true, has_file_disks: true, ..Guest::defaults() }.with_drives(vec![None]);
+    let create = crate::testing::create_vm_command(1, VmSpec { guest, ..vm_spec(1, berth_model::Bytes::mib(64)) });
+    let (vm, volume, expect) = (vm_uid(1), volume_uid(1), Precondition::default());
+    let attach =
+        Body::AttachDisk { vm, volume, bus: DiskBus::Virtio, read_only: false, serial: Some("A".into()), expect };
+    let tags_2_to_5 = [2, 0, 13, 2, 0, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 3, 0, 2, 1, 0, 4, 0, 1, 1, 5, 0, 1, 1];
+    for (body, extensions) in [(create, &tags_2_to_5[..]), (attach, &[0xf6, 0x07, 0, 3, 1, 1, b'A'])] {
+        assert_eq!(body.required_cluster_version(), 3);
+        let batch = Batch { proposed_at: NOW, commands: vec![command(body)] };
+        let bytes = encode_batch(&batch).unwrap();
+        assert!(bytes.ends_with(extensions), "{bytes:?}");
+        assert_eq!(decode_batch(&bytes).unwrap(), batch);
+    }
 }

@@ -22,7 +22,7 @@ fn object(kind: KubeKind) -> KubeObject {
         is_restarting: false,
         applied_size: Some((2, Bytes::mib(64))),
         obstacle: Some(("Reason".into(), "why".into())),
-        is_eviction_applied: false,
+        ..KubeProgress::default()
     };
     KubeObject {
         meta: Meta::new(Name::default_project(), name(kind.name()), Uid::from_bits(kind as u128 + 1), NOW),
@@ -82,11 +82,19 @@ fn kube_batch_golden_bytes() {
 #[test]
 fn kube_mobility_golden_bytes() {
     let progress = KubeProgress { is_eviction_applied: true, ..KubeProgress::default() };
+    let (instance_uid, ready_instance) = (Some(Uid::from_bits(1)), Some(Uid::from_bits(2)));
+    let of_instance = KubeProgress { instance_uid, ready_instance, ..KubeProgress::default() };
     let (key, expect) = (object(KubeKind::VirtualMachine).key(), Precondition::default());
     let batches = [
         ("Migration", put(KubeAction::Create, KubeKind::Migration)),
         ("MigrationPolicy", put(KubeAction::Create, KubeKind::MigrationPolicy)),
-        ("EvictionApplied", KubeCommand::NoteProgress { key, progress, expect }),
+        ("VolumeSnapshot", put(KubeAction::Create, KubeKind::VolumeSnapshot)),
+        ("VmSnapshot", put(KubeAction::Create, KubeKind::VmSnapshot)),
+        ("VmRestore", put(KubeAction::Create, KubeKind::VmRestore)),
+        ("VmClone", put(KubeAction::Create, KubeKind::VmClone)),
+        ("DataSource", put(KubeAction::Create, KubeKind::DataSource)),
+        ("EvictionApplied", KubeCommand::NoteProgress { key: key.clone(), progress, expect }),
+        ("Instance", KubeCommand::NoteProgress { key, progress: of_instance, expect }),
     ]
     .map(|(label, command)| {
         let commands = vec![Command { request: None, actor: Actor::leader(), body: command.into() }];

@@ -52,8 +52,9 @@ fn world_and_commands() -> (World, Vec<Body>) {
     let web = LoadBalancerSpec {
         address: AddressRequest { pool: Some(name("outside")), address: "192.0.2.11".parse().ok(), is_ipv6: false },
         endpoints: vec![[10, 128, 0, 9].into()],
-        health_check: Some(HealthCheck { port: 81, http_path: Some("/ready".into()) }),
+        health_check: Some(HealthCheck { port: 81, http_path: Some("/ready".into()), is_https: false }),
         preserves_clients: true,
+        is_internal: false,
         ..balancer("web")
     };
     let [kept, removed] = [100, 101].map(|last| IpAddr::from([10, 128, 0, last]));

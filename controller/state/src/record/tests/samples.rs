@@ -76,6 +76,7 @@ fn guest() -> Guest {
         tpm: true,
         seed: SeedFormat::Unattended,
         media: vec![ImageRef { name: name("virtio-win"), sha256: digest(9), virtual_size: Bytes::mib(700) }],
+        ..Guest::defaults()
     }
 }
 
@@ -87,6 +88,7 @@ fn volume_specs() -> [VolumeSpec; 2] {
 
 fn disks() -> Vec<Disk> {
     let disk = |(number, (bus, spec))| Disk {
+        serial: None,
         volume: volume_uid(number),
         name: name("data"),
         bus,

@@ -96,7 +96,7 @@ fn apply_change(desired: &mut DesiredVm, word: VmChange) {
             disks.retain(|disk| disk.volume != volume);
             if disks.len() == before {
                 let (name, spec) = (name("data"), empty_volume_spec(Bytes::gib(1)));
-                disks.push(Disk { volume, name, bus: DiskBus::Virtio, read_only, spec });
+                disks.push(Disk { volume, name, bus: DiskBus::Virtio, read_only, spec, serial: None });
             }
             desired.plug_count += 1;
         }

@@ -72,6 +72,7 @@ impl World {
             | Step::Plug { .. }
             | Step::Unplug { .. }
             | Step::Adjust { .. }
+            | Step::ChangeCd { .. }
             | Step::Grow { .. }
             | Step::Pause(_)
             | Step::Resume { .. }
@@ -171,6 +172,7 @@ impl World {
                     | Step::ReadBack(_)
                     | Step::Unplug { .. }
                     | Step::Adjust { .. }
+                    | Step::ChangeCd { .. }
                     | Step::Grow { .. }
                     | Step::Pause(_)
                     | Step::Resume { .. }
@@ -253,7 +255,7 @@ impl World {
         }
         let new = |device: &Device| match device {
             Device::Disk(_) => None,
-            Device::Nic(_, nic) => Some((nic.network, nic.address)),
+            Device::Nic(_, nic, _) => Some((nic.network, nic.address)),
         };
         let running =
             self.hosts.iter().flat_map(|host| host.machine.domains().iter().map(move |existing| (host, existing)));

@@ -47,7 +47,14 @@ fn migration_of_unfit_vm_is_rejected() {
     assert_rejected(&mut downgraded, to(2), "cannot migrate");
 
     world.apply_ok(create_volume_in(3, "fast", VolumeContent::Spec));
-    world.apply_ok(Body::AttachDisk { vm, volume: volume_uid(3), bus: DiskBus::Virtio, read_only: true, expect: ANY });
+    world.apply_ok(Body::AttachDisk {
+        vm,
+        volume: volume_uid(3),
+        bus: DiskBus::Virtio,
+        read_only: true,
+        serial: None,
+        expect: ANY,
+    });
     assert_rejected(&mut world, to(2), "read-only");
 }
 

@@ -106,7 +106,7 @@ pub(crate) fn every_body() -> Vec<Body> {
             expect,
         },
         Body::DeleteVolume { volume: volume_uid(1), expect },
-        Body::AttachDisk { vm, volume: volume_uid(1), bus: DiskBus::Scsi, read_only: true, expect },
+        Body::AttachDisk { vm, volume: volume_uid(1), bus: DiskBus::Scsi, read_only: true, serial: None, expect },
         Body::DetachDisk { vm, volume: volume_uid(1), expect },
         Body::AttachNic { vm, nic: lan_nic(), expect },
         Body::DetachNic { vm, mac: desired_nic().address.mac, expect },

@@ -38,6 +38,7 @@ impl World {
                         memory: domain.memory,
                         affinity: domain.affinity.clone(),
                         pinned_threads: domain.resources.vcpus.iter().copied().collect(),
+                        cds: Vec::new(),
                         devices: domain.devices.iter().map(Device::as_observed).collect(),
                         is_verified: ending == WorkResult::Success,
                         is_held_by_migration: false,
@@ -81,7 +82,7 @@ impl World {
             }
             Step::Pause(vm) => self.change_state(*vm, DomainState::Running, DomainState::Paused),
             Step::Resume { vm, .. } => self.change_state(*vm, DomainState::Paused, DomainState::Running),
-            Step::Adjust { .. } | Step::Reset { .. } => {}
+            Step::Adjust { .. } | Step::ChangeCd { .. } | Step::Reset { .. } => {}
             Step::Migration { vm, action, .. } => {
                 if !self.apply_migration_action(*vm, action) {
                     return StepResult::Failed(failed_error("MigrationFailed"));

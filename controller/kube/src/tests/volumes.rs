@@ -1,0 +1,163 @@
+//! Volumes that are plugged into VMs, their access modes, and DataSources.
+
+use berth_model::session::{Report, VmReport};
+use berth_model::testing::{host_uid, observed};
+use berth_model::vm::{DomainState, Observed, Resources, StopReason};
+use berth_model::volume::Volume;
+use berth_model::{Name, VmUid};
+use berth_state::testing::report_host_command;
+use berth_state::testing::storage::finish_job;
+
+use super::*;
+
+pub(super) const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+pub(super) const DATA_VOLUMES: &str = "/apis/cdi.kubevirt.io/v1beta1/namespaces/default/datavolumes";
+const DATA_SOURCES: &str = "/apis/cdi.kubevirt.io/v1beta1/namespaces/default/datasources";
+
+pub(super) fn data_volume(name: &str, source: &Value) -> Value {
+    json!({"metadata": {"name": name}, "spec": {"source": source, "storage": {"resources": {"requests": {"storage": "1Gi"}}}}})
+}
+
+pub(super) fn blank(name: &str) -> Value {
+    data_volume(name, &json!({"blank": {}}))
+}
+
+impl Test {
+    pub(super) fn volume_named(&self, name: &str) -> Option<Volume> {
+        let view = self.cluster();
+        view.volume_by_name(&Name::default_project(), &name.parse().unwrap()).map(|volume| Volume::clone(volume))
+    }
+
+    /// Ends the running jobs, and lets the leader go on.
+    pub(super) async fn end_jobs(&self, succeeds: bool) {
+        for job in self.cluster().running_jobs() {
+            self.apply(finish_job(job, succeeds));
+        }
+        self.settle().await;
+    }
+
+    pub(super) async fn create_on_host(&self, object: &Value, host: u32) -> VmUid {
+        let uid = VmUid(self.create(VMS, object).await["metadata"]["uid"].as_str().unwrap().parse().unwrap());
+        let (world, host) = (self.world(), host_uid(host.into()));
+        let shared_cpu = world.current_vm(uid).spec.booked_shared_cpu(world.cluster.hosts[&host].spec.overcommit);
+        let resources = Resources { shared_cpu, ..world.resources_on_host(uid, host, [], 0) };
+        self.apply(world.assign_command(uid, host, resources));
+        uid
+    }
+
+    pub(super) async fn plug(&self, verb: &str, vm: &str, volume: &str) {
+        let options = match verb {
+            "addvolume" => json!({"name": volume, "disk": {}, "volumeSource": {"dataVolume": {"name": volume}}}),
+            _ => json!({"name": volume}),
+        };
+        let path = format!("/apis/subresources.kubevirt.io/v1/namespaces/default/virtualmachines/{vm}/{verb}");
+        self.ok(&format!("PUT {path}"), &options).await;
+    }
+
+    /// The host reports that it has done all that it was told, and that the VM is stopped.
+    pub(super) fn report_done(&self, host: u32, vm: VmUid) {
+        let current = self.cluster().vms[&vm].clone();
+        let state = DomainState::Stopped(StopReason::Asked);
+        let (restart_count, plug_count) = (current.restart_count, current.plug_count);
+        let seen =
+            Observed { restart_count, plug_count, ..observed(current.assignment.as_ref().unwrap().epoch, state) };
+        let report = Report { number: 2, vms: vec![(vm, VmReport::Seen(seen))], ..Report::default() };
+        self.apply(report_host_command(host, report));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn plugged_volume_is_not_taken_for_the_boot_disk() {
+    let test = Test::new();
+    let mut bare = vm("bare");
+    bare["spec"]["template"]["spec"]["domain"] = json!({"memory": {"guest": "128Mi"}});
+    let uid = test.create_on_host(&bare, 1).await;
+    test.create(DATA_VOLUMES, &blank("extra")).await;
+    test.plug("addvolume", "bare", "extra").await;
+    assert_eq!(test.cluster().vms[&uid].spec.disks[0].name.as_str(), "extra");
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_volume_follows_to_a_vm_on_another_host() {
+    let test = Test::new();
+    let (first, second) = (test.create_on_host(&vm("a"), 1).await, test.create_on_host(&vm("b"), 2).await);
+    test.create(DATA_VOLUMES, &blank("data")).await;
+    test.plug("addvolume", "a", "data").await;
+    test.plug("removevolume", "a", "data").await;
+    test.plug("addvolume", "b", "data").await;
+    test.settle().await;
+    assert_eq!(test.cluster().running_jobs().count(), 0, "the first guest may still write to it");
+    test.report_done(1, first);
+    test.settle().await;
+    test.end_jobs(true).await;
+    let volume = test.volume_named("data").unwrap();
+    assert_eq!((volume.host, volume.holder), (Some(host_uid(2)), Some(second)));
+    let terms = &test.get("/api/v1/persistentvolumes/default.data").await["spec"]["nodeAffinity"]["required"];
+    let host = test.cluster().hosts[&host_uid(2)].meta.name.clone();
+    assert_eq!(terms["nodeSelectorTerms"][0]["matchExpressions"][0]["values"], json!([host]));
+
+    test.plug("removevolume", "b", "data").await;
+    test.report_done(2, second);
+    test.plug("addvolume", "a", "data").await;
+    test.end_jobs(false).await;
+    assert!(test.cluster().running_jobs().all(|job| job.copies.is_empty()), "a failed move is not repeated at once");
+    assert_eq!(test.volume_named("data").unwrap().host, Some(host_uid(2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletion_answers_when_the_detached_volume_is_gone() {
+    let test = Test::new();
+    let uid = test.create_on_host(&vm("a"), 1).await;
+    test.create(DATA_VOLUMES, &blank("brief")).await;
+    test.plug("addvolume", "a", "brief").await;
+    test.plug("removevolume", "a", "brief").await;
+    let path = format!("{DATA_VOLUMES}/brief");
+    let client = async {
+        test.delete(&path).await;
+        test.refused(404, &format!("GET {path}"), &Value::Null).await;
+    };
+    let host = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        test.report_done(1, uid);
+    };
+    tokio::join!(client, host);
+}
+
+#[tokio::test(start_paused = true)]
+async fn modes_that_the_pool_cannot_give_are_refused() {
+    let test = Test::new();
+    let claim = |class: &str, mode: &str| {
+        let spec =
+            json!({"accessModes": [mode], "storageClassName": class, "resources": {"requests": {"storage": "0"}}});
+        json!({"metadata": {"name": "shared"}, "spec": spec})
+    };
+    for (class, mode) in [("local", "ReadWriteMany"), ("", "ReadWriteMany"), ("nfs", "ReadOnlyMany")] {
+        test.refused(422, &format!("POST {CLAIMS}"), &claim(class, mode)).await;
+    }
+    let created = test.create(CLAIMS, &claim("nfs", "ReadWriteMany")).await;
+    assert_eq!(
+        created["status"],
+        json!({"phase": "Bound", "accessModes": ["ReadWriteMany"], "capacity": {"storage": "1Mi"}})
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_source_is_ready_while_its_volume_exists() {
+    let test = Test::new();
+    let ready = async || test.get(&format!("{DATA_SOURCES}/os")).await["status"]["conditions"][0]["status"].clone();
+    let source = |namespace| json!({"metadata": {"name": "os"}, "spec": {"source": {"pvc": {"name": "golden", "namespace": namespace}}}});
+    test.refused(422, &format!("POST {DATA_SOURCES}"), &source("shop")).await;
+    let reference = json!({"kind": "DataSource", "name": "os", "namespace": "default"});
+    let copies = DATA_VOLUMES.replace("default", "shop");
+    test.create(&copies, &json!({"metadata": {"name": "root"}, "spec": {"sourceRef": reference}})).await;
+    test.create(DATA_SOURCES, &source("default")).await;
+    assert_eq!(ready().await, "False");
+    test.create(DATA_VOLUMES, &data_volume("golden", &json!({"registry": {"url": "docker://berth.dev/images/tiny"}})))
+        .await;
+    test.settle().await;
+    assert_eq!(ready().await, "True");
+    assert_eq!(test.get(&format!("{copies}/root")).await["status"]["phase"], "Succeeded");
+    test.delete(&format!("{DATA_VOLUMES}/golden")).await;
+    test.settle().await;
+    assert_eq!(ready().await, "False");
+}

@@ -1,0 +1,198 @@
+//! Devices, clock and features of a VM.
+
+use berth_control::admit::CreateVm;
+use berth_model::vm::{ClockOffset, Hardware, NicModel, Performance, TabletBus, VideoModel, Vm, WatchdogAction};
+use berth_model::volume::DiskBus;
+use berth_state::Cluster;
+use serde_json::{Value, json};
+
+use super::disks::Disks;
+use super::{TEMPLATE, count, unsupported};
+use crate::json::Json as _;
+use crate::status::{Result, Status};
+
+/// KubeVirt has no field for it.
+pub(crate) const GENERATION_ID_ANNOTATION: &str = "berth.dev/generation-id";
+
+/// KubeVirt's name of one of [`Hardware::ENLIGHTENMENTS`].
+pub(crate) fn enlightenment_field(name: &str) -> &str {
+    if name == "stimer" { "synictimer" } else { name }
+}
+
+/// Completes a request that has its size already. Returns warnings.
+pub(super) fn set_hardware(
+    view: &Cluster,
+    request: &mut CreateVm,
+    (spec, annotations): (&Value, &Value),
+    disks: &Disks,
+    existing: Option<&Vm>,
+) -> Result<Vec<String>> {
+    let (domain, devices) = (&spec["domain"], &spec["domain"]["devices"]);
+    let mut warnings = fixed_settings(domain);
+    let (watchdog, hyperv) = (&devices["watchdog"]["i6300esb"], &domain["features"]["hyperv"]);
+    let action = choose("domain.devices.watchdog.i6300esb.action", &watchdog["action"], &WatchdogAction::ALL)?;
+    let enlightenments =
+        Hardware::ENLIGHTENMENTS.into_iter().filter(|(name, _)| is_on(&hyperv[enlightenment_field(name)]));
+    // Only Berth's own API can ask for the time zone of the host.
+    let local_time = existing.and_then(|vm| vm.spec.guest.hardware.clock).filter(|clock| *clock == ClockOffset::Local);
+    let hardware = Hardware {
+        boot_bus: disks.boot_bus,
+        boot_serial: disks.boot_serial.clone(),
+        boot_order: disks.boot_order.clone(),
+        nic_model: nic_model(devices)?,
+        generation_id: annotations[GENERATION_ID_ANNOTATION] == "true",
+        watchdog: (!watchdog.is_null()).then(|| action.unwrap_or(WatchdogAction::Reset)),
+        clock: if domain["clock"]["utc"].is_null() { local_time } else { Some(ClockOffset::Utc) },
+        hyperv: enlightenments.map(|(name, _)| name.to_owned()).collect(),
+        tablet: tablet(devices)?,
+        video: choose("domain.devices.video.type", &devices["video"]["type"], &VideoModel::ALL)?.unwrap_or_default(),
+        iothread_per_disk: set_iothreads(request, domain, &mut warnings)?,
+        realtime: !domain["cpu"]["realtime"].is_null(),
+    };
+    if view.has_hardware_options() {
+        // The CDs are known only when their images exist.
+        request.media = vec![String::new(); disks.media.len()];
+        request.hardware = Some(hardware);
+    } else if existing.is_none() && (hardware.boot_bus == DiskBus::Sata || hardware.nic_model != NicModel::Virtio) {
+        return Err(needs_version(&format!("{TEMPLATE}.domain.devices"), "a device for guests without virtio"));
+    } else if hardware != Hardware::default() {
+        // Release 0.2 has accepted such VMs.
+        warnings.push("the VM gets the default devices, features and boot order: others need cluster version 3".into());
+    }
+    Ok(warnings)
+}
+
+pub(super) fn needs_version(field: &str, what: &str) -> Status {
+    Status::invalid(field, format!("{what} needs cluster version 3; see 'berth cluster raise-version'"))
+}
+
+/// The choice with this name; none if the field is blank.
+pub(super) fn choose<T: Copy + ToString>(field: &str, name: &Value, choices: &[T]) -> Result<Option<T>> {
+    if name.is_blank() {
+        return Ok(None);
+    }
+    choices.iter().find(|choice| *name == choice.to_string()).map(|choice| Some(*choice)).ok_or_else(|| {
+        let names: Vec<_> = choices.iter().map(ToString::to_string).collect();
+        unsupported(&format!("{TEMPLATE}.{field}"), name, &names.join(" or "))
+    })
+}
+
+fn is_on(feature: &Value) -> bool {
+    !feature.is_null() && feature["enabled"] != false
+}
+
+/// A setting that a guest may depend on, and would not get.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Unsupported {
+    field: String,
+    reason: &'static str,
+}
+
+impl Unsupported {
+    pub(super) fn refusal(&self) -> Status {
+        Status::invalid(&self.field, self.reason)
+    }
+
+    pub(super) fn warning(&self) -> String {
+        format!("{} has no effect: {}", self.field, self.reason)
+    }
+}
+
+pub(super) fn unsupported_settings(domain: &Value) -> Vec<Unsupported> {
+    let (cpu, clock, devices) = (&domain["cpu"], &domain["clock"], &domain["devices"]);
+    let has_own_nodes = cpu["dedicatedCpuPlacement"].is_true() && !domain["memory"]["hugepages"].is_null();
+    let refusals = [
+        ("launchSecurity", !domain["launchSecurity"].is_null(), "Berth does not encrypt the memory of guests"),
+        (
+            "devices.useVirtioTransitional",
+            devices["useVirtioTransitional"].is_true(),
+            "use sata and e1000 for such a guest",
+        ),
+        (
+            "devices.watchdog",
+            !devices["watchdog"].is_null() && devices["watchdog"]["i6300esb"].is_null(),
+            "it needs i6300esb",
+        ),
+        ("devices.inputs", devices["inputs"].items().len() > 1, "a VM can have one tablet"),
+        ("clock.timezone", !clock["timezone"].is_blank(), "only utc is supported"),
+        (
+            "clock.utc.offsetSeconds",
+            clock["utc"]["offsetSeconds"].as_i64().is_some_and(|seconds| seconds != 0),
+            "only 0 is supported",
+        ),
+        ("cpu.realtime.mask", !cpu["realtime"]["mask"].is_blank(), "all CPUs get the real-time priority, or none"),
+        ("cpu.numa", !cpu["numa"].is_blank() && !has_own_nodes, "it needs cpu.dedicatedCpuPlacement and hugepages"),
+    ];
+    let refused = refusals.into_iter().filter(|(_, is_refused, _)| *is_refused);
+    refused.map(|(field, _, reason)| Unsupported { field: format!("{TEMPLATE}.domain.{field}"), reason }).collect()
+}
+
+/// Warnings about settings that differ from the only value that Berth has.
+fn fixed_settings(domain: &Value) -> Vec<String> {
+    let has_hyperv = domain["features"]["hyperv"].entries().any(|(_, feature)| is_on(feature));
+    let fixed = [
+        ("features.acpi.enabled", json!(true)),
+        ("features.apic.enabled", json!(true)),
+        ("features.smm.enabled", json!(true)),
+        ("features.hyperv.spinlocks.spinlocks", json!(8191)),
+        ("features.hyperv.synictimer.direct.enabled", json!(true)),
+        ("features.hyperv.reenlightenment.enabled", json!(false)),
+        ("clock.timer.hpet.present", json!(false)),
+        ("clock.timer.pit.present", json!(true)),
+        ("clock.timer.pit.tickPolicy", json!("delay")),
+        ("clock.timer.rtc.present", json!(true)),
+        ("clock.timer.rtc.tickPolicy", json!("catchup")),
+        ("clock.timer.hyperv.present", json!(has_hyperv)),
+        ("devices.autoattachMemBalloon", json!(!domain["cpu"]["dedicatedCpuPlacement"].is_true())),
+    ];
+    let warning = |(path, actual): (&str, Value)| {
+        let (parent, name) = path.rsplit_once('.')?;
+        let parent = parent.split('.').fold(domain, |value, name| &value[name]);
+        // An object without its switch is switched on.
+        let is_implied = parent.is_object() && parent[name].is_null() && ["enabled", "present"].contains(&name);
+        let requested = if is_implied { &Value::Bool(true) } else { &parent[name] };
+        (!requested.is_blank() && *requested != actual)
+            .then(|| format!("{TEMPLATE}.domain.{path} has no effect: it is {actual} for this VM"))
+    };
+    fixed.into_iter().filter_map(warning).collect()
+}
+
+fn nic_model(devices: &Value) -> Result<NicModel> {
+    let mut common = None;
+    for (index, interface) in devices["interfaces"].items().iter().enumerate() {
+        let field = format!("domain.devices.interfaces[{index}].model");
+        let model = choose(&field, &interface["model"], &NicModel::ALL)?.unwrap_or_default();
+        if *common.get_or_insert(model) != model {
+            return Err(Status::invalid(
+                &format!("{TEMPLATE}.{field}"),
+                "all interfaces of a VM must have the same model",
+            ));
+        }
+    }
+    Ok(common.unwrap_or_default())
+}
+
+fn tablet(devices: &Value) -> Result<Option<TabletBus>> {
+    let Some(input) = devices["inputs"].items().first() else {
+        return Ok(devices["autoattachInputDevice"].is_true().then_some(TabletBus::Usb));
+    };
+    choose("domain.devices.inputs[0].type", &input["type"], &["tablet"])?;
+    Ok(choose("domain.devices.inputs[0].bus", &input["bus"], &TabletBus::ALL)?.or(Some(TabletBus::Usb)))
+}
+
+/// Returns whether each disk gets an IOThread.
+fn set_iothreads(request: &mut CreateVm, domain: &Value, warnings: &mut Vec<String>) -> Result<bool> {
+    let policy = choose("domain.ioThreadsPolicy", &domain["ioThreadsPolicy"], &["shared", "auto", "supplementalPool"])?;
+    let field = format!("{TEMPLATE}.domain.ioThreads.supplementalPoolThreadCount");
+    match (policy, count(&domain["ioThreads"]["supplementalPoolThreadCount"], &field)?) {
+        (Some("supplementalPool"), None) => return Err(Status::required(&field)),
+        (Some("supplementalPool"), threads) if request.performance == Some(Performance::High) => {
+            request.tuning.dedicated_iothreads = threads;
+            return Ok(false);
+        }
+        (_, Some(_)) => warnings.push(format!("{field} has no effect without supplementalPool and dedicated CPUs")),
+        (_, None) => {}
+    }
+    let has_own_thread = |disk: &Value| disk["dedicatedIOThread"].is_true();
+    Ok(policy.is_some_and(|policy| policy != "shared") || domain["devices"]["disks"].items().iter().any(has_own_thread))
+}

@@ -1,0 +1,208 @@
+//! Hardware of a VM, in the names of manifests and of the command line.
+
+use berth_model::vm::{BootDevice, ClockOffset, Hardware, NicModel, TabletBus, VideoModel, WatchdogAction};
+use berth_model::volume::DiskBus;
+use serde::{Deserialize, Serialize};
+
+use super::keyword::words;
+
+words! {
+    /// How a disk is connected.
+    BusWord of DiskBus {
+        /// Own virtio-blk device with several queues; the fastest
+        Virtio = "virtio",
+        /// Disk on the SCSI controller of the VM; allows more disks than virtio, up to 64 volumes in total
+        Scsi = "scsi",
+        /// For guests without virtio drivers; attached and detached only while the VM is stopped
+        Sata = "sata",
+    }
+    /// A device from which the firmware can boot.
+    BootWord of BootDevice {
+        /// The boot disk
+        Disk = "disk",
+        /// The first CD drive
+        Cd1 = "cd1",
+        /// The second CD drive
+        Cd2 = "cd2",
+        /// The third CD drive
+        Cd3 = "cd3",
+        /// The fourth CD drive
+        Cd4 = "cd4",
+    }
+    /// The kind of NIC that a guest sees.
+    NicModelWord of NicModel {
+        /// virtio-net, the fastest
+        Virtio = "virtio",
+        /// Intel 82574L, for which current systems have a driver
+        E1000e = "e1000e",
+        /// Intel 82540EM, for older systems
+        E1000 = "e1000",
+        /// Realtek 8139, for very old systems
+        Rtl8139 = "rtl8139",
+    }
+    /// What a watchdog does when the guest stops feeding it.
+    WatchdogWord of WatchdogAction {
+        /// Resets the VM
+        Reset = "reset",
+        /// Ends the run, as if the guest had shut down
+        Poweroff = "poweroff",
+        /// Presses the power button
+        Shutdown = "shutdown",
+    }
+    /// What the hardware clock of a guest shows.
+    ClockWord of ClockOffset {
+        /// UTC
+        Utc = "utc",
+        /// The time in the zone of the host
+        Local = "local",
+    }
+    /// How a tablet is connected.
+    TabletWord of TabletBus {
+        /// USB, which needs no special driver
+        Usb = "usb",
+        /// virtio, which costs less CPU time
+        Virtio = "virtio",
+    }
+    /// The graphics card of a VM.
+    VideoWord of VideoModel {
+        /// Standard VGA
+        Vga = "vga",
+        /// virtio-gpu with VGA
+        Virtio = "virtio",
+        /// A plain frame buffer, for UEFI
+        Bochs = "bochs",
+    }
+}
+
+/// Devices and features of a VM that differ from the default.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "clap", derive(clap::Args), command(next_help_heading = "Hardware", about = None, long_about = None))]
+#[serde(deny_unknown_fields, rename_all = "camelCase", default)]
+pub struct HardwareSettings {
+    /// Bus of the boot disk
+    #[cfg_attr(feature = "clap", arg(long, value_name = "BUS"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub boot_bus: Option<BusWord>,
+    /// Serial number of the boot disk, instead of the UID of the VM
+    #[cfg_attr(feature = "clap", arg(long, value_name = "TEXT"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub boot_serial: Option<String>,
+    /// Boot only from these devices, such as cd1,disk; by default from the disk, then from the CDs
+    #[cfg_attr(feature = "clap", arg(long, value_name = "DEVICES", value_delimiter = ','))]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub boot_order: Vec<BootWord>,
+    /// Model of all NICs
+    #[cfg_attr(feature = "clap", arg(long, value_name = "MODEL"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nic_model: Option<NicModelWord>,
+    /// Add an ID that tells the guest when its boot disk was restored or copied
+    #[cfg_attr(feature = "clap", arg(long))]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub generation_id: bool,
+    /// Add an i6300esb watchdog with this action
+    #[cfg_attr(feature = "clap", arg(long, value_name = "ACTION"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub watchdog: Option<WatchdogWord>,
+    /// Time that the hardware clock shows; by default local for Windows, otherwise utc
+    #[cfg_attr(feature = "clap", arg(long, value_name = "TIME"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock: Option<ClockWord>,
+    /// Hyper-V enlightenments, such as relaxed,vapic; by default all for Windows, otherwise none
+    #[cfg_attr(feature = "clap", arg(long, value_name = "NAMES", value_delimiter = ','))]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hyperv: Vec<String>,
+    /// Add a tablet, which keeps the pointer of a VNC client in step
+    #[cfg_attr(feature = "clap", arg(long, value_name = "BUS"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tablet: Option<TabletWord>,
+    /// Graphics card
+    #[cfg_attr(feature = "clap", arg(long, value_name = "MODEL"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub video: Option<VideoWord>,
+    /// Give each virtio disk an IOThread
+    #[cfg_attr(feature = "clap", arg(long))]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub iothread_per_disk: bool,
+    /// Run the virtual CPUs with a real-time priority; needs the template 'high'
+    #[cfg_attr(feature = "clap", arg(long))]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub realtime: bool,
+}
+
+impl From<HardwareSettings> for Hardware {
+    fn from(settings: HardwareSettings) -> Self {
+        let HardwareSettings {
+            boot_bus,
+            boot_serial,
+            boot_order,
+            nic_model,
+            generation_id,
+            watchdog,
+            clock,
+            hyperv,
+            tablet,
+            video,
+            iothread_per_disk,
+            realtime,
+        } = settings;
+        Self {
+            boot_bus: boot_bus.map(Into::into).unwrap_or_default(),
+            boot_serial,
+            boot_order: boot_order.into_iter().map(Into::into).collect(),
+            nic_model: nic_model.map(Into::into).unwrap_or_default(),
+            generation_id,
+            watchdog: watchdog.map(Into::into),
+            clock: clock.map(Into::into),
+            hyperv,
+            tablet: tablet.map(Into::into),
+            video: video.map(Into::into).unwrap_or_default(),
+            iothread_per_disk,
+            realtime,
+        }
+    }
+}
+
+impl From<Hardware> for HardwareSettings {
+    fn from(hardware: Hardware) -> Self {
+        let Hardware {
+            boot_bus,
+            boot_serial,
+            boot_order,
+            nic_model,
+            generation_id,
+            watchdog,
+            clock,
+            hyperv,
+            tablet,
+            video,
+            iothread_per_disk,
+            realtime,
+        } = hardware;
+        Self {
+            boot_bus: (boot_bus != DiskBus::default()).then(|| boot_bus.into()),
+            boot_serial,
+            boot_order: boot_order.into_iter().map(Into::into).collect(),
+            nic_model: (nic_model != NicModel::default()).then(|| nic_model.into()),
+            generation_id,
+            watchdog: watchdog.map(Into::into),
+            clock: clock.map(Into::into),
+            hyperv,
+            tablet: tablet.map(Into::into),
+            video: (video != VideoModel::default()).then(|| video.into()),
+            iothread_per_disk,
+            realtime,
+        }
+    }
+}
+
+impl HardwareSettings {
+    /// One text for each setting, for people, such as `bootOrder cd1 disk`.
+    pub(super) fn to_lines(&self) -> Vec<String> {
+        let line = |(name, value): (&String, &serde_json::Value)| {
+            let values = value.as_array().map_or_else(|| std::slice::from_ref(value), Vec::as_slice);
+            let words = values.iter().filter_map(serde_json::Value::as_str);
+            std::iter::once(name.as_str()).chain(words).collect::<Vec<_>>().join(" ")
+        };
+        serde_json::json!(self).as_object().into_iter().flatten().map(line).collect()
+    }
+}

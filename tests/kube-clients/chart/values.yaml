@@ -1,0 +1,2 @@
+memory: 128
+port: 80
