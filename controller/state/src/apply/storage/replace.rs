@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_model::storage::{Job, JobAction, JobResult, PoolKind};
+use berth_model::vm::{DomainState, RunStrategy, StopReason, Vm};
 use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Name, Uid, VmUid, VolumeUid};
 
@@ -54,7 +55,7 @@ pub(super) fn move_volume(
     job.host = host;
     // A LUN has no place to record that a guest has switched to it.
     if let Some(vm) = job.vm.and_then(|vm| cluster.vms.get(&vm)).filter(|_| matches!(kind, PoolKind::Block { .. })) {
-        check_confirmed_down(vm, "moved to a LUN")?;
+        check_stays_down(cluster, vm, "moved to a LUN")?;
     }
     let request = CopyRequest {
         source_volume: source.as_ref().map(|_| uid),
@@ -67,6 +68,22 @@ pub(super) fn move_volume(
     start(cluster, changes, job, vec![request])
 }
 
+/// A host that has not reached libvirt yet reports a new VM as stopped for an unknown reason. That looks like the end of
+/// a single run, but the host starts the VM later, and a job would miss what its guest writes.
+fn check_stays_down(cluster: &Cluster, vm: &Vm, action: &str) -> Result<(), Rejection> {
+    check_confirmed_down(vm, action)?;
+    let is_unseen = vm.observed.as_ref().is_some_and(|observed| {
+        observed.state == DomainState::Stopped(StopReason::Unknown) && observed.last_end.is_none()
+    });
+    if cluster.has_storage_recovery() && is_unseen && vm.effective_run_strategy() == RunStrategy::Once {
+        return Err(refused(format!(
+            "VM {} cannot be {action}: its host may still start it; stop it first",
+            vm.meta.name
+        )));
+    }
+    Ok(())
+}
+
 /// Moves a stopped VM. Its disks in local pools are copied into the same pools of the other host.
 pub(super) fn move_vm(
     cluster: &mut Cluster,
@@ -77,7 +94,7 @@ pub(super) fn move_vm(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let vm = find_undeleted_vm(cluster, uid, expect)?;
-    check_confirmed_down(&vm, "moved")?;
+    check_stays_down(cluster, &vm, "moved")?;
     let (name, host_name) =
         (&vm.meta.name, &cluster.hosts.get(&host).ok_or_else(|| not_found("host", host))?.meta.name);
     if vm.assignment.as_ref().is_some_and(|assignment| assignment.host == host) {
@@ -131,7 +148,7 @@ pub(super) fn restore(
         });
     }
     if let Some(vm) = job.vm.and_then(|vm| cluster.vms.get(&vm)) {
-        check_confirmed_down(vm, "restored")?;
+        check_stays_down(cluster, vm, "restored")?;
     }
     start(cluster, changes, job, requests)
 }
