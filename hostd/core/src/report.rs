@@ -289,7 +289,10 @@ fn reported_state(
     }
     if !fresh {
         // Between a step and the next scan, the state during the step is still the best answer.
-        return before.map_or(DomainState::Stopped(StopReason::Unknown), |before| before.state);
+        // Without one, the journal tells whether a run has begun. A new VM must not look like one whose single run is over.
+        let is_new = journal.run_state == RunState::Never && !journal.may_have_run;
+        let reason = if is_new { StopReason::NeverStarted } else { StopReason::Unknown };
+        return before.map_or(DomainState::Stopped(reason), |before| before.state);
     }
     match observed.map(|observed| observed.state) {
         Some(DomainState::Starting | DomainState::Running | DomainState::Paused)

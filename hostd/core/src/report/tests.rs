@@ -126,6 +126,25 @@ fn never_started_and_requested_stop_are_distinct() {
 }
 
 #[test]
+fn new_vm_is_never_started_even_without_a_scan() {
+    let (progress, entry) = (VmProgress::default(), accept_entry(&always_entry(1, 5)));
+    for (may_have_run, reason) in [(false, StopReason::NeverStarted), (true, StopReason::Unknown)] {
+        let observed = build_observed(VmEvidence {
+            entry: &entry,
+            observed_domain: None,
+            scan_is_fresh: false,
+            journal: &VmJournal { may_have_run, ..VmJournal::default() },
+            progress: &progress,
+            blocker: None,
+            previous_report: None,
+            addresses: &[],
+            now: Timestamp::default(),
+        });
+        assert_eq!(observed.state, DomainState::Stopped(reason));
+    }
+}
+
+#[test]
 fn gone_is_reported_only_for_the_current_stamp() {
     let (progress, entry) = (VmProgress::default(), accept_entry(&absent_entry(1, 5)));
     for (gone, reported_gone) in [(Some(stamp(5)), true), (Some(stamp(4)), false), (None, false)] {

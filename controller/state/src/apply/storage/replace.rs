@@ -68,8 +68,8 @@ pub(super) fn move_volume(
     start(cluster, changes, job, vec![request])
 }
 
-/// A host that has not reached libvirt yet reports a new VM as stopped for an unknown reason. That looks like the end of
-/// a single run, but the host starts the VM later, and a job would miss what its guest writes.
+/// A host of release 0.2 that has not reached libvirt yet reports a new VM as stopped for an unknown reason.
+/// That looks like the end of a single run, but the host starts the VM later, and a job would miss what its guest writes.
 fn check_stays_down(cluster: &Cluster, vm: &Vm, action: &str) -> Result<(), Rejection> {
     check_confirmed_down(vm, action)?;
     let is_unseen = vm.observed.as_ref().is_some_and(|observed| {
