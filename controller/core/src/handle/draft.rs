@@ -67,6 +67,13 @@ impl Draft {
         Ok(())
     }
 
+    /// A copy in which commands can be tried; this draft does not get them.
+    #[must_use]
+    pub fn trial(&self) -> Self {
+        let (environment, seal) = (Arc::clone(&self.environment), Arc::clone(&self.seal));
+        Self { environment, seal, view: self.view.clone(), base: self.base, steps: Vec::new() }
+    }
+
     /// Removes the commands so far, and returns the one that executes all of them or none.
     pub fn take_transaction(&mut self) -> Body {
         Body::Transaction { steps: std::mem::take(&mut self.steps) }

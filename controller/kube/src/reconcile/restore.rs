@@ -69,6 +69,10 @@ fn start_restore(draft: &mut Draft, stored: &KubeObject, spec: &Value, name: &st
     if let Some((_, message)) = stored.progress.obstacle.as_ref().filter(|_| is_late) {
         return Err(Blocked::Waiting(FAILED, format!("it could not begin within 5 minutes: {message}")));
     }
+    // The old data does not come back if the spec is refused afterwards.
+    let mut trial = draft.trial();
+    snapshot::save_vm(&mut trial, stored, saved.clone())?;
+    restore_spec(&mut trial, stored, name)?;
     ensure_stopped(draft, stored, &vm, readiness)?;
     let (job, expect) = (job_uid(stored), Precondition { revision: Some(snapshot.meta.revision) });
     let (project, name) = (project.clone(), snapshot.meta.name.clone());

@@ -131,6 +131,9 @@ pub(super) fn check(draft: &Draft, change: Change<'_>, old: &Value, new: &Value)
             if let Some((name, _)) = settings.find(|(name, value)| old["spec"][name] != **value) {
                 return Err(Status::immutable(&format!("spec.{name}")));
             }
+            if requested_size(&old["spec"]).is_some() && requested_size(&new["spec"]).is_none() {
+                return Ok(vec!["spec.resources.requests.storage is missing: the volume keeps its size".to_owned()]);
+            }
         }
         _ => {}
     }

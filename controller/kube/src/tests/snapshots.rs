@@ -136,6 +136,24 @@ async fn restore_brings_back_data_and_spec() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restore_with_forbidden_spec_replaces_no_data() {
+    let (mut test, _) = with_vm_snapshot().await;
+    let with_probe = |probe: Value| json!({"spec": {"template": {"spec": {"livenessProbe": probe}}}});
+    test.merge(&format!("{VMS}/web"), &with_probe(json!({"tcpSocket": {"port": 22}}))).await;
+    test.create(VM_SNAPSHOTS, &named("probed", &json!({"source": reference("web")}))).await;
+    test.end_jobs(true).await;
+    test.merge(&format!("{VMS}/web"), &with_probe(Value::Null)).await;
+    let rule = json!({"apiGroups": ["snapshot.kubevirt.io"], "resources": ["*"], "verbs": ["*"]});
+    let volumes = json!({"apiGroups": [""], "resources": ["persistentvolumeclaims"], "verbs": ["*"]});
+    let token = test.robot_token(json!([rule, volumes])).await;
+    test.client = test.client_of(&token).await.unwrap();
+    let request = named("r", &json!({"target": reference("web"), "virtualMachineSnapshotName": "probed"}));
+    let refusal = test.refused(403, &format!("POST {RESTORES}"), &request).await;
+    assert!(refusal["message"].as_str().unwrap().contains("probe the guest"), "{refusal}");
+    assert_eq!(test.cluster().running_jobs().count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn restore_of_running_vm_follows_its_policy() {
     let (test, uid) = with_vm_snapshot().await;
     test.merge(&format!("{VMS}/web"), &json!({"spec": {"runStrategy": "Always"}})).await;

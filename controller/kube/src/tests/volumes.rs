@@ -161,3 +161,16 @@ async fn data_source_is_ready_while_its_volume_exists() {
     test.settle().await;
     assert_eq!(ready().await, "False");
 }
+
+#[tokio::test(start_paused = true)]
+async fn claim_that_loses_its_size_gets_a_warning() {
+    let test = Test::new();
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    test.create(CLAIMS, &json!({"metadata": {"name": "data"}, "spec": spec})).await;
+    test.end_jobs(true).await;
+    let mut claim = test.get(&format!("{CLAIMS}/data")).await;
+    claim["spec"]["resources"] = json!({});
+    let (line, body) = (format!("PUT {CLAIMS}/data"), claim.to_string());
+    let response = test.inner.request(Some(test.client.clone()), &line, body.as_bytes()).await.unwrap();
+    assert!(response.headers()["Warning"].to_str().unwrap().contains("the volume keeps its size"));
+}
