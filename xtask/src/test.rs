@@ -76,7 +76,8 @@ fn run_suites(args: &Args, steps: &mut Steps, reports: &mut Reports) {
         if args.all { Turn::value_variants().to_vec() } else { vec![args.turn.unwrap_or_else(Turn::of_this_commit)] };
     let turn_names = turns.iter().map(|turn| turn.name()).collect::<Vec<_>>().join(" and ");
     // Built in parallel with the compiler, which often leaves a CPU idle.
-    let images = (!args.unit).then(|| thread::spawn(guest_images));
+    let needs_server = turns.contains(&Turn::Install);
+    let images = (!args.unit).then(|| thread::spawn(move || guest_images(needs_server)));
     let is_built = steps.run("build programs and tests", "fix the errors above", build);
     let mut background = is_built.then(Background::start);
     let is_sound = is_built
@@ -100,13 +101,9 @@ fn run_suites(args: &Args, steps: &mut Steps, reports: &mut Reports) {
     if let Some(images) = images {
         let mut tests = nextest();
         let filter = provide_files(steps, &mut tests, images);
-        steps.run("Debian packages", "run this step alone with ./x package --programs target/debug", || {
-            let out = lab::target().join("test-packages");
-            // Packages of another version would be installed too.
-            let _ = std::fs::remove_dir_all(&out);
-            tests.env("BERTH_PACKAGES", &out);
-            package::build(&lab::binaries(), &out, false).map(drop)
-        });
+        if needs_server {
+            provide_packages(steps, &mut tests);
+        }
         steps.run(&format!("tests that need root, with the turn of {turn_names}"), TEST_REMEDY, || {
             let filter = rotation::restrict(&format!("({NEED_ROOT}) and {filter}"), &turns);
             checkout::run(in_workspace(&mut tests).args(["-E", &filter]))
@@ -122,7 +119,7 @@ fn run_suites(args: &Args, steps: &mut Steps, reports: &mut Reports) {
 
 /// Searches all packages, also the simulations and the tests of `./x soak`. A test that needs Debian packages builds them.
 fn run_named(args: &Args, steps: &mut Steps, reports: &mut Reports) {
-    let images = (!args.unit).then(|| thread::spawn(guest_images));
+    let images = (!args.unit).then(|| thread::spawn(|| guest_images(true)));
     let everything = ["--workspace", "--features", checkout::FEATURES];
     steps.run("build programs and tests", "fix the errors above", || {
         checkout::run(checkout::cargo().args(["build", "--all-targets"]).args(everything))
@@ -180,6 +177,16 @@ fn provide_files(
     filter
 }
 
+fn provide_packages(steps: &mut Steps, tests: &mut Command) {
+    steps.run("Debian packages", "run this step alone with ./x package --programs target/debug", || {
+        let out = lab::target().join("test-packages");
+        // Packages of another version would be installed too.
+        let _ = std::fs::remove_dir_all(&out);
+        tests.env("BERTH_PACKAGES", &out);
+        package::build(&lab::binaries(), &out, false).map(drop)
+    });
+}
+
 fn nextest() -> Command {
     let slots = thread::available_parallelism().map_or(1, usize::from) * SLOTS_PER_CPU;
     let mut nextest = checkout::cargo();
@@ -203,10 +210,10 @@ pub(crate) fn build() -> Result<()> {
 }
 
 /// Builds the images that the tests boot, and returns the environment variables that tell the tests about them.
-fn guest_images() -> Result<Variables> {
-    let names = ["tiny", "server-13"];
+fn guest_images(needs_server: bool) -> Result<Variables> {
+    let names = ["tiny"].into_iter().chain(needs_server.then_some("server-13"));
     let made = names.map(|name| {
         Ok((format!("BERTH_IMAGE_{}", name.to_uppercase().replace('-', "_")), image::ensure(name, false)?.to_json()))
     });
-    made.into_iter().collect()
+    made.collect()
 }

@@ -16,6 +16,8 @@ pub(super) enum Turn {
     Backend,
     /// The simulation of the replicated log
     Consensus,
+    /// The packages on the reference server
+    Install,
 }
 
 impl Turn {
@@ -42,6 +44,7 @@ impl Turn {
             Self::KillPoints => "test(/^(crash_points|storage::crashes|migration::faults)::/)",
             Self::Backend => "package(/^berth-(libvirt|lab)$/) and kind(test)",
             Self::Consensus => "package(berth-raftsim)",
+            Self::Install => "binary_id(berth-integration::install)",
         }
     }
 }
@@ -67,7 +70,7 @@ mod tests {
     fn only_other_turns_are_left_out() {
         assert_eq!(restrict("a or b", Turn::value_variants()), "(a or b)");
         assert_eq!(
-            restrict("a", &[Turn::Faults, Turn::KillPoints, Turn::Backend]),
+            restrict("a", &[Turn::Faults, Turn::KillPoints, Turn::Backend, Turn::Install]),
             "(a) and not (package(berth-raftsim))"
         );
     }
