@@ -7,6 +7,7 @@ use berth_model::HostUid;
 use berth_state::{Change, Cluster};
 use tokio::sync::{Notify, watch};
 
+use crate::browse::ChangeLog;
 use crate::desired::{ChangedVms, affected_hosts};
 use crate::watch_cache::{self, WatchCache};
 
@@ -73,6 +74,8 @@ pub struct StateReaders {
     pub watch_cache: WatchCache,
     /// Notifications for host sessions.
     pub subscriptions: Subscriptions,
+    /// Which kinds of objects have changed, for the watch of all kinds.
+    pub change_log: watch::Receiver<ChangeLog>,
 }
 
 /// The sending side, used by the replicated state machine. If the log fails and a new state machine takes over, that
@@ -82,6 +85,7 @@ pub struct Publisher {
     cluster: Arc<watch::Sender<Arc<Cluster>>>,
     watch_cache: WatchCache,
     subscriptions: Subscriptions,
+    change_log: watch::Sender<ChangeLog>,
 }
 
 impl Publisher {
@@ -90,9 +94,14 @@ impl Publisher {
         let (cluster, receiver) = watch::channel(Arc::new(Cluster::default()));
         let watch_cache = WatchCache::new(berth_model::Revision::default());
         let subscriptions = Subscriptions::default();
-        let views =
-            StateReaders { cluster: receiver, watch_cache: watch_cache.clone(), subscriptions: subscriptions.clone() };
-        (Self { cluster: Arc::new(cluster), watch_cache, subscriptions }, views)
+        let change_log = watch::Sender::new(ChangeLog::default());
+        let views = StateReaders {
+            cluster: receiver,
+            watch_cache: watch_cache.clone(),
+            subscriptions: subscriptions.clone(),
+            change_log: change_log.subscribe(),
+        };
+        (Self { cluster: Arc::new(cluster), watch_cache, subscriptions, change_log }, views)
     }
 
     /// Publishes the state after some log entries, with their changes.
@@ -105,7 +114,9 @@ impl Publisher {
         let new = changes.partition_point(|change| change.revision <= published);
         let changes = &changes[new..];
         let events = watch_cache::build_events(cluster, changes);
-        self.cluster.send_replace(Arc::new(cluster.clone()));
+        let before = self.cluster.send_replace(Arc::new(cluster.clone()));
+        let pools_changed = !before.storage.pools_on_hosts.ptr_eq(&cluster.storage.pools_on_hosts);
+        self.change_log.send_if_modified(|log| log.record(changes, &events, pools_changed));
         self.watch_cache.push(cluster.revision, events);
         let mut concerns: BTreeMap<HostUid, ChangedVms> = BTreeMap::new();
         for (host, changed_vms) in changes.iter().flat_map(|change| affected_hosts(cluster, change)) {
@@ -121,6 +132,7 @@ impl Publisher {
         }
         self.cluster.send_replace(Arc::new(cluster.clone()));
         self.watch_cache.reset(cluster.revision);
+        self.change_log.send_modify(ChangeLog::reset);
         self.subscriptions.notify_all();
     }
 }

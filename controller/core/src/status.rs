@@ -43,7 +43,7 @@ pub fn vm_status_on(vm: &Vm, host: Option<&Host>) -> VmStatus {
 }
 
 /// The assigned addresses of each NIC, in the order of the NICs, followed by others that the guest was seen to use.
-fn guest_addresses(vm: &Vm) -> Vec<GuestAddress> {
+pub(crate) fn guest_addresses(vm: &Vm) -> Vec<GuestAddress> {
     let observed = vm.observed.as_ref().map_or(&[][..], |observed| &observed.addresses);
     let mut addresses: Vec<GuestAddress> = Vec::with_capacity(2 * vm.nics.len());
     for (spec, nic) in vm.spec.nics.iter().zip(&vm.nics) {

@@ -19,7 +19,7 @@ pub struct Voter {
 }
 
 impl Voter {
-    fn shares_machine_with(&self, host: &Host) -> bool {
+    pub(crate) fn shares_machine_with(&self, host: &Host) -> bool {
         ip_of(&host.address).is_some_and(|ip| self.ips.contains(&ip))
     }
 }

@@ -137,6 +137,12 @@ macro_rules! object_kinds {
         }
 
         impl ObjectVersions {
+            /// Kind of the object, and its newest metadata.
+            pub fn kind_and_meta(&self) -> Option<(ObjectKind, &Meta)> {
+                let (before, after) = self.before_and_after();
+                after.or(before).map(|object| (object.kind(), object.meta()))
+            }
+
             pub(crate) fn before_and_after(&self) -> (Option<ObjectRef<'_>>, Option<ObjectRef<'_>>) {
                 match self {$(
                     Self::$kind { before, after } => {
