@@ -1,0 +1,142 @@
+import { Network, Plus } from "lucide-react";
+
+import { perform, step, useCan, useReadAll } from "@/api";
+import { NetworkService } from "@/gen/berth/v1/network_pb";
+import { type Vm, VmService } from "@/gen/berth/v1/vm_pb";
+import {
+  Badge,
+  Button,
+  Card,
+  type Column,
+  Confirm,
+  Empty,
+  FieldRow,
+  FormDialog,
+  None,
+  SelectField,
+  Table,
+  TextField,
+  useDialog,
+  useFields,
+} from "@/ui";
+
+import type { VmDialogProps } from "./actions";
+import { byName, isUp, refOf, targetOf } from "./vm";
+
+interface NicRow {
+  network: string;
+  mac: string;
+  v4: string;
+  v6: string;
+}
+
+function rowsOf({ nics, spec, status }: Vm): NicRow[] {
+  return nics.map(({ address }, index) => {
+    const mac = address?.mac ?? "";
+    const used = status?.addresses.filter((seen) => seen.mac === mac).map((seen) => seen.address) ?? [];
+    return {
+      network: spec?.nics?.nics[index]?.network ?? "",
+      mac,
+      v4: used.filter((text) => !text.includes(":")).join(", "),
+      v6: used.filter((text) => text.includes(":")).join(", "),
+    };
+  });
+}
+
+function mono(text: string) {
+  return text ? <span className="mono">{text}</span> : <None />;
+}
+
+export function Nics({ vm }: { vm: Vm }) {
+  const { project, name } = refOf(vm);
+  const can = useCan();
+  const dialog = useDialog();
+  const mayUpdate = can("vm.update", project);
+  const columns: Column<NicRow>[] = [
+    { key: "network", header: "Network", cell: ({ network }) => <strong>{network}</strong> },
+    {
+      key: "status",
+      header: "Status",
+      width: 124,
+      cell: ({ mac }) => {
+        if (!isUp(vm)) return <Badge>Not in use</Badge>;
+        const plugged = vm.observed?.pluggedNics.includes(mac);
+        return (
+          <Badge tone={plugged ? "good" : "info"} busy={!plugged}>
+            {plugged ? "Attached" : "Attaching"}
+          </Badge>
+        );
+      },
+    },
+    { key: "v4", header: "IPv4", cell: ({ v4 }) => mono(v4) },
+    { key: "v6", header: "IPv6", grow: 2, optional: true, cell: ({ v6 }) => mono(v6) },
+    { key: "mac", header: "MAC address", width: 170, cell: ({ mac }) => mono(mac) },
+  ];
+  const remove = ({ mac, network, v4, v6 }: NicRow) => {
+    const steps = [step(VmService.method.detachNic, { ...targetOf(vm), mac })];
+    dialog.open((close) => (
+      <Confirm
+        title={`Remove the NIC in ${network}?`}
+        action="Remove"
+        done="Removing the NIC."
+        loses={[`Its addresses: ${[mac, v4, v6].filter(Boolean).join(", ")}`, isUp(vm) && "All connections through it"]}
+        equivalent={steps}
+        onConfirm={() => perform(steps)}
+        onClose={close}
+      >
+        {`Another VM can get its addresses when ${name} has released it.`}
+      </Confirm>
+    ));
+  };
+  const add = mayUpdate && can("network.use", project) && (
+    <Button small icon={Plus} onClick={() => dialog.open((close) => <AddDialog vm={vm} onClose={close} />)}>
+      Add NIC
+    </Button>
+  );
+  return (
+    <Card flush title="NICs" actions={add}>
+      <Table
+        label="NICs"
+        columns={columns}
+        rows={rowsOf(vm)}
+        rowKey={({ mac }) => mac}
+        rowActions={(nic) => [mayUpdate && { label: "Remove", danger: true, onSelect: () => remove(nic) }]}
+        empty={
+          <Empty icon={Network} title="No NICs">
+            This VM is in no network. A NIC can be added while it runs.
+          </Empty>
+        }
+      />
+    </Card>
+  );
+}
+
+function AddDialog({ vm, onClose }: VmDialogProps) {
+  const { project, name } = refOf(vm);
+  const networks = useReadAll(NetworkService.method.listNetworks, { project }, (page) => page.networks).data;
+  const form = useFields({ network: "default", v4: "", mac: "" });
+  const { network, v4, mac } = form.values;
+  const steps = [
+    step(VmService.method.attachNic, { ...targetOf(vm), nic: { network, v4: v4.trim(), mac: mac.trim() } }),
+  ];
+  const options = [
+    { value: "default", label: "default" },
+    ...byName(networks).filter(({ value }) => value !== "default"),
+  ];
+  return (
+    <FormDialog
+      title={`Add a NIC to ${name}`}
+      submit="Add"
+      done="Adding the NIC."
+      equivalent={steps}
+      onSubmit={() => perform(steps)}
+      onClose={onClose}
+    >
+      <SelectField label="Network" options={options} {...form.bind("network")} />
+      <FieldRow>
+        <TextField label="IPv4 address" placeholder="The next free one" {...form.bind("v4")} />
+        <TextField label="MAC address" placeholder="A new one" {...form.bind("mac")} />
+      </FieldRow>
+    </FormDialog>
+  );
+}

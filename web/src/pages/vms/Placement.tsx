@@ -1,0 +1,152 @@
+// The reasons of a placement, for a VM that exists and for one that is being described.
+import { useCan, useRead } from "@/api";
+import { PageSize } from "@/gen/berth/v1/common_pb";
+import { type Assignment, type Explanation, type HostVerdict, type Vm, VmService } from "@/gen/berth/v1/vm_pb";
+import { bytes, count, plural, sentence } from "@/lib/format";
+import { Badge, Card, type Column, Loaded, Notice, Properties, Table, Time } from "@/ui";
+
+import { whyBehind } from "./reasons";
+import { refOf } from "./vm";
+import { HostLink } from "./VmTable";
+
+const HOSTS_IN_FORECAST = 4;
+
+function reason(verdict: HostVerdict, { hosts }: Explanation): string {
+  const best = hosts[0];
+  if (!verdict.fits) return sentence(verdict.why);
+  return !best || verdict === best ? "The best choice now." : sentence(whyBehind(verdict, best));
+}
+
+function NoHost({
+  explanation: { lookedAt, smallestChange },
+  children,
+}: {
+  explanation: Explanation;
+  children: string;
+}) {
+  return (
+    <Notice tone="warn" title={lookedAt === 0 ? "The cluster has no hosts yet" : "No host can take it now"}>
+      {children}
+      {smallestChange.length > 0 && ` It would fit if you ${smallestChange.map(({ advice }) => advice).join(" and ")}.`}
+    </Notice>
+  );
+}
+
+export function Forecast({ explanation }: { explanation: Explanation }) {
+  const { chosen, lookedAt, hosts } = explanation;
+  const others = hosts.filter(({ host }) => host !== chosen).slice(0, HOSTS_IN_FORECAST);
+  return (
+    <>
+      {chosen ? (
+        <Notice tone="good" title={`On ${chosen}`}>
+          {lookedAt === 1 ? "The only host has room for it." : `The best of ${plural(lookedAt, "host")}.`}
+        </Notice>
+      ) : (
+        <NoHost explanation={explanation}>If you create it, it waits for one.</NoHost>
+      )}
+      {others.length > 0 && (
+        <ul className="verdicts" aria-label="Other hosts">
+          {others.map((verdict) => (
+            <li key={verdict.host} data-tone={verdict.fits ? "neutral" : "warn"}>
+              <strong>{verdict.host}</strong> <span className="muted">{reason(verdict, explanation)}</span>
+            </li>
+          ))}
+        </ul>
+      )}
+    </>
+  );
+}
+
+export function Placement({ vm }: { vm: Vm }) {
+  const { project, name } = refOf(vm);
+  const linked = useCan()("host.read");
+  // An explanation visits every host, so it follows the clock instead of each change.
+  const query = useRead(VmService.method.explainVm, { project, name }, { watch: false, everyMs: 5000 });
+  const columns = (explanation: Explanation): Column<HostVerdict>[] => [
+    { key: "host", header: "Host", cell: ({ host }) => <HostLink name={host} linked={linked} /> },
+    {
+      key: "verdict",
+      header: "Verdict",
+      width: 140,
+      cell: ({ host, fits }) =>
+        host === vm.status?.hostName ? (
+          <Badge tone="info">Its host</Badge>
+        ) : (
+          <Badge tone={fits ? "good" : "warn"}>{fits ? "Fits" : "Does not fit"}</Badge>
+        ),
+    },
+    { key: "why", header: "Why", grow: 4, cell: (verdict) => reason(verdict, explanation) },
+  ];
+  return (
+    <>
+      {vm.assignment && (
+        <Card title={`What it has on ${vm.status?.hostName}`}>
+          <Resources assignment={vm.assignment} />
+        </Card>
+      )}
+      <Loaded query={query}>
+        {({ explanation, migration }) =>
+          explanation && (
+            <>
+              {!vm.assignment && !explanation.chosen && (
+                <NoHost explanation={explanation}>It is placed as soon as one can.</NoHost>
+              )}
+              {migration?.obstacle && <Notice title="It cannot migrate">{sentence(migration.obstacle)}</Notice>}
+              <Card
+                flush
+                title="If it were placed now"
+                description={`${plural(explanation.lookedAt, "host")} checked, the best first.${vm.assignment ? " Its own resources count as free." : ""}`}
+              >
+                <Table
+                  label="Hosts"
+                  wrap={explanation.hosts.length <= 30}
+                  columns={columns(explanation)}
+                  rows={explanation.hosts}
+                  rowKey={({ host }) => host}
+                  empty="No hosts to show"
+                />
+              </Card>
+            </>
+          )
+        }
+      </Loaded>
+    </>
+  );
+}
+
+const PAGE_BYTES: Record<number, bigint> = {
+  [PageSize.PAGE_SIZE_4K]: 1n << 12n,
+  [PageSize.PAGE_SIZE_2M]: 1n << 21n,
+  [PageSize.PAGE_SIZE_1G]: 1n << 30n,
+};
+
+function Resources({ assignment }: { assignment: Assignment }) {
+  const { vcpus, sharedCpu, emulator, iothread, idle, memory, overheadBytes, devices, atMs } = assignment;
+  const pages = memory.map(({ node, page, count: number }) => {
+    const size = PAGE_BYTES[page] ?? 0n;
+    return (
+      <p
+        key={`${node} ${page}`}
+      >{`${bytes(size * number)} on NUMA node ${node}, in ${count(number)} pages of ${bytes(size)}`}</p>
+    );
+  });
+  return (
+    <Properties
+      items={[
+        [
+          "CPU threads",
+          vcpus.length > 0
+            ? `${vcpus.join(", ")}, for it alone`
+            : `${Number(sharedCpu) / 1000} booked among the shared ones`,
+        ],
+        emulator && ["QEMU's threads", `On ${emulator}`],
+        iothread && ["I/O threads", `On ${iothread}`],
+        idle && ["Idle siblings", idle],
+        ["Memory", pages],
+        ["Overhead", `${bytes(overheadBytes)} for QEMU`],
+        devices.length > 0 && ["PCI devices", devices.join(", ")],
+        ["Placed", <Time key="time" ms={atMs} />],
+      ]}
+    />
+  );
+}

@@ -1,0 +1,120 @@
+// Turns the form for a new VM into its request.
+import { create } from "@bufbuild/protobuf";
+
+import { Firmware, GuestSystem } from "@/gen/berth/v1/guest_pb";
+import { Protection } from "@/gen/berth/v1/mobility_pb";
+import { DomainKind, Operator, WhenUnsatisfiable } from "@/gen/berth/v1/rules_pb";
+import { type CreateVmRequest, CreateVmRequestSchema, Performance, RunStrategy } from "@/gen/berth/v1/vm_pb";
+import { nameError, parseBytes, parseCount, parseLabels, sizeError } from "@/lib/format";
+
+/** No network has this name, because it is no DNS label. */
+export const NO_NETWORK = "-";
+const MAX_USER_DATA_BYTES = 1024 * 1024;
+
+export const NEW_VM = {
+  name: "",
+  project: "",
+  labels: "",
+  source: "image",
+  image: "",
+  disk: "",
+  storageClass: "",
+  instanceType: "",
+  cpus: "2",
+  memory: "2GiB",
+  performance: Performance.HIGH,
+  network: "",
+  address: "",
+  sshKeys: "",
+  userData: "",
+  system: GuestSystem.UNSPECIFIED,
+  firmware: Firmware.UNSPECIFIED,
+  tpm: false,
+  preference: "",
+  hostLabels: "",
+  spread: DomainKind.UNSPECIFIED,
+  protection: Protection.UNSPECIFIED,
+  runStrategy: RunStrategy.ALWAYS,
+};
+
+export type NewVm = typeof NEW_VM;
+
+function keyLines(text: string): string[] {
+  return text.split(/\r?\n/).flatMap((line) => line.trim() || []);
+}
+
+function userDataOf({ sshKeys, userData }: NewVm): Uint8Array | undefined {
+  // A JSON string is a YAML string, whatever the comment of a key contains.
+  const keys = keyLines(sshKeys).map((key) => `  - ${JSON.stringify(key)}\n`);
+  // cloud-init ignores data whose first line does not begin with its marker.
+  const text = userData.trimStart() || (keys.length > 0 ? `#cloud-config\nssh_authorized_keys:\n${keys.join("")}` : "");
+  return text ? new TextEncoder().encode(text) : undefined;
+}
+
+/** What is wrong with the fields that are filled in. */
+export function errorsOf(form: NewVm): Partial<Record<keyof NewVm, string>> {
+  const labels = parseLabels(form.labels);
+  const pairs = "Write key=value, separated by commas.";
+  const keys = keyLines(form.sshKeys);
+  const errors = {
+    name: nameError(form.name),
+    labels: !labels && pairs,
+    disk: sizeError(form.disk),
+    cpus: !form.instanceType && !parseCount(form.cpus) && "Write a whole number from 1.",
+    memory: !form.instanceType && sizeError(form.memory || "none"),
+    hostLabels: !parseLabels(form.hostLabels) && pairs,
+    spread:
+      form.spread !== DomainKind.UNSPECIFIED &&
+      Object.keys(labels ?? {}).length === 0 &&
+      "Give the VM a label that its group shares.",
+    sshKeys: keys.some((key) => !/^(ssh|ecdsa|sk)-\S+ [A-Za-z0-9+/=]+( |$)/.test(key))
+      ? "Paste public keys, one per line, such as the content of id_ed25519.pub."
+      : keys.length > 0 && form.userData.trim() !== "" && "With user data of your own, put the keys there.",
+    userData: (userDataOf(form)?.length ?? 0) > MAX_USER_DATA_BYTES && "User data may have at most 1 MiB.",
+  };
+  return Object.fromEntries(Object.entries(errors).filter(([, error]) => error));
+}
+
+/** Undefined while a field is wrong, or one is missing on which the placement depends. */
+export function requestOf(form: NewVm): CreateVmRequest | undefined {
+  const installs = form.source === "cd";
+  if (Object.keys(errorsOf(form)).length > 0 || !form.image || (installs && !form.disk.trim())) return undefined;
+  const labels = parseLabels(form.labels) ?? {};
+  const selector = (wanted: Record<string, string>) => ({
+    all: Object.entries(wanted).map(([key, value]) => ({ key, operator: Operator.IN, values: [value] })),
+  });
+  const hosts = selector(parseLabels(form.hostLabels) ?? {});
+  const spread = {
+    domain: { kind: form.spread },
+    maxSkew: 1,
+    whenUnsatisfiable: WhenUnsatisfiable.DO_NOT_SCHEDULE,
+    vms: selector(labels),
+  };
+  const nics = form.network === NO_NETWORK ? [] : [{ network: form.network, v4: form.address.trim() }];
+  return create(CreateVmRequestSchema, {
+    project: form.project,
+    name: form.name,
+    labels,
+    bootDisk: form.storageClass ? { storageClass: form.storageClass } : undefined,
+    spec: {
+      ...(form.instanceType
+        ? { instanceType: form.instanceType }
+        : { cpus: parseCount(form.cpus), memoryBytes: parseBytes(form.memory) }),
+      performance: form.performance,
+      image: installs ? "" : form.image,
+      diskSizeBytes: parseBytes(form.disk),
+      runStrategy: form.runStrategy,
+      userData: userDataOf(form),
+      preference: form.preference,
+      guest: {
+        system: form.system,
+        firmware: form.firmware,
+        tpm: form.tpm || undefined,
+        media: installs ? [{ name: form.image }] : [],
+      },
+      nics: form.network || form.address.trim() ? { nics } : undefined,
+      rules: { hosts: hosts.all.length > 0 ? [hosts] : [], spread: form.spread ? [spread] : [] },
+      mobility: form.protection ? { protection: form.protection } : undefined,
+    },
+  });
+}

@@ -1,0 +1,41 @@
+import { ApiError } from "@/api/error";
+import { sentence } from "@/lib/format";
+import { createStore } from "@/lib/store";
+
+export interface Toast {
+  id: number;
+  tone: "good" | "warn" | "bad";
+  text: string;
+  detail?: string | undefined;
+}
+
+const SUCCESS_MS = 5000;
+const MAX_SHOWN = 4;
+
+export const toasts = createStore<Toast[]>([]);
+let lastId = 0;
+
+export function dismiss(id: number): void {
+  toasts.set(toasts.get().filter((shown) => shown.id !== id));
+}
+
+function show(content: Omit<Toast, "id">): number {
+  lastId += 1;
+  toasts.set([...toasts.get(), { ...content, id: lastId }].slice(-MAX_SHOWN));
+  return lastId;
+}
+
+/** Short messages about the result of an action. Warnings and errors stay until they are dismissed. */
+export const toast = {
+  success(text: string): void {
+    const id = show({ tone: "good", text });
+    setTimeout(() => dismiss(id), SUCCESS_MS);
+  },
+  warning(text: string): void {
+    show({ tone: "warn", text: sentence(text) });
+  },
+  error(cause: unknown): void {
+    const error = ApiError.from(cause);
+    show({ tone: "bad", text: sentence(error.message), detail: error.hint && sentence(error.hint) });
+  },
+};
