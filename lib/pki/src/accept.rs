@@ -18,10 +18,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_rustls::{StartHandshake, TlsAcceptor};
 use tokio_stream::Stream;
 use tracing::Instrument;
 
+use crate::browser::{BrowserCertificate, BrowserConfig, read_hello};
 use crate::connection::{AnonymousHandle, AnonymousLimits, PeerCertificate, TlsConnection};
 use crate::identity::Identity;
 use crate::slots::{ConnectionSlots, SlotPermit};
@@ -33,6 +35,7 @@ use crate::trust::SharedTrust;
 pub struct AcceptorConfig {
     pub(crate) server_config: Arc<ServerConfig>,
     pub(crate) trust: SharedTrust,
+    pub(crate) browsers: Option<BrowserConfig>,
 }
 
 impl AcceptorConfig {
@@ -40,6 +43,14 @@ impl AcceptorConfig {
     #[must_use]
     pub fn with_http1(mut self) -> Self {
         Arc::make_mut(&mut self.server_config).alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        self
+    }
+
+    /// Asks browsers for no certificate, and shows them `own` for the names that it has. They are anonymous clients with
+    /// limits of their own, so only [`accept_any`] yields them.
+    #[must_use]
+    pub fn with_browsers(mut self, own: Option<BrowserCertificate>) -> Self {
+        self.browsers = Some(BrowserConfig::new(Arc::clone(&self.server_config.cert_resolver), own));
         self
     }
 
@@ -81,6 +92,15 @@ impl Default for AcceptLimits {
 /// Maximum number of connections for each handshake slot: those in a handshake and those that wait for one. Further
 /// ones are closed.
 const MAX_CONNECTIONS_PER_SLOT: usize = 8;
+
+/// Bytes that an anonymous client may send; a certificate request takes about one kilobyte.
+const MAX_ANONYMOUS_BYTES: usize = 64 << 10;
+
+/// Browsers that are not authorised yet have slots of their own, so that they keep no host from joining. One loads a
+/// page over a slow link before it shows a token, and may send a whole part of an upload along with it.
+const MAX_BROWSERS: usize = 128;
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_BROWSER_BYTES: usize = 2 << 20;
 
 /// How many accepted connections can wait for the server, which takes them at once unless it is overloaded.
 const ACCEPTED_QUEUE_LENGTH: usize = 16;
@@ -262,25 +282,27 @@ async fn accept_connections<T: Send + 'static>(
 
 /// Slots for anonymous clients.
 struct AnonymousSlots {
-    connected_slots: ConnectionSlots,
+    connected: ConnectionSlots,
+    browsers: ConnectionSlots,
     /// A waiting client also holds a handshake slot, so only a quarter of those may be used for waiting.
-    waiting_slots: Semaphore,
+    waiting: Semaphore,
 }
 
 impl AnonymousSlots {
     fn new(limits: AcceptLimits) -> Self {
         Self {
-            connected_slots: ConnectionSlots::new(limits.max_anonymous, limits.max_anonymous / 4),
-            waiting_slots: Semaphore::new(limits.max_handshakes / 4),
+            connected: ConnectionSlots::new(limits.max_anonymous, limits.max_anonymous / 4),
+            browsers: ConnectionSlots::new(MAX_BROWSERS, MAX_BROWSERS / 4),
+            waiting: Semaphore::new(limits.max_handshakes / 4),
         }
     }
 
     async fn acquire(&self, address: IpAddr, timeout: Duration) -> Option<SlotPermit> {
-        if let Some(place) = self.connected_slots.try_acquire(address) {
+        if let Some(place) = self.connected.try_acquire(address) {
             return Some(place);
         }
-        let _waiting = self.waiting_slots.try_acquire().ok()?;
-        tokio::time::timeout(timeout, self.connected_slots.acquire(address)).await.ok()
+        let _waiting = self.waiting.try_acquire().ok()?;
+        tokio::time::timeout(timeout, self.connected.acquire(address)).await.ok()
     }
 }
 
@@ -306,14 +328,7 @@ async fn handshake(
     let deadline = limits.handshake_timeout;
     tcp.set_nodelay(true).map_err(|error| error.to_string())?;
     let late = || format!("not finished within {} s", deadline.as_secs_f32());
-    let tls =
-        match tokio::time::timeout(deadline, TlsAcceptor::from(acceptor.server_config).accept(tcp).into_fallible())
-            .await
-        {
-            Ok(Ok(tls)) => tls,
-            Ok(Err((error, tcp))) => return Err(HandshakeFailure { reason: error.to_string(), tcp: Some(tcp) }),
-            Err(_) => return Err(late().into()),
-        };
+    let (tls, is_browser) = tokio::time::timeout(deadline, start_tls(tcp, &acceptor)).await.map_err(|_| late())??;
     match tls.get_ref().1.peer_certificates().and_then(|chain| Some((chain.first()?, chain))) {
         Some((first, chain)) => {
             let (peer, proof) =
@@ -326,15 +341,38 @@ async fn handshake(
             })
         }
         None => {
-            let place = anonymous_slots
-                .acquire(peer_addr.ip(), deadline)
-                .await
-                .ok_or_else(|| "too many anonymous clients are connected".to_owned())?;
-            let (guest, anonymous_handle) = AnonymousLimits::new(place, limits.anonymous_timeout);
+            let (place, stay, bytes) = if is_browser {
+                (anonymous_slots.browsers.try_acquire(peer_addr.ip()), BROWSER_TIMEOUT, MAX_BROWSER_BYTES)
+            } else {
+                (anonymous_slots.acquire(peer_addr.ip(), deadline).await, limits.anonymous_timeout, MAX_ANONYMOUS_BYTES)
+            };
+            let place = place.ok_or_else(|| "too many anonymous clients are connected".to_owned())?;
+            let (guest, anonymous_handle) = AnonymousLimits::new(place, stay, bytes);
             let io = TlsConnection::anonymous(tls, guest);
             Ok(AcceptedAny { io, peer: Err(anonymous_handle), certificate_lifetime: Duration::ZERO, peer_addr })
         }
     }
+}
+
+/// Returns the encrypted connection, and whether the client is a browser.
+async fn start_tls(
+    mut tcp: TcpStream,
+    acceptor: &AcceptorConfig,
+) -> Result<(TlsStream<TcpStream>, bool), HandshakeFailure> {
+    let failed = |(error, tcp): (io::Error, _)| HandshakeFailure { reason: error.to_string(), tcp: Some(tcp) };
+    let usual = Arc::clone(&acceptor.server_config);
+    let Some(browsers) = &acceptor.browsers else {
+        return Ok((TlsAcceptor::from(usual).accept(tcp).into_fallible().await.map_err(failed)?, false));
+    };
+    let local = tcp.local_addr().map_err(|error| error.to_string())?.ip();
+    let (started, is_browser) = match read_hello(&mut tcp).await {
+        Ok((hello, is_browser)) => {
+            let config = if is_browser { browsers.choose(hello.client_hello().server_name(), local) } else { usual };
+            (StartHandshake::from_parts(hello, tcp).into_stream(config), is_browser)
+        }
+        Err(error) => return Err(failed((error, tcp))),
+    };
+    Ok((started.into_fallible().await.map_err(failed)?, is_browser))
 }
 
 /// Gives a rejected client time to read the alert and to close the connection first.

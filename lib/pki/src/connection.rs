@@ -24,9 +24,6 @@ use crate::identity::{Identity, IdentityError};
 use crate::slots::SlotPermit;
 use crate::trust::{CertificateInfo, SharedTrust, Trust};
 
-/// Bytes that an anonymous client may send; a certificate request takes about one kilobyte.
-const MAX_ANONYMOUS_BYTES: usize = 64 * 1024;
-
 /// The peer's certificate, and whether it is still valid.
 pub(crate) struct PeerCertificate {
     info: CertificateInfo,
@@ -118,16 +115,11 @@ pub(crate) struct AnonymousLimits {
 }
 
 impl AnonymousLimits {
-    pub(crate) fn new(place: SlotPermit, stay: Duration) -> (Self, AnonymousHandle) {
+    pub(crate) fn new(place: SlotPermit, stay: Duration, bytes: usize) -> (Self, AnonymousHandle) {
         let anonymous_handle = AnonymousHandle(Arc::new(AtomicU8::new(UNAUTHORISED)));
         let until = Box::pin(tokio::time::sleep(stay));
         (
-            Self {
-                deadline: until,
-                remaining_bytes: MAX_ANONYMOUS_BYTES,
-                handle: anonymous_handle.clone(),
-                _slot: place,
-            },
+            Self { deadline: until, remaining_bytes: bytes, handle: anonymous_handle.clone(), _slot: place },
             anonymous_handle,
         )
     }

@@ -11,6 +11,7 @@
 //! | load `ca.pem`, `cert.pem`, `key.pem`; replace them at run time | [`Credentials`] |
 //! | accept connections | [`Credentials::acceptor_config`], [`accept()`] |
 //! | accept also clients without a certificate | [`Credentials::acceptor_config_with_anonymous`], [`accept_any()`] |
+//! | accept also browsers | [`AcceptorConfig::with_browsers`], [`BrowserCertificate`] |
 //! | connect | [`Credentials::client_config`], [`connect()`], [`find_connection_problem`] |
 //! | sign and verify one-minute tickets | [`ticket::sign`], [`ticket::TicketVerifier`] |
 //! | encrypt secrets | [`SealingKey`] |
@@ -20,6 +21,7 @@
 //! | replace the CA | [`Authority::create_successor`], [`Credentials::set_trusted_cas`], [`server_certificate_issued_by`] |
 
 mod accept;
+mod browser;
 pub mod bundle;
 mod ca;
 mod connect;
@@ -35,6 +37,7 @@ mod token;
 mod trust;
 
 pub use accept::{AcceptLimits, Accepted, AcceptedAny, AcceptorConfig, Incoming, accept, accept_any};
+pub use browser::BrowserCertificate;
 pub use bundle::{Bundle, BundleError, MemberConfig};
 pub use ca::{
     Authority, AuthorityError, AuthorityPem, CertificateRequest, IssuedCertificate, San, Validity, public_key_hash,

@@ -268,7 +268,7 @@ impl Credentials {
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.session_storage = Arc::new(DiscardingSessionStore);
         config.send_tls13_tickets = 1;
-        AcceptorConfig { server_config: Arc::new(config), trust: self.trust.clone() }
+        AcceptorConfig { server_config: Arc::new(config), trust: self.trust.clone(), browsers: None }
     }
 
     /// Like [`Self::client_config`], for a protocol that is not HTTP.

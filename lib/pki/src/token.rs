@@ -48,6 +48,20 @@ impl Token {
         Ok(Self { name: name.to_owned(), secret: Zeroizing::new(to_hex(bytes.as_ref())), pin })
     }
 
+    /// A token whose secret a client has chosen: 40 hexadecimal digits.
+    pub fn with_secret(name: &str, secret: &str, pin: [u8; 32]) -> Result<Self, TokenError> {
+        let is_secret = secret.len() == 2 * SECRET_BYTES && secret.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if name.is_empty() || !is_secret {
+            return Err(TokenError::InvalidFormat);
+        }
+        Ok(Self { name: name.to_owned(), secret: Zeroizing::new(secret.to_owned()), pin })
+    }
+
+    /// The secret alone, for a link.
+    pub fn reveal_secret(&self) -> &str {
+        &self.secret
+    }
+
     /// SHA-256 of the secret, which is all that the cluster stores of it.
     pub fn secret_hash(&self) -> [u8; 32] {
         digest(&SHA256, self.secret.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
@@ -76,11 +90,10 @@ impl FromStr for Token {
             return Err(TokenError::InvalidFormat);
         };
         let pin = parse_hex(pin).ok_or(TokenError::InvalidFormat)?;
-        let is_secret = secret.len() == 2 * SECRET_BYTES && secret.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if name.is_empty() || !is_secret || parts.next().is_some() {
+        if parts.next().is_some() {
             return Err(TokenError::InvalidFormat);
         }
-        Ok(Self { name: name.to_owned(), secret: Zeroizing::new(secret.to_owned()), pin })
+        Self::with_secret(name, secret, pin)
     }
 }
 
