@@ -130,17 +130,24 @@ enum PollResult {
     WaitLonger,
 }
 
-fn parse_poll_response(status: StatusCode, body: &[u8]) -> Result<PollResult, LoginError> {
+/// The ID token in a final answer of the token endpoint.
+pub(crate) fn read_token_response(status: StatusCode, body: &[u8]) -> Result<Zeroizing<String>, LoginError> {
     #[derive(Deserialize)]
     struct TokenResponse {
         id_token: Option<String>,
     }
+    if status != StatusCode::OK {
+        return Err(LoginError::Rejected(error_text(status, body)));
+    }
+    let given = serde_json::from_slice::<TokenResponse>(body).ok().and_then(|given| given.id_token);
+    given.map(Zeroizing::new).ok_or_else(|| {
+        LoginError::Rejected("its answer contains none; check that this client may request the scope openid".into())
+    })
+}
+
+fn parse_poll_response(status: StatusCode, body: &[u8]) -> Result<PollResult, LoginError> {
     if status == StatusCode::OK {
-        let given = serde_json::from_slice::<TokenResponse>(body).ok().and_then(|given| given.id_token);
-        let missing = || {
-            LoginError::Rejected("its answer contains none; check that this client may request the scope openid".into())
-        };
-        return given.map(|token| PollResult::Done(Zeroizing::new(token))).ok_or_else(missing);
+        return read_token_response(status, body).map(PollResult::Done);
     }
     match parse_error_response(body).as_ref().map(|refusal| refusal.error.as_str()) {
         Some("authorization_pending") => Ok(PollResult::Wait),

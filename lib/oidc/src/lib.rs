@@ -9,9 +9,12 @@
 //!    └───────────────────────────── ID token ─────────────────────────────────────▲
 //! ```
 //!
+//! For the web console, the controller gets the ID token itself, for a code that the browser brings ([`BrowserLogin`]).
+//!
 //! All answers of a provider have a timeout and a maximum size, and plain HTTP is accepted only for a provider on this
 //! machine.
 
+mod code;
 mod device;
 mod endpoint;
 mod key;
@@ -23,6 +26,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
 
+pub use code::BrowserLogin;
 pub use device::{DeviceLogin, LoginError};
 pub use key::KeySet;
 pub use keys::{KeyCache, create_key_cache};
@@ -58,6 +62,7 @@ struct ProviderMetadata {
     issuer: String,
     token_endpoint: String,
     jwks_uri: String,
+    authorization_endpoint: Option<String>,
     device_authorization_endpoint: Option<String>,
 }
 
