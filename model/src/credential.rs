@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Actor, ActorRole, Meta, Name, Revision, Sealed, Timestamp, VmUid};
+use crate::{Actor, ActorRole, Meta, Name, Revision, Sealed, Timestamp, Uid, VmUid};
 
 /// Certificate authority (CA) of the cluster, and the certificates that were revoked. There is at most one, with the
 /// name [`Authority::NAME`].
@@ -134,6 +134,57 @@ pub enum TokenPurpose {
         /// Public keys in the certificates. With the same key, a request can be repeated if the answer was lost.
         used_by: Vec<Sha256Hash>,
     },
+    /// Opening one session of the web console.
+    LoginLink {
+        account: Name,
+        /// The API token with which it was created.
+        api_token: Option<Name>,
+    },
+    /// Acting as an account in the web console.
+    Session(WebSession),
+}
+
+/// A browser that is logged in.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WebSession {
+    pub account: Name,
+    pub method: LoginMethod,
+    /// The API token from which it comes. It ends with that token, which would otherwise outlive its revocation.
+    pub api_token: Option<Name>,
+    /// IP address from which the user has logged in.
+    pub address: String,
+    /// Browser and system, such as `Firefox on Linux`.
+    pub browser: String,
+}
+
+/// How a user has logged in to the web console.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum LoginMethod {
+    Link,
+    SingleSignOn,
+    ApiToken,
+}
+
+/// What a user shows to open a session.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum LoginProof {
+    /// A link, which is then used up, or an API token.
+    Token { name: Name, secret_hash: Sha256Hash },
+    /// The controller has verified an ID token.
+    SingleSignOn,
+}
+
+/// A session to open for the actor of the command.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NewSession {
+    pub uid: Uid,
+    pub name: Name,
+    pub secret_hash: Sha256Hash,
+    pub expires_at: Timestamp,
+    pub proof: LoginProof,
+    /// As in [`WebSession`].
+    pub address: String,
+    pub browser: String,
 }
 
 impl TokenPurpose {
@@ -144,8 +195,34 @@ impl TokenPurpose {
             Self::JoinHosts { count, used_by } if used_by.len() >= *count as usize => {
                 Some(format!("all {count} hosts for which it was created have joined"))
             }
+            Self::Account { .. }
+            | Self::Join { .. }
+            | Self::JoinHosts { .. }
+            | Self::LoginLink { .. }
+            | Self::Session(_) => None,
+        }
+    }
+
+    /// The account as which the holder acts or logs in; `None` for tokens for joining.
+    pub fn account(&self) -> Option<&Name> {
+        match self {
+            Self::Account { account } | Self::LoginLink { account, .. } => Some(account),
+            Self::Session(session) => Some(&session.account),
+            Self::Join { .. } | Self::JoinHosts { .. } => None,
+        }
+    }
+
+    /// The API token from which a link or a session comes.
+    pub fn parent(&self) -> Option<&Name> {
+        match self {
+            Self::LoginLink { api_token, .. } | Self::Session(WebSession { api_token, .. }) => api_token.as_ref(),
             Self::Account { .. } | Self::Join { .. } | Self::JoinHosts { .. } => None,
         }
+    }
+
+    /// Whether it is a link or a session of the web console.
+    pub const fn is_for_web(&self) -> bool {
+        matches!(self, Self::LoginLink { .. } | Self::Session(_))
     }
 }
 

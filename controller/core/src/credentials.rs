@@ -135,7 +135,10 @@ impl Control {
         )?;
         let named = match &token.purpose {
             TokenPurpose::Join { name, .. } => name.as_ref().map(ToString::to_string),
-            TokenPurpose::JoinHosts { .. } | TokenPurpose::Account { .. } => None,
+            TokenPurpose::JoinHosts { .. }
+            | TokenPurpose::Account { .. }
+            | TokenPurpose::LoginLink { .. }
+            | TokenPurpose::Session(_) => None,
         };
         Ok((view, named))
     }
@@ -244,23 +247,41 @@ impl Control {
         view.authority.clone()
     }
 
-    /// The account of a valid account token, according to this member's applied state.
-    pub fn account_of_token(&self, token: &str, secret_hash: &Sha256Hash) -> Result<Name, Error> {
-        let view = self.applied_state();
-        let token = view.valid_token(&admit::parse_name("token name", token)?, secret_hash, self.environment.now())?;
-        match &token.purpose {
-            TokenPurpose::Account { account } => Ok(account.clone()),
+    /// Who holds a valid API token or session, according to this member's applied state.
+    pub fn token_holder(&self, token: &str, secret_hash: &Sha256Hash) -> Result<TokenHolder, Error> {
+        let (view, name) = (self.applied_state(), admit::parse_name("token name", token)?);
+        let refused = |reason: &str| Err(berth_state::Rejection::TokenRefused { reason: reason.into() }.into());
+        match &view.valid_token(&name, secret_hash, self.environment.now())?.purpose {
+            TokenPurpose::Account { account } => Ok(TokenHolder { account: account.clone(), name, is_session: false }),
+            TokenPurpose::Session(session) => {
+                Ok(TokenHolder { account: session.account.clone(), name, is_session: true })
+            }
+            TokenPurpose::LoginLink { .. } => refused("it can only be used to log in"),
             TokenPurpose::Join { .. } | TokenPurpose::JoinHosts { .. } => {
-                Err(berth_state::Rejection::TokenRefused { reason: "it can only be used to join the cluster".into() }
-                    .into())
+                refused("it can only be used to join the cluster")
             }
         }
     }
+
+    /// Returns as soon as this member has applied a state for which the condition is false, or has halted.
+    pub async fn wait_while(&self, holds: impl Fn(&Cluster) -> bool) {
+        let mut views = self.state_readers.cluster.clone();
+        drop(views.wait_for(|view| !holds(view)).await);
+    }
+}
+
+/// The holder of an API token or of a session.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TokenHolder {
+    pub account: Name,
+    /// Name of the token or session.
+    pub name: Name,
+    pub is_session: bool,
 }
 
 /// Whether a reader may see a token.
 pub fn may_read_token(reader: &crate::reader::Reader, purpose: &TokenPurpose) -> bool {
-    let is_own = matches!(purpose, TokenPurpose::Account { account } if account.as_str() == reader.actor().name);
+    let is_own = purpose.account().is_some_and(|account| account.as_str() == reader.actor().name);
     is_own || reader.allows(Right::AccountRead, None)
 }
 

@@ -1,6 +1,6 @@
 //! Conversions of tokens and of the authority that issues certificates.
 
-use berth_model::credential::{Authority, RevokedIdentity, Token, TokenPurpose};
+use berth_model::credential::{Authority, LoginMethod, RevokedIdentity, Token, TokenPurpose, WebSession};
 use berth_model::{Actor, ActorRole};
 
 use crate::ConvertError;
@@ -34,7 +34,9 @@ pub fn token_to_wire(token: &Token) -> v1::Token {
     let Token { meta, hash: _, expires_at, purpose } = token;
     let used = purpose.used_up_reason().is_some();
     let (purpose, hosts, joined_hosts) = match purpose {
-        TokenPurpose::Account { account } => (Wire::Account(account.to_string()), 0, 0),
+        TokenPurpose::Account { account }
+        | TokenPurpose::LoginLink { account, .. }
+        | TokenPurpose::Session(WebSession { account, .. }) => (Wire::Account(account.to_string()), 0, 0),
         TokenPurpose::Join { role, name, used_by: _ } => {
             let name = name.as_ref().map(ToString::to_string).unwrap_or_default();
             (Wire::Join(identity_to_wire(*role, &name)), 0, 0)
@@ -52,6 +54,28 @@ pub fn token_to_wire(token: &Token) -> v1::Token {
         hosts,
         joined_hosts,
     }
+}
+
+/// The token as a session of the web console; `None` if it is something else.
+pub fn session_to_wire(token: &Token, current: bool) -> Option<v1::WebSession> {
+    let TokenPurpose::Session(WebSession { account, method, api_token, address, browser }) = &token.purpose else {
+        return None;
+    };
+    let method = match method {
+        LoginMethod::Link => v1::LoginMethod::Link,
+        LoginMethod::SingleSignOn => v1::LoginMethod::SingleSignOn,
+        LoginMethod::ApiToken => v1::LoginMethod::Token,
+    };
+    Some(v1::WebSession {
+        meta: Some((&token.meta).into()),
+        account: account.to_string(),
+        expires_at_ms: token.expires_at.as_millis(),
+        method: method.into(),
+        api_token: api_token.as_ref().map(ToString::to_string).unwrap_or_default(),
+        address: address.clone(),
+        browser: browser.clone(),
+        current,
+    })
 }
 
 /// The authority, without its key.

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use berth_model::access::{Account, Grant};
 use berth_model::credential::{
-    AccessLogHead, Authority, FormerIssuer, Issuer, RevokedIdentity, Sha256Hash, Token, TokenPurpose,
+    AccessLogHead, Authority, FormerIssuer, Issuer, RevokedIdentity, Sha256Hash, Token, TokenPurpose, WebSession,
 };
 use berth_model::{Actor, ActorRole, Meta, Millis, Name, Timestamp, Uid};
 
-use super::check_revision;
+use super::{check_revision, web_session};
 use crate::cluster::Cluster;
 use crate::command::Precondition;
 use crate::digest;
@@ -90,7 +90,11 @@ pub(super) fn revoke_identity(
         check_admin_remains(cluster, &subject.name)?;
     }
     let is_of_subject = |token: &Token| match &token.purpose {
-        TokenPurpose::Account { account } => subject.role == ActorRole::Operator && account.as_str() == subject.name,
+        TokenPurpose::Account { account }
+        | TokenPurpose::LoginLink { account, .. }
+        | TokenPurpose::Session(WebSession { account, .. }) => {
+            subject.role == ActorRole::Operator && account.as_str() == subject.name
+        }
         TokenPurpose::Join { role, name, .. } => {
             // A token for any name may have been meant for this identity.
             *role == subject.role && name.as_ref().is_none_or(|name| name.as_str() == subject.name)
@@ -173,6 +177,25 @@ pub(super) fn create_token(
     at: Timestamp,
     new: &NewToken<'_>,
 ) -> Result<Outcome, Rejection> {
+    let expires_at = match new.purpose {
+        TokenPurpose::Session(_) => {
+            return Err(Rejection::TokenRefused { reason: "a session is opened by logging in".into() });
+        }
+        TokenPurpose::LoginLink { account, api_token: Some(parent) } => {
+            web_session::parent_expiry(cluster, parent, account)?.min(new.expires_at)
+        }
+        _ => new.expires_at,
+    };
+    store_token(cluster, changes, at, &NewToken { expires_at, ..*new })
+}
+
+/// Stores a token if the limits allow it, and removes expired ones.
+pub(super) fn store_token(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    at: Timestamp,
+    new: &NewToken<'_>,
+) -> Result<Outcome, Rejection> {
     let is_over = |token: &Arc<Token>| token.expires_at <= at;
     if cluster.tokens.get(new.name).is_some_and(|token| !is_over(token)) {
         return Err(Rejection::NameTaken { kind: "token".into(), name: new.name.to_string() });
@@ -207,6 +230,12 @@ pub(super) fn create_token(
             }
             TokenPurpose::JoinHosts { count: *count, used_by: Vec::new() }
         }
+        TokenPurpose::LoginLink { account, .. } | TokenPurpose::Session(WebSession { account, .. }) => {
+            if !cluster.accounts.is_empty() {
+                check_account_exists(cluster, account)?;
+            }
+            new.purpose.clone()
+        }
     };
     if let TokenPurpose::Account { account } = &purpose {
         let is_account_token = |token: &&Arc<Token>| matches!(&token.purpose, TokenPurpose::Account { account: owner } if owner == account);
@@ -219,12 +248,13 @@ pub(super) fn create_token(
     for name in over {
         cluster.remove_token(changes, &name);
     }
+    web_session::make_room(cluster, changes, &purpose);
     let meta = Meta::new(Name::default_project(), new.name.clone(), new.uid, at);
     cluster.put_token(changes, Token { meta, hash: new.hash, expires_at: new.expires_at, purpose });
     Ok(Outcome::Done)
 }
 
-fn check_account_exists(cluster: &Cluster, name: &Name) -> Result<(), Rejection> {
+pub(super) fn check_account_exists(cluster: &Cluster, name: &Name) -> Result<(), Rejection> {
     if cluster.accounts.contains_key(name) {
         return Ok(());
     }
@@ -241,6 +271,7 @@ pub(super) fn delete_token(
     let revision = cluster.tokens.get(name).ok_or_else(missing)?.meta.revision;
     check_revision("token", name, revision, expect)?;
     cluster.remove_token(changes, name);
+    web_session::end_children(cluster, changes, name);
     Ok(Outcome::Done)
 }
 
@@ -257,7 +288,7 @@ pub(super) fn redeem_join_token(
     let mut token = Token::clone(cluster.valid_token(shown.0, shown.1, at)?);
     let refused = |reason: String| Err(Rejection::TokenRefused { reason });
     let (role, name) = match &token.purpose {
-        TokenPurpose::Account { .. } => {
+        TokenPurpose::Account { .. } | TokenPurpose::LoginLink { .. } | TokenPurpose::Session(_) => {
             return refused("it belongs to an account and cannot be used to join".into());
         }
         TokenPurpose::Join { role, name, .. } => (*role, name.clone()),
@@ -268,7 +299,7 @@ pub(super) fn redeem_join_token(
         return refused(format!("it was created for {token_subject} {role}, but {actor} uses it"));
     }
     let is_repeated = match &token.purpose {
-        TokenPurpose::Account { .. } => false,
+        TokenPurpose::Account { .. } | TokenPurpose::LoginLink { .. } | TokenPurpose::Session(_) => false,
         TokenPurpose::Join { used_by, .. } => used_by.as_ref() == Some(key),
         TokenPurpose::JoinHosts { used_by, .. } => used_by.contains(key),
     };
@@ -292,7 +323,7 @@ pub(super) fn redeem_join_token(
         ));
     }
     match &mut token.purpose {
-        TokenPurpose::Account { .. } => {}
+        TokenPurpose::Account { .. } | TokenPurpose::LoginLink { .. } | TokenPurpose::Session(_) => {}
         TokenPurpose::Join { used_by, .. } => *used_by = Some(*key),
         TokenPurpose::JoinHosts { used_by, .. } => used_by.push(*key),
     }
@@ -323,9 +354,8 @@ impl Cluster {
     /// Grants of the account that a token is for.
     pub(crate) fn grants_for(&self, purpose: &TokenPurpose) -> impl Iterator<Item = &Grant> {
         let account = match purpose {
-            TokenPurpose::Account { account } => Some(account),
             TokenPurpose::Join { role: ActorRole::Operator, name, .. } => name.as_ref(),
-            TokenPurpose::Join { .. } | TokenPurpose::JoinHosts { .. } => None,
+            _ => purpose.account(),
         };
         account.and_then(|name| self.accounts.get(name)).into_iter().flat_map(|account| &account.grants)
     }
@@ -351,7 +381,7 @@ impl Cluster {
         changes.push(Change { revision, object: ObjectVersions::Token { before, after: Some(after) } });
     }
 
-    fn remove_token(&mut self, changes: &mut Vec<Change>, name: &Name) {
+    pub(super) fn remove_token(&mut self, changes: &mut Vec<Change>, name: &Name) {
         if let Some(before) = self.tokens.remove(name) {
             let revision = self.next_revision();
             changes.push(Change { revision, object: ObjectVersions::Token { before: Some(before), after: None } });

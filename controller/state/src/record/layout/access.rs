@@ -1,7 +1,7 @@
 //! Layouts of projects, accounts, roles, tokens, secrets and the certificate authority.
 
 use berth_model as model;
-use berth_model::{Bytes, Name, Revision, Timestamp, VmUid};
+use berth_model::{Bytes, Name, Revision, Timestamp, Uid, VmUid};
 use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
@@ -26,7 +26,11 @@ stored_enum! {
         Account { account: Name },
         Join { role: ActorRole, name: Option<Name>, used_by: Option<[u8; 32]> },
         #[since(2)] JoinHosts { count: u32, used_by: Vec<[u8; 32]> },
+        #[since(3)] LoginLink { account: Name, api_token: Option<Name> },
+        #[since(3)] Session(session: WebSession),
     }
+    LoginMethod = model::credential::LoginMethod { Link, SingleSignOn, ApiToken }
+    LoginProof = model::credential::LoginProof { Token { name: Name, secret_hash: [u8; 32] }, SingleSignOn }
     SealedOwner = model::credential::SealedOwner {
         Vm { vm: VmUid }, Secret { project: Name, name: Name }, Authority,
         #[since(2)] Kube(key: KubeKey),
@@ -56,4 +60,11 @@ stored_struct! {
     Secret = model::secret::Secret { meta: Meta, size: Bytes, data: Sealed }
     AccessLogHead = model::credential::AccessLogHead { entries: u64, link: [u8; 32] }
     Token = model::credential::Token { meta: Meta, hash: [u8; 32], expires_at: Timestamp, purpose: TokenPurpose }
+    WebSession = model::credential::WebSession {
+        account: Name, method: LoginMethod, api_token: Option<Name>, address: String, browser: String,
+    }
+    NewSession = model::credential::NewSession {
+        uid: Uid, name: Name, secret_hash: [u8; 32], expires_at: Timestamp, proof: LoginProof, address: String,
+        browser: String,
+    }
 }
