@@ -3,6 +3,7 @@
 //! The comments on the settings are also the text of the configuration reference for operators.
 
 mod login;
+mod web;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 
 pub use login::OidcConfig;
+pub use web::WebConfig;
 
 /// Settings of `controller.toml`. Unknown settings are rejected.
 #[derive(Debug, Clone, Deserialize)]
@@ -33,8 +35,8 @@ pub struct Config {
     pub raft_listen: String,
     /// Address under which operators and hosts reach this controller, if it differs from `api_listen`. Default `api_listen`.
     pub api_address: Option<String>,
-    /// DNS names and addresses that lead to any controller, for clients of the Kubernetes API, which know only one address; the
-    /// same on every controller. Each is `name` or `name:port`, and is put into this controller's certificate.
+    /// DNS names and addresses that lead to any controller, for browsers and for clients of the Kubernetes API, which know only
+    /// one address; the same on every controller. Each is `name` or `name:port`, and is put into this controller's certificate.
     #[serde(default)]
     pub api_names: Vec<String>,
     /// Address under which other controllers reach this controller, if it differs from `raft_listen`. Default `raft_listen`.
@@ -52,6 +54,8 @@ pub struct Config {
     pub authority: Option<PathBuf>,
     pub tls: Tls,
     pub login: Option<OidcConfig>,
+    #[serde(default)]
+    pub web: WebConfig,
     pub bootstrap: Option<Bootstrap>,
 }
 
@@ -155,6 +159,7 @@ impl Config {
     fn check(&self) -> anyhow::Result<()> {
         self.check_paths_and_ports()?;
         self.check_api_names()?;
+        self.web.check(&[self.shared_addresses(), vec![self.api_address().to_owned()]].concat())?;
         self.login.as_ref().map_or(Ok(()), OidcConfig::check)?;
         let Some(bootstrap) = &self.bootstrap else {
             ensure!(

@@ -71,6 +71,18 @@ tests:
               runbook: docs/runbooks/BerthCertificateExpires.md
   - interval: 1m
     input_series:
+      - { series: 'berth_web_certificate_expires_seconds{instance="c1:7442",job="berth-controller"}', values: '100000x200' }
+      - { series: 'berth_web_certificate_expires_seconds{instance="c2:7442",job="berth-controller"}', values: '9000000x200' }
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: BerthWebCertificateExpires
+        exp_alerts:
+          - exp_labels: { instance: 'c1:7442', job: berth-controller, severity: warning }
+            exp_annotations:
+              summary: 'The certificate that c1:7442 shows to browsers expires in less than a week'
+              runbook: docs/runbooks/BerthWebCertificateExpires.md
+  - interval: 1m
+    input_series:
       - { series: 'berth_vm_longest_wait_seconds{instance="c1:7442",job="berth-controller"}', values: '900x10' }
     alert_rule_test:
       - eval_time: 6m

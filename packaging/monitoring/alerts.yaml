@@ -51,6 +51,14 @@ groups:
         annotations:
           summary: 'The certificate of {{ $labels.instance }} expires in less than a week'
           runbook: docs/runbooks/BerthCertificateExpires.md
+      - alert: BerthWebCertificateExpires
+        expr: 'berth_web_certificate_expires_seconds - time() < 7 * 86400'
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The certificate that {{ $labels.instance }} shows to browsers expires in less than a week'
+          runbook: docs/runbooks/BerthWebCertificateExpires.md
       - alert: BerthVmWaits
         expr: 'max(berth_vm_longest_wait_seconds) > 600'
         for: 5m

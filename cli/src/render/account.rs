@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use berth_model::Timestamp;
-use berth_view::{AccountView, AuthorityStatusView, AuthorityView, RoleView, TokenView, WhoAmIView};
+use berth_view::{AccountView, AuthorityStatusView, AuthorityView, RoleView, TokenView, WebSessionView, WhoAmIView};
 
 use super::table::{Cell, Table};
 use super::{Style, fields, format_age, text_or_dash};
@@ -34,6 +34,25 @@ pub(crate) fn tokens(tokens: &[TokenView], style: Style) -> String {
             (false, _) => format_age(left),
         };
         table.add_row([Cell::plain(&one.metadata.name), Cell::plain(&one.purpose), Cell::plain(left)]);
+    }
+    table.render(style.colour)
+}
+
+pub(crate) fn sessions(sessions: &[WebSessionView], style: Style) -> String {
+    if sessions.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(["NAME", "ACCOUNT", "LOGIN", "FROM", "BROWSER", "AGE", "GOOD FOR"]);
+    for one in sessions {
+        table.add_row([
+            Cell::plain(&one.metadata.name),
+            Cell::plain(&one.account),
+            Cell::plain(&one.method),
+            Cell::plain(&one.address),
+            Cell::plain(text_or_dash(&one.browser)),
+            Cell::plain(format_age(style.now.since(one.metadata.created_at))),
+            Cell::plain(format_age(one.expires_at.since(style.now))),
+        ]);
     }
     table.render(style.colour)
 }

@@ -151,10 +151,12 @@ impl Init {
         let _ = write!(
             summary,
             "To use the cluster as an operator: export BERTH_CONFIG={}\n\
+             The web console is at https://{}; 'berth web' opens it and logs you in.\n\
              The certificate authority in {} issues every certificate of this cluster: keep it secret, and keep a copy in a safe \
              place.\n\
              {storage_advice} From then on, the cluster issues certificates itself.\n",
             operator.join("config.yaml").display(),
+            endpoints.first().copied().unwrap_or_default(),
             base_dir.join("authority").display()
         );
         Ok(summary)

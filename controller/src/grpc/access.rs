@@ -234,15 +234,10 @@ fn end_by_move(view: &Cluster, opened: &v1::AttachOpened) -> Option<v1::AttachEn
     })
 }
 
-/// How often to check whether the caller still has the right.
-const RIGHT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Returns when the caller no longer has this right.
 async fn until_revoked(control: Control, caller: Actor, right: Right, project: String) {
     let Ok(project) = admit::parse_project(&project) else { return };
-    while control.applied_state().is_allowed(&caller, right, Some(&project)) {
-        tokio::time::sleep(RIGHT_CHECK_INTERVAL).await;
-    }
+    control.wait_while(|view| view.is_allowed(&caller, right, Some(&project))).await;
     tracing::info!(%caller, "closed a connection to a VM: the caller lost the right {right} in project {project}");
 }
 

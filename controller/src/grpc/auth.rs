@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use berth_control::Control;
+use berth_control::credentials::TokenHolder;
 use berth_pki::{AcceptedAny, AnonymousHandle, Identity, Role, Token};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
@@ -88,22 +89,39 @@ pub(super) fn token_of(headers: &HeaderMap) -> Option<Token> {
     headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?.parse().ok()
 }
 
-/// Connections that were authorised by a token, and the name of the token: they are closed when the token becomes invalid.
-#[derive(Clone, Default)]
-pub(super) struct TokenConnections(Arc<Mutex<HashMap<TokenUse, (AnonymousHandle, String)>>>);
+/// Marks a call whose response ends by itself when its token becomes invalid.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EndsWithToken;
 
-/// ID of a connection, and hash of a token that was used on it.
-type TokenUse = (usize, [u8; 32]);
+/// Connections that were authorised by a token, by their IDs: they are closed when the token becomes invalid.
+#[derive(Clone, Default)]
+pub(super) struct TokenConnections(Arc<Mutex<HashMap<usize, TokenConnection>>>);
+
+struct TokenConnection {
+    handle: AnonymousHandle,
+    /// By the hash of the secret.
+    tokens: HashMap<[u8; 32], TokenUse>,
+}
+
+struct TokenUse {
+    name: String,
+    /// Whether all its calls end by themselves. Then the connection stays for other tokens: a browser keeps it for its next
+    /// session, and a proxy shares it among users.
+    ends_its_calls: bool,
+}
 
 /// How often tokens are checked for whether they are still valid.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl TokenConnections {
-    pub(super) fn record_token_use(&self, anonymous: &AnonymousHandle, token: &Token) {
+    pub(super) fn record_token_use(&self, anonymous: &AnonymousHandle, token: &Token, call: Option<EndsWithToken>) {
         let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        connections
-            .entry((anonymous.id(), token.secret_hash()))
-            .or_insert_with(|| (anonymous.clone(), token.name.clone()));
+        let connection = connections
+            .entry(anonymous.id())
+            .or_insert_with(|| TokenConnection { handle: anonymous.clone(), tokens: HashMap::new() });
+        let used = connection.tokens.entry(token.secret_hash());
+        used.or_insert_with(|| TokenUse { name: token.name.clone(), ends_its_calls: true }).ends_its_calls &=
+            call.is_some();
     }
 
     /// Closes connections whose token is no longer valid, until the program stops.
@@ -115,12 +133,18 @@ impl TokenConnections {
                 _ = interval.tick() => {}
             }
             let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            connections.retain(|(_, hash), (anonymous, name)| {
-                let is_good = control.account_of_token(name, hash).is_ok();
-                if !is_good {
-                    anonymous.close();
+            connections.retain(|_, TokenConnection { handle, tokens }| {
+                let mut must_close = false;
+                tokens.retain(|hash, used| {
+                    let is_good = control.token_holder(&used.name, hash).is_ok();
+                    must_close |= !is_good && !used.ends_its_calls;
+                    is_good
+                });
+                if must_close || tokens.is_empty() {
+                    handle.close();
+                    return false;
                 }
-                is_good && !anonymous.is_last_handle()
+                !handle.is_last_handle()
             });
         }
     }
@@ -140,12 +164,13 @@ impl Interceptor for RoleInterceptor {
         let peer = match &connection.peer {
             Ok(identity) => AuthenticatedCaller { identity: identity.clone(), authenticated_by_token: false },
             Err(anonymous) => {
-                let (identity, token) = authenticate_token(&self.cluster_handle, request.metadata())?;
+                let (identity, token, holder) = authenticate_token(&self.cluster_handle, request.metadata())?;
                 anonymous.authorise();
-                self.token_connections.record_token_use(anonymous, &token);
+                self.token_connections.record_token_use(anonymous, &token, request.extensions().get().copied());
                 if let Some(TokenIdentity(token_identity)) = request.extensions().get() {
                     let _ = token_identity.set(identity.clone());
                 }
+                request.extensions_mut().insert(holder);
                 AuthenticatedCaller { identity, authenticated_by_token: true }
             }
         };
@@ -158,13 +183,14 @@ impl Interceptor for RoleInterceptor {
 }
 
 /// The account to which the call's token belongs at present.
-fn authenticate_token(control: &Control, metadata: &MetadataMap) -> Result<(Identity, Token), Status> {
+fn authenticate_token(control: &Control, metadata: &MetadataMap) -> Result<(Identity, Token, TokenHolder), Status> {
     let presented = metadata.get("authorization").ok_or_else(error::no_certificate)?;
     let text = presented.to_str().ok().and_then(|text| text.strip_prefix("Bearer "));
     let token: Token =
         text.ok_or_else(error::no_certificate)?.parse().map_err(|reason| error::invalid_token(&reason))?;
-    let account = control.account_of_token(&token.name, &token.secret_hash()).map_err(error::status)?;
+    let holder = control.token_holder(&token.name, &token.secret_hash()).map_err(error::status)?;
     let cluster = control.applied_state().info.map(|info| info.id.to_string()).unwrap_or_default();
-    let identity = Identity::new(cluster, Role::Operator, account.to_string()).map_err(|_| error::no_certificate())?;
-    Ok((identity, token))
+    let identity =
+        Identity::new(cluster, Role::Operator, holder.account.to_string()).map_err(|_| error::no_certificate())?;
+    Ok((identity, token, holder))
 }

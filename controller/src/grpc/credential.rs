@@ -57,7 +57,10 @@ impl CredentialService for Service {
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let (reader, _) = caller::parse_read_request(&self.0, request).await?;
         let view = reader.authorise_any_role().map_err(error::status)?;
-        let visible = view.tokens.values().filter(|token| credentials::may_read_token(&reader, &token.purpose));
+        let visible = view
+            .tokens
+            .values()
+            .filter(|token| !token.purpose.is_for_web() && credentials::may_read_token(&reader, &token.purpose));
         let tokens = visible.map(|token| token_to_wire(token)).collect();
         Ok(Response::new(v1::ListTokensResponse { tokens, revision: view.revision.0 }))
     }

@@ -64,6 +64,41 @@ impl From<v1::WhoAmIResponse> for WhoAmIView {
     }
 }
 
+/// A browser that is logged in to the web console.
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct WebSessionView {
+    api_version: &'static str,
+    kind: &'static str,
+    pub metadata: MetaView,
+    pub account: String,
+    pub method: String,
+    /// The API token with which the session ends.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub api_token: String,
+    pub address: String,
+    pub browser: String,
+    #[serde(serialize_with = "super::serialize_time")]
+    pub expires_at: Timestamp,
+}
+
+impl From<v1::WebSession> for WebSessionView {
+    fn from(wire: v1::WebSession) -> Self {
+        let v1::WebSession { meta, account, expires_at_ms, method, api_token, address, browser, current: _ } = wire;
+        Self {
+            api_version: API_VERSION,
+            kind: "WebSession",
+            metadata: meta.into(),
+            account,
+            method: super::enum_name::<v1::LoginMethod>(method),
+            api_token,
+            address,
+            browser,
+            expires_at: Timestamp::from_millis(expires_at_ms),
+        }
+    }
+}
+
 /// A token, without its secret.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]

@@ -262,9 +262,7 @@ fn command_with_clean_env(program: &str, number: u8) -> Command {
         .env("LANG", "C.UTF-8")
         .env("RUST_BACKTRACE", "1")
         .env(LAB_NUMBER_VARIABLE, number.to_string());
-    if let Some(level) = std::env::var_os("RUST_LOG") {
-        command.env("RUST_LOG", level);
-    }
+    command.envs(["RUST_LOG", "BERTH_WEB_DIR"].into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
     command
 }
 

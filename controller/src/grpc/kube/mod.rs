@@ -1,7 +1,7 @@
 //! Serves the Kubernetes API on the port of the gRPC API, with the same authentication, limits and access log.
 //!
 //! Over HTTP/2, the content type tells the two apart. Connections with HTTP/1.1, which websockets and many libraries
-//! need, are all for this API.
+//! need, have no gRPC. The web console takes its requests first, with either version.
 
 mod guests;
 
@@ -30,6 +30,7 @@ use tower::{Layer, Service};
 
 use super::auth::{Connection, ConnectionInfo, TokenConnections};
 use super::limits::{CallerKey, RESPONSE_TIMEOUT, RateLimitLayer};
+use super::web::Web;
 use super::{ServiceContext, access};
 use crate::access_log::AccessLogEntry;
 
@@ -46,6 +47,7 @@ struct Shared {
     context: ServiceContext,
     token_connections: TokenConnections,
     rate_limits: RateLimitLayer,
+    web: Web,
 }
 
 impl Server {
@@ -54,10 +56,11 @@ impl Server {
         journal: Journal,
         token_connections: TokenConnections,
         rate_limits: RateLimitLayer,
+        web: Web,
     ) -> Self {
         let guests = Arc::new(access::Service(context.clone()));
         let api = Api::new(context.cluster_handle.clone(), journal, guests, context.shutdown.clone());
-        Self(Arc::new(Shared { api, context, token_connections, rate_limits }))
+        Self(Arc::new(Shared { api, context, token_connections, rate_limits, web }))
     }
 
     pub(super) fn api(&self) -> Api {
@@ -91,8 +94,7 @@ impl Server {
     async fn serve_http1(self, connection: Connection) {
         let (info, shutdown) = (connection.connect_info(), self.0.context.shutdown.clone());
         let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
-            let request = request.map(|body| body.map_err(io::Error::other).boxed_unsync());
-            self.clone().respond(info.clone(), request).map(Ok::<_, Infallible>)
+            self.clone().route(info.clone(), request.map(Body::new)).map(Ok::<_, Infallible>)
         });
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
@@ -107,6 +109,15 @@ impl Server {
         if let Err(error) = ended {
             tracing::debug!(%error, "a connection with HTTP/1.1 failed");
         }
+    }
+
+    /// Answers a request that is not plain gRPC.
+    fn route(self, info: ConnectionInfo, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        if let Some(route) = self.0.web.route(&request) {
+            return self.0.web.clone().respond(route, info, request).boxed();
+        }
+        let request = request.map(|body| body.map_err(io::Error::other).boxed_unsync());
+        self.respond(info, request).map(|response| response.map(Body::new)).boxed()
     }
 
     async fn respond(self, info: ConnectionInfo, request: Request<RequestBody>) -> berth_kube::Response {
@@ -174,13 +185,17 @@ impl Server {
         let client = match bearer.parse::<Token>() {
             Ok(token) => {
                 let control = &self.0.context.cluster_handle;
-                let check = || control.account_of_token(&token.name, &token.secret_hash()).ok();
+                // Sessions are for the web console, whose requests have their origin checked.
+                let check = || {
+                    let holder = control.token_holder(&token.name, &token.secret_hash()).ok();
+                    holder.filter(|holder| !holder.is_session).map(|holder| holder.account)
+                };
                 let name = match check() {
                     // It may have been created through another controller a moment ago.
                     None => control.view(Consistency::Linearizable).await.map(|_| check())?,
                     name => name,
                 };
-                name.inspect(|_| self.0.token_connections.record_token_use(connection, &token))
+                name.inspect(|_| self.0.token_connections.record_token_use(connection, &token, None))
                     .map(|name| account(name.as_str()))
             }
             Err(_) => self.0.api.service_account(bearer, address.clone()).await?,
@@ -214,15 +229,10 @@ impl<S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>> S
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let is_grpc =
-            request.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+        let kind = request.headers().get(CONTENT_TYPE).map_or(&b""[..], http::HeaderValue::as_bytes);
+        let is_grpc = kind.starts_with(b"application/grpc") && !kind.starts_with(b"application/grpc-web");
         match request.extensions().get::<ConnectionInfo>().filter(|_| !is_grpc).cloned() {
-            Some(info) => {
-                let request = request.map(|body| body.map_err(io::Error::other).boxed_unsync());
-                Either::Right(
-                    self.kube.clone().respond(info, request).map(|response| Ok(response.map(Body::new))).boxed(),
-                )
-            }
+            Some(info) => Either::Right(self.kube.clone().route(info, request).map(Ok).boxed()),
             None => Either::Left(self.grpc.call(request)),
         }
     }

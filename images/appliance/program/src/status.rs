@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
+use berth_pki::bundle::{API_PORT, with_port};
 use berth_update::install::{DAEMONS, running_version};
 use berth_update::problem;
 
@@ -86,6 +87,9 @@ fn page(facts: &Facts) -> String {
     for (daemon, state) in daemons {
         row(daemon, state);
     }
+    if !address.is_empty() && daemons.iter().any(|(daemon, _)| *daemon == "berth-controller") {
+        row("Web console", &format!("https://{}  (log in with 'berth web')", with_port(address, API_PORT)));
+    }
     if !is_set_up {
         row("Cluster", if problem.is_empty() { "joining" } else { "cannot join; trying again" });
     }
@@ -115,6 +119,7 @@ mod tests {
         for expected in [
             "Machine           h1",
             "Address           10.0.0.1",
+            "Web console       https://10.0.0.1:7440",
             "cannot join; trying again",
             "\nthe token is expired",
         ] {
