@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use berth_model::network::Protocol;
 use berth_proto::v1;
+pub(crate) use berth_view::network_object::rule_text;
 
 const TERMS: [&str; 5] = ["vms", "projects", "cidr", "except", "port"];
 
@@ -58,21 +59,6 @@ fn split_terms(text: &str) -> Result<Vec<(&'static str, String)>, String> {
         }
     }
     Ok(terms)
-}
-
-/// The text from which the same rule is parsed.
-pub(crate) fn rule_text(rule: &v1::PolicyRule) -> String {
-    let mut terms = Vec::new();
-    for v1::PolicyPeer { vms, projects, cidr, except } in &rule.peers {
-        let values = [("projects", projects), ("vms", vms), ("cidr", cidr)]
-            .into_iter()
-            .chain(except.iter().map(|part| ("except", part)));
-        terms.extend(values.filter(|(_, value)| !value.is_empty()).map(|(term, value)| format!("{term}:{value}")));
-    }
-    terms.extend(rule.ports.iter().map(|v1::PortRange { protocol, first, last }| {
-        if last > first { format!("port:{first}-{last}/{protocol}") } else { format!("port:{first}/{protocol}") }
-    }));
-    if terms.is_empty() { "all".into() } else { terms.join(" ") }
 }
 
 fn parse_port(text: &str) -> Result<u32, String> {

@@ -11,6 +11,7 @@ use berth_proto::convert::job_to_wire;
 use berth_proto::v1;
 use berth_proto::v1::job_service_server::JobService;
 use berth_state::{Cluster, Outcome};
+use futures::future::join_all;
 use tonic::{Request, Response, Status};
 
 use super::{ServiceContext, caller, error, page};
@@ -19,6 +20,8 @@ pub(super) struct Service(pub(super) ServiceContext);
 
 /// Well within the time that a response may take.
 const MAX_WAIT: Duration = Duration::from_secs(30);
+/// Each is a call to a host. That is more than a screen shows.
+const MAX_PROGRESS_QUERIES: usize = 32;
 
 pub(super) fn to_wire(view: &Cluster, job: &Job) -> v1::Job {
     job_to_wire(job, job.host.and_then(|host| view.hosts.get(&host)).map(|host| &host.meta.name))
@@ -82,7 +85,14 @@ impl JobService for Service {
                 && project.as_ref().is_none_or(|project| *project == job.meta.project)
         });
         let (jobs, next_page_token) = page::take(jobs, request.page_size, |job| job.meta.uid.to_string());
-        let jobs = jobs.into_iter().map(|job| to_wire(view, job)).collect();
+        let mut queries_left = if request.with_progress { MAX_PROGRESS_QUERIES } else { 0 };
+        let jobs = jobs.into_iter().map(|job| {
+            let asks_host = job.is_running() && queries_left > 0;
+            queries_left -= usize::from(asks_host);
+            let (context, job) = (&self.0, Arc::clone(job));
+            async move { if asks_host { with_progress(context, view, &job).await } else { to_wire(view, &job) } }
+        });
+        let jobs = join_all(jobs.collect::<Vec<_>>()).await;
         Ok(Response::new(v1::ListJobsResponse { jobs, next_page_token, revision: view.revision.0 }))
     }
 

@@ -57,6 +57,21 @@ fn compact(mut object: Value) -> Value {
     object
 }
 
+/// The text from which the same rule is parsed.
+pub fn rule_text(rule: &v1::PolicyRule) -> String {
+    let mut terms = Vec::new();
+    for v1::PolicyPeer { vms, projects, cidr, except } in &rule.peers {
+        let values = [("projects", projects), ("vms", vms), ("cidr", cidr)]
+            .into_iter()
+            .chain(except.iter().map(|part| ("except", part)));
+        terms.extend(values.filter(|(_, value)| !value.is_empty()).map(|(term, value)| format!("{term}:{value}")));
+    }
+    terms.extend(rule.ports.iter().map(|v1::PortRange { protocol, first, last }| {
+        if last > first { format!("port:{first}-{last}/{protocol}") } else { format!("port:{first}/{protocol}") }
+    }));
+    if terms.is_empty() { "all".into() } else { terms.join(" ") }
+}
+
 fn rules_to_json(rules: &v1::PolicyRules) -> Value {
     each(&rules.rules, |v1::PolicyRule { peers, ports }| {
         let peers = each(peers, |v1::PolicyPeer { vms, projects, cidr, except }| {

@@ -200,7 +200,9 @@ impl VmIndex {
             self.rows.len() - 1
         });
         if keeps_orders {
-            VmOrder::ALL.into_iter().for_each(|order| self.reorder(order, number, new.as_ref()));
+            for order in VmOrder::ALL {
+                self.reorder(order, number, new.as_ref());
+            }
         }
         let old = self.rows[number].take();
         let [old_text, new_text] = [&old, &new].map(|row| row.as_ref().map_or("", |row| row.text.as_str()));

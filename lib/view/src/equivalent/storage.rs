@@ -1,0 +1,144 @@
+//! Requests about images, volumes, snapshots and pools.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use berth_proto::v1;
+use serde_json::{Value, json};
+
+use super::command::Command;
+use super::{amount, document, metadata, span, take_whole, without_empty};
+use crate::pool::PoolSpecView;
+
+pub(super) fn import_image(request: &mut v1::ImportImageRequest) -> Option<Command> {
+    // The request does not have the name of the file.
+    let file = (take(&mut request.upload_size_bytes) > 0).then_some("FILE");
+    let command = Command::new("image create")
+        .word(take(&mut request.name))
+        .each("url", take(&mut request.urls))
+        .text("registry", &mut request.registry)
+        .each("file", file)
+        .text("checksum", &mut request.checksum);
+    Some(command.text("secret", &mut request.secret).pairs("label", &mut request.labels))
+}
+
+pub(super) fn image_manifest(request: &mut v1::ImportImageRequest) -> Option<Value> {
+    let mut urls = take(&mut request.urls).into_iter();
+    let spec = json!({
+        "url": urls.next(), "mirrors": urls.collect::<Vec<_>>(), "registry": take(&mut request.registry),
+        "checksum": take(&mut request.checksum), "secret": take(&mut request.secret),
+    });
+    Some(document(
+        "Image",
+        metadata(None, &mut request.name, &mut request.labels),
+        json!({"spec": without_empty(spec)}),
+    ))
+}
+
+fn size(spec: &mut v1::VolumeSpec) -> Option<String> {
+    Some(take(&mut spec.size_bytes)).filter(|bytes| *bytes > 0).map(amount)
+}
+
+pub(super) fn create_volume(request: &mut v1::CreateVolumeRequest) -> Option<Command> {
+    let command = Command::about("volume create", &mut request.project, &mut request.name);
+    let command = take_whole(&mut request.spec, |spec| {
+        let command = command.each("size", size(spec)).text("image", &mut spec.image);
+        Some(limits(command, &mut spec.iops_limit, &mut spec.bandwidth_limit_bytes))
+    })?;
+    let command =
+        command.text("from-volume", &mut request.from_volume).text("from-snapshot", &mut request.from_snapshot);
+    Some(command.text("class", &mut request.storage_class).pairs("label", &mut request.labels))
+}
+
+fn limits(command: Command, iops: &mut Option<u64>, bandwidth: &mut Option<u64>) -> Command {
+    command.each("iops", iops.take()).each("bandwidth", bandwidth.take().map(amount))
+}
+
+pub(super) fn volume_manifest(request: &mut v1::CreateVolumeRequest) -> Option<Value> {
+    let class = take(&mut request.storage_class);
+    let spec = take_whole(&mut request.spec, |spec| {
+        Some(without_empty(json!({
+            "size": size(spec), "image": take(&mut spec.image), "storageClass": class,
+            "iopsLimit": spec.iops_limit.take(), "bandwidthLimit": spec.bandwidth_limit_bytes.take().map(amount),
+        })))
+    })?;
+    let meta = metadata(Some(&mut request.project), &mut request.name, &mut request.labels);
+    Some(document("Volume", meta, json!({"spec": spec})))
+}
+
+pub(super) fn update_volume(request: &mut v1::UpdateVolumeRequest) -> Option<Command> {
+    Some(match request.size_bytes.take() {
+        Some(size) => Command::about("volume resize", &mut request.project, &mut request.name).word(amount(size)),
+        None => {
+            let command = Command::about("volume limit", &mut request.project, &mut request.name);
+            limits(command, &mut request.iops_limit, &mut request.bandwidth_limit_bytes)
+        }
+    })
+}
+
+pub(super) fn move_volume(request: &mut v1::MoveVolumeRequest) -> Option<Command> {
+    let command = Command::about("volume move", &mut request.project, &mut request.name);
+    Some(command.text("class", &mut request.storage_class).text("host", &mut request.host))
+}
+
+pub(super) fn protect_volume(request: &mut v1::ProtectVolumeRequest) -> Option<Command> {
+    let verb = if take(&mut request.delete_protected) { "volume protect" } else { "volume unprotect" };
+    Some(Command::about(verb, &mut request.project, &mut request.name))
+}
+
+pub(super) fn create_snapshot(request: &mut v1::CreateSnapshotRequest) -> Option<Command> {
+    let verb = if take(&mut request.backup) { "backup create" } else { "snapshot create" };
+    let freeze = request.freeze_ms.take().map(|millis| if millis == 0 { "0".into() } else { span(millis) });
+    let command = Command::about(verb, &mut request.project, &mut request.name)
+        .text("vm", &mut request.vm)
+        .text("volume", &mut request.volume)
+        .text("pool", &mut request.pool);
+    Some(command.each("freeze", freeze).pairs("label", &mut request.labels))
+}
+
+pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command> {
+    let PoolSpecView { kind, path, thin_pool, devices, url, region, secret, overcommit_percent, witness } =
+        request.spec.take()?.into();
+    let command = Command::new("pool create")
+        .word(take(&mut request.name))
+        .option("kind", kind)
+        .each("path", path)
+        .each("thin-pool", thin_pool)
+        .each("device", devices)
+        .each("witness", witness)
+        .each("url", url)
+        .each("region", region)
+        .each("secret", secret);
+    Some(command.each("overcommit", overcommit_percent.filter(|percent| *percent > 0)))
+}
+
+pub(super) fn pool_manifest(request: &mut v1::CreatePoolRequest) -> Option<Value> {
+    let mut spec = PoolSpecView::from(request.spec.take()?);
+    spec.overcommit_percent.take_if(|percent| *percent == 0);
+    Some(document("Pool", metadata(None, &mut request.name, &mut BTreeMap::new()), json!({"spec": spec})))
+}
+
+pub(super) fn update_pool(request: &mut v1::UpdatePoolRequest) -> Option<Command> {
+    let command = Command::new("pool update")
+        .word(take(&mut request.name))
+        .each("overcommit", request.overcommit_percent.take())
+        .each("device", take(&mut request.add_devices));
+    Some(match request.witness_lun.take() {
+        Some(lun) if lun.is_empty() => command.flag("no-witness", true),
+        lun => command.each("witness", lun),
+    })
+}
+
+pub(super) fn create_class(request: &mut v1::CreateStorageClassRequest) -> Option<Command> {
+    let command = Command::new("storageclass create").word(take(&mut request.name));
+    take_whole(&mut request.spec, |spec| {
+        let command = command.text("pool", &mut spec.pool).flag("default", take(&mut spec.is_default));
+        let command = command.each("max-size", spec.max_size_bytes.take().map(amount));
+        Some(limits(command, &mut spec.iops_limit, &mut spec.bandwidth_limit_bytes))
+    })
+}
+
+pub(super) fn class_manifest(request: &mut v1::CreateStorageClassRequest) -> Option<Value> {
+    let spec = crate::StorageClassView::from(v1::StorageClass { spec: request.spec.take(), ..Default::default() }).spec;
+    Some(document("StorageClass", metadata(None, &mut request.name, &mut BTreeMap::new()), json!({"spec": spec})))
+}
