@@ -12,6 +12,7 @@ pub mod condition;
 pub mod credential;
 pub mod epoch;
 pub mod failover;
+pub mod guest_cluster;
 pub mod host;
 pub mod id;
 pub mod image;

@@ -173,6 +173,8 @@ impl From<Rejection> for Error {
                 .hint("'berth vm explain' shows whether and where it can move"),
             Rejection::FailoverRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2080", message)
                 .hint("'berth ha status' shows the settings and the hosts"),
+            Rejection::GuestClusterRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2090", message)
+                .hint("'berth kube show' shows the guest cluster; its parts are changed and deleted with it"),
             Rejection::MigrationSwitched { .. } => Self::new(ErrorKind::Precondition, "BE-2062", message)
                 .hint("when it has ended, 'berth vm migrate' can move the VM back"),
             Rejection::ProjectNotFound { ref name } => {

@@ -6,6 +6,7 @@ mod draft;
 mod drain;
 mod dry_run;
 mod fencing;
+mod guest_cluster;
 mod host;
 mod migration;
 mod network;

@@ -6,6 +6,7 @@
 //! waits, sends and proposes is kept small.
 
 pub mod admit;
+pub mod browse;
 pub mod capacity;
 pub mod checkpoints;
 pub mod credentials;
@@ -14,6 +15,7 @@ pub mod drain;
 pub mod error;
 pub mod events;
 pub mod failover;
+pub mod guest_cluster;
 pub mod handle;
 pub mod handshake;
 pub mod hosts;
@@ -37,6 +39,7 @@ pub mod storage;
 #[cfg(test)]
 mod testing;
 pub mod watch_cache;
+pub mod web_sessions;
 
 pub use error::{Error, ErrorKind};
 pub use handle::{Answer, Caller, Consistency, Control, Draft, DryRun, PlannedVm, Rebalanced};

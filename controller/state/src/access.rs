@@ -137,6 +137,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         | Body::NoteHoldings { .. } => return None,
         Body::Drain(command) => command.required_rights()?,
         Body::Failover(command) => command.required_rights()?,
+        Body::GuestCluster(command) => command.required_rights()?,
         Body::Storage(command) => command.required_rights(cluster)?,
         Body::Kube(command) => command.required_rights(cluster)?,
         Body::Network(command) => command.required_rights(cluster)?,
@@ -233,7 +234,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
             cluster.tokens.get(name).map(|token| rights_to_admit(actor, &token.purpose)).unwrap_or_default()
         }
         // The token determines what is permitted.
-        Body::Join { .. } => Vec::new(),
+        Body::Join { .. } | Body::OpenSession { .. } => Vec::new(),
         Body::CreateRole { rights, .. } | Body::UpdateRole { rights, .. } => {
             let all = rights.iter().map(|right| (*right, None));
             [(Right::AccountUpdate, None)].into_iter().chain(all).collect()
@@ -244,8 +245,11 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
 /// Rights needed to let an identity join, or to withdraw that; none for one's own account.
 fn rights_to_admit(actor: &Actor, purpose: &TokenPurpose) -> Vec<(Right, Option<Name>)> {
     let right = match purpose {
-        TokenPurpose::Account { account } if account.as_str() == actor.name => return Vec::new(),
-        TokenPurpose::Account { .. } | TokenPurpose::Join { role: ActorRole::Operator, .. } => Right::AccountUpdate,
+        _ if purpose.account().is_some_and(|account| account.as_str() == actor.name) => return Vec::new(),
+        TokenPurpose::Account { .. }
+        | TokenPurpose::LoginLink { .. }
+        | TokenPurpose::Session(_)
+        | TokenPurpose::Join { role: ActorRole::Operator, .. } => Right::AccountUpdate,
         TokenPurpose::Join { role: ActorRole::Host, .. } | TokenPurpose::JoinHosts { .. } => Right::HostAdd,
         TokenPurpose::Join { role: ActorRole::Controller, .. } => Right::ClusterUpdate,
     };
@@ -265,7 +269,11 @@ fn rights_to_impersonate(cluster: &Cluster, actor: &Actor, purpose: &TokenPurpos
         TokenPurpose::Join { role: ActorRole::Host, name: Some(name), .. } if cluster.host_by_name(name).is_some() => {
             [admit_rights, vec![(Right::HostRemove, None)]].concat()
         }
-        TokenPurpose::Join { .. } | TokenPurpose::JoinHosts { .. } | TokenPurpose::Account { .. } => {
+        TokenPurpose::Join { .. }
+        | TokenPurpose::JoinHosts { .. }
+        | TokenPurpose::Account { .. }
+        | TokenPurpose::LoginLink { .. }
+        | TokenPurpose::Session(_) => {
             admit_rights.into_iter().chain(granted_rights(cluster, cluster.grants_for(purpose))).collect()
         }
     }
@@ -314,23 +322,28 @@ enum UsedResource {
     Device(DeviceDemand),
     Volume(VolumeUid),
     Network(Name),
+    /// It changes where the packets of all guests in that network go.
+    Prefix(Name, ipnet::IpNet),
 }
 
 impl UsedResource {
-    const USE_RIGHTS: [Right; 3] = [Right::DeviceUse, Right::VolumeUse, Right::NetworkUse];
+    const USE_RIGHTS: [Right; 4] = [Right::DeviceUse, Right::VolumeUse, Right::NetworkUse, Right::NetworkCreate];
 
     const fn required_right(&self) -> Right {
         match self {
             Self::Device(_) => Right::DeviceUse,
             Self::Volume(_) => Right::VolumeUse,
             Self::Network(_) => Right::NetworkUse,
+            Self::Prefix(..) => Right::NetworkCreate,
         }
     }
 
     fn used_by(vm: &Vm) -> BTreeSet<Self> {
         let devices = vm.spec.devices.iter().map(|demand| Self::Device(*demand));
         let networks = vm.spec.nics.iter().map(|nic| Self::Network(nic.network.clone()));
-        devices.chain(vm.all_volumes().map(Self::Volume)).chain(networks).collect()
+        let prefixes = (vm.spec.nics.iter())
+            .flat_map(|nic| nic.prefixes.iter().map(|prefix| Self::Prefix(nic.network.clone(), *prefix)));
+        devices.chain(vm.all_volumes().map(Self::Volume)).chain(networks).chain(prefixes).collect()
     }
 }
 

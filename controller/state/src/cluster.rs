@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use berth_model::access::{Account, Role};
 use berth_model::credential::{AccessLogHead, Authority, Token};
+use berth_model::guest_cluster::GuestCluster;
 use berth_model::host::{Eviction, Host, Liveness};
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
@@ -85,6 +86,8 @@ pub struct Cluster {
     pub drains: OrdMap<HostUid, Arc<Drain>>,
     /// By project and name.
     pub budgets: OrdMap<(Name, Name), Arc<DisruptionBudget>>,
+    /// By project and name.
+    pub guest_clusters: OrdMap<(Name, Name), Arc<GuestCluster>>,
     pub volumes: OrdMap<VolumeUid, Arc<Volume>>,
     pub storage: Storage,
     pub kube: KubeObjects,

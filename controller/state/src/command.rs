@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::access::{Grant, Right};
-use berth_model::credential::{AccessLogHead, FormerIssuer, Issuer, ResealedValue, Sha256Hash, TokenPurpose};
+use berth_model::credential::{AccessLogHead, FormerIssuer, Issuer, NewSession, ResealedValue, Sha256Hash, TokenPurpose};
 use berth_model::host::{Liveness, Overcommit};
 use berth_model::image::ImageSpec;
 use berth_model::instancetype::{InstanceTypeSpec, PreferenceSpec};
@@ -486,6 +486,10 @@ pub enum Body {
         name: Name,
         expect: Precondition,
     },
+    /// An operator logs in to the web console.
+    OpenSession {
+        session: Box<NewSession>,
+    },
     /// A controller reports the head of its access log.
     NoteAccesses {
         member: Name,
@@ -506,6 +510,7 @@ pub enum Body {
     },
     Drain(Box<DrainCommand>),
     Failover(Box<crate::failover::FailoverCommand>),
+    GuestCluster(Box<crate::guest_clusters::GuestClusterCommand>),
     Storage(Box<StorageCommand>),
     Kube(Box<KubeCommand>),
     Network(Box<NetworkCommand>),
@@ -613,6 +618,7 @@ impl Body {
             Self::CreateToken { .. } => "CreateToken",
             Self::DeleteToken { .. } => "DeleteToken",
             Self::Join { .. } => "Join",
+            Self::OpenSession { .. } => "OpenSession",
             Self::NoteAccesses { .. } => "NoteAccesses",
             Self::RaiseClusterVersion { .. } => "RaiseClusterVersion",
             Self::Drain(command) => command.name(),
@@ -621,6 +627,7 @@ impl Body {
             Self::Network(command) => command.name(),
             Self::Migration(command) => command.name(),
             Self::Failover(command) => command.name(),
+            Self::GuestCluster(command) => command.name(),
             Self::SetVmMobility { .. } => "SetVmMobility",
             Self::Transaction { .. } => "Transaction",
         }

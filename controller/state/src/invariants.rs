@@ -1,5 +1,6 @@
 //! Checks of the invariants of the replicated state, for tests and simulations.
 
+mod guest_clusters;
 mod migrations;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,6 +73,7 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     check_volumes(cluster, &mut broken);
     check_storage(cluster, &mut broken);
     migrations::check(cluster, &mut broken);
+    guest_clusters::check(cluster, &mut broken);
     check_requests(cluster, &mut broken);
     check_versions(cluster, &mut broken);
     let mut grants = cluster.accounts.values().flat_map(|account| &account.grants);

@@ -4,6 +4,7 @@ mod generate;
 
 use berth_model::access::{Account, Role};
 use berth_model::credential::{Authority, Token};
+use berth_model::guest_cluster::GuestCluster;
 use berth_model::host::Host;
 use berth_model::image::Image;
 use berth_model::instancetype::{InstanceType, Preference};
@@ -227,6 +228,15 @@ generate::object_kinds! {
         all: cluster.budgets.values(),
         find: cluster.budget(project, name),
         insert: cluster.budgets.insert((object.meta.project.clone(), object.meta.name.clone()), object),
+    }
+    GuestCluster = GuestCluster {
+        name: "guestcluster", in_project: true, digest: 40, record: 0x0228, layout: layout::guest_cluster::GuestCluster,
+        all: cluster.guest_clusters.values(),
+        find: cluster.guest_cluster(project, name),
+        insert: cluster.guest_clusters.insert((object.meta.project.clone(), object.meta.name.clone()), object),
+        sealed: None,
+        // Reading a console needs another right than reading the history.
+        redact: object.nodes.iter_mut().for_each(|node| node.console.clear()),
     }
 }
 

@@ -17,6 +17,7 @@ pub mod command;
 pub mod digest;
 pub mod drains;
 pub mod failover;
+pub mod guest_clusters;
 mod hash;
 pub mod history;
 pub mod invariants;

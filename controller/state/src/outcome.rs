@@ -245,6 +245,8 @@ pub enum Rejection {
     MigrationSwitched { migration: Uid, vm: String },
     #[error("{reason}")]
     FailoverRefused { reason: String },
+    #[error("{reason}")]
+    GuestClusterRefused { reason: String },
 }
 
 fn scope_text(project: Option<&Name>) -> String {

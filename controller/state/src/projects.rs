@@ -92,11 +92,13 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::CreateToken { .. }
         | Body::DeleteToken { .. }
         | Body::Join { .. }
+        | Body::OpenSession { .. }
         | Body::Drain(_)
         | Body::NoteAccesses { .. }
         | Body::Kube(_)
         | Body::Migration(_)
         | Body::Failover(_)
+        | Body::GuestCluster(_)
         | Body::SetVmMobility { .. }
         | Body::Transaction { .. }
         | Body::RaiseClusterVersion { .. } => None,

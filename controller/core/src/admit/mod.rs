@@ -10,6 +10,9 @@ mod drain;
 mod fencing;
 mod fields;
 mod find;
+pub(crate) mod guest_cluster;
+mod guest_cluster_request;
+mod guest_networking;
 mod hardware;
 mod host;
 mod import;
@@ -53,6 +56,8 @@ pub use fencing::{SetBmc, UpdateFailover, remove_bmc, set_bmc, suspend_failover,
 use fields::{check_label_changes, check_labels};
 pub use fields::{is_label_key, is_label_word, parse_name, parse_project};
 pub use find::{Target, find_secret, find_snapshot, find_snapshot_disk, find_vm, find_volume};
+pub use guest_cluster::find_guest_cluster;
+pub use guest_cluster_request::{GuestClusterRequest, NodePoolRequest};
 pub use host::{HostTarget, UpdateHost, confirm_dead, find_host, remove_host, update_host};
 pub use import::{ImportImage, import_image};
 pub use migration::{

@@ -6,9 +6,10 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use berth_model::host::{Host, Liveness};
-use berth_model::mobility::{DrainedVm, Evacuation};
+use berth_model::mobility::{DrainState, DrainedVm, Evacuation};
 use berth_model::vm::{RunStrategy, Vm, VmPhase};
 use berth_model::{Bytes, HostUid, VmUid, VolumeUid};
+use berth_planner::PlannerIndex;
 use berth_planner::migration::{MovePlanner, find_obstacle};
 use berth_state::Cluster;
 use berth_state::drains::permitted_evacuations;
@@ -98,6 +99,20 @@ pub(super) fn choose(
         reasons.push("it must not be restarted, because its run strategy is Once".into());
     }
     Err(reasons.join("; "))
+}
+
+/// Why a running drain cannot migrate this VM, unless that will pass by itself.
+pub(crate) fn reason_to_stay(view: &Cluster, index: &mut PlannerIndex, vm: &Arc<Vm>) -> Option<String> {
+    let host = view.hosts.get(&vm.assignment.as_ref()?.host)?;
+    let drain = view.drain_of(host.uid()).filter(|drain| drain.state == DrainState::Running)?;
+    let entry = drain.remaining.iter().find(|entry| entry.vm == vm.uid() && entry.evacuation.is_none())?;
+    if pending_change(view, host, vm).is_some() {
+        return None;
+    }
+    match migration_target(view, &mut MovePlanner::new(view, index), vm, entry, LIVE_ATTEMPTS) {
+        Err(Hindrance::Lasting(reason)) => Some(reason),
+        Ok(_) | Err(Hindrance::Passing(_)) => None,
+    }
 }
 
 fn migration_target(

@@ -5,6 +5,7 @@ mod majority;
 mod plan;
 mod round;
 
+pub(crate) use choice::reason_to_stay;
 pub use majority::{Voter, majority_warning};
 pub use plan::plan;
 pub(crate) use round::{DrainMemory, next_commands};

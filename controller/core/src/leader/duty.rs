@@ -72,7 +72,7 @@ pub trait Services {
     /// Lets sessions renew the leases of keepers: a majority has confirmed this leader after that time.
     fn record_confirmation(&self, asked_at: Millis);
 
-    /// Only for times that operators have named.
+    /// Only for times that operators have named, and for the age of certificates.
     fn wall_clock(&self) -> Timestamp;
 
     /// See [`crate::ports::Hosts::permit`].
@@ -161,11 +161,11 @@ impl<'a, E: Send + 'static> Step<'a, E> {
         }
     }
 
-    pub(super) fn request(&mut self, request: Request) {
+    pub(crate) fn request(&mut self, request: Request) {
         self.requests.push(request);
     }
 
-    pub(super) fn reply<T>(&self, to_event: impl FnOnce(T) -> E + Send + 'static) -> Reply<T> {
+    pub(crate) fn reply<T>(&self, to_event: impl FnOnce(T) -> E + Send + 'static) -> Reply<T> {
         let replies = self.replies.clone();
         // Sending fails after the end of the term, when no duty waits any more.
         Reply::new(move |answer| drop(replies.send(to_event(answer))))

@@ -27,6 +27,8 @@ pub enum Request {
     Call(Arc<Host>, HostCall),
     /// Call the BMC of a host.
     Bmc(BmcAccess, BmcCall),
+    /// Call the API or a console of a guest cluster.
+    Guest(crate::guest_cluster::GuestRequest),
     /// Reply when a host has reported about its directories.
     AwaitDirectoryReport(Reply<()>),
     /// A round of calls has ended, whose connections may not be needed for minutes.

@@ -6,6 +6,7 @@ mod catalog;
 mod credential;
 mod drain;
 mod failover;
+mod guest_cluster;
 mod hardware;
 mod host;
 mod host_admin;
@@ -17,6 +18,7 @@ mod network;
 mod network_object;
 mod orphan;
 mod power;
+mod prefix;
 mod project;
 mod resize;
 mod sealing;
@@ -24,6 +26,7 @@ mod secret;
 mod storage;
 mod vm;
 mod volume;
+mod web_session;
 
 pub use network::{AUTO_SUBNET_POOL, preview_network, preview_nics};
 pub use network_object::preview_address;
@@ -92,6 +95,7 @@ fn execute(
     check_required_version(cluster, &command.body)?;
     access::authorise_command(cluster, &command.actor, &command.body)?;
     sealing::check_sealing_key(cluster, &command.body)?;
+    guest_cluster::check_parts(cluster, command)?;
     let access_guard = AccessGuard::before_command(cluster, command);
     let quota_guard = QuotaGuard::before_command(cluster, &command.body)?;
     let first = changes.len();
@@ -171,6 +175,7 @@ fn dispatch(
         }
         Body::Drain(command) => drain::execute(cluster, changes, command),
         Body::Failover(command) => failover::execute(cluster, changes, command),
+        Body::GuestCluster(command) => guest_cluster::execute(cluster, changes, command),
         Body::Storage(command) => storage::execute(cluster, changes, command),
         Body::Kube(command) => kube::execute(cluster, changes, command),
         Body::Network(command) => network_object::execute(cluster, changes, at, command),
@@ -292,6 +297,7 @@ fn dispatch(
             credential::create_token(cluster, changes, at, &new)
         }
         Body::DeleteToken { name, expect } => credential::delete_token(cluster, changes, name, *expect),
+        Body::OpenSession { session } => web_session::open(cluster, changes, at, &command.actor, session),
         Body::Join { token, secret_hash, public_key_hash } => {
             credential::redeem_join_token(cluster, changes, at, &command.actor, (token, secret_hash), public_key_hash)
         }

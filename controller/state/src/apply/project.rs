@@ -81,6 +81,9 @@ pub(super) fn delete(
         .filter(|(_, amount)| *amount > 0)
         .map(|(resource, amount)| format!("{resource}: {}", resource.format_amount(*amount)))
         .chain(cluster.snapshots_by_name(Some(name), None).next().map(|first| format!("snapshot {}", first.meta.name)))
+        .chain(
+            cluster.guest_clusters_by_name(Some(name), None).map(|guest| format!("guest cluster {}", guest.meta.name)),
+        )
         .chain((cluster.kube.size_in(name) > 0).then(|| "objects of the Kubernetes API".to_owned()))
         .collect();
     if !contents.is_empty() {

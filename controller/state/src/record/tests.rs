@@ -3,11 +3,13 @@
 mod drains;
 mod extensions;
 mod failover;
+mod guest_clusters;
 mod kube;
 mod migration;
 mod network;
 pub(super) mod samples;
 mod storage;
+mod web_sessions;
 
 use std::sync::Arc;
 

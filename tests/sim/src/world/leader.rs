@@ -207,6 +207,7 @@ impl World {
             Request::Call(host, call) => self.call_host(requester, &host, call),
             Request::Bmc(access, call) => self.call_bmc(requester, access.bmc.url, call),
             Request::AwaitDirectoryReport(reply) => term.awaits_report = Some((duty, reply)),
+            Request::Guest(_) => unreachable!("guest clusters have a simulation of their own"),
             Request::CloseIdleConnections => {}
         }
     }

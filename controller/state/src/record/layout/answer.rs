@@ -77,6 +77,7 @@ stored_enum! {
         #[since(3)] MigrationRefused { name: String, reason: String },
         #[since(3)] MigrationSwitched { migration: Uid, vm: String },
         #[since(3)] FailoverRefused { reason: String },
+        #[since(3)] GuestClusterRefused { reason: String },
     }
 }
 

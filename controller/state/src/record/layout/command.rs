@@ -14,10 +14,13 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::Tags;
-use super::access::{AccessLogHead, FormerIssuer, Grant, Issuer, QuotaResource, ResealedValue, Right, TokenPurpose};
+use super::access::{
+    AccessLogHead, FormerIssuer, Grant, Issuer, NewSession, QuotaResource, ResealedValue, Right, TokenPurpose,
+};
 use super::catalog::{ImageSpec, InstanceTypeSpec, PreferenceSpec};
 use super::drain::DrainCommand;
 use super::failover::FailoverCommand;
+use super::guest_cluster::GuestClusterCommand;
 use super::host::{HostFacts, HostPatch, Liveness, Report};
 use super::kube::KubeCommand;
 use super::meta::{Actor, LabelChanges, Precondition, Sealed};
@@ -130,6 +133,8 @@ stored_enum! {
         #[since(3)] SetVmMobility { vm: VmUid, mobility: VmMobility, machine: Machine, expect: Precondition },
         #[since(3)] Drain(command: Box<DrainCommand>),
         #[since(3)] Failover(command: Box<FailoverCommand>),
+        #[since(3)] GuestCluster(command: Box<GuestClusterCommand>),
+        #[since(3)] OpenSession { session: Box<NewSession> },
     }
 }
 

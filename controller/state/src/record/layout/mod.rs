@@ -9,6 +9,7 @@ pub(crate) mod catalog;
 pub(crate) mod command;
 pub(crate) mod drain;
 pub(crate) mod failover;
+pub(crate) mod guest_cluster;
 pub(crate) mod host;
 pub(crate) mod kube;
 pub(crate) mod meta;

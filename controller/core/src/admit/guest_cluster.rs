@@ -1,0 +1,404 @@
+//! Admission of guest clusters. One transaction creates the cluster with its network, load balancer and policy, with the rights of
+//! the caller, so a missing address or right is a refusal and leaves nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use berth_model::guest_cluster::{
+    AddonFile, Addons, CLUSTER_NAME_LABEL, GuestCluster, GuestClusterSpec, GuestNetworking, NodePool, NodeTemplate,
+    ObservedGuestCluster,
+};
+use berth_model::network::NetworkObjectSpec;
+use berth_model::placement::Rules;
+use berth_model::vm::{Accelerator, Performance};
+use berth_model::{Bytes, Meta, Millis, Name, Uid};
+use berth_state::guest_clusters::GuestClusterCommand;
+use berth_state::network_objects::NetworkCommand;
+use berth_state::{Body, Cluster, Precondition, Rejection};
+
+use super::fields::{check_labels, is_label_key, is_label_word, parse_name, parse_project, truncated};
+use super::find::{Target, find_class};
+use super::guest_cluster_request::{GuestClusterRequest, NodePoolRequest};
+use super::{CreateSecret, create_secret, decrypt_secret, guest_networking, keep_needed_addresses, rules, spec};
+use crate::error::{Error, ErrorKind};
+use crate::guest_cluster::parts;
+use crate::ports::Seal;
+
+/// With less, the API server and etcd are killed for lack of memory.
+const MIN_CONTROL_PLANE_MEMORY: Bytes = Bytes::mib(1536);
+const MIN_WORKER_MEMORY: Bytes = Bytes::mib(512);
+/// Rules that each node gets in addition.
+const ADDED_RULES: usize = 3;
+const MAX_LIST_LENGTH: usize = 32;
+
+/// What admission needs of its controller.
+#[derive(Clone, Copy)]
+pub(crate) struct Surroundings<'a> {
+    pub(crate) controllers: &'a [IpAddr],
+    pub(crate) random: &'a dyn Fn() -> u128,
+    pub(crate) seal: &'a dyn Seal,
+}
+
+pub(super) fn invalid(field: &str, problem: impl std::fmt::Display) -> Error {
+    Error::invalid("BE-1080", format!("{field}: {problem}"))
+}
+
+pub(super) fn unchangeable(field: &str) -> Error {
+    invalid(field, "it cannot be changed after the guest cluster was created")
+        .hint("create another guest cluster with this setting")
+}
+
+/// Finds a guest cluster by name and checks the UID that the client expects.
+pub fn find_guest_cluster<'a>(view: &'a Cluster, target: &Target) -> Result<&'a Arc<GuestCluster>, Error> {
+    let (project, name) = (parse_project(&target.project)?, parse_name("guest cluster name", &target.name)?);
+    let cluster = view.guest_cluster(&project, &name).ok_or_else(|| {
+        Error::new(ErrorKind::NotFound, "BE-2002", format!("there is no guest cluster {name:?} in project {project:?}"))
+            .hint("'berth kube list' shows the existing ones")
+    })?;
+    target.check_uid("guest cluster", &cluster.meta)?;
+    Ok(cluster)
+}
+
+/// Returns the steps of one transaction.
+pub(crate) fn create(
+    view: &Cluster,
+    target: &Target,
+    request: &GuestClusterRequest,
+    around: Surroundings<'_>,
+) -> Result<Vec<Body>, Error> {
+    let project = parse_project(&target.project)?;
+    let name = parse_short_name("name", &target.name, GuestCluster::MAX_NAME_LENGTH)?;
+    if !view.projects.contains_key(&project) {
+        return Err(Rejection::ProjectNotFound { name: project }.into());
+    }
+    if view.guest_cluster(&project, &name).is_some() {
+        return Err(Rejection::NameTaken { kind: "guest cluster".into(), name: name.to_string() }.into());
+    }
+    if name == Name::default_network() {
+        return Err(invalid("name", "its network would be the one that VMs get by default").hint("choose another name"));
+    }
+    let meta = Meta::new(project.clone(), name.clone(), Uid::from_bits((around.random)()), view.last_entry_time);
+    let (networking, network, pool) = guest_networking::choose(view, &meta, request, around)?;
+    let is_emulated = !view.hosts.is_empty()
+        && view.hosts.values().all(|host| host.inventory.accelerator.accelerator == Accelerator::Tcg);
+    let fixed = Fixed { networking, is_slow: request.is_slow.unwrap_or(is_emulated) };
+    let (spec, mut steps) = build_spec(view, &meta, request, fixed, &[], around)?;
+    let cluster = GuestCluster { meta, spec, nodes: Vec::new(), observed: ObservedGuestCluster::default() };
+    let part = |name, spec| {
+        let (uid, project, labels) = (Uid::from_bits((around.random)()), project.clone(), cluster.part_labels());
+        Body::from(NetworkCommand::Create { uid, project, name, labels, spec })
+    };
+    let balancer = part(cluster.balancer_name(), NetworkObjectSpec::LoadBalancer(parts::balancer(&cluster, pool)));
+    steps.extend([
+        network,
+        keep_needed_addresses(view, around.controllers, balancer)?,
+        // The leader adds the controllers.
+        part(cluster.policy_name(), NetworkObjectSpec::Policy(parts::policy(view, &cluster, &[]))),
+    ]);
+    let (uid, labels) = (cluster.meta.uid, request.labels.clone());
+    steps.push(GuestClusterCommand::Create { uid, project, name, labels, spec: cluster.spec }.into());
+    Ok(steps)
+}
+
+/// Returns the steps of one transaction.
+pub(crate) fn update(
+    view: &Cluster,
+    target: &Target,
+    request: &GuestClusterRequest,
+    around: Surroundings<'_>,
+) -> Result<Vec<Body>, Error> {
+    let cluster = find_guest_cluster(view, target)?;
+    let GuestClusterSpec { networking, is_slow, addons, .. } = &cluster.spec;
+    guest_networking::check_unchanged(view, cluster, request)?;
+    if request.is_slow.is_some_and(|requested| requested != *is_slow) {
+        return Err(unchangeable("slow"));
+    }
+    let fixed = Fixed { networking: networking.clone(), is_slow: *is_slow };
+    let (spec, mut steps) = build_spec(view, &cluster.meta, request, fixed, &addons.files, around)?;
+    let replaced =
+        addons.files.iter().filter(|file| !spec.addons.files.contains(file)).map(|file| Body::DeleteSecret {
+            project: cluster.meta.project.clone(),
+            name: file.secret.clone(),
+            expect: Precondition::default(),
+        });
+    let replaced: Vec<_> = replaced.collect();
+    steps.push(update_command(cluster, target, request.labels.clone(), spec));
+    steps.extend(replaced);
+    Ok(steps)
+}
+
+/// An empty `pool` is the only one of workers.
+pub(crate) fn scale(view: &Cluster, target: &Target, pool: &str, count: u32) -> Result<Vec<Body>, Error> {
+    let cluster = find_guest_cluster(view, target)?;
+    let mut spec = cluster.spec.clone();
+    if spec.workers.is_empty() && ["", NodePool::DEFAULT_WORKERS].contains(&pool) {
+        spec.workers.push(node_pool(view, "workers", &NodePoolRequest::default(), false)?);
+    }
+    let names: Vec<_> = spec.pools().map(|pool| pool.name.to_string()).collect();
+    let found = match (pool, &mut spec.workers[..]) {
+        (NodePool::CONTROL_PLANE, _) => Some(&mut spec.control_plane),
+        ("", [only]) => Some(only),
+        (name, workers) => workers.iter_mut().find(|pool| pool.name.as_str() == name),
+    };
+    let problem = if pool.is_empty() {
+        "the guest cluster has several".into()
+    } else {
+        format!("there is no {:?}", truncated(pool))
+    };
+    found.ok_or_else(|| invalid("pool", problem).hint(format!("name one of {}", names.join(", "))))?.count = count;
+    check_counts(&spec)?;
+    Ok(vec![update_command(cluster, target, cluster.meta.labels.clone(), spec)])
+}
+
+pub(crate) fn upgrade(view: &Cluster, target: &Target, image: &str) -> Result<Vec<Body>, Error> {
+    let cluster = find_guest_cluster(view, target)?;
+    let spec = GuestClusterSpec { image: spec::find_image(view, image)?.name, ..cluster.spec.clone() };
+    Ok(vec![update_command(cluster, target, cluster.meta.labels.clone(), spec)])
+}
+
+pub(crate) fn delete(view: &Cluster, target: &Target) -> Result<Body, Error> {
+    let Meta { project, name, .. } = find_guest_cluster(view, target)?.meta.clone();
+    Ok(GuestClusterCommand::Delete { project, name, expect: target.precondition() }.into())
+}
+
+fn update_command(
+    cluster: &GuestCluster,
+    target: &Target,
+    labels: BTreeMap<String, String>,
+    spec: GuestClusterSpec,
+) -> Body {
+    let Meta { project, name, revision, .. } = cluster.meta.clone();
+    // The whole spec is written, so it must still be the one that was read here.
+    let expect = Precondition { revision: Some(target.precondition().revision.unwrap_or(revision)) };
+    GuestClusterCommand::Update { project, name, labels, spec, expect }.into()
+}
+
+/// The settings that never change.
+struct Fixed {
+    networking: GuestNetworking,
+    is_slow: bool,
+}
+
+/// Returns the spec, and the commands that create the secrets of its new add-ons.
+fn build_spec(
+    view: &Cluster,
+    meta: &Meta,
+    request: &GuestClusterRequest,
+    Fixed { networking, is_slow }: Fixed,
+    current_files: &[AddonFile],
+    around: Surroundings<'_>,
+) -> Result<(GuestClusterSpec, Vec<Body>), Error> {
+    check_labels("labels", &request.labels, 63)?;
+    check_length("workers", request.workers.len(), GuestClusterSpec::MAX_POOLS)?;
+    let mut workers = Vec::new();
+    for (at, pool) in request.workers.iter().enumerate() {
+        workers.push(node_pool(view, &format!("workers[{at}]"), pool, false)?);
+    }
+    workers.sort_by(|a, b| a.name.cmp(&b.name));
+    check_distinct("workers", workers.iter().map(|pool| pool.name.as_str()))?;
+    let (files, secrets) = addon_files(view, meta, request, current_files, around)?;
+    let spec = GuestClusterSpec {
+        image: spec::find_image(view, &request.image)?.name,
+        control_plane: node_pool(view, "control_plane", &request.control_plane, true)?,
+        workers,
+        networking,
+        addons: Addons {
+            has_cloud_controller: request.has_cloud_controller.unwrap_or(true),
+            storage_classes: storage_classes(view, &request.storage_classes)?,
+            has_node_exporter: request.has_node_exporter,
+            images: container_images(request)?,
+            files,
+        },
+        ssh_keys: ssh_keys(&request.ssh_keys)?,
+        is_slow,
+        replace_after: time("replace_after", request.replace_after_ms, if is_slow { 1200 } else { 300 })?,
+        drain_timeout: time("drain_timeout", request.drain_timeout_ms, 600)?,
+    };
+    check_counts(&spec)?;
+    Ok((spec, secrets))
+}
+
+fn parse_short_name(field: &str, text: &str, max: usize) -> Result<Name, Error> {
+    let name = parse_name(field, text)?;
+    if text.len() > max {
+        let problem = format!("{name:?} has {} characters, at most {max} are allowed", text.len());
+        return Err(invalid(field, problem).hint("shorten it: it is a part of the name of each node"));
+    }
+    Ok(name)
+}
+
+fn check_length(field: &str, count: usize, max: usize) -> Result<(), Error> {
+    if count > max { Err(invalid(field, format!("{count} are given, at most {max} are allowed"))) } else { Ok(()) }
+}
+
+fn check_distinct<'a>(field: &str, mut names: impl Iterator<Item = &'a str>) -> Result<(), Error> {
+    let mut seen = BTreeSet::new();
+    names
+        .find(|name| !seen.insert(*name))
+        .map_or(Ok(()), |name| Err(invalid(field, format!("{:?} is given twice", truncated(name)))))
+}
+
+fn check_counts(spec: &GuestClusterSpec) -> Result<(), Error> {
+    let (count, max) = (spec.control_plane.count, GuestClusterSpec::MAX_CONTROL_PLANE_NODES);
+    if count.is_multiple_of(2) || count > max {
+        return Err(invalid("control_plane.count", format!("{count} is not an odd number up to {max}"))
+            .hint("etcd needs a majority: 3 nodes survive the loss of one, and 5 that of two"));
+    }
+    check_length("nodes", spec.node_count() as usize, GuestClusterSpec::MAX_NODES as usize)?;
+    guest_networking::check_capacity(spec)
+}
+
+fn time(field: &str, millis: Option<u64>, default_seconds: u64) -> Result<Millis, Error> {
+    let time = Millis(millis.unwrap_or(default_seconds * 1000));
+    if (Millis::seconds(10)..=Millis::seconds(7 * 86_400)).contains(&time) {
+        Ok(time)
+    } else {
+        Err(invalid(field, format!("{} ms is not from 10 seconds to 7 days", time.0)))
+    }
+}
+
+fn node_pool(
+    view: &Cluster,
+    field: &str,
+    request: &NodePoolRequest,
+    is_control_plane: bool,
+) -> Result<NodePool, Error> {
+    let in_pool = |error: Error| Error { message: format!("{field}: {}", error.message), ..error };
+    let name = match request.name.as_str() {
+        _ if is_control_plane => NodePool::CONTROL_PLANE,
+        NodePool::CONTROL_PLANE => return Err(invalid(field, "workers cannot have the name of the control plane")),
+        "" => NodePool::DEFAULT_WORKERS,
+        name => name,
+    };
+    let name = parse_short_name(&format!("{field}.name"), name, NodePool::MAX_NAME_LENGTH)?;
+    let instance_type = request.instance_type.as_deref().filter(|name| !name.is_empty());
+    let (cpus, memory) = match instance_type {
+        Some(_) => (request.cpus, request.memory),
+        None => (request.cpus.or(Some(2)), request.memory.or(Some(Bytes::gib(4).0))),
+    };
+    let (instance_type, cpus, memory) = spec::resolve_size(view, instance_type, cpus, memory).map_err(in_pool)?;
+    let least = if is_control_plane { MIN_CONTROL_PLANE_MEMORY } else { MIN_WORKER_MEMORY };
+    if memory < least {
+        return Err(invalid(
+            &format!("{field}.memory"),
+            format!("{memory} is too little; Kubernetes needs {least} on such a node"),
+        )
+        .hint("give the nodes more memory, or a larger instance type"));
+    }
+    rules::validate_rules(&request.rules)
+        .and_then(|()| rules::check_against_hosts(view, &request.rules))
+        .map_err(in_pool)?;
+    let most = request.rules.affinity.len().max(request.rules.spread.len());
+    check_length(&format!("{field}.rules"), most, Rules::MAX - ADDED_RULES)?;
+    check_labels("labels", &request.labels, 63).map_err(in_pool)?;
+    check_length(&format!("{field}.taints"), request.taints.len(), MAX_LIST_LENGTH)?;
+    for (at, taint) in request.taints.iter().enumerate() {
+        let is_repeated =
+            request.taints[..at].iter().any(|other| (&other.key, other.effect) == (&taint.key, taint.effect));
+        if is_repeated || !is_label_key(&taint.key) || !(taint.value.is_empty() || is_label_word(&taint.value, 63)) {
+            let problem = if is_repeated { "is given twice" } else { "needs a key and a value like those of a label" };
+            return Err(invalid(
+                &format!("{field}.taints[{at}]"),
+                format!("{:?} {problem}", truncated(&taint.to_string())),
+            ));
+        }
+    }
+    let template = NodeTemplate {
+        instance_type,
+        cpus,
+        memory,
+        performance: request.performance.unwrap_or(Performance::Standard),
+        disk_size: request.disk_size.map_or(Bytes::gib(20), Bytes),
+        storage_class: find_class(view, &request.storage_class).map_err(in_pool)?,
+        rules: request.rules.clone(),
+        labels: request.labels.clone(),
+        taints: request.taints.clone(),
+    };
+    Ok(NodePool { name, count: if is_control_plane { request.count.max(1) } else { request.count }, template })
+}
+
+fn storage_classes(view: &Cluster, names: &[String]) -> Result<Vec<Name>, Error> {
+    check_length("storage_classes", names.len(), MAX_LIST_LENGTH)?;
+    check_distinct("storage_classes", names.iter().map(String::as_str))?;
+    names
+        .iter()
+        .map(|name| find_class(view, name)?.ok_or_else(|| invalid("storage_classes", "a name is empty")))
+        .collect()
+}
+
+fn container_images(request: &GuestClusterRequest) -> Result<BTreeMap<String, String>, Error> {
+    for (component, image) in &request.images {
+        if !Addons::COMPONENTS.contains(&component.as_str()) {
+            return Err(invalid("images", format!("there is no component {:?}", truncated(component)))
+                .hint(format!("these exist: {}", Addons::COMPONENTS.join(", "))));
+        }
+        let is_plain = image.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte));
+        if !is_plain || !(1..=255).contains(&image.len()) {
+            return Err(invalid(
+                &format!("images.{component}"),
+                format!("{:?} is no container image", truncated(image)),
+            )
+            .hint("write it as REGISTRY/NAME:TAG"));
+        }
+    }
+    Ok(request.images.clone())
+}
+
+fn ssh_keys(keys: &[String]) -> Result<Vec<String>, Error> {
+    check_length("ssh_keys", keys.len(), MAX_LIST_LENGTH)?;
+    let check = |(at, key): (usize, &String)| {
+        let key = key.trim_start_matches('\u{feff}').trim();
+        let is_public = ["ssh-", "ecdsa-", "sk-"].iter().any(|kind| key.starts_with(kind)) && key.contains(" AAAA");
+        if is_public && key.len() <= 4096 && !key.contains(char::is_control) {
+            return Ok(key.to_owned());
+        }
+        // It is not shown, because it may be a private one.
+        Err(invalid(&format!("ssh_keys[{at}]"), "this is not one public key")
+            .hint("give the line in a file such as id_ed25519.pub"))
+    };
+    keys.iter().enumerate().map(check).collect()
+}
+
+fn addon_files(
+    view: &Cluster,
+    meta: &Meta,
+    request: &GuestClusterRequest,
+    current: &[AddonFile],
+    around: Surroundings<'_>,
+) -> Result<(Vec<AddonFile>, Vec<Body>), Error> {
+    check_length("addons", request.addons.len(), Addons::MAX_FILES)?;
+    check_distinct("addons", request.addons.iter().map(|(name, _)| name.as_str()))?;
+    let size = Bytes(request.addons.iter().map(|(_, text)| text.0.len() as u64).sum());
+    if size > Addons::MAX_FILES_SIZE {
+        return Err(invalid(
+            "addons",
+            format!("they have {} bytes, at most {} are allowed", size.0, Addons::MAX_FILES_SIZE),
+        )
+        .hint("install the others with kubectl or Helm when the cluster is ready"));
+    }
+    let (mut files, mut secrets) = (Vec::new(), Vec::new());
+    for (name, text) in &request.addons {
+        let (field, name) = (format!("addons.{}", truncated(name)), parse_name("add-on name", name)?);
+        let is_same = |file: &&AddonFile| {
+            let stored = || decrypt_secret(view, &meta.project, file.secret.as_str(), around.seal);
+            file.name == name && (text.0.is_empty() || stored().is_ok_and(|stored| stored == *text))
+        };
+        if let Some(file) = current.iter().find(is_same) {
+            files.push(file.clone());
+            continue;
+        }
+        if !std::str::from_utf8(&text.0).is_ok_and(|text| !text.trim().is_empty() && !text.contains('\0')) {
+            return Err(invalid(&field, "it is empty, or not in UTF-8")
+                .hint("give Kubernetes manifests in YAML, saved as UTF-8"));
+        }
+        let random = (around.random)();
+        let secret = format!("{}-addon-{}", meta.name, Uid::from_bits(random));
+        let labels = [(CLUSTER_NAME_LABEL.to_owned(), meta.name.to_string())].into();
+        files.push(AddonFile { name, secret: parse_name(&field, &secret)? });
+        let request = CreateSecret { project: meta.project.to_string(), name: secret, labels, data: text.0.clone() };
+        secrets.push(create_secret(view, &request, random, around.seal)?);
+    }
+    files.sort_by_key(|file| file.name.as_str() != AddonFile::CNI);
+    Ok((files, secrets))
+}

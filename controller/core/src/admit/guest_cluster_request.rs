@@ -1,0 +1,64 @@
+//! The request to create a guest cluster, or to replace its spec.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use berth_model::guest_cluster::NodeTaint;
+use berth_model::placement::Rules;
+use berth_model::session::UserData;
+use berth_model::vm::Performance;
+
+/// Not validated. Where a setting never changes, an update may leave it empty.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct GuestClusterRequest {
+    pub labels: BTreeMap<String, String>,
+    pub image: String,
+    /// Its name is ignored, and a count of 0 means 1.
+    pub control_plane: NodePoolRequest,
+    pub workers: Vec<NodePoolRequest>,
+    /// Empty takes a free one, like the next two.
+    pub node_subnet: String,
+    pub pod_subnet: String,
+    pub service_subnet: String,
+    pub dns_servers: Vec<IpAddr>,
+    /// For the address of the API; empty: the first that the project may use.
+    pub address_pool: String,
+    /// None: the first free one.
+    pub api_address: Option<IpAddr>,
+    /// None: true.
+    pub has_cloud_controller: Option<bool>,
+    pub storage_classes: Vec<String>,
+    pub has_node_exporter: bool,
+    /// Container images by component.
+    pub images: BTreeMap<String, String>,
+    /// Names and manifests. One with the name `cni` replaces the routing of pod prefixes. In an update, an empty text keeps the
+    /// current one.
+    pub addons: Vec<(String, UserData)>,
+    pub ssh_keys: Vec<String>,
+    /// None: true for a new cluster if no host has KVM.
+    pub is_slow: Option<bool>,
+    /// None: five minutes, or twenty for slow nodes.
+    pub replace_after_ms: Option<u64>,
+    /// None: ten minutes.
+    pub drain_timeout_ms: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct NodePoolRequest {
+    /// Empty means `workers`.
+    pub name: String,
+    pub count: u32,
+    /// Without it, the defaults of the next two are 2 CPUs and 4 GiB.
+    pub instance_type: Option<String>,
+    pub cpus: Option<u32>,
+    pub memory: Option<u64>,
+    /// The default is `standard`.
+    pub performance: Option<Performance>,
+    /// The default is 20 GiB.
+    pub disk_size: Option<u64>,
+    /// Empty means the default.
+    pub storage_class: String,
+    pub rules: Rules,
+    pub labels: BTreeMap<String, String>,
+    pub taints: Vec<NodeTaint>,
+}

@@ -1,0 +1,469 @@
+//! The duty that turns the plans for guest clusters into commands and calls. Without a guest cluster, it does nothing.
+//!
+//! Each cluster has at most one proposal and one call to its API under way, besides its add-ons, and waits for no other cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use berth_model::guest_cluster::{GuestCluster, GuestNode, NodeStage};
+use berth_model::kube::{KubeAction, KubeObject};
+use berth_model::network::{NetworkObjectKind, NetworkObjectSpec};
+use berth_model::{Actor, Meta, Millis, Name, Uid};
+use berth_planner::PlannerIndex;
+use berth_state::guest_clusters::GuestClusterCommand;
+use berth_state::kube::KubeCommand;
+use berth_state::network_objects::NetworkCommand;
+use berth_state::{Body, Cluster, Command, Precondition};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use super::actions::next_task;
+use super::findings::{Answer, Findings, Pace, Task, elapsed, is_running, vm_of};
+use super::parts;
+use super::plan::{Facts, Plan};
+use super::port::{GuestAccess, GuestAction, GuestPort, NodeConsole, Survey};
+use super::progress::clause;
+use crate::admit::{self, CreateSecret, CreateVm, Target, decrypt_secret};
+use crate::error::Error;
+use crate::leader::{Duty, Proposed, Request, Step};
+
+const TICK: Millis = Millis::seconds(1);
+/// Guests change slowly, and a look visits every node.
+const LOOK_INTERVAL: Millis = Millis(250);
+/// Before something that could not be created or deleted is tried again.
+const RETRY_DELAY: Millis = Millis::seconds(5);
+const CONSOLE_INTERVAL: Millis = Millis::seconds(8);
+/// Of one cluster at a time. Each is a connection to a host.
+const MAX_CONSOLE_READS: usize = 16;
+/// So many VMs with their user data fit into one entry of the log.
+const MAX_BATCH_LENGTH: usize = 16;
+/// The health of etcd's members is taken to be unchanged for this long.
+const FRESH_SURVEY: Millis = Millis::seconds(2);
+
+pub struct GuestClusters {
+    port: Arc<dyn GuestPort>,
+    clusters: BTreeMap<Uid, Tended>,
+    /// Only filled when a host with a node is drained.
+    planner_index: PlannerIndex,
+    has_timer: bool,
+}
+
+#[derive(Default)]
+struct Tended {
+    findings: Findings,
+    is_proposing: bool,
+    is_calling: bool,
+    /// Add-ons may take minutes, so other calls go on beside them.
+    is_applying: bool,
+    /// When the last survey ended, and whether it was the last call.
+    surveyed: Option<(Millis, bool)>,
+    /// Why the last change failed, and when.
+    obstacle: Option<(Millis, String)>,
+    /// The last proposal was not committed.
+    paused_at: Option<Millis>,
+}
+
+#[derive(Debug)]
+pub struct Event(Option<(Uid, Reply)>);
+
+#[derive(Debug)]
+enum Reply {
+    Proposed(Proposed),
+    Surveyed { asked_at: Millis, server: Name, result: Result<Survey, String> },
+    Acted(Task, Result<(), String>),
+    ConsoleRead(Name, Result<NodeConsole, String>),
+}
+
+/// One call of the [`GuestPort`], with the way back to the duty.
+pub struct GuestRequest(BoxFuture<'static, ()>);
+
+impl GuestRequest {
+    /// Nothing is called before this.
+    pub async fn execute(self) {
+        self.0.await;
+    }
+}
+
+impl fmt::Debug for GuestRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("GuestRequest")
+    }
+}
+
+impl fmt::Debug for GuestClusters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GuestClusters").finish_non_exhaustive()
+    }
+}
+
+impl GuestClusters {
+    pub fn new(port: Arc<dyn GuestPort>) -> Self {
+        Self { port, clusters: BTreeMap::new(), planner_index: PlannerIndex::default(), has_timer: false }
+    }
+}
+
+impl Duty for GuestClusters {
+    type Event = Event;
+
+    fn look(&mut self, step: &mut Step<'_, Event>) {
+        let view = step.view;
+        let uids: BTreeSet<_> = view.guest_clusters.values().map(|cluster| cluster.meta.uid).collect();
+        self.clusters.retain(|uid, _| uids.contains(uid));
+        if uids.is_empty() {
+            return;
+        }
+        if !std::mem::replace(&mut self.has_timer, true) {
+            step.after(TICK, Event(None));
+        }
+        let controllers = self.port.controller_endpoints();
+        for cluster in view.guest_clusters.values() {
+            let own = self.clusters.entry(cluster.meta.uid).or_default();
+            if !own.is_proposing && own.paused_at.is_none_or(|at| elapsed(at, step.now) >= TICK) {
+                Round { port: &self.port, controllers: &controllers, cluster, own, step }.run(&mut self.planner_index);
+            }
+        }
+    }
+
+    fn handle(&mut self, Event(reply): Event, step: &mut Step<'_, Event>) {
+        step.look_again();
+        let Some((uid, reply)) = reply else {
+            self.has_timer = false;
+            return;
+        };
+        let cluster = step.view.guest_clusters.values().find(|cluster| cluster.meta.uid == uid);
+        if let Some((own, cluster)) = self.clusters.get_mut(&uid).zip(cluster) {
+            own.record(cluster, reply, step.now);
+        }
+    }
+
+    fn pause(&self, _view: &Cluster) -> Millis {
+        LOOK_INTERVAL
+    }
+}
+
+impl Tended {
+    fn record(&mut self, cluster: &GuestCluster, reply: Reply, now: Millis) {
+        let findings = &mut self.findings;
+        match reply {
+            Reply::Proposed(result) => {
+                self.is_proposing = false;
+                let Ok(answers) = result else {
+                    self.paused_at = Some(now);
+                    return;
+                };
+                match answers.into_iter().find_map(|answer| answer.result.err()) {
+                    // An operator was quicker, and the next plan sees the change.
+                    None | Some(berth_state::Rejection::RevisionMismatch { .. }) => {}
+                    Some(rejection) => {
+                        (self.obstacle, self.paused_at) = (Some((now, rejection.to_string())), Some(now))
+                    }
+                }
+            }
+            Reply::Surveyed { asked_at, server, result } => {
+                (self.is_calling, self.surveyed, findings.answer) = (false, Some((now, true)), None);
+                let identity = &cluster.observed.identity;
+                match result {
+                    Ok(survey) if !identity.is_empty() && survey.identity != *identity => {
+                        drop(findings.strangers.insert(server))
+                    }
+                    Ok(survey) => {
+                        (findings.answer, findings.failures) =
+                            (Some(Answer { asked_at, server, survey }), (0, String::new()));
+                    }
+                    Err(reason) => findings.failures = (findings.failures.0 + 1, reason),
+                }
+            }
+            Reply::Acted(task, result) => {
+                *if task == Task::ApplyAddons { &mut self.is_applying } else { &mut self.is_calling } = false;
+                // Whatever the result says, the members may have changed.
+                if matches!(task, Task::RemoveMember(_)) {
+                    (findings.answer, self.surveyed) = (None, None);
+                }
+                findings.results.insert(task, (now, result));
+            }
+            Reply::ConsoleRead(name, result) => {
+                if let Some(node) = findings.nodes.get_mut(&name) {
+                    node.is_reading = false;
+                    node.record_console(result, Pace::of(cluster), now);
+                }
+            }
+        }
+    }
+}
+
+/// One look at one cluster.
+struct Round<'a, 'step> {
+    port: &'a Arc<dyn GuestPort>,
+    controllers: &'a [SocketAddr],
+    cluster: &'a Arc<GuestCluster>,
+    own: &'a mut Tended,
+    step: &'a mut Step<'step, Event>,
+}
+
+impl Round<'_, '_> {
+    fn run(mut self, index: &mut PlannerIndex) {
+        let (view, cluster, now) = (self.step.view, self.cluster, self.step.now);
+        self.own.findings.follow(view, cluster, now);
+        // What was applied belongs to a control plane that has been given up.
+        if cluster.observed.identity.is_empty() {
+            self.own.findings.applied = None;
+        }
+        let wall_clock = self.step.services.wall_clock();
+        let facts = Facts { view, cluster, findings: &self.own.findings, now, wall_clock };
+        let mut addons_key = facts.control_plane_image().to_string();
+        if cluster.spec.addons.needs_account() {
+            addons_key.extend(self.controllers.iter().flat_map(|endpoint| [" ".to_owned(), endpoint.to_string()]));
+        }
+        let mut plan = Plan::new(facts, index);
+        plan.describe(&addons_key);
+
+        let mut obstacle = self.own.obstacle.clone();
+        let (mut bodies, mut steps) = (Vec::new(), Vec::new());
+        if obstacle.as_ref().is_none_or(|(at, _)| elapsed(*at, now) >= RETRY_DELAY) {
+            let tried = self.maintenance(&mut bodies).and_then(|()| self.create_nodes(&mut plan, &mut steps));
+            obstacle = match tried {
+                Err(reason) => Some((now, reason)),
+                // It has ended only if these succeed.
+                Ok(()) => obstacle.filter(|_| !bodies.is_empty()),
+            };
+        }
+        plan.observed.obstacle = obstacle.as_ref().map(|(_, reason)| clause(reason)).unwrap_or_default();
+        let Plan { nodes, observed, .. } = plan;
+        if (&nodes, &observed) != (&cluster.nodes, &cluster.observed) {
+            let (project, name, expect) = key_of(cluster);
+            steps.insert(0, GuestClusterCommand::Note { project, name, nodes, observed, expect }.into());
+            bodies.push(transaction(steps));
+        }
+        self.own.obstacle = obstacle;
+        if !bodies.is_empty() {
+            let uid = cluster.meta.uid;
+            self.own.is_proposing = true;
+            self.step.propose(bodies, move |result| Event(Some((uid, Reply::Proposed(result)))));
+        } else if !cluster.meta.is_deleting() {
+            self.read_consoles();
+            self.call_api(addons_key);
+        }
+    }
+
+    /// Adds the commands that the stored object asks for.
+    fn maintenance(&self, bodies: &mut Vec<Body>) -> Result<(), String> {
+        let (view, cluster, services) = (self.step.view, self.cluster, self.step.services);
+        let deleted =
+            cluster.nodes.iter().filter(|node| node.stage == NodeStage::Deleting && vm_of(view, node).is_some());
+        bodies.extend(deleted.map(|node| Body::DeleteVm { vm: node.vm, expect: Precondition::default() }));
+        if cluster.meta.is_deleting() {
+            bodies.extend(removal(view, cluster).map_err(|error| error.message)?);
+            return Ok(());
+        }
+        let project = &cluster.meta.project;
+        let spec = NetworkObjectSpec::Policy(parts::policy(view, cluster, self.controllers));
+        let policy = view.network_object(NetworkObjectKind::Policy, project, &cluster.policy_name());
+        if let Some(Meta { uid, project, name, .. }) =
+            policy.filter(|policy| policy.spec != spec).map(|policy| policy.meta.clone())
+        {
+            bodies.push(NetworkCommand::Update { uid, project, name, spec, expect: Precondition::default() }.into());
+        }
+        for name in
+            [cluster.keys_name(), cluster.token_name()].into_iter().filter(|name| view.secret(project, name).is_none())
+        {
+            let data = if name == cluster.keys_name() {
+                self.port.make_keys(cluster, services.wall_clock())?
+            } else {
+                parts::new_token(cluster, [services.random(), services.random()]).into_bytes()
+            };
+            let request = CreateSecret {
+                project: project.to_string(),
+                name: name.to_string(),
+                labels: cluster.part_labels(),
+                data,
+            };
+            bodies.push(
+                admit::create_secret(view, &request, services.random(), services.seal())
+                    .map_err(|error| error.message)?,
+            );
+        }
+        Ok(())
+    }
+
+    /// Adds new nodes to the plan and their VMs to `steps`, up to the first that would be rejected.
+    fn create_nodes(&self, plan: &mut Plan<'_>, steps: &mut Vec<Body>) -> Result<(), String> {
+        let (view, cluster, services) = (self.step.view, self.cluster, self.step.services);
+        let project = &cluster.meta.project;
+        if plan.new_nodes.is_empty() || view.secret(project, &cluster.keys_name()).is_none() {
+            return Ok(());
+        }
+        let access = parts::open_access(view, cluster, services.seal()).map_err(|error| error.message)?;
+        let network = view.network_by_name(project, &cluster.network_name()).ok_or("its network does not exist")?;
+        let mut trial = view.clone();
+        for new in std::mem::take(&mut plan.new_nodes).into_iter().take(MAX_BATCH_LENGTH) {
+            let failed = |reason: String| format!("a node of the pool {} cannot be created: {reason}", new.pool.name);
+            let (random, at) = (services.random(), services.wall_clock());
+            let node = parts::new_node(cluster, &plan.nodes, (new.pool, new.image), random, at)
+                .map_err(|error| failed(error.message))?;
+            let stage = if new.is_founder { NodeStage::Joining } else { NodeStage::Waiting };
+            let node = GuestNode { is_founder: new.is_founder, stage, ..node };
+            let is_leaving = |other: &&GuestNode| {
+                other.pool == node.pool && (other.stage > NodeStage::Joined || plan.outdated.contains_key(&other.name))
+            };
+            let leaving: Vec<_> = plan.nodes.iter().filter(is_leaving).map(|other| other.name.clone()).collect();
+            let user_data = Some(self.port.user_data(&access, &node, network.spec.link.mtu).map_err(failed)?);
+            let request = CreateVm { user_data, ..parts::vm_request(&trial, cluster, &node, &leaving) };
+            let body =
+                admit::create_vm(&trial, &request, random, services.seal()).map_err(|error| failed(error.message))?;
+            let batch = crate::reconcile::build_leader_batch(vec![body.clone()], at);
+            for answer in berth_state::apply::apply(&mut trial, &batch).0 {
+                answer.result.map_err(|rejection| failed(rejection.to_string()))?;
+            }
+            steps.push(body);
+            plan.nodes.push(node);
+        }
+        Ok(())
+    }
+
+    fn request(&mut self, call: impl Future<Output = Reply> + Send + 'static) {
+        let uid = self.cluster.meta.uid;
+        let reply = self.step.reply(move |reply| Event(Some((uid, reply))));
+        self.step.request(Request::Guest(GuestRequest(call.map(|result| reply.send(result)).boxed())));
+    }
+
+    fn read_consoles(&mut self) {
+        let (view, cluster, now) = (self.step.view, self.cluster, self.step.now);
+        let nodes = &self.own.findings.nodes;
+        let room = MAX_CONSOLE_READS.saturating_sub(nodes.values().filter(|own| own.is_reading).count());
+        let mut due: Vec<_> =
+            (cluster.nodes.iter().filter(|node| node.stage < NodeStage::Joined && is_running(view, node)))
+                .filter_map(|node| {
+                    let read_at =
+                        nodes.get(&node.name).filter(|own| !own.is_reading)?.console.as_ref().map(|reading| reading.at);
+                    read_at.is_none_or(|at| elapsed(at, now) >= CONSOLE_INTERVAL).then_some((
+                        read_at,
+                        &node.name,
+                        vm_of(view, node)?,
+                    ))
+                })
+                .collect();
+        due.sort_by_key(|(read_at, ..)| *read_at);
+        for (_, name, vm) in due.into_iter().take(room) {
+            self.own.findings.nodes.entry(name.clone()).and_modify(|own| own.is_reading = true);
+            let (port, name, vm) = (Arc::clone(self.port), name.clone(), Arc::clone(vm));
+            self.request(async move { Reply::ConsoleRead(name, port.read_console(&vm).await) });
+        }
+    }
+
+    fn call_api(&mut self, addons_key: String) {
+        let (view, cluster, now, findings) = (self.step.view, self.cluster, self.step.now, &self.own.findings);
+        let servers = findings.servers(view, cluster);
+        if self.own.is_calling || servers.is_empty() {
+            return;
+        }
+        let is_idle = super::status::is_as_specified(cluster) && findings.answer.is_some();
+        let interval = if is_idle { Pace::of(cluster).idle } else { Pace::of(cluster).busy };
+        let task = if self.own.surveyed.is_none_or(|(at, _)| elapsed(at, now) >= interval) {
+            None
+        } else {
+            let is_fresh = self.own.surveyed.is_some_and(|(at, is_last)| is_last && elapsed(at, now) <= FRESH_SURVEY);
+            let facts = Facts { view, cluster, findings, now, wall_clock: self.step.services.wall_clock() };
+            let Some(task) = next_task(facts, Some(&*addons_key).filter(|_| !self.own.is_applying), is_fresh) else {
+                return;
+            };
+            Some(task)
+        };
+        let last =
+            findings.answer.as_ref().and_then(|answer| servers.iter().find(|server| server.name == answer.server));
+        let node = *last.unwrap_or(&servers[findings.failures.0 % servers.len()]);
+        let Some(vm) = vm_of(view, node).cloned() else { return };
+        let (port, server) = (Arc::clone(self.port), node.name.clone());
+        let access = parts::open_access(view, cluster, self.step.services.seal()).map_err(|error| error.message);
+        self.own.is_calling = task != Some(Task::ApplyAddons);
+        let Some(task) = task else {
+            return self.request(async move {
+                let result = async { port.survey(&access?, &vm).await }.await;
+                Reply::Surveyed { asked_at: now, server, result }
+            });
+        };
+        self.own.surveyed = self.own.surveyed.map(|(at, _)| (at, false));
+        if task == Task::ApplyAddons {
+            self.own.is_applying = true;
+            self.step.look_again();
+            self.own.findings.applied = Some((cluster.spec.addons.clone(), addons_key));
+            self.own.findings.results.retain(|task, (_, result)| *task != Task::ApplyAddons || result.is_err());
+        }
+        let call: Result<(GuestAccess, GuestAction), String> =
+            access.and_then(|access| Ok((access, self.action_of(&task)?)));
+        self.request(async move {
+            let result = async {
+                let (access, action) = call?;
+                port.act(&access, &vm, &action).await
+            };
+            Reply::Acted(task, result.await)
+        });
+    }
+
+    fn action_of(&self, task: &Task) -> Result<GuestAction, String> {
+        let cluster = self.cluster;
+        let node = |name: &Name| {
+            let node = cluster.nodes.iter().find(|node| node.name == *name);
+            Box::new(node.expect("a task is about a node of the cluster").clone())
+        };
+        let open = |name: &Name| {
+            decrypt_secret(self.step.view, &cluster.meta.project, name.as_str(), self.step.services.seal())
+                .map_err(|error| error.message)
+        };
+        Ok(match task {
+            Task::Admit(name) => GuestAction::Admit(node(name)),
+            Task::Welcome(name) => GuestAction::Welcome(node(name)),
+            Task::Drain(name) => GuestAction::Drain(name.clone()),
+            Task::Forget(name) => GuestAction::Forget(name.clone()),
+            Task::RemoveMember(id) => GuestAction::RemoveMember(*id),
+            Task::ApplyAddons => {
+                let files = cluster.spec.addons.files.iter().map(|file| Ok((file.name.clone(), open(&file.secret)?)));
+                GuestAction::ApplyAddons {
+                    files: files.collect::<Result<_, String>>()?,
+                    token: open(&cluster.token_name())?,
+                }
+            }
+        })
+    }
+}
+
+fn key_of(cluster: &GuestCluster) -> (Name, Name, Precondition) {
+    let Meta { project, name, revision, .. } = &cluster.meta;
+    (project.clone(), name.clone(), Precondition { revision: Some(*revision) })
+}
+
+fn transaction(bodies: Vec<Body>) -> Body {
+    let step = |body| Command { request: None, actor: Actor::leader(), body };
+    Body::Transaction { steps: bodies.into_iter().map(step).collect() }
+}
+
+/// The next commands for a cluster that is deleted, besides those for its VMs.
+fn removal(view: &Cluster, cluster: &GuestCluster) -> Result<Vec<Body>, Error> {
+    // The duty of the Kubernetes API deletes their volumes and load balancers. No client is left that could end a finalizer.
+    let is_untouched = |object: &&Arc<KubeObject>| !object.meta.is_deleting() || !object.meta.finalizers.is_empty();
+    if let Some(object) = view.kube_objects_of(cluster).find(is_untouched) {
+        let mut object = Box::new(KubeObject::clone(object));
+        let expect = Precondition { revision: Some(object.meta.revision) };
+        object.meta.deleted_at.get_or_insert(view.last_entry_time);
+        object.meta.finalizers.clear();
+        return Ok(vec![KubeCommand::Put { action: KubeAction::Delete, object, is_new: false, expect }.into()]);
+    }
+    if !cluster.nodes.is_empty() || view.kube_objects_of(cluster).next().is_some() {
+        return Ok(Vec::new());
+    }
+    let (project, name, _) = key_of(cluster);
+    let target = |name: Name| Target::named(project.as_str(), name.as_str());
+    let mut steps = vec![
+        GuestClusterCommand::Remove { project: project.clone(), name, expect: key_of(cluster).2 }.into(),
+        admit::delete_network_object(view, NetworkObjectKind::LoadBalancer, &target(cluster.balancer_name()))?,
+    ];
+    // With those that users have added to it, which would otherwise apply to the next cluster of this name.
+    let policies = view.network_objects_of(NetworkObjectKind::Policy, Some(&project));
+    for policy in policies.filter(|policy| policy.spec.network() == Some(&cluster.network_name())) {
+        steps.push(admit::delete_network_object(view, NetworkObjectKind::Policy, &target(policy.meta.name.clone()))?);
+    }
+    steps.push(admit::delete_network(view, &target(cluster.network_name()))?);
+    steps.extend(cluster.secret_names().filter_map(|name| admit::delete_secret(view, &target(name)).ok()));
+    Ok(vec![transaction(steps)])
+}

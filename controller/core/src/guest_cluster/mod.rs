@@ -1,0 +1,25 @@
+//! Guest clusters: the duty that makes each true with ordinary objects, and their status (decision 21).
+//!
+//! ```text
+//!   port ─► Findings ─► plan ─► nodes and stages, committed ─► next action ─► port
+//! ```
+//!
+//! Whatever cannot be undone in a guest is first committed as the stage of a node. So a new leader, which has no findings,
+//! continues where the last one stopped, and a late call of that one does only what is still wanted.
+
+mod actions;
+mod duty;
+mod findings;
+pub(crate) mod parts;
+mod plan;
+mod port;
+mod progress;
+mod status;
+
+pub use duty::{GuestClusters, GuestRequest};
+pub use parts::account_of_token;
+pub use port::{EtcdMember, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey, SurveyedNode};
+pub use status::status;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,245 @@
+//! The ordinary objects that a guest cluster consists of: load balancer, policy, secrets and VMs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use berth_model::guest_cluster::{
+    API_PORT, CLUSTER_NAME_LABEL, GuestCluster, GuestNetworking, GuestNode, NODE_LABEL, NodePool, NodeStage,
+    POOL_LABEL, PodNetwork, ROLE_LABEL,
+};
+use berth_model::network::{
+    AddressRequest, BalancedPort, HealthCheck, LoadBalancerSpec, Peer, PolicyRule, PolicySpec, PortRange, Protocol,
+};
+use berth_model::placement::{
+    Operator, Requirement, RuleStrength, Rules, Selector, Spread, TopologyKey, VmAffinity, WhenUnsatisfiable,
+};
+use berth_model::vm::{DnsPolicy, GuestDns, NicSpec};
+use berth_model::{Actor, Meta, Name, Timestamp, Uid, VmUid};
+use berth_state::Cluster;
+use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
+
+use super::port::GuestAccess;
+use crate::admit::{BootDiskRequest, CreateVm, decrypt_secret};
+use crate::error::{Error, ErrorKind};
+use crate::ports::Seal;
+
+const TOKEN_PREFIX: &str = "berth-guest.";
+/// The ports that Kubernetes gives to Services, and to which their load balancers lead.
+const NODE_PORTS: (u16, u16) = (30_000, 32_767);
+const PRIVATE_SUBNETS: [&str; 4] = ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16"];
+/// Leaves room for the other terms of a policy.
+const MAX_POOL_SUBNETS: usize = 900;
+
+fn subnet(text: &str) -> IpNet {
+    text.parse().expect("the subnets in this file are valid")
+}
+
+fn role_labels(cluster: &GuestCluster, is_control_plane: bool) -> BTreeMap<String, String> {
+    let mut labels = cluster.part_labels();
+    labels.insert(ROLE_LABEL.into(), if is_control_plane { "control-plane" } else { "worker" }.into());
+    labels
+}
+
+pub(crate) fn balancer(cluster: &GuestCluster, pool: Name) -> LoadBalancerSpec {
+    // An emulated API server would fail the check whenever it is busy.
+    let http_path = (!cluster.spec.is_slow).then(|| "/readyz".to_owned());
+    LoadBalancerSpec {
+        network: cluster.network_name(),
+        address: AddressRequest {
+            pool: Some(pool),
+            address: Some(cluster.spec.networking.api_address.into()),
+            is_ipv6: false,
+        },
+        ports: vec![BalancedPort { protocol: Protocol::Tcp, port: API_PORT, target_port: API_PORT }],
+        vms: Some(Selector::from_labels(&role_labels(cluster, true))),
+        endpoints: Vec::new(),
+        health_check: Some(HealthCheck { port: API_PORT, is_https: http_path.is_some(), http_path }),
+        preserves_clients: false,
+        is_internal: false,
+    }
+}
+
+/// Nodes reach each other, their API, their resolvers, the controllers and the internet. They reach no private address and none
+/// of a pool, which is where other guest clusters are. The policy selects by network, because users can change labels.
+pub(crate) fn policy(view: &Cluster, cluster: &GuestCluster, controllers: &[SocketAddr]) -> PolicySpec {
+    let networking = &cluster.spec.networking;
+    let peer = |subnet: IpNet| Peer::Subnet { subnet, except: Vec::new() };
+    let ports = |protocol, (first, last)| PortRange { protocol, first, last };
+    let to = |address: IpAddr, protocols: &[Protocol], port| PolicyRule {
+        peers: vec![peer(address.into())],
+        ports: protocols.iter().map(|protocol| ports(*protocol, (port, port))).collect(),
+    };
+    let inside = [networking.node_subnet, networking.pod_subnet].map(|own| peer(own.into()));
+    let inside = PolicyRule { peers: inside.to_vec(), ports: Vec::new() };
+
+    let private = PRIVATE_SUBNETS.map(subnet);
+    let ranges = view.address_pools().flat_map(|(_, pool)| &pool.ranges);
+    let pools = ranges.filter_map(|range| match (range.first, range.last) {
+        (IpAddr::V4(first), IpAddr::V4(last)) => Some(IpSubnets::from(Ipv4Subnets::new(first, last, 0))),
+        (IpAddr::V6(first), IpAddr::V6(last)) => Some(IpSubnets::from(Ipv6Subnets::new(first, last, 0))),
+        _ => None,
+    });
+    let pools = pools.flatten().filter(|part| !private.iter().any(|private| private.contains(part)));
+    let closed: Vec<IpNet> = private.into_iter().chain(pools.take(MAX_POOL_SUBNETS)).collect();
+    let internet = ["0.0.0.0/0", "2000::/3"].map(subnet).map(|subnet| Peer::Subnet {
+        subnet,
+        except: closed.iter().copied().filter(|part| subnet.contains(part)).collect(),
+    });
+
+    let mut egress = vec![
+        inside.clone(),
+        to(networking.api_address.into(), &[Protocol::Tcp], API_PORT),
+        PolicyRule { peers: internet.to_vec(), ports: Vec::new() },
+    ];
+    egress.extend(networking.dns_servers.iter().map(|server| to(*server, &[Protocol::Tcp, Protocol::Udp], 53)));
+    if cluster.spec.addons.needs_account() {
+        egress.extend(controllers.iter().map(|controller| to(controller.ip(), &[Protocol::Tcp], controller.port())));
+    }
+    let balanced = vec![
+        ports(Protocol::Tcp, (API_PORT, API_PORT)),
+        ports(Protocol::Tcp, NODE_PORTS),
+        ports(Protocol::Udp, NODE_PORTS),
+    ];
+    PolicySpec {
+        network: Some(cluster.network_name()),
+        vms: Selector::default(),
+        ingress: Some(vec![inside, PolicyRule { peers: Vec::new(), ports: balanced }]),
+        egress: Some(egress),
+    }
+}
+
+/// A node with the VM that `random` gives. `others` are all that the cluster has.
+pub(crate) fn new_node(
+    cluster: &GuestCluster,
+    others: &[GuestNode],
+    (pool, image): (&NodePool, &Name),
+    random: u128,
+    created_at: Timestamp,
+) -> Result<GuestNode, Error> {
+    let GuestNetworking { pod_subnet, pod_network, .. } = cluster.spec.networking;
+    let pod_prefix = match pod_network {
+        PodNetwork::Own => None,
+        PodNetwork::Routed => {
+            let mut prefixes = pod_subnet.subnets(GuestNetworking::POD_PREFIX_LENGTH).into_iter().flatten();
+            let free = prefixes.find(|prefix| others.iter().all(|other| other.pod_prefix != Some(*prefix)));
+            let message = format!("the pod subnet {pod_subnet} has no prefix left for another node");
+            Some(free.ok_or_else(|| Error::new(ErrorKind::Exhausted, "BE-2091", message))?)
+        }
+    };
+    let uid = Uid::from_bits(random);
+    let suffix = &uid.as_str()[uid.as_str().len() - 5..];
+    Ok(GuestNode {
+        name: cluster.name_of(&format!("{}-{suffix}", pool.name)),
+        vm: VmUid(uid),
+        pool: pool.name.clone(),
+        image: image.clone(),
+        template: pool.template.clone(),
+        pod_prefix,
+        is_founder: false,
+        is_outdated: false,
+        created_at,
+        stage: NodeStage::Waiting,
+        leaves_because: String::new(),
+        is_ready: false,
+        version: String::new(),
+        waits_for: String::new(),
+        has_failed: false,
+        console: String::new(),
+    })
+}
+
+/// The VM of a node, without user data. `leaving` are the nodes that will be replaced.
+pub(crate) fn vm_request(view: &Cluster, cluster: &GuestCluster, node: &GuestNode, leaving: &[Name]) -> CreateVm {
+    let template = &node.template;
+    let mut labels = role_labels(cluster, node.is_control_plane());
+    labels.extend([(POOL_LABEL.into(), node.pool.to_string()), (NODE_LABEL.into(), node.name.to_string())]);
+    if node.is_control_plane() {
+        labels.insert(Meta::DELETE_PROTECTION_LABEL.into(), "true".into());
+    }
+    let servers = cluster.spec.networking.dns_servers.clone();
+    let image_size = view.images.get(&node.image).map(|image| image.spec.virtual_size);
+    let is_unchanged = |name: &&Name| {
+        view.instance_types
+            .get(*name)
+            .is_some_and(|has| (has.spec.cpus, has.spec.memory) == (template.cpus, template.memory))
+    };
+    CreateVm {
+        project: cluster.meta.project.to_string(),
+        name: node.name.to_string(),
+        labels,
+        instance_type: template.instance_type.as_ref().filter(is_unchanged).map(Name::to_string),
+        cpus: Some(template.cpus),
+        memory: Some(template.memory.0),
+        performance: Some(template.performance),
+        nics: Some(vec![NicSpec {
+            network: cluster.network_name(),
+            prefixes: node.pod_prefix.into_iter().map(IpNet::V4).collect(),
+            ..NicSpec::in_default_network()
+        }]),
+        dns: GuestDns {
+            policy: if servers.is_empty() { DnsPolicy::Network } else { DnsPolicy::Own },
+            servers,
+            search: Vec::new(),
+        },
+        rules: spread(view, cluster, node, leaving),
+        image: node.image.to_string(),
+        disk_size: Some(template.disk_size.max(image_size.unwrap_or(template.disk_size)).0),
+        boot_disk: BootDiskRequest {
+            storage_class: template.storage_class.as_ref().map(Name::to_string).unwrap_or_default(),
+            ..BootDiskRequest::default()
+        },
+        ..CreateVm::default()
+    }
+}
+
+/// All added rules are preferences, because a new node must find a host while the one that it replaces still runs. Such nodes
+/// are not counted: otherwise an upgrade would end with two members of etcd on one host.
+fn spread(view: &Cluster, cluster: &GuestCluster, node: &GuestNode, leaving: &[Name]) -> Rules {
+    let labels =
+        [(CLUSTER_NAME_LABEL.into(), cluster.meta.name.to_string()), (POOL_LABEL.into(), node.pool.to_string())];
+    let pool = Selector::from_labels(&labels.into());
+    let mut staying = pool.clone();
+    let values: BTreeSet<_> = leaving.iter().take(Rules::MAX_VALUES).map(Name::to_string).collect();
+    if !values.is_empty() {
+        staying.0.push(Requirement { key: NODE_LABEL.into(), operator: Operator::NotIn, values });
+    }
+    let has_zones = view.hosts.values().any(|host| host.topology_domain(&TopologyKey::Zone).is_some());
+    let mut rules = node.template.rules.clone();
+    for topology_key in [Some(TopologyKey::Host), has_zones.then_some(TopologyKey::Zone)].into_iter().flatten() {
+        let vms = staying.clone();
+        if node.is_control_plane() {
+            rules.affinity.push(VmAffinity { anti: true, strength: RuleStrength::Preferred(100), topology_key, vms });
+        } else {
+            let when_unsatisfiable = WhenUnsatisfiable::ScheduleAnyway;
+            rules.spread.push(Spread { topology_key, max_skew: 1, when_unsatisfiable, vms });
+        }
+    }
+    // Two of four members on one host would take the majority with them.
+    if node.is_control_plane() && staying != pool {
+        let (strength, topology_key) = (RuleStrength::Preferred(20), TopologyKey::Host);
+        rules.affinity.push(VmAffinity { anti: true, strength, topology_key, vms: pool });
+    }
+    rules
+}
+
+pub(crate) fn open_access(view: &Cluster, cluster: &Arc<GuestCluster>, seal: &dyn Seal) -> Result<GuestAccess, Error> {
+    let keys = decrypt_secret(view, &cluster.meta.project, cluster.keys_name().as_str(), seal)?;
+    Ok(GuestAccess { cluster: Arc::clone(cluster), keys })
+}
+
+pub(super) fn new_token(cluster: &GuestCluster, random: [u128; 2]) -> String {
+    let (Meta { project, name, .. }, [first, second]) = (&cluster.meta, random);
+    format!("{TOKEN_PREFIX}{project}.{name}.{first:032x}{second:032x}")
+}
+
+/// The account of the guest cluster that has this token. It ends when the deletion of the cluster begins.
+pub fn account_of_token(view: &Cluster, seal: &dyn Seal, token: &str) -> Option<Actor> {
+    let mut parts = token.strip_prefix(TOKEN_PREFIX)?.split('.');
+    let (project, name) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+    let cluster = view.guest_cluster(&project, &name).filter(|cluster| !cluster.meta.is_deleting())?;
+    let own = decrypt_secret(view, &project, cluster.token_name().as_str(), seal).ok()?.0;
+    // Takes as long wherever they differ.
+    let difference = own.iter().zip(token.bytes()).fold(0, |sum, (own, given)| sum | (own ^ given));
+    (own.len() == token.len() && std::hint::black_box(difference) == 0).then(|| cluster.account())
+}

@@ -1,0 +1,106 @@
+//! What the duty for guest clusters needs from outside: keys, user data, the API of the guest, and consoles.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use berth_model::guest_cluster::{GuestCluster, GuestNode};
+use berth_model::session::UserData;
+use berth_model::vm::Vm;
+use berth_model::{Name, Timestamp};
+
+/// Decides nothing. Every call has a timeout and may be repeated, also by another leader. Errors are clauses that users read:
+/// the same for the same cause, and without keys or tokens.
+#[async_trait]
+pub trait GuestPort: Send + Sync + 'static {
+    /// Makes the certificate authorities and whatever else the cluster needs for its whole life. Only the port reads the result.
+    fn make_keys(&self, cluster: &GuestCluster, now: Timestamp) -> Result<Vec<u8>, String>;
+
+    /// The founder runs `kubeadm init`, unless an API server answers at the cluster's address. Any other node tries to join until
+    /// it is [admitted](GuestAction::Admit). `mtu` is that of the cluster's network.
+    fn user_data(&self, access: &GuestAccess, node: &GuestNode, mtu: u16) -> Result<Vec<u8>, String>;
+
+    /// Where guests reach Berth's Kubernetes API, in ascending order.
+    fn controller_endpoints(&self) -> Vec<SocketAddr>;
+
+    /// Asks the API server and the member of etcd in the VM `server`. Fails if etcd has no majority.
+    async fn survey(&self, access: &GuestAccess, server: &Vm) -> Result<Survey, String>;
+
+    /// Succeeds when the action is complete. The error says what it waits for.
+    async fn act(&self, access: &GuestAccess, server: &Vm, action: &GuestAction) -> Result<(), String>;
+
+    async fn read_console(&self, vm: &Vm) -> Result<NodeConsole, String>;
+}
+
+/// A guest cluster with its keys.
+#[derive(Clone, Debug)]
+pub struct GuestAccess {
+    pub cluster: Arc<GuestCluster>,
+    /// The result of [`GuestPort::make_keys`].
+    pub keys: UserData,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Survey {
+    /// UID of the namespace `kube-system`.
+    pub identity: String,
+    pub nodes: Vec<SurveyedNode>,
+    pub members: Vec<EtcdMember>,
+    /// The built-in add-ons that do not work yet, each as a clause.
+    pub unready_addons: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SurveyedNode {
+    pub name: String,
+    pub is_ready: bool,
+    /// Why it is not ready.
+    pub message: String,
+    /// Of its kubelet.
+    pub version: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EtcdMember {
+    pub id: u64,
+    /// Empty until it has started.
+    pub name: String,
+    /// From its peer URL.
+    pub address: Option<IpAddr>,
+    pub is_learner: bool,
+    /// Whether it has answered itself, and knows a leader.
+    pub is_healthy: bool,
+}
+
+#[derive(Clone, Debug)]
+pub enum GuestAction {
+    /// Make the token of a node valid for an hour or more. Repeated while the node joins. Control-plane nodes are admitted one at
+    /// a time.
+    Admit(Box<GuestNode>),
+    /// A node is ready for the first time: give its Node the labels and taints of its template, and end its token.
+    Welcome(Box<GuestNode>),
+    /// Cordon a node and evict its pods. Complete when only those of DaemonSets and static ones are left, or there is no such Node.
+    Drain(Name),
+    /// Remove a member from etcd, if it is one.
+    RemoveMember(u64),
+    /// The VM of a node is deleted: delete its Node and its token, if they exist.
+    Forget(Name),
+    /// Apply the built-in add-ons of the spec and these files. Occurs as soon as the API server answers, after a change of the
+    /// add-ons or of the controllers, and when all control-plane nodes have a new image.
+    ApplyAddons {
+        files: Vec<(Name, UserData)>,
+        /// Bearer token of the cluster's account at Berth's Kubernetes API.
+        token: UserData,
+    },
+}
+
+/// What a node that has not joined says on its console.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct NodeConsole {
+    /// The last step that its user data has announced, such as `kubeadm init`; empty before the first.
+    pub step: String,
+    /// Why it can never join, such as `the image has no kubeadm`.
+    pub failure: Option<String>,
+    /// The last lines, without tokens, keys and control characters.
+    pub tail: String,
+}

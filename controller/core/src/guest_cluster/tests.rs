@@ -1,0 +1,187 @@
+//! Admission of guest clusters, and the protection of their parts. The simulation tests the duty.
+
+use berth_model::guest_cluster::{GuestClusterPhase, PodNetwork};
+use berth_model::host::Inventory;
+use berth_model::network::{NetworkObjectKind, NetworkObjectSpec, Peer};
+use berth_model::project::QuotaResource;
+use berth_model::session::UserData;
+use berth_model::testing::{MachineShape, name, operator_actor};
+use berth_model::{Actor, Bytes, Name};
+use berth_state::Body;
+use berth_state::testing::network::{create_object, pool};
+use berth_state::testing::{World, create_image_command, create_project_command};
+
+use crate::admit::{GuestClusterRequest, NodePoolRequest, Target};
+use crate::in_memory::TestController;
+use crate::{Caller, Control};
+
+/// Three hosts with room for three nodes of 2 GiB each, and two outside addresses.
+fn controller() -> Control {
+    let mut world = World::new();
+    for number in 1..=3 {
+        let mut inventory = MachineShape::with_cores(16).inventory();
+        inventory.versions.push(Inventory::daemon_version("0.3.0"));
+        world.add_host(number, inventory);
+    }
+    world.apply_ok(create_object("outside", NetworkObjectSpec::AddressPool(pool("192.0.2.10-192.0.2.11"))));
+    world.apply_ok(create_project_command("small", [(QuotaResource::Vms, 2)]));
+    world.apply_ok(create_image_command("newer", 2));
+    TestController::new(&world.cluster, |_, _| {}).control
+}
+
+fn operator() -> Caller {
+    Caller { actor: operator_actor(), request: None }
+}
+
+fn prod() -> Target {
+    Target::named("", "prod")
+}
+
+fn request() -> GuestClusterRequest {
+    let nodes = |count| NodePoolRequest { count, memory: Some(Bytes::gib(2).0), ..NodePoolRequest::default() };
+    GuestClusterRequest {
+        image: "tiny".into(),
+        control_plane: nodes(3),
+        workers: vec![nodes(2)],
+        ..GuestClusterRequest::default()
+    }
+}
+
+fn addon(name: &str, text: &[u8]) -> (String, UserData) {
+    (name.into(), UserData(text.to_vec()))
+}
+
+#[tokio::test]
+async fn invalid_requests_are_refused_and_leave_nothing() {
+    type Change = fn(&mut GuestClusterRequest);
+    let cases: [(Change, &str, &str); 18] = [
+        (|request| request.image = "none".into(), "BE-1005", "unknown image"),
+        (|request| request.control_plane.count = 2, "BE-1080", "not an odd number"),
+        (|request| request.control_plane.memory = Some(1 << 30), "BE-1080", "control_plane.memory"),
+        (|request| request.workers[0].count = u32::MAX, "BE-1080", "at most 250"),
+        (|request| request.workers[0].count = 7, "BE-2091", "after 6 of 7, because no host has room"),
+        (|request| request.workers.push(NodePoolRequest::default()), "BE-1080", "given twice"),
+        (|request| request.workers[0].taints = vec!["a b=c:NoExecute".parse().unwrap()], "BE-1080", "taints[0]"),
+        (|request| request.pod_subnet = "10.128.0.0/16".into(), "BE-1081", "the subnet of the nodes"),
+        (|request| request.pod_subnet = "10.0.0.0/16".into(), "BE-1081", "it contains"),
+        (|request| request.pod_subnet = "10.50.0.0/22".into(), "BE-1080", "room for 3 nodes"),
+        (|request| request.service_subnet = "10.112.8.0/24".into(), "BE-1081", "the subnet of the pods"),
+        (|request| request.service_subnet = "192.0.2.0/24".into(), "BE-1081", "address pool"),
+        (|request| request.dns_servers = vec!["169.254.20.10".parse().unwrap()], "BE-1081", "link-local"),
+        (
+            |request| {
+                (request.service_subnet, request.dns_servers) =
+                    ("10.96.0.0/16".into(), vec!["10.96.0.10".parse().unwrap()])
+            },
+            "BE-1081",
+            "the subnet of the services",
+        ),
+        (|request| request.api_address = "192.0.2.99".parse().ok(), "BE-2044", "gets no address"),
+        (|request| request.addons = vec![addon("a", b"\xff\xfek\0")], "BE-1080", "UTF-8"),
+        (|request| request.images = [("csi-driver".into(), "a\nb: c".into())].into(), "BE-1080", "no container image"),
+        (
+            |request| request.ssh_keys = vec!["-----BEGIN OPENSSH PRIVATE KEY-----".into()],
+            "BE-1080",
+            "not one public key",
+        ),
+    ];
+    let control = controller();
+    let before = control.applied_state().revision;
+    for (change, code, text) in cases {
+        let mut request = request();
+        change(&mut request);
+        let error = control.create_guest_cluster(&operator(), &prod(), &request).await.unwrap_err();
+        assert!(error.code == code && error.message.contains(text), "{text}: {error:?}");
+    }
+    let error =
+        control.create_guest_cluster(&operator(), &Target::named("small", "prod"), &request()).await.unwrap_err();
+    assert_eq!(error.code, "BE-2052");
+    let member = Caller { actor: Actor::service_account(&Name::default_project(), "ci"), request: None };
+    assert_eq!(control.create_guest_cluster(&member, &prod(), &request()).await.unwrap_err().code, "BE-4005");
+    assert_eq!(control.applied_state().revision, before);
+}
+
+#[tokio::test]
+async fn cluster_beyond_the_last_address_is_refused() {
+    let control = controller();
+    for cluster in ["a", "b"] {
+        control.create_guest_cluster(&operator(), &Target::named("", cluster), &request()).await.unwrap();
+    }
+    let error = control.create_guest_cluster(&operator(), &prod(), &request()).await.unwrap_err();
+    assert!(error.message.ends_with("no IPv4 address is free"), "{error:?}");
+}
+
+#[tokio::test]
+async fn policy_closes_private_subnets_and_pools() {
+    let view = controller().create_guest_cluster(&operator(), &prod(), &request()).await.unwrap().view;
+    let policy =
+        view.network_object(NetworkObjectKind::Policy, &Name::default_project(), &name("prod-cluster-isolation"));
+    let NetworkObjectSpec::Policy(policy) = &policy.unwrap().spec else { panic!() };
+    crate::admit::check_policy(policy).unwrap();
+    let reaches = |address: &str| {
+        let address: std::net::IpAddr = address.parse().unwrap();
+        policy.egress.iter().flatten().flat_map(|rule| &rule.peers).any(|peer| {
+            matches!(peer, Peer::Subnet { subnet, except } if subnet.contains(&address) && !except.iter().any(|part| part.contains(&address)))
+        })
+    };
+    assert!(["10.128.0.5", "10.112.3.4", "192.0.2.10", "198.51.100.1"].into_iter().all(reaches));
+    assert!(!["10.128.16.5", "192.0.2.11", "10.0.0.1", "192.168.1.1"].into_iter().any(reaches));
+}
+
+#[tokio::test]
+async fn update_replaces_only_the_addons_that_differ() {
+    let (control, mut request) = (controller(), request());
+    request.addons = vec![addon("logs", b"kind: A"), addon("cni", b"kind: B")];
+    let created = control.create_guest_cluster(&operator(), &prod(), &request).await.unwrap();
+    let before = created.view.guest_clusters.values().next().unwrap();
+    assert_eq!(
+        (before.spec.networking.pod_network, before.spec.addons.files[0].name.as_str()),
+        (PodNetwork::Own, "cni")
+    );
+    assert_eq!(super::status(&created.view, before, true).phase, GuestClusterPhase::Creating);
+    assert_eq!(control.update_guest_cluster(&operator(), &prod(), &request).await.unwrap().revision, created.revision);
+
+    request.addons = vec![addon("logs", b"kind: C"), addon("cni", b"")];
+    let view = control.update_guest_cluster(&operator(), &prod(), &request).await.unwrap().view;
+    let files = &view.guest_clusters.values().next().unwrap().spec.addons.files;
+    assert!(files[0] == before.spec.addons.files[0] && files[1] != before.spec.addons.files[1]);
+    assert_eq!(view.secrets.len(), 2);
+
+    for changed in [
+        GuestClusterRequest { addons: Vec::new(), ..request.clone() },
+        GuestClusterRequest { pod_subnet: "10.50.0.0/16".into(), ..request },
+    ] {
+        let error = control.update_guest_cluster(&operator(), &prod(), &changed).await.unwrap_err();
+        assert!(error.message.contains("cannot be changed"), "{error:?}");
+    }
+    assert_eq!(control.scale_guest_cluster(&operator(), &prod(), "", 20).await.unwrap_err().code, "BE-2091");
+    assert_eq!(control.scale_guest_cluster(&operator(), &prod(), "gpu", 1).await.unwrap_err().code, "BE-1080");
+}
+
+#[tokio::test]
+async fn parts_cannot_be_taken_from_a_guest_cluster() {
+    let (control, target) = (controller(), |name| Target::named("small", name));
+    let mut request = GuestClusterRequest { workers: Vec::new(), addons: vec![addon("a", b"kind: A")], ..request() };
+    request.control_plane.count = 1;
+    let view = control.create_guest_cluster(&operator(), &target("prod"), &request).await.unwrap().view;
+    let mut world = World { cluster: berth_state::Cluster::clone(&view), ..World::empty() };
+    let (addon, seal) = (view.secrets.values().next().unwrap().meta.name.clone(), control.seal());
+    let keys = crate::admit::CreateSecret {
+        project: "small".into(),
+        name: "prod-keys".into(),
+        data: vec![1],
+        ..crate::admit::CreateSecret::default()
+    };
+    for body in [
+        crate::admit::delete_secret(&view, &target(addon.as_str())).unwrap(),
+        crate::admit::create_secret(&view, &keys, 9, seal).unwrap(),
+        crate::admit::delete_network_object(&view, NetworkObjectKind::LoadBalancer, &target("prod-api")).unwrap(),
+        crate::admit::delete_network_object(&view, NetworkObjectKind::Policy, &target("prod-cluster-isolation"))
+            .unwrap(),
+        Body::DeleteImage { name: name("tiny") },
+        Body::DeleteProject { name: name("small"), expect: berth_state::Precondition::default() },
+    ] {
+        let rejection = world.apply_rejected(body).to_string();
+        assert!(rejection.contains("guest cluster"), "{rejection}");
+    }
+}

@@ -1,0 +1,191 @@
+//! Changes to guest clusters. Each is tried on a copy of the state, with the VMs that the leader would then create, so that a
+//! lack of room or quota is a refusal.
+
+use berth_model::Actor;
+use berth_model::access::Right;
+use berth_model::guest_cluster::{GuestCluster, NodePool, NodeStage};
+use berth_planner::PlannerIndex;
+use berth_state::apply::apply;
+use berth_state::{Batch, Body, Cluster, Command, Rejection};
+
+use super::{Answer, Caller, Control, RequiredRight, all_or_none};
+use crate::admit::guest_cluster::{self as admission, Surroundings};
+use crate::admit::{GuestClusterRequest, Target, find_guest_cluster};
+use crate::error::{Error, ErrorKind};
+use crate::guest_cluster::{GuestAccess, parts};
+
+/// Of the hosts that cannot take a node, so many are named.
+const NAMED_HOSTS: usize = 3;
+
+impl Control {
+    pub async fn create_guest_cluster(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        request: &GuestClusterRequest,
+    ) -> Result<Answer, Error> {
+        // Address and subnet are chosen at admission, and another request may take them first.
+        let mut caller = caller.clone();
+        let right = RequiredRight::InProject(Right::NetworkCreate, &target.project);
+        let mut attempts = super::MAX_UPDATE_ATTEMPTS;
+        loop {
+            let admit = |view: &Cluster| {
+                self.try_out(view, &caller.actor, target, |around| admission::create(view, target, request, around))
+            };
+            let applied = self.admit_and_propose(&caller, right, admit).await?;
+            attempts -= 1;
+            if attempts == 0
+                || !matches!(applied.result, Err(Rejection::SubnetRefused { .. } | Rejection::NetworkRefused { .. }))
+            {
+                return self.wait_until_applied(applied).await;
+            }
+            self.consensus.read_barrier().await?;
+            caller.request = caller.request.map(|(id, hash)| (id.for_next_attempt(), hash));
+        }
+    }
+
+    /// Replaces labels and spec.
+    pub async fn update_guest_cluster(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        request: &GuestClusterRequest,
+    ) -> Result<Answer, Error> {
+        self.change_guest_cluster(caller, target, |view, around| admission::update(view, target, request, around)).await
+    }
+
+    /// An empty `pool` is the only pool of workers.
+    pub async fn scale_guest_cluster(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        pool: &str,
+        count: u32,
+    ) -> Result<Answer, Error> {
+        self.change_guest_cluster(caller, target, |view, _| admission::scale(view, target, pool, count)).await
+    }
+
+    pub async fn upgrade_guest_cluster(&self, caller: &Caller, target: &Target, image: &str) -> Result<Answer, Error> {
+        self.change_guest_cluster(caller, target, |view, _| admission::upgrade(view, target, image)).await
+    }
+
+    /// Returns when the deletion has begun.
+    pub async fn delete_guest_cluster(&self, caller: &Caller, target: &Target) -> Result<Answer, Error> {
+        let right = RequiredRight::InProject(Right::VmDelete, &target.project);
+        self.propose_change(caller, right, |view| admission::delete(view, target)).await
+    }
+
+    /// Its keys, from which a kubeconfig is made.
+    pub fn guest_cluster_access(&self, view: &Cluster, actor: &Actor, target: &Target) -> Result<GuestAccess, Error> {
+        RequiredRight::InProject(Right::SecretReveal, &target.project).check(view, actor)?;
+        let cluster = find_guest_cluster(view, target)?;
+        if view.secret(&cluster.meta.project, &cluster.keys_name()).is_none() {
+            let reason = format!("guest cluster {:?} has no keys yet", cluster.meta.name);
+            return Err(Error::from(Rejection::GuestClusterRefused { reason })
+                .hint("'berth kube show' shows what it waits for"));
+        }
+        parts::open_access(view, cluster, &*self.seal)
+    }
+
+    async fn change_guest_cluster(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        admit: impl Fn(&Cluster, Surroundings<'_>) -> Result<Vec<Body>, Error>,
+    ) -> Result<Answer, Error> {
+        let right = RequiredRight::InProject(Right::VmCreate, &target.project);
+        self.propose_update(caller, target, right, |view| {
+            self.try_out(view, &caller.actor, target, |around| admit(view, around))
+        })
+        .await
+    }
+
+    fn try_out(
+        &self,
+        view: &Cluster,
+        actor: &Actor,
+        target: &Target,
+        admit: impl FnOnce(Surroundings<'_>) -> Result<Vec<Body>, Error>,
+    ) -> Result<Body, Error> {
+        let around = Surroundings {
+            controllers: &self.controller_ips(),
+            random: &|| self.environment.random(),
+            seal: &*self.seal,
+        };
+        let body = all_or_none(view, actor, admit(around)?)?;
+        let mut trial = view.clone();
+        let command = Command { request: None, actor: actor.clone(), body: body.clone() };
+        for answer in apply(&mut trial, &Batch { proposed_at: self.environment.now(), commands: vec![command] }).0 {
+            answer.result?;
+        }
+        let mut cluster = GuestCluster::clone(find_guest_cluster(&trial, target)?);
+        let (spec, before) = (cluster.spec.clone(), find_guest_cluster(view, target).ok().map(|before| &before.spec));
+        let (mut index, mut replaced) = (PlannerIndex::default(), Vec::new());
+        for pool in spec.pools() {
+            let earlier = before.and_then(|before| before.pool(&pool.name));
+            let staying = cluster.nodes.iter().filter(|node| node.pool == pool.name && node.stage <= NodeStage::Joined);
+            let (count, is_in_use) =
+                (staying.clone().count(), staying.clone().any(|node| node.stage == NodeStage::Joined));
+            // A change must not be refused for what an earlier one still waits for.
+            if earlier.is_none_or(|earlier| earlier.count < pool.count) {
+                for _ in count..pool.count as usize {
+                    self.try_node(&mut trial, &mut index, &mut cluster, pool, "another node")?;
+                }
+            }
+            let is_other = before
+                .is_some_and(|before| (&before.image, &before.ssh_keys) != (&spec.image, &spec.ssh_keys))
+                || earlier.is_some_and(|earlier| earlier.template != pool.template);
+            replaced.extend((is_other && is_in_use && count <= pool.count as usize).then_some(pool));
+        }
+        for pool in replaced {
+            self.try_node(
+                &mut trial.clone(),
+                &mut index,
+                &mut cluster.clone(),
+                pool,
+                "a new node beside the one that it replaces",
+            )?;
+        }
+        Ok(body)
+    }
+
+    fn try_node(
+        &self,
+        trial: &mut Cluster,
+        index: &mut PlannerIndex,
+        cluster: &mut GuestCluster,
+        pool: &NodePool,
+        what: &str,
+    ) -> Result<(), Error> {
+        let node = parts::new_node(
+            cluster,
+            &cluster.nodes,
+            (pool, &cluster.spec.image),
+            self.environment.random(),
+            self.environment.now(),
+        )?;
+        let request = parts::vm_request(trial, cluster, &node, &[]);
+        let count =
+            cluster.nodes.iter().filter(|other| other.pool == pool.name && other.stage <= NodeStage::Joined).count();
+        let context = format!("the pool {} cannot get {what} after {count} of {}", pool.name, pool.count);
+        let planned = self.plan_vm(trial, index, &Actor::leader(), &request);
+        let explanation =
+            planned.map_err(|error| Error { message: format!("{context}: {}", error.message), ..error })?.explanation;
+        if explanation.best_candidate().is_none() {
+            let refusals = explanation
+                .hosts
+                .iter()
+                .filter_map(|(host, result)| Some(format!("{host}: {}", result.as_ref().err()?)));
+            let reasons: Vec<_> = refusals.take(NAMED_HOSTS).collect();
+            let reasons = if reasons.is_empty() { "there is no host".into() } else { reasons.join("; ") };
+            return Err(Error::new(
+                ErrorKind::Exhausted,
+                "BE-2091",
+                format!("{context}, because no host has room: {reasons}"),
+            )
+            .hint("ask for fewer or smaller nodes, or add a host; 'berth host capacity' shows what is free"));
+        }
+        cluster.nodes.push(node);
+        Ok(())
+    }
+}
