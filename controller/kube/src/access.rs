@@ -6,12 +6,14 @@
 use std::collections::BTreeSet;
 
 use berth_control::Seal;
+use berth_control::guest_cluster::account_of_token;
 use berth_model::access::{Right, built_in_role_rights};
 use berth_model::kube::{KubeAction, KubeKind};
 use berth_model::{Actor, Name};
 use berth_state::Cluster;
 use serde_json::{Value, json};
 
+use crate::confinement::Confinement;
 use crate::json::{Json as _, shortened};
 use crate::resource::{Resource, SUBRESOURCES, SUBRESOURCES_GROUP, Subresource};
 use crate::source::{Body, Key, Source};
@@ -106,18 +108,27 @@ pub(crate) struct Permissions<'a> {
     actor: &'a Actor,
     /// For a ServiceAccount: the rules of its Roles, and the rights of its ClusterRoles.
     bindings: Option<(Vec<Value>, BTreeSet<Right>)>,
+    confinement: Option<Confinement<'a>>,
 }
 
 impl<'a> Permissions<'a> {
     pub(crate) fn of(view: &'a Cluster, seal: &dyn Seal, actor: &'a Actor) -> Self {
-        let bindings = actor.as_service_account().map(|(project, name)| {
-            project.parse().map(|project| bound_roles(view, seal, &project, name)).unwrap_or_default()
+        let confinement = Confinement::of(view, actor);
+        let bindings = actor.as_service_account().map(|(project, name)| match confinement {
+            Some(confinement) => (confinement.rules(), BTreeSet::new()),
+            None => project.parse().map(|project| bound_roles(view, seal, &project, name)).unwrap_or_default(),
         });
-        Self { view, actor, bindings }
+        Self { view, actor, bindings, confinement }
     }
 
     pub(crate) fn allow(&self, access: &Access) -> bool {
         let Some((resource, rights)) = access.required_rights() else { return false };
+        if let Some(confinement) = self.confinement.filter(|_| !access.name.is_empty()) {
+            let target = Target { resource, namespace: access.namespace.clone(), name: access.name.clone() };
+            if confinement.owns(&target) == Some(false) {
+                return false;
+            }
+        }
         let has_all =
             |project: Option<&Name>| rights.iter().all(|right| self.view.is_allowed(self.actor, *right, project));
         if !resource.is_namespaced() {
@@ -175,7 +186,12 @@ impl<'a> Permissions<'a> {
         };
         let host = node.name.parse().ok().and_then(|name| self.view.host_by_name(&name));
         rules.iter().any(|rule| permits(rule, &Access::to(node, "get")))
-            && host.is_some_and(|host| self.view.vms_on(host.uid()).any(|vm| vm.meta.project.as_str() == project))
+            && host.is_some_and(|host| {
+                self.view.vms_on(host.uid()).any(|vm| match self.confinement {
+                    Some(confinement) => confinement.cluster().is_some_and(|own| own.node_of_vm(vm.uid()).is_some()),
+                    None => vm.meta.project.as_str() == project,
+                })
+            })
     }
 
     pub(crate) fn check(&self, access: &Access) -> Result<()> {
@@ -297,6 +313,7 @@ fn permits(rule: &Value, access: &Access) -> bool {
 /// Whether a list or watch that was allowed shows this source. An earlier project may have had the same name.
 pub(crate) fn may_see(view: &Cluster, actor: &Actor, resource: Resource, key: &Key, source: &Source) -> bool {
     resource.read_right().is_none_or(|right| view.may_read_history(actor, right, &key.project, source.created_at()))
+        && Confinement::of(view, actor).is_none_or(|confinement| confinement.sees(resource, source))
 }
 
 impl Api {
@@ -310,6 +327,9 @@ impl Api {
     pub(crate) fn is_still_allowed(&self, client: &Client, access: &Access) -> bool {
         let view = self.control.applied_state();
         client.token.as_ref().is_none_or(|token| token.verify(&view, self.control.seal(), self.control.now()).is_some())
+            && client.guest_token.as_ref().is_none_or(|token| {
+                account_of_token(&view, self.control.seal(), &String::from_utf8_lossy(&token.0)).is_some()
+            })
             && Permissions::of(&view, self.control.seal(), &client.actor).allow(access)
     }
 }

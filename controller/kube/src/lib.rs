@@ -8,6 +8,7 @@
 //! objects ask for, and `store` checks and stores one object.
 
 mod access;
+mod confinement;
 mod journal;
 mod json;
 mod list;
@@ -36,8 +37,10 @@ mod write;
 
 use std::sync::Arc;
 
+use berth_control::guest_cluster::account_of_token;
 use berth_control::{Consistency, Control};
 use berth_model::Actor;
+use berth_model::session::UserData;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::BodyExt as _;
@@ -69,6 +72,8 @@ pub struct Client {
     pub address: String,
     /// The token of a ServiceAccount. Streams end when it is no longer valid.
     token: Option<token::Token>,
+    /// The token of a guest cluster, likewise.
+    guest_token: Option<UserData>,
     /// With such a token, it can do nothing but this upload.
     upload: Option<upload::UploadToken>,
 }
@@ -76,7 +81,7 @@ pub struct Client {
 impl Client {
     /// An account, by its certificate or token.
     pub const fn account(actor: Actor, address: String) -> Self {
-        Self { actor, address, token: None, upload: None }
+        Self { actor, address, token: None, guest_token: None, upload: None }
     }
 
     /// Whether its request may take as long as it sends data.
@@ -120,14 +125,18 @@ impl Api {
     /// The ServiceAccount that has this token, or the client that has got it for an upload; none if it is not valid.
     pub async fn service_account(&self, token: &str, address: String) -> Result<Option<Client>> {
         if let Some(upload) = upload::UploadToken::verify(token, self.control.seal(), self.control.now()) {
-            return Ok(Some(Client { actor: upload.actor.clone(), address, token: None, upload: Some(upload) }));
+            return Ok(Some(Client { upload: Some(upload.clone()), ..Client::account(upload.actor, address) }));
+        }
+        // It was committed long before a guest could have it.
+        if let Some(actor) = account_of_token(&*self.control.view(Consistency::Stale).await?, self.control.seal(), token) {
+            return Ok(Some(Client { guest_token: Some(UserData(token.into())), ..Client::account(actor, address) }));
         }
         let Some(token) = token::Token::parse(token) else { return Ok(None) };
         // It may have been created through another controller a moment ago.
         for consistency in [Consistency::Stale, Consistency::Linearizable] {
             let view = self.control.view(consistency).await?;
             if let Some(actor) = token.verify(&view, self.control.seal(), self.control.now()) {
-                return Ok(Some(Client { actor, address, token: Some(token), upload: None }));
+                return Ok(Some(Client { token: Some(token), ..Client::account(actor, address) }));
             }
         }
         Ok(None)

@@ -15,6 +15,7 @@ mod vm;
 
 use berth_control::Draft;
 use berth_control::admit::{self, CreateProject};
+use berth_model::guest_cluster::GuestCluster;
 use berth_model::kube::{KubeAction, KubeKey, KubeKind, KubeObject, KubeProgress};
 use berth_model::{Meta, Name, Revision, Uid};
 use serde_json::Value;
@@ -23,6 +24,7 @@ pub(crate) use change::Change;
 pub(crate) use metadata::has_label;
 pub(crate) use mobility::check_migration_right;
 
+use crate::confinement::Confinement;
 use crate::json::Json as _;
 use crate::patch::apply::Writer;
 use crate::resource::Resource;
@@ -108,6 +110,9 @@ impl Change<'_> {
         let (resource, key) = (self.target.resource, self.key()?);
         let old = self.current.map_or(&Value::Null, |current| &current.object);
         metadata::check(resource, old, object)?;
+        if let Some(confinement) = Confinement::of(draft.view(), self.actor) {
+            confinement.confine(self.target, old, object)?;
+        }
         check_migration_right(draft.view(), self)?;
         match self.current {
             Some(current) => check_preconditions(draft, self.target, current, &object["metadata"])?,
@@ -247,6 +252,10 @@ impl Change<'_> {
                 )
             }
         };
+        if previous.is_none() && GuestCluster::ACCOUNT_KINDS.contains(&key.kind) {
+            let owner = Confinement::of(draft.view(), self.actor).and_then(Confinement::cluster);
+            meta.owners.extend(owner.map(GuestCluster::owner_ref));
+        }
         if self.target.resource == Resource::ModernEvent {
             crate::show::event::to_core(&mut content);
         }

@@ -110,6 +110,8 @@ fn follow_service(
 pub(crate) fn put_balancer(draft: &mut Draft, actor: &Actor, stored: &KubeObject, object: &Value) -> Result<Service> {
     let slices = draft.view().kube.in_project(KubeKind::EndpointSlice, &stored.meta.project);
     let slices = slices.filter(|slice| slice.meta.labels.get(SERVICE_LABEL) == Some(&stored.name));
+    // One guest cluster may have left a slice for a name that another has taken since.
+    let slices = slices.filter(|slice| slice.meta.owners.is_empty() || slice.meta.owners == stored.meta.owners);
     let slices = slices.map(|slice| Ok(Body::open(draft.seal(), slice)?.object)).collect::<Result<Vec<_>>>()?;
     let service = service::service(object, &slices)?;
     let spec: LoadBalancerSpec =

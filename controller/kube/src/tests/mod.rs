@@ -8,6 +8,7 @@ mod drains;
 mod earlier_objects;
 mod failover;
 mod fields;
+mod guest_clusters;
 mod hardware;
 mod instances;
 mod isolation;

@@ -16,7 +16,7 @@ use super::vm::SUBNET_ANNOTATION;
 use crate::json::{Json as _, shortened};
 use crate::status::{Result, Status};
 
-const NETWORK_ANNOTATION: &str = "berth.dev/network";
+pub(crate) const NETWORK_ANNOTATION: &str = "berth.dev/network";
 const POOL_ANNOTATION: &str = "berth.dev/address-pool";
 const CHECK_ANNOTATION: &str = "berth.dev/health-check";
 /// Label of an EndpointSlice.
