@@ -29,6 +29,9 @@ pub struct IdentityProvider {
 }
 
 impl IdentityProvider {
+    /// The only address to which it sends browsers back. Nothing connects to it.
+    pub const REDIRECT_URI: &str = "https://berth.example/login/callback";
+
     /// Starts the provider at this address. It has only an administrator and one client, `berth`.
     ///
     /// # Panics
@@ -96,17 +99,19 @@ impl IdentityProvider {
             "parameters": {
                 "iss": self.issuer(), "jwks-private": keys, "jwks-show": true, "jwt-type": "rsa", "jwt-key-size": "256",
                 "code-duration": 60, "refresh-token-duration": 600, "access-token-duration": 600, "allow-non-oidc": true,
-                "auth-type-client-enabled": false, "auth-type-code-enabled": false, "auth-type-token-enabled": false,
+                "auth-type-client-enabled": false, "auth-type-code-enabled": true, "auth-type-token-enabled": false,
                 "auth-type-implicit-enabled": false, "auth-type-password-enabled": false, "auth-type-refresh-enabled": false,
                 "auth-type-device-enabled": true, "device-authorization-expiration": 600, "device-authorization-interval": 1,
                 "claims": [claim],
+                "pkce-allowed": true, "pkce-required": true,
             },
         });
         self.send_request("admin", "POST", "mod/plugin/", Some(&plugin))
             .await
             .expect("the provider accepts the plugin");
         let client = json!({
-            "client_id": "berth", "confidential": false, "authorization_type": ["device_authorization"], "enabled": true,
+            "client_id": "berth", "confidential": false, "authorization_type": ["device_authorization", "code"],
+            "enabled": true, "redirect_uri": [Self::REDIRECT_URI],
         });
         self.send_request("admin", "POST", "client/", Some(&client)).await.expect("the provider accepts the client");
     }
@@ -126,12 +131,17 @@ impl IdentityProvider {
     /// # Panics
     /// When the provider rejects it.
     pub async fn approve_login(&self, name: &str, address: &str) {
+        let led = self.visit(name, address).await;
+        assert!(led.contains("prompt=deviceComplete"), "{led}");
+    }
+
+    /// Like [`Self::approve_login`], for any address of the provider. Returns where the browser is sent afterwards.
+    pub async fn visit(&self, name: &str, address: &str) -> String {
         self.log_in(name).await.expect("the user logs in");
         let granted = json!({ "scope": "openid" });
         self.send_request(name, "PUT", "auth/grant/berth", Some(&granted)).await.expect("the user grants the request");
         let path = address.strip_prefix(&format!("{}/api/", self.url)).expect("the address belongs to the provider");
-        let led = self.send_request(name, "GET", &format!("{path}&g_continue"), None).await.expect("the page opens");
-        assert!(led.contains("prompt=deviceComplete"), "{led}");
+        self.send_request(name, "GET", &format!("{path}&g_continue"), None).await.expect("the page opens")
     }
 
     async fn log_in(&self, name: &str) -> Result<(), String> {

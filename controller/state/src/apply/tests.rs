@@ -24,6 +24,7 @@ mod storage_histories;
 mod transactions;
 mod vms;
 mod volumes;
+mod web_sessions;
 
 use berth_model::host::Liveness;
 use berth_model::image::ImageRef;

@@ -3,22 +3,21 @@ use proptest::prelude::*;
 use super::*;
 use crate::files::{write_private, write_public};
 
-fn field(width: usize, content: &[u8]) -> Vec<u8> {
-    [&content.len().to_be_bytes()[size_of::<usize>() - width..], content].concat()
-}
+/// The first records that Chromium 156, Firefox 153, curl and Node.js 20 have sent to `localhost`.
+const CHROMIUM: &[u8] = include_bytes!("testdata/chromium.bin");
+const FIREFOX: &[u8] = include_bytes!("testdata/firefox.bin");
+const CURL: &[u8] = include_bytes!("testdata/curl.bin");
+const NODE: &[u8] = include_bytes!("testdata/node.bin");
 
-fn hello(suites: &[u8], extensions: &[u8]) -> Vec<u8> {
-    let body = [vec![3; 34], field(1, &[0x0a; 32]), field(2, suites), field(1, &[0]), field(2, extensions)].concat();
-    [vec![22, 3, 1], field(2, &[vec![1], field(3, &body)].concat())].concat()
-}
-
-#[test]
-fn browsers_are_told_from_libraries() {
-    // The content of the first extension looks like the type that Firefox sends.
-    let usual = [0, 10, 0, 2, 0, 34, 0, 16, 0, 0];
-    assert_eq!(is_browser(&hello(&[0x13, 0x01, 0xc0, 0x0a], &usual)), Some(false));
-    assert_eq!(is_browser(&hello(&[0x7a, 0x7a, 0x13, 0x01], &usual)), Some(true));
-    assert_eq!(is_browser(&hello(&[0x13, 0x01], &[&usual[..], &[0, 34, 0, 0]].concat())), Some(true));
+#[tokio::test]
+async fn browsers_are_told_from_libraries() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for (hello, expected) in [(CHROMIUM, true), (FIREFOX, true), (CURL, false), (NODE, false)] {
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut server = listener.accept().await.unwrap().0;
+        client.write_all(hello).await.unwrap();
+        assert_eq!(read_hello(&mut server).await.unwrap().1, expected);
+    }
 }
 
 #[test]
@@ -32,8 +31,8 @@ fn own_clients_are_no_browsers() {
 
 proptest! {
     #[test]
-    fn damaged_hello_does_not_panic(at in 0_usize..90, byte: u8, length in 0_usize..100) {
-        let mut damaged = hello(&[0x13, 0x01], &[0, 10, 0, 2, 0, 34, 0, 16, 0, 0]);
+    fn damaged_hello_does_not_panic(at in 0_usize..200, byte: u8, length in 0..2 * FIREFOX.len()) {
+        let mut damaged = FIREFOX.to_vec();
         damaged[at] = byte;
         damaged.truncate(length);
         is_browser(&damaged);

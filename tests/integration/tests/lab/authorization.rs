@@ -119,6 +119,13 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
             CreateVmRequest { project: project.clone(), name: new(), spec: request::create_vm("any").spec }
         ),
         row!("VmService/GetVm", Readers, GetVmRequest { project: project.clone(), name: vm() }),
+        row!("BrowseService/SearchVms", Readers, SearchVmsRequest { project: project.clone() }),
+        row!("BrowseService/SearchHosts", ClusterReaders, SearchHostsRequest {}),
+        row!("BrowseService/GetOutage", ClusterReaders, GetOutageRequest { host: new() }),
+        row!("BrowseService/GetSummary", Members, GetSummaryRequest { project: project.clone() }),
+        row!("BrowseService/WatchChanges", Members, WatchChangesRequest { project: project.clone() }),
+        row!("BrowseService/GetRights", Members, GetRightsRequest {}),
+        row!("BrowseService/DescribeRequest", Members, DescribeRequestRequest {}),
         row!("VmService/ListVms", Readers, ListVmsRequest { project: project.clone() }),
         row!("VmService/WatchVms", Readers, WatchVmsRequest { project: project.clone() }),
         row!("VmService/ExplainVm", Readers, ExplainVmRequest { project: project.clone(), name: vm() }),
@@ -472,6 +479,13 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
             ClusterAdmins,
             RetireAuthorityRequest { write: Some(invalid_write()) }
         ),
+        row!("SessionService/CreateLoginLink", Members, CreateLoginLinkRequest { hash: vec![7; 32] }),
+        row!("SessionService/ListSessions", Members, ListSessionsRequest {}),
+        // Everybody may log out. The tests of the state show who may end the sessions of others.
+        row!("SessionService/EndSession", AllUsers, EndSessionRequest { name: new() }),
+        row!("LoginService/GetLoginOptions", Anyone, GetLoginOptionsRequest {}),
+        row!("LoginService/StartSingleSignOn", Anyone, StartSingleSignOnRequest {}),
+        row!("LoginService/OpenSession", Anyone, OpenSessionRequest {}),
         // None of these contains a proof for which a certificate would be issued.
         row!("CertificateService/Join", Anyone, JoinRequest {}),
         row!("CertificateService/CheckJoin", Anyone, CheckJoinRequest {}),

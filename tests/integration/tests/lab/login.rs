@@ -3,9 +3,12 @@
 use std::io::Write as _;
 
 use berth_integration::{Cli, CommandOutput, IdentityProvider, World, wait_until};
+use berth_proto::v1;
+use berth_proto::v1::open_session_request::Proof;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 
 use crate::DOMAIN_CHANGE_TIMEOUT;
+use crate::web::client::{Page, secret};
 
 /// Configures the provider on every controller.
 async fn configure_provider(world: &World, provider: &IdentityProvider) {
@@ -37,6 +40,16 @@ async fn log_in(provider: &IdentityProvider, cli: &Cli, name: &str, arguments: &
     // Remove the login prompt, so that only the error remains.
     let err = err.split_once("error").map_or_else(String::new, |(_, rest)| format!("error{rest}"));
     CommandOutput { command_line: arguments.join(" "), exit: running.wait().await.unwrap().code(), out, err }
+}
+
+/// Logs in at the provider for the console's page, and returns what the browser brings back.
+async fn visit_provider(provider: &IdentityProvider, page: &Page, name: &str, secret: String) -> Proof {
+    let redirect_uri = IdentityProvider::REDIRECT_URI.to_owned();
+    let start = v1::StartSingleSignOnRequest { secret, redirect_uri: redirect_uri.clone() };
+    let started: v1::StartSingleSignOnResponse = page.call("LoginService/StartSingleSignOn", &start).await.unwrap();
+    let led = provider.visit(name, &started.url).await;
+    let value = |key| led.split(['?', '&']).find_map(|pair| pair.strip_prefix(key)).expect(&led).to_owned();
+    Proof::SingleSignOn(v1::SingleSignOnCallback { code: value("code="), state: value("state="), redirect_uri })
 }
 
 async fn check_logged_out(cli: &Cli) -> Result<(), String> {
@@ -83,6 +96,16 @@ async fn single_sign_on_requires_an_account() {
     let output = log_in(&provider, &cy, "cy", &entering).await;
     output.assert_failed(4, "BE-4010");
     assert!(output.err.contains("\"cy\"") && output.err.contains("berth account create"), "{output:#?}");
+
+    // A browser may come back to another controller, but no other browser can use its code.
+    let [c1, c2] = ["c1", "c2"].map(|name| Page::of(&world, name));
+    let callback = visit_provider(&provider, &c1, "bo", secret(1)).await;
+    assert_eq!(c2.log_in(secret(2), callback.clone()).await.err().unwrap(), "BE-4010");
+    let page = c2.log_in(secret(1), callback.clone()).await.unwrap();
+    assert_eq!(page.who().await.unwrap(), "operator/bo");
+    assert_eq!(c1.log_in(secret(1), callback).await.unwrap().token, page.token);
+    let callback = visit_provider(&provider, &c1, "cy", secret(3)).await;
+    assert_eq!(c1.log_in(secret(3), callback).await.err().unwrap(), "BE-4010");
 
     // After a revocation, the user can log in again, now without the CA's hash, until the account is deleted.
     admin.run_ok(&["auth", "revoke", "operator/bo"]).await;

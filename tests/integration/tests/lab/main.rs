@@ -41,6 +41,7 @@ mod usage;
 mod validation;
 mod vms;
 mod volumes;
+mod web;
 
 use std::time::Duration;
 
