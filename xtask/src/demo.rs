@@ -28,6 +28,8 @@ pub(crate) fn run() -> Result<()> {
     lose_the_host(&lab)?;
     title(&format!("Done in {:.0} s. The cluster keeps running; try", started.elapsed().as_secs_f64()));
     println!("  export BERTH_CONFIG={} PATH={}:$PATH", lab.admin_config_path().display(), lab::binaries().display());
+    let console = lab.member("c1")?.api_address();
+    println!("  berth web                    # logs you in to the web console at https://{console}");
     println!("  berth vm show {VM}            # spec, placement and state");
     println!("  berth vm console {VM}         # log in as root; Ctrl-] disconnects");
     println!("  berth host show {}           # threads, hugepages, why it does not use KVM", proof.host);

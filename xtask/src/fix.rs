@@ -5,6 +5,7 @@ use anyhow::Result;
 use crate::checkout;
 use crate::tidy;
 use crate::tools::{self, TYPOS};
+use crate::web;
 
 /// Applies clippy's suggestions and the spelling corrections, writes the pages that are generated from code, and formats.
 pub(crate) fn run() -> Result<()> {
@@ -23,5 +24,6 @@ pub(crate) fn run() -> Result<()> {
     eprintln!("==> generated pages");
     tidy::write_pages()?;
     eprintln!("==> fmt");
-    checkout::run(checkout::cargo().args(["fmt", "--all"]))
+    checkout::run(checkout::cargo().args(["fmt", "--all"]))?;
+    web::run_script("format")
 }

@@ -62,6 +62,10 @@ pub(crate) fn build() -> Result<()> {
 pub(crate) fn up(controllers: u8, hosts: u8, images: &[String]) -> Result<Lab> {
     let images = images.iter().map(|name| image::ensure(name, false)).collect::<Result<Vec<_>>>()?;
     build()?;
+    // A lab is useful without the console, whose page then says how to get it.
+    if let Err(error) = crate::web::ensure() {
+        eprintln!("    the lab has no web console: {error:#}");
+    }
     let mut options = Options::new(state_dir(), Binaries::in_dir(&binaries()));
     (options.controllers, options.hosts, options.keep_running) = (controllers, hosts, true);
     options.keepers = true;

@@ -29,6 +29,7 @@ mod tidy;
 mod tools;
 mod units;
 mod verify;
+mod web;
 
 use std::process::ExitCode;
 
@@ -44,7 +45,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Install the packages that this machine lacks, and do nothing else
+    /// Install the packages that this machine lacks, also Node.js and those of the web console
     Setup,
     /// Check formatting, lints, documentation, dependencies and spelling, without changing files
     Verify(verify::Args),
@@ -56,6 +57,8 @@ enum Command {
     Tidy,
     /// Build a guest image from Debian packages, or reuse the existing one
     Image(image::Args),
+    /// Build the web console, or reuse the existing build, and print its directory
+    Web,
     /// Build Debian packages of the three programs; builds the release profile first
     Package(package::Args),
     /// Build one signed file with everything that an installation without a network needs
@@ -85,13 +88,14 @@ enum Command {
 
 fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
-        // The script `x` has already installed the packages.
-        Command::Setup => Ok(()),
+        // The script `x` has already installed the packages of the distribution.
+        Command::Setup => web::command("npm").map(drop),
         Command::Verify(args) => verify::run(&args),
         Command::Fix => fix::run(),
         Command::Test(args) => test::run(&args),
         Command::Tidy => tidy::run(),
         Command::Image(args) => image::run(&args),
+        Command::Web => web::ensure().map(|dir| println!("{}", dir.display())),
         Command::Package(args) => package::run(&args),
         Command::Bundle(args) => bundle::run(&args),
         Command::Provider => provider::ensure().map(|dir| println!("{}", dir.display())),

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::released::PROGRAMS;
-use crate::{checkout, image, lab};
+use crate::{checkout, image, lab, web};
 
 /// Image that every host gets with its package, for the first VM.
 const PACKAGED_IMAGE: &str = "tiny";
@@ -79,6 +79,7 @@ pub(crate) fn build(programs: &Path, out: &Path, compress: bool) -> Result<Vec<P
     fs::copy(keeper, source.join("debian/berth-hostd.berth-keeper.service"))?;
     add_client_files(&programs.join("berth"), &source)?;
     add_image(&source)?;
+    web::copy_to(&source.join("web"))?;
     fs::write(source.join("debian/changelog"), changelog()?)?;
     let mut build = Command::new("dpkg-buildpackage");
     if !compress {

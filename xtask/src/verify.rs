@@ -8,6 +8,7 @@ use crate::steps::Steps;
 use crate::tidy;
 use crate::tools::{self, CARGO_DENY, TYPOS};
 use crate::units;
+use crate::web;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -24,6 +25,7 @@ enum Check {
     Units,
     Typos,
     Deny,
+    Web,
     Clippy,
     Rustdoc,
 }
@@ -38,6 +40,7 @@ impl Check {
             }
             Check::Typos => "run ./x fix, or add the word to typos.toml if it is correct",
             Check::Deny => "use another dependency, or add an exception with its reason to deny.toml",
+            Check::Web => "correct the types and lints named above; ./x fix formats the files",
             Check::Clippy => {
                 "run ./x fix, correct the rest by hand, or add #[expect(…, reason = \"…\")] where the lint is wrong"
             }
@@ -61,6 +64,7 @@ impl Check {
                 "licenses",
                 "sources",
             ])),
+            Check::Web => web::run_script("check"),
             Check::Clippy => checkout::run(checkout::cargo().args([
                 "clippy",
                 "--workspace",

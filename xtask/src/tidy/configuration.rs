@@ -12,7 +12,11 @@ pub(super) const PAGE: &str = "docs/operations/configuration.md";
 
 /// Configuration file, program, and source files of the types that read it. The first struct `Config` is the file's top level.
 const FILES: [(&str, &str, &[&str]); 2] = [
-    ("controller.toml", "berth-controller", &["controller/src/config.rs", "controller/src/config/login.rs"]),
+    (
+        "controller.toml",
+        "berth-controller",
+        &["controller/src/config.rs", "controller/src/config/login.rs", "controller/src/config/web.rs"],
+    ),
     ("hostd.toml", "berth-hostd", &["hostd/src/config.rs"]),
 ];
 
