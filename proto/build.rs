@@ -29,6 +29,7 @@ const PROTO_FILES: &[&str] = &[
     "project",
     "account",
     "credential",
+    "session",
     "secret",
     "history",
     "backup",
@@ -40,6 +41,8 @@ const PROTO_FILES: &[&str] = &[
     "host_storage",
     "migration",
     "drain",
+    "guest_cluster",
+    "browse",
 ];
 
 fn main() {

@@ -6,6 +6,7 @@
 mod access_log;
 pub mod arguments;
 mod authority;
+mod browser_certificate;
 pub mod config;
 mod connector;
 mod consensus;
@@ -14,6 +15,7 @@ mod divergence;
 mod environment;
 pub mod formation;
 mod grpc;
+mod guest_cluster;
 mod health;
 mod hosts;
 mod metrics;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use berth_control::guest_cluster::{GuestClusters, GuestPort};
 use berth_control::leader::{self, AnyDuty};
 use berth_control::{Control, Publisher};
 use berth_model::Millis;
@@ -17,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
 use crate::authority;
+use crate::browser_certificate;
 use crate::config::Config;
 use crate::connector::{TlsConnector, incoming};
 use crate::consensus::RaftConsensus;
@@ -25,6 +27,7 @@ use crate::divergence::{self, Halt};
 use crate::environment::SystemEnvironment;
 use crate::grpc;
 use crate::health;
+use crate::guest_cluster;
 use crate::hosts::GrpcHosts;
 use crate::metrics::{self, ApiMetrics, RequestMetricsLayer};
 use crate::oidc_login::OidcLogin;
@@ -98,9 +101,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         storage: StorageHosts::new(peers.clone()),
         directories: DirectoryHub::default(),
     };
-    let duties = leader_duties(&config, control.clone(), hosts.directories.clone(), journal.clone());
     let mut tasks = Tasks::until(&shutdown);
-    tasks.spawn_endless("leader", leader::run(control.clone(), Arc::new(hosts.clone()), duties));
 
     // Those that follow the state end when this member has halted for good; it then stays up to say why.
     tasks.spawn("revocations", authority::follow_revocations(control.clone(), credentials.clone()));
@@ -136,8 +137,16 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
     .context("cannot start the thread that writes the access log")?;
     let logins = config.login.as_ref().map(OidcLogin::start).transpose()?;
     let log_monitor = LoopMonitor::default();
-    let clients =
-        berth_pki::accept_any(api, credentials.acceptor_config_with_anonymous().with_http1(), AcceptLimits::default());
+    let mut acceptor = credentials.acceptor_config_with_anonymous().with_http1();
+    if config.web.enabled {
+        let own = config.web.load_certificate()?;
+        metrics::register_web(&metrics, &control, own.clone());
+        if let Some(own) = own.clone() {
+            tasks.spawn_endless("certificate for browsers", browser_certificate::follow(own));
+        }
+        acceptor = acceptor.with_browsers(own);
+    }
+    let clients = berth_pki::accept_any(api, acceptor, AcceptLimits::default());
     let shared = grpc::ServiceContext {
         hosts,
         cluster_handle: control,
@@ -146,6 +155,7 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         sealing_key: key,
         access_log: accesses,
         oidc_login: logins,
+        web: config.web.clone(),
         credentials,
         updates_dir: config.data_dir.join(berth_raft::EXTRA_DIR).join("updates"),
         own_member: config.own_member(),
@@ -155,6 +165,10 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         request_counter: RequestMetricsLayer(metrics.register(ApiMetrics::new)),
         shutdown: shutdown.clone(),
     };
+    let infrastructure = grpc::GuestInfrastructure::new(shared.clone());
+    tasks.spawn_endless("names of controllers", infrastructure.clone().resolve_controllers());
+    let duties = leader_duties(&config, &shared, journal.clone(), Arc::new(guest_cluster::Port(infrastructure)));
+    tasks.spawn_endless("leader", leader::run(shared.cluster_handle.clone(), Arc::new(shared.hosts.clone()), duties));
     tracing::info!(name = %config.name, api = config.api_listen, raft = config.raft_listen, "controller is up");
     supervisor::notify_ready(vec![("log", log_monitor)]);
     let serving = grpc::serve(shared, journal, clients);
@@ -193,14 +207,16 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
 /// Returns the function that creates the duties of a term.
 fn leader_duties(
     config: &Config,
-    control: Control,
-    directories: DirectoryHub,
+    context: &grpc::ServiceContext,
     journal: berth_kube::Journal,
+    guests: Arc<dyn GuestPort>,
 ) -> impl FnMut(Millis) -> Vec<AnyDuty> + use<> {
     let (cluster, management) = (config.cluster(), config.management.clone());
+    let (control, directories) = (context.cluster_handle.clone(), context.hosts.directories.clone());
     move |now| {
         let mut duties = leader::duties(cluster, management.clone(), directories.clone(), now);
         duties.push(AnyDuty::new(berth_kube::Reconciliation::new(control.clone(), journal.clone())));
+        duties.push(AnyDuty::new(GuestClusters::new(Arc::clone(&guests))));
         duties
     }
 }

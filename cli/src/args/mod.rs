@@ -13,6 +13,7 @@ pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod image;
 pub(crate) mod job;
+pub(crate) mod kube;
 pub(crate) mod migration;
 pub(crate) mod network;
 pub(crate) mod network_object;
@@ -27,6 +28,7 @@ pub(crate) mod top;
 pub(crate) mod usage;
 pub(crate) mod vm;
 pub(crate) mod volume;
+pub(crate) mod web;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -225,6 +227,10 @@ pub(crate) enum Command {
     Token(token::Verb),
     /// Log in to a cluster, with a join token (--token) or its identity provider (--sso)
     Login(token::Login),
+    /// Open the web console in a browser, logged in as you
+    ///
+    /// The link is valid once, within five minutes. The session lasts 12 hours.
+    Web(web::Web),
     /// Print a configuration for kubectl, virtctl and other clients of the Kubernetes API
     ///
     /// It contains your certificate and key, or the token of --token, and has the project of --project as its namespace.
@@ -270,6 +276,9 @@ pub(crate) enum Command {
     /// Manage disruption budgets, which limit how many VMs of a group move at once
     #[command(subcommand)]
     Budget(drain::BudgetVerb),
+    /// Manage guest clusters: Kubernetes clusters in VMs
+    #[command(subcommand)]
+    Kube(kube::Verb),
     /// Manage controllers, backups of their state, and the cluster version
     #[command(subcommand)]
     Cluster(cluster::Verb),
@@ -367,6 +376,7 @@ pub(crate) enum EditableKind {
     Lb,
     Budget,
     MigrationPolicy,
+    Kube,
 }
 
 #[cfg(test)]

@@ -13,6 +13,8 @@ mod delete;
 #[cfg(test)]
 mod drain_tests;
 mod edit;
+#[cfg(test)]
+mod equivalent_tests;
 mod failover;
 #[cfg(test)]
 mod failover_tests;
@@ -22,6 +24,7 @@ mod host;
 mod image;
 mod instancetype;
 mod job;
+mod kube;
 mod kubeconfig;
 mod labels;
 mod login;
@@ -52,6 +55,7 @@ mod usage;
 mod version;
 mod vm;
 mod volume;
+mod web;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -214,6 +218,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         Command::Login(login) if login.sso => Box::pin(sso::run(&global, printer, login)).await,
         Command::Login(login) => Box::pin(login::run(&global, printer, login)).await,
         Command::Authority(verb) => authority::run(Session::open(global, printer)?, verb).await,
+        Command::Web(web) => Box::pin(web::run(Session::open(global, printer)?, web)).await,
         Command::Token(verb) => Box::pin(token::run(Session::open(global, printer)?, verb)).await,
         Command::Auth(verb) => account::run_auth(Session::open(global, printer)?, verb).await,
         Command::Network(verb) => Box::pin(network::run(Session::open(global, printer)?, verb)).await,
@@ -229,6 +234,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         }
         Command::Migration(verb) => Box::pin(migration::run(Session::open(global, printer)?, verb)).await,
         Command::Ha(verb) => Box::pin(failover::run(Session::open(global, printer)?, verb)).await,
+        Command::Kube(verb) => Box::pin(kube::run(Session::open(global, printer)?, verb)).await,
         Command::Budget(verb) => Box::pin(budget::run(Session::open(global, printer)?, verb)).await,
         Command::History(verb) => {
             let session = Session::open(global, printer)?;
@@ -303,6 +309,9 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                 HistoryVerb::Drain(args) => history::list_object_changes(session, v1::ObjectKind::Drain, args).await,
                 HistoryVerb::Budget(args) => {
                     history::list_object_changes(session, v1::ObjectKind::DisruptionBudget, args).await
+                }
+                HistoryVerb::Kube(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::GuestCluster, args).await
                 }
                 HistoryVerb::List(changes) => history::list(session, changes).await,
             }

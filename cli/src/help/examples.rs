@@ -172,6 +172,16 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     ("berth authority", &["berth authority show"]),
     ("berth token", &["berth token create ci --valid-for 90d"]),
     ("berth login", &["berth login --endpoint c1.example:7440 --token TOKEN"]),
+    ("berth web", &["berth web", "berth web --print --server localhost:7440", "berth web session list"]),
+    (
+        "berth kube",
+        &[
+            "berth kube create prod --image kube-node --control-plane 3 --workers 5",
+            "berth kube update prod --pool large,count=2,memory=64GiB,taint=large:NoSchedule",
+            "berth kube scale prod --pool workers --workers 8",
+            "berth kube kubeconfig prod --valid-for 8h --file prod.kubeconfig",
+        ],
+    ),
     ("berth kubeconfig", &["berth kubeconfig --project shop --file shop.kubeconfig"]),
     (
         "berth network",

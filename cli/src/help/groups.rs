@@ -9,12 +9,16 @@ pub(super) type Group = (&'static str, &'static [&'static str]);
 
 const PROGRAM: &[Group] = &[
     ("Virtual machines", &["vm", "instancetype", "preference", "secret"]),
+    ("Guest clusters", &["kube"]),
     ("Manifests", &["apply", "delete", "edit"]),
     ("Storage", &["image", "volume", "snapshot", "backup", "pool", "storageclass", "job"]),
     ("Networks", &["network", "lb", "address"]),
     ("Hosts and controllers", &["host", "cluster", "capacity", "top", "preflight"]),
     ("Moving VMs", &["migration", "ha", "budget", "proposals"]),
-    ("Projects and access", &["login", "auth", "project", "account", "role", "token", "authority", "kubeconfig"]),
+    (
+        "Projects and access",
+        &["login", "web", "auth", "project", "account", "role", "token", "authority", "kubeconfig"],
+    ),
     ("History", &["history", "audit"]),
     ("This program", &["completion", "man", "version"]),
 ];

@@ -52,6 +52,7 @@ write_requests! {
     v1::RestoreSnapshotRequest, v1::DeleteSnapshotRequest, v1::CancelJobRequest,
     v1::UpdateFailoverSettingsRequest, v1::SuspendFailoverRequest, v1::ResumeFailoverRequest, v1::SetBmcRequest,
     v1::RemoveBmcRequest,
+    v1::CreateLoginLinkRequest, v1::EndSessionRequest,
     v1::PutNetworkObjectRequest, v1::DeleteNetworkObjectRequest, v1::AllowAddressRequest,
 }
 
@@ -113,6 +114,7 @@ macro_rules! read_requests {
 }
 
 read_requests! {
+    v1::SearchVmsRequest, v1::SearchHostsRequest, v1::GetSummaryRequest, v1::GetOutageRequest, v1::GetRightsRequest,
     v1::PlanDrainRequest, v1::GetDrainRequest, v1::ListDrainsRequest, v1::GetDisruptionBudgetRequest,
     v1::ListDisruptionBudgetsRequest,
     v1::GetVmUsageRequest, v1::GetHostUsageRequest, v1::ListUsageRequest,
@@ -123,6 +125,7 @@ read_requests! {
     v1::ListHistoryRequest, v1::ListVmEventsRequest, v1::GetAtRevisionRequest, v1::GetCapacityRequest,
     v1::GetHostCapacityRequest, v1::GetSurvivalRequest, v1::ListProposalsRequest, v1::ListAccountsRequest,
     v1::ListRolesRequest, v1::WhoAmIRequest, v1::VerifyHistoryRequest,
+    v1::ListSessionsRequest,
     v1::ListTokensRequest, v1::GetAuthorityRequest, v1::ListAccessesRequest, v1::ListSecretsRequest,
     v1::GetPoolRequest, v1::ListPoolsRequest, v1::ListStorageClassesRequest, v1::GetSnapshotRequest,
     v1::GetMigrationRequest, v1::ListMigrationsRequest, v1::GetMigrationPolicyRequest, v1::ListMigrationPoliciesRequest,

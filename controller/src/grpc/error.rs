@@ -78,7 +78,7 @@ pub(super) fn no_provider() -> Status {
 pub(super) fn login_failed(login_error: &LoginError) -> Status {
     match login_error {
         // Another attempt, or another controller, may have the keys.
-        LoginError::TokenRejected(IdTokenError::NoKeys(_)) => to_status(
+        LoginError::TokenRejected(IdTokenError::NoKeys(_)) | LoginError::Provider(_) => to_status(
             Code::Unavailable,
             "BE-5061",
             login_error.to_string(),
@@ -92,6 +92,9 @@ pub(super) fn login_failed(login_error: &LoginError) -> Status {
             let hint =
                 "ask an administrator to compare [login] in controller.toml with the settings of the identity provider";
             to_status(Code::Unauthenticated, "BE-4010", login_error.to_string(), Some(hint))
+        }
+        LoginError::CodeRejected(_) | LoginError::OtherAttempt => {
+            to_status(Code::Unauthenticated, "BE-4010", login_error.to_string(), Some("log in again"))
         }
         LoginError::TokenRejected(_) => to_status(
             Code::Unauthenticated,
@@ -133,6 +136,22 @@ pub(super) fn invalid_token(login_error: &TokenError) -> Status {
 pub(super) fn certificate_required() -> Status {
     let message = "a token cannot be used to create another token; a client certificate is required";
     to_status(Code::PermissionDenied, "BE-4003", message, Some("get a certificate with 'berth login'"))
+}
+
+/// Status for a browser whose session or API token is no longer valid.
+pub(super) fn session_ended() -> Status {
+    to_status(Code::Unauthenticated, "BE-4011", "the session has ended or expired", Some("log in again"))
+}
+
+/// Status for a request from a page that is not the console of this cluster.
+pub(super) fn foreign_origin() -> Status {
+    let hint = "if this is a name of the cluster, such as that of a proxy, add it to api_names in controller.toml";
+    to_status(Code::PermissionDenied, "BE-4012", "the request comes from a page of another origin", Some(hint))
+}
+
+pub(super) fn console_disabled() -> Status {
+    let hint = "remove `enabled = false` from [web] in controller.toml, or use another controller";
+    to_status(Code::FailedPrecondition, "BE-4013", "this controller serves no web console", Some(hint))
 }
 
 /// Status for a token with which several controllers, accounts or hosts of one name could join.

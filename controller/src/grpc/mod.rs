@@ -2,15 +2,16 @@
 //! here.
 //!
 //! Every connection uses TLS. The caller is identified by its certificate or by a token in the call, and its role is checked on
-//! every call. Anonymous clients can use only the service that issues certificates, and the health check.
+//! every call. Anonymous clients can use only the services that issue certificates and sessions, and the health check.
 //!
-//! The Kubernetes API shares the port, the authentication and the limits; see the module `kube`.
+//! The Kubernetes API and the web console share the port, the authentication and the limits; see the modules `kube` and `web`.
 
 mod access;
 mod account;
 mod agent;
 mod auth;
 mod backup;
+mod browse;
 mod caller;
 mod certificate;
 mod cluster;
@@ -21,6 +22,7 @@ mod dry_run;
 mod error;
 mod export;
 mod failover;
+mod guest_infrastructure;
 mod history;
 mod host;
 mod image;
@@ -38,6 +40,7 @@ mod pool;
 mod preference;
 mod project;
 mod secret;
+mod session;
 mod snapshot;
 mod system;
 mod usage;
@@ -45,6 +48,7 @@ mod vm;
 mod vm_wire;
 mod volume;
 mod watch;
+mod web;
 
 use std::io;
 use std::path::PathBuf;
@@ -56,6 +60,7 @@ use berth_proto::v1::access_service_server::AccessServiceServer;
 use berth_proto::v1::account_service_server::AccountServiceServer;
 use berth_proto::v1::agent_service_server::AgentServiceServer;
 use berth_proto::v1::backup_service_server::BackupServiceServer;
+use berth_proto::v1::browse_service_server::BrowseServiceServer;
 use berth_proto::v1::certificate_service_server::CertificateServiceServer;
 use berth_proto::v1::cluster_service_server::ClusterServiceServer;
 use berth_proto::v1::credential_service_server::CredentialServiceServer;
@@ -68,6 +73,7 @@ use berth_proto::v1::host_service_server::HostServiceServer;
 use berth_proto::v1::image_service_server::ImageServiceServer;
 use berth_proto::v1::instance_type_service_server::InstanceTypeServiceServer;
 use berth_proto::v1::job_service_server::JobServiceServer;
+use berth_proto::v1::login_service_server::LoginServiceServer;
 use berth_proto::v1::migration_service_server::MigrationServiceServer;
 use berth_proto::v1::network_object_service_server::NetworkObjectServiceServer;
 use berth_proto::v1::network_service_server::NetworkServiceServer;
@@ -77,6 +83,7 @@ use berth_proto::v1::pool_service_server::PoolServiceServer;
 use berth_proto::v1::preference_service_server::PreferenceServiceServer;
 use berth_proto::v1::project_service_server::ProjectServiceServer;
 use berth_proto::v1::secret_service_server::SecretServiceServer;
+use berth_proto::v1::session_service_server::SessionServiceServer;
 use berth_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use berth_proto::v1::system_service_server::SystemServiceServer;
 use berth_proto::v1::usage_service_server::UsageServiceServer;
@@ -87,10 +94,15 @@ use berth_telemetry::tasks;
 use futures::Stream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
+use tower::ServiceBuilder;
+use tower::util::BoxCloneSyncService;
 
+pub(crate) use self::guest_infrastructure::GuestInfrastructure;
 use crate::access_log::AccessLog;
+use crate::config::WebConfig;
 use crate::health::HealthReceiver;
 use crate::hosts::GrpcHosts;
 use crate::metrics::RequestMetricsLayer;
@@ -130,6 +142,7 @@ pub(crate) struct ServiceContext {
     pub(crate) access_log: AccessLog,
     /// Identity provider for single sign-on, if one is configured.
     pub(crate) oidc_login: Option<OidcLogin>,
+    pub(crate) web: WebConfig,
     /// Where updates of this machine's system are stored.
     pub(crate) updates_dir: PathBuf,
     /// Maximum size of the log's store in bytes.
@@ -185,17 +198,10 @@ pub(crate) async fn serve(
     }
     let (limit, rate_limits) =
         (MAX_OPERATOR_REQUEST_BYTES, limits::RateLimitLayer::with_access_log(context.access_log.clone()));
-    let kube = kube::Server::new(context.clone(), journal, by_token.clone(), rate_limits.clone());
-    let _page_expiry = AbortOnDropHandle::new(tasks::spawn("expiry of pages", kube.api().drop_expired_pages()));
-    let _probes = AbortOnDropHandle::new(tasks::spawn("probes", kube.api().run_probes()));
-    Server::builder()
-        .http2_keepalive_interval(Some(Duration::from_secs(10)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(10)))
-        .max_concurrent_streams(Some(256))
-        .layer(kube.clone())
-        .layer(context.request_counter.clone())
-        .layer(rate_limits)
-        .layer(tower::util::MapResponseLayer::new(error::add_size_limit_code))
+    let browse = browse::Service::new(context.clone());
+    let _index = AbortOnDropHandle::new(tasks::spawn("search index", browse.clone().follow_state()));
+    let routes = Routes::default()
+        .add_service(guarded!(BrowseServiceServer, browse, OPERATOR_ROLES, limit))
         .add_service(guarded!(VmServiceServer, vm::Service::new(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(VolumeServiceServer, volume::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(PoolServiceServer, pool::Service(context.clone()), OPERATOR_ROLES, limit))
@@ -225,6 +231,11 @@ pub(crate) async fn serve(
         .add_service(guarded!(SecretServiceServer, secret::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(ProjectServiceServer, project::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(AccountServiceServer, account::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(SessionServiceServer, session::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(
+            LoginServiceServer::new(session::Service(context.clone()))
+                .max_decoding_message_size(MAX_JOIN_REQUEST_BYTES),
+        )
         .add_service(guarded!(CredentialServiceServer, credential::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(
             CertificateServiceServer::new(certificate::Service(context.clone()))
@@ -241,7 +252,24 @@ pub(crate) async fn serve(
         .add_service(guarded!(DirectoryServiceServer, directory::Service(context.clone()), &[Role::Host], limit))
         .add_service(health_service)
         .add_service(InterceptedService::new(reflection, guard(&Role::ALL)))
-        .serve_with_incoming_shutdown(kube.take_http1(incoming), shutdown.cancelled_owned())
+        .prepare();
+    let grpc = BoxCloneSyncService::new(
+        ServiceBuilder::new()
+            .layer(context.request_counter.clone())
+            .layer(rate_limits.clone())
+            .map_response(error::add_size_limit_code)
+            .service(routes),
+    );
+    let web = web::Web::new(context.clone(), grpc.clone(), by_token.clone(), rate_limits.clone());
+    let kube = kube::Server::new(context.clone(), journal, by_token.clone(), rate_limits, web);
+    let _page_expiry = AbortOnDropHandle::new(tasks::spawn("expiry of pages", kube.api().drop_expired_pages()));
+    let _probes = AbortOnDropHandle::new(tasks::spawn("probes", kube.api().run_probes()));
+    Server::builder()
+        .http2_keepalive_interval(Some(Duration::from_secs(10)))
+        .http2_keepalive_timeout(Some(Duration::from_secs(10)))
+        .max_concurrent_streams(Some(256))
+        .layer(kube.clone())
+        .serve_with_incoming_shutdown(grpc, kube.take_http1(incoming), shutdown.cancelled_owned())
         .await
 }
 

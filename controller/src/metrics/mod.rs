@@ -8,6 +8,7 @@ mod cluster;
 mod failover;
 mod mobility;
 mod serve;
+mod web;
 
 use berth_control::Control;
 use berth_pki::Credentials;
@@ -16,6 +17,7 @@ use berth_telemetry::Metrics;
 pub(crate) use api::{ApiMetrics, RequestMetricsLayer};
 pub(crate) use cluster::register_applied_commands;
 pub(crate) use serve::serve;
+pub(crate) use web::register_web;
 
 /// Registers the metrics of the log, the cluster and this member's certificate.
 pub(crate) fn register(metrics: &Metrics, log: &berth_raft::Handle, control: &Control, credentials: &Credentials) {

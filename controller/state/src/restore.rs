@@ -59,7 +59,7 @@ pub fn start_next_incarnation(cluster: &Cluster, now: Timestamp, random: u64, at
     end_migrations(&mut renewed, at);
     renewed.orphan_placements = OrdMap::new();
     renewed.cancel_drains_after_restore(at);
-    // Join tokens may have been used since the backup, and controllers start new access logs.
+    // Join tokens and links may have been used since the backup, and sessions ended. Controllers start new access logs.
     let is_account_token = |token: &Arc<Token>| matches!(token.purpose, TokenPurpose::Account { .. });
     let account_tokens = cluster.tokens.iter().filter(|(_, token)| is_account_token(token));
     renewed.tokens = account_tokens.map(|(name, token)| (name.clone(), Arc::clone(token))).collect();

@@ -7,9 +7,11 @@ pub mod account;
 pub mod capacity;
 pub mod cluster;
 pub mod drain;
+pub mod equivalent;
 pub mod event;
 pub mod failover;
 pub mod guest;
+pub mod guest_cluster;
 pub mod history;
 pub mod host;
 pub mod image;
@@ -34,9 +36,10 @@ use berth_model::{Bytes, Timestamp};
 use berth_proto::v1;
 use serde::{Serialize, Serializer};
 
-pub use account::{AccountView, AuthorityStatusView, AuthorityView, RoleView, TokenView, WhoAmIView};
+pub use account::{AccountView, AuthorityStatusView, AuthorityView, RoleView, TokenView, WebSessionView, WhoAmIView};
 pub use cluster::ClusterView;
 pub use drain::{BudgetView, DrainView};
+pub use guest_cluster::GuestClusterView;
 pub use history::{AccessView, ChainView, ChangeView, HistoryView};
 pub use host::HostView;
 pub use image::ImageView;
@@ -122,6 +125,7 @@ wire_enums! {
     MemberRole = "MEMBER_ROLE_";
     ObjectKind = "OBJECT_KIND_";
     IdentityRole = "IDENTITY_ROLE_";
+    LoginMethod = "LOGIN_METHOD_";
     TaintEffect = "TAINT_EFFECT_";
     VolumePhase = "VOLUME_PHASE_";
     DiskBus = "DISK_BUS_";
@@ -138,6 +142,8 @@ wire_enums! {
     FenceProof = "FENCE_PROOF_";
     FenceDelay = "FENCE_DELAY_";
     PowerAction = "POWER_ACTION_";
+    GuestClusterPhase = "GUEST_CLUSTER_PHASE_";
+    NodeStage = "NODE_STAGE_";
 }
 
 /// The name of an enum value in UpperCamelCase; an unknown value stays a number.

@@ -15,6 +15,7 @@ mod drain;
 mod enums;
 mod failover;
 mod guest;
+mod guest_cluster;
 mod handshake;
 mod hardware;
 mod host;
@@ -55,7 +56,7 @@ use std::fmt::{self, Write as _};
 use std::str::FromStr;
 
 pub use account::{account_to_wire, built_in_role_to_wire, grant_to_wire, role_to_wire};
-pub use credential::{authority_to_wire, identity_from_wire, identity_to_wire, token_to_wire};
+pub use credential::{authority_to_wire, identity_from_wire, identity_to_wire, session_to_wire, token_to_wire};
 pub use directory::{decode_directory_change, encode_directory_change};
 pub use drain::{budget_spec_from_wire, budget_to_wire, drain_plan_to_wire, drain_to_wire};
 pub use enums::{
@@ -64,6 +65,7 @@ pub use enums::{
 };
 pub use failover::{failover_mode_from_wire, failover_settings_to_wire, power_action_from_wire};
 pub use guest::guest_overrides_from_wire;
+pub use guest_cluster::guest_cluster_to_wire;
 pub use host::host_to_wire;
 pub use host_use::host_use;
 pub use image::image_to_wire;
