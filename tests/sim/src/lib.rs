@@ -8,6 +8,7 @@
 pub mod bugs;
 mod checker;
 pub mod fleet;
+pub mod guest_cluster;
 pub mod history;
 pub mod outage;
 mod plan;

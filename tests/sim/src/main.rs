@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use berth_sim::scale::{self, Faults};
-use berth_sim::{InjectedBug, Scope, Variant, fleet, outage};
+use berth_sim::{InjectedBug, Scope, Variant, fleet, guest_cluster, outage};
 use clap::{Parser, Subcommand};
 
 /// The same allocator as in the controller; histories take 14 % less time with it.
@@ -90,6 +90,15 @@ enum Command {
         #[arg(short, long)]
         verbose: bool,
     },
+    /// Create, repair, upgrade and scale a guest cluster with every fault at every step, and then with random faults
+    GuestClusters {
+        /// Number of histories with random faults
+        #[arg(long, default_value_t = 1000)]
+        histories: u64,
+        /// Seed of the runs with one fault, and of the first history
+        #[arg(long, default_value_t = 1)]
+        first: u64,
+    },
     /// Show what an outage of hosts, racks or zones would do to a real cluster, from its backup
     Outage {
         #[command(flatten)]
@@ -127,6 +136,10 @@ fn main() -> Result<ExitCode> {
             write!(out, "{}", outcome.event_counts)?;
             outcome.failure.into_iter().collect()
         }
+        Some(Command::GuestClusters { histories, first }) => match guest_cluster::soak(first, histories) {
+            Ok(runs) => writeln!(out, "{runs} runs have passed").map(|()| Vec::new())?,
+            Err(problem) => vec![problem],
+        },
         Some(Command::Outage { order: args, json }) => {
             let report = outage::run(&args)?;
             if json {

@@ -83,6 +83,8 @@ pub(super) struct NodeFindings {
     pub(super) stage_since: Millis,
     /// Since when its VM has run, or has not; none while it has no host.
     pub(super) runs_since: Option<(bool, Millis)>,
+    /// Since when its VM does not exist.
+    pub(super) gone_since: Option<Millis>,
     /// Only counts while the API server answers.
     pub(super) unready_since: Option<Millis>,
     pub(super) console: Option<Reading>,
@@ -182,6 +184,7 @@ impl Findings {
                 stage: node.stage,
                 stage_since: now,
                 runs_since: None,
+                gone_since: None,
                 unready_since: None,
                 console: None,
                 is_reading: false,
@@ -193,6 +196,7 @@ impl Findings {
             if own.runs_since.map(|(runs, _)| runs) != runs {
                 own.runs_since = runs.map(|runs| (runs, now));
             }
+            own.gone_since = (!view.vms.contains_key(&node.vm)).then(|| own.gone_since.unwrap_or(now));
             if node.is_ready || !cluster.observed.api_problem.is_empty() {
                 own.unready_since = None;
             } else if node.stage == NodeStage::Joined {

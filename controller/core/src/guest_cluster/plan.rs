@@ -289,10 +289,12 @@ impl<'a> Plan<'a> {
                 (node.stage, node.is_ready) = (NodeStage::Deleting, false);
             }
         }
+        // Until its VM is gone, a kubelet may register again.
         let is_forgotten = |node: &GuestNode| {
             cluster.observed.identity.is_empty()
                 || findings.has_succeeded(&Task::Forget(node.name.clone()))
-                    && findings.survey().is_some_and(|survey| survey.node(node).is_none())
+                    && (facts.of(node).gone_since.and_then(|since| findings.survey_after(since)))
+                        .is_some_and(|survey| survey.node(node).is_none())
         };
         self.nodes
             .retain(|node| node.stage < NodeStage::Deleting || view.vms.contains_key(&node.vm) || !is_forgotten(node));
@@ -414,7 +416,7 @@ impl<'a> Plan<'a> {
         self.outdated.is_empty()
             && self.nodes.iter().all(|node| {
                 node.stage == NodeStage::Joined && node.image == spec.image && spec.pool(&node.pool).is_some()
-                    || self.waits_for_host(node)
+                    || self.waits_for_host(node) && self.survey().is_none_or(|survey| survey.node(node).is_none())
             })
             && spec.pools().all(|pool| self.staying(&pool.name).count() == pool.count as usize)
     }

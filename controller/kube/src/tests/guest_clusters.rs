@@ -89,7 +89,7 @@ impl Test {
         String::from_utf8(secret.data.ciphertext.clone()).unwrap()
     }
 
-    async fn act_as(&mut self, cluster: &str) {
+    async fn log_in_as(&mut self, cluster: &str) {
         self.client = self.inner.api.service_account(&self.token_of(cluster), String::new()).await.unwrap().unwrap();
     }
 
@@ -99,7 +99,7 @@ impl Test {
 
     /// What its cloud controller manager and CSI driver would create, all with the name of the cluster.
     async fn use_account(&mut self, cluster: &str) {
-        self.act_as(cluster).await;
+        self.log_in_as(cluster).await;
         self.create(SERVICES, &service(&format!("{cluster}-web"))).await;
         self.create(DATA_VOLUMES, &volume(cluster, &json!({"blank": {}}))).await;
         self.ok(&format!("PUT {ACTIONS}/{}/addvolume", self.worker_of(cluster)), &plug(cluster)).await;

@@ -1,0 +1,395 @@
+//! A model of kubeadm, etcd and the API server, behind the real [`GuestPort`].
+//!
+//! A joining control-plane node adds itself to etcd as a learner, starts, and is promoted. Nothing happens without a majority of
+//! the voters. The model also knows what the leader must never do, and records it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use async_trait::async_trait;
+use berth_control::guest_cluster::{
+    EtcdMember, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey, SurveyedNode,
+};
+use berth_model::guest_cluster::{GuestCluster, GuestNode};
+use berth_model::vm::Vm;
+use berth_model::{Timestamp, VmUid};
+use berth_rng::Rng;
+
+pub(super) const BROKEN_IMAGE: &str = "no-kubeadm";
+const FOUNDER: &[u8] = b"#cloud-config\nruncmd: [init]\n";
+const JOINER: &[u8] = b"#cloud-config\nruncmd: [join]\n";
+/// The leader cannot know of a fault that is more recent, in milliseconds.
+const REACTION_TIME: u64 = 15_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Progress {
+    Booting,
+    /// It waits for its token, or for ever.
+    Discovering,
+    Learner,
+    Started,
+    /// Its kubelet has registered.
+    Registered,
+}
+
+/// A disk with what has happened on it.
+#[derive(Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
+pub(super) struct Machine {
+    pub(super) name: String,
+    pub(super) host: u32,
+    pub(super) image: String,
+    address: Option<IpAddr>,
+    is_control_plane: bool,
+    is_founder: bool,
+    pub(super) is_up: bool,
+    /// Whether the state says that its VM is deleted. The load balancer no longer leads to it.
+    pub(super) is_deleted: bool,
+    pub(super) has_been_down: bool,
+    is_welcomed: bool,
+    progress: Progress,
+    next_step_at: u64,
+    /// The position of its cluster, and its ID in etcd.
+    pub(super) cluster: Option<usize>,
+    member: Option<u64>,
+    /// Since when it is cordoned, and the number of its pods.
+    cordoned_at: Option<u64>,
+    pods: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Member {
+    vm: VmUid,
+    name: String,
+    address: Option<IpAddr>,
+    is_learner: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Kubernetes {
+    pub(super) members: BTreeMap<u64, Member>,
+    pub(super) nodes: BTreeMap<String, VmUid>,
+    pub(super) tokens: BTreeSet<String>,
+    pub(super) has_addons: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Model {
+    pub(super) now: u64,
+    pub(super) rng: Rng,
+    pub(super) machines: BTreeMap<VmUid, Machine>,
+    pub(super) clusters: Vec<Kubernetes>,
+    pub(super) last_fault_at: Option<u64>,
+    pub(super) do_calls_fail: bool,
+    pub(super) do_pods_stay: bool,
+    pub(super) violations: Vec<String>,
+    next_member: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Port(Mutex<Model>);
+
+impl Port {
+    pub(super) const fn new(rng: Rng) -> Self {
+        Self(Mutex::new(Model {
+            now: 0,
+            rng,
+            machines: BTreeMap::new(),
+            clusters: Vec::new(),
+            last_fault_at: None,
+            do_calls_fail: false,
+            do_pods_stay: false,
+            violations: Vec::new(),
+            next_member: 0,
+        }))
+    }
+
+    pub(super) fn model(&self) -> MutexGuard<'_, Model> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Model {
+    /// Boots a VM from a new disk.
+    pub(super) fn boot(&mut self, vm: &Vm, host: u32) {
+        let machine = Machine {
+            name: vm.meta.name.to_string(),
+            host,
+            image: vm.spec.image.name.to_string(),
+            address: vm.nics.first().map(|nic| nic.address.v4.into()),
+            is_control_plane: vm.meta.labels.get("cluster.x-k8s.io/role").is_some_and(|role| role == "control-plane"),
+            is_founder: vm.spec.user_data.as_ref().is_some_and(|sealed| sealed.ciphertext == FOUNDER),
+            is_up: true,
+            is_deleted: false,
+            has_been_down: false,
+            is_welcomed: false,
+            progress: Progress::Booting,
+            next_step_at: self.now + self.rng.within(3000..12_000),
+            cluster: None,
+            member: None,
+            cordoned_at: None,
+            pods: 2,
+        };
+        self.machines.insert(vm.uid(), machine);
+    }
+
+    fn is_healthy(&self, id: u64, member: &Member) -> bool {
+        self.machines
+            .get(&member.vm)
+            .is_some_and(|own| own.is_up && own.member == Some(id) && own.progress >= Progress::Started)
+    }
+
+    fn has_majority(&self, cluster: usize, without: Option<u64>) -> bool {
+        let voters =
+            self.clusters[cluster].members.iter().filter(|(id, member)| !member.is_learner && Some(**id) != without);
+        let (healthy, broken): (Vec<_>, Vec<_>) = voters.partition(|(id, member)| self.is_healthy(**id, member));
+        healthy.len() > broken.len()
+    }
+
+    /// The cluster whose API server answers in this machine.
+    fn served_by(&self, machine: &Machine) -> Option<usize> {
+        let cluster = machine.cluster.filter(|_| machine.is_up)?;
+        let member = self.clusters[cluster].members.get(&machine.member?)?;
+        (!member.is_learner && self.has_majority(cluster, None)).then_some(cluster)
+    }
+
+    /// The clusters behind the load balancer.
+    pub(super) fn balanced(&self) -> BTreeSet<usize> {
+        self.machines
+            .values()
+            .filter(|machine| !machine.is_deleted)
+            .filter_map(|machine| self.served_by(machine))
+            .collect()
+    }
+
+    fn is_calm(&self) -> bool {
+        self.last_fault_at.is_none_or(|at| self.now > at + REACTION_TIME)
+    }
+
+    pub(super) fn advance(&mut self) {
+        let due = self
+            .machines
+            .iter()
+            .filter(|(_, own)| own.is_up && own.next_step_at <= self.now && own.image != BROKEN_IMAGE);
+        for vm in due.map(|(vm, _)| *vm).collect::<Vec<_>>() {
+            let Some(progress) = self.next_progress(vm) else { continue };
+            let next_step_at = self.now + self.rng.within(1000..7000);
+            self.machines.entry(vm).and_modify(|own| (own.progress, own.next_step_at) = (progress, next_step_at));
+        }
+    }
+
+    fn add_member(&mut self, vm: VmUid, cluster: usize, is_learner: bool) {
+        self.next_member += 1;
+        let Some(own) = self.machines.get_mut(&vm) else { return };
+        (own.cluster, own.member) = (Some(cluster), Some(self.next_member));
+        self.clusters[cluster]
+            .members
+            .insert(self.next_member, Member { vm, name: String::new(), address: own.address, is_learner });
+    }
+
+    fn next_progress(&mut self, vm: VmUid) -> Option<Progress> {
+        let own = &self.machines[&vm];
+        let (name, is_control_plane, id) = (own.name.clone(), own.is_control_plane, own.member);
+        let working = own.cluster.filter(|cluster| self.has_majority(*cluster, None));
+        match own.progress {
+            Progress::Booting if own.is_founder && self.balanced().is_empty() => {
+                self.clusters.push(Kubernetes::default());
+                self.add_member(vm, self.clusters.len() - 1, false);
+                Some(Progress::Learner)
+            }
+            Progress::Booting => Some(Progress::Discovering),
+            Progress::Discovering => {
+                let cluster =
+                    self.balanced().into_iter().find(|cluster| self.clusters[*cluster].tokens.contains(&name))?;
+                if !is_control_plane {
+                    self.machines.get_mut(&vm)?.cluster = Some(cluster);
+                    return Some(Progress::Started);
+                }
+                let members = &self.clusters[cluster].members;
+                // kubeadm checks every member first, and etcd takes one learner.
+                if !members.iter().all(|(id, member)| self.is_healthy(*id, member) && !member.is_learner) {
+                    return None;
+                }
+                self.add_member(vm, cluster, true);
+                Some(Progress::Learner)
+            }
+            Progress::Learner => {
+                self.clusters[own.cluster?].members.get_mut(&id?)?.name = name;
+                Some(Progress::Started)
+            }
+            Progress::Started if is_control_plane && self.clusters[working?].members.get(&id?)?.is_learner => {
+                self.clusters[working?].members.get_mut(&id?)?.is_learner = false;
+                Some(Progress::Started)
+            }
+            Progress::Started => {
+                let is_older =
+                    |other: &Machine| self.served_by(other) == working && !other.is_deleted && other.image < own.image;
+                if !is_control_plane && working.is_some() && self.machines.values().any(is_older) {
+                    self.violations.push(format!("the kubelet of {name} is newer than an API server"));
+                }
+                self.clusters[working?].nodes.insert(name, vm);
+                Some(Progress::Registered)
+            }
+            // A kubelet registers again.
+            Progress::Registered => {
+                self.clusters[working?].nodes.entry(name).or_insert(vm);
+                None
+            }
+        }
+    }
+
+    /// The leader has deleted the VM of a cluster that users rely on.
+    pub(super) fn check_deletion(&mut self, vm: VmUid, drain_timeout: u64) {
+        let Some(own) = self.machines.get(&vm) else { return };
+        let member = own.cluster.zip(own.member).and_then(|(cluster, id)| self.clusters[cluster].members.get(&id));
+        // A founder that has lost its disk has a cluster of its own.
+        if member.is_some_and(|member| !member.is_learner) && own.is_welcomed {
+            self.violations.push(format!("{} is deleted while it votes in etcd", own.name));
+        }
+        let is_drained =
+            own.pods == 0 || own.cordoned_at.is_some_and(|at| self.now + REACTION_TIME >= at + drain_timeout);
+        if own.is_welcomed && !own.has_been_down && !is_drained {
+            self.violations.push(format!("{} works, and is deleted without a drain", own.name));
+        }
+    }
+
+    fn connect(&mut self, server: &Vm) -> Result<usize, String> {
+        if self.do_calls_fail && self.rng.chance(10) {
+            return Err("the connection was reset".into());
+        }
+        let machine = self.machines.get(&server.uid());
+        machine.and_then(|machine| self.served_by(machine)).ok_or_else(|| "the connection is refused".into())
+    }
+
+    fn drain(&mut self, cluster: usize, name: &str) -> Result<(), String> {
+        let is_cordoned = |own: &&Machine| own.cordoned_at.is_some() && !own.is_deleted && own.name != name;
+        if let Some(other) = self.machines.values().find(is_cordoned) {
+            self.violations.push(format!("{name} is drained together with {}", other.name));
+        }
+        let Some(own) = self.clusters[cluster].nodes.get(name).and_then(|vm| self.machines.get_mut(vm)) else {
+            return Ok(());
+        };
+        own.cordoned_at.get_or_insert(self.now);
+        own.pods = own.pods.saturating_sub((own.is_up && !self.do_pods_stay).into());
+        if own.pods == 0 { Ok(()) } else { Err("pod shop/db may not be evicted yet".into()) }
+    }
+
+    fn remove_member(&mut self, cluster: usize, id: u64, wanted: u32) -> Result<(), String> {
+        let members = &self.clusters[cluster].members;
+        let Some(member) = members.get(&id) else { return Ok(()) };
+        let is_whole = members.iter().all(|(id, member)| self.is_healthy(*id, member));
+        if self.is_healthy(id, member)
+            && !member.is_learner
+            && self.is_calm()
+            && (!is_whole || members.len() <= wanted as usize)
+        {
+            self.violations.push(format!("the working member {} is removed from {members:?}", member.name));
+        }
+        if !self.has_majority(cluster, Some(id)) {
+            return Err("etcdserver: unhealthy cluster".into());
+        }
+        self.clusters[cluster].members.remove(&id);
+        Ok(())
+    }
+
+    fn admit(&mut self, cluster: usize, node: &GuestNode) {
+        let is_joining = |own: &&Machine| {
+            own.is_control_plane
+                && own.is_up
+                && !own.has_been_down
+                && !own.is_deleted
+                && own.name != node.name.as_str()
+                && own.progress < Progress::Registered
+                && self.clusters[cluster].tokens.contains(&own.name)
+        };
+        if let Some(other) =
+            self.machines.values().find(is_joining).filter(|_| node.is_control_plane() && self.last_fault_at.is_none())
+        {
+            self.violations.push(format!("{} joins etcd together with {}", node.name, other.name));
+        }
+        self.clusters[cluster].tokens.insert(node.name.to_string());
+    }
+}
+
+#[async_trait]
+impl GuestPort for Port {
+    fn make_keys(&self, _: &GuestCluster, _: Timestamp) -> Result<Vec<u8>, String> {
+        Ok(b"keys".to_vec())
+    }
+
+    fn user_data(&self, _: &GuestAccess, node: &GuestNode, _: u16) -> Result<Vec<u8>, String> {
+        Ok(if node.is_founder { FOUNDER } else { JOINER }.to_vec())
+    }
+
+    fn controller_endpoints(&self) -> Vec<SocketAddr> {
+        vec![SocketAddr::from(([10, 0, 0, 101], 7440))]
+    }
+
+    async fn survey(&self, _: &GuestAccess, server: &Vm) -> Result<Survey, String> {
+        let mut model = self.model();
+        let position = model.connect(server)?;
+        let cluster = &model.clusters[position];
+        let node = |(name, vm): (&String, &VmUid)| {
+            let own = model
+                .machines
+                .get(vm)
+                .filter(|own| own.progress == Progress::Registered && own.cluster == Some(position));
+            // The CNI is an add-on.
+            let is_ready = own.is_some_and(|own| own.is_up) && cluster.has_addons;
+            SurveyedNode {
+                name: name.clone(),
+                is_ready,
+                message: String::new(),
+                version: own.map(|own| own.image.clone()).unwrap_or_default(),
+            }
+        };
+        let member = |(id, member): (&u64, &Member)| {
+            let Member { name, address, is_learner, .. } = member;
+            EtcdMember {
+                id: *id,
+                name: name.clone(),
+                address: *address,
+                is_learner: *is_learner,
+                is_healthy: model.is_healthy(*id, member),
+            }
+        };
+        Ok(Survey {
+            identity: format!("cluster {position}"),
+            nodes: cluster.nodes.iter().map(node).collect(),
+            members: cluster.members.iter().map(member).collect(),
+            unready_addons: Vec::new(),
+        })
+    }
+
+    async fn act(&self, access: &GuestAccess, server: &Vm, action: &GuestAction) -> Result<(), String> {
+        let mut model = self.model();
+        let cluster = model.connect(server)?;
+        match action {
+            GuestAction::Admit(node) => model.admit(cluster, node),
+            GuestAction::Welcome(node) => {
+                model.clusters[cluster].tokens.remove(node.name.as_str());
+                model.machines.entry(node.vm).and_modify(|own| own.is_welcomed |= own.cluster == Some(cluster));
+            }
+            GuestAction::Drain(name) => model.drain(cluster, name.as_str())?,
+            GuestAction::RemoveMember(id) => {
+                model.remove_member(cluster, *id, access.cluster.spec.control_plane.count)?
+            }
+            GuestAction::Forget(name) => {
+                model.clusters[cluster].tokens.remove(name.as_str());
+                model.clusters[cluster].nodes.remove(name.as_str());
+            }
+            GuestAction::ApplyAddons { .. } => model.clusters[cluster].has_addons = true,
+        }
+        if model.do_calls_fail && model.rng.chance(10) { Err("the answer was lost".into()) } else { Ok(()) }
+    }
+
+    async fn read_console(&self, vm: &Vm) -> Result<NodeConsole, String> {
+        let model = self.model();
+        let own = model.machines.get(&vm.uid()).filter(|own| own.is_up).ok_or("its host does not answer")?;
+        let has_booted = own.progress > Progress::Booting || own.next_step_at <= model.now;
+        let failure = (own.image == BROKEN_IMAGE && has_booted).then(|| "the image has no kubeadm".to_owned());
+        let step = if has_booted { format!("{:?}", own.progress) } else { String::new() };
+        Ok(NodeConsole { tail: format!("{} login:", own.name), step, failure })
+    }
+}

@@ -1,0 +1,161 @@
+//! Guest clusters against a model of kubeadm and etcd. `./x soak sim` has every fault at every step.
+
+use berth_model::Millis;
+use berth_model::guest_cluster::{GuestClusterPhase, GuestClusterStatus, NodeStage};
+use berth_sim::guest_cluster::{Fault, NEW_IMAGE, Simulation, Work, run, run_each_step, run_random};
+use berth_state::testing::drain::start_drain;
+
+fn expect<T>(result: Result<T, String>) -> T {
+    result.unwrap_or_else(|problem| panic!("{problem}"))
+}
+
+fn ready(control_plane: u32, workers: u32) -> Simulation {
+    let mut simulation = Simulation::new(1);
+    expect(simulation.create(control_plane, workers));
+    expect(simulation.run_until_ready());
+    simulation
+}
+
+/// The control plane first.
+fn names(simulation: &Simulation) -> Vec<String> {
+    let nodes = expect(simulation.status()).nodes.into_iter().filter(|node| node.stage < NodeStage::Deleting);
+    nodes.map(|node| node.name.to_string()).collect()
+}
+
+fn host_of(simulation: &Simulation, position: usize) -> u32 {
+    let host = expect(simulation.status()).nodes[position].host.clone();
+    host.and_then(|host| host.as_str()[1..].parse().ok()).expect("a ready node has a host")
+}
+
+fn is_updating(status: &GuestClusterStatus) -> bool {
+    status.phase == GuestClusterPhase::Updating
+}
+
+#[test]
+fn creation_survives_a_fault_at_each_step() {
+    assert!(expect(run_each_step(1, Work::Creation, false)) > 10);
+}
+
+#[test]
+fn replacement_survives_a_fault_at_each_step() {
+    assert!(expect(run_each_step(1, Work::Replacement, false)) > 10);
+}
+
+#[test]
+fn upgrade_survives_a_fault_at_each_step() {
+    assert!(expect(run_each_step(1, Work::Upgrade, false)) > 25);
+}
+
+#[test]
+fn all_work_survives_a_new_leader_after_each_step() {
+    let faults: Vec<_> = (0..200).map(|step| (step, Fault::LeaderChanges)).collect();
+    for work in Work::ALL {
+        expect(run(2, work, &faults));
+    }
+}
+
+#[test]
+fn random_histories_converge() {
+    for seed in 1..=12 {
+        expect(run_random(seed));
+    }
+}
+
+#[test]
+fn image_without_kubeadm_is_named_within_a_minute() {
+    let mut simulation = Simulation::new(1);
+    expect(simulation.create(1, 1));
+    expect(simulation.upgrade(Simulation::BROKEN_IMAGE));
+    expect(simulation.run_until("it fails", |status| status.phase == GuestClusterPhase::Failed));
+    let (status, nodes) = (expect(simulation.status()), names(&simulation));
+    assert!(
+        simulation.elapsed() < 60 && status.message.ends_with("cannot join: the image has no kubeadm"),
+        "{status:?}"
+    );
+    assert!(status.nodes.iter().any(|node| node.console.ends_with("login:")), "{status:?}");
+
+    expect(simulation.run_for(1500));
+    assert_eq!(names(&simulation), nodes, "their successors would fail too");
+    expect(simulation.upgrade(NEW_IMAGE));
+    expect(simulation.run_until_ready());
+    expect(simulation.check_guest());
+}
+
+#[test]
+fn upgrade_to_a_broken_image_costs_no_node() {
+    let mut simulation = ready(3, 2);
+    let before = names(&simulation);
+    expect(simulation.upgrade(Simulation::BROKEN_IMAGE));
+    expect(simulation.run_until("it fails", |status| status.phase == GuestClusterPhase::Failed));
+    expect(simulation.upgrade("kube-1"));
+    expect(simulation.run_until_ready());
+    assert_eq!(names(&simulation), before);
+    expect(simulation.check_guest());
+}
+
+#[test]
+fn single_control_plane_node_is_upgraded() {
+    let mut simulation = Simulation::new(1);
+    expect(simulation.create(1, 1));
+    expect(simulation.run_until_ready());
+    expect(simulation.upgrade(NEW_IMAGE));
+    expect(simulation.run_until_ready());
+    expect(simulation.check_guest());
+}
+
+#[test]
+fn control_plane_is_replaced_before_certificates_expire() {
+    let mut simulation = ready(3, 1);
+    let before = names(&simulation);
+    simulation.advance_wall_clock(Millis::seconds(269 * 86_400));
+    expect(simulation.run_for(60));
+    assert_eq!(names(&simulation), before);
+    simulation.advance_wall_clock(Millis::seconds(86_400));
+    expect(simulation.run_until("the renewal begins", is_updating));
+    expect(simulation.run_until_ready());
+    let kept: Vec<_> = names(&simulation).into_iter().filter(|name| before.contains(name)).collect();
+    assert_eq!(kept, before[3..]);
+}
+
+#[test]
+fn drain_of_a_host_replaces_nodes_that_cannot_move() {
+    let mut simulation = ready(3, 2);
+    let host = host_of(&simulation, 0);
+    expect(simulation.command(start_drain(host)));
+    expect(
+        simulation.run_until("the node leaves", |status| status.nodes[0].message.contains("its host is drained, and")),
+    );
+    expect(simulation.run_until_ready());
+    assert!((0..5).all(|position| host_of(&simulation, position) != host));
+    expect(simulation.check_guest());
+}
+
+#[test]
+fn node_whose_pods_stay_is_named_and_then_deleted() {
+    let mut simulation = ready(1, 2);
+    simulation.hold_pods();
+    expect(simulation.scale("", 1));
+    expect(
+        simulation.run_until("the pod is named", |status| status.message.contains("pod shop/db may not be evicted")),
+    );
+    let since = simulation.elapsed();
+    expect(simulation.run_until_ready());
+    assert!(simulation.elapsed() - since > 100);
+    expect(simulation.check_guest());
+}
+
+#[test]
+fn nothing_is_replaced_while_etcd_has_no_majority() {
+    let mut simulation = ready(3, 2);
+    let before = names(&simulation);
+    let faults = [0, 1].map(|position| (0, Fault::HostReturns(host_of(&simulation, position), 1500)));
+    simulation.schedule(&faults);
+    expect(simulation.run_for(1400));
+    let status = expect(simulation.status());
+    assert!(
+        status.phase == GuestClusterPhase::Degraded && status.message.contains("API server does not answer"),
+        "{status:?}"
+    );
+    expect(simulation.run_until_ready());
+    assert_eq!(names(&simulation), before);
+}
