@@ -46,7 +46,7 @@ fn answer(method: &str, exists: bool) -> Result<Vec<u8>, tonic::Status> {
     let meta = message!(Meta { name: "a", project: "shop" });
     Ok(match method {
         "GetClusterMobility" => {
-            message!(ClusterMobilityAnswer { mobility: v1::ClusterMobility::default() }).encode_to_vec()
+            message!(ClusterMobilityAnswer { spec: v1::ClusterMobilitySpec::default() }).encode_to_vec()
         }
         _ if !exists && method.starts_with("Get") => return Err(to_status(Code::NotFound, "BE-2002", "none", None)),
         "GetVm" => message!(VmAnswer { vm: message!(Vm { meta: meta }) }).encode_to_vec(),
@@ -106,9 +106,9 @@ async fn check_manifest<R: Message + Default + PartialEq + std::fmt::Debug>(meth
     assert_eq!(sent_by::<R>(method, texts(["apply", "-f", "FILE"]), &manifest).await, *request, "{manifest}");
 }
 
-/// Each line is a method, with `also manifest` if it has one, and the fields of its request.
+/// Each line is a method, with `+ manifest` if it has one, and the fields of its request.
 macro_rules! check {
-    ($($method:literal $(also $manifest:ident)? $type:ident $fields:tt;)*) => {$(
+    ($($method:literal $(+ $manifest:ident)? $type:ident $fields:tt;)*) => {$(
         let request = message!($type $fields);
         Box::pin(check_command($method, &request)).await;
         $(let $manifest = Box::pin(check_manifest($method, &request)); $manifest.await;)?
@@ -144,11 +144,11 @@ async fn forms_of_vms_do_what_their_requests_do() {
     let nic = message!(NicSpec { network: "lan", mac: "52:54:00:00:00:01", v4: "10.0.0.9" });
     let larger = message!(VmSpec { cpus: 4, memory_bytes: 8 << 30 });
     check! {
-        "CreateVm" also manifest CreateVmRequest {
+        "CreateVm" + manifest CreateVmRequest {
             project: "shop", name: "a", labels: labels(), annotations: annotations, spec: vm_with_every_option(),
             boot_disk: boot_disk,
         };
-        "CreateVm" also manifest CreateVmRequest { project: "default", name: "123", spec: without_nics };
+        "CreateVm" + manifest CreateVmRequest { project: "default", name: "123", spec: without_nics };
         "UpdateVm" UpdateVmRequest { project: "shop", name: "a", spec: larger, fields: texts(["cpus", "memory_bytes"]) };
         "UpdateVm" UpdateVmRequest { project: "shop", name: "a", spec: v1::VmSpec::default(), fields: texts(["rules.spread"]) };
         "UpdateLabels" UpdateLabelsRequest { project: "shop", name: "a", set: labels(), remove: texts(["old"]) };
@@ -203,11 +203,11 @@ async fn forms_of_storage_do_what_their_requests_do() {
         message!(StoragePoolSpec { kind: "shared-directory", location: "/mnt/my nfs", overcommit_percent: 150_u32 });
     let class = message!(StorageClassSpec { pool: "nfs", is_default: true, max_size_bytes: 1 << 40, iops_limit: 9 });
     check! {
-        "ImportImage" also manifest ImportImageRequest {
+        "ImportImage" + manifest ImportImageRequest {
             name: "a", urls: urls, checksum: format!("sha256:{}", "ab".repeat(32)), secret: "shop/key", labels: labels(),
         };
         "DeleteImage" DeleteImageRequest { name: "a" };
-        "CreateVolume" also manifest CreateVolumeRequest {
+        "CreateVolume" + manifest CreateVolumeRequest {
             project: "shop", name: "a", spec: volume, storage_class: "fast", labels: labels(),
         };
         "CreateVolume" CreateVolumeRequest {
@@ -222,10 +222,10 @@ async fn forms_of_storage_do_what_their_requests_do() {
         "CreateSnapshot" CreateSnapshotRequest { project: "shop", name: "a", volume: "data", backup: true, pool: "vault" };
         "RestoreSnapshot" RestoreSnapshotRequest { project: "shop", name: "a" };
         "DeleteSnapshot" DeleteSnapshotRequest { project: "shop", name: "a" };
-        "CreatePool" also manifest CreatePoolRequest { name: "nfs", spec: pool };
+        "CreatePool" + manifest CreatePoolRequest { name: "nfs", spec: pool };
         "UpdatePool" UpdatePoolRequest { name: "san", overcommit_percent: 120, add_devices: texts(["wwn-1"]), witness_lun: String::new() };
         "DeletePool" DeletePoolRequest { name: "a" };
-        "CreateStorageClass" also manifest CreateStorageClassRequest { name: "fast", spec: class };
+        "CreateStorageClass" + manifest CreateStorageClassRequest { name: "fast", spec: class };
         "DeleteStorageClass" DeleteStorageClassRequest { name: "a" };
         "CancelJob" CancelJobRequest { project: "shop", name: "a" };
     }
@@ -261,14 +261,14 @@ async fn forms_of_networks_do_what_their_requests_do() {
     });
     let external = message!(ExternalAddressSpec { network: "lan", address: address, vm: "web" });
     check! {
-        "CreateNetwork" also manifest CreateNetworkRequest { project: "shop", name: "a", spec: network, labels: labels() };
+        "CreateNetwork" + manifest CreateNetworkRequest { project: "shop", name: "a", spec: network, labels: labels() };
         "UpdateNetwork" UpdateNetworkRequest { project: "shop", name: "a", spec: message!(NetworkSpec { dns: dns }), set_labels: labels() };
         "DeleteNetwork" DeleteNetworkRequest { project: "shop", name: "a" };
-        "CreateNetworkObject" also manifest PutNetworkObjectRequest { project: "shop", name: "a", spec: spec(Kind::Policy(policy)) };
-        "CreateNetworkObject" also manifest PutNetworkObjectRequest {
+        "CreateNetworkObject" + manifest PutNetworkObjectRequest { project: "shop", name: "a", spec: spec(Kind::Policy(policy)) };
+        "CreateNetworkObject" + manifest PutNetworkObjectRequest {
             project: "shop", name: "a", spec: spec(Kind::LoadBalancer(balancer)), labels: labels(),
         };
-        "CreateNetworkObject" also manifest PutNetworkObjectRequest { project: "shop", name: "a", spec: spec(Kind::ExternalAddress(external)) };
+        "CreateNetworkObject" + manifest PutNetworkObjectRequest { project: "shop", name: "a", spec: spec(Kind::ExternalAddress(external)) };
         "DeleteNetworkObject" DeleteNetworkObjectRequest { project: "shop", name: "a", kind: v1::NetworkObjectKind::LoadBalancer };
     }
     let pool = message!(AddressPoolSpec {
@@ -286,13 +286,13 @@ async fn forms_of_access_do_what_their_requests_do() {
     let quota = BTreeMap::from([("vms".to_owned(), 10_u64), ("memory".to_owned(), 64 << 30)]);
     let grants = [message!(Grant { role: "cluster-viewer" }), message!(Grant { role: "operator", project: "shop" })];
     check! {
-        "CreateProject" also manifest CreateProjectRequest { name: "shop", quota: quota.clone(), labels: labels() };
+        "CreateProject" + manifest CreateProjectRequest { name: "shop", quota: quota.clone(), labels: labels() };
         "UpdateProject" UpdateProjectRequest { name: "shop", set_quota: quota, remove_quota: texts(["cpus"]), remove_labels: texts(["old"]) };
         "DeleteProject" DeleteProjectRequest { name: "shop" };
-        "CreateAccount" also manifest CreateAccountRequest { name: "a", grants: grants.clone(), labels: labels() };
+        "CreateAccount" + manifest CreateAccountRequest { name: "a", grants: grants.clone(), labels: labels() };
         "UpdateAccount" UpdateAccountRequest { name: "a", give: &grants[..1], take: &grants[1..] };
         "DeleteAccount" DeleteAccountRequest { name: "a" };
-        "CreateRole" also manifest CreateRoleRequest { name: "a", rights: texts(["vm.power", "vm.read"]) };
+        "CreateRole" + manifest CreateRoleRequest { name: "a", rights: texts(["vm.power", "vm.read"]) };
         "UpdateRole" UpdateRoleRequest { name: "a", rights: texts(["vm.*"]) };
         "DeleteRole" DeleteRoleRequest { name: "a" };
         "CreateSecret" CreateSecretRequest { project: "shop", name: "a", data: FILE_TEXT };

@@ -74,7 +74,7 @@ export async function seedSmall(cluster: Cluster): Promise<void> {
   for (const vm of vms) await api.call(VmService.method.createVm, vm);
   const spec = { performance: Performance.STANDARD, cpus: 4, memoryBytes: 16n * GIB, image: "windows-2025" };
   await api.call(VmService.method.createVm, { name: "accounting", spec: { ...spec, runStrategy: RunStrategy.HALTED } });
-  await api.call(VmService.method.createVm, { project: "analytics", name: "warehouse", spec: { ...spec, memoryBytes: 768n * GIB } });
+  await api.call(VmService.method.createVm, { project: "analytics", name: "warehouse", spec: { ...spec, memoryBytes: 390n * GIB } });
   await until("the VMs run", async () => {
     const listed = await api.call(VmService.method.listVms, {});
     return listed.vms.filter((vm) => vm.status?.phase === VmPhase.RUNNING).length === vms.length;
