@@ -18,7 +18,7 @@ pub(crate) struct Args {
     /// Debian release whose packages are included; may be repeated
     #[arg(long = "release", value_name = "CODENAME", default_values = ["bookworm", "trixie"])]
     releases: Vec<String>,
-    /// Guest image to include, a directory in images/; may be repeated
+    /// Guest image to include, a directory in images/, such as kube-node for guest clusters; may be repeated
     #[arg(long = "image", value_name = "NAME", default_values = ["tiny", "debian"])]
     images: Vec<String>,
     #[command(flatten)]

@@ -7,6 +7,7 @@
 
 pub(crate) mod apt;
 mod check;
+pub(crate) mod conda;
 #[cfg(test)]
 mod tiny_seed_tests;
 
@@ -27,8 +28,8 @@ use apt::Archive;
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct Args {
-    /// Name of the recipe, a directory in images/: tiny, debian, metal or probe; or appliance, the system image for hosts
-    /// and controllers
+    /// Name of the recipe, a directory in images/: tiny, debian, kube-node, metal or probe; or appliance, the system image
+    /// for hosts and controllers
     name: String,
     /// Print only the path of the disk
     #[arg(long, conflicts_with = "json")]
@@ -82,10 +83,29 @@ struct Recipe {
     /// build uses their files.
     #[serde(default)]
     install: bool,
+    /// Packages of conda-forge as `NAME=VERSION`, which the build finds in `$CONDA`.
+    #[serde(default)]
+    conda: Vec<String>,
+    /// Recipe whose disk the build changes; it finds it in `$BASE`.
+    base: Option<String>,
+    /// Whether the build adds the archives of [`CONTAINER_IMAGES`], which it finds in `$CONTAINER_IMAGES`.
+    #[serde(default)]
+    takes_container_images: bool,
     /// Typical time of a build in seconds, shown when it starts.
     build_takes_s: u64,
     /// What `--check` expects of a boot.
     check: Option<check::BootCheck>,
+}
+
+/// Environment variable that names a directory with archives of container images, as `docker save` writes them.
+const CONTAINER_IMAGES: &str = "BERTH_CONTAINER_IMAGES";
+
+/// What a build uses besides its recipe.
+struct Inputs {
+    /// From Debian, each as `name version`.
+    packages: Vec<String>,
+    base: Option<Image>,
+    container_images: Vec<PathBuf>,
 }
 
 /// Paths relative to `images/`, with the contents.
@@ -130,21 +150,57 @@ pub(crate) fn check(name: &str) -> Result<()> {
 /// # Errors
 /// When the recipe is unknown, the mirror cannot be reached and no earlier package list exists, or the build fails.
 pub(crate) fn ensure(name: &str, refresh: bool) -> Result<Image> {
-    let (recipe, files) = read_recipe(name)?;
+    ensure_with(name, refresh, std::env::var_os(CONTAINER_IMAGES).as_deref().map(Path::new))
+}
+
+/// Returns the directory with the conda packages of a recipe.
+///
+/// # Errors
+/// When the recipe is unknown, or they cannot be fetched.
+pub(crate) fn conda_packages(name: &str) -> Result<PathBuf> {
+    conda::ensure(&read_recipe(name)?.0.conda)
+}
+
+fn ensure_with(name: &str, refresh: bool, container_images: Option<&Path>) -> Result<Image> {
+    let (recipe, mut files) = read_recipe(name)?;
+    let container_images = container_images.filter(|_| recipe.takes_container_images);
+    let container_images = container_images.map(archives_in).transpose()?.unwrap_or_default();
+    for archive in &container_images {
+        files.push(("container image".to_owned(), file_sha256(archive)?.into()));
+    }
+    let base = recipe.base.as_deref().map(|base| ensure_with(base, refresh, None)).transpose()?;
+    files.extend(base.iter().map(|base| ("base".to_owned(), base.sha256.clone().into())));
     let cache = checkout::cache()?;
     let images = cache.join("images");
     fs::create_dir_all(&images).with_context(|| format!("cannot create {}", images.display()))?;
     let _lock = lock(&images.join(format!("{name}.lock")), name)?;
 
     let archive = Archive::open(&cache.join("apt").join(&recipe.release), &recipe.release)?;
-    archive.refresh(refresh)?;
-    let packages = archive.resolve(recipe.kernel.as_deref(), &recipe.packages, recipe.install)?;
+    let packages = if let Some(base) = &base {
+        base.packages.clone()
+    } else {
+        archive.refresh(refresh)?;
+        archive.resolve(recipe.kernel.as_deref(), &recipe.packages, recipe.install)?
+    };
     let key = key(&files, &packages);
     let dir = images.join(format!("{name}-{}", &key[..16]));
     if let Some(image) = read_finished(&dir)? {
         return Ok(image);
     }
-    build(name, &recipe, &archive, packages, &images, &dir)
+    build(name, &recipe, &archive, Inputs { packages, base, container_images }, &images, &dir)
+}
+
+/// The files `*.tar` of a directory, sorted.
+fn archives_in(dir: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::canonicalize(dir).and_then(fs::read_dir);
+    let entries = entries.with_context(|| format!("cannot read {}, which {CONTAINER_IMAGES} names", dir.display()))?;
+    let mut archives = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    archives.retain(|path| path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("tar")));
+    if archives.is_empty() {
+        bail!("{}, which {CONTAINER_IMAGES} names, has no file *.tar", dir.display());
+    }
+    archives.sort();
+    Ok(archives)
 }
 
 fn recipes() -> Result<Vec<String>> {
@@ -247,14 +303,8 @@ fn read_finished(dir: &Path) -> Result<Option<Image>> {
 }
 
 /// Builds in a temporary directory and renames it when it is complete.
-fn build(
-    name: &str,
-    recipe: &Recipe,
-    archive: &Archive,
-    packages: Vec<String>,
-    images: &Path,
-    dir: &Path,
-) -> Result<Image> {
+fn build(name: &str, recipe: &Recipe, archive: &Archive, inputs: Inputs, images: &Path, dir: &Path) -> Result<Image> {
+    let Inputs { packages, base, container_images } = inputs;
     let started = Instant::now();
     eprintln!("image {name}: building, about {} s", recipe.build_takes_s);
     let scratch = tempfile::Builder::new()
@@ -262,10 +312,14 @@ fn build(
         .tempdir_in(images)
         .context("cannot create a temporary directory")?;
     let (debs, work, out) = (scratch.path().join("packages"), scratch.path().join("work"), scratch.path().join("out"));
-    for dir in [&debs, &work, &out] {
+    let containers = scratch.path().join("containers");
+    for dir in [&debs, &work, &out, &containers] {
         fs::create_dir(dir)?;
     }
-    if !recipe.install {
+    for archive in &container_images {
+        std::os::unix::fs::symlink(archive, containers.join(archive.file_name().unwrap_or_default()))?;
+    }
+    if !recipe.install && base.is_none() {
         eprintln!("image {name}: fetching {}", packages.join(", "));
         archive.download(&packages, &debs)?;
     }
@@ -283,7 +337,12 @@ fn build(
         .env("RELEASE", &recipe.release)
         .env("SOURCES", archive.sources_list())
         .env("INSTALL", recipe.kernel.iter().chain(&recipe.packages).cloned().collect::<Vec<_>>().join(","))
+        .env("CONTAINER_IMAGES", &containers)
+        .envs(base.map(|base| ("BASE", base.path)))
         .env("LC_ALL", "C.UTF-8");
+    if !recipe.conda.is_empty() {
+        command.env("CONDA", conda::ensure(&recipe.conda)?);
+    }
     run_build(name, &mut command, started)?;
 
     let image = Image {
@@ -369,7 +428,7 @@ mod tests {
     fn all_recipes_are_valid() {
         for name in recipes().unwrap() {
             let (recipe, files) = read_recipe(&name).unwrap();
-            assert!(!recipe.packages.is_empty(), "{name}");
+            assert_eq!(recipe.packages.is_empty(), recipe.base.is_some(), "{name}");
             assert!(files.iter().any(|(path, _)| path == "lib/disk.sh"), "{name}");
         }
     }
@@ -378,6 +437,15 @@ mod tests {
     fn unknown_recipe_error_lists_known_ones() {
         let error = read_recipe("windows").unwrap_err().to_string();
         assert!(error.contains("tiny"), "{error}");
+    }
+
+    #[test]
+    fn directory_of_container_images_needs_an_archive() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("README"), "").unwrap();
+        assert!(archives_in(dir.path()).unwrap_err().to_string().contains("has no file *.tar"));
+        fs::write(dir.path().join("csi.tar"), "").unwrap();
+        assert_eq!(archives_in(dir.path()).unwrap().len(), 1);
     }
 
     #[test]
