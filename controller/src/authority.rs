@@ -296,7 +296,7 @@ pub(crate) async fn maintain_own_certificate(
 ) {
     let mut last_seen = None;
     // A member that has just started does not know the current state yet.
-    while let Some(authority) = wait_for_authority_change(&control, last_seen.as_ref()).await {
+    while let Some(authority) = wait_for_authority_change(&control, &credentials, last_seen.as_ref()).await {
         wait_until_caught_up(&control).await;
         let authority = control.applied_state().authority.clone().unwrap_or(authority);
         let follows = authority.trusted_certificates().is_none_or(|authorities| {
@@ -309,12 +309,14 @@ pub(crate) async fn maintain_own_certificate(
             }
         });
         last_seen = Some(authority);
+        let mut addresses = addresses.clone();
+        addresses.1.extend(name_for_guest_clusters(&control));
         let has_all_names = addresses.1.iter().all(|shared| credentials.is_valid_at(shared));
         if follows && has_all_names && !credentials.needs_renewal(SystemTime::now()) {
             continue;
         }
         let view = control.applied_state();
-        let (credentials, control, addresses) = (credentials.clone(), control.clone(), addresses.clone());
+        let (credentials, control) = (credentials.clone(), control.clone());
         let renewed = tokio::task::spawn_blocking(move || renew(&control, &view, &credentials, &addresses)).await;
         match renewed.context("the renewal panicked").flatten() {
             Ok(()) => tracing::info!("renewed the certificate of this controller"),
@@ -330,12 +332,27 @@ pub(crate) async fn maintain_own_certificate(
 /// Returns the authority when it differs from `seen`, or when it is time to check the certificate again.
 async fn wait_for_authority_change(
     control: &Control,
+    credentials: &Credentials,
     last_seen: Option<&Arc<AuthorityState>>,
 ) -> Option<Arc<AuthorityState>> {
-    match tokio::time::timeout(CERTIFICATE_CHECK_INTERVAL, control.wait_authority_change(last_seen)).await {
-        Ok(changed) => changed,
-        Err(_) => control.applied_state().authority.clone(),
+    /// Far less than the first node of a guest cluster takes to boot.
+    const NAME_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+    let name_is_missing = async {
+        loop {
+            tokio::time::sleep(NAME_CHECK_INTERVAL).await;
+            if name_for_guest_clusters(control).is_some_and(|name| !credentials.is_valid_at(&name)) {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        changed = control.wait_authority_change(last_seen) => changed,
+        _ = tokio::time::timeout(CERTIFICATE_CHECK_INTERVAL, name_is_missing) => control.applied_state().authority.clone(),
     }
+}
+
+fn name_for_guest_clusters(control: &Control) -> Option<String> {
+    (!control.applied_state().guest_clusters.is_empty()).then(|| crate::guest_cluster::CONTROLLERS_NAME.to_owned())
 }
 
 fn renew(

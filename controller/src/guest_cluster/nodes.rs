@@ -1,0 +1,161 @@
+//! The Nodes of a guest cluster: their tokens, labels and taints, and their drain.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use berth_control::guest_cluster::SurveyedNode;
+use berth_model::guest_cluster::{GuestNode, POOL_LABEL};
+use berth_model::{Millis, Name};
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use super::Call;
+use super::client::{Client, items, segment, text};
+use super::kubeadm::{CONTROL_PLANE_ROLE, control_plane_taint, is_control_plane_reserved, taint};
+use crate::environment::now;
+
+pub(super) const NODES: &str = "/api/v1/nodes";
+/// An hour, and another in case the clock of the guest is ahead.
+const TOKEN_LIFETIME: Millis = Millis(2 * 3600 * 1000);
+
+pub(super) async fn survey(api: &mut Client) -> Result<Vec<SurveyedNode>, String> {
+    let surveyed = |node: &Value| {
+        let is_ready = is_ready(node);
+        Some(SurveyedNode {
+            // Not cleaned, which could change it: it is only compared.
+            name: node["metadata"]["name"].as_str()?.chars().take(253).collect(),
+            is_ready,
+            message: if is_ready { String::new() } else { text(&ready_condition(node)["message"]) },
+            version: text(&node["status"]["nodeInfo"]["kubeletVersion"]).chars().take(40).collect(),
+        })
+    };
+    api.list(NODES, "", surveyed).await
+}
+
+pub(super) async fn admit(call: &Call<'_>, api: &mut Client, name: &Name) -> Result<(), String> {
+    let token = call.keys.join_token(name);
+    let fields = [
+        ("description", format!("Lets node {name} join")),
+        ("expiration", now().plus(TOKEN_LIFETIME).to_string()),
+        ("usage-bootstrap-authentication", "true".into()),
+        ("usage-bootstrap-signing", "true".into()),
+        ("auth-extra-groups", "system:bootstrappers:kubeadm:default-node-token".into()),
+        ("token-id", token.id.clone()),
+        ("token-secret", token.secret),
+    ];
+    let secret = json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "type": "bootstrap.kubernetes.io/token",
+        "metadata": {"name": format!("bootstrap-token-{}", token.id)},
+        "data": fields.into_iter().map(|(key, value)| (key, STANDARD.encode(value))).collect::<Value>(),
+    });
+    api.apply(&token_path(call, name), &secret).await?.success().map(drop)
+}
+
+pub(super) async fn welcome(call: &Call<'_>, api: &mut Client, node: &GuestNode) -> Result<(), String> {
+    let mut labels = json!({POOL_LABEL: node.pool.as_str()});
+    if let Some(zone) = call.infrastructure.zone_of(node.vm) {
+        labels["topology.kubernetes.io/zone"] = json!(zone.as_str());
+    }
+    if let Some(instance_type) = &node.template.instance_type {
+        labels["node.kubernetes.io/instance-type"] = json!(instance_type.as_str());
+    }
+    for (key, value) in &node.template.labels {
+        labels[key] = json!(value);
+    }
+    // KubeVirt's CSI driver looks for the VM in this namespace.
+    let annotations = json!({"cluster.x-k8s.io/cluster-namespace": call.cluster.meta.project.as_str()});
+    let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
+    let found = api.patch(&format!("{NODES}/{}", node.name), &patch).await?.ok_or("its Node does not exist")?;
+    set_taints(api, &found, &node.template.taints.iter().map(taint).collect::<Vec<_>>(), true).await?;
+    api.delete(&token_path(call, &node.name)).await?;
+    reserve_control_plane(call, api).await
+}
+
+pub(super) async fn drain(call: &Call<'_>, api: &mut Client, name: &Name) -> Result<(), String> {
+    // The pods of the last worker go there.
+    reserve_control_plane(call, api).await?;
+    let Some(node) = api.patch(&format!("{NODES}/{name}"), &json!({"spec": {"unschedulable": true}})).await? else {
+        return Ok(());
+    };
+    let is_alive = is_ready(&node);
+    let must_leave = |pod: &Value| {
+        let (metadata, is_ending) = (&pod["metadata"], !pod["metadata"]["deletionTimestamp"].is_null());
+        let stays = items(&metadata["ownerReferences"]).iter().any(|owner| owner["kind"] == "DaemonSet")
+            || !metadata["annotations"]["kubernetes.io/config.mirror"].is_null()
+            || matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
+            // Only its kubelet could confirm the end.
+            || (is_ending && !is_alive);
+        let path = format!("{}/pods/{}", segment(metadata["namespace"].as_str()?), segment(metadata["name"].as_str()?));
+        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": metadata["name"]}});
+        let title = format!("{}/{}", text(&metadata["namespace"]), text(&metadata["name"]));
+        (!stays).then_some((title, path, eviction, is_ending))
+    };
+    let pods = api.list("/api/v1/pods", &format!("fieldSelector=spec.nodeName%3D{name}&"), must_leave).await?;
+    let mut refusal = None;
+    for (title, path, eviction, _) in pods.iter().filter(|(.., is_ending)| !is_ending) {
+        let answer = api.post(&format!("/api/v1/namespaces/{path}/eviction"), eviction).await?;
+        let reason = if answer.status == StatusCode::TOO_MANY_REQUESTS {
+            let cause = &answer.body["details"]["causes"][0]["message"];
+            Some(text(if cause.is_null() { &answer.body["message"] } else { cause }))
+        } else {
+            answer.found().err()
+        };
+        refusal = refusal.or_else(|| Some(format!("pod {title} cannot be evicted yet: {}", reason?)));
+    }
+    match (refusal, pods.as_slice()) {
+        (Some(refusal), _) => Err(refusal),
+        (None, []) => Ok(()),
+        (None, [(title, ..)]) => Err(format!("pod {title} is ending")),
+        (None, [(title, ..), others @ ..]) => Err(format!("pod {title} and {} more are ending", others.len())),
+    }
+}
+
+pub(super) async fn forget(call: &Call<'_>, api: &mut Client, name: &Name) -> Result<(), String> {
+    api.delete(&token_path(call, name)).await?;
+    api.delete(&format!("{NODES}/{name}")).await?;
+    reserve_control_plane(call, api).await
+}
+
+/// Keeps ordinary pods off the control plane exactly while the cluster has workers.
+async fn reserve_control_plane(call: &Call<'_>, api: &mut Client) -> Result<(), String> {
+    let is_requested =
+        call.cluster.spec.control_plane.template.taints.iter().any(|taint| taint.key == CONTROL_PLANE_ROLE);
+    let is_reserved = is_requested || is_control_plane_reserved(call.cluster);
+    let query = format!("labelSelector={}&", segment(CONTROL_PLANE_ROLE));
+    for node in
+        api.list(NODES, &query, |node| Some(json!({"metadata": node["metadata"], "spec": node["spec"]}))).await?
+    {
+        set_taints(api, &node, &[control_plane_taint()], is_reserved).await?;
+    }
+    Ok(())
+}
+
+/// Adds or removes these taints, and keeps all others.
+async fn set_taints(api: &mut Client, node: &Value, taints: &[Value], are_wanted: bool) -> Result<(), String> {
+    let is_in = |list: &[Value], taint: &Value| {
+        list.iter().any(|other| other["key"] == taint["key"] && other["effect"] == taint["effect"])
+    };
+    let present = items(&node["spec"]["taints"]);
+    if taints.iter().all(|taint| is_in(present, taint) == are_wanted) {
+        return Ok(());
+    }
+    let kept = present.iter().filter(|taint| !is_in(taints, taint));
+    let all: Vec<_> = kept.chain(taints.iter().filter(|_| are_wanted)).collect();
+    // The list is replaced as a whole, so the patch must fail if Kubernetes has changed it meanwhile.
+    let patch = json!({"metadata": {"resourceVersion": node["metadata"]["resourceVersion"]}, "spec": {"taints": all}});
+    let name = segment(node["metadata"]["name"].as_str().unwrap_or_default());
+    api.patch(&format!("{NODES}/{name}"), &patch).await.map(drop)
+}
+
+fn token_path(call: &Call<'_>, node: &Name) -> String {
+    format!("/api/v1/namespaces/kube-system/secrets/bootstrap-token-{}", call.keys.join_token(node).id)
+}
+
+fn ready_condition(node: &Value) -> &Value {
+    items(&node["status"]["conditions"]).iter().find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null)
+}
+
+fn is_ready(node: &Value) -> bool {
+    ready_condition(node)["status"] == "True"
+}

@@ -1,0 +1,218 @@
+//! What is rendered for a cluster. The module `soak` gives it to a real Kubernetes.
+
+mod soak;
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::process::Command;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use berth_model::guest_cluster::{
+    Addons, GuestClusterSpec, GuestNetworking, NodePool, NodeStage, NodeTemplate, ObservedGuestCluster, PodNetwork,
+};
+use berth_model::placement::Rules;
+use berth_model::session::UserData;
+use berth_model::testing::{meta, name, vm, vm_spec};
+use berth_model::vm::Performance;
+use berth_model::{Bytes, Millis};
+use serde_json::Value;
+use tokio::net::TcpStream;
+
+use super::*;
+
+/// The machines of `soak`, by their VMs.
+#[derive(Default)]
+struct Machines(BTreeMap<VmUid, Ipv4Addr>);
+
+#[async_trait]
+impl Infrastructure for Machines {
+    async fn connect(&self, vm: VmUid, port: u16) -> Result<DuplexStream, String> {
+        let address = *self.0.get(&vm).ok_or("its VM does not exist")?;
+        let mut stream = TcpStream::connect((address, port)).await.map_err(|error| error.to_string())?;
+        let (near, mut far) = tokio::io::duplex(4096);
+        tokio::spawn(async move { tokio::io::copy_bidirectional(&mut stream, &mut far).await });
+        Ok(near)
+    }
+
+    async fn read_console(&self, _: VmUid) -> Result<Vec<u8>, String> {
+        std::future::pending().await
+    }
+
+    fn zone_of(&self, _: VmUid) -> Option<Name> {
+        Some(name("east"))
+    }
+
+    fn controller_endpoints(&self) -> Vec<SocketAddr> {
+        ["192.0.2.201:7440", "192.0.2.202:7440"].map(|endpoint| endpoint.parse().unwrap()).into()
+    }
+
+    fn controller_authorities(&self) -> Option<String> {
+        Some("authorities".into())
+    }
+}
+
+fn vm_of(position: usize) -> Vm {
+    vm(position as u64 + 1, vm_spec(1, Bytes::gib(2)))
+}
+
+/// A cluster with the nodes `cp-0` to `cp-2`, and `worker-3`.
+fn access(change: impl FnOnce(&mut GuestCluster)) -> GuestAccess {
+    let template = NodeTemplate {
+        instance_type: None,
+        cpus: 1,
+        memory: Bytes::gib(2),
+        performance: Performance::Standard,
+        disk_size: Bytes::gib(10),
+        storage_class: None,
+        rules: Rules::default(),
+        labels: [("node-role.kubernetes.io/edge".into(), "true".into())].into(),
+        taints: vec!["edge=no:PreferNoSchedule".parse().unwrap()],
+    };
+    let pool = |pool, count| NodePool { name: name(pool), count, template: template.clone() };
+    let node = |position| GuestNode {
+        name: name(&format!("{}-{position}", if position < 3 { "cp" } else { "worker" })),
+        vm: vm_of(position).uid(),
+        pool: name(if position < 3 { NodePool::CONTROL_PLANE } else { "workers" }),
+        image: name("kube-node"),
+        template: template.clone(),
+        pod_prefix: format!("10.112.{position}.0/24").parse().ok(),
+        is_founder: position == 0,
+        is_outdated: false,
+        created_at: now(),
+        stage: NodeStage::Waiting,
+        leaves_because: String::new(),
+        is_ready: false,
+        version: String::new(),
+        waits_for: String::new(),
+        has_failed: false,
+        console: String::new(),
+    };
+    let spec = GuestClusterSpec {
+        image: name("kube-node"),
+        control_plane: pool(NodePool::CONTROL_PLANE, 3),
+        workers: vec![pool("workers", 1)],
+        networking: GuestNetworking {
+            node_subnet: "192.0.2.0/24".parse().unwrap(),
+            pod_subnet: "10.112.0.0/16".parse().unwrap(),
+            service_subnet: "10.96.0.0/16".parse().unwrap(),
+            pod_network: PodNetwork::Routed,
+            dns_servers: Vec::new(),
+            api_address: Ipv4Addr::new(192, 0, 2, 100),
+        },
+        addons: Addons {
+            has_cloud_controller: true,
+            storage_classes: vec![name("fast"), name("no")],
+            has_node_exporter: true,
+            ..Addons::default()
+        },
+        ssh_keys: Vec::new(),
+        is_slow: false,
+        replace_after: Millis::seconds(300),
+        drain_timeout: Millis::seconds(300),
+    };
+    let nodes = (0..4).map(node).collect();
+    let mut cluster =
+        GuestCluster { meta: meta(vm_of(9).meta.uid, "no"), spec, nodes, observed: ObservedGuestCluster::default() };
+    change(&mut cluster);
+    let keys = UserData(Port(Machines::default()).make_keys(&cluster, now()).unwrap());
+    GuestAccess { cluster: Arc::new(cluster), keys }
+}
+
+fn cloud_config(access: &GuestAccess, position: usize) -> Value {
+    let text = Port(Machines::default()).user_data(access, &access.cluster.nodes[position], 1450).unwrap();
+    assert!(text.starts_with(b"#cloud-config\n") && text.is_ascii());
+    serde_saphyr::from_slice(&text).unwrap()
+}
+
+/// What cloud-init would write, by path.
+fn files(access: &GuestAccess, position: usize) -> BTreeMap<String, String> {
+    let decode = |file: &Value| {
+        let content = STANDARD.decode(file["content"].as_str().unwrap()).unwrap();
+        (file["path"].as_str().unwrap().to_owned(), String::from_utf8(content).unwrap())
+    };
+    client::items(&cloud_config(access, position)["write_files"]).iter().map(decode).collect()
+}
+
+#[test]
+fn worker_gets_no_key_and_only_its_own_token() {
+    let access = access(|_| {});
+    let [founder, worker] = [0, 3].map(|position| files(&access, position).into_values().collect::<String>());
+    assert_eq!(founder.matches("BEGIN PRIVATE KEY").count(), 4);
+    assert!(!worker.contains("PRIVATE KEY"));
+    let token = |access: &GuestAccess, node| Keys::parse(&access.keys.0).unwrap().join_token(&name(node)).secret;
+    assert!(worker.contains(&token(&access, "worker-3")) && !worker.contains(&token(&access, "cp-0")));
+    assert_ne!(token(&access, "worker-3"), token(&self::access(|_| {}), "worker-3"), "another cluster");
+}
+
+#[test]
+fn only_slow_clusters_lose_probes_and_timeouts() {
+    for is_slow in [false, true] {
+        let all: String = files(&access(|cluster| cluster.spec.is_slow = is_slow), 0).into_values().collect();
+        for setting in ["livenessProbe", "leader-elect", "40m", "tls-private-key-file"] {
+            assert_eq!(all.contains(setting), is_slow, "{setting}");
+        }
+    }
+}
+
+#[test]
+fn own_cni_gets_prefixes_from_kubernetes() {
+    let routed = files(&access(|_| {}), 0);
+    assert!(routed["/etc/cni/net.d/10-berth.conflist"].contains("10.112.0.0/24"));
+    assert!(routed["/etc/berth/node/init.yaml.start"].contains("allocate-node-cidrs"));
+    let own =
+        access(|cluster| (cluster.spec.networking.pod_network, cluster.nodes[0].pod_prefix) = (PodNetwork::Own, None));
+    assert!(files(&own, 0).iter().all(|(path, text)| !path.contains("cni") && !text.contains("allocate-node-cidrs")));
+}
+
+#[test]
+fn comment_of_an_ssh_key_stays_text() {
+    let key = "ssh-ed25519 AAAA \"], runcmd: [x] \\ \u{85}\u{2028}\u{fffe}é #";
+    let config = cloud_config(&access(|cluster| cluster.spec.ssh_keys = vec![key.into()]), 3);
+    assert_eq!(config["ssh_authorized_keys"], serde_json::json!([key]));
+}
+
+#[test]
+fn image_without_kubeadm_says_so() {
+    let config = cloud_config(&access(|_| {}), 3);
+    let check =
+        config["bootcmd"][0][2].as_str().unwrap().replace(">/dev/ttyS0", "").replace(":/usr/local/bin:/opt/bin", "");
+    let output = Command::new("/bin/sh").args(["-c", &check]).env("PATH", "/nonexistent").output().unwrap();
+    assert_eq!(console::parse(&output.stdout).failure.as_deref(), Some("the image has no kubeadm"));
+}
+
+#[test]
+fn node_knows_the_oldest_version_of_the_control_plane() {
+    let access = access(|cluster| {
+        for (node, version) in cluster.nodes.iter_mut().zip(["v1.34.0", "v1.33.10+x", "$(reboot)", "v1.31.0"]) {
+            (node.stage, node.version) = (NodeStage::Joined, version.into());
+        }
+    });
+    assert!(files(&access, 2)["/etc/berth/node/settings"].ends_with("\nCLUSTER_MINOR=33\n"));
+}
+
+#[test]
+fn every_image_of_an_addon_can_be_replaced() {
+    let own = Addons::COMPONENTS.map(|component| (component.to_owned(), format!("own/{component}")));
+    let access = access(|cluster| cluster.spec.addons.images = own.clone().into());
+    let machines = Machines::default();
+    let render = |has_snapshots| {
+        let addons =
+            addons::built_in(&Call::new(&machines, &access).unwrap(), &UserData(b"token".into()), has_snapshots);
+        addons.unwrap().into_iter().flat_map(|(_, objects)| objects).collect::<Value>().to_string()
+    };
+    let all = render(true);
+    assert!(own.iter().all(|(_, image)| all.contains(&format!("\"image\":\"{image}\""))), "{all}");
+    assert!(!all.contains("\"$"), "a variable is left: {all}");
+    assert!(!render(false).contains("csi-snapshotter"));
+}
+
+#[test]
+fn kubeconfig_keeps_names_as_text() {
+    let text = kubeconfig(&access(|_| {}), "a: b", Duration::MAX, now()).unwrap();
+    let config: Value = serde_saphyr::from_str(&text).unwrap();
+    assert_eq!(config["current-context"], "no");
+    assert_eq!(config["users"][0]["name"], "a: b@no");
+    assert_eq!(config["clusters"][0]["cluster"]["server"], "https://192.0.2.100:6443");
+}

@@ -1,0 +1,122 @@
+//! The user data of a node: files, and a service that runs `node.sh` with them.
+
+use std::fmt::Write as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use berth_model::guest_cluster::{API_PORT, GuestCluster, GuestNode, NodeStage};
+use ipnet::Ipv4Net;
+use serde_json::json;
+
+use super::keys::Keys;
+use super::kubeadm;
+
+const DIRECTORY: &str = "/etc/berth/node";
+
+const SERVICE: &str = "[Unit]
+Description=Makes this machine a node of its Kubernetes cluster
+Wants=network-online.target containerd.service
+After=network-online.target containerd.service
+StartLimitIntervalSec=0
+
+[Service]
+ExecStart=/bin/bash /etc/berth/node/node.sh
+Restart=on-failure
+RestartSec=15
+RestartPreventExitStatus=78
+
+[Install]
+WantedBy=multi-user.target
+";
+
+/// Needs nothing but a shell, so that even an image that is no node image at all says so.
+const CHECK_IMAGE: &str = "PATH=$PATH:/usr/local/bin:/opt/bin; for program in kubeadm kubelet containerd; do \
+    command -v $program >/dev/null || { echo berth-node: failed: the image has no $program >/dev/ttyS0; break; }; done";
+
+pub(super) fn render(cluster: &GuestCluster, keys: &Keys, node: &GuestNode, mtu: u16) -> Result<String, String> {
+    let check = json!(["sh", "-c", CHECK_IMAGE]);
+    let start = json!(["systemctl", "enable", "--now", "--no-block", "berth-node.service"]);
+    // cloud-init runs `bootcmd` long before `runcmd`. The image `tiny` knows only the latter.
+    let mut text = format!(
+        "#cloud-config\nmanage_etc_hosts: localhost\nbootcmd:\n  - {check}\nruncmd:\n  - {check}\n  - {start}\n"
+    );
+    if !cluster.spec.ssh_keys.is_empty() {
+        let keys: Vec<_> = cluster.spec.ssh_keys.iter().map(|key| quoted(key)).collect();
+        let _ = writeln!(text, "ssh_authorized_keys: [{}]", keys.join(", "));
+    }
+    text += "write_files:\n";
+    for (path, content) in files(cluster, keys, node, mtu)? {
+        let mode = if path.starts_with(DIRECTORY) { "0600" } else { "0644" };
+        let file = json!({"path": path, "permissions": mode, "encoding": "b64", "content": STANDARD.encode(content)});
+        let _ = writeln!(text, "  - {file}");
+    }
+    Ok(text)
+}
+
+/// Paths and contents.
+fn files(cluster: &GuestCluster, keys: &Keys, node: &GuestNode, mtu: u16) -> Result<Vec<(String, String)>, String> {
+    let token = keys.join_token(&node.name);
+    let mut own = vec![
+        ("node.sh".to_owned(), include_str!("node.sh").to_owned()),
+        ("settings".to_owned(), settings(cluster, node, &token.id)),
+        ("join.yaml".to_owned(), kubeadm::join(cluster, node, &token, &keys.pin()?)),
+    ];
+    if node.is_control_plane() {
+        own.push(("init.yaml.start".to_owned(), kubeadm::init(cluster, node, &token)));
+        own.extend(keys.shared_files()?.into_iter().map(|(path, content)| (format!("pki/{path}"), content)));
+    }
+    let patches = kubeadm::patches(cluster, node).into_iter();
+    own.extend(patches.map(|(name, patch)| (format!("patches/{name}"), patch.to_string())));
+
+    let mut files: Vec<_> = own.into_iter().map(|(name, content)| (format!("{DIRECTORY}/{name}"), content)).collect();
+    files.push(("/etc/systemd/system/berth-node.service".to_owned(), SERVICE.to_owned()));
+    files.extend(node.pod_prefix.map(|prefix| ("/etc/cni/net.d/10-berth.conflist".to_owned(), cni(prefix, mtu))));
+    Ok(files)
+}
+
+/// Variables for `node.sh`. All are numbers, addresses or fixed words, so none needs quotes.
+fn settings(cluster: &GuestCluster, node: &GuestNode, token_id: &str) -> String {
+    let role = match (node.is_founder, node.is_control_plane()) {
+        (true, _) => "founder",
+        (false, true) => "control-plane",
+        (false, false) => "worker",
+    };
+    let networking = &cluster.spec.networking;
+    let running = cluster.nodes.iter().filter(|other| other.is_control_plane() && other.stage == NodeStage::Joined);
+    let oldest = running.filter_map(|other| parse_version(&other.version)).min();
+    format!(
+        "ROLE={role}\nAPI_ADDRESS={}\nAPI_PORT={API_PORT}\nTOKEN_ID={token_id}\nPOD_SUBNET={}\nPOD_PREFIX={}\nCLUSTER_MINOR={}\n",
+        networking.api_address,
+        networking.pod_subnet,
+        node.pod_prefix.map(|prefix| prefix.to_string()).unwrap_or_default(),
+        oldest.map(|[_, minor, _]| minor.to_string()).unwrap_or_default(),
+    )
+}
+
+/// The numbers of a version such as `v1.34.3` or `v1.34.3+custom`.
+pub(super) fn parse_version(version: &str) -> Option<[u32; 3]> {
+    let mut numbers = version.strip_prefix('v')?.split(['.', '-', '+']).map(|number| number.parse().ok());
+    Some([numbers.next()??, numbers.next()??, numbers.next()??])
+}
+
+/// Pods send everything to their node, and the node to the gateway, where Berth routes the prefixes of the other nodes.
+fn cni(prefix: Ipv4Net, mtu: u16) -> String {
+    let addresses =
+        json!({"type": "host-local", "dataDir": "/run/cni-addresses", "ranges": [[{"subnet": prefix.to_string()}]]});
+    let bridge = json!({"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true, "mtu": mtu, "ipam": addresses});
+    let host_ports = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+    json!({"cniVersion": "1.0.0", "name": "berth", "plugins": [bridge, host_ports]}).to_string()
+}
+
+/// A string of YAML in plain ASCII. cloud-init ignores all user data if it contains a character that YAML forbids.
+fn quoted(text: &str) -> String {
+    let escape = |mut quoted: String, character: char| {
+        if character == ' ' || (character.is_ascii_graphic() && !matches!(character, '"' | '\\')) {
+            quoted.push(character);
+        } else {
+            let _ = write!(quoted, "\\U{:08x}", u32::from(character));
+        }
+        quoted
+    };
+    format!("\"{}\"", text.chars().fold(String::new(), escape))
+}
