@@ -4,6 +4,7 @@
 //! A failed phase prints the command that runs it alone.
 
 mod fuzz;
+mod guest_cluster;
 mod installation;
 mod kube;
 mod release;
@@ -80,6 +81,10 @@ enum Part {
     Release,
     /// Use the Kubernetes API with real clients in Python, Go, JavaScript and Rust, and with the virtctl in $VIRTCTL. Needs root
     Kube,
+    /// Create, scale, repair and delete a guest cluster with a real Kubernetes. Needs root and micromamba
+    GuestCluster,
+    /// Use a real guest through the web console in Chromium, from the upload of its image to its deletion. Needs root
+    Web,
 }
 
 /// Histories per phase: enough for every kind of event to occur.
@@ -112,6 +117,12 @@ enum Program {
     WithRelease(&'static Release),
     /// The flow of this client of the Kubernetes API.
     Client(&'static str),
+    /// Cargo, with the programs of Kubernetes in the PATH.
+    WithKubernetes,
+    /// The life of a guest cluster in a lab.
+    GuestCluster,
+    /// The long tests of the web console.
+    Browser,
 }
 
 impl Phase {
@@ -149,9 +160,13 @@ impl Phase {
             Program::Simulation(name) => {
                 checkout::command(&lab::target().join("simulation").join(name).to_string_lossy())
             }
-            Program::Cargo => checkout::cargo(),
+            Program::Cargo | Program::WithKubernetes => checkout::cargo(),
             Program::Search(target) => checkout::command(&fuzz::binary(target).to_string_lossy()),
-            Program::Mixture(..) | Program::WithRelease(_) | Program::Client(_) => checkout::command("./x"),
+            Program::Mixture(..)
+            | Program::WithRelease(_)
+            | Program::Client(_)
+            | Program::GuestCluster
+            | Program::Browser => checkout::command("./x"),
         };
         command.args(&self.words).envs(self.environment.iter().map(|(key, value)| (*key, value)));
         command
@@ -187,6 +202,11 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                 Program::Release("berth-sim"),
                 &format!("histories --scope failover --first {seed} --histories {histories}"),
             );
+            let guest_clusters = Phase::new(
+                "guest clusters with every fault at every step",
+                Program::Release("berth-sim"),
+                &format!("guest-clusters --first {seed} --histories {count}"),
+            );
             firsts
                 .map(|done| {
                     let (first, count) = (seed + done, HISTORIES_AT_ONCE.min(histories - done));
@@ -196,7 +216,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                         &format!("histories --first {first} --histories {count}"),
                     )
                 })
-                .chain([migrations, failovers])
+                .chain([migrations, failovers, guest_clusters])
                 .collect()
         }
         Part::Properties => vec![
@@ -250,6 +270,8 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
         )],
         Part::Release => release::phases(),
         Part::Kube => kube::phases(),
+        Part::Web => vec![Phase::new("life of a guest", Program::Browser, "")],
+        Part::GuestCluster => guest_cluster::phases(),
         Part::Raft => vec![
             Phase::new(
                 "100 power cuts, log",
@@ -351,7 +373,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         }
         let arguments = match args.part {
             // The same build as for the tests, so that it is shared.
-            Part::Kube => return kube::build(),
+            Part::Kube | Part::GuestCluster | Part::Web => return kube::build(),
             Part::Guests
             | Part::Storage
             | Part::Network
@@ -383,7 +405,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let started = std::time::Instant::now();
         let remedy = match &phase.program {
             Program::Search(target) => fuzz::replay(target),
-            Program::Mixture(..) | Program::WithRelease(_) | Program::Client(_) => {
+            Program::GuestCluster => format!("go on in its lab: ./x soak {part} --resume --only '{}'", phase.name),
+            Program::Mixture(..) | Program::WithRelease(_) | Program::Client(_) | Program::WithKubernetes => {
                 format!("alone: ./x soak {part} --only '{}'", phase.name)
             }
             Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => phase.alone(),
@@ -397,6 +420,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             Program::Mixture(release, todays) => release::run_mixture(release, todays),
             Program::WithRelease(release) => release::run_todays_tests(release),
             Program::Client(client) => kube::run(client),
+            Program::Browser => crate::web::test_in_browser(true),
+            Program::WithKubernetes => guest_cluster::run_tests(phase),
+            Program::GuestCluster => guest_cluster::run_in_lab(args.resume),
             Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => {
                 checkout::run(phase.command().envs(tiny.iter().map(|tiny| ("BERTH_IMAGE_TINY", tiny))))
             }

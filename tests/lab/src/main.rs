@@ -76,6 +76,9 @@ struct LabArgs {
     /// Hugepages of 2 MiB for each host
     #[arg(long, default_value_t = 512)]
     hugepages: u64,
+    /// Memory of each host, in MiB
+    #[arg(long, default_value_t = 2048)]
+    memory_mib: u64,
     /// Times of heartbeats, liveness and leases, in percent of the real ones
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     liveness_percent: u16,
@@ -93,6 +96,7 @@ impl LabArgs {
         options.controllers = self.controllers;
         options.hosts = self.hosts;
         options.host_slice.hugepages_2m = self.hugepages;
+        options.host_slice.memory_mib = self.memory_mib;
         options.liveness_percent = self.liveness_percent;
         options.keepers = self.keepers;
         options.keep_running = keep;
