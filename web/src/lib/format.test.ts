@@ -1,6 +1,17 @@
 import { expect, test } from "vitest";
 
-import { ago, bytes, duration, nameError, parseBytes, parseLabels, sentence, sizeInput, words } from "./format";
+import {
+  ago,
+  bytes,
+  duration,
+  nameError,
+  parseBytes,
+  parseLabels,
+  roundSizes,
+  sentence,
+  sizeInput,
+  words,
+} from "./format";
 
 test("sizes are rounded without showing 1024", () => {
   expect([0, 1023, 1536, 2 ** 30 - 1, 250 * 2 ** 40].map(bytes)).toEqual([
@@ -22,6 +33,11 @@ test.each(["", "4", "4G", "4GB", "-1GiB", "1,5GiB", "0.1KiB", "99999999PiB"])("%
 
 test.each([0n, 1n, 1536n << 20n, (1n << 63n) + 1n, 1n << 62n])("size %s survives a form unchanged", (size) => {
   expect(parseBytes(sizeInput(size))).toBe(size);
+});
+
+test("sizes in messages are rounded if they stay distinct", () => {
+  expect(roundSizes("has 280620236KiB, needs 400268MiB")).toBe("has 268 GiB, needs 391 GiB");
+  expect(roundSizes("has 4095MiB, needs 4GiB")).toBe("has 4095MiB, needs 4GiB");
 });
 
 test("durations show their two largest units", () => {

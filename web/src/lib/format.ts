@@ -90,6 +90,14 @@ export function sizeInput(amount: Amount): string {
   return `${value}${UNITS[unit]}`;
 }
 
+/** Rounds exact sizes such as "280620236KiB" in a message, unless different ones would then look equal. */
+export function roundSizes(text: string): string {
+  const long = /\b\d{4,}[KM]iB\b/g;
+  const round = (size: string) => bytes(parseBytes(size) ?? 0);
+  const sizes = new Set(text.match(/\b\d+[KMGT]iB\b/g));
+  return new Set([...sizes].map(round)).size < sizes.size ? text : text.replace(long, round);
+}
+
 /** Reads a whole number that fits into 32 bits. */
 export function parseCount(text: string): number | undefined {
   return /^\d{1,9}$/.test(text.trim()) ? Number(text) : undefined;
@@ -144,6 +152,6 @@ function capitalize(text: string): string {
 export function sentence(text: string): string {
   const trimmed = text.trim();
   if (!trimmed) return "";
-  const begun = /^[a-z]+[ ,]/.test(trimmed) ? capitalize(trimmed) : trimmed;
+  const begun = /^[a-z]+([ ,]|$)/.test(trimmed) ? capitalize(trimmed) : trimmed;
   return /[.!?…]$/.test(begun) ? begun : `${begun}.`;
 }

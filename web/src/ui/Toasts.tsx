@@ -1,4 +1,5 @@
 import { X } from "lucide-react";
+import { createPortal } from "react-dom";
 
 import { useStore } from "@/lib/store";
 
@@ -8,7 +9,8 @@ import { TONE_ICONS } from "./status";
 import { dismiss, toasts } from "./toast";
 
 export function Toasts() {
-  return (
+  // Outside the page, so that they stay readable above the scrim of a dialog.
+  return createPortal(
     <div className="toasts" aria-live="polite">
       {useStore(toasts).map(({ id, tone, text, detail }) => {
         const Icon = TONE_ICONS[tone];
@@ -23,6 +25,7 @@ export function Toasts() {
           </div>
         );
       })}
-    </div>
+    </div>,
+    document.body,
   );
 }

@@ -209,12 +209,7 @@ function Radios<T extends string | number>({
 }
 
 /** A few choices that each need a sentence. */
-export function ChoiceField<T extends string | number>({
-  label,
-  hint,
-  error,
-  ...choices
-}: Described & Choices<T>) {
+export function ChoiceField<T extends string | number>({ label, hint, error, ...choices }: Described & Choices<T>) {
   return (
     <fieldset className="field">
       <legend>{label}</legend>

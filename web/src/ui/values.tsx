@@ -88,7 +88,16 @@ export function Code({ text, label = "Text" }: { text: string; label?: string | 
   return (
     <div className="code">
       <pre tabIndex={0} role="group" aria-label={label}>
-        {text}
+        {/* A line must not break after the hyphens of an option. */}
+        {text.split(/(--[\w-]+)/).map((part, index) =>
+          index % 2 === 0 ? (
+            part
+          ) : (
+            <span key={index} className="nowrap">
+              {part}
+            </span>
+          ),
+        )}
       </pre>
       <CopyButton text={text} label={`Copy ${label.toLowerCase()}`} />
     </div>

@@ -8,7 +8,7 @@ import { Consistency } from "@/gen/berth/v1/common_pb";
 import { HistoryService, ObjectKind } from "@/gen/berth/v1/history_pb";
 import { ImageService } from "@/gen/berth/v1/image_pb";
 import { VmPhase } from "@/gen/berth/v1/vm_pb";
-import { bytes, count, enumLabel, plural, sentence, words } from "@/lib/format";
+import { bytes, count, enumLabel, plural, roundSizes, sentence, words } from "@/lib/format";
 import { hostPath, vmPath } from "@/lib/paths";
 import { phaseTone } from "@/pages/vms/phase";
 import { Card, Code, Empty, Grid, LinkButton, Loaded, Meter, Page, Stack, Stat, Time, TONE_ICONS } from "@/ui";
@@ -77,6 +77,7 @@ function Figures({ summary, cluster }: { summary: GetSummaryResponse; cluster: C
         <Stat
           label="Controllers reachable"
           value={reachable}
+          href="/controllers"
           detail={`of ${cluster.members.length}, ${cluster.leader ? `led by ${cluster.leader}` : "without a leader"}`}
           tone={cluster.leader ? (reachable < cluster.members.length ? "warn" : undefined) : "bad"}
         />
@@ -146,7 +147,9 @@ function NeedsAttention({ groups, cluster }: { groups: readonly Group[]; cluster
               <h3>{title}</h3>
               {first.slice(0, FINDINGS_SHOWN).map(({ project, name, message }) => (
                 <p key={`${project}/${name}`} title={message}>
-                  <ObjectName kind={kind} project={project} name={name} /> {sentence(message)}
+                  <ObjectName kind={kind} project={project} name={name} />
+                  {name && " · "}
+                  {sentence(roundSizes(message))}
                 </p>
               ))}
               {total > FINDINGS_SHOWN && <p>and {count(total - FINDINGS_SHOWN)} more</p>}

@@ -2,18 +2,19 @@
 import { useCan, useRead } from "@/api";
 import { PageSize } from "@/gen/berth/v1/common_pb";
 import { type Assignment, type Explanation, type HostVerdict, type Vm, VmService } from "@/gen/berth/v1/vm_pb";
-import { bytes, count, plural, sentence } from "@/lib/format";
+import { bytes, count, plural, roundSizes, sentence } from "@/lib/format";
 import { Badge, Card, type Column, Loaded, Notice, Properties, Table, Time } from "@/ui";
 
 import { whyBehind } from "./reasons";
 import { refOf } from "./vm";
 import { HostLink } from "./VmTable";
 
-const HOSTS_IN_FORECAST = 4;
+const REASONS_IN_FORECAST = 4;
+const NAMES_PER_REASON = 3;
 
 function reason(verdict: HostVerdict, { hosts }: Explanation): string {
   const best = hosts[0];
-  if (!verdict.fits) return sentence(verdict.why);
+  if (!verdict.fits) return sentence(roundSizes(verdict.why));
   return !best || verdict === best ? "The best choice now." : sentence(whyBehind(verdict, best));
 }
 
@@ -34,7 +35,11 @@ function NoHost({
 
 export function Forecast({ explanation }: { explanation: Explanation }) {
   const { chosen, lookedAt, hosts } = explanation;
-  const others = hosts.filter(({ host }) => host !== chosen).slice(0, HOSTS_IN_FORECAST);
+  const byReason = Map.groupBy(
+    hosts.filter(({ host }) => host !== chosen),
+    (verdict) => reason(verdict, explanation),
+  );
+  const others = [...byReason].slice(0, REASONS_IN_FORECAST);
   return (
     <>
       {chosen ? (
@@ -46,9 +51,16 @@ export function Forecast({ explanation }: { explanation: Explanation }) {
       )}
       {others.length > 0 && (
         <ul className="verdicts" aria-label="Other hosts">
-          {others.map((verdict) => (
-            <li key={verdict.host} data-tone={verdict.fits ? "neutral" : "warn"}>
-              <strong>{verdict.host}</strong> <span className="muted">{reason(verdict, explanation)}</span>
+          {others.map(([why, verdicts]) => (
+            <li key={why} data-tone={verdicts[0]?.fits ? "neutral" : "warn"}>
+              <strong>
+                {verdicts
+                  .slice(0, NAMES_PER_REASON)
+                  .map(({ host }) => host)
+                  .join(", ")}
+                {verdicts.length > NAMES_PER_REASON && " and others"}
+              </strong>
+              <p className="muted">{why}</p>
             </li>
           ))}
         </ul>

@@ -5,7 +5,7 @@ import { ObjectKind } from "@/gen/berth/v1/history_pb";
 import { type Migration, MigrationService } from "@/gen/berth/v1/migration_pb";
 import { MigrationState, Protection } from "@/gen/berth/v1/mobility_pb";
 import { RunStrategy, StopReason, type Vm } from "@/gen/berth/v1/vm_pb";
-import { bytes, duration, enumLabel, sentence } from "@/lib/format";
+import { bytes, duration, enumLabel, roundSizes, sentence } from "@/lib/format";
 import { vmPath } from "@/lib/paths";
 import {
   Button,
@@ -57,7 +57,7 @@ export function Summary({ vm }: { vm: Vm }) {
     <>
       {status?.message && (
         <Notice tone={tone === "good" ? "info" : tone} action={why}>
-          {sentence(status.message)}
+          {sentence(roundSizes(status.message))}
         </Notice>
       )}
       {observed?.degraded.map((text) => (
