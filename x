@@ -30,6 +30,7 @@ hosts     util-linux                  unshare
 tests     btrfs-progs                 mkfs.btrfs
 tests     xfsprogs                    mkfs.xfs
 tests     libeatmydata1               /usr/lib/*/libeatmydata.so
+tests     openssl                     openssl
 tests     prometheus                  promtool
 images    mmdebstrap                  mmdebstrap
 images    debian-archive-keyring      /usr/share/keyrings/debian-archive-keyring.gpg
@@ -47,11 +48,9 @@ package   help2man                    help2man
 soak      bindfs                      bindfs
 soak      ipmitool                    ipmitool
 soak      openipmi                    ipmi_sim
-soak      openssl                     openssl
 soak      python3-venv                /usr/lib/python3*/ensurepip/__init__.py
 soak      lintian                     lintian
 bench     etcd-server                 etcd
-bench     openssl                     openssl
 NEEDED
 }
 
@@ -77,6 +76,8 @@ missing_packages() {
         present "$probe" || echo "$package"
     done < <(needed)
     missing_for_web
+    # Ubuntu has Chromium only as a snap, which its users install themselves.
+    [ "$(os_release ID)" != debian ] || present "${BERTH_CHROMIUM:-chromium}" || echo chromium
 }
 
 # What the build of the web console lacks. Where the distribution's Node.js is too old, xtask installs one with pip or micromamba.

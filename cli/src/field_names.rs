@@ -15,7 +15,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("dns.search", &["dns-search"]),
     ("dns.servers", &["dns-server"]),
     ("dns.policy", &["dns-policy"]),
-    ("nics", &["network"]),
+    ("nics", &["network", "prefix", "allow-prefix"]),
     ("vms", &["selector"]),
     ("ports", &["port"]),
     ("endpoints", &["fixed-endpoint"]),
@@ -59,6 +59,13 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("give", &["grant"]),
     ("take", &["revoke"]),
     ("address", &["address", "allow-address"]),
+    ("control_plane.memory", &["control-plane-memory"]),
+    ("workers", &["workers", "worker-memory", "pool"]),
+    ("dns_servers", &["dns-server"]),
+    ("storage_classes", &["csi-storage-class"]),
+    ("images", &["addon-image"]),
+    ("addons", &["addon", "cni"]),
+    ("ssh_keys", &["ssh-key"]),
 ];
 
 /// Names the fields in a failure as the command took them.

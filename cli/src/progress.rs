@@ -51,6 +51,16 @@ impl<'a> Progress<'a> {
         }
     }
 
+    /// Prints lines that stay, also on a terminal, unless they were printed before.
+    pub(crate) fn print_once(&mut self, text: &str) {
+        if self.printed.insert(text.to_owned()) {
+            match &self.spinner {
+                Some(spinner) => spinner.suspend(|| self.printer.print_note(text)),
+                None => self.printer.print_note(text),
+            }
+        }
+    }
+
     /// Shows amount and speed on a terminal, and otherwise only the phase.
     pub(crate) fn update_transfer(&mut self, subject: &str, state: &ProgressView) {
         let text = if self.is_redrawn() { render::job::progress(state) } else { state.phase.clone() };

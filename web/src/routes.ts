@@ -1,5 +1,29 @@
 // Every page with its URL, and the entries of the side bar.
-import { Archive, ArrowRightLeft, Camera, Crown, Database, Disc3, Folder, Globe, HardDrive, LayoutDashboard, LayoutGrid, LifeBuoy, ListChecks, LockKeyhole, Monitor, Network, ScrollText, Server, Shield, ShipWheel, Split, Users, Waypoints } from "lucide-react";
+import {
+  Archive,
+  ArrowRightLeft,
+  Camera,
+  Crown,
+  Database,
+  Disc3,
+  Folder,
+  Globe,
+  HardDrive,
+  LayoutDashboard,
+  LayoutGrid,
+  LifeBuoy,
+  ListChecks,
+  LockKeyhole,
+  Monitor,
+  Network,
+  ScrollText,
+  Server,
+  Shield,
+  ShipWheel,
+  Split,
+  Users,
+  Waypoints,
+} from "lucide-react";
 
 import { type NavigationItem, page, type Route } from "@/app/route";
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Subcommand;
 
-use crate::{checkout, image, lab};
+use crate::{checkout, image, lab, web};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Args {
@@ -33,6 +33,14 @@ pub(crate) enum Args {
     Migration(Options),
     /// Measure what the usage history of 250 VMs costs in the daemon, libvirtd and QEMU. Needs root
     Usage(Options),
+    /// Compare the web console in Chromium with 50,000 VMs and with 50: first rows, search, memory, size of the scripts
+    Web {
+        /// Use the programs in this directory, whose berth-hostd has the feature `sim`, instead of building them
+        #[arg(long, value_name = "DIR")]
+        programs: Option<PathBuf>,
+        #[command(flatten)]
+        options: Options,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -43,7 +51,7 @@ pub(crate) struct Options {
     /// Measure with a much smaller load, for a quick look during development
     #[arg(long)]
     quick: bool,
-    /// More options for this subcommand of `berth-bench`
+    /// More options for the program that measures
     #[arg(last = true)]
     more: Vec<String>,
 }
@@ -65,6 +73,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             ("migration", &["berth-bench", "berth-cli", "berth-controller", "berth-hostd"], options)
         }
         Args::Usage(options) => ("usage", fleet, options),
+        Args::Web { programs, options } => return run_in_browser(programs.clone(), options),
     };
     let is_real = matches!(args, Args::VmStart(_) | Args::Disk(_));
     eprintln!("==> building {} (release profile)", packages.join(", "));
@@ -94,6 +103,22 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         command.arg("--guest").arg(guest_program()?);
     }
     checkout::run(command.args(more))
+}
+
+/// `web/e2e/bench.ts` measures this one.
+fn run_in_browser(programs: Option<PathBuf>, Options { json, quick, more }: &Options) -> Result<()> {
+    if programs.is_none() {
+        let packages = ["berth-cli", "berth-controller", "berth-hostd"];
+        eprintln!("==> building {} (release profile)", packages.join(", "));
+        let mut build = checkout::cargo();
+        build.args(["build", "--release", "--bins", "--features", checkout::FEATURES]);
+        checkout::run(build.args(packages.iter().flat_map(|package| ["-p", package])))?;
+    }
+    let programs = std::path::absolute(programs.unwrap_or_else(|| lab::target().join("release")))?;
+    web::ensure()?;
+    let mut command = web::command("npm")?;
+    command.args(["run", "--silent", "bench", "--"]).args(json.then_some("--json")).args(quick.then_some("--quick"));
+    checkout::run(command.args(more).env("BERTH_PROGRAMS", programs))
 }
 
 /// Builds the program that measures inside a guest. It is linked statically, because the guest has no libraries.

@@ -12,7 +12,7 @@ use clap::ValueEnum as _;
 
 use crate::steps::Steps;
 use crate::tools::{self, CARGO_NEXTEST};
-use crate::{checkout, dependencies, image, kubectl, lab, package, provider, released};
+use crate::{checkout, dependencies, image, kubectl, lab, package, provider, released, web};
 use background::Background;
 use report::Reports;
 use rotation::Turn;
@@ -98,7 +98,10 @@ fn run_suites(args: &Args, steps: &mut Steps, reports: &mut Reports) {
 
     let has_its_turn = |package: &&str| *package != "berth-raftsim" || turns.contains(&Turn::Consensus);
     background.add_simulations(SIMULATIONS.into_iter().filter(has_its_turn).collect());
+    steps.run("unit tests of the web console", "run them alone with npm test in web/", || web::run_script("test"));
     if let Some(images) = images {
+        let remedy = "run them alone with npm run e2e in web/";
+        steps.run("web console in a browser", remedy, || web::test_in_browser(false));
         let mut tests = nextest();
         let filter = provide_files(steps, &mut tests, images);
         if needs_server {

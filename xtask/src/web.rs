@@ -11,6 +11,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::checkout::{self, Locked};
+use crate::{image, lab};
 
 /// Has the hash of the sources from which the directory was built. Controllers serve no hidden files.
 const STAMP: &str = ".sources";
@@ -73,6 +74,17 @@ pub(crate) fn ensure() -> Result<PathBuf> {
         fs::write(dist.join(STAMP), key).context("the build of the console has made no web/dist")?;
     }
     Ok(dist)
+}
+
+/// Runs the tests in `web/e2e` in Chromium, against the programs of the dev profile: those of each push, or those of the soak.
+pub(crate) fn test_in_browser(is_soak: bool) -> Result<()> {
+    ensure()?;
+    let mut tests = command("npm")?;
+    tests.args(["run", "--silent", "e2e"]).env("BERTH_PROGRAMS", std::path::absolute(lab::binaries())?);
+    if is_soak {
+        tests.env("BERTH_SOAK", "1").env("BERTH_IMAGE_TINY", image::ensure("tiny", false)?.to_json());
+    }
+    checkout::run(&mut tests)
 }
 
 /// Builds the console, and copies its files to a new directory.

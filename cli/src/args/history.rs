@@ -47,6 +47,8 @@ pub(crate) enum HistoryVerb {
     Drain(HistoryArgs),
     /// Show the changes of a disruption budget, or with --revision its earlier state
     Budget(HistoryArgs),
+    /// Show the changes of a guest cluster, or with --revision its earlier spec
+    Kube(HistoryArgs),
     /// Show the changes of a project, or with --revision its earlier state
     Project(HistoryArgs),
     /// Show the changes of a secret, or with --revision its earlier state; never its content

@@ -148,7 +148,7 @@ pub(crate) struct Update {
 #[derive(Args, Debug, Default)]
 pub(crate) struct NicArgs {
     /// Network in which the VM gets a NIC; may be repeated [default for a new VM: one NIC in `default`]
-    #[arg(long = "network", value_name = "NAME[,mac=ADDRESS][,ip=ADDRESS]", value_parser = parse_nic, help_heading = "Network")]
+    #[arg(long = "network", value_name = "NAME[,mac=ADDRESS][,ip=ADDRESS][,prefix=SUBNET]", value_parser = parse_nic, help_heading = "Network")]
     pub(crate) networks: Vec<v1::NicSpec>,
     /// Do not give the VM a NIC
     #[arg(long, conflicts_with = "networks", help_heading = "Network")]
@@ -179,23 +179,32 @@ pub(crate) enum NicVerb {
         /// IPv4 address of the NIC, from the subnet of its network [default: chosen by the cluster]
         #[arg(long, value_name = "ADDRESS")]
         ip: Option<Ipv4Addr>,
+        /// Subnet behind the guest that the network routes to the NIC; may be repeated
+        #[arg(long = "prefix", value_name = "SUBNET", value_parser = parse_prefix)]
+        prefixes: Vec<String>,
         #[command(flatten)]
         write_args: NicWriteArgs,
     },
-    /// Let a NIC use a further address of its subnet, as keepalived and kube-vip need, or forbid that again
+    /// Let a NIC use a further address of its subnet, as keepalived needs, or a routed prefix, or forbid that again
     #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         /// Name of the VM
         vm: String,
-        /// MAC address of the NIC [default: the one whose subnet contains the address]
+        /// MAC address of the NIC [default: the one whose subnet contains the address; for a prefix, the only one]
         #[arg(long, value_name = "ADDRESS")]
         mac: Option<MacAddress>,
         /// Address that the NIC may use; of several NICs, it leads to the one that announced it last
-        #[arg(long, value_name = "ADDRESS", required_unless_present = "disallow_address")]
+        #[arg(long, value_name = "ADDRESS", required_unless_present_any = ["disallow_address", "allow_prefix", "disallow_prefix"])]
         allow_address: Option<IpAddr>,
         /// Address that the NIC may no longer use
         #[arg(long, value_name = "ADDRESS", conflicts_with = "allow_address")]
         disallow_address: Option<IpAddr>,
+        /// Subnet behind the guest that the network routes to the NIC; may be repeated
+        #[arg(long, value_name = "SUBNET", value_parser = parse_prefix, conflicts_with_all = ["allow_address", "disallow_address"])]
+        allow_prefix: Vec<String>,
+        /// Subnet that is no longer routed to the NIC; may be repeated
+        #[arg(long, value_name = "SUBNET", value_parser = parse_prefix, conflicts_with_all = ["allow_address", "disallow_address"])]
+        disallow_prefix: Vec<String>,
         #[command(flatten)]
         write_args: NicWriteArgs,
     },
@@ -261,7 +270,12 @@ impl NicArgs {
     }
 }
 
-/// Parses `NAME`, which `mac=ADDRESS` and `ip=ADDRESS` may follow.
+/// Returns the spelling that the cluster uses.
+pub(crate) fn parse_prefix(text: &str) -> Result<String, String> {
+    berth_model::network::parse_subnet(text).map(|prefix| prefix.to_string()).map_err(|reason| reason.to_string())
+}
+
+/// Parses `NAME`, which `mac=ADDRESS`, `ip=ADDRESS` and any number of `prefix=SUBNET` may follow.
 fn parse_nic(text: &str) -> Result<v1::NicSpec, String> {
     let mut parts = text.split(',');
     let network = parts.next().unwrap_or_default();
@@ -273,7 +287,8 @@ fn parse_nic(text: &str) -> Result<v1::NicSpec, String> {
             Some(("ip", ip)) => {
                 nic.v4 = ip.parse::<Ipv4Addr>().map_err(|_| format!("{ip:?} is not an IPv4 address"))?.to_string();
             }
-            _ => return Err(format!("{part:?} is neither mac=ADDRESS nor ip=ADDRESS")),
+            Some(("prefix", prefix)) => nic.prefixes.push(parse_prefix(prefix)?),
+            _ => return Err(format!("{part:?} is neither mac=ADDRESS nor ip=ADDRESS nor prefix=SUBNET")),
         }
     }
     Ok(nic)

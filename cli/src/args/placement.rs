@@ -183,7 +183,7 @@ impl PlacementArgs {
     }
 }
 
-fn parse_selector(text: &str) -> Result<Selector, String> {
+pub(super) fn parse_selector(text: &str) -> Result<Selector, String> {
     text.parse()
         .map_err(|reason| format!("{reason}; write terms such as app=web, tier!=db, zone in (a,b), gpu, !old, ssd>1"))
 }
@@ -215,7 +215,7 @@ fn parse_host_preference(text: &str) -> Result<PreferredHostsSpec, String> {
     Ok(PreferredHostsSpec { weight: parse_number("weight", weight)?, hosts: AsText(parse_selector(hosts)?) })
 }
 
-fn parse_toleration(text: &str) -> Result<TolerationSpec, String> {
+pub(super) fn parse_toleration(text: &str) -> Result<TolerationSpec, String> {
     let (marked, effect) = split_effect(text)?;
     let (key, value) = match marked.split_once('=') {
         Some((key, value)) => (key, Some(value.to_owned())),

@@ -12,8 +12,8 @@ use super::apply::{network_object_kind, project_of, title};
 use super::confirm::{can_ask, confirm};
 use super::request::{none_if_not_found, plain_write, send};
 use super::{
-    Session, account, host, image, instancetype, migration, network, network_object, pool, preference, project, secret,
-    vm, volume,
+    Session, account, host, image, instancetype, kube, migration, network, network_object, pool, preference, project,
+    secret, vm, volume,
 };
 use crate::args::{Delete, Output};
 use crate::exit::ExitStatus;
@@ -182,6 +182,9 @@ async fn request_deletion(session: &mut Session<'_>, object: &Object, entry: &De
             let request = v1::DeleteMigrationPolicyRequest { write, name };
             delete!(migration::service_client, delete_migration_policy, request)
         }
+        Object::GuestCluster(_) => {
+            delete!(kube::service_client, delete_guest_cluster, v1::DeleteGuestClusterRequest { write, project, name })
+        }
         Object::DisruptionBudget(_) => {
             let request = v1::DeleteDisruptionBudgetRequest { write, project, name };
             delete!(host::drain::service_client, delete_disruption_budget, request)
@@ -194,7 +197,7 @@ async fn request_deletion(session: &mut Session<'_>, object: &Object, entry: &De
     }
 }
 
-/// VMs and volumes exist until their host has removed them, and until then keep others from being deleted.
+/// VMs, volumes and guest clusters exist until hosts have removed them, and until then keep others from being deleted.
 async fn wait_until_gone(
     session: &mut Session<'_>,
     object: &Object,
@@ -206,6 +209,7 @@ async fn wait_until_gone(
         let exists = match object {
             Object::VirtualMachine(_) => none_if_not_found(vm::get(session, entry.name.clone()).await)?.is_some(),
             Object::Volume(_) => none_if_not_found(volume::read::get(session, entry.name.clone()).await)?.is_some(),
+            Object::GuestCluster(_) => none_if_not_found(kube::get(session, &entry.name).await)?.is_some(),
             _ => false,
         };
         if !exists {

@@ -76,6 +76,7 @@ async fn fetch_manifest(session: &mut Session<'_>, kind: EditableKind, name: &st
         EditableKind::Lb => {
             serde_json::to_value(network_object::get(session, v1::NetworkObjectKind::LoadBalancer, name).await?)
         }
+        EditableKind::Kube => serde_json::to_value(super::kube::get(session, name).await?),
         EditableKind::Budget => serde_json::to_value(budget::get(session, name).await?),
         EditableKind::MigrationPolicy => serde_json::to_value(migration::policy::get(session, name).await?),
         EditableKind::Volume => {

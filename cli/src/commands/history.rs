@@ -185,6 +185,10 @@ pub(super) async fn show_at_revision(
             let budget = berth_view::BudgetView::from(budget);
             session.print(&budget, |style| render::drain::budget(&budget, style))?;
         }
+        Object::GuestCluster(cluster) => {
+            let cluster = berth_view::GuestClusterView::from(cluster);
+            session.print(&cluster, |style| render::guest_cluster::show(&cluster, style))?;
+        }
         Object::StorageClass(class) => {
             let class = StorageClassView::from(class);
             session.print(&class, |style| render::pool::classes(std::slice::from_ref(&class), style))?;

@@ -32,6 +32,7 @@ fn kind_of(path: &str) -> Option<Kind> {
         "drain" => Kind("a drained host", "drained hosts"),
         "migration policy" | "migration-policy" => Kind("a migration policy", "migration policies"),
         "budget" => Kind("a disruption budget", "disruption budgets"),
+        "kube" => Kind("a guest cluster", "guest clusters"),
         "job" => Kind("a job", "jobs"),
         "instancetype" => Kind("an instance type", "instance types"),
         "preference" => Kind("a preference", "preferences"),

@@ -32,9 +32,9 @@ use crate::{input, sizes};
 pub(crate) use network_objects::NetworkObjectSpec;
 use network_objects::{AddressPoolManifest, ExternalAddressManifest, LoadBalancerManifest, NetworkPolicyManifest};
 pub(crate) use objects::{
-    AccountManifest, BudgetManifest, ImageManifest, ImageSpec, InstanceTypeManifest, MigrationPolicyManifest,
-    NetworkManifest, PoolManifest, PreferenceManifest, ProjectManifest, RoleManifest, SecretManifest,
-    StorageClassManifest, VolumeManifest,
+    AccountManifest, BudgetManifest, GuestClusterManifest, ImageManifest, ImageSpec, InstanceTypeManifest,
+    MigrationPolicyManifest, NetworkManifest, PoolManifest, PreferenceManifest, ProjectManifest, RoleManifest,
+    SecretManifest, StorageClassManifest, VolumeManifest,
 };
 pub(crate) use vm::VmManifest;
 use yaml::outline::{Content, Node, Outline};
@@ -124,6 +124,7 @@ kinds! {
     Volume VolumeList VolumeManifest,
     VirtualMachine VirtualMachineList VmManifest,
     ExternalAddress ExternalAddressList ExternalAddressManifest,
+    GuestCluster GuestClusterList GuestClusterManifest,
 }
 
 impl Object {
@@ -136,7 +137,8 @@ impl Object {
             | Self::DisruptionBudget(_)
             | Self::Volume(_)
             | Self::VirtualMachine(_)
-            | Self::ExternalAddress(_) => true,
+            | Self::ExternalAddress(_)
+            | Self::GuestCluster(_) => true,
             Self::Project(_)
             | Self::Role(_)
             | Self::Account(_)

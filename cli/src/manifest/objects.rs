@@ -9,7 +9,8 @@ use berth_proto::v1;
 use berth_view::network::ProviderView;
 use berth_view::pool::{PoolSpecView, StorageClassSpecView, StorageClassStatusView};
 use berth_view::spec::{
-    AsText, BudgetSpec, ByteAmount, GuestSettings, MigrationPolicySpec, Numa, Pages, ProtectionWord, Shape, Smt, Tuning,
+    AsText, BudgetSpec, ByteAmount, GuestClusterSpec, GuestSettings, MigrationPolicySpec, Numa, Pages, ProtectionWord,
+    Shape, Smt, Tuning,
 };
 use serde::{Deserialize, Serialize};
 
@@ -84,6 +85,12 @@ manifests! {
         binary_data: Option<String>,
         #[serde(rename = "size")]
         _size: Ignored,
+    }
+    /// A Kubernetes cluster in VMs.
+    GuestClusterManifest {
+        spec: GuestClusterSpec,
+        #[serde(rename = "status")]
+        _status: Ignored,
     }
     /// Settings for the migrations of a group of VMs.
     MigrationPolicyManifest {

@@ -74,15 +74,30 @@ struct Nic {
     network: Name,
     mac: Option<MacAddress>,
     ip: Option<Ipv4Addr>,
+    #[serde(default)]
+    prefixes: Vec<Prefix>,
+}
+
+#[derive(Deserialize, Debug)]
+#[serde(try_from = "String")]
+struct Prefix(String);
+
+impl TryFrom<String> for Prefix {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        crate::args::network::parse_prefix(&text).map(Self)
+    }
 }
 
 impl From<Nic> for v1::NicSpec {
     fn from(nic: Nic) -> Self {
-        let Nic { network, mac, ip } = nic;
+        let Nic { network, mac, ip, prefixes } = nic;
         Self {
             network: network.to_string(),
             mac: mac.map(|mac| mac.to_string()).unwrap_or_default(),
             v4: ip.map(|ip| ip.to_string()).unwrap_or_default(),
+            prefixes: prefixes.into_iter().map(|Prefix(text)| text).collect(),
         }
     }
 }

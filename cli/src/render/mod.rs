@@ -9,6 +9,7 @@ pub(crate) mod drain;
 pub(crate) mod event;
 pub(crate) mod failover;
 pub(crate) mod guest;
+pub(crate) mod guest_cluster;
 pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod image;

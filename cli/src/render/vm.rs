@@ -156,7 +156,9 @@ pub(crate) fn show(vm: &VmView, style: Style) -> String {
     spec_rows.extend(mobility.into_iter().filter(|(_, text)| !text.is_empty()));
     spec_rows.extend(spec.nics.iter().map(|nic| {
         let mac = if nic.mac.is_empty() { String::new() } else { format!(" with MAC address {}", nic.mac) };
-        ("Network", format!("{}{mac}", nic.network))
+        let routed =
+            if nic.prefixes.is_empty() { String::new() } else { format!(", routed: {}", nic.prefixes.join(", ")) };
+        ("Network", format!("{}{mac}{routed}", nic.network))
     }));
     if !spec.dns.is_default() {
         let list = |texts: &[String]| text_or_dash(&texts.join(", ")).to_owned();

@@ -98,6 +98,7 @@ impl Service {
             Step::UpdateFailoverSettings(request) => {
                 call!(failover::Service::new(context), update_failover_settings, request)
             }
+            Step::CreateGuestCluster(_) | Step::UpdateGuestCluster(_) => Err(error::missing("request")),
             Step::SetBmc(request) => call!(failover::Service::new(context), set_bmc, request),
         }
     }

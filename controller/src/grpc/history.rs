@@ -11,8 +11,8 @@ use berth_model::network::NetworkObjectKind;
 use berth_model::vm::Vm;
 use berth_model::{Name, Revision};
 use berth_proto::convert::{
-    account_to_wire, authority_to_wire, budget_to_wire, failover_settings_to_wire, host_to_wire, host_use,
-    image_to_wire, network_to_wire, project_to_wire, role_to_wire, secret_to_wire, token_to_wire, vm_to_wire,
+    account_to_wire, authority_to_wire, budget_to_wire, failover_settings_to_wire, guest_cluster_to_wire, host_to_wire,
+    host_use, image_to_wire, network_to_wire, project_to_wire, role_to_wire, secret_to_wire, token_to_wire, vm_to_wire,
 };
 use berth_proto::v1;
 use berth_proto::v1::get_at_revision_response::Object;
@@ -64,7 +64,7 @@ impl ObjectSelection {
     }
 }
 
-const fn kind_to_wire(kind: ObjectKind) -> v1::ObjectKind {
+pub(super) const fn kind_to_wire(kind: ObjectKind) -> v1::ObjectKind {
     match kind {
         ObjectKind::Vm => v1::ObjectKind::Vm,
         ObjectKind::Host => v1::ObjectKind::Host,
@@ -89,6 +89,7 @@ const fn kind_to_wire(kind: ObjectKind) -> v1::ObjectKind {
         ObjectKind::ClusterMobility => v1::ObjectKind::ClusterMobility,
         ObjectKind::Drain => v1::ObjectKind::Drain,
         ObjectKind::DisruptionBudget => v1::ObjectKind::DisruptionBudget,
+        ObjectKind::GuestCluster => v1::ObjectKind::GuestCluster,
         ObjectKind::NetworkObject(NetworkObjectKind::Policy) => v1::ObjectKind::NetworkPolicy,
         ObjectKind::NetworkObject(NetworkObjectKind::LoadBalancer) => v1::ObjectKind::LoadBalancer,
         ObjectKind::NetworkObject(NetworkObjectKind::ExternalAddress) => v1::ObjectKind::ExternalAddress,
@@ -354,6 +355,7 @@ impl HistoryService for Service {
             }
             StoredObject::Drain(drain) => Object::Drain(super::drain::to_wire(view, &drain)),
             StoredObject::DisruptionBudget(budget) => Object::DisruptionBudget(budget_to_wire(&budget, None)),
+            StoredObject::GuestCluster(cluster) => Object::GuestCluster(guest_cluster_to_wire(&cluster, None)),
             StoredObject::Kube(_) => return Err(kube_history_error()),
             StoredObject::Volume(stored) => Object::Volume(volume::to_wire(&Cluster::default(), &stored)),
         };

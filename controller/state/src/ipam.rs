@@ -45,6 +45,11 @@ impl Ipam {
         (*owner_network == network).then_some(*vm)
     }
 
+    /// The VM of each NIC in the network.
+    pub fn vms_in(&self, network: NetworkUid) -> impl Iterator<Item = VmUid> {
+        self.mac_owners.range((network, MacAddress([0; 6]))..=(network, MacAddress([0xff; 6]))).map(|(_, vm)| *vm)
+    }
+
     /// Number of NICs in the network.
     pub fn nic_count(&self, network: NetworkUid) -> u32 {
         let macs = (network, MacAddress([0; 6]))..=(network, MacAddress([0xff; 6]));

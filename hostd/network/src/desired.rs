@@ -147,7 +147,10 @@ mod tests {
             let (name, group) = ("closed".parse().unwrap(), GroupId(1));
             directory.rules.policies.push(CompiledPolicy { name, group, ingress: None, egress: Some(Vec::new()) });
             let (mac, name) = (own.address.mac, own.hostname.clone());
-            directory.members.insert(own.address.v4, Member { mac, vm, name, host: host.clone(), groups: Vec::new() });
+            directory.members.insert(
+                own.address.v4,
+                Member { mac, vm, name, host: host.clone(), groups: Vec::new(), prefixes: Vec::new() },
+            );
             let overlay =
                 Overlay::new(directory.into(), host.clone(), &BTreeMap::new(), &Surroundings::default(), |_| None);
             let values = DesiredNetworks { overlays: [(own.network, overlay)].into(), ..DesiredNetworks::default() };

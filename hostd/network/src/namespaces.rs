@@ -300,7 +300,8 @@ pub fn directory_of<'a>(
         ends.insert(host.name().clone(), TunnelEnd { address, public_key });
         for Guest { nic, host, .. } in host.guests.iter().filter(|guest| guest.nic.network == network.uid) {
             let (name, host) = (nic.hostname.clone(), host.clone());
-            let member = Member { mac: nic.address.mac, vm: Some(nic.vm), name, host, groups: Vec::new() };
+            let member =
+                Member { mac: nic.address.mac, vm: Some(nic.vm), name, host, groups: Vec::new(), prefixes: Vec::new() };
             members.insert(nic.address.v4, member);
         }
     }

@@ -9,6 +9,7 @@ use berth_model::network::{
     AnnouncedTarget, Announcement, Balancer, Directory, HostNic, MacAddress, NeededAddress, NetworkSpec, Transport,
 };
 use berth_model::{Name, NetworkUid, Uid};
+use ipnet::IpNet;
 
 use crate::surroundings::Surroundings;
 use crate::wireguard;
@@ -31,6 +32,8 @@ pub(crate) struct Overlay {
     pub(crate) healthy: HealthyEndpoints,
     /// The announcements of this host that it does not make, each with the address that they or their network would take.
     pub(crate) refused: BTreeMap<Uid, NeededAddress>,
+    /// The routed prefixes, by the address of their member.
+    pub(crate) prefixes: BTreeMap<Ipv4Addr, Vec<IpNet>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,6 +55,28 @@ pub(crate) struct TunnelEntries {
 /// The identifier of a network in its tunnel packets (VNI).
 pub(crate) const fn tunnel_id(network_number: u32) -> u32 {
     network_number % 0xff_ffff + 1
+}
+
+/// The zone of connection tracking for the routed prefixes of a network, because other networks may have the same.
+pub(crate) fn tracking_zone(network_number: u32) -> u16 {
+    u16::try_from(network_number % u32::from(u16::MAX) + 1).expect("the remainder is less than the maximum")
+}
+
+/// The controllers send no prefixes that overlap. If they did, nft would reject the rules of all networks on this host.
+fn usable_prefixes(directory: &Directory) -> BTreeMap<Ipv4Addr, Vec<IpNet>> {
+    let overlaps = |one: &IpNet, other: &IpNet| one.contains(other) || other.contains(one);
+    let spec = &directory.rules.network.spec;
+    let members = directory.members.iter();
+    let mut all: Vec<_> =
+        members.flat_map(|(v4, member)| member.prefixes.iter().map(|own| (own.trunc(), *v4))).collect();
+    all.retain(|(prefix, _)| !overlaps(prefix, &spec.v4.into()) && !overlaps(prefix, &spec.v6.into()));
+    all.sort();
+    all.dedup_by(|(next, _), (kept, _)| overlaps(next, kept));
+    let mut by_member: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (prefix, member) in all {
+        by_member.entry(member).or_default().push(prefix);
+    }
+    by_member
 }
 
 /// False for a load balancer that has only its inner address.
@@ -86,7 +111,8 @@ impl Overlay {
         let refused = own
             .filter_map(|own| Some((own.uid, cut_off.or_else(|| surroundings.conflict_with(own.address))?)))
             .collect();
-        Self { tunnel: is_needed.then_some(Tunnel { local, peers }), directory, host, healthy, refused }
+        let prefixes = usable_prefixes(&directory);
+        Self { tunnel: is_needed.then_some(Tunnel { local, peers }), directory, host, healthy, refused, prefixes }
     }
 
     pub(crate) fn spec(&self) -> &NetworkSpec {
@@ -137,6 +163,10 @@ impl Overlay {
         [member.into(), self.spec().v6_address_for(member).into()]
             .into_iter()
             .chain(shared.map(|shared| shared.address))
+    }
+
+    pub(crate) fn prefixes_of(&self, member: Ipv4Addr) -> &[IpNet] {
+        self.prefixes.get(&member).map_or(&[], Vec::as_slice)
     }
 
     /// Whether the directory knows a NIC of this host yet.

@@ -21,7 +21,7 @@ pub(crate) struct Table {
     pub(crate) chains: BTreeMap<String, Chain>,
 }
 
-/// A set, or a map from keys to verdicts.
+/// A set, or a map from keys to values or verdicts.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
 pub(crate) struct Set {
     pub(crate) is_map: bool,
@@ -95,6 +95,12 @@ impl Table {
     pub(crate) fn add_verdict_map(&mut self, name: &str) {
         let type_and_options = "type ifname : verdict;".to_owned();
         self.sets.insert(name.to_owned(), Set { is_map: true, type_and_options, elements: BTreeSet::new() });
+    }
+
+    /// Each element is `KEY : VALUE`.
+    pub(crate) fn add_map(&mut self, name: &str, type_and_options: &str, elements: impl IntoIterator<Item = String>) {
+        let (type_and_options, elements) = (type_and_options.to_owned(), elements.into_iter().collect());
+        self.sets.insert(name.to_owned(), Set { is_map: true, type_and_options, elements });
     }
 
     pub(crate) fn add_element(&mut self, set: &str, element: String) {

@@ -124,12 +124,21 @@ pub struct NicView {
     /// Requested address; empty in answers of the cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ip: String,
+    /// Subnets that the network routes to this NIC.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub prefixes: Vec<String>,
 }
 
 impl From<v1::NicSpec> for NicView {
     fn from(wire: v1::NicSpec) -> Self {
-        let v1::NicSpec { network, mac, v4 } = wire;
-        Self { network, mac, ip: v4 }
+        let v1::NicSpec { network, mac, v4, prefixes } = wire;
+        Self { network, mac, ip: v4, prefixes }
+    }
+}
+
+impl From<NicView> for v1::NicSpec {
+    fn from(NicView { network, mac, ip, prefixes }: NicView) -> Self {
+        Self { network, mac, v4: ip, prefixes }
     }
 }
 

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use ipnet::IpNet;
+
 use super::{
     AddressRange, BalancedPort, HealthCheck, HostNetwork, HostNic, InterfaceName, MacAddress, PortRange, Protocol,
 };
@@ -51,6 +53,8 @@ pub struct Member {
     pub name: Name,
     pub host: Name,
     pub groups: Vec<GroupId>,
+    /// Routed to this NIC. They overlap neither the network's subnets nor the prefixes of other members.
+    pub prefixes: Vec<IpNet>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -242,7 +242,12 @@ pub fn macs() -> BoxedStrategy<MacAddress> {
 /// NICs, mostly in the default network, and some in networks that may not exist.
 pub fn nic_specs() -> BoxedStrategy<Vec<NicSpec>> {
     let network = prop_oneof![3 => Just(Name::default_network()), 1 => names()];
-    let one = (network, option::weighted(0.2, macs())).prop_map(|(network, mac)| NicSpec { network, mac, v4: None });
+    let one = (network, option::weighted(0.2, macs())).prop_map(|(network, mac)| NicSpec {
+        network,
+        mac,
+        v4: None,
+        prefixes: Vec::new(),
+    });
     vec(one, 0..3).boxed()
 }
 

@@ -136,6 +136,11 @@ impl Vm {
         self.nics.iter().copied().chain(self.detaching_nics())
     }
 
+    /// The prefixes that are routed to one of its NICs. One that is being detached has none.
+    pub fn prefixes_of(&self, nic: Nic) -> &[ipnet::IpNet] {
+        self.nics.iter().zip(&self.spec.nics).find(|(own, _)| **own == nic).map_or(&[], |(_, spec)| &spec.prefixes)
+    }
+
     pub const fn uid(&self) -> crate::VmUid {
         crate::VmUid(self.meta.uid)
     }

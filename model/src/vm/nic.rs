@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::network::{MacAddress, NicAddress};
@@ -18,18 +19,25 @@ pub struct NicSpec {
     /// IPv4 address to assign, from the network's subnet; none: the cluster chooses one. Only requests have it: a VM's
     /// assigned addresses are in its [`Nic`]s.
     pub v4: Option<Ipv4Addr>,
+    /// Subnets behind the guest, such as that of its pods. Its network delivers their packets to this NIC, and lets the
+    /// NIC send from them. They mean nothing outside of that network, so others may have the same.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prefixes: Vec<IpNet>,
 }
 
 impl NicSpec {
+    /// Each is an entry in several sets on every host of the network.
+    pub const MAX_PREFIXES: usize = 16;
+
     /// The NIC of a VM for which none was specified. The default network of a project is created with the first of
     /// them.
     pub fn in_default_network() -> Self {
-        Self { network: Name::default_network(), mac: None, v4: None }
+        Self { network: Name::default_network(), mac: None, v4: None, prefixes: Vec::new() }
     }
 
-    /// Whether a NIC that was made for the spec `existing` also satisfies this one.
+    /// Whether a NIC that was made for the spec `existing` also satisfies this one. Its prefixes can change.
     pub fn is_met_by(&self, existing: &Self, nic: &Nic) -> bool {
-        let Self { network, mac, v4 } = self;
+        let Self { network, mac, v4, prefixes: _ } = self;
         existing.network == *network && existing.mac == *mac && v4.is_none_or(|v4| v4 == nic.address.v4)
     }
 }

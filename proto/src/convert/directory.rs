@@ -49,7 +49,7 @@ impl From<&DirectoryChange> for v1::DirectoryChange {
         for (address, member) in members {
             let address = address.to_bits();
             match member {
-                Some(Member { mac, vm, name, host, groups }) => wire.members.push(v1::DirectoryMember {
+                Some(Member { mac, vm, name, host, groups, prefixes }) => wire.members.push(v1::DirectoryMember {
                     address_step: address.wrapping_sub(std::mem::replace(&mut previous, address)),
                     mac_difference: mac.0.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte))
                         ^ usual_mac_end(address),
@@ -57,6 +57,7 @@ impl From<&DirectoryChange> for v1::DirectoryChange {
                     host: host.to_string(),
                     groups: groups.iter().map(|group| group.0).collect(),
                     vm: text_or_empty(*vm),
+                    prefixes: each_to_text(prefixes),
                 }),
                 None => wire.removed.push(address),
             }
@@ -74,13 +75,14 @@ impl TryFrom<v1::DirectoryChange> for DirectoryChange {
             Ok((parse_field(&name, "hosts.name")?, TunnelEnd { address, public_key }))
         };
         let mut address = 0_u32;
-        let member = |v1::DirectoryMember { address_step, mac_difference, name, host, groups, vm }| {
+        let member = |v1::DirectoryMember { address_step, mac_difference, name, host, groups, vm, prefixes }| {
             address = address.wrapping_add(address_step);
             let [_, _, mac @ ..] = (mac_difference ^ usual_mac_end(address)).to_be_bytes();
             let (name, host) = (parse_field(&name, "members.name")?, parse_field(&host, "members.host")?);
             let groups = groups.into_iter().map(GroupId).collect();
             let vm = parse_optional(&vm, "members.vm")?;
-            Ok((address.into(), Some(Member { mac: MacAddress(mac), vm, name, host, groups })))
+            let prefixes = parse_each(&prefixes, "members.prefixes")?;
+            Ok((address.into(), Some(Member { mac: MacAddress(mac), vm, name, host, groups, prefixes })))
         };
         let removed = removed.into_iter().map(|address| Ok((address.into(), None)));
         Ok(Self {

@@ -7,7 +7,9 @@ use berth_model::network::NicAddress;
 use berth_model::session::DesiredNic;
 use berth_model::vm::{AddressSource, DnsPolicy, GuestAddress, GuestDns, Nic, NicSpec, SeenAddress};
 
-use super::{ConvertError, convert_required, each_to_wire, enums, format_to_string, parse_each, parse_field};
+use super::{
+    ConvertError, convert_required, each_to_text, each_to_wire, enums, format_to_string, parse_each, parse_field,
+};
 use crate::v1;
 
 /// Formats an address. A page of a list has a thousand IPv4 addresses, and the standard formatter would take several
@@ -31,11 +33,12 @@ fn address_text(address: impl Into<IpAddr>) -> String {
 
 impl From<&NicSpec> for v1::NicSpec {
     fn from(spec: &NicSpec) -> Self {
-        let NicSpec { network, mac, v4 } = spec;
+        let NicSpec { network, mac, v4, prefixes } = spec;
         Self {
             network: network.to_string(),
             mac: mac.map(|mac| mac.to_string()).unwrap_or_default(),
             v4: v4.map(address_text).unwrap_or_default(),
+            prefixes: each_to_text(prefixes),
         }
     }
 }
@@ -44,11 +47,12 @@ impl TryFrom<v1::NicSpec> for NicSpec {
     type Error = ConvertError;
 
     fn try_from(wire: v1::NicSpec) -> Result<Self, ConvertError> {
-        let v1::NicSpec { network, mac, v4 } = wire;
+        let v1::NicSpec { network, mac, v4, prefixes } = wire;
         Ok(Self {
             network: if network.is_empty() { Name::default_network() } else { parse_field(&network, "network")? },
             mac: if mac.is_empty() { None } else { Some(parse_field(&mac, "mac")?) },
             v4: if v4.is_empty() { None } else { Some(parse_field(&v4, "v4")?) },
+            prefixes: parse_each(&prefixes, "prefixes")?,
         })
     }
 }

@@ -156,6 +156,7 @@ fn reflection_lists_every_service() {
             "AccountService",
             "AgentService",
             "BackupService",
+            "BrowseService",
             "CertificateService",
             "ClusterService",
             "CredentialService",

@@ -53,6 +53,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "berth-state",
             "berth-telemetry",
             "berth-update",
+            "berth-view",
         ],
     ),
     (

@@ -4,6 +4,7 @@
 
 mod difference;
 mod dry_run;
+mod guest_cluster;
 mod mobility;
 mod network_objects;
 mod objects;
@@ -216,6 +217,11 @@ pub(super) async fn run(mut session: Session<'_>, apply: Apply, objects: Vec<Obj
             let object = network_object::get(&mut session, kind, &name).await?;
             network_object::wait_until_ready(&mut session, kind, object, "applied", wait_timeout).await?;
         }
+        for applied in results.iter().filter(|applied| applied.kind == "GuestCluster" && applied.error.is_none()) {
+            session.global.project.clone_from(&applied.project);
+            let cluster = super::kube::get(&mut session, &applied.name).await?;
+            Box::pin(super::kube::until_ready(&mut session, cluster, Some(wait_timeout))).await?;
+        }
     }
     Ok(worst)
 }
@@ -264,6 +270,7 @@ pub(super) async fn apply_object(
         }
         Object::MigrationPolicy(manifest) => Box::pin(mobility::apply_policy(session, options, *manifest)).await,
         Object::DisruptionBudget(manifest) => Box::pin(mobility::apply_budget(session, options, *manifest)).await,
+        Object::GuestCluster(manifest) => Box::pin(guest_cluster::apply(session, options, *manifest)).await,
         Object::Secret(manifest) => objects::apply_secret(session, options, *manifest).await,
         Object::Volume(manifest) => objects::apply_volume(session, options, *manifest).await,
         Object::VirtualMachine(manifest) => Box::pin(vm::apply(session, options, *manifest)).await,

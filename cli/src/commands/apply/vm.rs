@@ -32,6 +32,8 @@ struct VmChanges {
     labels: Vec<String>,
     /// Fields of the spec, by their names in the API.
     fields: Vec<String>,
+    /// All current NICs, if one of them gets other prefixes.
+    rerouted_nics: Vec<NicView>,
     attach_nics: Vec<NicView>,
     /// MAC addresses.
     detach_nics: Vec<String>,
@@ -213,6 +215,7 @@ fn compare_nics(requested: &[NicView], current: &VmView, changes: &mut VmChanges
     // A NIC with a certain address first: one without would also take its counterpart.
     let mut requested: Vec<&NicView> = requested.iter().collect();
     requested.sort_by_key(|nic| (nic.mac.is_empty(), nic.ip.is_empty()));
+    let mut rerouted = current.spec.nics.clone();
     for nic in requested {
         let has_ip = |mac: &String| {
             nic.ip.is_empty() || addresses.iter().any(|found| found.mac == *mac && found.address == nic.ip)
@@ -221,9 +224,19 @@ fn compare_nics(requested: &[NicView], current: &VmView, changes: &mut VmChanges
             existing.network == nic.network && (nic.mac.is_empty() || nic.mac == **mac) && has_ip(mac)
         };
         match left.iter().position(is_met) {
-            Some(at) => drop(left.remove(at)),
+            Some(at) => {
+                let (existing, mac) = left.remove(at);
+                let field = format!("prefixes of NIC {mac}");
+                changes.differences.extend(differences(&field, &json!(nic.prefixes), &json!(existing.prefixes)));
+                for (own, _) in rerouted.iter_mut().zip(&current.status.macs).filter(|(_, own)| *own == mac) {
+                    own.prefixes.clone_from(&nic.prefixes);
+                }
+            }
             None => changes.attach_nics.push(nic.clone()),
         }
+    }
+    if rerouted != current.spec.nics {
+        changes.rerouted_nics = rerouted;
     }
     changes.detach_nics = left.iter().map(|(_, mac)| (*mac).clone()).collect();
     let field = || "spec.nics".to_owned();
@@ -292,6 +305,13 @@ async fn execute(
         let request = v1::UpdateLabelsRequest { write, project, name, set, remove: Vec::new() };
         change!(session, options, &request_kind, service_client, update_labels as UpdateLabels, request)?;
     }
+    if !changes.rerouted_nics.is_empty() {
+        let ((write, request_kind), nics) = (write_options(), changes.rerouted_nics.iter().cloned().map(Into::into));
+        let spec = Some(v1::VmSpec { nics: Some(v1::Nics { nics: nics.collect() }), ..v1::VmSpec::default() });
+        let (project, name) = (project.clone(), name.clone());
+        let request = v1::UpdateVmRequest { write, project, name, spec, fields: vec!["nics".to_owned()] };
+        change!(session, options, &request_kind, service_client, update_vm as UpdateVm, request)?;
+    }
     for mac in &changes.detach_nics {
         let (write, request_kind) = write_options();
         let request = v1::DetachNicRequest { write, project: project.clone(), name: name.clone(), mac: mac.clone() };
@@ -303,9 +323,9 @@ async fn execute(
         let request = v1::DetachDiskRequest { write, project, name, volume };
         change!(session, options, &request_kind, service_client, detach_disk as DetachDisk, request)?;
     }
-    for NicView { network, mac, ip } in changes.attach_nics.iter().cloned() {
+    for nic in &changes.attach_nics {
         let (write, request_kind) = write_options();
-        let nic = Some(v1::NicSpec { network, mac, v4: ip });
+        let nic = Some(nic.clone().into());
         let request = v1::AttachNicRequest { write, project: project.clone(), name: name.clone(), nic };
         change!(session, options, &request_kind, service_client, attach_nic as AttachNic, request)?;
     }
@@ -427,6 +447,14 @@ mod tests {
         assert_eq!(found.fields, [PROTECTION_FIELD]);
         assert_eq!(found.differences[0].to_string(), "spec.protection: off -> on");
         assert_eq!(changes("preference: ha, protection: off").fields, [PROTECTION_FIELD, "preference"]);
+    }
+
+    #[test]
+    fn other_prefixes_keep_the_nic() {
+        let found = changes("nics: [{ network: lan }, { network: lan, ip: 10.20.0.9, prefixes: [172.20.1.0/24] }]");
+        let prefixes: Vec<_> = found.rerouted_nics.iter().map(|nic| nic.prefixes.join(" ")).collect();
+        assert_eq!(prefixes, ["", "172.20.1.0/24"]);
+        assert_eq!((found.attach_nics.len(), found.detach_nics.len(), found.differences.len()), (0, 0, 1));
     }
 
     #[test]

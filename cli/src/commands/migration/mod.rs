@@ -54,6 +54,7 @@ pub(super) fn needs_support(request: &v1::CreateVmRequest) -> bool {
 pub(super) fn has_hardware_options(spec: &v1::VmSpec) -> bool {
     spec.guest.as_ref().is_some_and(|guest| guest.hardware.is_some())
         || spec.disks.iter().any(|disk| !disk.serial.is_empty())
+        || spec.nics.iter().flat_map(|nics| &nics.nics).any(|nic| !nic.prefixes.is_empty())
 }
 
 /// Whether an update names such fields.
@@ -65,7 +66,7 @@ pub(super) fn update_needs_support(fields: &[String]) -> bool {
 pub(super) async fn require_support(session: &mut Session<'_>) -> Result<(), Failure> {
     match settings::get(session).await {
         Err(failure) if failure.code_text() == Some("BE-5062") => Err(failure
-            .note("it knows no internal load balancers, HTTPS checks, CPU models, machine types, hardware options, eviction strategies, settings of migrations or failover")),
+            .note("it knows no internal load balancers, HTTPS checks, CPU models, machine types, hardware options, routed prefixes, eviction strategies, settings of migrations or failover")),
         Err(failure) if failure.status() != ExitStatus::Denied => Err(failure),
         Ok(_) | Err(_) => Ok(()),
     }

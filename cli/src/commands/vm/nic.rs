@@ -1,11 +1,13 @@
 //! `berth vm nic`.
 
+use berth_model::network::MacAddress;
 use berth_proto::v1;
 use berth_view::VmView;
 
-use super::super::{Session, WriteOptions, network_object, require_field};
-use super::{disk, service_client};
+use super::super::{Session, WriteOptions, migration, network_object, require_field};
+use super::{disk, get, service_client};
 use crate::args::network::{NicVerb, NicWriteArgs};
+use crate::commands::request::send;
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::wait;
@@ -14,11 +16,14 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, verb: NicVerb) ->
     let project = session.global.project.clone();
     let written = |name: &str, id: Option<&str>| WriteOptions::new(id, None, None, wait::check_command(&project, name));
     let (answer, waiting, mac, addresses) = match verb {
-        NicVerb::Attach { vm: name, network, mac, ip, write_args: NicWriteArgs { request_id, waiting } } => {
+        NicVerb::Attach { vm: name, network, mac, ip, prefixes, write_args: NicWriteArgs { request_id, waiting } } => {
+            if !prefixes.is_empty() {
+                migration::require_support(&mut session).await?;
+            }
             let WriteOptions { write, request_kind } = written(&name, request_id.as_deref());
             let mac = mac.map(|mac| mac.to_string()).unwrap_or_default();
             let v4 = ip.map(|ip| ip.to_string()).unwrap_or_default();
-            let nic = Some(v1::NicSpec { network: network.to_string(), mac, v4 });
+            let nic = Some(v1::NicSpec { network: network.to_string(), mac, v4, prefixes });
             let request = v1::AttachNicRequest { write: Some(write), project, name, nic };
             let call = session.client.call(&request_kind, request, |channel, request| async move {
                 service_client(channel).attach_nic(request).await
@@ -31,8 +36,11 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, verb: NicVerb) ->
             let assigned = assigned.collect::<Vec<_>>().join(" and ");
             (answer, waiting, mac, if assigned.is_empty() { assigned } else { format!(" with {assigned}") })
         }
-        NicVerb::Update { vm, mac, allow_address, disallow_address, write_args } => {
-            let address = allow_address.or(disallow_address).expect("the parser requires one of the two");
+        NicVerb::Update { vm, mac, allow_address, disallow_address, allow_prefix, disallow_prefix, write_args } => {
+            let Some(address) = allow_address.or(disallow_address) else {
+                return Box::pin(change_prefixes(session, (vm, mac), [allow_prefix, disallow_prefix], write_args))
+                    .await;
+            };
             return network_object::allow_address(session, (vm, mac), (address, allow_address.is_some()), write_args)
                 .await;
         }
@@ -48,4 +56,41 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, verb: NicVerb) ->
     };
     let has_nic = |vm: &VmView| vm.status.macs.contains(&mac);
     Box::pin(disk::wait_for_devices(session, answer, waiting, has_nic, &format!("NIC {mac}{addresses}"))).await
+}
+
+/// Hosts get the change with the next directory of the network, within a second or two.
+async fn change_prefixes(
+    mut session: Session<'_>,
+    (name, mac): (String, Option<MacAddress>),
+    [allowed, disallowed]: [Vec<String>; 2],
+    NicWriteArgs { request_id, waiting: _ }: NicWriteArgs,
+) -> Result<ExitStatus, Failure> {
+    session.require_fresh_reads();
+    migration::require_support(&mut session).await?;
+    let VmView { metadata, spec, status, .. } = get(&mut session, name.clone()).await?;
+    let at = match (mac, &status.macs[..]) {
+        (Some(mac), macs) => macs.iter().position(|own| *own == mac.to_string()),
+        (None, [] | [_]) => status.macs.first().map(|_| 0),
+        (None, _) => return Err(Failure::usage(format!("VM {name} has several NICs")).hint("name one with --mac")),
+    };
+    let mut nics = spec.nics;
+    let missing =
+        || Failure::failed(format!("VM {name} has no such NIC")).code("BE-2002").hint("'berth vm show' shows its NICs");
+    let prefixes = &mut at.and_then(|at| nics.get_mut(at)).ok_or_else(missing)?.prefixes;
+    prefixes.retain(|prefix| !disallowed.contains(prefix));
+    for prefix in allowed {
+        if !prefixes.contains(&prefix) {
+            prefixes.push(prefix);
+        }
+    }
+    let routed = if prefixes.is_empty() { "no prefix".to_owned() } else { prefixes.join(", ") };
+    let project = session.global.project.clone();
+    let WriteOptions { write, request_kind } =
+        WriteOptions::new(request_id.as_deref(), Some(metadata.uid), None, wait::check_command(&project, &name));
+    let nics = Some(v1::Nics { nics: nics.into_iter().map(Into::into).collect() });
+    let (spec, fields) = (Some(v1::VmSpec { nics, ..v1::VmSpec::default() }), vec!["nics".to_owned()]);
+    let request = v1::UpdateVmRequest { write: Some(write), project, name: name.clone(), spec, fields };
+    let vm = VmView::from(require_field(send!(session, &request_kind, service_client, update_vm, request)?.vm, "VM")?);
+    session.print(&vm, |_| format!("the NIC of VM {name} now has {routed}\n"))?;
+    Ok(ExitStatus::Ok)
 }

@@ -385,7 +385,7 @@ mod tests {
         assert!(refused(&world, vec![nic("01:00:5e:00:00:01")]).1.contains("nics[0].mac"));
         assert!(refused(&world, vec![nic(mac), nic(mac)]).1.contains("nics[1].mac"));
         assert_eq!(refused(&world, vec![NicSpec::in_default_network(); 29]).0, "BE-1040");
-        let elsewhere = NicSpec { network: "lan".parse().unwrap(), mac: None, v4: None };
+        let elsewhere = NicSpec { network: "lan".parse().unwrap(), mac: None, v4: None, prefixes: Vec::new() };
         assert_eq!(refused(&world, vec![elsewhere]).0, "BE-2002");
         let nics = vec![nic(mac)];
         world.add_vm(1, VmSpec { nics: nics.clone(), ..vm_spec(1, Bytes::mib(64)) });

@@ -344,11 +344,16 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
     Ok(Body::SetSpec { vm: vm.uid(), spec: Box::new(spec), expect })
 }
 
-/// Whether a VM takes a new spec without a restart: other rules, run and migration settings, other CDs, and more CPUs and
-/// memory up to its maximum, unless it is pinned.
+/// Whether a VM takes a new spec without a restart: other rules, run and migration settings, other CDs and prefixes, and
+/// more CPUs and memory up to its maximum, unless it is pinned.
 fn applies_in_place(view: &Cluster, from: &VmSpec, to: &VmSpec) -> bool {
     let may_change_cds = view.has_hardware_options() && from.guest.differs_only_in_cds(&to.guest);
-    let from = &VmSpec { guest: if may_change_cds { to.guest.clone() } else { from.guest.clone() }, ..from.clone() };
+    let mut nics = from.nics.clone();
+    for (nic, new) in nics.iter_mut().zip(&to.nics) {
+        nic.prefixes.clone_from(&new.prefixes);
+    }
+    let guest = if may_change_cds { to.guest.clone() } else { from.guest.clone() };
+    let from = &VmSpec { guest, nics, ..from.clone() };
     let (cpus, memory) = (to.cpus, to.memory);
     let grows = (from.cpus..=from.max_cpus()).contains(&cpus)
         && (from.memory..=from.max_memory()).contains(&memory)

@@ -40,6 +40,7 @@ pub fn clone_vm(view: &Cluster, request: &CloneVm, random: u128) -> Result<Body,
     spec.guest.has_file_disks = false;
     for nic in &mut spec.nics {
         nic.mac = None;
+        nic.prefixes.clear();
     }
     let boot = BootDisk { content, class: find_class(view, storage_class)?, is_retained: false };
     let vm = NewObject { labels: labels.clone(), ..vm };

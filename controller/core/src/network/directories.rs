@@ -138,7 +138,8 @@ impl Directories {
                 let Some(network) = self.networks.get(&nic.network) else { continue };
                 let (name, host) = (vm.meta.name.clone(), host.meta.name.clone());
                 let groups = network.groups.of(&self.view, vm);
-                let member = Member { mac: nic.address.mac, vm: Some(vm.uid()), name, host, groups };
+                let prefixes = vm.prefixes_of(nic).to_vec();
+                let member = Member { mac: nic.address.mac, vm: Some(vm.uid()), name, host, groups, prefixes };
                 candidates.entry(nic.network).or_default().insert(nic.address.v4, Some(member));
             }
         }

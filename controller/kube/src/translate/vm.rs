@@ -249,7 +249,7 @@ fn nics(spec: &Value, project: &Name, annotations: &Value) -> Result<Vec<NicSpec
         return Err(Status::invalid(&field, "networks and domain.devices.interfaces must have the same names"));
     }
     if interfaces.is_empty() && devices["autoattachPodInterface"] != false {
-        return Ok(vec![NicSpec { network: pod_network, mac: None, v4: None }]);
+        return Ok(vec![NicSpec { network: pod_network, mac: None, v4: None, prefixes: Vec::new() }]);
     }
     let nic = |(index, interface): (usize, &Value)| {
         let own_field = format!("{TEMPLATE}.domain.devices.interfaces[{index}]");
@@ -266,6 +266,7 @@ fn nics(spec: &Value, project: &Name, annotations: &Value) -> Result<Vec<NicSpec
             network,
             mac: mac.map_err(|error| Status::invalid(&format!("{own_field}.macAddress"), error))?,
             v4: None,
+            prefixes: Vec::new(),
         })
     };
     interfaces.iter().enumerate().map(nic).collect()

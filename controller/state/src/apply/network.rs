@@ -395,10 +395,11 @@ pub(super) fn plan_nics(
         taken.push(nic);
         nic_plan.nics.push(nic);
     }
+    super::prefix::check_prefixes(cluster, vm, requested, nic_plan.default_network.as_ref())?;
     Ok(nic_plan)
 }
 
-/// Whether the VM has exactly these NICs already.
+/// Whether the VM has exactly these NICs already, whatever their prefixes.
 pub(super) fn has_exactly_nics(vm: &Vm, requested: &[NicSpec]) -> bool {
     let existing = vm.spec.nics.iter().zip(&vm.nics);
     vm.nics.len() == requested.len()
@@ -491,7 +492,7 @@ pub(super) fn nics_of_orphan(
         let is_free = |existing: &Network| cluster.ipam.mac_owner(existing.uid(), address.mac).is_none();
         let free = existing.is_none_or(|existing| is_free(existing)) && macs.insert(address.mac);
         let name = existing.map_or_else(Name::default_network, |existing| existing.meta.name.clone());
-        let spec = NicSpec { network: name, mac: free.then_some(address.mac), v4: None };
+        let spec = NicSpec { network: name, mac: free.then_some(address.mac), v4: None, prefixes: Vec::new() };
         let is_unique = kept
             .iter()
             .all(|(_, nic)| nic.index != *index && (nic.address.v4 != address.v4 || address.v4.is_unspecified()));
@@ -511,7 +512,7 @@ pub(super) fn nics_of_orphan(
 pub(super) fn current_nics(cluster: &Cluster, vm: &Vm) -> Vec<(NicSpec, Nic)> {
     let detaching = vm.detaching_nics().filter_map(|nic| {
         let network = cluster.networks.get(&nic.network)?.meta.name.clone();
-        Some((NicSpec { network, mac: Some(nic.address.mac), v4: None }, nic))
+        Some((NicSpec { network, mac: Some(nic.address.mac), v4: None, prefixes: Vec::new() }, nic))
     });
     vm.spec.nics.iter().cloned().zip(vm.nics.iter().copied()).chain(detaching).collect()
 }

@@ -57,7 +57,9 @@ pub(super) fn resize(
     if let Some(shortage) = others.shortage(&host.inventory, resources) {
         return Err(Rejection::DoesNotFit(shortage));
     }
-    if !network::has_exactly_nics(&vm, requested) {
+    if network::has_exactly_nics(&vm, requested) {
+        super::prefix::check_prefixes(cluster, &vm, requested, None)?;
+    } else {
         let nics = network::plan_nics(cluster, at, &vm, requested, network::current_nics(cluster, &vm))?;
         vm.nics = nics.commit(cluster, changes);
     }

@@ -104,8 +104,8 @@ fn find_vm(cluster: &Cluster, uid: VmUid) -> Result<Arc<Vm>, Rejection> {
 }
 
 /// Changes the spec of a VM. Before placement, everything can change. Afterwards only these can: the rules, which count
-/// for the next placement, run strategy, grace period and mobility, the machine of its next start, the CDs in its
-/// drives, and CPUs and memory, which can grow within the limits that the VM was started with. Volumes have commands of their own.
+/// for the next placement, run strategy, grace period and mobility, the machine of its next start, the prefixes of its
+/// NICs, the CDs in its drives, and CPUs and memory, which can grow within the limits that the VM was started with. Volumes have commands of their own.
 pub(super) fn set_spec(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
@@ -130,8 +130,10 @@ pub(super) fn set_spec(
     if let Some(assignment) = &vm.assignment {
         let may_change_cds = cluster.has_hardware_options() && spec.guest.differs_only_in_cds(&vm.spec.guest);
         let guest = if may_change_cds { vm.spec.guest.clone() } else { spec.guest.clone() };
+        // `has_nics` compares all of them that cannot change.
+        let nics = vm.spec.nics.clone();
         let is_same_otherwise =
-            VmSpec { rules, run, grace, instance_type, cpus, memory, machine, mobility, guest, ..spec.clone() }
+            VmSpec { rules, run, grace, instance_type, cpus, memory, machine, mobility, guest, nics, ..spec.clone() }
                 == vm.spec;
         let is_resized = (spec.cpus, spec.memory) != (cpus, memory);
         // The threads and pages of a pinned VM were chosen together.
@@ -145,7 +147,9 @@ pub(super) fn set_spec(
     }
     hardware::check_change(cluster, &before, spec)?;
     storage::check_spec_change(cluster, &before, spec)?;
-    if !has_nics {
+    if has_nics {
+        super::prefix::check_prefixes(cluster, &vm, requested, None)?;
+    } else {
         let nic_plan = network::plan_nics(cluster, at, &vm, requested, network::current_nics(cluster, &vm))?;
         vm.nics = nic_plan.commit(cluster, changes);
     }

@@ -25,6 +25,7 @@ const CTA_PROTOINFO: u16 = 4;
 const CTA_NAT_SRC: u16 = 6;
 const CTA_TIMEOUT: u16 = 7;
 const CTA_NAT_DST: u16 = 13;
+const CTA_ZONE: u16 = 18;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
 const CTA_IP_SOURCES: [u16; 2] = [1, 3];
@@ -72,6 +73,8 @@ pub(crate) struct Flow {
     pub(crate) reply: Tuple,
     pub(crate) is_answered: bool,
     pub(crate) timeout_seconds: u32,
+    /// 0 unless one end is in a routed prefix.
+    pub(crate) zone: u16,
 }
 
 pub(crate) fn end_connections(must_end: impl Fn(Connection) -> bool) -> io::Result<()> {
@@ -175,11 +178,12 @@ fn parse_flow(attributes: &[u8]) -> Option<Flow> {
         reply: tuple(CTA_TUPLE_REPLY, connection.reply)?,
         is_answered: number(CTA_STATUS)? & IPS_SEEN_REPLY != 0,
         timeout_seconds: number(CTA_TIMEOUT)?,
+        zone: attribute(attributes, &[CTA_ZONE]).and_then(|zone| zone.try_into().ok()).map_or(0, u16::from_be_bytes),
     })
 }
 
 fn addition(flow: &Flow) -> Vec<u8> {
-    let Flow { is_tcp, original, reply, is_answered, timeout_seconds } = *flow;
+    let Flow { is_tcp, original, reply, is_answered, timeout_seconds, zone } = *flow;
     let status = if is_answered { IPS_CONFIRMED | IPS_SEEN_REPLY | IPS_ASSURED } else { IPS_CONFIRMED };
     // The kernel derives the real reply from the translations.
     let untranslated_reply = Tuple { source: original.destination, destination: original.source };
@@ -189,6 +193,7 @@ fn addition(flow: &Flow) -> Vec<u8> {
         DefaultNla::new(CTA_STATUS, status.to_be_bytes().into()),
         DefaultNla::new(CTA_TIMEOUT, timeout_seconds.to_be_bytes().into()),
     ];
+    attributes.extend((zone != 0).then(|| DefaultNla::new(CTA_ZONE, zone.to_be_bytes().into())));
     if reply.destination != original.source {
         attributes.push(translation_attribute(CTA_NAT_SRC, reply.destination));
     }

@@ -9,6 +9,7 @@
 
 mod nic;
 mod policy;
+mod prefix;
 mod translation;
 mod tunnel;
 
@@ -102,6 +103,11 @@ fn bridge_table(values: &DesiredNetworks, has_br_netfilter: bool) -> Table {
         tunnel::add_frame_checks(&mut table, overlay);
     }
     translation::add_frame_rewriting(&mut table, values);
+    prefix::add_sets(&mut table, values);
+    prefix::add_routes(&mut table, values);
+    if !has_br_netfilter && policy::has_policies(values) {
+        prefix::add_zones(&mut table, values);
+    }
     let nothing = DesiredNetworks::default();
     policy::add_policies(&mut table, if has_br_netfilter { &nothing } else { values });
     // A device without a chain is no longer, or not yet, in use.
@@ -126,6 +132,8 @@ fn inet_table(values: &DesiredNetworks, blocked: &[IpNet]) -> Table {
     let mut table = Table::new("inet");
     add_network_sets(&mut table, values, blocked);
     tunnel::add_packet_checks(&mut table, values);
+    prefix::add_sets(&mut table, values);
+    prefix::add_zones(&mut table, values);
     policy::add_policies(&mut table, values);
     translation::add_address_translation(&mut table, values);
     table.add_chain(

@@ -3,8 +3,9 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use berth_model::network::{Addressing, Direction, HostNic, NetworkSpec, NicAddress};
+use ipnet::IpNet;
 
-use super::{ALLOW_NEIGHBOUR_DISCOVERY, Family, TUNNEL_PORTS, list};
+use super::{ALLOW_NEIGHBOUR_DISCOVERY, Family, TUNNEL_PORTS, list, prefix};
 use crate::desired::DesiredNetworks;
 use crate::names::tap_name;
 use crate::overlay::Overlay;
@@ -36,7 +37,9 @@ pub(super) fn add_nic(table: &mut Table, values: &DesiredNetworks, nic: &HostNic
     let overlay = values.overlays.get(&nic.network).filter(|overlay| overlay.lists(nic));
     let addresses: Vec<IpAddr> = overlay
         .map_or_else(|| nic.address.assigned().collect(), |overlay| overlay.addresses_of(nic.address.v4).collect());
-    let mut rules = overlay_rules(&tap, nic.address, &addresses, spec);
+    let prefixes = overlay.map_or(&[][..], |overlay| overlay.prefixes_of(nic.address.v4));
+    let mut rules = overlay_rules(&tap, nic.address, (&addresses, prefixes), spec);
+    rules.splice(1..1, prefix::arp_rewriting(prefixes, nic.address.v4));
     if values.is_waiting_for_policies(nic) {
         verdict("senders", "drop");
         verdict("receivers", "drop");
@@ -51,8 +54,8 @@ pub(super) fn add_nic(table: &mut Table, values: &DesiredNetworks, nic: &HostNic
     }
     if is_restricted(Direction::Ingress) {
         verdict("receivers", &format!("jump to-{tap}"));
-        let only_own =
-            Family::BOTH.map(|family| format!("{family} daddr != {} counter drop", list(family.of_all(&addresses))));
+        let only_own = Family::BOTH
+            .map(|family| format!("{family} daddr != {} counter drop", list_own(family, &addresses, prefixes)));
         table.add_chain(&format!("to-{tap}"), None, [ALLOW_NEIGHBOUR_DISCOVERY.to_owned()].into_iter().chain(only_own));
     }
     table.add_set(
@@ -85,15 +88,20 @@ fn is_restricted(overlay: &Overlay, nic: &HostNic, direction: Direction) -> bool
         .any(|policy| groups.contains(&policy.group) && policy.rules(direction).is_some())
 }
 
-/// Only the NIC's own addresses are allowed.
+fn list_own(family: Family, addresses: &[IpAddr], prefixes: &[IpNet]) -> String {
+    let prefixes = prefix::of_family(prefixes, family).map(ToString::to_string);
+    list(family.of_all(addresses).map(ToString::to_string).chain(prefixes))
+}
+
+/// Only the NIC's own addresses and prefixes are allowed.
 fn overlay_rules(
     tap: &str,
     NicAddress { mac, .. }: NicAddress,
-    addresses: &[IpAddr],
+    (addresses, prefixes): (&[IpAddr], &[IpNet]),
     spec: &NetworkSpec,
 ) -> Vec<String> {
     let (gateway_v4, gateway_v6) = (spec.gateway_v4(), spec.gateway_v6());
-    let [v4, v6] = Family::BOTH.map(|family| list(family.of_all(addresses)));
+    let [v4, v6] = Family::BOTH.map(|family| list_own(family, addresses, prefixes));
     let claimed = list(["0.0.0.0".to_owned()].into_iter().chain(Family::V4.of_all(addresses).map(ToString::to_string)));
     vec![
         format!("ether saddr != {mac} counter drop"),

@@ -7,14 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::network::{CompiledRule, Direction, GroupId, Protocol};
 
-use super::{ALLOW_NEIGHBOUR_DISCOVERY, Family, list};
+use super::{ALLOW_NEIGHBOUR_DISCOVERY, Family, list, prefix};
 use crate::desired::DesiredNetworks;
 use crate::overlay::Overlay;
 use crate::tables::Table;
 
+pub(super) fn has_policies(values: &DesiredNetworks) -> bool {
+    values.overlays.values().any(|overlay| !overlay.directory.rules.policies.is_empty())
+}
+
 /// Adds the chain `policies`, which drops what is not allowed.
 pub(super) fn add_policies(table: &mut Table, values: &DesiredNetworks) {
-    let mut rules = Vec::new();
+    let mut rules = if has_policies(values) { add_prefix_chains(table, values) } else { Vec::new() };
     for overlay in values.overlays.values().filter(|overlay| !overlay.directory.rules.policies.is_empty()) {
         add_groups(table, overlay);
         // Its host has checked the connection, with the address of the client.
@@ -37,6 +41,21 @@ pub(super) fn add_policies(table: &mut Table, values: &DesiredNetworks) {
     table.add_chain("policies", None, rules);
 }
 
+/// Returns the rules that lead packets from or to a prefix to the policies of their network alone: their addresses may be in
+/// the subnet of another.
+fn add_prefix_chains(table: &mut Table, values: &DesiredNetworks) -> Vec<String> {
+    let mut rules = Vec::new();
+    for (overlay, family) in prefix::routed(values) {
+        let chain = |stem| family.name(&format!("{stem}-{}-", overlay.number()));
+        let directions = ["egress", "ingress"].into_iter().filter(|_| !overlay.directory.rules.policies.is_empty());
+        table.add_chain(&chain("routed"), None, directions.map(|direction| format!("jump {}", chain(direction))));
+        rules.extend(
+            prefix::matches(table, overlay, family).map(|packets| format!("{packets} goto {}", chain("routed"))),
+        );
+    }
+    rules
+}
+
 fn group_set(overlay: &Overlay, group: GroupId, family: Family) -> String {
     family.name(&format!("group-{}-{:016x}-", overlay.number(), group.0))
 }
@@ -53,11 +72,16 @@ fn add_groups(table: &mut Table, overlay: &Overlay) {
             for address in overlay.addresses_of(*v4) {
                 sets[usize::from(address.is_ipv6())].insert(address.to_string());
             }
+            for prefix in overlay.prefixes_of(*v4) {
+                sets[usize::from(prefix.addr().is_ipv6())].insert(prefix.to_string());
+            }
         }
     }
     for (group, sets) in groups {
         for (family, addresses) in Family::BOTH.into_iter().zip(sets) {
-            table.add_set(&group_set(overlay, group, family), &format!("type {};", family.address_type()), addresses);
+            let flags = if prefix::has_prefixes(overlay, family) { " flags interval;" } else { "" };
+            let kind = format!("type {};{flags}", family.address_type());
+            table.add_set(&group_set(overlay, group, family), &kind, addresses);
         }
     }
 }

@@ -25,6 +25,7 @@ pub(super) fn add_frame_checks(table: &mut Table, overlay: &Overlay) {
         let set = family.name(&format!("{name}-"));
         table.add_set(&set, &format!("type ether_addr . {};", family.address_type()), pairs);
         checks.push(format!("ether saddr . {family} saddr @{set} accept"));
+        checks.extend(super::prefix::add_tunnel_check(table, overlay, family));
         // With br_netfilter, what a load balancer sends may lack its MAC address.
         let outside = rules.balancers().map(|(announcement, _)| announcement.address);
         let sources = inner.iter().map(|(_, address)| *address).chain(outside);

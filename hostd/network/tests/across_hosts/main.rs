@@ -9,6 +9,7 @@ mod metal;
 mod migrations;
 mod needed_addresses;
 mod policies;
+mod prefixes;
 mod providers;
 mod tunnels;
 

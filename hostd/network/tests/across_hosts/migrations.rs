@@ -32,7 +32,7 @@ fn open_pair(client: &Namespace, server: &Namespace, address: std::net::IpAddr) 
 
 /// The server speaks first.
 #[track_caller]
-fn assert_open([client, server]: &[TcpStream; 2]) {
+pub(crate) fn assert_open([client, server]: &[TcpStream; 2]) {
     for (mut from, mut to) in [(server, client), (client, server)] {
         from.write_all(&[7; 16_000]).unwrap();
         to.read_exact(&mut [0; 16_000]).unwrap();

@@ -2,6 +2,7 @@
 
 mod amount;
 mod guest;
+mod guest_cluster;
 mod hardware;
 mod keyword;
 mod mobility;
@@ -9,6 +10,7 @@ mod placement;
 
 pub use amount::ByteAmount;
 pub use guest::{FirmwareWord, GuestSettings, SeedWord, SystemWord};
+pub use guest_cluster::{AddonSpec, GuestClusterSpec, NodePoolSpec};
 pub use hardware::{BusWord, HardwareSettings};
 pub use keyword::deserialize_keyword;
 pub use mobility::{

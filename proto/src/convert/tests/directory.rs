@@ -53,6 +53,7 @@ fn every_part_of_a_directory_round_trips() {
         name: name("web"),
         host: name("h1"),
         groups: vec![group],
+        prefixes: vec!["172.20.1.0/24".parse().unwrap()],
     };
     let whole = DirectoryChange {
         rules: Some(NetworkRules {

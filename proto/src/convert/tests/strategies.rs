@@ -482,7 +482,12 @@ fn seen_address(seed: u32) -> Option<SeenAddress> {
 
 pub(super) fn nic_spec() -> BoxedStrategy<NicSpec> {
     (name(), option::of(mac()), option::of(any::<std::net::Ipv4Addr>()))
-        .prop_map(|(network, mac, v4)| NicSpec { network, mac, v4 })
+        .prop_map(|(network, mac, v4)| NicSpec {
+            network,
+            mac,
+            v4,
+            prefixes: v4.map(|v4| ipnet::IpNet::V4(v4.into())).into_iter().collect(),
+        })
         .boxed()
 }
 

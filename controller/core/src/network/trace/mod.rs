@@ -116,6 +116,17 @@ fn route<'a>(
             Some((nic, network, if is_ipv6 { other_address.v6.into() } else { other_address.v4.into() }, Some(vm)))
         }),
         TraceTarget::Address(address) => {
+            let routed = nics.clone().find_map(|(nic, network)| {
+                let mut members = view.ipam.vms_in(nic.network).filter_map(|vm| view.vms.get(&vm));
+                let is_routed_to = |vm: &Vm| {
+                    let own = vm.spec.nics.iter().filter(|own| own.network == network.meta.name);
+                    own.flat_map(|own| &own.prefixes).any(|prefix| prefix.contains(&address))
+                };
+                Some((nic, network, address, Some(&**members.find(|vm| is_routed_to(vm))?)))
+            });
+            if routed.is_some() {
+                return routed;
+            }
             let on_link = nics.clone().find(|(_, network)| network.spec.is_for_guests(address));
             let (nic, network) = on_link.or_else(|| nics.next())?;
             let has_it =

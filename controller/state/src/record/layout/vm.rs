@@ -11,6 +11,7 @@ use berth_stored::layout::vm::{
     SeedFormat, StopReason, Tuning,
 };
 use berth_stored::{stored_enum, stored_struct};
+use ipnet::IpNet;
 
 use super::Tags;
 use super::meta::{Meta, Sealed};
@@ -87,5 +88,9 @@ stored_struct! {
     }
     // A VM never has a requested address. A command that has one is wrapped in `BodyV2::WithAddresses`.
     #[omit(v4)]
-    NicSpec = model::vm::NicSpec { network: Name, mac: Option<[u8; 6]> }
+    NicSpec = model::vm::NicSpec {
+        network: Name,
+        mac: Option<[u8; 6]>;
+        #[tag(1230, since = 3)] prefixes: Vec<IpNet>,
+    }
 }

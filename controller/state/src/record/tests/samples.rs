@@ -227,7 +227,7 @@ fn preference() -> PreferenceSpec {
 }
 
 fn lan_nic() -> NicSpec {
-    NicSpec { network: name("lan"), mac: Some(desired_nic().address.mac), v4: None }
+    NicSpec { network: name("lan"), mac: Some(desired_nic().address.mac), v4: None, prefixes: Vec::new() }
 }
 
 /// A request for a NIC with a certain address.

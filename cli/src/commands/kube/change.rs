@@ -1,0 +1,172 @@
+//! Creates and changes guest clusters.
+
+use std::path::{Path, PathBuf};
+
+use berth_proto::v1;
+use berth_view::GuestClusterView;
+use berth_view::spec::GuestClusterSpec;
+
+use super::{check_command, files, from_answer, get, service_client, until_ready, write_kubeconfig};
+use crate::args::common::{FollowArgs, ObjectArgs};
+use crate::args::kube::{AddonArgs, Create, NetworkingArgs, Update};
+use crate::commands::Session;
+use crate::commands::labels::split_changes;
+use crate::commands::request::{command_in, object_write, plain_write, send};
+use crate::duration::to_millis;
+use crate::failure::Failure;
+
+pub(super) async fn create(session: &mut Session<'_>, create: Create) -> Result<(), Failure> {
+    let Create { name, image, kubeconfig, labels, request_id, waiting, nodes, networking, addons } = create;
+    let NetworkingArgs { node_subnet, pod_subnet, service_subnet, dns_servers, address_pool, api_address } = networking;
+    let AddonArgs { files: addon_files, no_cloud_controller, storage_classes, node_exporter, images } = addons;
+    let spec = GuestClusterSpec {
+        image,
+        control_plane: nodes.control_plane(),
+        workers: Some(nodes.workers()),
+        node_subnet,
+        pod_subnet,
+        service_subnet,
+        dns_servers: Some(dns_servers.iter().map(ToString::to_string).collect()),
+        address_pool,
+        api_address: api_address.map(|address| address.to_string()),
+        cloud_controller: no_cloud_controller.then_some(false),
+        storage_classes: Some(storage_classes),
+        node_exporter: Some(node_exporter),
+        images: Some(images.into_iter().collect()),
+        addons: Some(files::read_addons(&addon_files)?),
+        ssh_keys: Some(files::read_ssh_keys(&nodes.ssh_keys)?),
+        slow: nodes.slow.then_some(true),
+        replace_after_seconds: None,
+        drain_timeout_seconds: None,
+    };
+    let [replace_after_ms, drain_timeout_ms] =
+        [nodes.replace_after, nodes.drain_timeout].map(|span| span.map(to_millis));
+    let spec = Some(v1::GuestClusterSpec { replace_after_ms, drain_timeout_ms, ..spec.into() });
+    let file = Some(kubeconfig.unwrap_or_else(|| PathBuf::from(format!("{name}.kubeconfig"))))
+        .filter(|file| file != Path::new("-"));
+    if let Some(file) = file.as_deref().filter(|_| !waiting.no_wait) {
+        check_new_file(file)?;
+    }
+    let project = session.global.project.clone();
+    let (write, kind) = plain_write(request_id.as_deref(), check_command(&project, &name));
+    let later = command_in(&project, &format!("kube kubeconfig {name}"));
+    let request =
+        v1::PutGuestClusterRequest { write, project, name: name.clone(), labels: labels.into_iter().collect(), spec };
+    let cluster = from_answer(send!(session, &kind, service_client, create_guest_cluster, request)?)?;
+    if waiting.no_wait {
+        return session
+            .print(&cluster, |_| format!("creating guest cluster {name}; '{later}' prints its kubeconfig\n"));
+    }
+    let cluster = until_ready(session, cluster, waiting.wait_timeout).await?;
+    let written = write_kubeconfig(session, &name, file.as_deref(), None).await;
+    written.map_err(|failure| failure.note(format!("the guest cluster is ready; '{later}' prints its kubeconfig")))?;
+    let Some(file) = file else { return Ok(()) };
+    let endpoint = cluster.status.as_ref().map_or("", |status| &status.endpoint);
+    session.print(&cluster, |_| {
+        format!("created guest cluster {name} at {endpoint}\n  kubectl --kubeconfig {} get nodes\n", file.display())
+    })
+}
+
+/// The file is written many minutes later, and one that exists may have the only key to another cluster.
+fn check_new_file(file: &Path) -> Result<(), Failure> {
+    let hint = "name another file with --kubeconfig, or print it with '--kubeconfig -'";
+    if file.symlink_metadata().is_ok() {
+        return Err(
+            Failure::usage(format!("{} exists, and would be replaced by the kubeconfig", file.display())).hint(hint)
+        );
+    }
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+    let trial = tempfile::tempfile_in(dir).map(drop);
+    trial.map_err(|error| {
+        Failure::usage(format!("cannot write the kubeconfig to {}: {error}", file.display())).hint(hint)
+    })
+}
+
+pub(super) async fn scale(
+    session: &mut Session<'_>,
+    object: ObjectArgs,
+    (pool, count): (String, u32),
+    waiting: FollowArgs,
+) -> Result<(), Failure> {
+    let project = session.global.project.clone();
+    let (write, kind) = object_write(&object, check_command(&project, &object.name));
+    let request = v1::ScaleGuestClusterRequest { write, project, name: object.name, pool, count };
+    let cluster = from_answer(send!(session, &kind, service_client, scale_guest_cluster, request)?)?;
+    finish(session, cluster, ["scaling", "scaled"], waiting).await
+}
+
+pub(super) async fn upgrade(
+    session: &mut Session<'_>,
+    object: ObjectArgs,
+    image: String,
+    waiting: FollowArgs,
+) -> Result<(), Failure> {
+    let project = session.global.project.clone();
+    let (write, kind) = object_write(&object, check_command(&project, &object.name));
+    let request = v1::UpgradeGuestClusterRequest { write, project, name: object.name, image };
+    let cluster = from_answer(send!(session, &kind, service_client, upgrade_guest_cluster, request)?)?;
+    finish(session, cluster, ["upgrading", "upgraded"], waiting).await
+}
+
+pub(super) async fn update(session: &mut Session<'_>, update: Update) -> Result<(), Failure> {
+    let Update { object, pools, remove_pool, files: addon_files, remove_addon, labels, waiting } = update;
+    let (new_addons, (set_labels, remove_labels)) = (files::read_addons(&addon_files)?, split_changes(labels)?);
+    session.require_fresh_reads();
+    let GuestClusterView { metadata, spec: current, .. } = get(session, &object.name).await?;
+    let workers = changed_list("pool", current.workers.clone(), pools, &remove_pool, |pool| pool.name())?;
+    let addons = changed_list("add-on", current.addons.clone(), new_addons, &remove_addon, |addon| &addon.name)?;
+    let image = current.image.clone();
+    let spec = GuestClusterSpec { image, workers: Some(workers), addons: Some(addons), ..GuestClusterSpec::default() };
+    let mut labels = metadata.labels;
+    labels.retain(|key, _| !remove_labels.contains(key));
+    labels.extend(set_labels);
+    // The revision changes with the state of every node, so it is expected only on request.
+    let object = ObjectArgs { expected_uid: object.expected_uid.or(Some(metadata.uid)), ..object };
+    let project = session.global.project.clone();
+    let (write, kind) = object_write(&object, check_command(&project, &object.name));
+    let request =
+        v1::PutGuestClusterRequest { write, project, name: object.name, labels, spec: Some(spec.or(current).into()) };
+    let cluster = from_answer(send!(session, &kind, service_client, update_guest_cluster, request)?)?;
+    finish(session, cluster, ["updating", "updated"], waiting).await
+}
+
+/// Each of `changed` takes the place of its namesake, or is appended.
+fn changed_list<T>(
+    kind: &str,
+    current: Option<Vec<T>>,
+    changed: Vec<T>,
+    removed: &[String],
+    name_of: impl Fn(&T) -> &str,
+) -> Result<Vec<T>, Failure> {
+    let mut list = current.unwrap_or_default();
+    let mut named: Vec<&str> = changed.iter().map(&name_of).chain(removed.iter().map(String::as_str)).collect();
+    named.sort_unstable();
+    if let Some(pair) = named.windows(2).find(|pair| pair[0] == pair[1]) {
+        return Err(Failure::usage(format!("the {kind} {:?} is named twice", pair[0])));
+    }
+    for name in removed {
+        let missing = || Failure::failed(format!("the guest cluster has no {kind} {name:?}")).code("BE-2002");
+        list.remove(list.iter().position(|item| name_of(item) == name).ok_or_else(missing)?);
+    }
+    for item in changed {
+        match list.iter().position(|other| name_of(other) == name_of(&item)) {
+            Some(at) => list[at] = item,
+            None => list.push(item),
+        }
+    }
+    Ok(list)
+}
+
+async fn finish(
+    session: &mut Session<'_>,
+    cluster: GuestClusterView,
+    [begun, done]: [&str; 2],
+    waiting: FollowArgs,
+) -> Result<(), Failure> {
+    let (cluster, action) = if waiting.no_wait {
+        (cluster, begun)
+    } else {
+        (until_ready(session, cluster, waiting.wait_timeout).await?, done)
+    };
+    session.print(&cluster, |_| format!("{action} guest cluster {}\n", cluster.metadata.name))
+}

@@ -1,0 +1,111 @@
+//! Reads add-ons and SSH keys. A mistake in them would otherwise show only many minutes later, inside the guest cluster.
+
+use std::path::{Path, PathBuf};
+
+use berth_model::Name;
+use berth_model::guest_cluster::{AddonFile, Addons};
+use berth_view::spec::AddonSpec;
+use serde::Deserialize;
+
+use crate::args::kube::AddonFileArgs;
+use crate::failure::Failure;
+use crate::manifest::{read_text, yaml};
+
+/// What every document for Kubernetes has.
+#[derive(Deserialize, Debug)]
+#[serde(rename_all = "camelCase")]
+struct Head {
+    api_version: String,
+    #[serde(rename = "kind")]
+    _kind: String,
+}
+
+pub(super) fn read_addons(AddonFileArgs { cni, addons }: &AddonFileArgs) -> Result<Vec<AddonSpec>, Failure> {
+    let cni = cni.iter().map(|path| Ok((AddonFile::CNI.to_owned(), path.clone())));
+    let (mut specs, mut size) = (Vec::new(), 0);
+    for named in cni.chain(addons.iter().map(|argument| name_and_path(argument))) {
+        let (name, path) = named?;
+        let (source, text) = read_text(&path)?;
+        size += text.len() as u64;
+        if size > Addons::MAX_FILES_SIZE.0 {
+            return Err(Failure::failed(format!(
+                "with {source}, the add-ons have more than {}",
+                Addons::MAX_FILES_SIZE
+            ))
+            .code("BE-1009")
+            .hint("apply large manifests with kubectl when the guest cluster is ready"));
+        }
+        specs.push(AddonSpec { name, manifests: Some(checked_manifests(&source, &text)?) });
+    }
+    Ok(specs)
+}
+
+/// Splits `NAME=FILE`, or makes a name of that of the file.
+fn name_and_path(argument: &str) -> Result<(String, PathBuf), Failure> {
+    let named =
+        argument.split_once('=').filter(|(name, _)| name.parse::<Name>().is_ok() && !Path::new(argument).exists());
+    let (name, path) = named.map_or_else(
+        || {
+            let stem = Path::new(argument).file_stem().unwrap_or_default().to_string_lossy().to_lowercase();
+            let words: Vec<_> =
+                stem.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+            (words.join("-"), argument)
+        },
+        |(name, path)| (name.to_owned(), path),
+    );
+    if name == AddonFile::CNI {
+        return Err(Failure::usage(format!(
+            "--addon {argument}: the name cni is for the plugin that replaces Berth's routing"
+        ))
+        .hint(format!("use '--cni {path}' for that, and otherwise '--addon NAME={path}'")));
+    }
+    match name.parse::<Name>() {
+        Ok(_) => Ok((name, path.into())),
+        Err(reason) => Err(Failure::usage(format!("--addon {argument}: {name:?} cannot be its name: {reason}"))
+            .hint(format!("name it: '--addon NAME={path}'"))),
+    }
+}
+
+/// The text with plain line ends, if it consists of objects for Kubernetes. `source` is its name in messages.
+pub(in crate::commands) fn checked_manifests(source: &str, text: &str) -> Result<String, Failure> {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let hint = "an add-on is what 'kubectl apply -f' takes; render a chart first with 'helm template'";
+    let heads = yaml::parse_all::<Head>(yaml::Source::file(source), &text);
+    let heads = heads.map_err(|error| Failure::failed(error.message).code("BE-1007").hint(hint))?;
+    let problem = if heads.is_empty() {
+        "contains no document"
+    } else if heads.iter().any(|head| head.api_version == berth_view::API_VERSION) {
+        "contains a manifest for Berth, not for Kubernetes"
+    } else {
+        return Ok(text);
+    };
+    Err(Failure::failed(format!("{source} {problem}")).code("BE-1007").hint(hint))
+}
+
+/// Reads files like `authorized_keys`. No line is quoted in an error, because it may be from a private key.
+pub(super) fn read_ssh_keys(paths: &[PathBuf]) -> Result<Vec<String>, Failure> {
+    let mut keys = Vec::new();
+    for path in paths {
+        let (source, text) = read_text(path)?;
+        let wrong = |problem: String| {
+            Failure::failed(problem)
+                .code("BE-1007")
+                .hint("name a file with one public key on each line, such as id_ed25519.pub")
+        };
+        if text.contains("PRIVATE KEY") || text.starts_with("PuTTY-User-Key-File") {
+            return Err(wrong(format!("{source} contains a private key")));
+        }
+        let before = keys.len();
+        for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r']).map(str::trim)) {
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                _ if line.is_empty() || line.starts_with('#') => {}
+                ref words @ [_, key, ..] if key.starts_with("AAAA") => keys.push(words.join(" ")),
+                _ => return Err(wrong(format!("{source}:{number}: this is no public key in the format of OpenSSH"))),
+            }
+        }
+        if keys.len() == before {
+            return Err(wrong(format!("{source} contains no key")));
+        }
+    }
+    Ok(keys)
+}

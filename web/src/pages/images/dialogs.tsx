@@ -1,0 +1,180 @@
+import { useLocation } from "wouter";
+
+import { step, writeTo } from "@/api";
+import { type Image, ImageService } from "@/gen/berth/v1/image_pb";
+import { bytes } from "@/lib/format";
+import { FileField, FormDialog, Progress, Segmented, TextArea, TextField, useFields } from "@/ui";
+
+import { ChangeForm, type Closable, ConfirmChange } from "../shared/Change";
+import { LabelsField, NameField, SecretField } from "../shared/fields";
+import * as read from "../shared/read";
+import { startUpload, stopUpload, type Upload, useUploads } from "./uploads";
+
+export function ImportImage({ onClose }: Closable) {
+  const { values, bind } = useFields({
+    name: "",
+    source: "url",
+    urls: "",
+    registry: "",
+    checksum: "",
+    secret: "",
+    labels: "",
+  });
+  const byUrl = values.source === "url";
+  return (
+    <ChangeForm
+      title="Import an image"
+      submit="Import"
+      done={`Importing ${values.name}`}
+      method={ImageService.method.importImage}
+      request={() => ({
+        name: read.name(values.name),
+        labels: read.labels(values.labels),
+        // A URL may contain commas.
+        urls: byUrl ? read.text(values.urls).split(/\s+/) : [],
+        registry: byUrl ? "" : read.text(values.registry),
+        checksum: values.checksum.trim(),
+        secret: values.secret,
+      })}
+      onClose={onClose}
+    >
+      <NameField placeholder="debian-13" {...bind("name")} />
+      <Segmented
+        label="Source"
+        options={[
+          { value: "url", label: "Web address" },
+          { value: "registry", label: "Container disk" },
+        ]}
+        {...bind("source")}
+      />
+      {byUrl ? (
+        <TextArea
+          label="URL"
+          rows={2}
+          required
+          hint="A host downloads, checks and converts the file. Further lines are mirrors."
+          {...bind("urls")}
+        />
+      ) : (
+        <TextField
+          label="Reference"
+          mono
+          required
+          placeholder="registry.example/disks/debian:13"
+          {...bind("registry")}
+        />
+      )}
+      <TextField
+        label="Checksum"
+        mono
+        placeholder="sha256:…"
+        hint="SHA-256 or SHA-512 of the file as it is published."
+        {...bind("checksum")}
+      />
+      <SecretField label="Credentials" hint="A secret with headers or a password for the server." {...bind("secret")} />
+      <LabelsField {...bind("labels")} />
+    </ChangeForm>
+  );
+}
+
+export function UploadProgress({ upload }: { upload: Upload }) {
+  const { doneBytes, totalBytes } = upload;
+  return (
+    <Progress label={upload.step} value={doneBytes / totalBytes} text={`${bytes(doneBytes)} of ${bytes(totalBytes)}`} />
+  );
+}
+
+function nameOfFile(file: File): string {
+  const stem = file.name.toLowerCase().replace(/(\.(qcow2|img|raw|iso|vmdk|vhdx?|gz|xz|zst))+$/, "");
+  return stem
+    .replace(/[^a-z0-9]+/g, "-")
+    .slice(0, 63)
+    .replace(/^-|-$/g, "");
+}
+
+/** With `image`, it resumes the upload of that image. */
+export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
+  const { values, bind, set } = useFields({
+    name: image?.meta?.name ?? "",
+    file: undefined as File | undefined,
+    checksum: "",
+    labels: "",
+  });
+  const upload = useUploads().find(({ name }) => name === values.name);
+  const { file } = values;
+  const request = read.attempt(() => ({
+    name: read.name(values.name),
+    labels: image?.meta?.labels ?? read.labels(values.labels),
+    checksum: values.checksum.trim(),
+    file: read.need(file?.size ? file : undefined),
+  }));
+  return (
+    <FormDialog
+      title={image ? `Resume the upload of ${values.name}` : "Upload an image"}
+      submit={image ? "Resume" : "Upload"}
+      invalid={!request}
+      equivalent={[
+        request &&
+          step(ImageService.method.importImage, {
+            name: request.name,
+            labels: request.labels,
+            checksum: request.checksum,
+            uploadSizeBytes: BigInt(request.file.size),
+          }),
+      ]}
+      onSubmit={() => startUpload(read.need(request))}
+      onClose={onClose}
+    >
+      <FileField
+        label="File"
+        required
+        error={file?.size === 0 && "This file is empty."}
+        hint={
+          image
+            ? "Choose the same file again. Only what the host lacks is sent."
+            : "qcow2, raw, ISO, VMDK or VHD, also compressed with gzip, xz or zstd."
+        }
+        onChange={(chosen) => {
+          set("file", chosen);
+          if (!values.name) set("name", nameOfFile(chosen));
+        }}
+      />
+      {!image && <NameField {...bind("name")} />}
+      <TextField
+        label="Checksum"
+        mono
+        placeholder="sha256:…"
+        hint="If you leave it empty, this page reads the file once to compute it."
+        {...bind("checksum")}
+      />
+      {!image && <LabelsField {...bind("labels")} />}
+      {upload && <UploadProgress upload={upload} />}
+    </FormDialog>
+  );
+}
+
+export function DeleteImage({ image: { meta, spec }, onClose }: Closable & { image: Image }) {
+  const [, navigate] = useLocation();
+  const name = meta?.name ?? "";
+  return (
+    <ConfirmChange
+      title={spec ? `Delete the image ${name}?` : `Discard the import of ${name}?`}
+      action={spec ? "Delete" : "Discard"}
+      done={`Deleted ${name}`}
+      method={ImageService.method.deleteImage}
+      request={() => ({ write: writeTo(meta), name })}
+      after={() => {
+        stopUpload(name);
+        navigate("/images");
+      }}
+      loses={[
+        spec
+          ? "The image: new VMs and volumes cannot be made from it until it is imported again."
+          : "What was received so far.",
+      ]}
+      onClose={onClose}
+    >
+      {spec && <p>An image that a VM uses cannot be deleted. Hosts keep its file until they need the space.</p>}
+    </ConfirmChange>
+  );
+}

@@ -1,0 +1,261 @@
+import { create } from "@bufbuild/protobuf";
+import { useLocation } from "wouter";
+
+import { useCan, useRead, writeTo } from "@/api";
+import {
+  type GuestCluster,
+  GuestClusterPhase,
+  GuestClusterService,
+  type GuestClusterSpec,
+  type NodePool,
+  NodePoolSchema,
+} from "@/gen/berth/v1/guest_cluster_pb";
+import { duration, plural, sizeInput } from "@/lib/format";
+import { FieldRow, type MenuItem, Notice, SelectField, useFields } from "@/ui";
+
+import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
+import { CountField, named, NameField } from "../shared/fields";
+import * as read from "../shared/read";
+import { BLANK_POOL, CONTROL_PLANE_COUNTS, ImageField, SizeFields, sizeOf } from "./CreateCluster";
+import { CONTROL_PLANE, poolsOf } from "./status";
+
+type Props = Closable & { cluster: GuestCluster };
+
+const DAY_MS = 86_400_000;
+
+function target({ meta }: GuestCluster) {
+  return { write: writeTo(meta), project: meta?.project, name: meta?.name };
+}
+
+function drainText({ spec }: GuestCluster): string {
+  return `Pods that have not left after ${duration(spec?.drainTimeoutMs ?? 0)} are deleted with their node, and so is the data on its disk.`;
+}
+
+export function Scale({ cluster, pool: first, onClose }: Props & { pool?: string }) {
+  const pools = poolsOf(cluster);
+  const countOf = (name: string) => pools.find((pool) => pool.name === name)?.count ?? 0;
+  const initial = first ?? pools.at(-1)?.name ?? "";
+  const { values, bind, set } = useFields({ pool: initial, count: String(countOf(initial)) });
+  const leaving = countOf(values.pool) - (read.attempt(() => read.count(values.count)) ?? Infinity);
+  const choose = (pool: string) => {
+    set("pool", pool);
+    set("count", String(countOf(pool)));
+  };
+  return (
+    <ChangeForm
+      title={`Scale ${cluster.meta?.name}`}
+      submit="Scale"
+      done={`Scaling ${values.pool} to ${values.count}`}
+      method={GuestClusterService.method.scaleGuestCluster}
+      request={() => ({
+        ...target(cluster),
+        pool: values.pool,
+        count: read.need(read.changed(countOf(values.pool), read.count(values.count))),
+      })}
+      onClose={onClose}
+    >
+      <FieldRow>
+        <SelectField
+          label="Pool"
+          options={named(pools.map((pool) => pool.name))}
+          value={values.pool}
+          onChange={choose}
+        />
+        {values.pool === CONTROL_PLANE ? (
+          <SelectField label="Nodes" options={CONTROL_PLANE_COUNTS} {...bind("count")} />
+        ) : (
+          <CountField label="Nodes" required {...bind("count")} />
+        )}
+      </FieldRow>
+      {leaving > 0 && (
+        <Notice tone="warn" title={`${plural(leaving, "node is", "nodes are")} drained and deleted`}>
+          {drainText(cluster)}
+        </Notice>
+      )}
+    </ChangeForm>
+  );
+}
+
+/** An update replaces the whole spec, so it starts from the latest one and fails if that is no longer so. */
+function useLatest(opened: GuestCluster): GuestCluster {
+  const latest = useRead(GuestClusterService.method.getGuestCluster, {
+    project: opened.meta?.project,
+    name: opened.meta?.name,
+  }).data?.cluster;
+  return latest && latest.meta?.uid === opened.meta?.uid ? latest : opened;
+}
+
+function replacing({ meta }: GuestCluster, spec: GuestClusterSpec) {
+  return {
+    write: { ...writeTo(meta), expectedRevision: meta?.revision },
+    project: meta?.project,
+    name: meta?.name,
+    labels: meta?.labels,
+    spec,
+  };
+}
+
+export function PoolForm({ cluster: opened, name, onClose }: Props & { name?: string }) {
+  const cluster = useLatest(opened);
+  const before = poolsOf(cluster).find((pool) => pool.name === name);
+  const { values, bind, set } = useFields({
+    name: name ?? "",
+    pool: before
+      ? {
+          name: before.name,
+          count: String(before.count),
+          cpus: String(before.cpus),
+          memory: sizeInput(before.memoryBytes ?? 0),
+          disk: sizeInput(before.diskSizeBytes ?? 0),
+        }
+      : BLANK_POOL,
+  });
+  const change = (part: Partial<typeof BLANK_POOL>) => set("pool", { ...values.pool, ...part });
+  const request = () => {
+    const spec = read.need(cluster.spec);
+    const resized = (pool: NodePool) => ({ ...pool, instanceType: "", ...sizeOf(values.pool), count: pool.count });
+    const added = before ? [] : [create(NodePoolSchema, { name: read.name(values.name), ...sizeOf(values.pool) })];
+    return replacing(cluster, {
+      ...spec,
+      controlPlane: name === CONTROL_PLANE && spec.controlPlane ? resized(spec.controlPlane) : spec.controlPlane,
+      workers: [...spec.workers.map((pool) => (pool.name === name ? resized(pool) : pool)), ...added],
+    });
+  };
+  return (
+    <ChangeForm
+      title={before ? `Resize the nodes of ${name}` : "Add a pool of workers"}
+      submit={before ? "Replace nodes" : "Add"}
+      done={`Changed ${cluster.meta?.name}`}
+      method={GuestClusterService.method.updateGuestCluster}
+      request={request}
+      onClose={onClose}
+    >
+      {!before && (
+        <FieldRow>
+          <NameField {...bind("name")} />
+          <CountField label="Nodes" required value={values.pool.count} onChange={(count) => change({ count })} />
+        </FieldRow>
+      )}
+      <FieldRow>
+        <SizeFields pool={values.pool} change={change} />
+      </FieldRow>
+      {before && (
+        <Notice tone="warn" title="Its nodes are replaced, one at a time">
+          {drainText(cluster)}
+        </Notice>
+      )}
+    </ChangeForm>
+  );
+}
+
+export function RemovePool({ cluster: opened, name, onClose }: Props & { name: string }) {
+  const cluster = useLatest(opened);
+  const request = () => {
+    const spec = read.need(cluster.spec);
+    return replacing(cluster, { ...spec, workers: spec.workers.filter((pool) => pool.name !== name) });
+  };
+  return (
+    <ConfirmChange
+      title={`Remove the pool ${name}?`}
+      action="Remove"
+      done={`Removing the pool ${name}`}
+      method={GuestClusterService.method.updateGuestCluster}
+      request={request}
+      loses={[`Its nodes, which are drained first. ${drainText(cluster)}`]}
+      onClose={onClose}
+    />
+  );
+}
+
+function Upgrade({ cluster, onClose }: Props) {
+  const { values, bind } = useFields({ image: cluster.spec?.image ?? "" });
+  return (
+    <ChangeForm
+      title={`Upgrade ${cluster.meta?.name}`}
+      submit="Upgrade"
+      done={`Upgrading ${cluster.meta?.name}`}
+      method={GuestClusterService.method.upgradeGuestCluster}
+      request={() => ({ ...target(cluster), image: read.need(read.changed(cluster.spec?.image, values.image)) })}
+      onClose={onClose}
+    >
+      <ImageField {...bind("image")} />
+      <Notice tone="warn" title="All nodes are replaced, one at a time, the control plane first">
+        {drainText(cluster)}
+      </Notice>
+    </ChangeForm>
+  );
+}
+
+function download(name: string, text: string): void {
+  const link = Object.assign(document.createElement("a"), {
+    href: URL.createObjectURL(new Blob([text], { type: "application/yaml" })),
+    download: name,
+  });
+  link.click();
+  // The browser reads the data after the click has returned.
+  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+}
+
+function Kubeconfig({ cluster: { meta }, onClose }: Props) {
+  const { values, bind } = useFields({ days: 30 });
+  return (
+    <ChangeForm
+      title={`Download a kubeconfig of ${meta?.name}`}
+      submit="Download"
+      method={GuestClusterService.method.getKubeconfig}
+      request={() => ({ project: meta?.project, name: meta?.name, validForMs: BigInt(values.days * DAY_MS) })}
+      after={({ kubeconfig }) => download(`${meta?.name}.kubeconfig`, kubeconfig)}
+      onClose={onClose}
+    >
+      <SelectField
+        label="Valid for"
+        hint="It has all rights in that cluster, and cannot be revoked. The download is logged."
+        options={[1, 7, 30, 90, 365].map((value) => ({ value, label: plural(value, "day") }))}
+        {...bind("days")}
+      />
+    </ChangeForm>
+  );
+}
+
+function DeleteCluster({ cluster, onClose }: Props) {
+  const [, navigate] = useLocation();
+  const name = cluster.meta?.name;
+  const nodes = poolsOf(cluster).reduce((sum, pool) => sum + pool.count, 0);
+  return (
+    <ConfirmChange
+      title={`Delete the cluster ${name}?`}
+      action="Delete"
+      done={`Deleting the cluster ${name}`}
+      typeName={name}
+      method={GuestClusterService.method.deleteGuestCluster}
+      request={() => target(cluster)}
+      after={() => navigate(`/kube${location.search}`)}
+      loses={[
+        `${plural(nodes, "node")} with their disks, and everything that runs in the cluster.`,
+        "The data of all persistent volumes that it has created.",
+        "Its network, its load balancers and their addresses.",
+      ]}
+      onClose={onClose}
+    />
+  );
+}
+
+export function useClusterActions(): (cluster: GuestCluster) => MenuItem[] {
+  const [can, opener] = [useCan(), useOpener()];
+  return (cluster) => {
+    if (cluster.status?.phase === GuestClusterPhase.DELETING) return [];
+    const project = cluster.meta?.project;
+    const mayScale = can("vm.create", project) && can("vm.delete", project);
+    return [
+      can("secret.reveal", project) && { label: "Download kubeconfig…", onSelect: opener(Kubeconfig, { cluster }) },
+      mayScale && { label: "Scale…", onSelect: opener(Scale, { cluster }) },
+      mayScale && { label: "Upgrade…", onSelect: opener(Upgrade, { cluster }) },
+      can("network.create", project) && { label: "Add a pool…", onSelect: opener(PoolForm, { cluster }) },
+      can("network.delete", project) && {
+        label: "Delete…",
+        danger: true,
+        onSelect: opener(DeleteCluster, { cluster }),
+      },
+    ];
+  };
+}

@@ -1,0 +1,123 @@
+import { Archive, Camera, Plus } from "lucide-react";
+import { useLocation } from "wouter";
+
+import { useCan, useProject, useReadAll } from "@/api";
+import { type Snapshot, SnapshotService } from "@/gen/berth/v1/snapshot_pb";
+import { bytes, sentence } from "@/lib/format";
+import { Badge, Button, Empty, Page } from "@/ui";
+
+import { JobProgress } from "../activity/jobs";
+import { useOpener } from "../shared/Change";
+import { Listing, nameColumn, numberColumn, textColumn, timeColumn, useProjectColumn, VmLink } from "../shared/Listing";
+import { DeleteSnapshot, RestoreSnapshot } from "../vms/snapshotDialogs";
+import { CloneFromSnapshot, CreateSnapshot } from "./snapshotDialogs";
+import { CreateVolume } from "./volumeDialogs";
+
+const CONSISTENCY: Record<string, string> = {
+  offline: "VM was off",
+  frozen: "Guest was frozen",
+  crash: "As after a power cut",
+};
+
+function State({ snapshot }: { snapshot: Snapshot }) {
+  const damage = snapshot.disks.find((disk) => disk.damage)?.damage;
+  if (damage)
+    return (
+      <>
+        <Badge tone="bad">Damaged</Badge> {sentence(damage)}
+      </>
+    );
+  if (!snapshot.ready) return <JobProgress project={snapshot.meta?.project} uid={snapshot.meta?.uid} />;
+  return (
+    <>
+      <Badge tone="good">Ready</Badge>{" "}
+      <span className="muted" title={sentence(snapshot.consistencyReason)}>
+        {CONSISTENCY[snapshot.consistency] ?? snapshot.consistency}
+      </span>
+    </>
+  );
+}
+
+/** Snapshots and backups are one kind of object, and differ only in their pool. */
+export default function SnapshotsPage() {
+  const backup = useLocation()[0].startsWith("/backups");
+  const [can, opener, projectColumn] = [useCan(), useOpener(), useProjectColumn()];
+  const query = useReadAll(SnapshotService.method.listSnapshots, { project: useProject() }, (page) =>
+    page.snapshots.filter((row) => row.backup === backup),
+  );
+  const title = backup ? "Backups" : "Snapshots";
+  const create = can("volume.create") && (
+    <Button variant="primary" icon={Plus} onClick={opener(CreateSnapshot, { backup })}>
+      {backup ? "Take backup" : "Take snapshot"}
+    </Button>
+  );
+  return (
+    <Page
+      fill
+      title={title}
+      subtitle={
+        backup
+          ? "Incremental copies of disks in a backup pool."
+          : "The data of disks at one moment, stored beside them."
+      }
+      actions={create}
+    >
+      <Listing
+        label={title}
+        query={query}
+        keywords={(row) => `${row.vm} ${row.disks.map((disk) => `${disk.volume} ${disk.pool}`).join(" ")}`}
+        columns={[
+          nameColumn(),
+          projectColumn,
+          {
+            key: "of",
+            header: "Of",
+            grow: 1.2,
+            cell: (row) =>
+              row.vm ? <VmLink project={row.meta?.project} name={row.vm} /> : `Volume ${row.disks[0]?.volume}`,
+            sort: (row) => row.vm,
+          },
+          { key: "state", header: "State", grow: 2.2, cell: (row) => <State snapshot={row} /> },
+          textColumn("Pool", (row: Snapshot) => [...new Set(row.disks.map((disk) => disk.pool))].join(", "), {
+            optional: true,
+          }),
+          numberColumn(
+            backup ? "Added" : "Stored",
+            (row: Snapshot) => row.disks.reduce((sum, disk) => sum + disk.storedBytes, 0n),
+            bytes,
+          ),
+          timeColumn("Taken", (row: Snapshot) => row.meta?.createdAtMs),
+        ]}
+        rowActions={(snapshot) => {
+          const may = (...rights: string[]) => rights.every((right) => can(right, snapshot.meta?.project));
+          return [
+            snapshot.ready &&
+              may("volume.update", "volume.delete") && {
+                label: "Restore…",
+                onSelect: opener(RestoreSnapshot, { snapshot }),
+              },
+            snapshot.ready &&
+              snapshot.vm !== "" &&
+              may("vm.create", "volume.create") && {
+                label: "Create a VM from it…",
+                onSelect: opener(CloneFromSnapshot, { snapshot }),
+              },
+            snapshot.ready &&
+              may("volume.create") && {
+                label: "Create a volume from it…",
+                onSelect: opener(CreateVolume, { snapshot }),
+              },
+            may("volume.delete") && { label: "Delete…", danger: true, onSelect: opener(DeleteSnapshot, { snapshot }) },
+          ];
+        }}
+        empty={
+          <Empty icon={backup ? Archive : Camera} title={`No ${title.toLowerCase()}`} action={create}>
+            {backup
+              ? "A backup survives the loss of the pool that holds the disk. It needs a backup pool: a directory or an S3 bucket."
+              : "Take one before a risky change. The VM keeps running."}
+          </Empty>
+        }
+      />
+    </Page>
+  );
+}

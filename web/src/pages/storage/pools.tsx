@@ -1,0 +1,189 @@
+import { useLocation } from "wouter";
+
+import { useCan, writeTo } from "@/api";
+import { PoolService, type PoolSpace, type StoragePool } from "@/gen/berth/v1/pool_pb";
+import { bytes, plural } from "@/lib/format";
+import { Badge, FieldRow, type MenuItem, Meter, None, SelectField, TextArea, TextField, useFields } from "@/ui";
+
+import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
+import { CountField, NameField, SecretField } from "../shared/fields";
+import * as read from "../shared/read";
+
+const KINDS = [
+  { value: "directory", label: "Directory on each host", field: "Path", example: "/srv/berth" },
+  { value: "shared-directory", label: "Shared directory", field: "Path", example: "/mnt/nfs/berth" },
+  { value: "lvm-thin", label: "LVM thin pool", field: "Volume group and pool", example: "vg0/thin" },
+  { value: "block", label: "LUNs of an array", field: "", example: "" },
+  { value: "backup-directory", label: "Backups in a directory", field: "Path", example: "/mnt/backup" },
+  { value: "s3", label: "Backups in S3", field: "URL of the bucket", example: "https://s3.example/bucket/prefix" },
+];
+
+const isBackupKind = (kind: string | undefined) => kind === "s3" || kind === "backup-directory";
+const OVERCOMMIT_HINT = "The sizes of all disks together may be this many percent of the capacity.";
+
+export function holdsBackups({ spec }: StoragePool): boolean {
+  return isBackupKind(spec?.kind);
+}
+
+export function kindOf({ spec }: StoragePool): string {
+  return KINDS.find(({ value }) => value === spec?.kind)?.label ?? spec?.kind ?? "";
+}
+
+export function PoolBadge({ pool }: { pool: StoragePool }) {
+  return pool.readyHosts > 0 ? (
+    <Badge tone="good">On {plural(pool.readyHosts, "host")}</Badge>
+  ) : (
+    <Badge tone="warn">On no host</Badge>
+  );
+}
+
+export function SpaceMeter({ space }: { space: PoolSpace | undefined }) {
+  if (!space?.capacityBytes) return <None />;
+  const used = space.capacityBytes - space.freeBytes;
+  return (
+    <Meter
+      label="Used"
+      value={used}
+      max={space.capacityBytes}
+      text={`${bytes(used)} of ${bytes(space.capacityBytes)}`}
+    />
+  );
+}
+
+export function CreatePool({ onClose }: Closable) {
+  const { values, bind } = useFields({
+    name: "",
+    kind: "directory",
+    location: "",
+    devices: "",
+    region: "",
+    secret: "",
+    overcommit: "",
+  });
+  const kind = KINDS.find(({ value }) => value === values.kind);
+  const [isBlock, isS3] = [values.kind === "block", values.kind === "s3"];
+  const isThin = !isBlock && !isBackupKind(values.kind);
+  return (
+    <ChangeForm
+      title="Create a pool"
+      submit="Create"
+      done={`Created the pool ${values.name}`}
+      method={PoolService.method.createPool}
+      request={() => ({
+        name: read.name(values.name),
+        spec: {
+          kind: values.kind,
+          ...(isBlock ? { devices: read.list(read.text(values.devices)) } : { location: read.text(values.location) }),
+          ...(isS3 && { region: values.region.trim(), secret: read.text(values.secret) }),
+          ...(isThin && { overcommitPercent: read.optional(read.count, values.overcommit) ?? 0 }),
+        },
+      })}
+      onClose={onClose}
+    >
+      <FieldRow>
+        <NameField {...bind("name")} />
+        <SelectField label="Kind" options={KINDS} {...bind("kind")} />
+      </FieldRow>
+      {isBlock ? (
+        <TextArea
+          label="LUNs"
+          required
+          rows={3}
+          hint="Their names in /dev/disk/by-id, one on each line."
+          {...bind("devices")}
+        />
+      ) : (
+        <TextField
+          label={kind?.field ?? ""}
+          mono
+          required
+          placeholder={kind?.example}
+          hint="It must exist. All hosts then check whether they can use it."
+          {...bind("location")}
+        />
+      )}
+      {isS3 && (
+        <FieldRow>
+          <SecretField label="Secret with the keys" required {...bind("secret")} />
+          <TextField label="Region" mono placeholder="us-east-1" {...bind("region")} />
+        </FieldRow>
+      )}
+      {isThin && (
+        <CountField label="Overcommit in percent" placeholder="400" hint={OVERCOMMIT_HINT} {...bind("overcommit")} />
+      )}
+    </ChangeForm>
+  );
+}
+
+function EditPool({ pool: { meta, spec }, onClose }: Closable & { pool: StoragePool }) {
+  const { values, bind } = useFields({
+    overcommit: String(spec?.overcommitPercent || 400),
+    devices: "",
+    witness: spec?.witnessLun ?? "",
+  });
+  const isBlock = spec?.kind === "block";
+  return (
+    <ChangeForm
+      title={`Change the pool ${meta?.name}`}
+      submit="Save"
+      done={`Changed the pool ${meta?.name}`}
+      method={PoolService.method.updatePool}
+      request={() => ({
+        write: writeTo(meta),
+        name: meta?.name ?? "",
+        ...read.anyOf({
+          overcommitPercent: read.changed(spec?.overcommitPercent || 400, read.count(values.overcommit)),
+          addDevices: read.list(values.devices),
+          witnessLun: read.changed(spec?.witnessLun, values.witness.trim()),
+        }),
+      })}
+      onClose={onClose}
+    >
+      {isBlock && (
+        <TextArea
+          label="LUNs to add"
+          rows={3}
+          hint="Their names in /dev/disk/by-id, one on each line."
+          {...bind("devices")}
+        />
+      )}
+      {isBlock && (
+        <TextField
+          label="Witness LUN"
+          mono
+          hint="It holds no volume, and shows failover which hosts live."
+          {...bind("witness")}
+        />
+      )}
+      {!isBlock && <CountField label="Overcommit in percent" required hint={OVERCOMMIT_HINT} {...bind("overcommit")} />}
+    </ChangeForm>
+  );
+}
+
+function DeletePool({ pool: { meta }, onClose }: Closable & { pool: StoragePool }) {
+  const [, navigate] = useLocation();
+  return (
+    <ConfirmChange
+      title={`Delete the pool ${meta?.name}?`}
+      action="Delete"
+      done={`Deleted the pool ${meta?.name}`}
+      method={PoolService.method.deletePool}
+      request={() => ({ write: writeTo(meta), name: meta?.name ?? "" })}
+      after={() => navigate("/pools")}
+      loses={["The settings of the pool. No data: a pool that contains a disk or a backup cannot be deleted."]}
+      onClose={onClose}
+    />
+  );
+}
+
+export function usePoolActions(): (pool: StoragePool) => MenuItem[] {
+  const [can, opener] = [useCan(), useOpener()];
+  return (pool) => {
+    const isBuiltIn = !pool.spec?.location && pool.spec?.kind !== "block";
+    const mayChange = can("cluster.update", "") && !isBuiltIn;
+    return [
+      mayChange && !holdsBackups(pool) && { label: "Change…", onSelect: opener(EditPool, { pool }) },
+      mayChange && { label: "Delete…", danger: true, onSelect: opener(DeletePool, { pool }) },
+    ];
+  };
+}
