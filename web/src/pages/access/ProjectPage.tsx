@@ -87,7 +87,7 @@ function Members({ project }: { project: string }) {
     >
       <Loaded query={query}>
         {({ accounts }) => (
-          <Table
+          <Table<{ account: Account; role: string }>
             label="Members"
             rows={accounts.flatMap((account) =>
               account.grants.filter((grant) => grant.project === project).map(({ role }) => ({ account, role })),

@@ -26,7 +26,7 @@ function useProjectForm(project: Project | undefined) {
   const form = useFields({
     name: "",
     labels: labelsInput(project?.meta?.labels),
-    protection: project?.defaultProtection || Protection.OFF,
+    protection: (project?.defaultProtection || Protection.OFF) as Protection,
   });
   const quota = () =>
     RESOURCES.map(

@@ -238,7 +238,7 @@ function Status({ status }: { status: FailoverStatus }) {
         </Card>
       )}
       <Card flush title="Hosts" description="Those with a protected VM, a BMC or a keeper at work.">
-        <Table
+        <Table<FailoverHost>
           label="Hosts"
           rows={hosts}
           rowKey={(host) => host.name}

@@ -2,7 +2,7 @@ import { Scale } from "lucide-react";
 
 import { useCan, useRead } from "@/api";
 import { type ClusterMobilityAnswer, MigrationService, RebalanceMode } from "@/gen/berth/v1/migration_pb";
-import { PlacementService } from "@/gen/berth/v1/placement_pb";
+import { PlacementService, type Proposal } from "@/gen/berth/v1/placement_pb";
 import { bytes, duration, plural, sentence, sizeInput } from "@/lib/format";
 import { Button, Card, ChoiceField, Empty, FieldRow, Loaded, Properties, Table, toast, useFields } from "@/ui";
 
@@ -115,7 +115,7 @@ export function Rebalancing() {
       >
         <Loaded query={proposals}>
           {(data) => (
-            <Table
+            <Table<Proposal>
               wrap
               label="Proposed moves"
               rows={data.proposals}

@@ -182,7 +182,7 @@ function Accesses() {
             <Toolbar>
               <SearchInput label="Search the latest accesses" value={search} onChange={setSearch} />
             </Toolbar>
-            <Table
+            <Table<(typeof rows)[number]>
               fill
               label="Accesses"
               rows={rows}

@@ -110,7 +110,7 @@ function Status({ status }: { status: ClusterStatus }) {
         <Stat label="Revision" value={count(status.revision)} detail="Counts all changes" />
       </Grid>
       <Card flush>
-        <Table
+        <Table<Member>
           label="Controllers"
           rows={status.members}
           rowKey={(member) => member.name}

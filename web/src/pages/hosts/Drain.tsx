@@ -1,7 +1,15 @@
 import { Link, useLocation } from "wouter";
 
 import { useRead } from "@/api";
-import { type Drain, type DrainPlan, DrainService, DrainState, Evacuation } from "@/gen/berth/v1/drain_pb";
+import {
+  type Drain,
+  type DrainedVm,
+  type DrainPlan,
+  DrainService,
+  DrainState,
+  Evacuation,
+  type PlannedEvacuation,
+} from "@/gen/berth/v1/drain_pb";
 import { count, dateTime, duration, plural, sentence } from "@/lib/format";
 import { hostPath } from "@/lib/paths";
 import { Badge, Card, Loaded, Notice, Progress, Stack, Table, Time, type Tone, useFields } from "@/ui";
@@ -55,7 +63,7 @@ function Plan({ plan: { vms, durationMs, warnings, endangersMajority } }: { plan
       )}
       {vms.length > 0 && (
         <Card flush>
-          <Table
+          <Table<PlannedEvacuation>
             wrap={vms.length < 8}
             label="Plan"
             rows={vms}
@@ -161,7 +169,7 @@ export function DrainProgress({ drain }: { drain: Drain }) {
         />
         {remaining.length > 0 && (
           <Card flush>
-            <Table
+            <Table<DrainedVm>
               label="Remaining VMs"
               rows={remaining}
               rowKey={keyOf}

@@ -5,7 +5,7 @@ import { Accelerator, ConditionStatus } from "@/gen/berth/v1/common_pb";
 import { DrainService, DrainState } from "@/gen/berth/v1/drain_pb";
 import { BmcCheck } from "@/gen/berth/v1/failover_pb";
 import { HistoryService } from "@/gen/berth/v1/history_pb";
-import { type Host, HostService, Liveness } from "@/gen/berth/v1/host_pb";
+import { type Host, HostService, Liveness, type Orphan, type PciDevice } from "@/gen/berth/v1/host_pb";
 import { KeeperState } from "@/gen/berth/v1/keeper_pb";
 import { TaintEffect } from "@/gen/berth/v1/rules_pb";
 import { bytes, enumLabel, sentence } from "@/lib/format";
@@ -35,7 +35,7 @@ function Orphans({ host }: { host: Host }) {
       title="Orphans"
       description="The cluster does not know these VMs, or does not place them here. They run until you decide."
     >
-      <Table
+      <Table<Orphan>
         label="Orphans"
         rows={host.orphans}
         rowKey={(orphan) => orphan.vm}
@@ -63,7 +63,7 @@ function Orphans({ host }: { host: Host }) {
 function Devices({ host: { inventory, use } }: { host: Host }) {
   return (
     <Card flush title="PCI devices">
-      <Table
+      <Table<PciDevice>
         label="PCI devices"
         rows={inventory?.devices ?? []}
         rowKey={(device) => device.address}

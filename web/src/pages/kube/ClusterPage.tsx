@@ -122,7 +122,7 @@ function Details({ cluster }: { cluster: GuestCluster }) {
       </Grid>
       <Pools cluster={cluster} />
       <Card flush title="Nodes">
-        <Table
+        <Table<GuestNode>
           wrap
           label="Nodes"
           rows={nodes}

@@ -1,7 +1,12 @@
 import { useParams } from "wouter";
 
 import { useRead } from "@/api";
-import { type NetworkObject, NetworkObjectKind, NetworkObjectService } from "@/gen/berth/v1/network_object_pb";
+import {
+  type BalancerEndpoint,
+  type NetworkObject,
+  NetworkObjectKind,
+  NetworkObjectService,
+} from "@/gen/berth/v1/network_object_pb";
 import { sentence, words } from "@/lib/format";
 import { Badge, Card, Empty, Grid, Loaded, Notice, Page, Properties, Table } from "@/ui";
 
@@ -51,7 +56,7 @@ function Details({ object }: { object: NetworkObject }) {
         </Card>
       </Grid>
       <Card flush title="Endpoints">
-        <Table
+        <Table<BalancerEndpoint>
           label="Endpoints"
           rows={status?.endpoints ?? []}
           rowKey={(row) => row.address}

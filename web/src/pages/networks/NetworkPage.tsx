@@ -1,7 +1,7 @@
 import { useParams } from "wouter";
 
 import { useCan, useRead } from "@/api";
-import { type Network, NetworkService } from "@/gen/berth/v1/network_pb";
+import { type Network, type NetworkHost, NetworkService } from "@/gen/berth/v1/network_pb";
 import { count, sentence } from "@/lib/format";
 import { path } from "@/lib/paths";
 import { Badge, Card, Empty, Grid, Labels, Loaded, Notice, Page, Properties, Table, Time } from "@/ui";
@@ -43,7 +43,7 @@ function Details({ network }: { network: Network }) {
         </Card>
       </Grid>
       <Card flush title="Hosts that carry it">
-        <Table
+        <Table<NetworkHost>
           label="Hosts"
           rows={network.hosts}
           rowKey={(host) => host.name}

@@ -51,7 +51,7 @@ function Details({ pool }: { pool: StoragePool }) {
         </Card>
       </Grid>
       <Card flush title="Hosts">
-        <Table
+        <Table<PoolHost>
           label="Hosts"
           rows={pool.hosts}
           rowKey={(host) => host.host}
