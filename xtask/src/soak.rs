@@ -406,9 +406,11 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let remedy = match &phase.program {
             Program::Search(target) => fuzz::replay(target),
             Program::GuestCluster => format!("go on in its lab: ./x soak {part} --resume --only '{}'", phase.name),
-            Program::Mixture(..) | Program::WithRelease(_) | Program::Client(_) | Program::WithKubernetes => {
-                format!("alone: ./x soak {part} --only '{}'", phase.name)
-            }
+            Program::Mixture(..)
+            | Program::WithRelease(_)
+            | Program::Client(_)
+            | Program::Browser
+            | Program::WithKubernetes => format!("alone: ./x soak {part} --only '{}'", phase.name),
             Program::Ours(_) | Program::Release(_) | Program::Simulation(_) | Program::Cargo => phase.alone(),
         };
         if steps.run(&phase.name, &remedy, || match &phase.program {

@@ -120,7 +120,7 @@ impl<'a> Confinement<'a> {
                     Content::Blank => {}
                     Content::Copy { namespace, name } => check_own(Resource::Claim, namespace.as_ref(), name.as_str())?,
                     Content::Snapshot { namespace, name } => {
-                        check_own(Resource::VolumeSnapshot, namespace.as_ref(), name.as_str())?
+                        check_own(Resource::VolumeSnapshot, namespace.as_ref(), name.as_str())?;
                     }
                     Content::Image(_) | Content::Reference { .. } | Content::Upload => {
                         return Err(refuse("a volume of a guest cluster is blank, or a copy of one of its own"));

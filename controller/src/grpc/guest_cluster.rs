@@ -241,7 +241,7 @@ impl GuestClusterService for Service {
             .guest_cluster_access(view, reader.actor(), &Target::named(&project, &name))
             .map_err(error::status)?;
         let now = crate::environment::now();
-        let kubeconfig = crate::guest_cluster::admin_kubeconfig(&access, &reader.actor().name, now, lifetime)
+        let kubeconfig = crate::guest_cluster::kubeconfig(&access, &reader.actor().name, lifetime, now)
             .map_err(|reason| error::internal("cannot make the kubeconfig", &reason))?;
         self.0.access_log.record(AccessLogEntry {
             actor: reader.actor().to_string(),

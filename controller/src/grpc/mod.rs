@@ -22,6 +22,7 @@ mod dry_run;
 mod error;
 mod export;
 mod failover;
+mod guest_cluster;
 mod guest_infrastructure;
 mod history;
 mod host;
@@ -68,6 +69,7 @@ use berth_proto::v1::directory_service_server::DirectoryServiceServer;
 use berth_proto::v1::drain_service_server::DrainServiceServer;
 use berth_proto::v1::dry_run_service_server::DryRunServiceServer;
 use berth_proto::v1::failover_service_server::FailoverServiceServer;
+use berth_proto::v1::guest_cluster_service_server::GuestClusterServiceServer;
 use berth_proto::v1::history_service_server::HistoryServiceServer;
 use berth_proto::v1::host_service_server::HostServiceServer;
 use berth_proto::v1::image_service_server::ImageServiceServer;
@@ -228,6 +230,7 @@ pub(crate) async fn serve(
         .add_service(guarded!(PreferenceServiceServer, preference::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(DrainServiceServer, drain::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(FailoverServiceServer, failover::Service::new(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(GuestClusterServiceServer, guest_cluster::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(SecretServiceServer, secret::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(ProjectServiceServer, project::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(AccountServiceServer, account::Service(context.clone()), OPERATOR_ROLES, limit))

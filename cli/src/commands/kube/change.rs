@@ -141,8 +141,8 @@ fn changed_list<T>(
     let mut list = current.unwrap_or_default();
     let mut named: Vec<&str> = changed.iter().map(&name_of).chain(removed.iter().map(String::as_str)).collect();
     named.sort_unstable();
-    if let Some(pair) = named.windows(2).find(|pair| pair[0] == pair[1]) {
-        return Err(Failure::usage(format!("the {kind} {:?} is named twice", pair[0])));
+    if let Some([name, _]) = named.windows(2).find(|pair| pair[0] == pair[1]) {
+        return Err(Failure::usage(format!("the {kind} {name:?} is named twice")));
     }
     for name in removed {
         let missing = || Failure::failed(format!("the guest cluster has no {kind} {name:?}")).code("BE-2002");

@@ -54,7 +54,7 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
             Box::pin(change::scale(&mut session, object, (pool.unwrap_or_default(), count), waiting)).await?;
         }
         Verb::Upgrade { object, image, waiting } => {
-            Box::pin(change::upgrade(&mut session, object, image, waiting)).await?
+            Box::pin(change::upgrade(&mut session, object, image, waiting)).await?;
         }
         Verb::Update(update) => Box::pin(change::update(&mut session, *update)).await?,
         Verb::Wait { name, wait_timeout } => {

@@ -157,7 +157,7 @@ impl Tended {
                     // An operator was quicker, and the next plan sees the change.
                     None | Some(berth_state::Rejection::RevisionMismatch { .. }) => {}
                     Some(rejection) => {
-                        (self.obstacle, self.paused_at) = (Some((now, rejection.to_string())), Some(now))
+                        (self.obstacle, self.paused_at) = (Some((now, rejection.to_string())), Some(now));
                     }
                 }
             }
@@ -166,7 +166,7 @@ impl Tended {
                 let identity = &cluster.observed.identity;
                 match result {
                     Ok(survey) if !identity.is_empty() && survey.identity != *identity => {
-                        drop(findings.strangers.insert(server))
+                        findings.strangers.insert(server);
                     }
                     Ok(survey) => {
                         (findings.answer, findings.failures) =
