@@ -8,6 +8,7 @@ use berth_proto::status::to_status;
 use berth_proto::v1;
 use berth_proto::v1::network_object_spec::Kind;
 use berth_view::equivalent::{Equivalent, describe};
+use berth_view::spec::{BudgetSpec, MigrationOptions};
 use clap::Parser as _;
 use prost::Message;
 use tonic::body::Body;
@@ -23,6 +24,8 @@ use crate::released::{RawCodec, write_config};
 const AWKWARD: &str = "it's \"$(id)\": #1 <b>, yes";
 /// The content of every file that a command names.
 const FILE_TEXT: &str = "#cloud-config\nhostname: 'a: b'\n\n";
+
+const UID: &str = "571d8b9mth825pwy7b17";
 
 /// A message with these fields, each converted to its type.
 macro_rules! message {
@@ -53,6 +56,14 @@ fn answer(method: &str, exists: bool) -> Result<Vec<u8>, tonic::Status> {
         "GetVolume" => message!(VolumeAnswer { volume: message!(Volume { meta: meta }) }).encode_to_vec(),
         "GetSnapshot" => message!(SnapshotAnswer { snapshot: message!(Snapshot { meta: meta }) }).encode_to_vec(),
         "GetNetwork" => message!(NetworkAnswer { network: message!(Network { meta: meta }) }).encode_to_vec(),
+        "GetHost" => message!(HostAnswer { host: message!(Host { meta: meta }) }).encode_to_vec(),
+        "GetMigration" => {
+            let migration = message!(Migration { meta: v1::Meta { uid: UID.into(), ..meta } });
+            message!(MigrationAnswer { migration: migration }).encode_to_vec()
+        }
+        "GetDisruptionBudget" => {
+            message!(DisruptionBudgetAnswer { budget: message!(DisruptionBudget { meta: meta }) }).encode_to_vec()
+        }
         "PlanDrain" => message!(PlanDrainResponse { plan: v1::DrainPlan::default() }).encode_to_vec(),
         _ => Vec::new(),
     })
@@ -81,14 +92,19 @@ async fn sent_by<R: Message + Default>(method: &'static str, arguments: Vec<Stri
     std::fs::write(&file, file_text).unwrap();
     let is_file = |word: &str| ["FILE", "user-data.yaml"].contains(&word);
     let words = arguments.iter().map(|word| if is_file(word) { file.as_str() } else { word });
-    let args = Args::try_parse_from(["berth", "--config", &config].into_iter().chain(words));
+    let confirmation = (method == "DeleteGuestCluster").then_some("--yes");
+    let args = Args::try_parse_from(["berth", "--config", &config].into_iter().chain(words).chain(confirmation));
     let args = args.unwrap_or_else(|error| panic!("{arguments:?}: {error}"));
     let (mut printer, _, stderr) = Printer::to_memory();
     let result = Box::pin(super::run(args, &mut printer)).await;
     let bytes = recorded.lock().unwrap().take();
     let bytes = bytes.unwrap_or_else(|| panic!("{arguments:?} did not call {method}: {result:?} {}", stderr.text()));
-    // `write` is the first field of every request, and shorter than 128 bytes.
-    let start = if bytes[0] == 0x0a { 2 + usize::from(bytes[1]) } else { 0 };
+    // `write` is the first field of the requests that have it, and shorter than 128 bytes.
+    let start = if bytes[0] == 0x0a && !["SwitchPower", "GetKubeconfig"].contains(&method) {
+        2 + usize::from(bytes[1])
+    } else {
+        0
+    };
     R::decode(&bytes[start..]).unwrap()
 }
 
@@ -123,7 +139,7 @@ fn vm_with_every_option() -> v1::VmSpec {
       tuning: { pages: 2MiB, smt: isolate, numa: single, dedicatedEmulator: false, dedicatedIothreads: 1, cpuShape: sockets, maxCpus: 4, maxMemory: 8GiB }
       guest: { system: windows, firmware: secure-boot, tpm: true, seed: config-drive, media: [drivers, ''], hardware: { bootOrder: [cd1, disk], generationId: true, nicModel: e1000e } }
       devices: [{ kind: '10de:2204', count: 2 }]
-      nics: [{ network: lan, mac: '52:54:00:00:00:01', ip: 10.0.0.9 }, { network: default }]
+      nics: [{ network: lan, mac: '52:54:00:00:00:01', ip: 10.0.0.9 }, { network: default, prefixes: [10.9.0.0/24] }]
       dns: { policy: own, servers: [10.0.0.1], search: [example.org] }
       migration: { maxDowntimeMs: 250, onStall: pause, autoConverge: false, compression: true }
       rules:
@@ -141,7 +157,12 @@ async fn forms_of_vms_do_what_their_requests_do() {
     let boot_disk = message!(BootDiskOptions { storage_class: "fast", keep: true });
     let without_nics = message!(VmSpec { image: "tiny", instance_type: "standard-2", nics: v1::Nics::default() });
     let disk = message!(Disk { name: "data", bus: v1::DiskBus::Scsi, read_only: true, serial: "s1" });
-    let nic = message!(NicSpec { network: "lan", mac: "52:54:00:00:00:01", v4: "10.0.0.9" });
+    let nic = message!(NicSpec {
+        network: "lan",
+        mac: "52:54:00:00:00:01",
+        v4: "10.0.0.9",
+        prefixes: texts(["10.9.0.0/24"])
+    });
     let larger = message!(VmSpec { cpus: 4, memory_bytes: 8 << 30 });
     check! {
         "CreateVm" + manifest CreateVmRequest {
@@ -187,6 +208,70 @@ async fn forms_of_hosts_do_what_their_requests_do() {
         "UpdateFailoverSettings" UpdateFailoverSettingsRequest {
             mode: v1::FailoverMode::Bmc, lease_ms: 45_000, max_fenced: 0, reserve: message!(CapacityReserve { rack: true }),
         };
+        "UpdateFailoverSettings" UpdateFailoverSettingsRequest { lease_ms: 45_000 };
+        "UpdateFailoverSettings" UpdateFailoverSettingsRequest { mode: v1::FailoverMode::Off };
+        "SuspendFailover" SuspendFailoverRequest { duration_ms: 86_400_000_u64 };
+        "ResumeFailover" ResumeFailoverRequest {};
+        "ConfirmDead" ConfirmDeadRequest { name: "h1", name_again: "h1" };
+        "RemoveHost" RemoveHostRequest { name: "h1", never_returns: true };
+        "AdoptOrphan" AdoptOrphanRequest { host: "h1", vm: UID };
+        "RemoveOrphan" RemoveOrphanRequest { host: "h1", vm: UID };
+        "RemoveBmc" RemoveBmcRequest { host: "h1" };
+        "SwitchPower" SwitchPowerRequest { host: "h1", action: v1::PowerAction::Reset };
+    }
+}
+
+#[tokio::test]
+async fn forms_of_migrations_do_what_their_requests_do() {
+    let budget = |text: &str| serde_json::from_str::<BudgetSpec>(text).unwrap().into_wire().unwrap();
+    let defaults = r#"{"maxDowntimeMs": 250, "bandwidth": "500MiB", "streams": 4, "compression": false}"#;
+    let settings = v1::ClusterMobilitySpec {
+        max_per_cluster: 8,
+        max_per_host: 2,
+        defaults: Some(serde_json::from_str::<MigrationOptions>(defaults).unwrap().into()),
+        rebalance: v1::RebalanceMode::Automatic.into(),
+        busy_cpu_percent: Some(80),
+    };
+    check! {
+        "CancelMigration" CancelMigrationRequest { project: "shop", name: UID };
+        "UpdateClusterMobility" UpdateClusterMobilityRequest { spec: settings };
+        "Rebalance" RebalanceRequest {};
+        "CreateDisruptionBudget" + manifest PutDisruptionBudgetRequest {
+            project: "shop", name: "a", spec: budget(r#"{"vms": "*", "maxUnavailable": "25%"}"#),
+        };
+        "UpdateDisruptionBudget" PutDisruptionBudgetRequest {
+            project: "shop", name: "a", spec: budget(r#"{"vms": "app=web", "minAvailable": 2}"#),
+        };
+        "DeleteDisruptionBudget" DeleteDisruptionBudgetRequest { project: "shop", name: "a" };
+    }
+}
+
+#[tokio::test]
+async fn forms_of_guest_clusters_do_what_their_requests_do() {
+    let pool =
+        message!(NodePool { count: 3_u32, cpus: 2_u32, memory_bytes: 4_u64 << 30, disk_size_bytes: 20_u64 << 30 });
+    let workers = [
+        v1::NodePool { name: "workers".into(), storage_class: "fast".into(), ..pool.clone() },
+        message!(NodePool { name: "idle", instance_type: "standard-2", performance: v1::Performance::Density }),
+    ];
+    let spec = message!(GuestClusterSpec {
+        image: "node",
+        control_plane: pool,
+        workers: workers,
+        pod_subnet: "10.244.0.0/16",
+        dns_servers: texts(["10.0.0.1"]),
+        cloud_controller: false,
+        storage_classes: texts(["fast", "slow"]),
+        node_exporter: true,
+        replace_after_ms: 90_000_u64,
+    });
+    check! {
+        "CreateGuestCluster" + manifest PutGuestClusterRequest { project: "shop", name: "a", labels: labels(), spec: spec };
+        "ScaleGuestCluster" ScaleGuestClusterRequest { project: "shop", name: "a", pool: "control-plane", count: 3_u32 };
+        "ScaleGuestCluster" ScaleGuestClusterRequest { project: "shop", name: "a", pool: "large", count: 0_u32 };
+        "UpgradeGuestCluster" UpgradeGuestClusterRequest { project: "shop", name: "a", image: "next" };
+        "DeleteGuestCluster" DeleteGuestClusterRequest { project: "shop", name: "a" };
+        "GetKubeconfig" GetKubeconfigRequest { project: "shop", name: "a", valid_for_ms: 7 * 86_400_000_u64 };
     }
 }
 
@@ -226,6 +311,7 @@ async fn forms_of_storage_do_what_their_requests_do() {
         "UpdatePool" UpdatePoolRequest { name: "san", overcommit_percent: 120, add_devices: texts(["wwn-1"]), witness_lun: String::new() };
         "DeletePool" DeletePoolRequest { name: "a" };
         "CreateStorageClass" + manifest CreateStorageClassRequest { name: "fast", spec: class };
+        "UpdateStorageClass" UpdateStorageClassRequest { name: "a", is_default: false };
         "DeleteStorageClass" DeleteStorageClassRequest { name: "a" };
         "CancelJob" CancelJobRequest { project: "shop", name: "a" };
     }
@@ -296,7 +382,10 @@ async fn forms_of_access_do_what_their_requests_do() {
         "UpdateRole" UpdateRoleRequest { name: "a", rights: texts(["vm.*"]) };
         "DeleteRole" DeleteRoleRequest { name: "a" };
         "CreateSecret" CreateSecretRequest { project: "shop", name: "a", data: FILE_TEXT };
+        "UpdateSecret" UpdateSecretRequest { project: "shop", name: "a", data: FILE_TEXT };
         "DeleteSecret" DeleteSecretRequest { project: "shop", name: "a" };
+        "DeleteToken" DeleteTokenRequest { name: "a" };
+        "EndSession" EndSessionRequest { name: "a" };
     }
 }
 
@@ -305,6 +394,10 @@ fn request_that_says_more_than_a_command_can_has_none() {
     let spec = message!(VmSpec { image: "tiny", disks: [message!(Disk { name: "data", read_only: true })] });
     let create = equivalent("CreateVm", &message!(CreateVmRequest { name: "a", spec: spec }));
     assert!(create.command_text().is_empty() && create.manifest.unwrap().contains("readOnly: true"));
+    // No option gives an eviction strategy back to the cluster.
+    let (spec, fields) = (message!(VmSpec { grace_ms: 1000_u64 }), texts(["grace_ms", "mobility.eviction"]));
+    let update = message!(UpdateVmRequest { name: "a", spec: spec, fields: fields });
+    assert_eq!(equivalent("UpdateVm", &update), Equivalent::default());
     let both = message!(UpdateHostRequest { name: "h1", cordoned: true, zone: "a".to_owned() });
     assert_eq!(equivalent("UpdateHost", &both), Equivalent::default());
     assert_eq!(equivalent("NoSuchMethod", &both), Equivalent::default());

@@ -78,3 +78,8 @@ pub(super) fn create_secret(request: &mut v1::CreateSecretRequest) -> Option<Com
     let command = Command::about("secret create", &mut request.project, &mut request.name);
     Some(command.option("file", "FILE").pairs("label", &mut request.labels))
 }
+
+pub(super) fn update_secret(request: &mut v1::UpdateSecretRequest) -> Option<Command> {
+    request.data.clear();
+    Some(Command::about("secret update", &mut request.project, &mut request.name).option("file", "FILE"))
+}

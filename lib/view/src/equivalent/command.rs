@@ -135,7 +135,7 @@ fn plain(value: &Value) -> String {
 
 fn quote(word: &str) -> String {
     // zsh expands a word that starts with `=`.
-    let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:=,@+".contains(&byte));
+    let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:=,@+%".contains(&byte));
     if is_plain && !word.is_empty() && !word.starts_with('=') {
         word.into()
     } else {

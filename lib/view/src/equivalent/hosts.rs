@@ -43,6 +43,33 @@ pub(super) fn cancel_drain(request: &mut v1::CancelDrainRequest) -> Option<Comma
     Some(Command::new("host drain").word(take(&mut request.host)).flag("cancel", true))
 }
 
+pub(super) fn confirm_dead(request: &mut v1::ConfirmDeadRequest) -> Option<Command> {
+    Some(Command::new("host confirm-dead").word(take(&mut request.name)).text("yes-i-am-sure", &mut request.name_again))
+}
+
+pub(super) fn remove(request: &mut v1::RemoveHostRequest) -> Option<Command> {
+    let command = Command::new("host remove").word(take(&mut request.name));
+    Some(command.flag("never-returns", take(&mut request.never_returns)))
+}
+
+pub(super) fn adopt_orphan(request: &mut v1::AdoptOrphanRequest) -> Option<Command> {
+    Some(Command::new("vm adopt").word(take(&mut request.vm)).text("host", &mut request.host))
+}
+
+pub(super) fn remove_orphan(request: &mut v1::RemoveOrphanRequest) -> Option<Command> {
+    Some(Command::new("host remove-orphan").word(take(&mut request.host)).word(take(&mut request.vm)).flag("yes", true))
+}
+
+pub(super) fn switch_power(request: &mut v1::SwitchPowerRequest) -> Option<Command> {
+    let action = match v1::PowerAction::try_from(take(&mut request.action)).ok()? {
+        v1::PowerAction::Unspecified => return None,
+        v1::PowerAction::On => "on",
+        v1::PowerAction::Off => "off",
+        v1::PowerAction::Reset => "reset",
+    };
+    Some(Command::new("host power").word(take(&mut request.host)).word(action.into()))
+}
+
 pub(super) fn set_bmc(request: &mut v1::SetBmcRequest) -> Option<Command> {
     let command = Command::new("host bmc set").word(take(&mut request.host)).text("url", &mut request.url);
     Some(command.text("secret", &mut request.secret).text("fingerprint", &mut request.fingerprint))
@@ -61,6 +88,12 @@ pub(super) fn failover_settings(request: &mut v1::UpdateFailoverSettingsRequest)
         v1::CapacityReserve { hosts: 0, .. } => "none".into(),
         v1::CapacityReserve { hosts, .. } => hosts.to_string(),
     });
-    let command = Command::new("ha settings").each("mode", mode).each("lease-time", request.lease_ms.take().map(span));
+    // `settings` refuses a mode while failover is off.
+    let verb = if mode.is_some() { "ha enable" } else { "ha settings" };
+    let command = Command::new(verb).each("mode", mode).each("lease-time", request.lease_ms.take().map(span));
     Some(command.each("max-fenced", max_fenced).each("reserve", reserve))
+}
+
+pub(super) fn suspend_failover(request: &mut v1::SuspendFailoverRequest) -> Option<Command> {
+    Some(Command::new("ha suspend").option("for", span(take(&mut request.duration_ms))))
 }

@@ -8,7 +8,9 @@
 
 mod access;
 mod command;
+mod guest_clusters;
 mod hosts;
+mod mobility;
 mod networks;
 mod storage;
 mod vm;
@@ -57,6 +59,8 @@ pub fn describe(method: &str, request: &[u8]) -> Result<Equivalent, DecodeError>
                         manifest: None$(.or_else(|| to_yaml(&write_whole(&decoded, $manifest)?)))?,
                     }
                 })*
+                "SwitchPower" => unstored(request, hosts::switch_power)?,
+                "GetKubeconfig" => unstored(request, guest_clusters::kubeconfig)?,
                 _ => Equivalent::default(),
             }
         };
@@ -93,8 +97,30 @@ pub fn describe(method: &str, request: &[u8]) -> Result<Equivalent, DecodeError>
         "UpdateHost" => UpdateHostRequest: hosts::update;
         "StartDrain" => StartDrainRequest: hosts::drain;
         "CancelDrain" => CancelDrainRequest: hosts::cancel_drain;
+        "ConfirmDead" => ConfirmDeadRequest: hosts::confirm_dead;
+        "RemoveHost" => RemoveHostRequest: hosts::remove;
+        "AdoptOrphan" => AdoptOrphanRequest: hosts::adopt_orphan;
+        "RemoveOrphan" => RemoveOrphanRequest: hosts::remove_orphan;
+        "RemoveBmc" => RemoveBmcRequest: |request| Some(Command::new("host bmc remove").word(take(&mut request.host)));
         "SetBmc" => SetBmcRequest: hosts::set_bmc;
         "UpdateFailoverSettings" => UpdateFailoverSettingsRequest: hosts::failover_settings;
+        "SuspendFailover" => SuspendFailoverRequest: hosts::suspend_failover;
+        "ResumeFailover" => ResumeFailoverRequest: |_| Some(Command::new("ha resume"));
+
+        "CancelMigration" => CancelMigrationRequest: naming!("migration cancel" in_project);
+        "UpdateClusterMobility" => UpdateClusterMobilityRequest: mobility::settings;
+        "Rebalance" => RebalanceRequest: |_| Some(Command::new("proposals").flag("execute", true));
+        "CreateDisruptionBudget" => PutDisruptionBudgetRequest:
+            |request| mobility::budget("budget create", request), mobility::budget_manifest;
+        "UpdateDisruptionBudget" => PutDisruptionBudgetRequest:
+            |request| mobility::budget("budget update", request), mobility::budget_manifest;
+        "DeleteDisruptionBudget" => DeleteDisruptionBudgetRequest: naming!("budget delete" in_project);
+
+        "CreateGuestCluster" => PutGuestClusterRequest: guest_clusters::create, guest_clusters::manifest;
+        "UpdateGuestCluster" => PutGuestClusterRequest: |_| None, guest_clusters::changed_manifest;
+        "ScaleGuestCluster" => ScaleGuestClusterRequest: guest_clusters::scale;
+        "UpgradeGuestCluster" => UpgradeGuestClusterRequest: guest_clusters::upgrade;
+        "DeleteGuestCluster" => DeleteGuestClusterRequest: naming!("kube delete" in_project);
 
         "ImportImage" => ImportImageRequest: storage::import_image, storage::image_manifest;
         "DeleteImage" => DeleteImageRequest: naming!("image delete");
@@ -110,6 +136,7 @@ pub fn describe(method: &str, request: &[u8]) -> Result<Equivalent, DecodeError>
         "UpdatePool" => UpdatePoolRequest: storage::update_pool;
         "DeletePool" => DeletePoolRequest: naming!("pool delete");
         "CreateStorageClass" => CreateStorageClassRequest: storage::create_class, storage::class_manifest;
+        "UpdateStorageClass" => UpdateStorageClassRequest: storage::update_class;
         "DeleteStorageClass" => DeleteStorageClassRequest: naming!("storageclass delete");
         "CancelJob" => CancelJobRequest: naming!("job cancel" in_project);
 
@@ -135,8 +162,19 @@ pub fn describe(method: &str, request: &[u8]) -> Result<Equivalent, DecodeError>
             |role| Some(access::role_manifest(&mut role.name, &mut role.rights));
         "DeleteRole" => DeleteRoleRequest: naming!("role delete");
         "CreateSecret" => CreateSecretRequest: access::create_secret;
+        "UpdateSecret" => UpdateSecretRequest: access::update_secret;
         "DeleteSecret" => DeleteSecretRequest: naming!("secret delete" in_project);
+        "DeleteToken" => DeleteTokenRequest: naming!("token delete");
+        "EndSession" => EndSessionRequest: naming!("web session end");
     })
+}
+
+/// For a request that changes no stored object, and so has no ID and no manifest.
+fn unstored<M: Message + Clone + Default + PartialEq>(
+    request: &[u8],
+    write: fn(&mut M) -> Option<Command>,
+) -> Result<Equivalent, DecodeError> {
+    Ok(Equivalent { command: write_whole(&M::decode(request)?, write).filter(Command::is_unambiguous), manifest: None })
 }
 
 /// What a writer makes of a message, if it takes all of it.
@@ -187,9 +225,13 @@ fn amount(bytes: u64) -> String {
     Bytes(bytes).to_string()
 }
 
+fn percent(number: u32) -> String {
+    format!("{number}%")
+}
+
 /// A duration in the largest unit that divides it.
 fn span(millis: u64) -> String {
-    let units = [(3_600_000, "h"), (60_000, "m"), (1000, "s")];
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
     let unit = units.into_iter().find(|(factor, _)| millis.is_multiple_of(*factor));
     unit.map_or_else(|| format!("{millis}ms"), |(factor, unit)| format!("{}{unit}", millis / factor))
 }

@@ -7,7 +7,7 @@ use berth_proto::v1;
 use serde_json::{Value, json};
 
 use super::command::Command;
-use super::{amount, document, metadata, span, take_whole, without_empty};
+use super::{amount, document, metadata, percent, span, take_whole, without_empty};
 use crate::pool::PoolSpecView;
 
 pub(super) fn import_image(request: &mut v1::ImportImageRequest) -> Option<Command> {
@@ -109,19 +109,19 @@ pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command
         .each("url", url)
         .each("region", region)
         .each("secret", secret);
-    Some(command.each("overcommit", overcommit_percent.filter(|percent| *percent > 0)))
+    Some(command.each("overcommit", overcommit_percent.filter(|number| *number > 0).map(percent)))
 }
 
 pub(super) fn pool_manifest(request: &mut v1::CreatePoolRequest) -> Option<Value> {
     let mut spec = PoolSpecView::from(request.spec.take()?);
-    spec.overcommit_percent.take_if(|percent| *percent == 0);
+    spec.overcommit_percent.take_if(|number| *number == 0);
     Some(document("Pool", metadata(None, &mut request.name, &mut BTreeMap::new()), json!({"spec": spec})))
 }
 
 pub(super) fn update_pool(request: &mut v1::UpdatePoolRequest) -> Option<Command> {
     let command = Command::new("pool update")
         .word(take(&mut request.name))
-        .each("overcommit", request.overcommit_percent.take())
+        .each("overcommit", request.overcommit_percent.take().map(percent))
         .each("device", take(&mut request.add_devices));
     Some(match request.witness_lun.take() {
         Some(lun) if lun.is_empty() => command.flag("no-witness", true),
@@ -136,6 +136,14 @@ pub(super) fn create_class(request: &mut v1::CreateStorageClassRequest) -> Optio
         let command = command.each("max-size", spec.max_size_bytes.take().map(amount));
         Some(limits(command, &mut spec.iops_limit, &mut spec.bandwidth_limit_bytes))
     })
+}
+
+pub(super) fn update_class(request: &mut v1::UpdateStorageClassRequest) -> Option<Command> {
+    Some(
+        Command::new("storageclass update")
+            .word(take(&mut request.name))
+            .option("default", take(&mut request.is_default)),
+    )
 }
 
 pub(super) fn class_manifest(request: &mut v1::CreateStorageClassRequest) -> Option<Value> {

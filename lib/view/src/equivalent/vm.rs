@@ -112,7 +112,8 @@ fn devices(spec: &mut v1::VmSpec) -> Option<Vec<Device>> {
 fn nic_text(nic: &mut v1::NicSpec) -> String {
     let parts = [("", take(&mut nic.network)), ("mac=", take(&mut nic.mac)), ("ip=", take(&mut nic.v4))];
     let parts = parts.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| format!("{key}{value}"));
-    parts.collect::<Vec<_>>().join(",")
+    let prefixes = take(&mut nic.prefixes).into_iter().map(|prefix| format!("prefix={prefix}"));
+    parts.chain(prefixes).collect::<Vec<_>>().join(",")
 }
 
 fn dns_policy(dns: &v1::GuestDns) -> Option<&'static str> {
@@ -203,18 +204,17 @@ pub(super) fn update(request: &mut v1::UpdateVmRequest) -> Option<Command> {
     let (mut machine, mobility) = (given.machine.take().unwrap_or_default(), given.mobility.take().unwrap_or_default());
     let (mut changed, mut dropped) = (v1::VmSpec::default(), Vec::new());
     for field in take(&mut request.fields) {
-        let before = changed.clone();
-        /// Moves a value to `changed`, and yields the word with which `--drop` removes it.
+        /// Moves a value to `changed`, and yields whether it is empty and the word with which `--drop` then removes it.
         macro_rules! copy {
             ($to:expr, $from:expr, $word:expr) => {{
                 let value = $from;
                 let is_empty = is_default(&value);
                 $to = value;
-                $word.filter(|_| is_empty)
+                (is_empty, $word.filter(|_| is_empty))
             }};
         }
         let none = None::<&str>;
-        let to_drop = match field.as_str() {
+        let (is_empty, to_drop) = match field.as_str() {
             "instance_type" => copy!(changed.instance_type, take(&mut given.instance_type), none),
             "cpus" => copy!(changed.cpus, given.cpus, none),
             "memory_bytes" => copy!(changed.memory_bytes, given.memory_bytes, none),
@@ -246,7 +246,7 @@ pub(super) fn update(request: &mut v1::UpdateVmRequest) -> Option<Command> {
             "rules" => {
                 // An option replaces only the rules of its own kind.
                 changed.rules = given.rules.take();
-                Some("rules")
+                (false, Some("rules"))
             }
             rule => {
                 let to = changed.rules.get_or_insert_default();
@@ -264,12 +264,13 @@ pub(super) fn update(request: &mut v1::UpdateVmRequest) -> Option<Command> {
         };
         // An instance type brings its size. No option sets another field back to its default.
         let follows_type = matches!(field.as_str(), "cpus" | "memory_bytes" | "instance_type");
-        if to_drop.is_none() && !follows_type && changed == before {
+        if is_empty && to_drop.is_none() && !follows_type {
             return None;
         }
         dropped.extend(to_drop);
     }
-    if !changed.instance_type.is_empty() && (changed.cpus.is_some() || changed.memory_bytes.is_some()) {
+    let has_two_sizes = !changed.instance_type.is_empty() && (changed.cpus.is_some() || changed.memory_bytes.is_some());
+    if has_two_sizes || is_default(&changed) && dropped.is_empty() {
         return None;
     }
     let command = Command::about("vm update", &mut request.project, &mut request.name).each("drop", dropped);
@@ -336,7 +337,8 @@ pub(super) fn detach_disk(request: &mut v1::DetachDiskRequest) -> Option<Command
 pub(super) fn attach_nic(request: &mut v1::AttachNicRequest) -> Option<Command> {
     let command = Command::about("vm nic attach", &mut request.project, &mut request.name);
     take_whole(&mut request.nic, |nic| {
-        Some(command.text("network", &mut nic.network).text("mac", &mut nic.mac).text("ip", &mut nic.v4))
+        let command = command.text("network", &mut nic.network).text("mac", &mut nic.mac).text("ip", &mut nic.v4);
+        Some(command.each("prefix", take(&mut nic.prefixes)))
     })
 }
 
