@@ -124,6 +124,10 @@ impl Config {
         self.api_names.iter().map(|name| with_port(&name.trim().to_ascii_lowercase())).collect()
     }
 
+    pub(crate) fn addresses_for_browsers(&self) -> Vec<String> {
+        [self.shared_addresses(), vec![self.api_address().to_owned()]].concat()
+    }
+
     fn check_api_names(&self) -> anyhow::Result<()> {
         for (name, address) in self.api_names.iter().zip(self.shared_addresses()) {
             let (host, port) = address.rsplit_once(':').unwrap_or_default();
@@ -159,7 +163,7 @@ impl Config {
     fn check(&self) -> anyhow::Result<()> {
         self.check_paths_and_ports()?;
         self.check_api_names()?;
-        self.web.check(&[self.shared_addresses(), vec![self.api_address().to_owned()]].concat())?;
+        self.web.check(&self.addresses_for_browsers())?;
         self.login.as_ref().map_or(Ok(()), OidcConfig::check)?;
         let Some(bootstrap) = &self.bootstrap else {
             ensure!(

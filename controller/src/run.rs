@@ -142,7 +142,8 @@ pub async fn run(config: Config, consensus: &Handle) -> anyhow::Result<()> {
         let own = config.web.load_certificate()?;
         metrics::register_web(&metrics, &control, own.clone());
         if let Some(own) = own.clone() {
-            tasks.spawn_endless("certificate for browsers", browser_certificate::follow(own));
+            let addresses = config.addresses_for_browsers();
+            tasks.spawn_endless("certificate for browsers", browser_certificate::follow(own, addresses));
         }
         acceptor = acceptor.with_browsers(own);
     }

@@ -6,6 +6,8 @@ use anyhow::{Context as _, bail, ensure};
 use berth_pki::BrowserCertificate;
 use serde::Deserialize;
 
+use crate::browser_certificate::check_names;
+
 /// The web console, which is served on the port of the API. It works without this section.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -39,14 +41,7 @@ impl WebConfig {
         if let Some(dir) = &self.dir {
             ensure!(dir.join("index.html").is_file(), "web.dir is {}, which has no index.html", dir.display());
         }
-        let Some(certificate) = self.load_certificate()? else { return Ok(()) };
-        let names: Vec<_> = addresses.iter().filter_map(|address| Some(address.rsplit_once(':')?.0)).collect();
-        ensure!(
-            names.iter().any(|name| certificate.has_name(name)),
-            "web.cert is valid for none of this controller's names ({}); add its name to `api_names`",
-            names.join(", ")
-        );
-        Ok(())
+        self.load_certificate()?.map_or(Ok(()), |certificate| check_names(&certificate, addresses))
     }
 
     pub(crate) fn load_certificate(&self) -> anyhow::Result<Option<BrowserCertificate>> {

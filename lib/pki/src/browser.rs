@@ -80,19 +80,33 @@ struct LoadedCertificate {
 impl LoadedCertificate {
     fn read(certificate: &Path, key: &Path) -> Result<Self, CredentialsError> {
         let invalid = |item, reason: String| CredentialsError::InvalidPem { item, reason };
-        let (pem, key_pem) = (read_public(certificate)?, Zeroizing::new(read_private(key)?));
-        let chain = CertificateDer::pem_slice_iter(without_bom(&pem))
+        let (pem, key_pem) = (plain_pem(&read_public(certificate)?), plain_pem(&Zeroizing::new(read_private(key)?)));
+        let mut chain = CertificateDer::pem_slice_iter(&pem)
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| invalid("the certificate", error.to_string()))?;
-        let not_pem = || invalid("the certificate", "the file has no line BEGIN CERTIFICATE; convert it to PEM".into());
-        let (_, first) = X509Certificate::from_der(chain.first().ok_or_else(not_pem)?)
-            .map_err(|error| invalid("the certificate", error.to_string()))?;
-        let seconds = u64::try_from(first.validity().not_after.timestamp()).unwrap_or_default();
-        let key = PrivateKeyDer::from_pem_slice(without_bom(&key_pem))
+        if chain.is_empty() {
+            return Err(invalid("the certificate", "the file has no line BEGIN CERTIFICATE; convert it to PEM".into()));
+        }
+        let key = PrivateKeyDer::from_pem_slice(&key_pem)
             .map_err(|error| invalid("the key", format!("{error}; it must be in PEM and have no passphrase")))?;
-        let certified =
-            CertifiedKey::from_der(chain.clone(), key, &crypto_provider()).map_err(CredentialsError::KeyMismatch)?;
-        let config = server_config(Arc::new(SingleCertAndKey::from(certified)));
+        let key = crypto_provider()
+            .key_provider
+            .load_private_key(key)
+            .map_err(|_| invalid("the key", "use RSA with 2048 to 4096 bits, or ECDSA with P-256 or P-384".into()))?;
+        // Some authorities deliver the chain with the root first. Browsers need only the server's certificate to be first.
+        let has_key =
+            |one: &CertificateDer<'static>| CertifiedKey::new(vec![one.clone()], Arc::clone(&key)).keys_match().is_ok();
+        let Some(own) = chain.iter().position(has_key) else {
+            return Err(match chain.iter().find_map(|one| ParsedCertificate::try_from(one).err()) {
+                Some(error) => invalid("the certificate", format!("{error}; it must be of version 3, with names")),
+                None => invalid("the key", format!("it belongs to no certificate in {}", certificate.display())),
+            });
+        };
+        chain[..=own].reverse();
+        let (_, first) =
+            X509Certificate::from_der(&chain[0]).map_err(|error| invalid("the certificate", error.to_string()))?;
+        let seconds = u64::try_from(first.validity().not_after.timestamp()).unwrap_or_default();
+        let config = server_config(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain.clone(), key))));
         Ok(Self { chain, expires_at: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds), config })
     }
 
@@ -103,12 +117,22 @@ impl LoadedCertificate {
     }
 }
 
-fn without_bom(pem: &[u8]) -> &[u8] {
-    pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem)
+/// PEM is ASCII, so leaving out all else undoes UTF-16 and byte order marks, of which joined files have several. Also
+/// separates files that were joined without a line break.
+fn plain_pem(saved: &[u8]) -> Zeroizing<Vec<u8>> {
+    // It never grows, which would leave a copy of a key behind.
+    let mut pem = Zeroizing::new(Vec::with_capacity(2 * saved.len()));
+    for byte in saved.iter().copied().filter(|byte| matches!(byte, 1..=127)) {
+        if byte == b'-' && pem.ends_with(b"-----") {
+            pem.push(b'\n');
+        }
+        pem.push(byte);
+    }
+    pem
 }
 
 impl BrowserCertificate {
-    /// Loads a chain, the server's certificate first, and its key, which only its owner may access.
+    /// Loads a chain and its key, which only its owner may access.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, CredentialsError> {
         let current = Arc::new(ArcSwap::from_pointee(LoadedCertificate::read(certificate, key)?));
         Ok(Self { files: (certificate.into(), key.into()), current })

@@ -62,6 +62,27 @@ fn own_certificate_is_chosen_only_for_its_names() {
 }
 
 #[test]
+fn chain_is_read_however_it_was_joined_and_saved() {
+    let [server, issuer] =
+        ["berth.example.com", "issuer"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
+    let (own, other) = (server.cert.pem(), issuer.cert.pem());
+    let utf16 = |text: &str| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+    let dir = tempfile::tempdir().unwrap();
+    let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+    write_private(&key, &utf16(&server.signing_key.serialize_pem())).unwrap();
+    for saved in [
+        format!("{other}{own}").into_bytes(),
+        format!("\u{feff}{own}\u{feff}{other}").into_bytes(),
+        format!("{}{other}", own.trim_end()).into_bytes(),
+        utf16(&format!("{own}{other}").replace('\n', "\r\n")),
+    ] {
+        write_public(&certificate, &saved).unwrap();
+        let chain = LoadedCertificate::read(&certificate, &key).unwrap().chain;
+        assert_eq!(chain, [server.cert.der().clone(), issuer.cert.der().clone()]);
+    }
+}
+
+#[test]
 fn half_renewed_certificate_keeps_the_old_one() {
     let (dir, next) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (certificate, key) = write_certificate(dir.path(), &["old.example.com"]);
@@ -69,7 +90,7 @@ fn half_renewed_certificate_keeps_the_old_one() {
     assert!(!own.reload().unwrap());
     let (next_certificate, next_key) = write_certificate(next.path(), &["new.example.com"]);
     std::fs::copy(next_certificate, certificate).unwrap();
-    assert!(matches!(own.reload(), Err(CredentialsError::KeyMismatch(_))));
+    assert!(own.reload().unwrap_err().to_string().contains("no certificate in"));
     assert!(own.has_name("old.example.com"));
     std::fs::copy(next_key, key).unwrap();
     assert!(own.reload().unwrap() && own.has_name("new.example.com"));
