@@ -48,6 +48,8 @@ pub(super) enum CallerKey {
     Token([u8; 32]),
     /// The name of a service account, or of an account that uses the Kubernetes API with a token.
     Actor(String),
+    /// All browsers whose tokens this controller does not know.
+    UnknownToken,
     Anonymous,
 }
 

@@ -9,14 +9,13 @@ use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 use http_body_util::StreamBody;
 use hyper::body::{Body as _, Frame};
-use tonic::Code;
 use tonic::body::Body;
+use tonic::{Code, Status};
 use tonic_web::GrpcWebLayer;
 use tower::{Layer as _, ServiceExt as _, service_fn};
 
 use super::Web;
 use crate::grpc::auth::{ConnectionInfo, EndsWithToken, token_of};
-use crate::grpc::error;
 
 impl Web {
     pub(super) async fn call(self, info: ConnectionInfo, request: Request<Body>) -> Response<Body> {
@@ -52,7 +51,7 @@ impl Web {
 }
 
 /// Ends a stream with an error when its session ends. A single response is still delivered, such as that of a logout.
-fn end_with(body: Body, mut ended: BoxFuture<'static, ()>) -> Body {
+fn end_with(body: Body, mut ended: BoxFuture<'static, Status>) -> Body {
     let (mut open, mut is_first) = (Some(body), true);
     Body::new(StreamBody::new(futures::stream::poll_fn(move |cx| {
         let Some(body) = &mut open else { return Poll::Ready(None) };
@@ -62,12 +61,10 @@ fn end_with(body: Body, mut ended: BoxFuture<'static, ()>) -> Body {
             Poll::Ready(_) => false,
             Poll::Pending => true,
         };
-        if !goes_on || ended.poll_unpin(cx).is_pending() {
-            return next;
-        }
+        let Some(Poll::Ready(status)) = goes_on.then(|| ended.poll_unpin(cx)) else { return next };
         open = None;
         let mut trailers = HeaderMap::new();
-        Poll::Ready(Some(error::session_ended().add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
+        Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
     })))
 }
 
@@ -80,12 +77,14 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
+    use crate::grpc::error::session_ended;
 
     #[tokio::test]
     async fn ended_session_gets_one_response_but_no_stream() {
-        let message = || Ok::<_, tonic::Status>(Frame::data(Bytes::from_static(b"message")));
+        let message = || Ok::<_, Status>(Frame::data(Bytes::from_static(b"message")));
         let collect = async |frames: stream::BoxStream<'static, _>| {
-            let all = end_with(Body::new(StreamBody::new(frames)), ready(()).boxed()).collect().await.unwrap();
+            let all =
+                end_with(Body::new(StreamBody::new(frames)), ready(session_ended()).boxed()).collect().await.unwrap();
             (all.trailers().map(|trailers| trailers["berth-code"].to_str().unwrap().to_owned()), all.to_bytes().len())
         };
         assert_eq!(collect(stream::iter([message()]).boxed()).await, (None, 7));

@@ -10,20 +10,20 @@ mod socket;
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use berth_control::Consistency;
 use berth_control::credentials::TokenHolder;
 use berth_pki::Token;
-use berth_proto::status::from_status;
+use berth_proto::status::{from_status, to_status};
 use http::header::{self, HeaderName};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 use tower::util::BoxCloneSyncService;
 
 use super::auth::{ConnectionInfo, TokenConnections};
-use super::limits::RateLimitLayer;
+use super::limits::{CallerKey, RateLimitLayer};
 use super::{ServiceContext, error};
 use crate::access_log::AccessLogEntry;
 use files::Files;
@@ -133,19 +133,25 @@ impl Web {
         if let Ok(holder) = check() {
             return Ok(holder);
         }
+        // This asks a majority of the controllers, and anybody can make up a token.
+        let _permit = self.0.rate_limits.admit(&CallerKey::UnknownToken, Instant::now())?;
         control.view(Consistency::Linearizable).await.map_err(error::status)?;
         check().map_err(|_| error::session_ended())
     }
 
-    /// Returns when the token is revoked or has expired.
-    async fn until_invalid(self, token: Token) {
+    /// Returns the error for a stream when its token is revoked or has expired, or this controller can no longer tell.
+    async fn until_invalid(self, token: Token) -> Status {
         let (control, hash) = (&self.0.context.cluster_handle, token.secret_hash());
         while let Ok(holder) = control.token_holder(&token.name, &hash) {
             let revoked = control.wait_while(|view| view.tokens.get(&holder.name).is_some_and(|it| it.hash == hash));
-            if tokio::time::timeout(EXPIRY_CHECK_INTERVAL, revoked).await.is_ok() {
-                return;
+            let has_returned = tokio::time::timeout(EXPIRY_CHECK_INTERVAL, revoked).await.is_ok();
+            // The page must go on with another controller, and not log out.
+            if has_returned && control.token_holder(&token.name, &hash).is_ok() {
+                let message = "this controller no longer follows the state of the cluster";
+                return to_status(Code::Unavailable, "BE-5003", message, Some("use another controller"));
             }
         }
+        error::session_ended()
     }
 
     fn record_refusal(&self, info: &ConnectionInfo, path: &str, refusal: &Status) {

@@ -97,7 +97,7 @@ impl Web {
         let output = opening.await.map_err(|_| Status::unavailable("the host did not respond in time"))??;
         tokio::select! {
             biased;
-            () = self.clone().until_invalid(token) => Err(error::session_ended()),
+            status = self.clone().until_invalid(token) => Err(status),
             ended = relay(socket, input, output) => ended,
         }
     }
