@@ -7,6 +7,7 @@ use berth_proto::v1::drain_service_server::DrainService as _;
 use berth_proto::v1::dry_run_service_server::DryRunService;
 use berth_proto::v1::dry_run_step::Request as Step;
 use berth_proto::v1::failover_service_server::FailoverService as _;
+use berth_proto::v1::guest_cluster_service_server::GuestClusterService as _;
 use berth_proto::v1::image_service_server::ImageService as _;
 use berth_proto::v1::instance_type_service_server::InstanceTypeService as _;
 use berth_proto::v1::migration_service_server::MigrationService as _;
@@ -25,8 +26,9 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
 use super::{
-    MAX_OPERATOR_REQUEST_BYTES, ServiceContext, account, caller, drain, error, failover, image, instancetype,
-    migration, network, network_object, placement, pool, preference, project, secret, vm, vm_wire, volume,
+    MAX_OPERATOR_REQUEST_BYTES, ServiceContext, account, caller, drain, error, failover, guest_cluster, image,
+    instancetype, migration, network, network_object, placement, pool, preference, project, secret, vm, vm_wire,
+    volume,
 };
 
 pub(super) struct Service {
@@ -98,7 +100,8 @@ impl Service {
             Step::UpdateFailoverSettings(request) => {
                 call!(failover::Service::new(context), update_failover_settings, request)
             }
-            Step::CreateGuestCluster(_) | Step::UpdateGuestCluster(_) => Err(error::missing("request")),
+            Step::CreateGuestCluster(request) => call!(guest_cluster::Service(context), create_guest_cluster, request),
+            Step::UpdateGuestCluster(request) => call!(guest_cluster::Service(context), update_guest_cluster, request),
             Step::SetBmc(request) => call!(failover::Service::new(context), set_bmc, request),
         }
     }

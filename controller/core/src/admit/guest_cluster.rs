@@ -28,6 +28,10 @@ use crate::ports::Seal;
 /// With less, the API server and etcd are killed for lack of memory.
 const MIN_CONTROL_PLANE_MEMORY: Bytes = Bytes::mib(1536);
 const MIN_WORKER_MEMORY: Bytes = Bytes::mib(512);
+/// Less than any node image, so it is a mistake in the unit.
+const MIN_DISK_SIZE: Bytes = Bytes::gib(1);
+/// Kubernetes and its add-ons rely on these labels of Nodes.
+const RESERVED_NODE_LABELS: [&str; 2] = ["kubernetes.io/hostname", "node-role.kubernetes.io/control-plane"];
 /// Rules that each node gets in addition.
 const ADDED_RULES: usize = 3;
 const MAX_LIST_LENGTH: usize = 32;
@@ -78,12 +82,16 @@ pub(crate) fn create(
     if name == Name::default_network() {
         return Err(invalid("name", "its network would be the one that VMs get by default").hint("choose another name"));
     }
+    if view.network_by_name(&project, &name).is_some() {
+        let taken = Error::from(Rejection::NameTaken { kind: "network".into(), name: name.to_string() });
+        return Err(taken.hint("choose another name: a guest cluster gets a new network with its own name"));
+    }
     let meta = Meta::new(project.clone(), name.clone(), Uid::from_bits((around.random)()), view.last_entry_time);
     let (networking, network, pool) = guest_networking::choose(view, &meta, request, around)?;
     let is_emulated = !view.hosts.is_empty()
         && view.hosts.values().all(|host| host.inventory.accelerator.accelerator == Accelerator::Tcg);
     let fixed = Fixed { networking, is_slow: request.is_slow.unwrap_or(is_emulated) };
-    let (spec, mut steps) = build_spec(view, &meta, request, fixed, &[], around)?;
+    let (spec, mut steps) = build_spec(view, &meta, request, fixed, None, around)?;
     let cluster = GuestCluster { meta, spec, nodes: Vec::new(), observed: ObservedGuestCluster::default() };
     let part = |name, spec| {
         let (uid, project, labels) = (Uid::from_bits((around.random)()), project.clone(), cluster.part_labels());
@@ -115,7 +123,7 @@ pub(crate) fn update(
         return Err(unchangeable("slow"));
     }
     let fixed = Fixed { networking: networking.clone(), is_slow: *is_slow };
-    let (spec, mut steps) = build_spec(view, &cluster.meta, request, fixed, &addons.files, around)?;
+    let (spec, mut steps) = build_spec(view, &cluster.meta, request, fixed, Some(&cluster.spec), around)?;
     let replaced =
         addons.files.iter().filter(|file| !spec.addons.files.contains(file)).map(|file| Body::DeleteSecret {
             project: cluster.meta.project.clone(),
@@ -133,7 +141,7 @@ pub(crate) fn scale(view: &Cluster, target: &Target, pool: &str, count: u32) -> 
     let cluster = find_guest_cluster(view, target)?;
     let mut spec = cluster.spec.clone();
     if spec.workers.is_empty() && ["", NodePool::DEFAULT_WORKERS].contains(&pool) {
-        spec.workers.push(node_pool(view, "workers", &NodePoolRequest::default(), false)?);
+        spec.workers.push(node_pool(view, "workers", &NodePoolRequest::default(), false, None)?);
     }
     let names: Vec<_> = spec.pools().map(|pool| pool.name.to_string()).collect();
     let found = match (pool, &mut spec.workers[..]) {
@@ -142,9 +150,9 @@ pub(crate) fn scale(view: &Cluster, target: &Target, pool: &str, count: u32) -> 
         (name, workers) => workers.iter_mut().find(|pool| pool.name.as_str() == name),
     };
     let problem = if pool.is_empty() {
-        "the guest cluster has several".into()
+        "the guest cluster has several pools of workers".into()
     } else {
-        format!("there is no {:?}", truncated(pool))
+        format!("the guest cluster has no pool {:?}", truncated(pool))
     };
     found.ok_or_else(|| invalid("pool", problem).hint(format!("name one of {}", names.join(", "))))?.count = count;
     check_counts(&spec)?;
@@ -186,21 +194,22 @@ fn build_spec(
     meta: &Meta,
     request: &GuestClusterRequest,
     Fixed { networking, is_slow }: Fixed,
-    current_files: &[AddonFile],
+    current: Option<&GuestClusterSpec>,
     around: Surroundings<'_>,
 ) -> Result<(GuestClusterSpec, Vec<Body>), Error> {
     check_labels("labels", &request.labels, 63)?;
     check_length("workers", request.workers.len(), GuestClusterSpec::MAX_POOLS)?;
     let mut workers = Vec::new();
     for (at, pool) in request.workers.iter().enumerate() {
-        workers.push(node_pool(view, &format!("workers[{at}]"), pool, false)?);
+        workers.push(node_pool(view, &format!("workers[{at}]"), pool, false, current)?);
     }
     workers.sort_by(|a, b| a.name.cmp(&b.name));
     check_distinct("workers", workers.iter().map(|pool| pool.name.as_str()))?;
+    let current_files = current.map_or(&[][..], |current| &current.addons.files);
     let (files, secrets) = addon_files(view, meta, request, current_files, around)?;
     let spec = GuestClusterSpec {
         image: spec::find_image(view, &request.image)?.name,
-        control_plane: node_pool(view, "control_plane", &request.control_plane, true)?,
+        control_plane: node_pool(view, "control_plane", &request.control_plane, true, current)?,
         workers,
         networking,
         addons: Addons {
@@ -254,7 +263,7 @@ fn time(field: &str, millis: Option<u64>, default_seconds: u64) -> Result<Millis
     if (Millis::seconds(10)..=Millis::seconds(7 * 86_400)).contains(&time) {
         Ok(time)
     } else {
-        Err(invalid(field, format!("{} ms is not from 10 seconds to 7 days", time.0)))
+        Err(invalid(field, "it must be from 10 seconds to 7 days"))
     }
 }
 
@@ -263,7 +272,9 @@ fn node_pool(
     field: &str,
     request: &NodePoolRequest,
     is_control_plane: bool,
+    current: Option<&GuestClusterSpec>,
 ) -> Result<NodePool, Error> {
+    let in_field = |name: &str, error: Error| Error { message: format!("{field}.{name}: {}", error.message), ..error };
     let in_pool = |error: Error| Error { message: format!("{field}: {}", error.message), ..error };
     let name = match request.name.as_str() {
         _ if is_control_plane => NodePool::CONTROL_PLANE,
@@ -277,7 +288,19 @@ fn node_pool(
         Some(_) => (request.cpus, request.memory),
         None => (request.cpus.or(Some(2)), request.memory.or(Some(Bytes::gib(4).0))),
     };
-    let (instance_type, cpus, memory) = spec::resolve_size(view, instance_type, cpus, memory).map_err(in_pool)?;
+    // An instance type that was deleted since must not block other changes.
+    let unchanged = current.and_then(|current| current.pool(&name)).map(|pool| &pool.template).filter(|has| {
+        (has.instance_type.as_ref().map(Name::as_str), Some(has.cpus), Some(has.memory.0))
+            == (instance_type, cpus, memory)
+    });
+    let (instance_type, cpus, memory) = match unchanged {
+        Some(has) => (has.instance_type.clone(), has.cpus, has.memory),
+        None => spec::resolve_size(view, instance_type, cpus, memory).map_err(|error| match error.code {
+            "BE-1003" => in_field("cpus", error),
+            "BE-1004" => in_field("memory", error),
+            _ => in_field("instance_type", error),
+        })?,
+    };
     let least = if is_control_plane { MIN_CONTROL_PLANE_MEMORY } else { MIN_WORKER_MEMORY };
     if memory < least {
         return Err(invalid(
@@ -285,6 +308,14 @@ fn node_pool(
             format!("{memory} is too little; Kubernetes needs {least} on such a node"),
         )
         .hint("give the nodes more memory, or a larger instance type"));
+    }
+    let disk_size = request.disk_size.map_or(Bytes::gib(20), Bytes);
+    if disk_size < MIN_DISK_SIZE {
+        let problem = format!("{disk_size} is too little; a node needs at least {MIN_DISK_SIZE}");
+        return Err(invalid(&format!("{field}.disk_size"), problem).hint("write 20GiB, for example"));
+    }
+    if let Some(key) = RESERVED_NODE_LABELS.iter().find(|key| request.labels.contains_key(**key)) {
+        return Err(invalid(&format!("{field}.labels"), format!("Kubernetes sets {key:?} itself")));
     }
     rules::validate_rules(&request.rules)
         .and_then(|()| rules::check_against_hosts(view, &request.rules))
@@ -309,8 +340,8 @@ fn node_pool(
         cpus,
         memory,
         performance: request.performance.unwrap_or(Performance::Standard),
-        disk_size: request.disk_size.map_or(Bytes::gib(20), Bytes),
-        storage_class: find_class(view, &request.storage_class).map_err(in_pool)?,
+        disk_size,
+        storage_class: find_class(view, &request.storage_class).map_err(|error| in_field("storage_class", error))?,
         rules: request.rules.clone(),
         labels: request.labels.clone(),
         taints: request.taints.clone(),

@@ -116,7 +116,7 @@ pub(super) fn choose(
     // The API server accepts no larger one.
     let service_subnet =
         subnet("service_subnet", "the subnet of the services", &request.service_subnet, SERVICE_RANGE, 12..=27)?;
-    check_resolvers(&request.dns_servers, &own[1..])?;
+    check_resolvers(view, &request.dns_servers, &own, node_subnet)?;
     let (pod_network, dns_servers) = (pod_network(request), request.dns_servers.clone());
     Ok((
         GuestNetworking { node_subnet, pod_subnet, service_subnet, pod_network, dns_servers, api_address },
@@ -150,12 +150,26 @@ fn find_collision(
         .or_else(|| needed.find_in(range).map(|found| format!("it contains {found}")))
 }
 
-fn check_resolvers(servers: &[IpAddr], inner_subnets: &[(&str, Ipv4Net)]) -> Result<(), Error> {
+fn check_resolvers(
+    view: &Cluster,
+    servers: &[IpAddr],
+    own: &[(&str, Ipv4Net)],
+    node_subnet: Ipv4Net,
+) -> Result<(), Error> {
     network::check_guest_dns(&GuestDns { servers: servers.to_vec(), ..GuestDns::default() })?;
-    for (at, server) in servers.iter().enumerate() {
-        let inner = inner_subnets.iter().find(|(_, subnet)| IpNet::V4(*subnet).contains(server));
+    let gateway = node_subnet.hosts().next().map(IpAddr::V4);
+    for (at, server) in servers.iter().enumerate().filter(|(_, server)| Some(**server) != gateway) {
+        let inner = own.iter().find(|(_, subnet)| IpNet::V4(*subnet).contains(server));
+        let management = || view.reserved_subnets.iter().find(|subnet| subnet.contains(server));
+        let is_in_overlay = view.networks.values().map(|network| &network.spec).any(|spec| {
+            spec.is_overlay() && [IpNet::V4(spec.v4), IpNet::V6(spec.v6)].iter().any(|subnet| subnet.contains(server))
+        });
         let problem = inner
             .map(|(title, subnet)| format!("it is in {title}, {subnet}"))
+            .or_else(|| management().map(|subnet| format!("it is in the management subnet {subnet}")))
+            .or_else(|| {
+                is_in_overlay.then(|| "it is in another network, and hosts do not route between networks".into())
+            })
             .or_else(|| reserved_range_reason((*server).into()));
         if let Some(problem) = problem {
             return Err(collision(&format!("dns_servers[{at}]"), format!("nodes cannot reach {server}: {problem}"))
@@ -204,7 +218,10 @@ pub(super) fn check_unchanged(
         ("dns_servers", !request.dns_servers.is_empty() && request.dns_servers != *dns_servers),
         ("api_address", request.api_address.is_some_and(|address| address != *api_address)),
         ("address_pool", !["", pool].contains(&request.address_pool.as_str())),
-        ("whether there is an add-on named cni", pod_network(request) != *current),
     ];
+    if pod_network(request) != *current {
+        return Err(invalid("addons", "the one named cni can be changed, but neither added nor removed")
+            .hint("to route pods in the other way, create another guest cluster"));
+    }
     fields.into_iter().find(|(_, differs)| *differs).map_or(Ok(()), |(field, _)| Err(unchangeable(field)))
 }

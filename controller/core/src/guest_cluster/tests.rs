@@ -54,12 +54,27 @@ fn addon(name: &str, text: &[u8]) -> (String, UserData) {
 #[tokio::test]
 async fn invalid_requests_are_refused_and_leave_nothing() {
     type Change = fn(&mut GuestClusterRequest);
-    let cases: [(Change, &str, &str); 18] = [
+    let cases: [(Change, &str, &str); 22] = [
+        (|request| request.workers[0].disk_size = Some(20), "BE-1080", "workers[0].disk_size"),
+        (|request| request.workers[0].cpus = Some(0), "BE-1003", "workers[0].cpus"),
+        (
+            |request| request.workers[0].labels = [("kubernetes.io/hostname".into(), "a".into())].into(),
+            "BE-1080",
+            "itself",
+        ),
+        (
+            |request| {
+                (request.node_subnet, request.dns_servers) =
+                    ("10.60.0.0/24".into(), vec!["10.60.0.1".parse().unwrap(), "10.60.0.53".parse().unwrap()])
+            },
+            "BE-1081",
+            "10.60.0.53: it is in the subnet of the nodes",
+        ),
         (|request| request.image = "none".into(), "BE-1005", "unknown image"),
         (|request| request.control_plane.count = 2, "BE-1080", "not an odd number"),
         (|request| request.control_plane.memory = Some(1 << 30), "BE-1080", "control_plane.memory"),
         (|request| request.workers[0].count = u32::MAX, "BE-1080", "at most 250"),
-        (|request| request.workers[0].count = 7, "BE-2091", "after 6 of 7, because no host has room"),
+        (|request| request.workers[0].count = 7, "BE-2091", "node 7 of 7, because no host has room"),
         (|request| request.workers.push(NodePoolRequest::default()), "BE-1080", "given twice"),
         (|request| request.workers[0].taints = vec!["a b=c:NoExecute".parse().unwrap()], "BE-1080", "taints[0]"),
         (|request| request.pod_subnet = "10.128.0.0/16".into(), "BE-1081", "the subnet of the nodes"),
@@ -109,6 +124,16 @@ async fn cluster_beyond_the_last_address_is_refused() {
     }
     let error = control.create_guest_cluster(&operator(), &prod(), &request()).await.unwrap_err();
     assert!(error.message.ends_with("no IPv4 address is free"), "{error:?}");
+}
+
+#[tokio::test]
+async fn resolver_in_another_network_is_refused() {
+    let control = controller();
+    control.create_guest_cluster(&operator(), &Target::named("", "other"), &request()).await.unwrap();
+    let subnet = control.applied_state().guest_clusters.values().next().unwrap().spec.networking.node_subnet;
+    let request = GuestClusterRequest { dns_servers: vec![subnet.hosts().nth(9).unwrap().into()], ..request() };
+    let error = control.create_guest_cluster(&operator(), &prod(), &request).await.unwrap_err();
+    assert!(error.message.contains("it is in another network"), "{error:?}");
 }
 
 #[tokio::test]

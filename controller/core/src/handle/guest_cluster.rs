@@ -71,7 +71,7 @@ impl Control {
 
     /// Returns when the deletion has begun.
     pub async fn delete_guest_cluster(&self, caller: &Caller, target: &Target) -> Result<Answer, Error> {
-        let right = RequiredRight::InProject(Right::VmDelete, &target.project);
+        let right = RequiredRight::InProject(Right::NetworkDelete, &target.project);
         self.propose_change(caller, right, |view| admission::delete(view, target)).await
     }
 
@@ -128,8 +128,9 @@ impl Control {
                 (staying.clone().count(), staying.clone().any(|node| node.stage == NodeStage::Joined));
             // A change must not be refused for what an earlier one still waits for.
             if earlier.is_none_or(|earlier| earlier.count < pool.count) {
-                for _ in count..pool.count as usize {
-                    self.try_node(&mut trial, &mut index, &mut cluster, pool, "another node")?;
+                for number in count + 1..=pool.count as usize {
+                    let what = format!("node {number} of {}", pool.count);
+                    self.try_node(&mut trial, &mut index, &mut cluster, pool, &what)?;
                 }
             }
             let is_other = before
@@ -165,9 +166,7 @@ impl Control {
             self.environment.now(),
         )?;
         let request = parts::vm_request(trial, cluster, &node, &[]);
-        let count =
-            cluster.nodes.iter().filter(|other| other.pool == pool.name && other.stage <= NodeStage::Joined).count();
-        let context = format!("the pool {} cannot get {what} after {count} of {}", pool.name, pool.count);
+        let context = format!("the pool {} cannot get {what}", pool.name);
         let planned = self.plan_vm(trial, index, &Actor::leader(), &request);
         let explanation =
             planned.map_err(|error| Error { message: format!("{context}: {}", error.message), ..error })?.explanation;

@@ -479,6 +479,38 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
             ClusterAdmins,
             RetireAuthorityRequest { write: Some(invalid_write()) }
         ),
+        row!(
+            "GuestClusterService/GetGuestCluster",
+            Readers,
+            GetGuestClusterRequest { project: project.clone(), name: new() }
+        ),
+        row!("GuestClusterService/ListGuestClusters", Readers, ListGuestClustersRequest { project: project.clone() }),
+        row!(
+            "GuestClusterService/CreateGuestCluster",
+            Admins,
+            PutGuestClusterRequest {
+                project: project.clone(),
+                name: new(),
+                spec: Some(v1::GuestClusterSpec::default())
+            }
+        ),
+        row!(
+            "GuestClusterService/UpdateGuestCluster",
+            Operators,
+            PutGuestClusterRequest {
+                project: project.clone(),
+                name: new(),
+                spec: Some(v1::GuestClusterSpec::default())
+            }
+        ),
+        of_vm!("GuestClusterService/ScaleGuestCluster", Operators, ScaleGuestClusterRequest),
+        of_vm!("GuestClusterService/UpgradeGuestCluster", Operators, UpgradeGuestClusterRequest),
+        of_vm!("GuestClusterService/DeleteGuestCluster", Admins, DeleteGuestClusterRequest),
+        row!(
+            "GuestClusterService/GetKubeconfig",
+            Operators,
+            GetKubeconfigRequest { project: project.clone(), name: new() }
+        ),
         row!("SessionService/CreateLoginLink", Members, CreateLoginLinkRequest { hash: vec![7; 32] }),
         row!("SessionService/ListSessions", Members, ListSessionsRequest {}),
         // Everybody may log out. The tests of the state show who may end the sessions of others.
