@@ -2,6 +2,8 @@
 //!
 //! Controllers answer in the names of the API, because they do not know their client. A message about a field starts with it.
 
+use berth_model::guest_cluster::NodePool;
+
 use crate::failure::Failure;
 use crate::invocation::{Argument, Invocation};
 
@@ -59,8 +61,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("give", &["grant"]),
     ("take", &["revoke"]),
     ("address", &["address", "allow-address"]),
-    ("control_plane.memory", &["control-plane-memory"]),
-    ("workers", &["workers", "worker-memory", "pool"]),
+    ("workers", &["workers", "pool"]),
     ("dns_servers", &["dns-server"]),
     ("storage_classes", &["csi-storage-class"]),
     ("images", &["addon-image"]),
@@ -78,7 +79,7 @@ pub(crate) fn as_typed(failure: Failure, invocation: &Invocation) -> Failure {
     if reads_manifest {
         return as_in_manifest(failure);
     }
-    rename_fields(failure, |field| option_for(field, invocation))
+    rename_fields(failure, |field| node_pool_option(field, invocation).or_else(|| option_for(field, invocation)))
 }
 
 /// Names the fields in a failure as manifests do.
@@ -92,6 +93,8 @@ pub(crate) fn as_in_manifest(failure: Failure) -> Failure {
 pub(crate) fn manifest_field(field: &str) -> String {
     let renamed = [
         ("grace_ms", "grace_seconds"),
+        ("replace_after", "replace_after_seconds"),
+        ("drain_timeout", "drain_timeout_seconds"),
         ("witness_lun", "witness"),
         ("machine.", ""),
         ("mobility.eviction", "eviction_strategy"),
@@ -139,6 +142,27 @@ fn rename_fields(failure: Failure, rename: impl Fn(&str) -> Option<String>) -> F
         is_quoted ^= word.matches('"').count() % 2 == 1;
     }
     failure.with_renamed_fields(renamed.join(" "))
+}
+
+/// `berth kube` sends the pools of `--pool` first, and has an option for each setting of the others.
+fn node_pool_option(field: &str, invocation: &Invocation) -> Option<String> {
+    let (pool, setting) = field.split_once('.').unwrap_or((field, ""));
+    let prefix = if pool == "control_plane" {
+        NodePool::CONTROL_PLANE
+    } else {
+        let position = pool.strip_prefix("workers[")?.strip_suffix(']')?.parse().ok()?;
+        let is_of_workers = |value: &&String| value.split(',').next() != Some(NodePool::CONTROL_PLANE);
+        if let Some(value) = invocation.argument("pool")?.values.iter().filter(is_of_workers).nth(position) {
+            return Some(format!("--pool {value:?}"));
+        }
+        "worker"
+    };
+    let name = match setting {
+        "storage_class" => "class".to_owned(),
+        "instance_type" => format!("{prefix}-instancetype"),
+        _ => format!("{prefix}-{}", setting.replace('_', "-")),
+    };
+    invocation.argument(&name).map(|argument| argument.spelling.clone())
 }
 
 /// The option that sets a field such as `spec.rules.spread[1].max_skew`, with its value if it was given several times.
@@ -212,6 +236,9 @@ mod tests {
             ("vm update a --spread zone:0:a", "rules.spread[0].max_skew: is 0", "--spread: the max skew is 0"),
             ("vm update a --max-downtime 1ms", "mobility.migration.max_downtime_ms is 1", "--max-downtime is 1"),
             ("migration settings --busy-cpu 5", "busy_cpu_percent is 5", "--busy-cpu is 5"),
+            ("kube create a --image i --pool b --workers 2", "workers[0].cpus: wrong", "--pool \"b\": wrong"),
+            ("kube create a --image i --pool b --workers 2", "workers[1].cpus: wrong", "--worker-cpus: wrong"),
+            ("kube create a --image i", "control_plane.storage_class: wrong", "--class: wrong"),
             ("vm update a --cpus 0", "cpus is 0", "--cpus is 0"),
             (
                 "vm update a",

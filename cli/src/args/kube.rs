@@ -68,7 +68,7 @@ pub(crate) enum Verb {
         #[command(flatten)]
         waiting: FollowArgs,
     },
-    /// Change the pools, add-ons or labels of a guest cluster; 'berth edit kube' changes the rest
+    /// Change the pools, add-ons, SSH keys, timeouts or labels of a guest cluster
     #[command(after_help = POOL_HELP)]
     Update(Box<Update>),
     /// Wait until a guest cluster is ready, and show its progress
@@ -103,7 +103,7 @@ pub(crate) struct Create {
     /// File for the kubeconfig, which must not exist, or - for standard output [default: NAME.kubeconfig]
     #[arg(long, value_name = "FILE", conflicts_with = "no_wait")]
     pub(crate) kubeconfig: Option<PathBuf>,
-    /// Label to add; may be repeated
+    /// Label of the guest cluster; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) labels: Vec<(String, String)>,
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
@@ -123,7 +123,7 @@ pub(crate) struct Create {
 #[command(next_help_heading = "Nodes")]
 pub(crate) struct NodeArgs {
     /// Number of control-plane nodes: 1, 3, 5 or 7; with 3, the cluster survives the loss of a host
-    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=7))]
     control_plane: u32,
     /// Instance type of the control-plane nodes
     #[arg(long, value_name = "NAME", conflicts_with_all = ["control_plane_cpus", "control_plane_memory"])]
@@ -134,7 +134,7 @@ pub(crate) struct NodeArgs {
     /// Memory of each control-plane node [default: 4GiB]
     #[arg(long, value_name = "AMOUNT")]
     control_plane_memory: Option<Bytes>,
-    /// Boot disk of each control-plane node [default: 20GiB]
+    /// Boot disk of each control-plane node, unless the image is larger [default: 20GiB]
     #[arg(long, value_name = "AMOUNT")]
     control_plane_disk_size: Option<Bytes>,
     /// Number of nodes in the pool `workers`; with 0, pods run on the control plane [default: 1, or none beside --pool]
@@ -149,7 +149,7 @@ pub(crate) struct NodeArgs {
     /// Memory of each of them [default: 4GiB]
     #[arg(long, value_name = "AMOUNT")]
     worker_memory: Option<Bytes>,
-    /// Boot disk of each of them [default: 20GiB]
+    /// Boot disk of each of them, unless the image is larger [default: 20GiB]
     #[arg(long, value_name = "AMOUNT")]
     worker_disk_size: Option<Bytes>,
     /// Further pool of workers, such as large,count=2,memory=64GiB; may be repeated
@@ -229,26 +229,60 @@ pub(crate) struct AddonFileArgs {
 
 #[derive(Args, Debug)]
 #[group(id = "kube_update")]
-#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["pools", "remove_pool", "cni", "addons", "remove_addon", "labels"]))]
+#[command(group = ArgGroup::new("change").required(true).multiple(true).args([
+    "pools", "remove_pool", "ssh_keys", "replace_after", "drain_timeout", "labels",
+    "cni", "addons", "remove_addon", "cloud_controller", "storage_classes", "no_csi", "node_exporter", "images",
+]))]
 pub(crate) struct Update {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// Pool of workers to add or change; a change of anything but its count replaces its nodes; may be repeated
+    /// Pool to add or change, also control-plane; a change of anything but its count replaces its nodes; may be repeated
     #[arg(long = "pool", value_name = "NAME[,SETTING...]", value_parser = parse_pool)]
     pub(crate) pools: Vec<NodePoolSpec>,
     /// Pool whose nodes are drained and deleted; may be repeated
     #[arg(long, value_name = "NAME")]
     pub(crate) remove_pool: Vec<String>,
-    #[command(flatten)]
-    pub(crate) files: AddonFileArgs,
-    /// Add-on that is no longer applied; its objects stay in the guest cluster; may be repeated
-    #[arg(long, value_name = "NAME")]
-    pub(crate) remove_addon: Vec<String>,
+    /// File with public SSH keys, in place of the current ones; this replaces all nodes; may be repeated
+    #[arg(long = "ssh-key", value_name = "FILE")]
+    pub(crate) ssh_keys: Vec<PathBuf>,
+    /// Replace a node that is not ready for this long
+    #[arg(long, value_name = "SPAN", value_parser = duration::parse)]
+    pub(crate) replace_after: Option<Duration>,
+    /// Delete a leaving node whose pods have not left after this time
+    #[arg(long, value_name = "SPAN", value_parser = duration::parse)]
+    pub(crate) drain_timeout: Option<Duration>,
     /// KEY=VALUE sets a label, KEY- removes it; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE|KEY-", value_parser = parse_label_change)]
     pub(crate) labels: Vec<LabelChange>,
     #[command(flatten)]
     pub(crate) waiting: FollowArgs,
+    #[command(flatten)]
+    pub(crate) addons: AddonChangeArgs,
+}
+
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Add-ons")]
+pub(crate) struct AddonChangeArgs {
+    #[command(flatten)]
+    pub(crate) files: AddonFileArgs,
+    /// Add-on whose objects are deleted, except Namespaces, CRDs, volumes and their claims; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(crate) remove_addon: Vec<String>,
+    /// Install or remove KubeVirt's cloud controller manager
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) cloud_controller: Option<bool>,
+    /// Class in which KubeVirt's CSI driver may create volumes, in place of the current ones; may be repeated, the default first
+    #[arg(long = "csi-storage-class", value_name = "NAME")]
+    pub(crate) storage_classes: Vec<String>,
+    /// Remove the CSI driver; its volumes stay, but no pod gets them
+    #[arg(long, conflicts_with = "storage_classes")]
+    pub(crate) no_csi: bool,
+    /// Install or remove Prometheus's node-exporter
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) node_exporter: Option<bool>,
+    /// COMPONENT=IMAGE sets the container image of a built-in add-on, COMPONENT- brings back the usual one; may be repeated
+    #[arg(long = "addon-image", value_name = "COMPONENT=IMAGE|COMPONENT-", value_parser = parse_label_change)]
+    pub(crate) images: Vec<LabelChange>,
 }
 
 impl NodeArgs {

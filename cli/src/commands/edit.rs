@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use berth_model::guest_cluster::NodePool;
 use berth_proto::v1;
 use berth_view::{AccountView, NetworkView, ProjectView, RoleView, VolumeView};
 use serde_json::Value;
@@ -123,6 +124,18 @@ fn keep_editable_fields(mut value: Value) -> Value {
             // They follow from the instance type.
             spec.retain(|key, _| !["cpus", "memory"].contains(&key.as_str()));
         }
+        for (key, value) in spec.iter_mut() {
+            let pools = match (key.as_str(), value) {
+                ("workers", Value::Array(pools)) => pools.as_mut_slice(),
+                ("controlPlane", pool) => std::slice::from_mut(pool),
+                _ => continue,
+            };
+            for pool in
+                pools.iter_mut().filter_map(Value::as_object_mut).filter(|pool| pool.contains_key("instanceType"))
+            {
+                pool.retain(|key, _| !["cpus", "memory"].contains(&key.as_str()));
+            }
+        }
         for disk in spec.get_mut("disks").and_then(Value::as_array_mut).into_iter().flatten() {
             if let Some(disk) = disk.as_object_mut() {
                 disk.retain(|key, _| !["volume", "size"].contains(&key.as_str()));
@@ -168,7 +181,9 @@ async fn apply_file(
     let edited: Value = yaml::parse_one(yaml::Source::file(&source), &text)?;
     let replaces_spec =
         matches!(kind, EditableKind::Policy | EditableKind::Lb | EditableKind::Budget | EditableKind::MigrationPolicy);
-    if let Some(removed) = removed_field(original, &edited, replaces_spec) {
+    if let Some(removed) =
+        removed_field(original, &edited, replaces_spec).or_else(|| removed_pool_field(original, &edited))
+    {
         return Err(Failure::failed(format!("the field {removed} was removed, which has no effect"))
             .hint("write an empty value instead, such as `devices: []`; 'update NAME --label KEY-' removes a label"));
     }
@@ -191,6 +206,25 @@ fn removed_field(original: &Value, edited: &Value, replaces_spec: bool) -> Optio
     })
 }
 
+/// The same for the node pools of a guest cluster. An instance type and a size replace each other.
+fn removed_pool_field(original: &Value, edited: &Value) -> Option<String> {
+    fn pools(manifest: &Value) -> impl Iterator<Item = (&str, &Value)> {
+        let workers = manifest["spec"]["workers"].as_array().into_iter().flatten();
+        let workers = workers.map(|pool| (pool["name"].as_str().unwrap_or(NodePool::DEFAULT_WORKERS), pool));
+        workers.chain([(NodePool::CONTROL_PLANE, &manifest["spec"]["controlPlane"])])
+    }
+    pools(original).find_map(|(name, before)| {
+        let (_, after) = pools(edited).find(|(other, _)| *other == name)?;
+        let is_optional = |key: &str| match key {
+            "cpus" | "memory" => !after["instanceType"].is_null(),
+            "instanceType" => !after["cpus"].is_null() || !after["memory"].is_null(),
+            _ => key == "name",
+        };
+        let missing = before.as_object()?.keys().find(|key| after[key].is_null() && !is_optional(key))?;
+        Some(format!("{missing} of the pool {name}"))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -210,6 +244,16 @@ mod tests {
             "spec": { "instanceType": "standard-2", "disks": [{ "name": "data" }] },
         });
         assert_eq!(keep_editable_fields(shown), expected);
+    }
+
+    #[test]
+    fn removed_field_of_a_node_pool_is_found() {
+        let with = |pools| json!({ "spec": { "controlPlane": { "count": 1 }, "workers": pools } });
+        let original = with(json!([{ "name": "a", "cpus": 2, "taints": ["a:NoSchedule"] }]));
+        let found = |pools| removed_pool_field(&original, &with(pools));
+        assert_eq!(found(json!([{ "name": "a", "cpus": 2, "taints": null }])).as_deref(), Some("taints of the pool a"));
+        assert_eq!(found(json!([{ "name": "a", "instanceType": "large", "taints": [] }])), None);
+        assert_eq!(found(json!([])), None);
     }
 
     #[test]

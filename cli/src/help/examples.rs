@@ -178,6 +178,8 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         &[
             "berth kube create prod --image kube-node --control-plane 3 --workers 5",
             "berth kube update prod --pool large,count=2,memory=64GiB,taint=large:NoSchedule",
+            "berth kube update prod --csi-storage-class standard --addon ingress.yaml",
+            "berth kube upgrade prod --image kube-node-1-35",
             "berth kube scale prod --pool workers --workers 8",
             "berth kube kubeconfig prod --valid-for 8h --file prod.kubeconfig",
         ],

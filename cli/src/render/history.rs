@@ -36,7 +36,7 @@ pub(crate) fn change_line(change: &ChangeView) -> String {
 
 fn object_name(change: &ChangeView) -> String {
     let kind = change.object.to_lowercase();
-    if matches!(kind.as_str(), "vm" | "snapshot") {
+    if matches!(kind.as_str(), "vm" | "snapshot" | "guestcluster") {
         format!("{kind} {}/{}", change.project, change.name)
     } else {
         format!("{kind} {}", change.name)

@@ -1,5 +1,6 @@
 //! Creates and updates guest clusters. What a manifest leaves out stays as it is.
 
+use berth_model::guest_cluster::NodeTaint;
 use berth_proto::v1;
 use berth_view::spec::GuestClusterSpec;
 use serde_json::{Value, json};
@@ -23,6 +24,14 @@ pub(super) async fn apply(
     if !metadata.annotations.is_empty() {
         return Err(Failure::failed(format!("GuestCluster {name}: it cannot have annotations")).code("BE-1007"));
     }
+    kube::check_control_plane(&spec.control_plane)?;
+    let pools = spec.workers.iter_mut().flatten().chain([&mut spec.control_plane]);
+    for text in pools.flat_map(|pool| pool.taints.iter_mut().flatten()) {
+        // The comparison needs the cluster's spelling. The cluster names what is wrong with the others.
+        if let Ok(taint) = text.parse::<NodeTaint>() {
+            *text = taint.to_string();
+        }
+    }
     let mut has_texts = false;
     for addon in spec.addons.iter_mut().flatten() {
         let Some(text) = &mut addon.manifests else { continue };
@@ -42,6 +51,12 @@ pub(super) async fn apply(
     // The way through the API's form drops the texts of add-ons, and gives empty values one spelling.
     let desired = GuestClusterSpec { address_pool: None, ..wire.clone().into() };
     compare("spec", &with_named_pools(&desired)?, &with_named_pools(&current.spec)?, &mut found);
+    // They follow from the new instance type.
+    found.retain(|change| {
+        !(change.to.is_null()
+            && matches!(change.field.rsplit('.').next(), Some("cpus" | "memory"))
+            && !change.field.contains(".labels."))
+    });
     if found.is_empty() && !has_texts {
         return Ok(Change::Unchanged);
     }

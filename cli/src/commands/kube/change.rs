@@ -1,14 +1,16 @@
 //! Creates and changes guest clusters.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use berth_model::guest_cluster::NodePool;
 use berth_proto::v1;
 use berth_view::GuestClusterView;
-use berth_view::spec::GuestClusterSpec;
+use berth_view::spec::{GuestClusterSpec, NodePoolSpec};
 
 use super::{check_command, files, from_answer, get, service_client, until_ready, write_kubeconfig};
 use crate::args::common::{FollowArgs, ObjectArgs};
-use crate::args::kube::{AddonArgs, Create, NetworkingArgs, Update};
+use crate::args::kube::{AddonArgs, AddonChangeArgs, Create, NetworkingArgs, Update};
 use crate::commands::Session;
 use crate::commands::labels::split_changes;
 use crate::commands::request::{command_in, object_write, plain_write, send};
@@ -57,7 +59,8 @@ pub(super) async fn create(session: &mut Session<'_>, create: Create) -> Result<
         return session
             .print(&cluster, |_| format!("creating guest cluster {name}; '{later}' prints its kubeconfig\n"));
     }
-    let cluster = until_ready(session, cluster, waiting.wait_timeout).await?;
+    let ready = until_ready(session, cluster, waiting.wait_timeout).await;
+    let cluster = ready.map_err(|failure| failure.note(format!("no kubeconfig was written; '{later}' prints one")))?;
     let written = write_kubeconfig(session, &name, file.as_deref(), None).await;
     written.map_err(|failure| failure.note(format!("the guest cluster is ready; '{later}' prints its kubeconfig")))?;
     let Some(file) = file else { return Ok(()) };
@@ -109,36 +112,87 @@ pub(super) async fn upgrade(
 }
 
 pub(super) async fn update(session: &mut Session<'_>, update: Update) -> Result<(), Failure> {
-    let Update { object, pools, remove_pool, files: addon_files, remove_addon, labels, waiting } = update;
-    let (new_addons, (set_labels, remove_labels)) = (files::read_addons(&addon_files)?, split_changes(labels)?);
+    let Update { object, pools, remove_pool, ssh_keys, replace_after, drain_timeout, labels, waiting, addons } = update;
+    let AddonChangeArgs {
+        files: addon_files,
+        remove_addon,
+        cloud_controller,
+        storage_classes,
+        no_csi,
+        node_exporter,
+        images,
+    } = addons;
+    let (new_addons, ssh_keys) = (files::read_addons(&addon_files)?, files::read_ssh_keys(&ssh_keys)?);
+    let (label_changes, image_changes) = (split_changes(labels)?, split_changes(images)?);
+    if remove_pool.iter().any(|name| name == NodePool::CONTROL_PLANE) {
+        return Err(Failure::usage("--remove-pool: the control plane cannot be removed"));
+    }
     session.require_fresh_reads();
     let GuestClusterView { metadata, spec: current, .. } = get(session, &object.name).await?;
-    let workers = changed_list("pool", current.workers.clone(), pools, &remove_pool, |pool| pool.name())?;
-    let addons = changed_list("add-on", current.addons.clone(), new_addons, &remove_addon, |addon| &addon.name)?;
-    let image = current.image.clone();
-    let spec = GuestClusterSpec { image, workers: Some(workers), addons: Some(addons), ..GuestClusterSpec::default() };
-    let mut labels = metadata.labels;
-    labels.retain(|key, _| !remove_labels.contains(key));
-    labels.extend(set_labels);
+
+    let control_plane = NodePoolSpec { name: Some(NodePool::CONTROL_PLANE.into()), ..NodePoolSpec::default() };
+    let all = current.workers.iter().flatten().cloned().chain([control_plane]).collect();
+    let typed: Vec<_> = pools.iter().map(|pool| pool.name().to_owned()).collect();
+    let mut workers = changed_list("pool", all, pools, &remove_pool, |pool| pool.name())?;
+    let control_plane =
+        workers.extract_if(.., |pool| pool.name() == NodePool::CONTROL_PLANE).next().unwrap_or_default();
+    check_control_plane(&control_plane)?;
+    // An error about a pool then has the position of its option.
+    workers.sort_by_key(|pool| typed.iter().position(|name| name == pool.name()).unwrap_or(usize::MAX));
+    let addons = current.addons.clone().unwrap_or_default();
+    let spec = GuestClusterSpec {
+        image: current.image.clone(),
+        control_plane,
+        workers: Some(workers),
+        cloud_controller,
+        storage_classes: (no_csi || !storage_classes.is_empty()).then_some(storage_classes),
+        node_exporter,
+        images: Some(changed_map(current.images.clone().unwrap_or_default(), image_changes)),
+        addons: Some(changed_list("add-on", addons, new_addons, &remove_addon, |addon| &addon.name)?),
+        ssh_keys: (!ssh_keys.is_empty()).then_some(ssh_keys),
+        ..GuestClusterSpec::default()
+    };
+    let mut spec = v1::GuestClusterSpec::from(spec.or(current));
+    spec.replace_after_ms = replace_after.map(to_millis).or(spec.replace_after_ms);
+    spec.drain_timeout_ms = drain_timeout.map(to_millis).or(spec.drain_timeout_ms);
+
+    let labels = changed_map(metadata.labels, label_changes);
     // The revision changes with the state of every node, so it is expected only on request.
     let object = ObjectArgs { expected_uid: object.expected_uid.or(Some(metadata.uid)), ..object };
     let project = session.global.project.clone();
     let (write, kind) = object_write(&object, check_command(&project, &object.name));
-    let request =
-        v1::PutGuestClusterRequest { write, project, name: object.name, labels, spec: Some(spec.or(current).into()) };
+    let request = v1::PutGuestClusterRequest { write, project, name: object.name, labels, spec: Some(spec) };
     let cluster = from_answer(send!(session, &kind, service_client, update_guest_cluster, request)?)?;
     finish(session, cluster, ["updating", "updated"], waiting).await
+}
+
+/// The API would take a count of 0 for the default, and so remove all nodes but one.
+pub(in crate::commands) fn check_control_plane(pool: &NodePoolSpec) -> Result<(), Failure> {
+    let problem = match &pool.name {
+        Some(name) if name != NodePool::CONTROL_PLANE => "cannot have a name of its own",
+        _ if pool.count == Some(0) => "needs 1, 3, 5 or 7 nodes, not 0",
+        _ => return Ok(()),
+    };
+    Err(Failure::failed(format!("the control plane {problem}")).code("BE-1080"))
+}
+
+fn changed_map(
+    mut map: BTreeMap<String, String>,
+    (set, removed): (BTreeMap<String, String>, Vec<String>),
+) -> BTreeMap<String, String> {
+    map.retain(|key, _| !removed.contains(key));
+    map.extend(set);
+    map
 }
 
 /// Each of `changed` takes the place of its namesake, or is appended.
 fn changed_list<T>(
     kind: &str,
-    current: Option<Vec<T>>,
+    mut list: Vec<T>,
     changed: Vec<T>,
     removed: &[String],
     name_of: impl Fn(&T) -> &str,
 ) -> Result<Vec<T>, Failure> {
-    let mut list = current.unwrap_or_default();
     let mut named: Vec<&str> = changed.iter().map(&name_of).chain(removed.iter().map(String::as_str)).collect();
     named.sort_unstable();
     if let Some([name, _]) = named.windows(2).find(|pair| pair[0] == pair[1]) {

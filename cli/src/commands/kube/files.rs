@@ -6,6 +6,7 @@ use berth_model::Name;
 use berth_model::guest_cluster::{AddonFile, Addons};
 use berth_view::spec::AddonSpec;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::args::kube::AddonFileArgs;
 use crate::failure::Failure;
@@ -16,8 +17,22 @@ use crate::manifest::{read_text, yaml};
 #[serde(rename_all = "camelCase")]
 struct Head {
     api_version: String,
-    #[serde(rename = "kind")]
-    _kind: String,
+    kind: String,
+    metadata: Option<Metadata>,
+    /// A list has these instead of a name.
+    items: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize, Debug)]
+struct Metadata {
+    name: Option<String>,
+}
+
+impl Head {
+    fn lacks_name(&self) -> bool {
+        self.items.is_none()
+            && self.metadata.as_ref().and_then(|metadata| metadata.name.as_ref()).is_none_or(String::is_empty)
+    }
 }
 
 pub(super) fn read_addons(AddonFileArgs { cni, addons }: &AddonFileArgs) -> Result<Vec<AddonSpec>, Failure> {
@@ -71,11 +86,17 @@ pub(in crate::commands) fn checked_manifests(source: &str, text: &str) -> Result
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let hint = "an add-on is what 'kubectl apply -f' takes; render a chart first with 'helm template'";
     let heads = yaml::parse_all::<Head>(yaml::Source::file(source), &text);
-    let heads = heads.map_err(|error| Failure::failed(error.message).code("BE-1007").hint(hint))?;
+    let heads = heads.map_err(|error| {
+        // The other hints are about Berth's manifests.
+        let own = error.hint.filter(|own| own.contains("space"));
+        Failure::failed(error.message).code("BE-1007").hint(own.unwrap_or_else(|| hint.into()))
+    })?;
     let problem = if heads.is_empty() {
-        "contains no document"
+        "contains no document".to_owned()
     } else if heads.iter().any(|head| head.api_version == berth_view::API_VERSION) {
-        "contains a manifest for Berth, not for Kubernetes"
+        "contains a manifest for Berth, not for Kubernetes".to_owned()
+    } else if let Some((number, head)) = (1..).zip(&heads).find(|(_, head)| head.lacks_name()) {
+        format!("has no metadata.name in its object {number}, of the kind {:?}", head.kind)
     } else {
         return Ok(text);
     };

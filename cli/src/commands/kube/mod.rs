@@ -27,6 +27,7 @@ use crate::exit::ExitStatus;
 use crate::failure::Failure;
 use crate::render;
 
+pub(super) use change::check_control_plane;
 pub(super) use wait::until_ready;
 
 pub(super) fn service_client(channel: Channel) -> GuestClusterServiceClient<Channel> {

@@ -153,6 +153,18 @@ async fn manifest_keeps_what_it_does_not_name() {
 }
 
 #[tokio::test]
+async fn control_plane_without_nodes_is_refused() {
+    let manifest = "apiVersion: berth/v1\nkind: GuestCluster\nmetadata: { name: prod }\n\
+                    spec: { image: kube-node, controlPlane: { count: 0 } }\n";
+    let applied = run_with_text("apply -f FILE", manifest, Vec::new()).await;
+    let updated =
+        run_line("kube update prod --pool control-plane,count=0", vec![step("GetGuestCluster", Ready, "")]).await;
+    for transcript in [applied.transcript(), updated.transcript()] {
+        assert!(transcript.contains("needs 1, 3, 5 or 7 nodes"), "{transcript}");
+    }
+}
+
+#[tokio::test]
 async fn update_changes_only_the_named_pools_and_addons() {
     let steps = vec![step("GetGuestCluster", Ready, ""), step("UpdateGuestCluster", Updating, "")];
     let text = format!("\u{feff}{}", CONFIG_MAP.replace('\n', "\r\n"));
@@ -164,12 +176,31 @@ async fn update_changes_only_the_named_pools_and_addons() {
 }
 
 #[tokio::test]
+async fn update_changes_control_plane_and_built_in_addons() {
+    let steps = vec![step("GetGuestCluster", Ready, ""), step("UpdateGuestCluster", Updating, "")];
+    let command = "kube update prod --no-wait --pool control-plane,cpus=4 --cloud-controller=false --no-csi \
+                   --node-exporter --addon-image node-exporter=mirror/exporter:1 --drain-timeout 1h";
+    let mut expected = v1::GuestClusterSpec {
+        control_plane: Some(v1::NodePool { cpus: Some(4), ..pool("", 1) }),
+        cloud_controller: Some(false),
+        node_exporter: true,
+        images: [("node-exporter".into(), "mirror/exporter:1".into())].into(),
+        drain_timeout_ms: Some(3_600_000),
+        ..cluster(Ready, "").spec.unwrap()
+    };
+    expected.storage_classes.clear();
+    assert_eq!(sent_spec(&run_line(command, steps).await, 1), expected);
+}
+
+#[tokio::test]
 async fn wrong_files_are_refused_before_any_request() {
     let large = format!("{CONFIG_MAP}#{}", "x".repeat(1 << 20));
     for (option, text, cause) in [
         ("--cni", "# nothing\n", "contains no document"),
         ("--cni", "replicas: 2\n", "apiVersion"),
         ("--cni", "apiVersion: berth/v1\nkind: Network\n", "a manifest for Berth"),
+        ("--cni", "apiVersion: v1\nkind: Pod\nmetadata: {}\n", "no metadata.name in its object 1"),
+        ("--cni", "apiVersion: v1\nkind:\u{a0}Pod\n", "non-breaking space"),
         ("--cni", &large, "more than 1MiB"),
         ("--ssh-key", "-----BEGIN OPENSSH PRIVATE KEY-----\nsecret\n", "contains a private key"),
         ("--ssh-key", "# ada\r\nssh-ed25519 AAAAC3 ada\r\nsecret\r\n", ":3: this is no public key"),
