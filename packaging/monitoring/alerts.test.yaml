@@ -303,6 +303,29 @@ tests:
               runbook: docs/runbooks/BerthDrainExpired.md
   - interval: 1m
     input_series:
+      - { series: 'berth_guest_cluster_phase{instance="c1:7442",namespace="shop",name="prod",phase="Degraded"}', values: '1x370' }
+      - { series: 'berth_guest_cluster_phase{instance="c2:7442",namespace="shop",name="prod",phase="Degraded"}', values: '1x370' }
+      - { series: 'berth_guest_cluster_phase{instance="c1:7442",namespace="shop",name="test",phase="Updating"}', values: '1x370' }
+      - { series: 'berth_guest_cluster_phase{instance="c1:7442",namespace="bank",name="prod",phase="Ready"}', values: '1x370' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: BerthGuestClusterDegraded, exp_alerts: [] }
+      - { eval_time: 5h, alertname: BerthGuestClusterWaits, exp_alerts: [] }
+      - eval_time: 17m
+        alertname: BerthGuestClusterDegraded
+        exp_alerts:
+          - exp_labels: { namespace: shop, name: prod, severity: warning }
+            exp_annotations:
+              summary: 'The API, a node or an add-on of guest cluster shop/prod does not work'
+              runbook: docs/runbooks/BerthGuestClusterDegraded.md
+      - eval_time: 365m
+        alertname: BerthGuestClusterWaits
+        exp_alerts:
+          - exp_labels: { namespace: shop, name: test, severity: warning }
+            exp_annotations:
+              summary: 'A change of guest cluster shop/test has not ended within six hours'
+              runbook: docs/runbooks/BerthGuestClusterWaits.md
+  - interval: 1m
+    input_series:
       - { series: 'berth_failover_fences{instance="c1:7442",state="completed"}', values: '1x10' }
     alert_rule_test:
       - eval_time: 2m

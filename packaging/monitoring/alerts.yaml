@@ -139,6 +139,24 @@ groups:
         annotations:
           summary: 'VMs still run on host {{ $labels.node }} after the deadline of its drain'
           runbook: docs/runbooks/BerthDrainExpired.md
+  - name: berth-guest-clusters
+    rules:
+      - alert: BerthGuestClusterDegraded
+        expr: 'max by (namespace, name) (berth_guest_cluster_phase{phase=~"Degraded|Failed"}) > 0'
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The API, a node or an add-on of guest cluster {{ $labels.namespace }}/{{ $labels.name }} does not work'
+          runbook: docs/runbooks/BerthGuestClusterDegraded.md
+      - alert: BerthGuestClusterWaits
+        expr: 'max by (namespace, name) (berth_guest_cluster_phase{phase=~"Creating|Updating|Deleting"}) > 0'
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A change of guest cluster {{ $labels.namespace }}/{{ $labels.name }} has not ended within six hours'
+          runbook: docs/runbooks/BerthGuestClusterWaits.md
   - name: berth-failover
     rules:
       - alert: BerthHostFenced

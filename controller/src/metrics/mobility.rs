@@ -97,7 +97,7 @@ fn in_seconds(span: Millis) -> ConstGauge<f64> {
     ConstGauge::new(std::time::Duration::from_millis(span.0).as_secs_f64())
 }
 
-fn encode_gauges<'a, const LABELS: usize>(
+pub(super) fn encode_gauges<'a, const LABELS: usize>(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,

@@ -6,6 +6,7 @@
 mod api;
 mod cluster;
 mod failover;
+mod guest_clusters;
 mod mobility;
 mod serve;
 mod web;
@@ -25,6 +26,7 @@ pub(crate) fn register(metrics: &Metrics, log: &berth_raft::Handle, control: &Co
         log.metrics().register(registry.sub_registry_with_prefix("berth"));
         registry.register_collector(Box::new(cluster::ClusterCollector(control.clone())));
         registry.register_collector(Box::new(failover::FailoverCollector(control.clone())));
+        registry.register_collector(Box::new(guest_clusters::GuestClusterCollector(control.clone())));
         let control = control.clone();
         registry.register_collector(Box::new(mobility::MobilityCollector(move || control.mobility_metrics())));
     });

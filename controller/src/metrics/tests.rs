@@ -3,16 +3,21 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use berth_control::Publisher;
+use berth_control::admit::{GuestClusterRequest, NodePoolRequest, Target};
+use berth_control::in_memory::TestController;
 use berth_control::metrics::MobilityMetrics;
+use berth_control::{Caller, Publisher};
+use berth_model::host::Inventory;
 use berth_model::mobility::MigrationState;
-use berth_model::testing::vm_spec;
+use berth_model::network::NetworkObjectSpec;
+use berth_model::testing::{MachineShape, operator_actor, vm_spec};
 use berth_model::{Bytes, Millis};
 use berth_pki::{Authority, Identity, Role, SealingKey, Validity};
 use berth_raft::Member;
 use berth_state::mobility::MigrationCommand;
 use berth_state::testing::World;
 use berth_state::testing::drain::start_drain;
+use berth_state::testing::network::{create_object, pool};
 
 use super::*;
 use crate::connector::TlsConnector;
@@ -59,6 +64,39 @@ fn migrations_and_drains_have_values() {
     }
 }
 
+/// A guest cluster with two workers, before it has any VM.
+async fn guest_cluster_metrics() -> Metrics {
+    let (mut world, mut inventory) = (World::new(), MachineShape::with_cores(16).inventory());
+    inventory.versions.push(Inventory::daemon_version("0.3.0"));
+    world.add_host(1, inventory);
+    world.apply_ok(create_object("outside", NetworkObjectSpec::AddressPool(pool("192.0.2.10-192.0.2.11"))));
+    let control = TestController::new(&world.cluster, |_, _| {}).control;
+    let nodes = |count| NodePoolRequest { count, memory: Some(Bytes::mib(1536).0), ..NodePoolRequest::default() };
+    let request = GuestClusterRequest {
+        image: "tiny".into(),
+        control_plane: nodes(1),
+        workers: vec![nodes(2)],
+        ..GuestClusterRequest::default()
+    };
+    let caller = Caller { actor: operator_actor(), request: None };
+    control.create_guest_cluster(&caller, &Target::named("", "prod"), &request).await.unwrap();
+    let metrics = Metrics::new("berth-controller");
+    metrics.register(|registry| registry.register_collector(Box::new(guest_clusters::GuestClusterCollector(control))));
+    metrics
+}
+
+#[tokio::test]
+async fn guest_clusters_have_values() {
+    let text = guest_cluster_metrics().await.text();
+    for expected in [
+        r#"berth_guest_cluster_phase{namespace="default",name="prod",phase="Creating"} 1"#,
+        r#"berth_guest_cluster_requested_nodes{namespace="default",name="prod",pool="workers"} 2"#,
+        r#"berth_guest_cluster_ready_nodes{namespace="default",name="prod",pool="control-plane"} 0"#,
+    ] {
+        assert!(text.lines().any(|line| line == expected), "{expected} in\n{text}");
+    }
+}
+
 /// Dashboards, alerts and people depend on these names, so a changed name is incompatible and belongs in the changelog.
 #[tokio::test(flavor = "multi_thread")]
 async fn metric_names_match_list() {
@@ -100,8 +138,9 @@ async fn metric_names_match_list() {
     for metric in ["raft_peer_lag_entries gauge", "raft_peer_silent_milliseconds gauge"] {
         names = names.replace(metric, &format!("{metric} peer"));
     }
-    // Nor do the labels of migrations and drains.
-    for labelled in busy_metrics().describe_metrics().lines() {
+    // Nor do the labels of migrations, drains and guest clusters.
+    let with_labels = [busy_metrics(), guest_cluster_metrics().await].map(|metrics| metrics.describe_metrics());
+    for labelled in with_labels.concat().lines() {
         let without_labels: Vec<&str> = labelled.split(' ').take(2).collect();
         names = names.replace(&format!("{}\n", without_labels.join(" ")), &format!("{labelled}\n"));
     }
