@@ -1,4 +1,4 @@
-import { readFileSync, readdirSync, writeFileSync } from "node:fs";
+import { appendFileSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { brotliCompressSync, constants, gzipSync } from "node:zlib";
@@ -19,6 +19,36 @@ function precompress(): Plugin {
         // The two highest levels take twenty times as long.
         writeFileSync(`${file}.br`, brotliCompressSync(content, { params: { [constants.BROTLI_PARAM_QUALITY]: 9 } }));
       }
+    },
+  };
+}
+
+const LICENSES = "licenses.txt";
+
+/** Vite lists only packages with scripts, and only their main file of licences. This adds the rest. */
+function furtherLicenses(): Plugin {
+  const read = (file: string) => readFileSync(fileURLToPath(new URL(file, import.meta.url)), "utf8");
+  const ofPackage = (file: string) => read(`node_modules/${file}`);
+  const firstComment = (file: string) => {
+    const comment = /^(\/\*[^]*?\*\/|(\/\/.*\n)+)/.exec(ofPackage(file))?.[0];
+    if (!comment?.includes("Copyright")) throw new Error(`${file} no longer begins with its licence`);
+    return comment;
+  };
+  return {
+    name: "further-licenses",
+    writeBundle({ dir = "dist" }) {
+      const texts = {
+        "The font Inter (OFL-1.1)": ofPackage("@fontsource-variable/inter/LICENSE"),
+        "The font JetBrains Mono (OFL-1.1)": ofPackage("@fontsource-variable/jetbrains-mono/LICENSE"),
+        "pako, in @novnc/novnc (MIT)": ofPackage("@novnc/novnc/vendor/pako/LICENSE"),
+        "DES, in @novnc/novnc": firstComment("@novnc/novnc/core/crypto/des.js"),
+        "Varints, in @bufbuild/protobuf (BSD-3-Clause)": firstComment("@bufbuild/protobuf/dist/esm/wire/varint.js"),
+        "Sources of @novnc/novnc": "They are used unchanged, and are in the npm package of that name and version.",
+        "MPL-2.0": ofPackage("@novnc/novnc/docs/LICENSE.MPL-2.0"),
+        "Apache-2.0": read("../LICENSE"),
+      };
+      const sections = Object.entries(texts).map(([title, text]) => `\n## ${title}\n\n${text.trim()}\n`);
+      appendFileSync(join(dir, LICENSES), sections.join(""));
     },
   };
 }
@@ -49,7 +79,7 @@ function xtermWithoutInlineStyles(): Plugin {
 }
 
 export default defineConfig({
-  plugins: [xtermWithoutInlineStyles(), precompress()],
+  plugins: [xtermWithoutInlineStyles(), precompress(), furtherLicenses()],
   resolve: { alias: { "@": fileURLToPath(new URL("src", import.meta.url)) } },
   build: {
     // The first versions with light-dark() and nested CSS.
@@ -60,7 +90,7 @@ export default defineConfig({
     cssCodeSplit: false,
     modulePreload: { polyfill: false },
     reportCompressedSize: false,
-    license: { fileName: "licenses.txt" },
+    license: { fileName: LICENSES },
     rolldownOptions: { checks: { moduleLevelDirective: false } },
   },
   // Tests that import modules anew take seconds on a busy machine.
