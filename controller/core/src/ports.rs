@@ -120,7 +120,7 @@ pub struct BmcAccess {
 
 impl BmcAccess {
     pub fn open(view: &Cluster, bmc: &Bmc, seal: &dyn Seal) -> Result<Self, String> {
-        let credentials = crate::admit::decrypt_secret(view, &bmc.secret.project, bmc.secret.name.as_str(), seal);
+        let credentials = crate::admit::use_secret(view, &bmc.secret.project, bmc.secret.name.as_str(), seal);
         Ok(Self { bmc: bmc.clone(), credentials: credentials.map_err(|error| error.message)? })
     }
 }

@@ -1,9 +1,11 @@
-//! Guest clusters against a model of kubeadm and etcd. `./x soak sim` has every fault at every step.
+//! Guest clusters against a model of kubeadm and etcd. `./x soak sim` has every fault at every step, and other seeds.
 
 use berth_model::Millis;
 use berth_model::guest_cluster::{GuestClusterPhase, GuestClusterStatus, NodeStage};
+use berth_model::testing::{host_uid, name};
 use berth_sim::guest_cluster::{Fault, NEW_IMAGE, Simulation, Work, run, run_each_step, run_random};
 use berth_state::testing::drain::start_drain;
+use berth_state::{Body, HostPatch, Precondition};
 
 fn expect<T>(result: Result<T, String>) -> T {
     result.unwrap_or_else(|problem| panic!("{problem}"))
@@ -50,7 +52,7 @@ fn upgrade_survives_a_fault_at_each_step() {
 fn all_work_survives_a_new_leader_after_each_step() {
     let faults: Vec<_> = (0..200).map(|step| (step, Fault::LeaderChanges)).collect();
     for work in Work::ALL {
-        expect(run(2, work, &faults));
+        expect(run(1, work, &faults));
     }
 }
 
@@ -158,4 +160,105 @@ fn nothing_is_replaced_while_etcd_has_no_majority() {
     );
     expect(simulation.run_until_ready());
     assert_eq!(names(&simulation), before);
+}
+
+/// After a fault that leaves the nodes themselves intact.
+fn assert_all_stay(simulation: &mut Simulation, end_fault: impl FnOnce(&mut Simulation)) {
+    let before = names(simulation);
+    expect(simulation.run_for(300));
+    let status = expect(simulation.status());
+    let joined = status.nodes.iter().filter(|node| node.stage == NodeStage::Joined).map(|node| node.name.to_string());
+    assert_eq!((status.phase, joined.collect::<Vec<_>>()), (GuestClusterPhase::Degraded, before));
+    end_fault(simulation);
+    expect(simulation.run_until_ready());
+    expect(simulation.check_guest());
+}
+
+#[test]
+fn alarm_of_etcd_costs_no_member() {
+    let mut simulation = ready(3, 2);
+    simulation.set_alarm(true);
+    assert_all_stay(&mut simulation, |simulation| simulation.set_alarm(false));
+}
+
+#[test]
+fn hosts_that_reach_no_controller_keep_their_nodes() {
+    for count in [1, 2] {
+        let mut simulation = ready(3, 2);
+        let cut = |position| (0, Fault::HostCutOff(host_of(&simulation, position), 400));
+        let faults: Vec<_> = (0..count).map(cut).collect();
+        simulation.schedule(&faults);
+        assert_all_stay(&mut simulation, |_| {});
+    }
+}
+
+#[test]
+fn workers_that_fail_together_stay() {
+    let mut simulation = ready(3, 3);
+    simulation.set_balancer_down(true);
+    assert_all_stay(&mut simulation, |simulation| simulation.set_balancer_down(false));
+}
+
+#[test]
+fn workers_that_are_all_broken_are_replaced() {
+    let mut simulation = ready(1, 3);
+    let before = names(&simulation);
+    for node in &expect(simulation.guest_cluster()).nodes.clone()[1..] {
+        simulation.destroy_disk(node.vm);
+    }
+    expect(simulation.run_for(60));
+    expect(simulation.run_until_ready());
+    expect(simulation.check_guest());
+    assert_eq!(names(&simulation).iter().filter(|name| before.contains(name)).count(), 1);
+}
+
+#[test]
+fn control_plane_is_spread_over_zones() {
+    let mut simulation = Simulation::new(1);
+    for (host, zone) in (1..).zip(["a", "a", "a", "b", "c"]) {
+        let patch = Box::new(HostPatch { zone: Some(Some(name(zone))), ..HostPatch::default() });
+        expect(simulation.command(Body::UpdateHost { host: host_uid(host), patch, expect: Precondition::default() }));
+    }
+    expect(simulation.create(3, 0));
+    expect(simulation.run_until_ready());
+    let hosts = [0, 1, 2].map(|position| host_of(&simulation, position));
+    assert!(hosts.contains(&4) && hosts.contains(&5), "{hosts:?}");
+}
+
+#[test]
+fn backup_from_the_creation_founds_no_second_cluster() {
+    let mut simulation = Simulation::new(1);
+    expect(simulation.create(3, 2));
+    expect(
+        simulation
+            .run_until("all boot", |status| status.nodes.iter().filter_map(|node| node.host.as_ref()).count() == 5),
+    );
+    expect(simulation.run_for(3));
+    let backup = simulation.backup();
+    expect(simulation.run_until_ready());
+    let before = names(&simulation);
+    simulation.schedule(&[(0, Fault::HostCutOff(host_of(&simulation, 0), 300))]);
+    expect(simulation.run_for(3));
+    expect(simulation.restore(&backup));
+    expect(simulation.run_until_ready());
+    assert_eq!(names(&simulation), before);
+    expect(simulation.check_guest());
+}
+
+#[test]
+fn nodes_newer_than_a_backup_are_adopted_and_replaced() {
+    let mut simulation = ready(3, 2);
+    let (backup, identity) = (simulation.backup(), expect(simulation.guest_cluster()).observed.identity.clone());
+    expect(simulation.upgrade(NEW_IMAGE));
+    expect(simulation.run_until_ready());
+    expect(simulation.restore(&backup));
+    expect(simulation.run_for(300));
+    assert_eq!(expect(simulation.status()).phase, GuestClusterPhase::Degraded);
+
+    expect(simulation.adopt_orphans());
+    expect(simulation.upgrade(NEW_IMAGE));
+    expect(simulation.run_until_ready());
+    expect(simulation.check_guest());
+    assert_eq!(expect(simulation.guest_cluster()).observed.identity, identity);
+    expect(simulation.delete());
 }

@@ -78,7 +78,16 @@ pub fn delete_secret(view: &Cluster, target: &Target) -> Result<Body, Error> {
     Ok(Body::DeleteSecret { project: meta.project.clone(), name: meta.name.clone(), expect: target.precondition() })
 }
 
-/// Decrypts a secret for a VM that uses it.
+/// Decrypts a secret that a user has named. Those of guest clusters need more than the right to use a secret.
+pub(crate) fn use_secret(view: &Cluster, project: &Name, name: &str, seal: &dyn Seal) -> Result<UserData, Error> {
+    let mut clusters = view.guest_clusters_by_name(Some(project), None);
+    if let Some(owner) = clusters.find(|cluster| cluster.secret_names().any(|own| own.as_str() == name)) {
+        let reason = format!("only guest cluster {:?} can use the secret {name:?}", owner.meta.name);
+        return Err(Rejection::GuestClusterRefused { reason }.into());
+    }
+    decrypt_secret(view, project, name, seal)
+}
+
 pub(crate) fn decrypt_secret(view: &Cluster, project: &Name, name: &str, seal: &dyn Seal) -> Result<UserData, Error> {
     let secret = find_secret_by_name(view, project, &parse_name("secret name", name)?)?;
     let opened = seal.open(&secret.data, secret.meta.uid.as_str().as_bytes());

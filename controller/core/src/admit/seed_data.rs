@@ -30,7 +30,7 @@ pub(super) fn admit(
                 .hint("give only one of them"));
         }
         (given, "") => read_text(USER_DATA, given.as_deref())?,
-        (_, secret) => read_text(USER_DATA, Some(&secret::decrypt_secret(view, project, secret, seal)?.0))?,
+        (_, secret) => read_text(USER_DATA, Some(&secret::use_secret(view, project, secret, seal)?.0))?,
     };
     let vendor_data = read_text("vendor data", request.vendor_data.as_deref())?;
     let network_config = read_text("the network configuration", request.network_config.as_deref())?

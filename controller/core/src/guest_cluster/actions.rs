@@ -67,7 +67,7 @@ fn may_remove(facts: Facts<'_>, survey: &Survey, member: &EtcdMember) -> bool {
         node.is_control_plane() && node.stage == NodeStage::Joined && survey.member(facts.view, node).is_some()
     };
     let staying = facts.cluster.nodes.iter().filter(stays).count();
-    !member.is_healthy
+    !member.is_healthy && survey.knows_health(facts.view, facts.cluster)
         || member.is_learner
         || survey.is_etcd_whole() && staying >= facts.cluster.spec.control_plane.count as usize
 }

@@ -7,7 +7,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use berth_model::guest_cluster::{GuestCluster, GuestNode, NodeStage};
+use berth_model::guest_cluster::{GuestCluster, GuestNode, NodeStage, ROLE_LABEL};
 use berth_model::kube::{KubeAction, KubeObject};
 use berth_model::network::{NetworkObjectKind, NetworkObjectSpec};
 use berth_model::{Actor, Meta, Millis, Name, Uid};
@@ -32,6 +32,10 @@ use crate::leader::{Duty, Proposed, Request, Step};
 const TICK: Millis = Millis::seconds(1);
 /// Guests change slowly, and a look visits every node.
 const LOOK_INTERVAL: Millis = Millis(250);
+/// Between two visits of a cluster that is as specified, unless it changes or answers.
+const REST: Millis = Millis::seconds(5);
+/// In one look. This also spreads the first surveys of a new leader.
+const MAX_VISITS: usize = 256;
 /// Before something that could not be created or deleted is tried again.
 const RETRY_DELAY: Millis = Millis::seconds(5);
 const CONSOLE_INTERVAL: Millis = Millis::seconds(8);
@@ -39,6 +43,8 @@ const CONSOLE_INTERVAL: Millis = Millis::seconds(8);
 const MAX_CONSOLE_READS: usize = 16;
 /// So many VMs with their user data fit into one entry of the log.
 const MAX_BATCH_LENGTH: usize = 16;
+/// So much of the objects of the Kubernetes API fits into one entry.
+const MAX_BATCH_BYTES: u64 = 1 << 20;
 /// The health of etcd's members is taken to be unchanged for this long.
 const FRESH_SURVEY: Millis = Millis::seconds(2);
 
@@ -53,6 +59,10 @@ pub struct GuestClusters {
 #[derive(Default)]
 struct Tended {
     findings: Findings,
+    /// As it was at the last visit.
+    seen: Option<Arc<GuestCluster>>,
+    /// None if a reply has come since.
+    visited_at: Option<Millis>,
     is_proposing: bool,
     is_calling: bool,
     /// Add-ons may take minutes, so other calls go on beside them.
@@ -118,11 +128,16 @@ impl Duty for GuestClusters {
             step.after(TICK, Event(None));
         }
         let controllers = self.port.controller_endpoints();
+        let mut due = Vec::new();
         for cluster in view.guest_clusters.values() {
             let own = self.clusters.entry(cluster.meta.uid).or_default();
-            if !own.is_proposing && own.paused_at.is_none_or(|at| elapsed(at, step.now) >= TICK) {
-                Round { port: &self.port, controllers: &controllers, cluster, own, step }.run(&mut self.planner_index);
-            }
+            due.extend(own.is_due(cluster, step.now).then_some((own.visited_at, cluster)));
+        }
+        due.sort_by_key(|(visited_at, _)| *visited_at);
+        for (_, cluster) in due.into_iter().take(MAX_VISITS) {
+            let own = self.clusters.entry(cluster.meta.uid).or_default();
+            (own.seen, own.visited_at) = (Some(Arc::clone(cluster)), Some(step.now));
+            Round { port: &self.port, controllers: &controllers, cluster, own, step }.run(&mut self.planner_index);
         }
     }
 
@@ -132,8 +147,10 @@ impl Duty for GuestClusters {
             self.has_timer = false;
             return;
         };
-        let cluster = step.view.guest_clusters.values().find(|cluster| cluster.meta.uid == uid);
-        if let Some((own, cluster)) = self.clusters.get_mut(&uid).zip(cluster) {
+        let (view, Some(own)) = (step.view, self.clusters.get_mut(&uid)) else { return };
+        let cluster = own.seen.as_ref().and_then(|seen| view.guest_cluster(&seen.meta.project, &seen.meta.name));
+        if let Some(cluster) = cluster.filter(|cluster| cluster.meta.uid == uid) {
+            own.visited_at = None;
             own.record(cluster, reply, step.now);
         }
     }
@@ -144,6 +161,15 @@ impl Duty for GuestClusters {
 }
 
 impl Tended {
+    fn is_due(&self, cluster: &GuestCluster, now: Millis) -> bool {
+        let is_resting = self.visited_at.is_some_and(|at| elapsed(at, now) < REST)
+            && self.seen.as_ref().is_some_and(|seen| seen.meta.revision == cluster.meta.revision)
+            && self.findings.answer.is_some()
+            && !cluster.meta.is_deleting()
+            && super::status::is_as_specified(cluster);
+        !is_resting && !self.is_proposing && self.paused_at.is_none_or(|at| elapsed(at, now) >= TICK)
+    }
+
     fn record(&mut self, cluster: &GuestCluster, reply: Reply, now: Millis) {
         let findings = &mut self.findings;
         match reply {
@@ -218,6 +244,11 @@ impl Round<'_, '_> {
         }
         let mut plan = Plan::new(facts, index);
         plan.describe(&addons_key);
+        if !cluster.meta.is_deleting() {
+            let adopted = parts::adopted_nodes(view, cluster);
+            plan.observed.is_settled &= adopted.is_empty();
+            plan.nodes.extend(adopted);
+        }
 
         let mut obstacle = self.own.obstacle.clone();
         let (mut bodies, mut steps) = (Vec::new(), Vec::new());
@@ -256,6 +287,13 @@ impl Round<'_, '_> {
         if cluster.meta.is_deleting() {
             bodies.extend(removal(view, cluster).map_err(|error| error.message)?);
             return Ok(());
+        }
+        // An adopted VM has lost the labels by which the load balancers find it.
+        for node in cluster.nodes.iter().filter(|node| node.is_outdated && node.stage < NodeStage::Deleting) {
+            if vm_of(view, node).is_some_and(|vm| !vm.meta.labels.contains_key(ROLE_LABEL)) {
+                let (set, expect) = (parts::vm_labels(cluster, node), Precondition::default());
+                bodies.push(Body::SetLabels { vm: node.vm, set, remove: Vec::new(), expect });
+            }
         }
         let project = &cluster.meta.project;
         let spec = NetworkObjectSpec::Policy(parts::policy(view, cluster, self.controllers));
@@ -442,15 +480,20 @@ fn transaction(bodies: Vec<Body>) -> Body {
 fn removal(view: &Cluster, cluster: &GuestCluster) -> Result<Vec<Body>, Error> {
     // The duty of the Kubernetes API deletes their volumes and load balancers. No client is left that could end a finalizer.
     let is_untouched = |object: &&Arc<KubeObject>| !object.meta.is_deleting() || !object.meta.finalizers.is_empty();
-    if let Some(object) = view.kube_objects_of(cluster).find(is_untouched) {
+    let (mut deletions, mut bytes) = (Vec::<Body>::new(), 0);
+    for object in view.kube_objects_of(cluster).filter(is_untouched).take(MAX_BATCH_LENGTH) {
+        bytes += object.size().0;
+        if bytes > MAX_BATCH_BYTES && !deletions.is_empty() {
+            break;
+        }
         let mut object = Box::new(KubeObject::clone(object));
         let expect = Precondition { revision: Some(object.meta.revision) };
         object.meta.deleted_at.get_or_insert(view.last_entry_time);
         object.meta.finalizers.clear();
-        return Ok(vec![KubeCommand::Put { action: KubeAction::Delete, object, is_new: false, expect }.into()]);
+        deletions.push(KubeCommand::Put { action: KubeAction::Delete, object, is_new: false, expect }.into());
     }
     if !cluster.nodes.is_empty() || view.kube_objects_of(cluster).next().is_some() {
-        return Ok(Vec::new());
+        return Ok(deletions);
     }
     let (project, name, _) = key_of(cluster);
     let target = |name: Name| Target::named(project.as_str(), name.as_str());
@@ -465,5 +508,11 @@ fn removal(view: &Cluster, cluster: &GuestCluster) -> Result<Vec<Body>, Error> {
     }
     steps.push(admit::delete_network(view, &target(cluster.network_name()))?);
     steps.extend(cluster.secret_names().filter_map(|name| admit::delete_secret(view, &target(name)).ok()));
-    Ok(vec![transaction(steps)])
+    // A VM of a user may keep the network for days, and each attempt would be an entry of the log.
+    let bodies = vec![transaction(steps)];
+    let batch = crate::reconcile::build_leader_batch(bodies.clone(), view.last_entry_time);
+    for answer in berth_state::apply::apply(&mut view.clone(), &batch).0 {
+        answer.result?;
+    }
+    Ok(bodies)
 }

@@ -121,6 +121,10 @@ pub(super) fn is_member(view: &Cluster, node: &GuestNode, member: &EtcdMember) -
     node.is_control_plane() && nic.is_some_and(|nic| member.address == Some(IpAddr::V4(nic.address.v4)))
 }
 
+fn is_known(view: &Cluster, cluster: &GuestCluster, member: &EtcdMember) -> bool {
+    cluster.nodes.iter().any(|node| node.stage < NodeStage::Deleting && is_member(view, node, member))
+}
+
 impl Survey {
     pub(super) fn node(&self, node: &GuestNode) -> Option<&SurveyedNode> {
         self.nodes.iter().find(|found| found.name == node.name.as_str())
@@ -132,6 +136,22 @@ impl Survey {
 
     pub(super) fn is_etcd_whole(&self) -> bool {
         !self.members.is_empty() && self.members.iter().all(|member| member.is_healthy && !member.is_learner)
+    }
+
+    /// The survey has had an answer from a majority of etcd. If it finds none that works, it is wrong about the members: they have
+    /// an alarm, such as a full database, or only the leader cannot reach them. Members that are no nodes are not asked.
+    pub(super) fn knows_health(&self, view: &Cluster, cluster: &GuestCluster) -> bool {
+        let voters = self.members.iter().filter(|member| !member.is_learner);
+        let broken = voters.clone().filter(|member| !member.is_healthy && is_known(view, cluster, member));
+        2 * broken.count() < voters.count()
+    }
+
+    /// Whether the member of a control-plane node may work, whatever the survey says. A host that reaches no controller may still
+    /// serve its guests, but the leader cannot ask them.
+    pub(super) fn may_misjudge(&self, view: &Cluster, cluster: &GuestCluster, node: &GuestNode) -> bool {
+        let is_cut_off = vm_of(view, node).is_some_and(|vm| phase_of(view, vm) == VmPhase::Unknown)
+            && self.node(node).is_some_and(|found| found.is_ready);
+        is_cut_off || !self.knows_health(view, cluster)
     }
 
     pub(super) fn is_ready(&self, view: &Cluster, node: &GuestNode) -> bool {
@@ -189,7 +209,8 @@ impl Findings {
                 console: None,
                 is_reading: false,
             });
-            if own.stage != node.stage {
+            // No pod can be evicted while the API server does not answer.
+            if own.stage != node.stage || node.stage == NodeStage::Draining && is_silent {
                 (own.stage, own.stage_since) = (node.stage, now);
             }
             let runs = vm_of(view, node).is_none_or(|vm| vm.assignment.is_some()).then(|| is_running(view, node));
@@ -197,7 +218,8 @@ impl Findings {
                 own.runs_since = runs.map(|runs| (runs, now));
             }
             own.gone_since = (!view.vms.contains_key(&node.vm)).then(|| own.gone_since.unwrap_or(now));
-            if node.is_ready || !cluster.observed.api_problem.is_empty() {
+            let may_work = |answer: &Answer| node.is_control_plane() && answer.survey.may_misjudge(view, cluster, node);
+            if node.is_ready || !cluster.observed.api_problem.is_empty() || self.answer.as_ref().is_some_and(may_work) {
                 own.unready_since = None;
             } else if node.stage == NodeStage::Joined {
                 own.unready_since.get_or_insert(now);
@@ -219,14 +241,17 @@ impl Findings {
 }
 
 fn find_strays(view: &Cluster, cluster: &GuestCluster, survey: &Survey) -> impl Iterator<Item = Task> + use<> {
-    let is_known =
-        |member| cluster.nodes.iter().any(|node| node.stage < NodeStage::Deleting && is_member(view, node, member));
-    let members = survey.members.iter().filter(|member| !member.is_healthy && !is_known(member));
     // Users may have joined machines of their own.
     let looks_own = |name: &str| {
         let stem = name.rsplit_once('-').filter(|(_, suffix)| suffix.len() == 5).map(|(stem, _)| stem);
         cluster.spec.pools().any(|pool| stem == Some(cluster.name_of(pool.name.as_str()).as_str()))
     };
+    let members = survey.members.iter().filter(|member| {
+        !member.is_healthy
+            && !is_known(view, cluster, member)
+            && (member.name.is_empty() || looks_own(&member.name))
+            && survey.knows_health(view, cluster)
+    });
     let nodes = survey.nodes.iter().filter(|found| {
         !found.is_ready && cluster.nodes.iter().all(|node| node.name.as_str() != found.name) && looks_own(&found.name)
     });

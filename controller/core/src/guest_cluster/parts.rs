@@ -127,15 +127,40 @@ pub(crate) fn new_node(
             Some(free.ok_or_else(|| Error::new(ErrorKind::Exhausted, "BE-2091", message))?)
         }
     };
-    let uid = Uid::from_bits(random);
-    let suffix = &uid.as_str()[uid.as_str().len() - 5..];
-    Ok(GuestNode {
-        name: cluster.name_of(&format!("{}-{suffix}", pool.name)),
-        vm: VmUid(uid),
+    Ok(GuestNode { pod_prefix, ..node_of(cluster, (pool, image), VmUid(Uid::from_bits(random)), created_at) })
+}
+
+/// The VMs that were nodes before a restore, are newer than its backup, and that an operator has adopted. They lack the user data
+/// and the prefix of a node, so they only keep the cluster alive until they are replaced.
+pub(super) fn adopted_nodes(view: &Cluster, cluster: &GuestCluster) -> Vec<GuestNode> {
+    let network = view.network_by_name(&cluster.meta.project, &cluster.network_name());
+    let vms = network.into_iter().flat_map(|network| view.ipam.vms_in(network.uid()));
+    let adopted = vms
+        .filter_map(|vm| view.vms.get(&vm))
+        .filter(|vm| vm.spec.user_data.is_none() && !vm.meta.is_deleting() && cluster.node_of_vm(vm.uid()).is_none());
+    adopted
+        .filter(|vm| vm.meta.name.as_str().ends_with(suffix(&vm.uid())))
+        .filter_map(|vm| {
+            let as_node = |pool| node_of(cluster, (pool, &vm.spec.image.name), vm.uid(), vm.meta.created_at);
+            let node = cluster.spec.pools().map(as_node).find(|node| node.name == vm.meta.name)?;
+            Some(GuestNode { stage: NodeStage::Joined, is_outdated: true, ..node })
+        })
+        .collect()
+}
+
+fn suffix(vm: &VmUid) -> &str {
+    let uid = vm.0.as_str();
+    &uid[uid.len().saturating_sub(5)..]
+}
+
+fn node_of(cluster: &GuestCluster, (pool, image): (&NodePool, &Name), vm: VmUid, created_at: Timestamp) -> GuestNode {
+    GuestNode {
+        name: cluster.name_of(&format!("{}-{}", pool.name, suffix(&vm))),
+        vm,
         pool: pool.name.clone(),
         image: image.clone(),
         template: pool.template.clone(),
-        pod_prefix,
+        pod_prefix: None,
         is_founder: false,
         is_outdated: false,
         created_at,
@@ -146,17 +171,21 @@ pub(crate) fn new_node(
         waits_for: String::new(),
         has_failed: false,
         console: String::new(),
-    })
+    }
 }
 
-/// The VM of a node, without user data. `leaving` are the nodes that will be replaced.
-pub(crate) fn vm_request(view: &Cluster, cluster: &GuestCluster, node: &GuestNode, leaving: &[Name]) -> CreateVm {
-    let template = &node.template;
+pub(super) fn vm_labels(cluster: &GuestCluster, node: &GuestNode) -> BTreeMap<String, String> {
     let mut labels = role_labels(cluster, node.is_control_plane());
     labels.extend([(POOL_LABEL.into(), node.pool.to_string()), (NODE_LABEL.into(), node.name.to_string())]);
     if node.is_control_plane() {
         labels.insert(Meta::DELETE_PROTECTION_LABEL.into(), "true".into());
     }
+    labels
+}
+
+/// The VM of a node, without user data. `leaving` are the nodes that will be replaced.
+pub(crate) fn vm_request(view: &Cluster, cluster: &GuestCluster, node: &GuestNode, leaving: &[Name]) -> CreateVm {
+    let template = &node.template;
     let servers = cluster.spec.networking.dns_servers.clone();
     let image_size = view.images.get(&node.image).map(|image| image.spec.virtual_size);
     let is_unchanged = |name: &&Name| {
@@ -167,7 +196,7 @@ pub(crate) fn vm_request(view: &Cluster, cluster: &GuestCluster, node: &GuestNod
     CreateVm {
         project: cluster.meta.project.to_string(),
         name: node.name.to_string(),
-        labels,
+        labels: vm_labels(cluster, node),
         instance_type: template.instance_type.as_ref().filter(is_unchanged).map(Name::to_string),
         cpus: Some(template.cpus),
         memory: Some(template.memory.0),

@@ -1,7 +1,8 @@
 //! Decides which nodes a guest cluster gets, admits and loses next.
 //!
 //! A working node leaves only after its successor has joined, and one at a time. A node that may have joined is given up only
-//! while the API server answers: otherwise the fault may be anywhere, and replacing nodes could destroy what is left.
+//! while the API server answers: otherwise the fault may be anywhere, and replacing nodes could destroy what is left. If most
+//! workers fail together, each stays until a successor has shown that a new node does better.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -106,24 +107,34 @@ impl<'a> Facts<'a> {
             Some(format!("the cluster has the image {} now", spec.image))
         } else if node.template != pool.template {
             Some("its pool has other settings now".into())
+        } else if node.is_outdated && vm_of(self.view, node).is_some_and(|vm| vm.spec.user_data.is_none()) {
+            Some("it was adopted after a restore".into())
         } else {
             node.is_outdated.then(|| "the cluster has other SSH keys now".into())
         }
     }
 
-    fn reason_to_replace(self, node: &GuestNode, index: &mut PlannerIndex) -> Option<String> {
+    fn reason_to_replace(self, node: &GuestNode, do_most_fail: bool, index: &mut PlannerIndex) -> Option<String> {
         if let Some(difference) = self.difference(node) {
             return Some(difference);
         }
         if node.is_control_plane() && self.wall_clock.since(node.created_at) >= CERTIFICATE_RENEWAL_AGE {
             return Some("its certificates must be renewed".into());
         }
-        // Its member of etcd still works, or it would have been given up.
-        if node.is_control_plane() && self.is_long_unready(node) {
+        // Otherwise it has been given up, or is the next.
+        if (node.is_control_plane() || do_most_fail) && self.is_long_unready(node) {
             return Some("it is not ready".into());
         }
         let reason = crate::drain::reason_to_stay(self.view, index, vm_of(self.view, node)?)?;
         Some(format!("its host is drained, and {reason}"))
+    }
+
+    /// Then the cause is probably one for all, such as the network, the load balancer or the CNI.
+    fn do_most_workers_fail(self) -> bool {
+        let workers =
+            self.cluster.nodes.iter().filter(|node| !node.is_control_plane() && node.stage == NodeStage::Joined);
+        let failing = workers.clone().filter(|node| !node.is_ready).count();
+        failing > 1 && 2 * failing > workers.count()
     }
 
     fn is_long_unready(self, node: &GuestNode) -> bool {
@@ -148,10 +159,12 @@ impl<'a> Plan<'a> {
         }
         plan.record_survey();
         plan.found_again();
-        plan.give_up_nodes();
+        let do_most_fail = facts.do_most_workers_fail();
+        plan.give_up_nodes(do_most_fail);
         plan.continue_departures();
         for node in plan.nodes.iter().filter(|node| node.stage <= NodeStage::Joined) {
-            plan.outdated.extend(facts.reason_to_replace(node, index).map(|reason| (node.name.clone(), reason)));
+            plan.outdated
+                .extend(facts.reason_to_replace(node, do_most_fail, index).map(|reason| (node.name.clone(), reason)));
         }
         plan.remove_surplus();
         plan.admit_nodes();
@@ -192,15 +205,26 @@ impl<'a> Plan<'a> {
 
     /// Gives up all that has been admitted, if the first control plane cannot be completed.
     fn found_again(&mut self) {
-        let Facts { cluster, wall_clock, .. } = self.facts;
+        let Facts { view, cluster, wall_clock, .. } = self.facts;
         let is_young = wall_clock.since(cluster.meta.created_at) < FOUNDING_PERIOD;
-        if self.observed.has_been_ready || !is_young && self.nodes.iter().any(|node| node.stage == NodeStage::Joined) {
+        let joined = self.nodes.iter().filter(|node| node.stage == NodeStage::Joined);
+        let is_complete =
+            joined.clone().filter(|node| node.is_control_plane()).count() >= cluster.spec.control_plane.count as usize;
+        if self.observed.has_been_ready || is_complete || !is_young && joined.count() > 0 {
             return;
         }
         let is_admitted = |node: &GuestNode| (NodeStage::Joining..NodeStage::Deleting).contains(&node.stage);
         let members: Vec<_> = self.nodes.iter().filter(|node| node.is_control_plane() && is_admitted(node)).collect();
         let lost = members.iter().filter(|node| self.facts.loss(node).is_some()).count();
-        let is_silent = self.survey().is_none() && !self.observed.api_problem.is_empty();
+        // A restored backup may show as unfinished what has been in use since.
+        let may_be_in_use = |node: &&GuestNode| {
+            let host = self.facts.host_of(node).and_then(|host| view.hosts.get(&host));
+            vm_of(view, node).is_some()
+                && (wall_clock.since(node.created_at) >= FOUNDING_PERIOD
+                    || host.is_some_and(|host| host.awaiting_report_since.is_some()))
+        };
+        let is_silent =
+            self.survey().is_none() && !self.observed.api_problem.is_empty() && !members.iter().any(may_be_in_use);
         let is_long_silent =
             self.facts.findings.silent_since.is_some_and(|since| self.facts.has_lasted(since, Pace::of(cluster).join));
         let reason = match members.iter().find(|node| node.is_founder && node.stage == NodeStage::Joining) {
@@ -222,17 +246,17 @@ impl<'a> Plan<'a> {
     }
 
     /// Nodes that do not work leave without a drain, and before they have a successor.
-    fn give_up_nodes(&mut self) {
+    fn give_up_nodes(&mut self, do_most_fail: bool) {
         for position in 0..self.nodes.len() {
             let node = &self.nodes[position];
-            if let Some(reason) = self.reason_to_give_up(node) {
+            if let Some(reason) = self.reason_to_give_up(node, do_most_fail) {
                 let stage = stage_after_drain(node);
                 leave(&mut self.nodes[position], stage, &reason);
             }
         }
     }
 
-    fn reason_to_give_up(&self, node: &GuestNode) -> Option<String> {
+    fn reason_to_give_up(&self, node: &GuestNode, do_most_fail: bool) -> Option<String> {
         let (facts, is_control_plane) = (self.facts, node.is_control_plane());
         let loss = facts.loss(node).map(str::to_owned);
         if node.stage == NodeStage::Waiting {
@@ -240,8 +264,8 @@ impl<'a> Plan<'a> {
         }
         let survey = self.survey().filter(|_| node.stage <= NodeStage::Joined)?;
         let has_peer =
-            self.staying(&node.pool).any(|other| other.name != node.name && other.stage == NodeStage::Joined);
-        if is_control_plane && !has_peer {
+            || self.staying(&node.pool).any(|other| other.name != node.name && other.stage == NodeStage::Joined);
+        if is_control_plane && (!has_peer() || survey.may_misjudge(facts.view, facts.cluster, node)) {
             return None;
         }
         if node.stage == NodeStage::Joining {
@@ -258,15 +282,15 @@ impl<'a> Plan<'a> {
         if is_control_plane && survey.member(facts.view, node).is_some_and(|member| member.is_healthy) {
             return None;
         }
-        // If all workers fail for one reason, such as their CNI, new ones would fail too.
+        // A worker whose VM runs waits until the last one has a successor that works.
         let is_next = is_control_plane
             || !self.nodes.iter().any(|other| {
                 other.pool == node.pool
-                    && (other.stage < NodeStage::Joined && !other.has_failed
+                    && (other.stage < NodeStage::Joined
                         || other.stage == NodeStage::Deleting && vm_of(facts.view, other).is_some())
             }) && self.staying(&node.pool).count() >= self.wanted_count(&node.pool);
         let is_certain = vm_of(facts.view, node).is_none() || facts.findings.strangers.contains(&node.name);
-        let is_overdue = facts.is_long_unready(node);
+        let is_overdue = facts.is_long_unready(node) && (is_control_plane || !do_most_fail);
         loss.filter(|_| is_certain || is_overdue)
             .or_else(|| (is_overdue && is_next).then(|| "it was not ready for too long".into()))
     }
@@ -416,7 +440,8 @@ impl<'a> Plan<'a> {
         self.outdated.is_empty()
             && self.nodes.iter().all(|node| {
                 node.stage == NodeStage::Joined && node.image == spec.image && spec.pool(&node.pool).is_some()
-                    || self.waits_for_host(node) && self.survey().is_none_or(|survey| survey.node(node).is_none())
+                    || self.waits_for_host(node)
+                        && self.survey().map_or(self.observed.is_settled, |survey| survey.node(node).is_none())
             })
             && spec.pools().all(|pool| self.staying(&pool.name).count() == pool.count as usize)
     }

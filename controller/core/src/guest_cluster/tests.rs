@@ -177,7 +177,7 @@ async fn update_replaces_only_the_addons_that_differ() {
         GuestClusterRequest { pod_subnet: "10.50.0.0/16".into(), ..request },
     ] {
         let error = control.update_guest_cluster(&operator(), &prod(), &changed).await.unwrap_err();
-        assert!(error.message.contains("cannot be changed"), "{error:?}");
+        assert!(error.code == "BE-1080" && error.message.contains("be changed"), "{error:?}");
     }
     assert_eq!(control.scale_guest_cluster(&operator(), &prod(), "", 20).await.unwrap_err().code, "BE-2091");
     assert_eq!(control.scale_guest_cluster(&operator(), &prod(), "gpu", 1).await.unwrap_err().code, "BE-1080");
@@ -208,5 +208,31 @@ async fn parts_cannot_be_taken_from_a_guest_cluster() {
     ] {
         let rejection = world.apply_rejected(body).to_string();
         assert!(rejection.contains("guest cluster"), "{rejection}");
+    }
+}
+
+#[tokio::test]
+async fn keys_of_a_guest_cluster_are_no_user_data() {
+    let (control, request) = (controller(), GuestClusterRequest { addons: vec![addon("a", b"kind: A")], ..request() });
+    let view = control.create_guest_cluster(&operator(), &prod(), &request).await.unwrap().view;
+    for secret in view.guest_clusters.values().next().unwrap().secret_names() {
+        let vm = crate::admit::CreateVm {
+            user_data_secret: secret.to_string(),
+            ..crate::testing::create_vm_request("reader")
+        };
+        assert_eq!(crate::admit::create_vm(&view, &vm, 9, control.seal()).unwrap_err().code, "BE-2090");
+    }
+}
+
+#[tokio::test]
+async fn members_of_release_0_2_get_no_guest_cluster() {
+    for (version, release, text) in [(2, "0.3.0", "cluster version"), (3, "0.2.0", "upgrade berth-hostd")] {
+        let (mut world, mut inventory) = (World::with_version(version), MachineShape::with_cores(16).inventory());
+        inventory.versions.push(Inventory::daemon_version(release));
+        world.add_host(1, inventory);
+        world.apply_ok(create_object("outside", NetworkObjectSpec::AddressPool(pool("192.0.2.10-192.0.2.11"))));
+        let control = TestController::new(&world.cluster, |_, _| {}).control;
+        let error = control.create_guest_cluster(&operator(), &prod(), &request()).await.unwrap_err();
+        assert!(error.message.contains(text), "{error:?}");
     }
 }

@@ -24,5 +24,5 @@ pub(crate) fn secret_of_pool(view: &Cluster, seal: &dyn Seal, pool: &Name) -> Re
 }
 
 fn open(view: &Cluster, seal: &dyn Seal, secret: &SecretRef) -> Result<UserData, Error> {
-    admit::decrypt_secret(view, &secret.project, secret.name.as_str(), seal)
+    admit::use_secret(view, &secret.project, secret.name.as_str(), seal)
 }

@@ -10,7 +10,7 @@ use berth_model::guest_cluster::{GuestCluster, GuestNode};
 use berth_model::host::Inventory;
 use berth_model::network::{NetworkObjectKind, NetworkObjectSpec};
 use berth_model::testing::{MachineShape, name, operator_actor};
-use berth_model::vm::Vm;
+use berth_model::vm::{Vm, VmSpec};
 use berth_model::{Name, Timestamp};
 use berth_state::testing::network::{create_object, pool};
 
@@ -204,4 +204,27 @@ async fn deleted_guest_cluster_leaves_nothing() {
         red.is_empty() && ["blue-web", "dv-blue", "blue-keys"].iter().all(|name| others.contains(name)),
         "{red:?} {others:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_stays_the_same_when_a_volume_is_plugged_in() {
+    let mut test = Test::with_guest_clusters().await;
+    let worker = |test: &Test| {
+        let view = test.cluster();
+        let vm = view.vm_by_name(&Name::default_project(), &name(&test.worker_of("red"))).unwrap();
+        (vm.meta.labels.clone(), vm.spec.clone())
+    };
+    let (labels, spec) = worker(&test);
+    test.use_account("red").await;
+    test.settle().await;
+    let after = worker(&test);
+    assert_eq!(after.1.disks.len(), 1);
+    assert_eq!((after.0, VmSpec { disks: Vec::new(), ..after.1 }), (labels, spec));
+}
+
+#[tokio::test(start_paused = true)]
+async fn namespace_with_a_guest_cluster_is_not_deleted() {
+    let test = Test::with_guest_clusters().await;
+    let refusal = test.refused(403, "DELETE /api/v1/namespaces/default", &Value::Null).await;
+    assert!(refusal.to_string().contains("guest cluster blue"), "{refusal}");
 }

@@ -162,6 +162,12 @@ fn delete_found(draft: &mut Draft, call: &Call, target: &Target, current: &Found
         return power::end_run(draft, actor, source, options.is_forced);
     }
     let refuse = |reason: &str| Err(Status::forbidden(target.resource, &target.name, reason));
+    // It would lose its volumes, and replace its workers for ever.
+    if let (Resource::Namespace, Ok(project)) = (target.resource, target.name.parse::<Name>())
+        && let Some(cluster) = draft.view().guest_clusters_by_name(Some(&project), None).next()
+    {
+        return refuse(&format!("it has the guest cluster {}; 'berth kube delete' deletes that", cluster.meta.name));
+    }
     if target.resource == Resource::Namespace && target.name == Name::default_project().as_str() {
         return refuse("this namespace may not be deleted");
     }

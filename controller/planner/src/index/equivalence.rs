@@ -22,6 +22,7 @@ struct HostConstraints {
     images: Vec<(Sha256Digest, Bytes)>,
     guest: GuestSupport,
     needs_hardware_support: bool,
+    has_prefixes: bool,
     machine: Machine,
     hosts: Vec<Selector>,
     group: Option<Name>,
@@ -35,6 +36,7 @@ impl HostConstraints {
         required_images(spec).eq(self.images.iter().copied())
             && self.guest == GuestSupport::required_by(&spec.guest)
             && self.needs_hardware_support == spec.needs_hardware_support()
+            && self.has_prefixes == has_prefixes(spec)
             && self.machine == spec.machine
             && self.hosts == rules.hosts
             && self.group == rules.host_group
@@ -140,6 +142,7 @@ impl EquivalenceCache {
             images: required_images(spec).collect(),
             guest: GuestSupport::required_by(&spec.guest),
             needs_hardware_support: spec.needs_hardware_support(),
+            has_prefixes: has_prefixes(spec),
             machine: spec.machine.clone(),
             hosts: rules.hosts.clone(),
             group: rules.host_group.clone(),
@@ -227,6 +230,7 @@ fn host_fit(host: &Host, constraints: &HostConstraints) -> HostFit {
         is_eligible: counts,
         is_schedulable: counts
             && check_guest_support(host, constraints.guest, constraints.needs_hardware_support).is_ok()
+            && check_routing(host, constraints.has_prefixes).is_ok()
             && machine_refusal(host, &constraints.machine).is_none()
             && constraints.images.iter().all(|image| check_image(host, *image).is_ok()),
         untolerated_taints: u32::try_from(untolerated(TaintEffect::PreferNoSchedule)).unwrap_or(u32::MAX),
@@ -255,6 +259,18 @@ fn check_guest_support(host: &Host, needed: GuestSupport, needs_hardware_support
         return Err(Refusal::Guest("support for the devices of this VM: upgrade berth-hostd there"));
     }
     host.inventory.guests.first_missing_feature(needed).map_or(Ok(()), |what| Err(Refusal::Guest(what)))
+}
+
+fn has_prefixes(spec: &VmSpec) -> bool {
+    spec.nics.iter().any(|nic| !nic.prefixes.is_empty())
+}
+
+/// An older host would drop the packets of a prefix without a word.
+fn check_routing(host: &Host, has_prefixes: bool) -> Result<(), Refusal> {
+    if has_prefixes && !host.inventory.has_release_0_3() {
+        return Err(Refusal::Guest("support for routed prefixes: upgrade berth-hostd there"));
+    }
+    Ok(())
 }
 
 fn check_image(host: &Host, (sha256, virtual_size): (Sha256Digest, Bytes)) -> Result<(), Refusal> {
@@ -307,6 +323,7 @@ pub(crate) fn filter_host(host: &Host, overbooked: Option<&String>, spec: &VmSpe
     }
     required_images(spec).try_for_each(|image| check_image(host, image))?;
     check_guest_support(host, GuestSupport::required_by(&spec.guest), spec.needs_hardware_support())?;
+    check_routing(host, has_prefixes(spec))?;
     machine_refusal(host, &spec.machine).map_or(Ok(()), Err)?;
     let Rules { hosts, host_group, tolerations, .. } = &spec.rules;
     check_constraints(host, hosts, host_group.as_ref(), tolerations)

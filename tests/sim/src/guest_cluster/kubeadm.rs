@@ -44,6 +44,8 @@ pub(super) struct Machine {
     is_control_plane: bool,
     is_founder: bool,
     pub(super) is_up: bool,
+    /// Whether the leader reaches its host.
+    pub(super) is_reachable: bool,
     /// Whether the state says that its VM is deleted. The load balancer no longer leads to it.
     pub(super) is_deleted: bool,
     pub(super) has_been_down: bool,
@@ -75,6 +77,7 @@ pub(super) struct Kubernetes {
 }
 
 #[derive(Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub(super) struct Model {
     pub(super) now: u64,
     pub(super) rng: Rng,
@@ -83,6 +86,10 @@ pub(super) struct Model {
     pub(super) last_fault_at: Option<u64>,
     pub(super) do_calls_fail: bool,
     pub(super) do_pods_stay: bool,
+    /// All members of etcd work, but report an error.
+    pub(super) has_alarm: bool,
+    /// No node can join, and no worker reaches the API server.
+    pub(super) is_balancer_down: bool,
     pub(super) violations: Vec<String>,
     next_member: u64,
 }
@@ -100,6 +107,8 @@ impl Port {
             last_fault_at: None,
             do_calls_fail: false,
             do_pods_stay: false,
+            has_alarm: false,
+            is_balancer_down: false,
             violations: Vec::new(),
             next_member: 0,
         }))
@@ -121,6 +130,7 @@ impl Model {
             is_control_plane: vm.meta.labels.get("cluster.x-k8s.io/role").is_some_and(|role| role == "control-plane"),
             is_founder: vm.spec.user_data.as_ref().is_some_and(|sealed| sealed.ciphertext == FOUNDER),
             is_up: true,
+            is_reachable: true,
             is_deleted: false,
             has_been_down: false,
             is_welcomed: false,
@@ -199,6 +209,7 @@ impl Model {
                 Some(Progress::Learner)
             }
             Progress::Booting => Some(Progress::Discovering),
+            Progress::Discovering if self.is_balancer_down => None,
             Progress::Discovering => {
                 let cluster =
                     self.balanced().into_iter().find(|cluster| self.clusters[*cluster].tokens.contains(&name))?;
@@ -258,7 +269,7 @@ impl Model {
         if self.do_calls_fail && self.rng.chance(10) {
             return Err("the connection was reset".into());
         }
-        let machine = self.machines.get(&server.uid());
+        let machine = self.machines.get(&server.uid()).filter(|own| own.is_reachable);
         machine.and_then(|machine| self.served_by(machine)).ok_or_else(|| "the connection is refused".into())
     }
 
@@ -336,7 +347,8 @@ impl GuestPort for Port {
                 .get(vm)
                 .filter(|own| own.progress == Progress::Registered && own.cluster == Some(position));
             // The CNI is an add-on.
-            let is_ready = own.is_some_and(|own| own.is_up) && cluster.has_addons;
+            let is_ready = own.is_some_and(|own| own.is_up && (own.is_control_plane || !model.is_balancer_down))
+                && cluster.has_addons;
             SurveyedNode {
                 name: name.clone(),
                 is_ready,
@@ -351,7 +363,9 @@ impl GuestPort for Port {
                 name: name.clone(),
                 address: *address,
                 is_learner: *is_learner,
-                is_healthy: model.is_healthy(*id, member),
+                is_healthy: model.is_healthy(*id, member)
+                    && !model.has_alarm
+                    && model.machines.get(&member.vm).is_some_and(|own| own.is_reachable),
             }
         };
         Ok(Survey {
@@ -373,7 +387,7 @@ impl GuestPort for Port {
             }
             GuestAction::Drain(name) => model.drain(cluster, name.as_str())?,
             GuestAction::RemoveMember(id) => {
-                model.remove_member(cluster, *id, access.cluster.spec.control_plane.count)?
+                model.remove_member(cluster, *id, access.cluster.spec.control_plane.count)?;
             }
             GuestAction::Forget(name) => {
                 model.clusters[cluster].tokens.remove(name.as_str());
@@ -386,7 +400,11 @@ impl GuestPort for Port {
 
     async fn read_console(&self, vm: &Vm) -> Result<NodeConsole, String> {
         let model = self.model();
-        let own = model.machines.get(&vm.uid()).filter(|own| own.is_up).ok_or("its host does not answer")?;
+        let own = model
+            .machines
+            .get(&vm.uid())
+            .filter(|own| own.is_up && own.is_reachable)
+            .ok_or("its host does not answer")?;
         let has_booted = own.progress > Progress::Booting || own.next_step_at <= model.now;
         let failure = (own.image == BROKEN_IMAGE && has_booted).then(|| "the image has no kubeadm".to_owned());
         let step = if has_booted { format!("{:?}", own.progress) } else { String::new() };

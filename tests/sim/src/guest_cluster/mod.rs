@@ -75,10 +75,17 @@ fn run_in(simulation: &mut Simulation, work: Work, faults: &[(usize, Fault)]) ->
 /// All faults that the cluster must survive at any step of this work.
 pub fn single_faults(work: Work) -> Vec<Fault> {
     let hosts = (1..=HOSTS).flat_map(|host| {
-        [Fault::HostReturns(host, 20), Fault::HostReturns(host, 200), Fault::HostDies(host), Fault::HostWiped(host)]
+        [
+            Fault::HostReturns(host, 20),
+            Fault::HostReturns(host, 200),
+            Fault::HostCutOff(host, 200),
+            Fault::HostDies(host),
+            Fault::HostWiped(host),
+        ]
     });
     // One of three members is lost already.
-    let is_survivable = |fault: &Fault| work != Work::Replacement || matches!(fault, Fault::HostReturns(..));
+    let is_survivable =
+        |fault: &Fault| work != Work::Replacement || matches!(fault, Fault::HostReturns(..) | Fault::HostCutOff(..));
     hosts.filter(is_survivable).chain([Fault::LeaderChanges]).collect()
 }
 

@@ -1,5 +1,7 @@
 //! The leader, the log and the hosts around the model of kubeadm, in virtual time.
 
+mod restore;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -47,6 +49,8 @@ pub enum Fault {
     LeaderChanges,
     /// This host is off for so many seconds.
     HostReturns(u32, u64),
+    /// This host reaches no controller for so many seconds, but its guests go on.
+    HostCutOff(u32, u64),
     HostDies(u32),
     /// It dies, and an operator confirms that: its VMs start elsewhere with new disks.
     HostWiped(u32),
@@ -94,6 +98,15 @@ fn target() -> Target {
     Target::named("", "prod")
 }
 
+fn first_report() -> Report {
+    let mut inventory =
+        MachineShape { ordinary_memory_per_node: Bytes::gib(32), ..MachineShape::with_cores(16) }.inventory();
+    inventory.versions.push(Inventory::daemon_version("0.3.0"));
+    let mut report = full_report(inventory);
+    report.images = (2..=4).map(|image| (digest(image), report.images[0].1.clone())).collect();
+    report
+}
+
 fn new_leader(port: &Arc<Port>, now: u64) -> Leader {
     let agenda = Agenda::new(vec![AnyDuty::new(GuestClusters::new(Arc::clone(port) as _))]);
     Leader { agenda, reconciler: Reconciler::new(cluster_id(), Vec::new(), Millis(now)) }
@@ -106,12 +119,7 @@ impl Simulation {
     pub fn new(seed: u64) -> Self {
         let mut world = World::new();
         for number in 1..=HOSTS {
-            let mut inventory =
-                MachineShape { ordinary_memory_per_node: Bytes::gib(32), ..MachineShape::with_cores(16) }.inventory();
-            inventory.versions.push(Inventory::daemon_version("0.3.0"));
-            let mut report = full_report(inventory);
-            report.images = (2..=4).map(|image| (digest(image), report.images[0].1.clone())).collect();
-            world.apply_ok(report_host_command(number, report));
+            world.apply_ok(report_host_command(number, first_report()));
         }
         for (name, number) in [(OLD_IMAGE, 2), (NEW_IMAGE, 3), (BROKEN_IMAGE, 4)] {
             world.apply_ok(create_image_command(name, number));
@@ -215,6 +223,15 @@ impl Simulation {
         self.port.model().do_pods_stay = true;
     }
 
+    /// As when the database of etcd is full.
+    pub fn set_alarm(&mut self, has_alarm: bool) {
+        self.port.model().has_alarm = has_alarm;
+    }
+
+    pub fn set_balancer_down(&mut self, is_down: bool) {
+        self.port.model().is_balancer_down = is_down;
+    }
+
     pub const fn advance_wall_clock(&mut self, time: Millis) {
         self.services.wall_clock = self.services.wall_clock.plus(time);
     }
@@ -254,7 +271,8 @@ impl Simulation {
     pub fn run_until_ready(&mut self) -> Result<(), String> {
         loop {
             self.run_until("the cluster is ready", |status| status.phase == GuestClusterPhase::Ready)?;
-            let is_passing = self.outages.values().any(|(_, fault)| matches!(fault, Fault::HostReturns(..)));
+            let is_passing =
+                self.outages.values().any(|(_, fault)| matches!(fault, Fault::HostReturns(..) | Fault::HostCutOff(..)));
             if !is_passing && self.port.model().last_fault_at.is_none_or(|at| self.now > at + 40_000) {
                 return Ok(());
             }
@@ -346,7 +364,10 @@ impl Simulation {
                 }
                 (self.leader, self.has_changed) = (new_leader(&self.port, self.now), true);
             }
-            Fault::HostReturns(host, _) | Fault::HostDies(host) | Fault::HostWiped(host) => {
+            Fault::HostReturns(host, _)
+            | Fault::HostCutOff(host, _)
+            | Fault::HostDies(host)
+            | Fault::HostWiped(host) => {
                 self.outages.insert(host, (self.now, fault));
                 self.update_machines();
             }
@@ -356,6 +377,7 @@ impl Simulation {
     fn commit(&mut self, bodies: Vec<Body>) -> Vec<CommandAnswer> {
         let is_in_use =
             self.guest_cluster().is_ok_and(|cluster| cluster.observed.has_been_ready && !cluster.meta.is_deleting());
+        let vm_count = self.state.vms.len();
         let (answers, changes) = apply(&mut self.state, &build_leader_batch(bodies, self.services.wall_clock));
         let mut model = self.port.model();
         for change in &changes {
@@ -377,8 +399,11 @@ impl Simulation {
         let refused =
             rejections.filter(|rejection| matches!(rejection, berth_state::Rejection::GuestClusterRefused { .. }));
         model.violations.extend(refused.map(ToString::to_string));
-        if !changes.is_empty() {
+        // After every change, this would take most of the time of a run.
+        if self.state.vms.len() > vm_count || self.state.guest_clusters.is_empty() {
             model.violations.extend(check_invariants(&self.state));
+        }
+        if !changes.is_empty() {
             self.has_changed = true;
             self.leader.agenda.state_changed();
         }
@@ -409,8 +434,11 @@ impl Simulation {
         let mut model = self.port.model();
         let mut has_fault = false;
         for (vm, own) in &mut model.machines {
-            let is_up = !self.outages.contains_key(&own.host) && !self.destroyed.contains(vm);
-            has_fault |= own.is_up != is_up;
+            let outage = self.outages.get(&own.host);
+            let is_up =
+                outage.is_none_or(|(_, fault)| matches!(fault, Fault::HostCutOff(..))) && !self.destroyed.contains(vm);
+            has_fault |= (own.is_up, own.is_reachable) != (is_up, outage.is_none());
+            own.is_reachable = outage.is_none();
             (own.is_up, own.has_been_down) = (is_up, own.has_been_down || !is_up);
         }
         if has_fault {
@@ -420,9 +448,10 @@ impl Simulation {
 
     fn run_hosts(&mut self) {
         let now = self.now;
-        self.outages.retain(
-            |_, (since, fault)| !matches!(fault, Fault::HostReturns(_, seconds) if now >= *since + *seconds * 1000),
-        );
+        self.outages.retain(|_, (since, fault)| match *fault {
+            Fault::HostReturns(_, seconds) | Fault::HostCutOff(_, seconds) => now < *since + seconds * 1000,
+            _ => true,
+        });
         self.update_machines();
         for number in 1..=HOSTS {
             let host = host_uid(number.into());
