@@ -193,6 +193,11 @@ fn hosts_that_reach_no_controller_keep_their_nodes() {
 }
 
 #[test]
+fn node_on_a_cut_off_host_is_still_drained() {
+    expect(run(2002, Work::Upgrade, &[(12, Fault::HostCutOff(4, 200))]));
+}
+
+#[test]
 fn workers_that_fail_together_stay() {
     let mut simulation = ready(3, 3);
     simulation.set_balancer_down(true);

@@ -305,7 +305,8 @@ impl<'a> Plan<'a> {
             let Some(survey) = findings.survey_after(since) else { continue };
             if node.stage == NodeStage::Draining
                 && (findings.has_succeeded(&Task::Drain(node.name.clone()))
-                    || facts.loss(node).is_some()
+                    // On a host that only reaches no controller, its pods still run.
+                    || facts.loss(node).is_some() && survey.node(node).is_none_or(|found| !found.is_ready)
                     || facts.has_lasted(since, cluster.spec.drain_timeout))
             {
                 node.stage = stage_after_drain(node);

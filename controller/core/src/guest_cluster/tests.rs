@@ -65,7 +65,7 @@ async fn invalid_requests_are_refused_and_leave_nothing() {
         (
             |request| {
                 (request.node_subnet, request.dns_servers) =
-                    ("10.60.0.0/24".into(), vec!["10.60.0.1".parse().unwrap(), "10.60.0.53".parse().unwrap()])
+                    ("10.60.0.0/24".into(), vec!["10.60.0.1".parse().unwrap(), "10.60.0.53".parse().unwrap()]);
             },
             "BE-1081",
             "10.60.0.53: it is in the subnet of the nodes",
@@ -86,7 +86,7 @@ async fn invalid_requests_are_refused_and_leave_nothing() {
         (
             |request| {
                 (request.service_subnet, request.dns_servers) =
-                    ("10.96.0.0/16".into(), vec!["10.96.0.10".parse().unwrap()])
+                    ("10.96.0.0/16".into(), vec!["10.96.0.10".parse().unwrap()]);
             },
             "BE-1081",
             "the subnet of the services",

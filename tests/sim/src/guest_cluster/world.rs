@@ -330,7 +330,9 @@ impl Simulation {
                 }
                 other => unreachable!("the duty makes no {other:?}"),
             }
-            duty.into_iter().for_each(|duty| self.leader.agenda.notify(duty));
+            if let Some(duty) = duty {
+                self.leader.agenda.notify(duty);
+            }
         }
         let (due, later): (Vec<_>, _) =
             std::mem::take(&mut self.faults).into_iter().partition(|(step, _)| *step <= self.steps);
