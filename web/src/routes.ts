@@ -25,7 +25,7 @@ import {
   Waypoints,
 } from "lucide-react";
 
-import { type NavigationItem, page, type Route } from "@/app/route";
+import { type NavigationItem, page, type Route } from "./app/route";
 
 export const ROUTES: Route[] = [
   { path: "/", page: page(() => import("@/pages/overview/OverviewPage")) },

@@ -122,7 +122,7 @@ function Changes() {
             columns={[
               { key: "time", header: "Time", width: 184, cell: (record) => dateTime(record.atMs) },
               { key: "by", header: "By", cell: (record) => record.actor },
-              { key: "change", header: "Change", cell: (record) => words(record.command) },
+              { key: "change", header: "Change", grow: 1.4, cell: (record) => words(record.command) },
               { key: "kind", header: "Kind", optional: true, cell: (record) => enumLabel(ObjectKind, record.kind) },
               {
                 key: "object",
@@ -191,8 +191,8 @@ function Accesses() {
                 { key: "time", header: "Time", width: 184, cell: (row) => dateTime(row.atMs) },
                 textColumn("By", (row) => row.actor),
                 textColumn("From", (row) => row.from, { optional: true }),
-                textColumn("Request", (row) => row.method, { grow: 1.8 }),
-                textColumn("Object", (row) => row.about),
+                textColumn("Request", (row) => row.method, { grow: 1.4 }),
+                textColumn("Object", (row) => row.about, { grow: 1.8 }),
                 {
                   key: "outcome",
                   header: "Outcome",

@@ -1,6 +1,6 @@
 import { useRead } from "@/api";
 import { BrowseService, type GetOutageResponse } from "@/gen/berth/v1/browse_pb";
-import { count, plural, sentence } from "@/lib/format";
+import { count, plural, roundSizes, sentence } from "@/lib/format";
 import { Badge, Loaded, Notice, Properties, Stack, type Tone } from "@/ui";
 
 import { groupBy } from "../shared/groupBy";
@@ -20,11 +20,11 @@ function useOutage(domain: Domain) {
 
 function verdictOf({ vms, stranded, keepsMajority }: GetOutageResponse): { tone: Tone; short: string; title: string } {
   if (!keepsMajority)
-    return { tone: "bad", short: "Majority lost", title: "The controllers would lose their majority" };
+    return { tone: "bad", short: "Holds the majority", title: "The controllers would lose their majority" };
   if (stranded > 0)
     return {
       tone: "warn",
-      short: `${count(stranded)} stranded`,
+      short: `Would strand ${count(stranded)}`,
       title: `${plural(stranded, "VM")} would find no other host`,
     };
   return {
@@ -71,7 +71,7 @@ function Report({ outage }: { outage: GetOutageResponse }) {
             </span>
           ))}
           <br />
-          <span className="muted">{sentence(message)}</span>
+          <span className="muted">{sentence(roundSizes(message))}</span>
         </p>
       ))}
       {stranded > first.length && <p className="muted">And {count(stranded - first.length)} more.</p>}

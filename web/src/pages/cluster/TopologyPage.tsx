@@ -36,8 +36,9 @@ function useSelected(): Domain | undefined {
 
 function nameOf({ zone, rack, host }: Domain): string {
   if (host) return host;
-  if (rack !== undefined) return rack ? `Rack ${rack}` : "No rack";
-  return zone ? `Zone ${zone}` : "No zone";
+  const [kind, name] = rack === undefined ? ["Zone", zone] : ["Rack", rack];
+  if (!name) return `No ${kind.toLowerCase()}`;
+  return name.startsWith(kind.toLowerCase()) ? name : `${kind} ${name}`;
 }
 
 const isSame = (a: Domain, b: Domain) => a.zone === b.zone && a.rack === b.rack && a.host === b.host;

@@ -125,8 +125,10 @@ function Drawing({ host, vms }: { host: HostRoomInDetail; vms: readonly Vm[] }) 
     host.threads.filter((thread) => thread.called),
     (thread) => thread.called,
   );
-  const colors = new Map(pinned.map(([called], index) => [called, index]));
   const shared = vms.filter((vm) => vm.assignment?.vcpus.length === 0);
+  // While there are enough colours, shared-CPU VMs get one too, by which their memory can be found.
+  const colored = [...pinned.map(([called]) => called), ...(vms.length <= COLORS ? shared.map(calledOf) : [])];
+  const colors = new Map(colored.map((called, index) => [called, index]));
   const ordered = vms.toSorted(
     (a, b) => (colors.get(calledOf(a)) ?? colors.size) - (colors.get(calledOf(b)) ?? colors.size),
   );

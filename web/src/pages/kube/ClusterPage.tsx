@@ -96,7 +96,7 @@ function Details({ cluster }: { cluster: GuestCluster }) {
           <Steps
             steps={
               status?.steps.map(({ name, done, message }) => ({
-                name: words(name),
+                name: words(name).replace("Add ons", "Add-ons"),
                 state: done ? "done" : "waits",
                 message,
               })) ?? []
@@ -114,7 +114,9 @@ function Details({ cluster }: { cluster: GuestCluster }) {
                   {spec?.image}
                 </Link>,
               ],
-              ["Subnets", `Nodes ${spec?.nodeSubnet}, pods ${spec?.podSubnet}, services ${spec?.serviceSubnet}`],
+              ["Subnet of nodes", spec?.nodeSubnet],
+              ["Subnet of pods", spec?.podSubnet],
+              ["Subnet of services", spec?.serviceSubnet],
               ["Add-ons", addons.filter(Boolean).join(", ")],
             ]}
           />

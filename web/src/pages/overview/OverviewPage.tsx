@@ -94,7 +94,7 @@ function Figures({ summary, cluster }: { summary: GetSummaryResponse; cluster: C
 
 const LISTS: Partial<Record<ObjectKind, string>> = {
   [ObjectKind.VM]: "/vms?status=attention",
-  [ObjectKind.HOST]: "/hosts",
+  [ObjectKind.HOST]: "/hosts?show=attention",
   [ObjectKind.DRAIN]: "/hosts",
   [ObjectKind.IMAGE]: "/images",
   [ObjectKind.VOLUME]: "/volumes",
@@ -103,6 +103,7 @@ const LISTS: Partial<Record<ObjectKind, string>> = {
   [ObjectKind.JOB]: "/jobs",
   [ObjectKind.MIGRATION]: "/migrations",
   [ObjectKind.NETWORK]: "/networks",
+  [ObjectKind.GUEST_CLUSTER]: "/kube",
   [ObjectKind.PROJECT]: "/projects",
   [ObjectKind.CLUSTER_MOBILITY]: "/failover",
 };

@@ -10,7 +10,7 @@ import { JobProgress } from "../activity/jobs";
 import { useOpener } from "../shared/Change";
 import { Listing, nameColumn, numberColumn, textColumn, timeColumn, useProjectColumn, VmLink } from "../shared/Listing";
 import { DeleteSnapshot, RestoreSnapshot } from "../vms/snapshotDialogs";
-import { CloneFromSnapshot, CreateSnapshot } from "./snapshotDialogs";
+import { CloneFromSnapshot, CreateSnapshot } from "./copyDialogs";
 import { CreateVolume } from "./volumeDialogs";
 
 const CONSISTENCY: Record<string, string> = {

@@ -21,7 +21,7 @@ import {
   useFirstProject,
 } from "../shared/fields";
 import * as read from "../shared/read";
-import { CreateSnapshot } from "./snapshotDialogs";
+import { CreateSnapshot } from "./copyDialogs";
 
 function target({ meta }: Volume) {
   return { write: writeTo(meta), project: meta?.project ?? "", name: meta?.name ?? "" };
