@@ -1,0 +1,100 @@
+// Sends forms of the pages beyond those of VMs to a real controller. Simulated hosts run no storage jobs.
+import type { Browser, Page } from "playwright-core";
+import { afterAll, beforeAll, expect, test } from "vitest";
+
+import { launch, logIn } from "./support/browser";
+import type { Cluster } from "./support/cluster";
+import { startShowcase } from "./support/showcase";
+import { settle, visit } from "./support/tour";
+
+/** The page, the button or "ROW > MENU ITEM" that opens the form, and its fields. Later ones build on earlier ones. */
+const FORMS: [string, string, Record<string, string>?][] = [
+  ["/projects", "Create project", { Name: "extra", VMs: "3" }],
+  ["/projects", "extra > Change quota and labels…", { Memory: "8GiB" }],
+  ["/projects/extra", "Grant role", { Account: "auditor" }],
+  ["/projects/extra", "auditor > Revoke…"],
+  ["/projects", "extra > Delete…", { "Type “extra” to confirm": "extra" }],
+  ["/accounts", "Create account", { Name: "extra" }],
+  ["/accounts", "extra > Change roles…", { Role: "operator" }],
+  ["/accounts", "extra > Delete…", { "Type “extra” to confirm": "extra" }],
+  ["/accounts/roles", "on-call > Change…"],
+  ["/accounts/roles", "on-call > Delete…"],
+  ["/secrets", "Create secret", { Name: "extra", Data: "one" }],
+  ["/secrets", "extra > Replace data…", { Data: "two" }],
+  ["/secrets", "extra > Delete…"],
+  ["/volumes", "Create volume", { Name: "extra", Size: "1GiB" }],
+  ["/volumes", "extra > Resize or limit…", { Size: "2GiB" }],
+  ["/volumes", "extra > Delete…", { "Type “extra” to confirm": "extra" }],
+  ["/pools", "Create pool", { Name: "extra", Path: "/srv/extra" }],
+  ["/pools", "extra > Change…", { "Overcommit in percent": "200" }],
+  ["/pools", "extra > Delete…"],
+  ["/storage-classes", "Create class", { Name: "extra", Pool: "local" }],
+  ["/storage-classes", "extra > Delete…"],
+  ["/networks", "Create network", { Name: "extra" }],
+  ["/networks", "extra > Change…", { "Search domains": "example.com" }],
+  ["/networks", "extra > Delete…"],
+  ["/policies", "Create policy", { Name: "extra", "For VMs with these labels": "app=dns" }],
+  ["/policies", "database > Change…", { Ports: "5432, udp/53" }],
+  ["/policies", "extra > Delete…"],
+  ["/load-balancers", "Create load balancer", { Name: "extra", "To VMs with these labels": "app=dns", Port: "53" }],
+  ["/load-balancers", "storefront > Change…", { Port: "444" }],
+  ["/load-balancers", "extra > Delete…"],
+  ["/addresses", "Create address", { Name: "extra", VM: "runner-1" }],
+  ["/addresses", "extra > Give to another VM…", { VM: "runner-2" }],
+  ["/addresses/pools", "Create pool", { Name: "extra", Addresses: "198.51.100.0/28" }],
+  ["/addresses/pools", "extra > Change…", { "Projects that may use it": "shop" }],
+  ["/migrations/budgets", "Create budget", { Name: "extra" }],
+  ["/migrations/budgets", "extra > Change…", { "Number or percentage": "25%" }],
+  ["/migrations/budgets", "extra > Delete…"],
+  ["/migrations/rebalancing", "Change", { "At once for each host": "3" }],
+  ["/failover", "Configure", { "Lease in seconds": "40" }],
+  ["/kube", "staging > Scale…", { Nodes: "1" }],
+  ["/kube", "staging > Upgrade…", { "Node image": "debian-13" }],
+  ["/kube", "staging > Download kubeconfig…"],
+  ["/kube", "staging > Delete…", { "Type “staging” to confirm": "staging" }],
+];
+
+let cluster: Cluster;
+let browser: Browser;
+let page: Page;
+
+beforeAll(async () => {
+  [cluster, browser] = await Promise.all([startShowcase(), launch()]);
+  ({ page } = await logIn(browser, await cluster.loginLink()));
+});
+
+afterAll(async () => {
+  await browser?.close();
+  await cluster?.stop();
+});
+
+async function open(opener: string): Promise<void> {
+  const [name = "", item] = opener.split(" > ");
+  const main = page.locator("main");
+  const isRow = item && name !== "Actions";
+  const owner = isRow ? main.locator("[role=row]").filter({ has: page.getByText(name, { exact: true }) }) : main;
+  await owner
+    .getByRole("button", { name: item ? "Actions" : name, exact: true })
+    .first()
+    .click();
+  if (item) await page.getByRole("menuitem", { name: item }).click();
+}
+
+test.each(FORMS)("%s: %s", async (path, opener, fields = {}) => {
+  await visit(page, path);
+  await open(opener);
+  const dialog = page.locator(".dialog");
+  for (const [label, value] of Object.entries(fields)) {
+    const field = dialog.getByLabel(label, { exact: true }).and(page.locator("input, select, textarea")).first();
+    if (await field.evaluate(({ tagName }) => tagName === "SELECT")) await field.selectOption(value);
+    else await field.fill(value);
+  }
+  await dialog.locator("[type=submit]").click();
+  await page.waitForFunction(
+    () => !document.querySelector(".dialog") || document.querySelector(".dialog-foot .notice"),
+  );
+  const refusals = await dialog.locator(".dialog-foot .notice").allInnerTexts();
+  if (refusals.length > 0) await page.keyboard.press("Escape");
+  await settle(page);
+  expect(refusals).toEqual([]);
+});
