@@ -25,9 +25,9 @@ pub(super) struct Service(pub(super) ServiceContext);
 const MAX_PAGE_SIZE: usize = 100;
 
 /// Kubernetes cannot revoke a certificate, so none lives long unless somebody asks for it.
-const DEFAULT_KUBECONFIG_LIFETIME: Duration = Duration::from_hours(30 * 24);
+const DEFAULT_KUBECONFIG_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 const KUBECONFIG_LIFETIMES: std::ops::RangeInclusive<Duration> =
-    Duration::from_mins(1)..=Duration::from_hours(366 * 24);
+    Duration::from_secs(60)..=Duration::from_secs(366 * 86_400);
 
 fn to_wire(view: &Cluster, actor: &Actor, cluster: &GuestCluster) -> v1::GuestCluster {
     let shows_consoles = view.is_allowed(actor, Right::VmConsole, Some(&cluster.meta.project));
@@ -121,7 +121,7 @@ fn pool_request(pool: v1::NodePool, field: &str) -> Result<NodePoolRequest, Conv
         performance: performance_from_wire(performance, &format!("{field}.performance"))?,
         disk_size: disk_size_bytes,
         storage_class,
-        rules: rules.map_err(|wrong| ConvertError::new(&format!("{field}.rules"), wrong))?,
+        rules: rules.map_err(|wrong| ConvertError::new(format!("{field}.rules"), wrong))?,
         labels,
         taints: taints.iter().map(|taint| parse_field(taint, &format!("{field}.taints"))).collect::<Result<_, _>>()?,
     })
