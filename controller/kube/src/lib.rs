@@ -128,7 +128,9 @@ impl Api {
             return Ok(Some(Client { upload: Some(upload.clone()), ..Client::account(upload.actor, address) }));
         }
         // It was committed long before a guest could have it.
-        if let Some(actor) = account_of_token(&*self.control.view(Consistency::Stale).await?, self.control.seal(), token) {
+        if let Some(actor) =
+            account_of_token(&*self.control.view(Consistency::Stale).await?, self.control.seal(), token)
+        {
             return Ok(Some(Client { guest_token: Some(UserData(token.into())), ..Client::account(actor, address) }));
         }
         let Some(token) = token::Token::parse(token) else { return Ok(None) };

@@ -230,7 +230,12 @@ pub(crate) async fn serve(
         .add_service(guarded!(PreferenceServiceServer, preference::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(DrainServiceServer, drain::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(FailoverServiceServer, failover::Service::new(context.clone()), OPERATOR_ROLES, limit))
-        .add_service(guarded!(GuestClusterServiceServer, guest_cluster::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(
+            GuestClusterServiceServer,
+            guest_cluster::Service(context.clone()),
+            OPERATOR_ROLES,
+            limit
+        ))
         .add_service(guarded!(SecretServiceServer, secret::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(ProjectServiceServer, project::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(AccountServiceServer, account::Service(context.clone()), OPERATOR_ROLES, limit))

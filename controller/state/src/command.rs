@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::access::{Grant, Right};
-use berth_model::credential::{AccessLogHead, FormerIssuer, Issuer, NewSession, ResealedValue, Sha256Hash, TokenPurpose};
+use berth_model::credential::{
+    AccessLogHead, FormerIssuer, Issuer, NewSession, ResealedValue, Sha256Hash, TokenPurpose,
+};
 use berth_model::host::{Liveness, Overcommit};
 use berth_model::image::ImageSpec;
 use berth_model::instancetype::{InstanceTypeSpec, PreferenceSpec};
