@@ -75,8 +75,8 @@ is_admitted() { [[ $(kubeadm token list --kubeconfig /etc/kubernetes/admin.conf 
 
 become_node() {
     begin
-    # A founder that has lost its disk must not found a second cluster.
-    if [ "$ROLE" = founder ] && ! api_answers; then
+    # A founder that has lost its disk must not found a second cluster. The deadline also holds while the API server is down.
+    if [ "$ROLE" = founder ] && [ "$(date +%s)" -lt "$FOUND_UNTIL" ] && ! api_answers; then
         say "kubeadm init"
         run kubeadm init --config $OWN/init.yaml --skip-phases addon --skip-token-print
         touch $DONE/founded

@@ -13,6 +13,9 @@ use super::kubeadm;
 
 const DIRECTORY: &str = "/etc/berth/node";
 
+/// How long after its creation the first node may found the cluster. A day allows for slow boots and wrong time zones.
+const FOUNDING_SECONDS: u64 = 24 * 60 * 60;
+
 const SERVICE: &str = "[Unit]
 Description=Makes this machine a node of its Kubernetes cluster
 Wants=network-online.target containerd.service
@@ -81,11 +84,12 @@ fn settings(cluster: &GuestCluster, node: &GuestNode, token_id: &str) -> String 
         (false, true) => "control-plane",
         (false, false) => "worker",
     };
+    let found_until = node.created_at.as_millis() / 1000 + FOUNDING_SECONDS;
     let networking = &cluster.spec.networking;
     let running = cluster.nodes.iter().filter(|other| other.is_control_plane() && other.stage == NodeStage::Joined);
     let oldest = running.filter_map(|other| parse_version(&other.version)).min();
     format!(
-        "ROLE={role}\nAPI_ADDRESS={}\nAPI_PORT={API_PORT}\nTOKEN_ID={token_id}\nPOD_SUBNET={}\nPOD_PREFIX={}\nCLUSTER_MINOR={}\n",
+        "ROLE={role}\nFOUND_UNTIL={found_until}\nAPI_ADDRESS={}\nAPI_PORT={API_PORT}\nTOKEN_ID={token_id}\nPOD_SUBNET={}\nPOD_PREFIX={}\nCLUSTER_MINOR={}\n",
         networking.api_address,
         networking.pod_subnet,
         node.pod_prefix.map(|prefix| prefix.to_string()).unwrap_or_default(),

@@ -183,6 +183,12 @@ fn image_without_kubeadm_says_so() {
 }
 
 #[test]
+fn founder_has_a_day_to_found_the_cluster() {
+    let access = access(|cluster| cluster.nodes[0].created_at = berth_model::Timestamp::from_millis(5_000));
+    assert!(files(&access, 0)["/etc/berth/node/settings"].contains("\nFOUND_UNTIL=86405\n"));
+}
+
+#[test]
 fn node_knows_the_oldest_version_of_the_control_plane() {
     let access = access(|cluster| {
         for (node, version) in cluster.nodes.iter_mut().zip(["v1.34.0", "v1.33.10+x", "$(reboot)", "v1.31.0"]) {

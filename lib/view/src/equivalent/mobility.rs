@@ -1,7 +1,6 @@
 //! Requests about disruption budgets and the settings of migrations.
 
 use std::collections::BTreeMap;
-use std::mem::take;
 
 use berth_model::placement::Selector;
 use berth_proto::v1;
