@@ -6,6 +6,7 @@ import { parseArgs } from "node:util";
 
 import type { Browser, Page } from "playwright-core";
 
+import { waitForAllScripts } from "./support/actions";
 import { launch, logIn } from "./support/browser";
 import { type Cluster, SIZES, startCluster } from "./support/cluster";
 import { vmName } from "./support/seed";
@@ -39,7 +40,9 @@ async function timeSearch(page: Page, text: string, rows: number): Promise<numbe
   const shown = await page.waitForFunction(
     (wanted) => {
       const table = document.querySelector(`${wanted.table}[aria-rowcount="${wanted.rows + 1}"]`);
-      return table?.querySelector("a")?.textContent.includes(wanted.text) && performance.measure("search", "typed").duration;
+      return (
+        table?.querySelector("a")?.textContent.includes(wanted.text) && performance.measure("search", "typed").duration
+      );
     },
     { table: TABLE, text, rows },
   );
@@ -65,12 +68,17 @@ async function heapMegabytes(page: Page, origin: string): Promise<number> {
 async function scriptKilobytes(browser: Browser, cluster: Cluster): Promise<number> {
   const { page } = await logIn(browser, await cluster.loginLink());
   await page.goto(cluster.origin, { waitUntil: "commit" });
-  const shown = await page.waitForFunction(() => document.querySelector("h1")?.textContent === "Overview" && performance.now());
-  const bytes = await page.evaluate((until) => {
-    const files = performance.getEntriesByType("resource") as PerformanceResourceTiming[];
-    const scripts = files.filter(({ name, startTime }) => name.endsWith(".js") && startTime < until);
-    return scripts.reduce((sum, { encodedBodySize }) => sum + encodedBodySize, 0);
-  }, Number(await shown.jsonValue()));
+  const shown = await page.waitForFunction(
+    () => document.querySelector("h1")?.textContent === "Overview" && performance.now(),
+  );
+  const bytes = await page.evaluate(
+    (until) => {
+      const files = performance.getEntriesByType("resource") as PerformanceResourceTiming[];
+      const scripts = files.filter(({ name, startTime }) => name.endsWith(".js") && startTime < until);
+      return scripts.reduce((sum, { encodedBodySize }) => sum + encodedBodySize, 0);
+    },
+    Number(await shown.jsonValue()),
+  );
   await page.context().close();
   return bytes / 1000;
 }
@@ -85,7 +93,7 @@ async function measure(browser: Browser, clusters: readonly { cluster: Cluster; 
     for (const { cluster, vms, page, first, one, many } of subjects) {
       first.push(await timeFirstRows(page, cluster.origin));
       // The page loads the scripts of the other pages when it is idle, which is no part of a search.
-      await page.waitForTimeout(2000);
+      await waitForAllScripts(page);
       one.push(await timeSearch(page, vmName(Math.floor((vms * round) / rounds)), 1));
       many.push(await timeSearch(page, "web-", Math.ceil(vms / 10)));
     }
@@ -128,7 +136,10 @@ export async function main(args: string[]): Promise<void> {
   const browser = await launch();
   try {
     console.error(`measuring; the large cluster's BERTH_CONFIG is ${await huge.config()}`);
-    const clusters = [{ cluster: small, vms: FEW.vms }, { cluster: huge, vms }];
+    const clusters = [
+      { cluster: small, vms: FEW.vms },
+      { cluster: huge, vms },
+    ];
     const [few, many] = await measure(browser, clusters, values.quick ? 3 : 11);
     if (!few || !many || !report(few, many, vms, values.json)) process.exitCode = 1;
   } catch (error) {

@@ -23,7 +23,8 @@ afterAll(async () => {
 
 /** What the cluster says, whatever the page shows. */
 async function status(): Promise<{ phase: string; host: string }> {
-  return (JSON.parse(await lab.berth("vm", "show", VM, "-o", "json")) as { status: { phase: string; host: string } }).status;
+  return (JSON.parse(await lab.berth("vm", "show", VM, "-o", "json")) as { status: { phase: string; host: string } })
+    .status;
 }
 
 const button = (page: Page, name: string) => page.getByRole("button", { name, exact: true }).first();
@@ -83,7 +84,11 @@ test("a guest is created, used, moved, restored and deleted", async () => {
   await page.locator("canvas").first().click();
   await page.keyboard.type("root\n", { delay: 30 });
   await follow(page, "Serial console");
-  await type(page, "until ps | grep -c ' -s[h]' | grep -q 2; do sleep 1; done; echo logged-$((1+1))", /logged-2[^#]*#$/);
+  await type(
+    page,
+    "until ps | grep -c ' -s[h]' | grep -q 2; do sleep 1; done; echo logged-$((1+1))",
+    /logged-2[^#]*#$/,
+  );
   await follow(page, "Screen");
   await button(page, "Paste").click();
   await page.getByRole("textbox", { name: "Text" }).fill("echo 'Typed: A&b_1' > /data/note; sync\n");
@@ -100,7 +105,7 @@ test("a guest is created, used, moved, restored and deleted", async () => {
   await type(page, "echo moved-$((1+1))", /moved-2[^#]*#$/);
 
   await page.goto(`${origin}/hosts/${second}`);
-  await button(page, "Drain…").click();
+  await button(page, "Drain").click();
   await confirm(page, "Drain");
   await page.getByText("Uncordon the host when it should take VMs again").waitFor(SLOW);
   expect(await status()).toMatchObject({ phase: "Running", host: first });

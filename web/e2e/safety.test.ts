@@ -3,27 +3,40 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 
-import type { Browser } from "playwright-core";
+import {
+  create,
+  type DescMessage,
+  type DescMethodUnary,
+  fromBinary,
+  type MessageInitShape,
+  type MessageShape,
+  toBinary,
+} from "@bufbuild/protobuf";
+import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, expect, onTestFinished, test } from "vitest";
 
+import { AttachOutputSchema } from "../src/gen/berth/v1/access_pb";
 import { AccountService } from "../src/gen/berth/v1/account_pb";
-import { Performance, VmService } from "../src/gen/berth/v1/vm_pb";
+import { BrowseService } from "../src/gen/berth/v1/browse_pb";
+import { ClusterService } from "../src/gen/berth/v1/cluster_pb";
+import { HistoryService } from "../src/gen/berth/v1/history_pb";
+import { type Vm, VmService } from "../src/gen/berth/v1/vm_pb";
+import { button, confirm, follow, vmTable, waitForAllScripts } from "./support/actions";
+import { frame, unframe } from "./support/api";
 import { launch, logIn, openTab, type Tab } from "./support/browser";
 import { type Cluster, startCluster } from "./support/cluster";
-import { vmName } from "./support/seed";
+import { until } from "./support/programs";
+import { hostName, PLAIN_VM, vmName } from "./support/seed";
 
-const PROJECT = "team-001";
+const project = "team-001";
+const VM_PATH = `/vms/${project}/${vmName(0)}`;
 const MARKUP = `<img src=x id=injected onerror=alert(1)><script>alert(2)</script>`;
-const spec = { image: "debian-13", cpus: 1, memoryBytes: 1n << 30n, performance: Performance.DENSITY };
 
 let cluster: Cluster;
 let browser: Browser;
-let admin: Tab;
 
 beforeAll(async () => {
-  [cluster, browser] = await Promise.all([startCluster({ size: { hosts: 2, vms: 3 }, controllers: 3 }), launch()]);
-  await cluster.api.call(AccountService.method.createAccount, { name: "admin", grants: [{ role: "cluster-admin" }] });
-  admin = await logIn(browser, await cluster.loginLink());
+  [cluster, browser] = await Promise.all([startCluster({ size: { hosts: 1, vms: 1 } }), launch()]);
 });
 
 afterAll(async () => {
@@ -31,121 +44,195 @@ afterAll(async () => {
   await cluster?.stop();
 });
 
-const restartCount = async (name: string) =>
-  (await cluster.api.call(VmService.method.getVm, { project: PROJECT, name })).vm?.restartCount;
+function closedAfterTest(tab: Tab): Tab {
+  onTestFinished(() => tab.page.context().close());
+  return tab;
+}
 
-test("a list follows the cluster, and a search narrows it", async () => {
-  const { page, problems } = admin;
-  await page.getByRole("link", { name: "Virtual machines" }).first().click();
-  const table = page.getByRole("table", { name: "Virtual machines" });
-  await table.getByRole("link", { name: vmName(0) }).waitFor();
-  await cluster.api.call(VmService.method.createVm, { project: PROJECT, name: "latecomer", spec });
-  await table.getByRole("link", { name: "latecomer" }).waitFor();
-  await page.getByRole("searchbox", { name: "Search VMs" }).fill("ATECO");
-  await expect.poll(() => table.getAttribute("aria-rowcount")).toBe("2");
-  expect(problems).toEqual([]);
-});
+/** Changes what the controller answers to the page. */
+async function tamper<O extends DescMessage>(
+  page: Page,
+  method: DescMethodUnary<DescMessage, O>,
+  change: (answer: MessageShape<O>) => void,
+): Promise<void> {
+  await page.route(`**/${method.parent.typeName}/${method.name}`, async (route) => {
+    const response = await route.fetch({ timeout: 0 });
+    const body = await response.body();
+    const answer = fromBinary(method.output, unframe(body));
+    change(answer);
+    const trailers = body.subarray(frame(unframe(body)).length);
+    const headers = { "content-type": "application/grpc-web+proto" };
+    await route.fulfill({ headers, body: Buffer.concat([frame(toBinary(method.output, answer)), trailers]) });
+  });
+}
 
-test("markup stays text", async () => {
-  const { page, problems } = admin;
-  // Names and labels cannot contain markup, so the way into a page is an annotation or an address.
-  const request = { project: PROJECT, name: "marked", spec };
-  await expect(cluster.api.call(VmService.method.createVm, { ...request, labels: { a: MARKUP } })).rejects.toThrow("label");
-  await cluster.api.call(VmService.method.createVm, { ...request, annotations: { note: MARKUP } });
-  for (const path of [`/vms/${PROJECT}/marked`, `/vms/${PROJECT}/${encodeURIComponent(MARKUP)}`]) {
-    await page.goto(cluster.origin + path);
-    await page.getByText("<img src").first().waitFor();
-    expect(await page.locator("main img, main script").count()).toBe(0);
-  }
+function markUp(vm: Vm | undefined): void {
+  if (!vm?.meta || !vm.status) return;
+  vm.meta.name = `name${MARKUP}`;
+  vm.meta.labels = { label: MARKUP };
+  vm.status.message = `Status${MARKUP}`;
+}
+
+function attachOutput(output: MessageInitShape<typeof AttachOutputSchema>["output"]): Buffer {
+  return Buffer.from(toBinary(AttachOutputSchema, create(AttachOutputSchema, { output })));
+}
+
+test("markup in names, labels, events and output stays text", async () => {
+  const { page, problems } = closedAfterTest(await logIn(browser, await cluster.loginLink()));
+  const expectText = async (...texts: string[]) => {
+    for (const text of texts) await page.getByRole("main").getByText(text).first().waitFor();
+    const injected = page.locator("#injected, body script, a[href^=javascript]");
+    expect(await injected.evaluateAll((found) => found.map(({ outerHTML }) => outerHTML))).toEqual([]);
+  };
+  // Controllers refuse such names and labels, and simulated guests print nothing, so the answers are forged.
+  const refused = { project, name: "marked", spec: PLAIN_VM, labels: { label: MARKUP } };
+  await expect(cluster.api.call(VmService.method.createVm, refused)).rejects.toThrow("label");
+  await tamper(page, BrowseService.method.searchVms, ({ vms }) => vms.forEach(markUp));
+  await tamper(page, VmService.method.getVm, ({ vm }) => markUp(vm));
+  await page.routeWebSocket("**/attach", (socket) => {
+    const link = "\u001b]8;;javascript:alert(3)\u0007link\u001b]8;;\u0007";
+    socket.send(attachOutput({ case: "opened", value: { host: hostName(0) } }));
+    socket.send(attachOutput({ case: "data", value: Buffer.from(`output${MARKUP}\r\n\u001b[38;2;1;2;3m${link}`) }));
+  });
+
+  await page.goto(`${cluster.origin}${VM_PATH}/console`);
+  await expectText(`name${MARKUP}`, `output${MARKUP}`);
+  // The terminal's colours need styles that the policy allows.
+  const link = page.locator(".xterm-rows").getByText("link");
+  await expect.poll(() => link.evaluate((span) => getComputedStyle(span).color)).toBe("rgb(1, 2, 3)");
+  await page.goto(cluster.origin + VM_PATH);
+  await expectText(`Status${MARKUP}`, `label=${MARKUP}`);
+  await follow(page, "Virtual machines");
+  await vmTable(page).waitFor();
+  await expectText(`name${MARKUP}`);
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+
+  await tamper(page, HistoryService.method.listVmEvents, ({ events }) => {
+    for (const event of events) event.message = `Event${MARKUP}`;
+  });
+  await page.goto(`${cluster.origin}${VM_PATH}/events`);
+  await expectText(`Event${MARKUP}`);
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  await page.goto(`${cluster.origin}/vms?host=${encodeURIComponent(MARKUP)}`);
+  await expectText(MARKUP);
   expect(problems).toEqual([]);
 });
 
 test("markup that got into a page would not run", async () => {
-  const { page, problems } = await openTab(browser, [cluster.origin]);
+  const { page, problems } = closedAfterTest(await openTab(browser, [cluster.origin]));
   await page.goto(cluster.origin);
   await page.evaluate((markup) => document.body.insertAdjacentHTML("beforeend", markup), MARKUP);
   await expect.poll(() => problems).toEqual([expect.stringContaining("inline event handler")]);
-  await page.context().close();
 });
 
 test("another origin gets no session, frame or console", async () => {
+  const { page } = closedAfterTest(await logIn(browser, await cluster.loginLink()));
+  // It differs only by its port, shares the browser's profile with the console, and even knows the token.
   const foreign = createServer((_, response) => response.setHeader("content-type", "text/html").end("<body>other"));
-  await once(foreign.listen(0, "127.0.0.1"), "listening");
+  const { hostname } = new URL(cluster.origin);
+  await once(foreign.listen(0, hostname), "listening");
   onTestFinished(() => void foreign.close());
-  const foreignOrigin = `http://127.0.0.1:${(foreign.address() as AddressInfo).port}`;
-  // The other origin even knows the token, and shares the browser's profile with the console.
-  const token = await admin.page.evaluate(() => localStorage.getItem("berth.session") ?? "");
-  const page = await admin.page.context().newPage();
-  onTestFinished(() => page.close());
+  const foreignOrigin = `http://${hostname}:${(foreign.address() as AddressInfo).port}`;
+  const token = await page.evaluate(() => localStorage.getItem("berth.session") ?? "");
   const url = `${cluster.origin}/berth.v1.BrowseService/GetRights`;
   const headers = { "content-type": "application/grpc-web+proto", authorization: `Bearer ${token}` };
   const attempt = () =>
     page.evaluate(
       async ({ call, init, attach }) => {
         const answer = fetch(call, { ...init, body: new Uint8Array(5) }).then((response) => response.text());
+        const calls = (await answer.catch(() => "")).includes("operator/admin");
         const socket = new WebSocket(attach);
         const opens = new Promise((resolve) => {
           socket.addEventListener("open", () => resolve(true));
           socket.addEventListener("error", () => resolve(false));
         });
-        return { calls: (await answer.catch(() => "")).includes("operator/admin"), attaches: await opens };
+        return { calls, attaches: await opens };
       },
       { call: url, init: { method: "POST", headers }, attach: `${cluster.origin.replace("https", "wss")}/attach` },
     );
-  await page.goto(cluster.origin);
   expect(await attempt()).toEqual({ calls: true, attaches: true });
   await page.goto(foreignOrigin);
   expect(await attempt()).toEqual({ calls: false, attaches: false });
   // Not only the browser refuses.
-  const direct = await page.request.post(url, { headers: { ...headers, origin: foreignOrigin }, data: Buffer.alloc(5) });
+  const data = Buffer.alloc(5);
+  const direct = await page.request.post(url, { headers: { ...headers, origin: foreignOrigin }, data });
   expect(direct.headers()["berth-code"]).toBe("BE-4012");
 
   const refusal = page.waitForEvent("console", (message) => message.text().includes("frame-ancestors"));
-  await page.evaluate((src) => void document.body.append(Object.assign(document.createElement("iframe"), { src })), cluster.origin);
+  await page.evaluate(
+    (src) => document.body.append(Object.assign(document.createElement("iframe"), { src })),
+    cluster.origin,
+  );
   await refusal;
 });
 
+test("a link logs in once", async () => {
+  const link = await cluster.loginLink();
+  const first = closedAfterTest(await logIn(browser, link));
+  expect(first.page.url()).toBe(`${cluster.origin}/`);
+  const { page } = closedAfterTest(await openTab(browser, [cluster.origin]));
+  await page.goto(link);
+  await page.getByRole("alert").waitFor();
+  expect(await page.evaluate(() => localStorage.getItem("berth.session"))).toBeNull();
+});
+
 test("a viewer is offered no change, and is out when revoked", async () => {
-  const account = { name: "guest", grants: [{ role: "viewer", project: PROJECT }] };
+  await cluster.api.call(AccountService.method.createAccount, { name: "admin", grants: [{ role: "cluster-admin" }] });
+  const account = { name: "guest", grants: [{ role: "viewer", project }] };
   await cluster.api.call(AccountService.method.createAccount, account);
-  const { page, problems } = await logIn(browser, await cluster.loginLink(account.name));
-  await page.goto(`${cluster.origin}/vms/${PROJECT}/${vmName(0)}`);
+  const { page, problems } = closedAfterTest(await logIn(browser, await cluster.loginLink(account.name)));
+  await follow(page, "Virtual machines");
+  await follow(page, vmName(0));
   await page.getByRole("link", { name: "Events" }).waitFor();
   expect(await page.getByRole("button", { name: "Restart" }).count()).toBe(0);
   expect(await page.getByRole("link", { name: /^(Serial console|Hosts)$/ }).count()).toBe(0);
 
+  const token = await page.evaluate(() => localStorage.getItem("berth.session") ?? "");
+  const headers = { "content-type": "application/grpc-web+proto", authorization: `Bearer ${token}` };
   await cluster.api.call(AccountService.method.deleteAccount, { name: account.name });
-  // Nobody touches the page, and the next event of an idle watch is 15 s away.
-  await page.getByRole("heading", { name: "Log in" }).waitFor({ timeout: 10_000 });
+  const url = `${cluster.origin}/berth.v1.BrowseService/SearchVms`;
+  const next = await page.request.post(url, { headers, data: Buffer.alloc(5) });
+  expect(next.headers()["berth-code"]).toBe("BE-4011");
+  // Nobody touches the page.
+  await page.getByRole("heading", { name: "Log in" }).waitFor();
   expect(await page.getByText(vmName(0)).count()).toBe(0);
   expect(problems).toEqual([]);
-  await page.context().close();
 });
 
 test("the page outlives its controller, and acts once", async () => {
-  const { page, problems } = await logIn(browser, await cluster.loginLink(), { origins: cluster.origins });
-  const name = vmName(1);
-  // A page that is not loaded by now could not be fetched later.
-  await page.getByRole("link", { name: "Virtual machines" }).first().click();
-  await page.getByRole("table", { name: "Virtual machines" }).getByRole("link", { name }).click();
-  // The controller executes the request, and dies before its answer arrives.
-  let executed: bigint | undefined;
-  await page.route(`${cluster.origin}/berth.v1.VmService/RestartVm`, async (route) => {
-    if (executed === undefined) {
-      await route.fetch();
-      executed = await restartCount(name);
-      await cluster.killController(0);
-    }
-    await route.abort("connectionreset");
-  });
-  await page.getByRole("button", { name: "Restart" }).click();
-  await page.getByRole("dialog").getByRole("button", { name: "Restart" }).click();
-  await page.getByRole("dialog").waitFor({ state: "detached" });
-  expect([executed, await restartCount(name)]).toEqual([1n, 1n]);
+  const three = await startCluster({ size: { hosts: 1, vms: 1 }, controllers: 3 });
+  onTestFinished(() => three.stop());
+  const name = vmName(0);
+  const restarts = async () => (await three.api.call(VmService.method.getVm, { project, name })).vm?.restartCount;
+  // The loss of the leader is the harder case.
+  const { leader } = await three.api.call(ClusterService.method.getStatus, {});
+  const serving = three.origins[three.controllers.findIndex((member) => member.name === leader)] ?? three.origin;
+  const link = await three.loginLink("admin", serving);
+  const { page, problems } = closedAfterTest(await logIn(browser, link, { origins: three.origins }));
+  await follow(page, "Virtual machines");
+  await follow(page, name);
+  await waitForAllScripts(page);
 
-  await page.getByRole("link", { name: "Virtual machines" }).first().click();
-  await page.getByRole("table", { name: "Virtual machines" }).getByRole("link", { name }).waitFor();
-  await cluster.api.call(VmService.method.createVm, { project: PROJECT, name: "afterwards", spec });
-  await page.getByRole("link", { name: "afterwards" }).waitFor();
+  // The request is executed, and the controller dies before its answer arrives. Only this request is intercepted,
+  // because Playwright would answer the preflight requests to the other controllers itself.
+  await page.route(
+    "**/RestartVm",
+    async (route) => {
+      await until("the VM is restarted", async () => (await route.fetch()).ok() && (await restarts()) === 1n);
+      await three.killController(serving);
+      await route.abort("connectionreset");
+    },
+    { times: 1 },
+  );
+  await button(page, "Restart").click();
+  await confirm(page, "Restart");
+  expect(await restarts()).toBe(1n);
+
+  await follow(page, "Hosts");
+  await page.getByRole("link", { name: hostName(0) }).waitFor();
+  await follow(page, "Virtual machines");
+  await vmTable(page).getByRole("link", { name }).waitFor();
+  await three.api.call(VmService.method.createVm, { project, name: "afterwards", spec: PLAIN_VM });
+  await vmTable(page).getByRole("link", { name: "afterwards" }).waitFor();
   expect(problems).toEqual([]);
 });

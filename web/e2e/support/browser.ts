@@ -27,7 +27,11 @@ export interface Tab {
 }
 
 /** A tab in a profile of its own, which may call these origins. */
-export async function openTab(browser: Browser, origins: readonly string[], options: BrowserContextOptions = {}): Promise<Tab> {
+export async function openTab(
+  browser: Browser,
+  origins: readonly string[],
+  options: BrowserContextOptions = {},
+): Promise<Tab> {
   const context = await browser.newContext({
     ignoreHTTPSErrors: true,
     viewport: { width: 1440, height: 900 },

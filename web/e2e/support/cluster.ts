@@ -1,6 +1,7 @@
 // Real controllers on loopback, with real host daemons on simulated machines. Such hosts have no guests, consoles,
 // migrations or storage jobs; `lab.ts` has those.
 import type { ChildProcess } from "node:child_process";
+import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { type AddressInfo, createServer } from "node:net";
@@ -37,7 +38,7 @@ interface Controller {
 }
 
 export class Cluster {
-  /** Calls the last controller as `admin`. */
+  /** Calls the controllers as `admin`. */
   readonly api: Api;
   #fleets: ChildProcess[] = [];
   #configs = new Map<string, Promise<string>>();
@@ -47,7 +48,7 @@ export class Cluster {
     readonly keys: Keys,
     readonly controllers: readonly Controller[],
   ) {
-    this.api = new Api(this.origins.at(-1) ?? "", { ca: keys.ca, cert: keys.certificate("admin"), key: keys.key });
+    this.api = new Api(this.origins, { ca: keys.ca, cert: keys.certificate("admin"), key: keys.key });
   }
 
   get origins(): string[] {
@@ -79,11 +80,11 @@ export class Cluster {
     return run(program("berth"), words, { BERTH_CONFIG: await this.config() });
   }
 
-  /** A link to the first controller that logs in once. */
-  async loginLink(account = "admin"): Promise<string> {
+  /** A link that logs in once. */
+  async loginLink(account = "admin", origin = this.origin): Promise<string> {
     const link = await run(program("berth"), ["web", "--print"], { BERTH_CONFIG: await this.config(account) });
     const { pathname, hash } = new URL(link.trim());
-    return this.origin + pathname + hash;
+    return origin + pathname + hash;
   }
 
   async startControllers(): Promise<void> {
@@ -111,8 +112,8 @@ export class Cluster {
     await until(`the controllers in ${this.dir} have formed a cluster`, hasFormed);
   }
 
-  async killController(index: number): Promise<void> {
-    const child = this.controllers[index]?.process;
+  async killController(origin: string): Promise<void> {
+    const child = this.controllers[this.origins.indexOf(origin)]?.process;
     if (child) await kill(child);
   }
 
@@ -129,15 +130,30 @@ export class Cluster {
     writeFileSync(file, lines.join("\n"));
     const images = IMAGES.flatMap(({ sha256, bytes }) => ["--image", `${sha256}:${bytes}`]);
     // The last host has a process of its own, so that it can be lost alone.
-    for (const [first, size] of [[1, count - 1], [count, 1]].filter(([, hosts]) => hosts !== 0)) {
-      const words = ["--backend", "sim", "--first", `${first}`, "--fleet", `${size}`, "--log", "warn", "--config", file];
+    for (const [first, size] of [
+      [1, count - 1],
+      [count, 1],
+    ].filter(([, hosts]) => hosts !== 0)) {
+      const words = [
+        "--backend",
+        "sim",
+        "--first",
+        `${first}`,
+        "--fleet",
+        `${size}`,
+        "--log",
+        "warn",
+        "--config",
+        file,
+      ];
       this.#fleets.push(startDaemon("berth-hostd", [...words, ...images], join(this.dir, "hosts.log")));
     }
     let [reported, pageToken] = [0, ""];
     const haveReported = async () => {
       const page = await this.api.call(HostService.method.listHosts, { pageToken });
       const expected = Array.from({ length: page.hosts.length }, (_, at) => hostName(reported + at));
-      if (!page.hosts.every((host, at) => host.meta?.name === expected[at] && Object.keys(host.images).length > 0)) return false;
+      if (!page.hosts.every((host, at) => host.meta?.name === expected[at] && Object.keys(host.images).length > 0))
+        return false;
       if (!page.nextPageToken) return reported + page.hosts.length === count;
       [reported, pageToken] = [reported + page.hosts.length, page.nextPageToken];
       return false;
@@ -153,7 +169,7 @@ export class Cluster {
 
   async stop(): Promise<void> {
     this.api.close();
-    await Promise.all([...this.#fleets.map(kill), ...this.controllers.map((_, index) => this.killController(index))]);
+    await Promise.all([...this.#fleets.map(kill), ...this.origins.map((origin) => this.killController(origin))]);
     rmSync(this.dir, { recursive: true, force: true });
   }
 
@@ -165,12 +181,14 @@ export class Cluster {
 /** A failed start leaves its directory with the logs behind. */
 export async function startCluster({ size, controllers = 1, onProgress = () => {} }: Options): Promise<Cluster> {
   const dir = mkdtempSync(join(tmpdir(), "berth-web-"));
-  const addresses = await freeAddresses(3 * controllers);
+  // On 127.0.0.1, any other program could take a free port before a controller binds it.
+  const ip = `127.${randomInt(1, 255)}.${randomInt(256)}.${randomInt(1, 255)}`;
+  const addresses = await freeAddresses(ip, 3 * controllers);
   const members = Array.from({ length: controllers }, (_, at) => {
     const [api = "", raft = "", metrics = ""] = addresses.slice(3 * at);
     return { name: `c${at + 1}`, api, raft, metrics };
   });
-  const cluster = new Cluster(dir, await makeKeys(dir), members);
+  const cluster = new Cluster(dir, await makeKeys(dir, ip), members);
   await cluster.startControllers();
   const { hosts, vms } = typeof size === "string" ? SIZES[size] : size;
   if (hosts === 0) return cluster;
@@ -181,10 +199,10 @@ export async function startCluster({ size, controllers = 1, onProgress = () => {
   return cluster;
 }
 
-async function freeAddresses(count: number): Promise<string[]> {
-  const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
+async function freeAddresses(ip: string, count: number): Promise<string[]> {
+  const servers = Array.from({ length: count }, () => createServer().listen(0, ip));
   await Promise.all(servers.map((server) => once(server, "listening")));
-  const addresses = servers.map((server) => `127.0.0.1:${(server.address() as AddressInfo).port}`);
+  const addresses = servers.map((server) => `${ip}:${(server.address() as AddressInfo).port}`);
   await Promise.all(servers.map((server) => once(server.close(), "close")));
   return addresses;
 }

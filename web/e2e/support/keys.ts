@@ -16,8 +16,14 @@ export interface Keys {
   issue(role: "controller" | "host" | "operator", name: string): Promise<string>;
 }
 
-export async function makeKeys(dir: string): Promise<Keys> {
-  const [ca, caKey, key, sealingKey] = [join(dir, "ca.pem"), join(dir, "ca.key"), join(dir, "key.pem"), join(dir, "sealing.key")];
+/** `address` is the IP address of the controllers. */
+export async function makeKeys(dir: string, address: string): Promise<Keys> {
+  const [ca, caKey, key, sealingKey] = [
+    join(dir, "ca.pem"),
+    join(dir, "ca.key"),
+    join(dir, "key.pem"),
+    join(dir, "sealing.key"),
+  ];
   const certificate = (name: string) => join(dir, `${name}.pem`);
   for (const file of [caKey, key]) {
     await run("openssl", ["genpkey", "-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256", "-out", file]);
@@ -29,7 +35,7 @@ export async function makeKeys(dir: string): Promise<Keys> {
     const extensions = [
       "basicConstraints=critical,CA:FALSE",
       "extendedKeyUsage=serverAuth,clientAuth",
-      `subjectAltName=URI:berth://${CLUSTER}/${role}/${name}${role === "controller" ? ",IP:127.0.0.1" : ""}`,
+      `subjectAltName=URI:berth://${CLUSTER}/${role}/${name}${role === "controller" ? `,IP:${address}` : ""}`,
     ].flatMap((extension) => ["-addext", extension]);
     const subject = ["-key", key, "-subj", `/CN=${name}`, "-out", certificate(name)];
     await run("openssl", [...request, "-CA", ca, "-CAkey", caKey, ...subject, ...extensions]);

@@ -38,7 +38,7 @@ export async function kill(child: ChildProcess): Promise<void> {
 /** Asks until the answer is true. An error counts as "not yet", and is the cause if the time runs out. */
 export async function until(what: string, isReached: () => Promise<boolean>, timeoutMs = 60_000): Promise<void> {
   const start = Date.now();
-  for (let cause: unknown; ; ) {
+  for (let cause: unknown; ;) {
     try {
       if (await isReached()) return;
     } catch (error) {

@@ -14,11 +14,16 @@ import { inParallel, until } from "./programs";
 const GIB = 1n << 30n;
 
 /** Every simulated host reports these as verified. */
-export const IMAGES = Object.entries({ "debian-13": 3n, "ubuntu-24-04": 4n, "windows-2025": 32n }).map(([name, gib]) => ({
-  name,
-  sha256: createHash("sha256").update(name).digest("hex"),
-  bytes: gib * GIB,
-}));
+export const IMAGES = Object.entries({ "debian-13": 3n, "ubuntu-24-04": 4n, "windows-2025": 32n }).map(
+  ([name, gib]) => ({
+    name,
+    sha256: createHash("sha256").update(name).digest("hex"),
+    bytes: gib * GIB,
+  }),
+);
+
+/** The spec of a VM that any host can take. */
+export const PLAIN_VM = { image: "debian-13", cpus: 1, memoryBytes: GIB, performance: Performance.DENSITY };
 
 /** Counted from 0. */
 export function hostName(number: number): string {
@@ -74,7 +79,11 @@ export async function seedSmall(cluster: Cluster): Promise<void> {
   for (const vm of vms) await api.call(VmService.method.createVm, vm);
   const spec = { performance: Performance.STANDARD, cpus: 4, memoryBytes: 16n * GIB, image: "windows-2025" };
   await api.call(VmService.method.createVm, { name: "accounting", spec: { ...spec, runStrategy: RunStrategy.HALTED } });
-  await api.call(VmService.method.createVm, { project: "analytics", name: "warehouse", spec: { ...spec, memoryBytes: 390n * GIB } });
+  await api.call(VmService.method.createVm, {
+    project: "analytics",
+    name: "warehouse",
+    spec: { ...spec, memoryBytes: 390n * GIB },
+  });
   await until("the VMs run", async () => {
     const listed = await api.call(VmService.method.listVms, {});
     return listed.vms.filter((vm) => vm.status?.phase === VmPhase.RUNNING).length === vms.length;

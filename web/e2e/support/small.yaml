@@ -1,7 +1,17 @@
 # The small test cluster, without its hosts, images and VMs.
-{ apiVersion: berth/v1, kind: Project, metadata: { name: shop, labels: { team: web } }, quota: { vms: 16, cpus: 256, memory: 1TiB } }
+{
+  apiVersion: berth/v1,
+  kind: Project,
+  metadata: { name: shop, labels: { team: web } },
+  quota: { vms: 16, cpus: 256, memory: 1TiB },
+}
 ---
-{ apiVersion: berth/v1, kind: Project, metadata: { name: analytics, labels: { team: data } }, quota: { vms: 40, storage: 8TiB } }
+{
+  apiVersion: berth/v1,
+  kind: Project,
+  metadata: { name: analytics, labels: { team: data } },
+  quota: { vms: 40, storage: 8TiB },
+}
 ---
 { apiVersion: berth/v1, kind: Role, metadata: { name: on-call }, rights: [vm.read, vm.power, vm.console] }
 ---
@@ -37,7 +47,12 @@ kind: LoadBalancer
 metadata: { name: storefront, project: shop }
 spec: { vms: app=web, ports: [{ port: 443, targetPort: 8443 }], healthCheck: { httpPath: /healthz } }
 ---
-{ apiVersion: berth/v1, kind: DisruptionBudget, metadata: { name: database, project: shop }, spec: { vms: app=db, maxUnavailable: 1 } }
+{
+  apiVersion: berth/v1,
+  kind: DisruptionBudget,
+  metadata: { name: database, project: shop },
+  spec: { vms: app=db, maxUnavailable: 1 },
+}
 ---
 { apiVersion: berth/v1, kind: Volume, metadata: { name: db-data-1, project: shop }, spec: { size: 500GiB } }
 ---
@@ -45,4 +60,9 @@ spec: { vms: app=web, ports: [{ port: 443, targetPort: 8443 }], healthCheck: { h
 ---
 { apiVersion: berth/v1, kind: Volume, metadata: { name: db-data-3, project: shop }, spec: { size: 500GiB } }
 ---
-{ apiVersion: berth/v1, kind: Volume, metadata: { name: archive, project: analytics }, spec: { size: 2TiB, storageClass: throttled } }
+{
+  apiVersion: berth/v1,
+  kind: Volume,
+  metadata: { name: archive, project: analytics },
+  spec: { size: 2TiB, storageClass: throttled },
+}
