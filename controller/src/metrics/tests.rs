@@ -128,6 +128,7 @@ async fn metric_names_match_list() {
         views,
     );
     register(&metrics, &log, &control, &credentials);
+    register_web(&metrics, &control, None);
     let (api, took) = (metrics.register(ApiMetrics::new), Duration::from_millis(1));
     api.record_request("VmService/GetVm", tonic::Code::Ok, took);
     api.record_kube_request(berth_kube::RequestKind { verb: "get", resource: "nodes", subresource: "" }, 200, took);
