@@ -1,9 +1,10 @@
 //! Snapshots of volumes and VMs, restores and clones.
 
+use berth_model::access::{Grant, Right};
 use berth_model::kube::{KubeAction, KubeKind, KubeObject};
 use berth_model::storage::JobAction;
 use berth_model::vm::RunStrategy;
-use berth_model::{Millis, Name, Timestamp, VmUid};
+use berth_model::{Actor, ActorRole, Millis, Name, Timestamp, VmUid};
 use berth_state::Precondition;
 use berth_state::kube::KubeCommand;
 use berth_state::storage::StorageCommand;
@@ -143,10 +144,19 @@ async fn restore_with_forbidden_spec_replaces_no_data() {
     test.create(VM_SNAPSHOTS, &named("probed", &json!({"source": reference("web")}))).await;
     test.end_jobs(true).await;
     test.merge(&format!("{VMS}/web"), &with_probe(Value::Null)).await;
-    let rule = json!({"apiGroups": ["snapshot.kubevirt.io"], "resources": ["*"], "verbs": ["*"]});
-    let volumes = json!({"apiGroups": [""], "resources": ["persistentvolumeclaims"], "verbs": ["*"]});
-    let token = test.robot_token(json!([rule, volumes])).await;
-    test.client = test.client_of(&token).await.unwrap();
+    let rights = [Right::VmRead, Right::VmUpdate, Right::VolumeUse, Right::VolumeUpdate, Right::VolumeDelete].into();
+    let name = |text: &str| text.parse::<Name>().unwrap();
+    test.apply(Body::CreateRole { uid: "ab".parse().unwrap(), name: name("restorer"), rights });
+    for (account, role, project) in [("ada", "cluster-admin", None), ("bo", "restorer", Some(name("default")))] {
+        let grants = [Grant { role: name(role), project }].into();
+        test.apply(Body::CreateAccount {
+            uid: account.parse().unwrap(),
+            name: name(account),
+            labels: [].into(),
+            grants,
+        });
+    }
+    test.client = Client::account(Actor { role: ActorRole::Operator, name: "bo".into() }, String::new());
     let request = named("r", &json!({"target": reference("web"), "virtualMachineSnapshotName": "probed"}));
     let refusal = test.refused(403, &format!("POST {RESTORES}"), &request).await;
     assert!(refusal["message"].as_str().unwrap().contains("probe the guest"), "{refusal}");
