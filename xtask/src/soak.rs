@@ -462,7 +462,8 @@ mod tests {
                 "5000 histories from seed 5005",
                 "7 histories from seed 10005",
                 "2002 histories of migrations",
-                "10007 histories of failover"
+                "10007 histories of failover",
+                "guest clusters with every fault at every step"
             ]
         );
         assert!(
