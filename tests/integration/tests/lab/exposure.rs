@@ -41,8 +41,12 @@ async fn only_documented_ports_are_open_and_require_tls() {
             plain.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
             let mut answer = Vec::new();
             let _ = tokio::time::timeout(CONNECT_TIMEOUT, plain.read_to_end(&mut answer)).await;
+            // The port of the web console tells browsers to use TLS, and nothing else.
+            let is_hint = *port == 7440
+                && answer.starts_with(b"HTTP/1.0 400 ")
+                && answer.ends_with(b"\r\n\r\nThis port speaks only TLS. Put https:// before the address.\n");
             assert!(
-                answer.first().is_none_or(|first| *first == 0x15),
+                is_hint || answer.first().is_none_or(|first| *first == 0x15),
                 "{member}:{port} answered a request without TLS: {answer:?}"
             );
         }
