@@ -102,6 +102,8 @@ pub(super) struct FaultWindow {
 const MS_BETWEEN_FAULTS: std::ops::Range<u64> = 2500..4500;
 /// How long a member may take to notice that its disk is full.
 const FULL_DISK_DETECTION_TIMEOUT: Duration = Duration::from_secs(90);
+/// How much longer than planned a fault may last while no operation is answered. Several elections fit into it.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Injects faults until the time is over, enough operations have completed, and every kind was injected.
 pub(super) async fn run(
@@ -109,7 +111,7 @@ pub(super) async fn run(
     plan: &Plan,
     leaders: &LeaderMonitor,
     started_at: Instant,
-    completed: impl Fn() -> usize,
+    completed: impl Fn() -> usize + Sync,
 ) -> Vec<FaultWindow> {
     let mut rng = Rng::for_purpose(plan.seed, u64::MAX);
     let mut windows: Vec<FaultWindow> = Vec::new();
@@ -119,8 +121,8 @@ pub(super) async fn run(
         tokio::time::sleep(Duration::from_millis(rng.within(MS_BETWEEN_FAULTS))).await;
         let every_kind = plan.kinds.iter().all(|kind| windows.iter().any(|window| window.kind == *kind));
         let (took, done) = (from.elapsed(), completed());
-        let enough = took >= plan.duration && done >= plan.min_operations && every_kind;
-        if enough || took >= plan.duration * 2 {
+        let enough = took >= plan.duration && done >= plan.min_operations;
+        if every_kind && (enough || took >= plan.duration * 2) {
             return windows;
         }
         if round.is_empty() {
@@ -128,7 +130,10 @@ pub(super) async fn run(
             rng.shuffle(&mut round);
         }
         let kind = round.pop().expect("a plan has at least one kind of fault");
-        let mut window = Nemesis { cluster, rng: &mut rng, leaders, started_at }.inject(kind).await;
+        let is_first_of_kind = windows.iter().all(|window| window.kind != kind);
+        let mut nemesis =
+            Nemesis { cluster, rng: &mut rng, leaders, started_at, completed: &completed, is_first_of_kind };
+        let mut window = nemesis.inject(kind).await;
         cluster.wait_until_recovered().await;
         window.recovered_at = timestamp_since(started_at);
         print_window(&window, done);
@@ -162,6 +167,9 @@ struct Nemesis<'a> {
     rng: &'a mut Rng,
     leaders: &'a LeaderMonitor,
     started_at: Instant,
+    /// Number of operations with a response so far.
+    completed: &'a (dyn Fn() -> usize + Sync),
+    is_first_of_kind: bool,
 }
 
 impl Nemesis<'_> {
@@ -188,6 +196,16 @@ impl Nemesis<'_> {
 
     async fn sleep_random_ms(&mut self, range: std::ops::Range<u64>) {
         tokio::time::sleep(Duration::from_millis(self.rng.within(range))).await;
+    }
+
+    /// Lets a fault last for a random time, which may be shorter than an election. The check needs an answered operation during each
+    /// kind of fault, so the first of its kind lasts until there is one.
+    async fn keep_fault_ms(&mut self, range: std::ops::Range<u64>) {
+        self.sleep_random_ms(range).await;
+        let (before, deadline) = ((self.completed)(), Instant::now() + ANSWER_TIMEOUT);
+        while self.is_first_of_kind && (self.completed)() == before && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
     }
 
     /// Runs blocking work on another thread.
@@ -242,7 +260,7 @@ impl Nemesis<'_> {
         let what = self.describe(&leader);
         let killed = leader.clone();
         self.run_blocking(move |cluster| cluster.kill(&killed)).await;
-        self.sleep_random_ms(1500..4000).await;
+        self.keep_fault_ms(1500..4000).await;
         self.run_blocking(move |cluster| cluster.start(&leader)).await;
         what
     }
@@ -251,7 +269,7 @@ impl Nemesis<'_> {
         let member = self.victim();
         let what = self.describe(&member);
         self.cluster.pause(&member);
-        self.sleep_random_ms(2000..6000).await;
+        self.keep_fault_ms(2000..6000).await;
         self.cluster.resume(&member);
         what
     }
@@ -266,7 +284,7 @@ impl Nemesis<'_> {
         }
         let what = format!("{} from {}", self.describe(&member), others.join(" and "));
         self.block_packets(&member, &others, [true, true]).await;
-        self.sleep_random_ms(3000..6500).await;
+        self.keep_fault_ms(3000..6500).await;
         self.run_blocking(Cluster::unblock_packets).await;
         what
     }
@@ -278,7 +296,7 @@ impl Nemesis<'_> {
         let how = if can_send { "can send but not receive" } else { "can receive but not send" };
         let what = format!("{} {how}", self.describe(&member));
         self.block_packets(&member, &others, [!can_send, can_send]).await;
-        self.sleep_random_ms(3000..6500).await;
+        self.keep_fault_ms(3000..6500).await;
         self.run_blocking(Cluster::unblock_packets).await;
         what
     }
@@ -304,7 +322,7 @@ impl Nemesis<'_> {
         let delay = Duration::from_millis(*self.rng.pick(&[50, 200, 500, 1000]));
         let what = format!("{}, each fsync delayed by {} ms", self.describe(&member), delay.as_millis());
         self.cluster.set_fsync_delay(&member, delay);
-        self.sleep_random_ms(3000..6500).await;
+        self.keep_fault_ms(3000..6500).await;
         self.cluster.set_fsync_delay(&member, Duration::ZERO);
         what
     }
@@ -315,7 +333,7 @@ impl Nemesis<'_> {
         let filled = member.clone();
         self.run_blocking(move |cluster| cluster.fill_disk(&filled)).await;
         let noticed = self.wait_for_disk_error(&member).await;
-        self.sleep_random_ms(1500..3000).await;
+        self.keep_fault_ms(1500..3000).await;
         let emptied = member.clone();
         self.run_blocking(move |cluster| cluster.remove_ballast(&emptied)).await;
         let missed = match noticed {
@@ -388,7 +406,7 @@ impl Nemesis<'_> {
         let missed =
             (!self.cluster.has_adjustable_clock(&member)).then(|| "it does not use the adjustable clock".to_owned());
         self.cluster.set_clock(&member, ahead);
-        self.sleep_random_ms(4000..7000).await;
+        self.keep_fault_ms(4000..7000).await;
         self.cluster.set_clock(&member, 0);
         // The library reads the file once a second.
         self.sleep_random_ms(1200..1500).await;
