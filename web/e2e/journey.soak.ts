@@ -1,9 +1,16 @@
 // The life of one real guest, from the upload of its image to its deletion, with nothing but the console.
-import type { Browser, Page } from "playwright-core";
-import { afterAll, beforeAll, expect, test } from "vitest";
+// Each test continues where the one before has ended.
+import { statSync } from "node:fs";
 
+import type { Browser, Page } from "playwright-core";
+import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest";
+
+import { CHUNK_BYTES } from "../src/pages/images/transfer";
+import { button, confirm, deleteShownVm, field, follow } from "./support/actions";
+import { findings } from "./support/audit";
 import { launch, logIn } from "./support/browser";
 import { type Lab, startLab, tinyImage } from "./support/lab";
+import { visit } from "./support/tour";
 
 const VM = "web-1";
 /** A guest is emulated, and may share its CPU. */
@@ -11,10 +18,26 @@ const SLOW = { timeout: 180_000 };
 
 let lab: Lab;
 let browser: Browser;
+let page: Page;
+let problems: string[];
+let hasFailed = false;
 
 beforeAll(async () => {
   [lab, browser] = await Promise.all([startLab(), launch()]);
+  const link = (await lab.berth("web", "--print")).trim();
+  ({ page, problems } = await logIn(browser, link, { permissions: ["clipboard-read", "clipboard-write"] }));
+  page.setDefaultTimeout(SLOW.timeout);
 });
+
+beforeEach(({ skip, onTestFailed }) => {
+  skip(hasFailed);
+  onTestFailed(async () => {
+    hasFailed = true;
+    console.error(await page.locator("body").innerText());
+  });
+});
+
+afterEach(() => expect(problems.splice(0)).toEqual([]));
 
 afterAll(async () => {
   await browser?.close();
@@ -23,115 +46,162 @@ afterAll(async () => {
 
 /** What the cluster says, whatever the page shows. */
 async function status(): Promise<{ phase: string; host: string }> {
-  return (JSON.parse(await lab.berth("vm", "show", VM, "-o", "json")) as { status: { phase: string; host: string } })
-    .status;
+  return JSON.parse(await lab.berth("vm", "show", VM, "-o", "json")).status;
 }
 
-const button = (page: Page, name: string) => page.getByRole("button", { name, exact: true }).first();
-const follow = (page: Page, name: string) => page.getByRole("link", { name, exact: true }).first().click();
+const copy = (text: string) => page.evaluate((copied) => navigator.clipboard.writeText(copied), text);
 
-async function confirm(page: Page, name: string): Promise<void> {
-  await page.getByRole("dialog").getByRole("button", { name, exact: true }).click();
-  await page.getByRole("dialog").waitFor({ state: "detached", ...SLOW });
+async function openConsole(name: "Serial console" | "Screen"): Promise<void> {
+  await follow(page, name);
+  await page.getByRole("region", { name }).getByText("Connected", { exact: true }).waitFor();
 }
 
-/** Waits until the terminal's text ends like this. */
-async function waitForPrompt(page: Page, end: RegExp): Promise<void> {
-  await expect.poll(async () => (await page.locator(".xterm-rows").innerText()).trim(), SLOW).toMatch(end);
+async function expectOutput(output: RegExp): Promise<void> {
+  await expect.poll(async () => (await page.locator(".xterm-rows").innerText()).trim(), SLOW).toMatch(output);
 }
 
-async function type(page: Page, line: string, answer: RegExp): Promise<void> {
-  await page.getByText("Connected", { exact: true }).waitFor();
+async function type(line: string, answer: RegExp): Promise<void> {
   await page.locator(".xterm").click();
   await page.keyboard.type(`${line}\n`);
-  await waitForPrompt(page, answer);
+  await expectOutput(answer);
 }
 
-async function logInToGuest(page: Page): Promise<void> {
-  await follow(page, "Serial console");
-  await waitForPrompt(page, /login:$/);
-  await type(page, "root", /#$/);
+/** A test cannot read the screen, so these commands leave files. */
+async function typeOnScreen(line: string): Promise<void> {
+  await page.getByRole("application").click();
+  await page.keyboard.type(`${line}\n`, { delay: 30 });
 }
 
-test("a guest is created, used, moved, restored and deleted", async () => {
-  const link = (await lab.berth("web", "--print")).trim();
-  const { origin } = new URL(link);
-  const { page, problems } = await logIn(browser, link);
+async function logInToGuest(): Promise<void> {
+  await openConsole("Serial console");
+  await expectOutput(/login:$/);
+  await type("root", /#$/);
+}
 
-  await follow(page, "Images");
-  await button(page, "Upload").click();
-  await page.getByRole("dialog").getByLabel("File").setInputFiles(tinyImage());
-  await page.getByRole("dialog").getByRole("textbox", { name: "Name" }).fill("tiny");
-  await confirm(page, "Upload");
-  await page.getByRole("row", { name: /tiny.*Ready/ }).waitFor(SLOW);
-
-  await page.goto(`${origin}/vms/new`);
-  await page.getByRole("textbox", { name: "Name" }).fill(VM);
-  await page.getByRole("textbox", { name: "CPUs" }).fill("1");
-  await page.getByRole("textbox", { name: "Memory" }).fill("256MiB");
-  await page.getByRole("radio", { name: /Standard/ }).check();
-  await page.getByRole("combobox", { name: "Network" }).selectOption({ label: "None" });
-  await page.getByText(`berth vm create ${VM}`).waitFor();
-  await button(page, "Create VM").click();
-
-  await logInToGuest(page);
-  await type(page, String.raw`printf '\74img src=x id=injected onerror=alert(1)>\n'`, /<img src=x id=injected[^#]*#$/);
-  expect(await page.locator("#injected").count()).toBe(0);
-
-  // The screen cannot be read, so what is typed there leaves a file.
-  await follow(page, "Screen");
-  await page.getByText("Connected", { exact: true }).waitFor();
-  await page.locator("canvas").first().click();
-  await page.keyboard.type("root\n", { delay: 30 });
-  await follow(page, "Serial console");
-  await type(
-    page,
-    "until ps | grep -c ' -s[h]' | grep -q 2; do sleep 1; done; echo logged-$((1+1))",
-    /logged-2[^#]*#$/,
-  );
-  await follow(page, "Screen");
-  await button(page, "Paste").click();
-  await page.getByRole("textbox", { name: "Text" }).fill("echo 'Typed: A&b_1' > /data/note; sync\n");
-  await confirm(page, "Type");
-  await follow(page, "Serial console");
-  await type(page, "until cat /data/note; do sleep 1; done", /Typed: A&b_1[^#]*#$/);
-
-  const first = (await status()).host;
+/** Returns when the open console has followed the VM. */
+async function migrate(): Promise<void> {
+  const before = (await status()).host;
   await button(page, "Migrate").click();
   await confirm(page, "Migrate");
-  await expect.poll(async () => (await status()).host, SLOW).not.toBe(first);
-  const second = (await status()).host;
-  await page.getByText(`On ${second}.`).waitFor(SLOW);
-  await type(page, "echo moved-$((1+1))", /moved-2[^#]*#$/);
+  await expect.poll(async () => (await status()).host, SLOW).not.toBe(before);
+  await page.getByText(`On ${(await status()).host}. Ctrl+]`).waitFor();
+}
 
-  await page.goto(`${origin}/hosts/${second}`);
+test("an interrupted upload sends only the rest", async () => {
+  const upload = async () => {
+    await button(page, "Upload").click();
+    await page.getByRole("dialog").getByLabel("File").setInputFiles(tinyImage());
+    await field(page.getByRole("dialog"), "Name").fill("tiny");
+    await confirm(page, "Upload");
+  };
+  // The first request only asks where to begin, and the fourth is never answered.
+  let requests = 0;
+  await page.route("**/UploadImage", async (route) => {
+    requests += 1;
+    if (requests !== 4) await route.continue();
+  });
+  await follow(page, "Images");
+  await upload();
+  await expect.poll(() => requests).toBe(4);
+  await page.reload();
+  const sent: number[] = [];
+  page.on("request", (request) => sent.push(request.postDataBuffer()?.length ?? 0));
+  await upload();
+  await page.getByRole("row", { name: /tiny.*Ready/ }).waitFor();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  const wholeChunks = Math.floor(statSync(tinyImage()).size / CHUNK_BYTES);
+  expect(sent.filter((bytes) => bytes > CHUNK_BYTES)).toHaveLength(wholeChunks - 2);
+});
+
+test("a new VM boots, and its output stays text", async () => {
+  await visit(page, "/vms/new");
+  await field(page, "Name").fill(VM);
+  await field(page, "CPUs").fill("1");
+  await field(page, "Memory").fill("256MiB");
+  await page.getByText("Choose the performance Standard").waitFor();
+  await page.getByRole("radio", { name: /Standard/ }).check();
+  await page.getByRole("combobox", { name: "Network" }).selectOption({ label: "None" });
+  await button(page, "Create VM").click();
+  await logInToGuest();
+  await type(String.raw`printf '\74img src=x id=injected onerror=alert(1)>\n'`, /<img src=x id=injected[^#]*#$/);
+  expect(await page.locator("#injected").count()).toBe(0);
+  expect(await findings(page, "main")).toEqual([]);
+});
+
+test("the serial console pastes, sends keys and fills the screen", async () => {
+  await copy("sh -c 'echo pasted-$((1+1)); exec sleep 1000'\n");
+  await button(page, "Paste").click();
+  await expectOutput(/pasted-2$/);
+  await button(page, "Send keys").click();
+  await page.getByRole("menuitem", { name: "Ctrl+C" }).click();
+  await expectOutput(/#$/);
+  await page.locator(".xterm :focus").waitFor({ state: "attached" });
+  await button(page, "Full screen").click();
+  await page.waitForFunction(() => document.fullscreenElement);
+  await page.keyboard.type("echo full-$((1+1))\n");
+  await expectOutput(/full-2[^#]*#$/);
+  await page.keyboard.press("Control+]");
+  await page.keyboard.press("Enter");
+  await page.waitForFunction(() => !document.fullscreenElement);
+});
+
+test("the screen takes keys, and text from the clipboard", async () => {
+  await openConsole("Screen");
+  await typeOnScreen("root");
+  await page.keyboard.press("Control+]");
+  await page.keyboard.press("Tab");
+  await page.locator("canvas:focus").waitFor();
+  expect(await findings(page, "main")).toEqual([]);
+  await openConsole("Serial console");
+  await expectOutput(/root login on 'tty1'/);
+  await openConsole("Screen");
+  await copy("echo 'Typed: A&b_1' > /data/note; sync\n");
+  await button(page, "Paste").click();
+  await confirm(page, "Type");
+  await openConsole("Serial console");
+  await type("until grep . /data/note; do sleep 1; done", /Typed: A&b_1[^#]*#$/);
+});
+
+test("both consoles follow a migration", async () => {
+  await migrate();
+  await type("echo moved-$((1+1))", /moved-2[^#]*#$/);
+  await openConsole("Screen");
+  await migrate();
+  await typeOnScreen("touch /data/moved");
+  await openConsole("Serial console");
+  await type("until ls /data/moved; do sleep 1; done; echo moved-$((1+2))", /moved-3[^#]*#$/);
+});
+
+test("a drain moves the running VM", async () => {
+  const { host } = await status();
+  await visit(page, `/hosts/${host}`);
   await button(page, "Drain").click();
   await confirm(page, "Drain");
-  await page.getByText("Uncordon the host when it should take VMs again").waitFor(SLOW);
-  expect(await status()).toMatchObject({ phase: "Running", host: first });
+  await page.getByText("Uncordon the host when it should take VMs again").waitFor();
+  expect(await status()).toMatchObject({ phase: "Running", host: expect.not.stringContaining(host) });
+});
 
-  await page.goto(`${origin}/vms/default/${VM}/snapshots`);
+test("a restored snapshot has the old data", async () => {
+  await visit(page, `/vms/default/${VM}/snapshots`);
   await button(page, "Take snapshot").click();
-  await page.getByRole("dialog").getByRole("textbox", { name: "Name" }).fill("before");
+  await field(page.getByRole("dialog"), "Name").fill("before");
   await confirm(page, "Take snapshot");
   const snapshot = page.getByRole("row", { name: /before.*Ready/ });
-  await snapshot.waitFor(SLOW);
-  await follow(page, "Serial console");
-  await type(page, "echo spoilt > /data/note; sync; echo synced-$((1+1))", /synced-2[^#]*#$/);
-  await follow(page, "Snapshots");
-  await snapshot.getByRole("button", { name: "Actions" }).click();
+  await snapshot.waitFor();
+  await openConsole("Serial console");
+  await type("echo spoilt > /data/note; sync; echo synced-$((1+1))", /synced-2[^#]*#$/);
+  await page.goBack();
+  await button(snapshot, "Actions").click();
   await page.getByRole("menuitem", { name: "Restore" }).click();
-  await page.getByRole("dialog").getByRole("button", { name: "Shut down" }).click();
+  await button(page.getByRole("dialog"), "Shut down").click();
   await confirm(page, "Restore");
-  await page.getByText("before is restored.").first().waitFor(SLOW);
+  await page.getByText("before is restored.").first().waitFor();
   await button(page, "Start").click();
-  await logInToGuest(page);
-  await type(page, "cat /data/note", /Typed: A&b_1[^#]*#$/);
+  await logInToGuest();
+  await type("cat /data/note", /Typed: A&b_1[^#]*#$/);
+});
 
-  await button(page, "More actions").click();
-  await page.getByRole("menuitem", { name: "Delete" }).click();
-  await page.getByRole("dialog").getByRole("textbox").fill(VM);
-  await confirm(page, "Delete");
+test("the VM is deleted", async () => {
+  await deleteShownVm(page, VM);
   await expect.poll(() => lab.berth("vm", "list", "-o", "json"), SLOW).not.toContain(VM);
-  expect(problems).toEqual([]);
 });

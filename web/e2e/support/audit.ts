@@ -6,7 +6,7 @@ import type { Tab } from "./browser";
 import { tour } from "./tour";
 
 /** The serious and critical findings in a part of the page. */
-async function findings(page: Page, selector: string): Promise<string[]> {
+export async function findings(page: Page, selector: string): Promise<string[]> {
   if (await page.evaluate(() => !("axe" in window))) await page.evaluate(axe.source);
   return page.evaluate(async (part) => {
     const { axe: checker } = window as unknown as { axe: typeof axe };

@@ -24,9 +24,11 @@ interface MenuProps {
   /** A button that opens the menu; by default three dots. */
   trigger?: ReactElement | undefined;
   small?: boolean | undefined;
+  /** What gets the focus when the menu closes; by default its button. */
+  finalFocus?: (() => HTMLElement | null) | undefined;
 }
 
-export function Menu({ label, items, trigger, small }: MenuProps) {
+export function Menu({ label, items, trigger, small, finalFocus }: MenuProps) {
   const shown = items.filter((item) => !!item);
   if (shown.length === 0) return null;
   return (
@@ -34,7 +36,7 @@ export function Menu({ label, items, trigger, small }: MenuProps) {
       <Base.Trigger render={trigger ?? <IconButton icon={Ellipsis} label={label} small={small} />} />
       <Base.Portal>
         <Base.Positioner align="end" sideOffset={4} className="menu-positioner">
-          <Base.Popup className="menu" aria-label={label}>
+          <Base.Popup className="menu" aria-label={label} finalFocus={finalFocus}>
             {shown.map(({ label: text, onSelect, icon: Icon, danger, disabled }) => (
               <Base.Item
                 key={text}

@@ -1,6 +1,6 @@
 // What the serial console and the screen share: state, tool bar and full screen.
 import { ClipboardPaste, Keyboard, Maximize, Minimize } from "lucide-react";
-import { type KeyboardEvent, type ReactNode, type Ref, useEffect, useRef, useState } from "react";
+import { type KeyboardEvent, type ReactNode, type RefObject, useEffect, useRef, useState } from "react";
 
 import { sentence } from "@/lib/format";
 import { Badge, Button, ErrorNotice, Menu, type MenuItem, Row, toast } from "@/ui";
@@ -19,7 +19,7 @@ interface ConsoleFrameProps {
   onPaste: () => void;
   /** Called when Ctrl+] has taken the focus from the guest. */
   onLeave?: () => void;
-  viewRef: Ref<HTMLDivElement>;
+  viewRef: RefObject<HTMLDivElement | null>;
   notice?: ReactNode;
   overlay?: ReactNode;
 }
@@ -59,6 +59,13 @@ export function ConsoleFrame({
     };
   }, [full]);
 
+  // What is typed after Ctrl+Alt+Del, or in full screen, is meant for the guest and not for the button.
+  const guestInput = () => viewRef.current?.querySelector<HTMLElement>("textarea, canvas") ?? null;
+  const toggleFull = () => {
+    setFull(!full);
+    guestInput()?.focus();
+  };
+
   const leave = (event: KeyboardEvent) => {
     if (!event.ctrlKey || event.altKey || (event.key !== "]" && event.code !== "BracketRight")) return;
     event.preventDefault();
@@ -80,19 +87,14 @@ export function ConsoleFrame({
           <Menu
             label="Send keys"
             items={keys}
+            finalFocus={guestInput}
             trigger={
               <Button small variant="ghost" icon={Keyboard} disabled={!writable}>
                 Send keys
               </Button>
             }
           />
-          <Button
-            ref={fullButton}
-            small
-            variant="ghost"
-            icon={full ? Minimize : Maximize}
-            onClick={() => setFull(!full)}
-          >
+          <Button ref={fullButton} small variant="ghost" icon={full ? Minimize : Maximize} onClick={toggleFull}>
             {full ? "Leave full screen" : "Full screen"}
           </Button>
         </Row>

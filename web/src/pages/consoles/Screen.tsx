@@ -68,6 +68,9 @@ export default function Screen({ vm }: { vm: Vm }) {
         rfb.background = "transparent";
         rfb.scaleViewport = true;
         rfb.showDotCursor = true;
+        // noVNC leaves its canvas to the pointer: after Ctrl+], Tab could not reach it again.
+        const canvas = element.querySelector("canvas");
+        if (canvas) Object.assign(canvas, { tabIndex: 0, role: "application", ariaLabel: `Screen of ${name}` });
         rfb.addEventListener("connect", () => {
           client.current = rfb;
           setLink({ state: "open", host });

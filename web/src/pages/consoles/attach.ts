@@ -133,6 +133,10 @@ export class Attachment {
       case "lost":
         this.#listener.lost?.(output.value);
         break;
+      case "finished":
+        // QEMU has ended, as after a migration. The host sends no "end" while the page could still write.
+        if (this.#listener.target().door?.door?.case === "vnc") this.reconnect("the screen was closed");
+        break;
       case "end": {
         const { reason, message } = output.value;
         const target = this.#listener.target().door?.door;

@@ -11,7 +11,7 @@ import { NetworkService } from "@/gen/berth/v1/network_pb";
 import { PlacementService } from "@/gen/berth/v1/placement_pb";
 import { PoolService } from "@/gen/berth/v1/pool_pb";
 import { DomainKind } from "@/gen/berth/v1/rules_pb";
-import { type CreateVmRequest, CreateVmRequestSchema, VmService } from "@/gen/berth/v1/vm_pb";
+import { type CreateVmRequest, CreateVmRequestSchema, Performance, VmService } from "@/gen/berth/v1/vm_pb";
 import { bytes, sentence, sizeInput } from "@/lib/format";
 import { useSettled } from "@/lib/hooks";
 import { vmPath } from "@/lib/paths";
@@ -161,7 +161,14 @@ function LivePlacement({ request }: { request: CreateVmRequest | undefined }) {
   const plan = query.data?.vms[0];
   if (!request) return <p className="muted">Complete the form to see it.</p>;
   if (query.error) return <ErrorNotice error={query.error} />;
-  if (plan?.error) return <ErrorNotice error={new ApiError(plan.error.message, plan.error)} />;
+  if (plan?.error) {
+    // The form begins with High, so this is the first thing that users of hosts without hugepages see.
+    const lacksPages = request.spec?.performance === Performance.HIGH && plan.error.message.includes("hugepages");
+    const hint = lacksPages
+      ? "choose the performance Standard, which needs no hugepages, or less memory"
+      : plan.error.hint;
+    return <ErrorNotice error={new ApiError(plan.error.message, { code: plan.error.code, hint })} />;
+  }
   if (!plan?.explanation) return <p className="muted">Asking the planner…</p>;
   return (
     <div className="form" aria-live="polite">
