@@ -2,10 +2,14 @@
 import type { Browser, Page } from "playwright-core";
 import { afterAll, beforeAll, expect, test } from "vitest";
 
+import { GuestClusterService } from "../src/gen/berth/v1/guest_cluster_pb";
+import { confirm, field } from "./support/actions";
 import { launch, logIn } from "./support/browser";
 import type { Cluster } from "./support/cluster";
 import { startShowcase } from "./support/showcase";
 import { settle, visit } from "./support/tour";
+
+const STAGING = "/kube/analytics/staging";
 
 /** The page, the button or "ROW > MENU ITEM" that opens the form, and its fields. Later ones build on earlier ones. */
 const FORMS: [string, string, Record<string, string>?][] = [
@@ -49,6 +53,10 @@ const FORMS: [string, string, Record<string, string>?][] = [
   ["/migrations/rebalancing", "Change", { "At once for each host": "3" }],
   ["/failover", "Configure", { "Lease in seconds": "40" }],
   ["/kube", "staging > Scale…", { Nodes: "1" }],
+  ["/kube", "Create cluster", { Name: "another", "Node image": "debian-13" }],
+  [STAGING, "Actions > Add a pool…", { Name: "extra", Nodes: "1" }],
+  [STAGING, "extra > Resize its nodes…", { CPUs: "4" }],
+  [STAGING, "extra > Remove…"],
   ["/kube", "staging > Upgrade…", { "Node image": "debian-13" }],
   ["/kube", "staging > Download kubeconfig…"],
   ["/kube", "staging > Delete…", { "Type “staging” to confirm": "staging" }],
@@ -79,6 +87,25 @@ async function open(opener: string): Promise<void> {
     .click();
   if (item) await page.getByRole("menuitem", { name: item }).click();
 }
+
+test("a new pool keeps what was changed at the same time", async () => {
+  const { getGuestCluster, scaleGuestCluster } = GuestClusterService.method;
+  const target = { project: "analytics", name: "staging" };
+  await visit(page, STAGING);
+  await open("Actions > Add a pool…");
+  await field(page, "Name").fill("second");
+  await page.route(
+    "**/UpdateGuestCluster",
+    async (route) => {
+      await cluster.api.call(scaleGuestCluster, { ...target, pool: "workers", count: 5 });
+      await route.continue();
+    },
+    { times: 1 },
+  );
+  await confirm(page, "Add");
+  const pools = (await cluster.api.call(getGuestCluster, target)).cluster?.spec?.workers;
+  expect(pools).toMatchObject([{ name: "second" }, { name: "workers", count: 5 }]);
+});
 
 test.each(FORMS)("%s: %s", async (path, opener, fields = {}) => {
   await visit(page, path);

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { useLocation } from "wouter";
 
-import { useCan, useRead, writeTo } from "@/api";
+import { useCan, writeTo } from "@/api";
 import {
   type GuestCluster,
   GuestClusterPhase,
@@ -11,13 +11,14 @@ import {
   NodePoolSchema,
 } from "@/gen/berth/v1/guest_cluster_pb";
 import { duration, plural, sizeInput } from "@/lib/format";
-import { FieldRow, type MenuItem, Notice, SelectField, useFields } from "@/ui";
+import { Confirm, FieldRow, FormDialog, type MenuItem, Notice, SelectField, useFields } from "@/ui";
 
 import { ChangeForm, type Closable, ConfirmChange, useOpener } from "../shared/Change";
 import { CountField, named, NameField } from "../shared/fields";
 import * as read from "../shared/read";
 import { BLANK_POOL, CONTROL_PLANE_COUNTS, ImageField, SizeFields, sizeOf } from "./CreateCluster";
 import { CONTROL_PLANE, poolsOf } from "./status";
+import { updateSpec, updateStep } from "./update";
 
 type Props = Closable & { cluster: GuestCluster };
 
@@ -76,27 +77,7 @@ export function Scale({ cluster, pool: first, onClose }: Props & { pool?: string
   );
 }
 
-/** An update replaces the whole spec, so it starts from the latest one and fails if that is no longer so. */
-function useLatest(opened: GuestCluster): GuestCluster {
-  const latest = useRead(GuestClusterService.method.getGuestCluster, {
-    project: opened.meta?.project,
-    name: opened.meta?.name,
-  }).data?.cluster;
-  return latest && latest.meta?.uid === opened.meta?.uid ? latest : opened;
-}
-
-function replacing({ meta }: GuestCluster, spec: GuestClusterSpec) {
-  return {
-    write: { ...writeTo(meta), expectedRevision: meta?.revision },
-    project: meta?.project,
-    name: meta?.name,
-    labels: meta?.labels,
-    spec,
-  };
-}
-
-export function PoolForm({ cluster: opened, name, onClose }: Props & { name?: string }) {
-  const cluster = useLatest(opened);
+export function PoolForm({ cluster, name, onClose }: Props & { name?: string }) {
   const before = poolsOf(cluster).find((pool) => pool.name === name);
   const { values, bind, set } = useFields({
     name: name ?? "",
@@ -111,23 +92,24 @@ export function PoolForm({ cluster: opened, name, onClose }: Props & { name?: st
       : BLANK_POOL,
   });
   const change = (part: Partial<typeof BLANK_POOL>) => set("pool", { ...values.pool, ...part });
-  const request = () => {
-    const spec = read.need(cluster.spec);
+  const edit = (spec: GuestClusterSpec) => {
     const resized = (pool: NodePool) => ({ ...pool, instanceType: "", ...sizeOf(values.pool), count: pool.count });
     const added = before ? [] : [create(NodePoolSchema, { name: read.name(values.name), ...sizeOf(values.pool) })];
-    return replacing(cluster, {
+    return {
       ...spec,
       controlPlane: name === CONTROL_PLANE && spec.controlPlane ? resized(spec.controlPlane) : spec.controlPlane,
       workers: [...spec.workers.map((pool) => (pool.name === name ? resized(pool) : pool)), ...added],
-    });
+    };
   };
+  const shown = updateStep(cluster, edit);
   return (
-    <ChangeForm
+    <FormDialog
       title={before ? `Resize the nodes of ${name}` : "Add a pool of workers"}
       submit={before ? "Replace nodes" : "Add"}
       done={`Changed ${cluster.meta?.name}`}
-      method={GuestClusterService.method.updateGuestCluster}
-      request={request}
+      invalid={!shown}
+      equivalent={[shown]}
+      onSubmit={() => updateSpec(cluster, edit)}
       onClose={onClose}
     >
       {!before && (
@@ -144,23 +126,19 @@ export function PoolForm({ cluster: opened, name, onClose }: Props & { name?: st
           {drainText(cluster)}
         </Notice>
       )}
-    </ChangeForm>
+    </FormDialog>
   );
 }
 
-export function RemovePool({ cluster: opened, name, onClose }: Props & { name: string }) {
-  const cluster = useLatest(opened);
-  const request = () => {
-    const spec = read.need(cluster.spec);
-    return replacing(cluster, { ...spec, workers: spec.workers.filter((pool) => pool.name !== name) });
-  };
+export function RemovePool({ cluster, name, onClose }: Props & { name: string }) {
+  const edit = (spec: GuestClusterSpec) => ({ ...spec, workers: spec.workers.filter((pool) => pool.name !== name) });
   return (
-    <ConfirmChange
+    <Confirm
       title={`Remove the pool ${name}?`}
       action="Remove"
       done={`Removing the pool ${name}`}
-      method={GuestClusterService.method.updateGuestCluster}
-      request={request}
+      equivalent={[updateStep(cluster, edit)]}
+      onConfirm={() => updateSpec(cluster, edit)}
       loses={[`Its nodes, which are drained first. ${drainText(cluster)}`]}
       onClose={onClose}
     />
