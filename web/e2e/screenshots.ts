@@ -58,12 +58,17 @@ async function takeWhole(page: Page, size: typeof DESKTOP, files: Partial<Record
 
 async function takeAll(browser: Browser, link: string, dir: string): Promise<void> {
   const { page, problems } = await logIn(browser, link);
-  await tour(page, async (path) => {
+  const take = async (path: string) => {
     const file = (look: string) => join(dir, look, `${path.slice(1).replaceAll("/", "_") || "overview"}.png`);
     await takeWhole(page, TABLET, { light: file("tablet") });
     await takeWhole(page, DESKTOP, { light: file("light"), dark: file("dark") });
     for (const problem of problems.splice(0)) console.error(`${path}: ${problem}`);
-  });
+  };
+  await tour(page, take);
+  await page.evaluate(() => localStorage.clear());
+  await page.reload();
+  await page.getByLabel("API token").waitFor();
+  await take("/login");
   await page.context().close();
   console.log(dir);
 }

@@ -26,6 +26,8 @@ export interface Options {
   /** One of `SIZES`, or numbers of hosts and VMs that are like those of the huge cluster. */
   size: keyof typeof SIZES | { hosts: number; vms: number };
   controllers?: number;
+  /** Further lines of each `controller.toml`. */
+  settings?: readonly string[];
   onProgress?: (text: string) => void;
 }
 
@@ -87,7 +89,7 @@ export class Cluster {
     return origin + pathname + hash;
   }
 
-  async startControllers(): Promise<void> {
+  async startControllers(settings: readonly string[]): Promise<void> {
     const members = this.controllers.map(
       ({ name, api, raft }, at) => `{ id = ${at + 1}, name = "${name}", api = "${api}", raft = "${raft}" }`,
     );
@@ -103,6 +105,7 @@ export class Cluster {
         `sealing_key = "${this.keys.sealingKey}"`,
         this.#tls(await this.keys.issue("controller", name)),
         `bootstrap = { cluster = "${CLUSTER}", members = [${members.join(", ")}] }`,
+        ...settings,
       ];
       writeFileSync(file, lines.join("\n"));
       controller.process = startDaemon("berth-controller", ["--config", file], join(this.dir, `${name}.log`));
@@ -179,7 +182,12 @@ export class Cluster {
 }
 
 /** A failed start leaves its directory with the logs behind. */
-export async function startCluster({ size, controllers = 1, onProgress = () => {} }: Options): Promise<Cluster> {
+export async function startCluster({
+  size,
+  controllers = 1,
+  settings = [],
+  onProgress = () => {},
+}: Options): Promise<Cluster> {
   const dir = mkdtempSync(join(tmpdir(), "berth-web-"));
   // On 127.0.0.1, any other program could take a free port before a controller binds it.
   const ip = `127.${randomInt(1, 255)}.${randomInt(256)}.${randomInt(1, 255)}`;
@@ -189,7 +197,7 @@ export async function startCluster({ size, controllers = 1, onProgress = () => {
     return { name: `c${at + 1}`, api, raft, metrics };
   });
   const cluster = new Cluster(dir, await makeKeys(dir, ip), members);
-  await cluster.startControllers();
+  await cluster.startControllers(settings);
   const { hosts, vms } = typeof size === "string" ? SIZES[size] : size;
   if (hosts === 0) return cluster;
   onProgress(`starting ${hosts} hosts`);

@@ -10,7 +10,7 @@ import {
   Sun,
   SunMoon,
 } from "lucide-react";
-import { Component, type ReactNode, Suspense, useEffect, useRef, useState } from "react";
+import { Component, type ReactNode, useEffect, useRef, useState } from "react";
 import { Link, Route, Switch, useLocation } from "wouter";
 
 import { useSession } from "@/api";
@@ -29,7 +29,9 @@ import { DialogHost } from "@/ui/Dialog";
 
 import "./Frame.css";
 import { Logo } from "./Logo";
-import { GROUPS } from "./route";
+import { GROUPS, Placeholder } from "./route";
+
+const LOADING = <Loading />;
 
 export function Frame() {
   const [path] = useLocation();
@@ -38,6 +40,17 @@ export function Frame() {
   // On a narrow screen, the side bar is open only on the page on which it was opened.
   const [openOn, setOpenOn] = useState<string>();
   const isOpen = openOn === path;
+  const opener = useRef<HTMLButtonElement>(null);
+  useEffect(() => {
+    if (!isOpen) return undefined;
+    const closeOnEscape = ({ key }: KeyboardEvent) => {
+      if (key !== "Escape") return;
+      setOpenOn(undefined);
+      opener.current?.focus();
+    };
+    window.addEventListener("keydown", closeOnEscape);
+    return () => window.removeEventListener("keydown", closeOnEscape);
+  }, [isOpen]);
 
   const shownPath = useRef(path);
   useEffect(() => {
@@ -56,6 +69,7 @@ export function Frame() {
           Skip to the page
         </button>
         <IconButton
+          ref={opener}
           icon={MenuIcon}
           label="Navigation"
           aria-expanded={isOpen}
@@ -66,18 +80,18 @@ export function Frame() {
         </Link>
       </header>
       <SideBar onNavigate={() => setOpenOn(undefined)} />
-      <div className="content">
+      <div className="content" onPointerDown={() => setOpenOn(undefined)} onFocus={() => setOpenOn(undefined)}>
         <ConnectionBanner />
         <main ref={main} tabIndex={-1}>
           <PageBoundary path={path}>
-            <Suspense fallback={<Loading />}>
+            <Placeholder value={LOADING}>
               <Switch>
                 {ROUTES.map(({ path: pattern, page }) => (
                   <Route key={pattern} path={pattern} component={page} />
                 ))}
                 <Route component={NoSuchPage} />
               </Switch>
-            </Suspense>
+            </Placeholder>
           </PageBoundary>
         </main>
       </div>

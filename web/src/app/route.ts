@@ -1,5 +1,5 @@
 import type { LucideIcon } from "lucide-react";
-import { type ComponentType, createElement, lazy, useState } from "react";
+import { type ComponentType, createContext, createElement, type ReactNode, use, useEffect, useState } from "react";
 
 export interface Route {
   /** A pattern of wouter, such as "/hosts/:name/:tab?". The first that matches wins. */
@@ -18,22 +18,35 @@ export interface NavigationItem {
   right?: string;
 }
 
+/** What is shown until the script of a page has arrived. */
+export const Placeholder = createContext<ReactNode>(null);
+
 const loaders: (() => Promise<unknown>)[] = [];
 
-/** A component whose script is loaded when it is first shown, or by `preloadPages`. */
+/**
+ * A component whose script is loaded when it is first shown, or by `preloadPages`. With React's `lazy`, "Loading" would
+ * stay for at least 300 ms, which is longer than the script and the first answer take together.
+ */
 export function page<P extends object>(load: () => Promise<{ default: ComponentType<P> }>): ComponentType<P> {
   let loaded: ComponentType<P> | undefined;
   const remember = async () => {
-    const module = await load();
-    loaded = module.default;
-    return module;
+    loaded = (await load()).default;
+    return loaded;
   };
   loaders.push(remember);
-  const later = lazy(remember) as ComponentType<P>;
   return function Lazy(props: P) {
-    // A lazy component suspends even if its script is there, and React then shows "Loading" for at least 300 ms.
-    const [component] = useState(() => loaded ?? later);
-    return createElement(component, props);
+    const [state, setState] = useState<{ component?: ComponentType<P> | undefined; error?: unknown }>({
+      component: loaded,
+    });
+    useEffect(() => {
+      if (state.component) return;
+      remember().then(
+        (component) => setState({ component }),
+        (error: unknown) => setState({ error }),
+      );
+    }, [state.component]);
+    if (state.error) throw state.error;
+    return state.component ? createElement(state.component, props) : use(Placeholder);
   };
 }
 

@@ -1,4 +1,3 @@
-import { Suspense } from "react";
 import { useParams } from "wouter";
 
 import { ApiError, useCan, useRead } from "@/api";
@@ -7,7 +6,7 @@ import { ObjectKind } from "@/gen/berth/v1/history_pb";
 import { type Vm, VmService } from "@/gen/berth/v1/vm_pb";
 import { bytes, plural } from "@/lib/format";
 import { vmPath } from "@/lib/paths";
-import { Button, ErrorState, Loaded, Loading, Menu, Page } from "@/ui";
+import { Button, ErrorState, Loaded, Menu, Page } from "@/ui";
 
 import { useVmActions } from "./actions";
 import { Disks } from "./Disks";
@@ -99,9 +98,7 @@ function Detail({ vm, tab }: { vm: Vm; tab: string }) {
         </>
       }
     >
-      <Suspense fallback={<Loading />}>
-        {right && !can(right, project) ? <ErrorState error={ApiError.lacksRight(right)} /> : <Content vm={vm} />}
-      </Suspense>
+      {right && !can(right, project) ? <ErrorState error={ApiError.lacksRight(right)} /> : <Content vm={vm} />}
     </Page>
   );
 }
