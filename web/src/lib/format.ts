@@ -54,6 +54,11 @@ export function dateTime(ms: Amount): string {
   return Number.isNaN(date.getTime()) ? "never" : DATE_TIME.format(date);
 }
 
+/** Rewrites the times in a message of the API, which are in UTC, like all others on a page. */
+export function localTimes(text: string): string {
+  return text.replace(/\b\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => dateTime(Date.parse(time)));
+}
+
 /** "5 min ago" or "in 3 h". */
 export function ago(ms: Amount, now = Date.now()): string {
   const minutes = Math.floor(Math.abs(now - Number(ms)) / 60_000);

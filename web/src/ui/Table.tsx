@@ -111,7 +111,7 @@ export function VirtualTable<T>(props: VirtualProps<T>) {
     gridTemplateColumns: [...tracks, ...(rowActions ? ["44px"] : [])].join(" "),
     minWidth: columns.reduce((sum, { width }) => sum + (width ?? 96), rowActions ? 60 : 16),
   };
-  const rowStyle = wrap ? layout : { ...layout, height: ROW_HEIGHT };
+  const rowStyle = { ...layout, [wrap ? "minHeight" : "height"]: ROW_HEIGHT };
   const seen = new Set<string>();
 
   const renderRow = (index: number) => {

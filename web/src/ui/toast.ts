@@ -28,7 +28,7 @@ function show(content: Omit<Toast, "id">): number {
 /** Short messages about the result of an action. Warnings and errors stay until they are dismissed. */
 export const toast = {
   success(text: string): void {
-    const id = show({ tone: "good", text });
+    const id = show({ tone: "good", text: text.endsWith(".") ? text : `${text}.` });
     setTimeout(() => dismiss(id), SUCCESS_MS);
   },
   warning(text: string): void {

@@ -163,7 +163,7 @@ function Status({ status }: { status: FailoverStatus }) {
   const isOff = settings?.mode === FailoverMode.OFF;
   return (
     <>
-      <Grid min={190}>
+      <Grid min={160}>
         <Stat
           label="Mode"
           value={MODES.find(({ value }) => value === settings?.mode)?.label}
@@ -185,7 +185,7 @@ function Status({ status }: { status: FailoverStatus }) {
       {silent.length > 0 && (
         <Card
           flush
-          title="Under way"
+          title="Fenced hosts"
           description="A silent host is fenced, is proven dead, and then loses its protected VMs."
         >
           <Table

@@ -121,7 +121,7 @@ function Changes() {
             rowKey={(record) => String(record.revision)}
             columns={[
               { key: "time", header: "Time", width: 184, cell: (record) => dateTime(record.atMs) },
-              { key: "by", header: "By", cell: (record) => record.actor },
+              { key: "by", header: "By", width: 150, cell: (record) => record.actor },
               { key: "change", header: "Change", grow: 1.4, cell: (record) => words(record.command) },
               { key: "kind", header: "Kind", optional: true, cell: (record) => enumLabel(ObjectKind, record.kind) },
               {
@@ -189,9 +189,9 @@ function Accesses() {
               rowKey={(row) => row.id}
               columns={[
                 { key: "time", header: "Time", width: 184, cell: (row) => dateTime(row.atMs) },
-                textColumn("By", (row) => row.actor),
+                textColumn("By", (row) => row.actor, { width: 150 }),
                 textColumn("From", (row) => row.from, { optional: true }),
-                textColumn("Request", (row) => row.method, { grow: 1.4 }),
+                textColumn("Request", (row) => row.method.replace(/^\w+Service\//, "")),
                 textColumn("Object", (row) => row.about, { grow: 1.8 }),
                 {
                   key: "outcome",

@@ -93,7 +93,7 @@ function Status({ status }: { status: ClusterStatus }) {
           {sentence(message)}
         </Notice>
       ))}
-      <Grid min={190}>
+      <Grid min={160}>
         <Stat
           label="Leader"
           value={status.leader || "None"}

@@ -98,7 +98,7 @@ function Details({ cluster }: { cluster: GuestCluster }) {
               status?.steps.map(({ name, done, message }) => ({
                 name: words(name).replace("Add ons", "Add-ons"),
                 state: done ? "done" : "waits",
-                message,
+                message: sentence(message),
               })) ?? []
             }
           />

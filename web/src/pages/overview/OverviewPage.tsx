@@ -8,11 +8,12 @@ import { Consistency } from "@/gen/berth/v1/common_pb";
 import { HistoryService, ObjectKind } from "@/gen/berth/v1/history_pb";
 import { ImageService } from "@/gen/berth/v1/image_pb";
 import { VmPhase } from "@/gen/berth/v1/vm_pb";
-import { bytes, count, enumLabel, plural, roundSizes, sentence, words } from "@/lib/format";
+import { bytes, count, enumLabel, localTimes, plural, roundSizes, sentence, words } from "@/lib/format";
 import { hostPath, vmPath } from "@/lib/paths";
 import { phaseTone } from "@/pages/vms/phase";
 import { Card, Code, Empty, Grid, LinkButton, Loaded, Meter, Page, Stack, Stat, Time, TONE_ICONS } from "@/ui";
 
+import { hasTellingName, requestedChanges } from "./changes";
 import "./OverviewPage.css";
 
 export default function OverviewPage() {
@@ -111,7 +112,7 @@ const LISTS: Partial<Record<ObjectKind, string>> = {
 function ObjectName({ kind, project, name }: { kind: ObjectKind } & Pick<Finding, "project" | "name">) {
   if (kind === ObjectKind.VM) return <Link href={vmPath(project, name)}>{name}</Link>;
   if (kind === ObjectKind.HOST || kind === ObjectKind.DRAIN) return <Link href={hostPath(name)}>{name}</Link>;
-  return <strong>{name}</strong>;
+  return hasTellingName(kind) && <strong>{name}</strong>;
 }
 
 type Group = Pick<Attention, "kind" | "reason" | "critical" | "title" | "count"> & {
@@ -149,8 +150,8 @@ function NeedsAttention({ groups, cluster }: { groups: readonly Group[]; cluster
               {first.slice(0, FINDINGS_SHOWN).map(({ project, name, message }) => (
                 <p key={`${project}/${name}`} title={message}>
                   <ObjectName kind={kind} project={project} name={name} />
-                  {name && " · "}
-                  {sentence(roundSizes(message))}
+                  {name && hasTellingName(kind) && " · "}
+                  {sentence(localTimes(roundSizes(message)))}
                 </p>
               ))}
               {total > FINDINGS_SHOWN && <p>and {count(total - FINDINGS_SHOWN)} more</p>}
@@ -250,8 +251,7 @@ const CHANGES_SHOWN = 6;
 
 function RecentChanges({ project }: { project: string }) {
   const query = useRead(HistoryService.method.listHistory, { project, limit: CHANGES_READ });
-  // What people and programs asked for, without the reports of hosts and without logins.
-  const requested = query.data?.records.filter(({ requestId, kind }) => requestId && kind !== ObjectKind.TOKEN) ?? [];
+  const requested = requestedChanges(query.data?.records ?? []);
   if (requested.length === 0) return null;
   const all = (
     <LinkButton small href="/audit">

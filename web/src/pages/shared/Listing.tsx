@@ -23,6 +23,9 @@ import {
 
 import "./shared.css";
 
+/** Up to this many rows, long texts wrap. Clipped ones have only a tooltip, which neither a finger nor a key opens. */
+const MAX_WRAPPED_ROWS = 50;
+
 export interface Stored {
   meta?: Meta | undefined;
 }
@@ -80,6 +83,7 @@ export function Listing<T extends Stored>({
             )}
             <Table
               fill
+              wrap={rows.length <= MAX_WRAPPED_ROWS}
               label={label}
               columns={columns}
               rows={rows}
@@ -138,7 +142,12 @@ export function timeColumn<T>(
     key: header,
     header,
     width: 124,
-    cell: (row) => <Time ms={ms(row)} />,
+    align: "end",
+    cell: (row) => (
+      <span className="muted">
+        <Time ms={ms(row)} />
+      </span>
+    ),
     sort: (row) => ms(row) ?? 0n,
     ...more,
   };

@@ -1,7 +1,5 @@
 import { Check, Ellipsis, X } from "lucide-react";
 
-import { sentence } from "@/lib/format";
-
 import "./Steps.css";
 
 const STATES = {
@@ -23,7 +21,7 @@ export function Steps({ steps }: { steps: readonly { name: string; state: keyof 
               <span className="sr-only">{text}</span>
             </span>
             <strong>{name}</strong>
-            <span>{sentence(message)}</span>
+            <span>{message}</span>
           </li>
         );
       })}

@@ -38,7 +38,11 @@ function Details({ pool }: { pool: StoragePool }) {
         </Card>
         <Card title="Space">
           <Stack>
-            <SpaceMeter space={space} />
+            {space?.capacityBytes ? (
+              <SpaceMeter space={space} />
+            ) : (
+              <p className="muted">No host has reported its size.</p>
+            )}
             {!holdsBackups(pool) && (
               <Properties
                 items={[
