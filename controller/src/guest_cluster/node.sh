@@ -35,6 +35,18 @@ check_image() {
     fi
 }
 
+# An emulator pays dearly for each switch between processes, and the short timers of Go's programs cause thousands in a second: a
+# control plane that does nothing then fills its CPU. Later processes inherit the slack of their timers.
+switch_processes_less_often() {
+    local thread
+    # A locked-down kernel refuses the first two, and a thread may have ended.
+    echo NO_WAKEUP_PREEMPTION > /sys/kernel/debug/sched/features || true
+    echo 30000000 > /sys/kernel/debug/sched/base_slice_ns || true
+    for thread in /proc/[0-9]*/task/*; do
+        echo 20000000 > "/proc/${thread##*/}/timerslack_ns" || true
+    done
+}
+
 prepare_network() {
     modprobe --all overlay br_netfilter nf_conntrack || true
     sysctl --quiet --write net.ipv4.ip_forward=1 net.bridge.bridge-nf-call-iptables=1
@@ -104,6 +116,7 @@ install_addons() {
 }
 
 mkdir -p $DONE
+[ "$IS_SLOW" = false ] || switch_processes_less_often 2> /dev/null
 [ -e $DONE/joined ] || check_image
 run prepare_network
 if [ ! -e $DONE/joined ] && [ ! -e $DONE/founded ]; then

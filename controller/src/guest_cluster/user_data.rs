@@ -89,11 +89,12 @@ fn settings(cluster: &GuestCluster, node: &GuestNode, token_id: &str) -> String 
     let running = cluster.nodes.iter().filter(|other| other.is_control_plane() && other.stage == NodeStage::Joined);
     let oldest = running.filter_map(|other| parse_version(&other.version)).min();
     format!(
-        "ROLE={role}\nFOUND_UNTIL={found_until}\nAPI_ADDRESS={}\nAPI_PORT={API_PORT}\nTOKEN_ID={token_id}\nPOD_SUBNET={}\nPOD_PREFIX={}\nCLUSTER_MINOR={}\n",
+        "ROLE={role}\nFOUND_UNTIL={found_until}\nAPI_ADDRESS={}\nAPI_PORT={API_PORT}\nTOKEN_ID={token_id}\nPOD_SUBNET={}\nPOD_PREFIX={}\nCLUSTER_MINOR={}\nIS_SLOW={}\n",
         networking.api_address,
         networking.pod_subnet,
         node.pod_prefix.map(|prefix| prefix.to_string()).unwrap_or_default(),
         oldest.map(|[_, minor, _]| minor.to_string()).unwrap_or_default(),
+        cluster.spec.is_slow,
     )
 }
 

@@ -5,6 +5,8 @@ set -euo pipefail
 dir=$1
 shift
 mount -t proc proc /proc
+# A slow node would tune the scheduler of the real machine.
+mount -t tmpfs tmpfs /sys/kernel
 mkdir "$dir"/{etc,work,lib,dev,bin}
 mount -t overlay overlay -o "lowerdir=/etc,upperdir=$dir/etc,workdir=$dir/work" /etc
 mount --bind "$dir/lib" /var/lib

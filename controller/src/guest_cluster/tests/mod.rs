@@ -150,7 +150,7 @@ fn worker_gets_no_key_and_only_its_own_token() {
 fn only_slow_clusters_lose_probes_and_timeouts() {
     for is_slow in [false, true] {
         let all: String = files(&access(|cluster| cluster.spec.is_slow = is_slow), 0).into_values().collect();
-        for setting in ["livenessProbe", "leader-elect", "40m", "tls-private-key-file"] {
+        for setting in ["IS_SLOW=true", "livenessProbe", "leader-elect", "40m", "tls-private-key-file"] {
             assert_eq!(all.contains(setting), is_slow, "{setting}");
         }
     }
@@ -195,7 +195,7 @@ fn node_knows_the_oldest_version_of_the_control_plane() {
             (node.stage, node.version) = (NodeStage::Joined, version.into());
         }
     });
-    assert!(files(&access, 2)["/etc/berth/node/settings"].ends_with("\nCLUSTER_MINOR=33\n"));
+    assert!(files(&access, 2)["/etc/berth/node/settings"].contains("\nCLUSTER_MINOR=33\n"));
 }
 
 #[test]
