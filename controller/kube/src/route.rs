@@ -118,7 +118,9 @@ impl Api {
         let found = crate::show::find(&view, seal, target).ok_or_else(|| target.not_found())?;
         let account = found.source.stored(target.resource).ok_or_else(|| target.not_found())?;
         request["status"] = token::answer(&view, seal, account, &request["spec"], self.control.now())?;
-        Ok(response::json(201, &request))
+        let warning = (!request["spec"]["audiences"].is_blank())
+            .then(|| "spec.audiences has no effect: the token is valid for this API, and nowhere else".to_owned());
+        Ok(response::with_warnings(response::json(201, &request), warning.as_slice()))
     }
 }
 

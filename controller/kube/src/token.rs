@@ -101,7 +101,8 @@ pub(crate) fn answer(
     let secret = view
         .kube
         .find(KubeKind::Secret, &account.meta.project, bound["name"].text())
-        .filter(|_| bound["kind"] == "Secret");
+        .filter(|_| bound["kind"] == "Secret")
+        .filter(|secret| ["", secret.meta.uid.as_str()].contains(&bound["uid"].text()));
     if secret.is_none() && !bound.is_blank() {
         return Err(Status::invalid("spec.boundObjectRef", "must be an existing Secret"));
     }

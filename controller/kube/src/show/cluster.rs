@@ -76,13 +76,16 @@ pub(crate) fn zone_of_node(node: &Value) -> Value {
     json!({"apiVersion": node["apiVersion"], "kind": node["kind"], "metadata": metadata})
 }
 
-pub(super) fn storage_class(meta: &Meta, pool: &Name, is_default: bool) -> Value {
+pub(super) fn storage_class(meta: &Meta, pool: &Name, is_default: bool, zones: &[Name]) -> Value {
     let mut class = json!({
         "metadata": native(meta)["metadata"], "provisioner": PROVISIONER, "parameters": {"pool": pool},
         "reclaimPolicy": "Delete", "allowVolumeExpansion": true, "volumeBindingMode": "Immediate",
     });
     if is_default {
         class["metadata"]["annotations"]["storageclass.kubernetes.io/is-default-class"] = "true".into();
+    }
+    if !zones.is_empty() {
+        class["allowedTopologies"] = json!([{"matchLabelExpressions": [{"key": ZONE_LABEL, "values": zones}]}]);
     }
     class
 }

@@ -78,7 +78,9 @@ pub(crate) fn objects(resource: Resource, source: &Source, seal: &dyn Seal) -> V
         (Source::Class { meta, is_shared, .. }, Resource::StorageProfile) => {
             vec![cluster::storage_profile(meta, *is_shared)]
         }
-        (Source::Class { meta, pool, is_default, .. }, _) => vec![cluster::storage_class(meta, pool, *is_default)],
+        (Source::Class { meta, pool, is_default, zones, .. }, _) => {
+            vec![cluster::storage_class(meta, pool, *is_default, zones)]
+        }
         (Source::Migration(source), _) => one(migration::migration(source, seal)),
         (Source::MigrationPolicy { stored, policy }, _) => {
             one(policy::migration_policy(stored.as_deref(), policy.as_deref(), seal))

@@ -5,6 +5,7 @@
 
 mod mobility;
 mod network;
+mod topology;
 
 use std::sync::Arc;
 
@@ -62,7 +63,7 @@ pub(crate) enum Source {
     Volume(VolumeSource),
     Project { stored: Option<Arc<KubeObject>>, project: Arc<Project> },
     Host(Arc<Host>),
-    Class { meta: Arc<Meta>, pool: Name, is_default: bool, is_shared: bool, holds_snapshots: bool },
+    Class { meta: Arc<Meta>, pool: Name, is_default: bool, is_shared: bool, holds_snapshots: bool, zones: Vec<Name> },
     Snapshot { stored: Arc<KubeObject>, snapshot: Option<Arc<Snapshot>> },
     Migration(MigrationSource),
     MigrationPolicy { stored: Option<Arc<KubeObject>>, policy: Option<Arc<MigrationPolicy>> },
@@ -310,7 +311,8 @@ impl Key {
                 let (meta, is_shared) =
                     (Arc::new(Meta { created_at, ..meta.clone() }), view.is_shared_pool(&spec.pool));
                 let holds_snapshots = !matches!(view.pool(&spec.pool)?.spec.kind, PoolKind::Block { .. });
-                Some(Source::Class { meta, pool: spec.pool, is_default, is_shared, holds_snapshots })
+                let zones = topology::zones_of_pool(view, view.pool(&spec.pool)?);
+                Some(Source::Class { meta, pool: spec.pool, is_default, is_shared, holds_snapshots, zones })
             }
             Family::Migration => MigrationSource::find(view, self).map(Source::Migration),
             Family::MigrationPolicy => {

@@ -59,6 +59,10 @@ pub(super) fn check(
     let missing = requested.catalog.missing.take().filter(|(field, _)| is_waiting(*field));
     requested.warnings.extend(missing.iter().map(|(_, object)| format!("the VM waits for {object}")));
     if existing.is_none() {
+        if !requested.key_secrets.is_empty() && !view.has_migrations() {
+            let warning = "below cluster version 3, a VM that has to wait may be created without its accessCredentials";
+            requested.warnings.push(warning.to_owned());
+        }
         if missing.is_none() {
             requested.catalog.check_requirements(&requested.request)?;
             admit::check_vm(view, &requested.request, seal)?;

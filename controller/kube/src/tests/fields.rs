@@ -17,7 +17,7 @@ use berth_state::testing::network::{create_object, pool};
 use super::*;
 use crate::json::Json as _;
 use crate::resource::Resource;
-use crate::schema::{Type, definition};
+use crate::schema::{Schema, Type, definition};
 
 /// In a path, every item of a list.
 const ITEM: &str = "[]";
@@ -275,4 +275,50 @@ async fn every_field_takes_effect_warns_or_is_refused() {
         }
     }
     assert!(doubts.is_empty() && unused.is_empty(), "{}\nexempt, but in no schema: {unused:?}", doubts.join("\n"));
+}
+
+/// Code, warnings and body of the answer to a request that stores no object, without the spec that it repeats.
+async fn answer_to(cluster: &Cluster, line: &str, request: &Value) -> (u16, usize, Value) {
+    let test = Test::without_leader(cluster);
+    let answer = test.inner.request(Some(test.client.clone()), line, request.to_string().as_bytes()).await;
+    let (head, body) = answer.unwrap().into_parts();
+    let mut body: Value = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap();
+    body.remove("spec");
+    (head.status.as_u16(), head.headers.get_all("warning").iter().count(), body)
+}
+
+/// The other kinds that clients send are instances, whose spec is that of a VM, and questions that change nothing.
+#[tokio::test(start_paused = true)]
+async fn every_field_of_a_request_changes_its_answer() {
+    const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
+    let (test, robot) = (Test::with_running_vm(), json!({"metadata": {"name": "robot"}}));
+    test.create(ACCOUNTS, &robot).await;
+    test.create(SECRETS, &robot).await;
+    let bound = json!({"spec": {"boundObjectRef": {"kind": "Secret", "name": "robot"}}});
+    let requests = [
+        ("TokenRequest", format!("POST {ACCOUNTS}/robot/token"), bound),
+        ("Eviction", test.eviction_line().await, test.eviction().await),
+        ("Node", format!("PATCH /api/v1/nodes/h1 {MERGE}"), json!({})),
+    ];
+    let (cluster, mut without_effect) = (test.cluster(), Vec::new());
+    for (kind, line, request) in requests {
+        let reference = answer_to(&cluster, &line, &request).await;
+        assert_eq!(reference, answer_to(&cluster, &line, &request).await, "answers must be repeatable");
+        let mut leaves = Vec::new();
+        add_leaves(
+            &mut leaves,
+            &Value::Null,
+            Leaf { path: Vec::new(), kind: Schema::named(kind).kind, description: "" },
+        );
+        for leaf in leaves {
+            let (steps, _) = places(&request, &leaf.path).remove(0);
+            let mut is_noticed = false;
+            for value in values(leaf.kind, leaf.description) {
+                is_noticed |= answer_to(&cluster, &line, &with_value(&request, &steps, value)).await != reference;
+            }
+            without_effect.extend((!is_noticed).then(|| leaf.path.join(".")));
+        }
+    }
+    let only_name_a_type = ["spec.boundObjectRef.apiVersion", "deleteOptions.apiVersion", "deleteOptions.kind"];
+    assert_eq!(without_effect, only_name_a_type);
 }

@@ -5,8 +5,10 @@ use berth_model::testing::{host_uid, observed};
 use berth_model::vm::{DomainState, Observed, Resources, StopReason};
 use berth_model::volume::Volume;
 use berth_model::{Name, VmUid};
+use berth_state::storage::StorageCommand;
 use berth_state::testing::report_host_command;
 use berth_state::testing::storage::finish_job;
+use berth_state::{HostPatch, Precondition};
 
 use super::*;
 
@@ -173,4 +175,20 @@ async fn claim_that_loses_its_size_gets_a_warning() {
     let (line, body) = (format!("PUT {CLAIMS}/data"), claim.to_string());
     let response = test.inner.request(Some(test.client.clone()), &line, body.as_bytes()).await.unwrap();
     assert!(response.headers()["Warning"].to_str().unwrap().contains("the volume keeps its size"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn storage_class_names_the_zones_of_its_pool() {
+    let test = Test::with(World::with_pools());
+    let topology_of = async |class: &str| {
+        test.get(&format!("/apis/storage.k8s.io/v1/storageclasses/{class}")).await["allowedTopologies"].clone()
+    };
+    for (number, zone) in [(1, "east"), (2, "west")] {
+        let patch = Box::new(HostPatch { zone: Some(zone.parse().ok()), ..HostPatch::default() });
+        test.apply(Body::UpdateHost { host: host_uid(number), patch, expect: Precondition::default() });
+    }
+    assert_eq!(topology_of("nfs").await, Value::Null);
+    test.apply(StorageCommand::NotePools { host: host_uid(2), pools: Vec::new() }.into());
+    let east = json!([{"matchLabelExpressions": [{"key": "topology.kubernetes.io/zone", "values": ["east"]}]}]);
+    assert_eq!((topology_of("nfs").await, topology_of("local").await), (east, Value::Null));
 }

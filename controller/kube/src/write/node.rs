@@ -60,14 +60,20 @@ impl Api {
             let Source::Vm(source) = &found.source else { return Err(pod.not_found()) };
             evict_vm(draft, &call.client.actor, source)
         });
-        match done.await?.value {
-            Some(reason) => Err(try_again(reason)),
+        let answer = match done.await?.value {
+            Some(reason) => try_again(reason).to_response(),
             None => {
                 let status =
                     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-                Ok(response::json(201, &status))
+                response::json(201, &status)
             }
-        }
+        };
+        let warnings: Vec<_> = ["gracePeriodSeconds", "orphanDependents", "propagationPolicy"]
+            .into_iter()
+            .filter(|field| !options[field].is_null())
+            .map(|field| format!("deleteOptions.{field} has no effect: the VM leaves its host as its own spec says"))
+            .collect();
+        Ok(response::with_warnings(answer, &warnings))
     }
 }
 
