@@ -46,6 +46,10 @@ fn conflict(cluster: &Cluster, vm: &Vm, network: &Network, prefix: &IpNet) -> Op
     {
         return None;
     }
+    let host = vm.assignment.as_ref().and_then(|assignment| cluster.hosts.get(&assignment.host));
+    if let Some(host) = host.filter(|host| !host.inventory.has_release_0_3()) {
+        return Some(format!("its host {:?} routes no prefixes; upgrade berth-hostd there", host.meta.name));
+    }
     if !network.spec.is_overlay() {
         return Some(format!("{name:?} is a provider network, whose own routers decide"));
     }

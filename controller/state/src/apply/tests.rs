@@ -13,6 +13,7 @@ mod network_objects;
 mod networks;
 mod orphans;
 mod power;
+mod prefixes;
 mod projects;
 mod reasons;
 mod requests;
