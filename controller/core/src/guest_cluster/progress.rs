@@ -105,7 +105,7 @@ fn describe_node(facts: Facts<'_>, node: &mut GuestNode, has_api: bool) {
             if node.console.is_empty() {
                 "it boots".into()
             } else {
-                "its user data has not begun to run; a node image needs cloud-init and kubeadm".into()
+                "its user data has not begun to run: it boots slowly, or its image lacks cloud-init and kubeadm".into()
             }
         }
         (NodeStage::Waiting, _) if !has_api => "it waits for the API server".into(),

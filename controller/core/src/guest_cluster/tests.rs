@@ -1,16 +1,21 @@
-//! Admission of guest clusters, and the protection of their parts. The simulation tests the duty.
+//! Admission of guest clusters, the protection of their parts, and that of etcd's majority. The simulation tests the whole duty.
 
-use berth_model::guest_cluster::{GuestClusterPhase, PodNetwork};
+use berth_model::guest_cluster::{GuestCluster, GuestClusterPhase, NodeStage, PodNetwork};
 use berth_model::host::Inventory;
 use berth_model::network::{NetworkObjectKind, NetworkObjectSpec, Peer};
 use berth_model::project::QuotaResource;
 use berth_model::session::UserData;
 use berth_model::testing::{MachineShape, name, operator_actor};
-use berth_model::{Actor, Bytes, Name};
+use berth_model::{Actor, Bytes, Millis, Name};
 use berth_state::Body;
 use berth_state::testing::network::{create_object, pool};
 use berth_state::testing::{World, create_image_command, create_project_command};
 
+use super::actions::next_task;
+use super::findings::{Answer, Findings, Task};
+use super::parts::new_node;
+use super::plan::Facts;
+use super::port::{EtcdMember, Survey};
 use crate::admit::{GuestClusterRequest, NodePoolRequest, Target};
 use crate::in_memory::TestController;
 use crate::{Caller, Control};
@@ -235,4 +240,37 @@ async fn members_of_release_0_2_get_no_guest_cluster() {
         let error = control.create_guest_cluster(&operator(), &prod(), &request()).await.unwrap_err();
         assert!(error.message.contains(text), "{error:?}");
     }
+}
+
+#[tokio::test]
+async fn member_leaves_etcd_only_if_a_majority_stays() {
+    let view = controller().create_guest_cluster(&operator(), &prod(), &request()).await.unwrap().view;
+    // The first member is leaving, and the spec asks for three.
+    let may_leave = |health: &[bool]| {
+        let (mut cluster, mut survey) =
+            (GuestCluster::clone(view.guest_clusters.values().next().unwrap()), Survey::default());
+        let wall_clock = cluster.meta.created_at;
+        for (id, &is_healthy) in (0_u64..).zip(health) {
+            let pool = (&cluster.spec.control_plane, &cluster.spec.image);
+            let mut node = new_node(&cluster, &cluster.nodes, pool, id.into(), wall_clock).unwrap();
+            node.stage = if id == 0 { NodeStage::Leaving } else { NodeStage::Joined };
+            survey.members.push(EtcdMember {
+                id,
+                name: node.name.to_string(),
+                address: None,
+                is_learner: false,
+                is_healthy,
+            });
+            cluster.nodes.push(node);
+        }
+        let answer = Some(Answer { asked_at: Millis(0), server: cluster.nodes[1].name.clone(), survey });
+        let findings = Findings { answer, ..Findings::default() };
+        let facts = Facts { view: &view, cluster: &cluster, findings: &findings, now: Millis(0), wall_clock };
+        next_task(facts, None, true) == Some(Task::RemoveMember(0))
+    };
+    assert!(may_leave(&[true, true, true, true]));
+    assert!(may_leave(&[false, true, true]));
+    assert!(!may_leave(&[true, true, true]), "it has no successor");
+    assert!(!may_leave(&[true, false, true, true]), "another member does not work");
+    assert!(!may_leave(&[false, false, true]), "the survey cannot be right");
 }
