@@ -1,6 +1,7 @@
 //! API service for other controllers: tickets, checkpoints, status and access logs.
 
 use berth_control::{Consistency, Error, ErrorKind, admit};
+use berth_model::Actor;
 use berth_model::host::Liveness;
 use berth_model::vm::DomainState;
 use berth_pki::ticket::{self, Right, Ticket};
@@ -157,7 +158,10 @@ async fn sign_ticket(
     };
     let ticket = ticket::sign(&shared.peers.credentials, &ticket)
         .map_err(|failure| error::internal("cannot sign a ticket", &failure))?;
-    tracing::info!(vm.id = %vm.meta.uid, holder, actor = request.actor, "issued a ticket for {right}");
+    // The leader's probes would fill the log.
+    if request.actor != Actor::leader().to_string() {
+        tracing::info!(vm.id = %vm.meta.uid, holder, actor = request.actor, "issued a ticket for {right}");
+    }
     Ok(v1::IssueTicketResponse {
         ticket,
         host_address: host.address.clone(),

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
 use super::{
-    MAX_INPUT_BYTES, MAX_OUTPUT_BYTES, OpenStream, OutputSender, console_unavailable_error, output_message, send_end,
+    MAX_INPUT_BYTES, MAX_OUTPUT_BYTES, OpenStream, OutputSender, console_unavailable_error, is_logged, output_message,
+    send_end,
 };
 use crate::console::{Console, WriteLock};
 
@@ -80,7 +81,9 @@ struct Session {
 impl Session {
     async fn run(self, opened: OpenStream, shown: OutputSender) {
         let OpenStream { vm, host, actor, client_input, stop, _slot } = opened;
-        tracing::info!(vm.id = %vm, actor, writes = self.write_lock.is_some(), "console opened");
+        if is_logged(&actor) {
+            tracing::info!(vm.id = %vm, actor, writes = self.write_lock.is_some(), "console opened");
+        }
         let ended = tokio::select! {
             ended = self.send_output(vm.to_string(), host, &shown) => ended,
             ended = forward_input(self.write_lock.as_ref(), client_input) => ended,
@@ -92,7 +95,9 @@ impl Session {
         if let SessionEnd::Finished(reason, message) = ended {
             send_end(&shown, reason, message).await;
         }
-        tracing::info!(vm.id = %vm, actor, "console closed");
+        if is_logged(&actor) {
+            tracing::info!(vm.id = %vm, actor, "console closed");
+        }
     }
 
     /// Sends the guest's output, from the position that the client asked for, until the run of the VM ends.

@@ -7,7 +7,7 @@ use berth_proto::v1::host_attach_input::Input;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tonic::Streaming;
 
-use super::{MAX_INPUT_BYTES, MAX_OUTPUT_BYTES, OpenStream, OutputSender, output_message, send_end};
+use super::{MAX_INPUT_BYTES, MAX_OUTPUT_BYTES, OpenStream, OutputSender, is_logged, output_message, send_end};
 
 /// Why the connection ended: reason and message for the client.
 type EndReason = (Reason, String);
@@ -22,7 +22,9 @@ pub(super) async fn run(
     shown: OutputSender,
 ) -> bool {
     let OpenStream { vm, host, actor, client_input, stop, _slot } = opened;
-    tracing::info!(vm.id = %vm, actor, "{what} opened");
+    if is_logged(&actor) {
+        tracing::info!(vm.id = %vm, actor, "{what} opened");
+    }
     let first = v1::AttachOpened { vm: vm.to_string(), host, position: None };
     let _ = shown.try_send(Ok(output_message(Output::Opened(first)))); // never full: this is the first message
     let ended = tokio::select! {
@@ -37,7 +39,9 @@ pub(super) async fn run(
     if let Some((reason, message)) = ended {
         send_end(&shown, reason, message).await;
     }
-    tracing::info!(vm.id = %vm, actor, is_whole, "{what} closed");
+    if is_logged(&actor) {
+        tracing::info!(vm.id = %vm, actor, is_whole, "{what} closed");
+    }
     is_whole
 }
 

@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use berth_model::{Epoch, Incarnation, Stamp, VmUid};
+use berth_model::{Actor, Epoch, Incarnation, Stamp, VmUid};
 use berth_pki::ticket::{Right, Ticket, TicketVerifier};
 use berth_pki::{Accepted, Credentials, Identity, Role};
 use berth_proto::status::to_status;
@@ -238,7 +238,9 @@ impl HostAccessService for Service {
             Duration::from_millis(within_ms),
         );
         let what = operate::name(&operation);
-        tracing::info!(vm.id = %vm, actor = sanitised_actor(&actor), "{what}");
+        if is_logged(&actor) {
+            tracing::info!(vm.id = %vm, actor = sanitised_actor(&actor), "{what}");
+        }
         // Runs in its own task, so that a started operation completes even if the client disconnects.
         let operation_task = tokio::spawn(async move { guest.operate(operation).await });
         let done =
@@ -338,6 +340,11 @@ fn console_unavailable_error(message: String) -> Status {
 /// Limits the length of an actor's name, which is only used in logs and messages.
 fn sanitised_actor(actor: &str) -> String {
     actor.chars().filter(|letter| !letter.is_control()).take(100).collect()
+}
+
+/// The leader looks at guests every few seconds, for probes and guest clusters. That would fill the log.
+fn is_logged(actor: &str) -> bool {
+    actor != Actor::leader().to_string()
 }
 
 fn output_message(shown: Output) -> v1::AttachOutput {
