@@ -6,6 +6,7 @@ import { parseArgs } from "node:util";
 
 import type { Browser, Page } from "playwright-core";
 
+import { takeAll } from "./screenshots";
 import { waitForAllScripts } from "./support/actions";
 import { launch, logIn } from "./support/browser";
 import { type Cluster, SIZES, startCluster } from "./support/cluster";
@@ -107,6 +108,7 @@ async function measure(browser: Browser, clusters: readonly { cluster: Cluster; 
       heap_mb: await heapMegabytes(page, cluster.origin),
       script_kb: await scriptKilobytes(browser, cluster),
     });
+    await page.context().close();
   }
   return figures;
 }
@@ -128,7 +130,10 @@ function report(few: Figures, many: Figures, vms: number, asJson: boolean): bool
 export async function main(args: string[]): Promise<void> {
   const text = { type: "string" } as const;
   const flag = { type: "boolean", default: false } as const;
-  const { values } = parseArgs({ args, options: { json: flag, quick: flag, hosts: text, vms: text, linger: text } });
+  const { values } = parseArgs({
+    args,
+    options: { json: flag, quick: flag, hosts: text, vms: text, screenshots: text },
+  });
   const hosts = Number(values.hosts ?? (values.quick ? 20 : SIZES.huge.hosts));
   const vms = Number(values.vms ?? hosts * 50);
   const huge = await startCluster({ size: { hosts, vms }, onProgress: console.error });
@@ -142,12 +147,11 @@ export async function main(args: string[]): Promise<void> {
     ];
     const [few, many] = await measure(browser, clusters, values.quick ? 3 : 11);
     if (!few || !many || !report(few, many, vms, values.json)) process.exitCode = 1;
+    if (values.screenshots) await takeAll(browser, await huge.loginLink(), values.screenshots);
   } catch (error) {
     console.error(error);
     process.exitCode = 1;
   } finally {
-    await Promise.all([browser.close(), small.stop()]);
-    await new Promise((resolve) => setTimeout(resolve, Number(values.linger ?? 0) * 1000));
-    await huge.stop();
+    await Promise.all([browser.close(), small.stop(), huge.stop()]);
   }
 }

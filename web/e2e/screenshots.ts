@@ -56,7 +56,7 @@ async function takeWhole(page: Page, size: typeof DESKTOP, files: Partial<Record
   }
 }
 
-async function takeAll(browser: Browser, link: string, dir: string): Promise<void> {
+export async function takeAll(browser: Browser, link: string, dir: string): Promise<void> {
   const { page, problems } = await logIn(browser, link);
   const take = async (path: string) => {
     const file = (look: string) => join(dir, look, `${path.slice(1).replaceAll("/", "_") || "overview"}.png`);

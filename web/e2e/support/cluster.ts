@@ -22,6 +22,9 @@ export const SIZES = {
   huge: { hosts: 1000, vms: 50_000 },
 };
 
+/** So many connect at once. With a thousand, they give up before an unoptimised controller has answered, and try again. */
+const HOSTS_PER_FLEET = 100;
+
 export interface Options {
   /** One of `SIZES`, or numbers of hosts and VMs that are like those of the huge cluster. */
   size: keyof typeof SIZES | { hosts: number; vms: number };
@@ -132,24 +135,12 @@ export class Cluster {
     ];
     writeFileSync(file, lines.join("\n"));
     const images = IMAGES.flatMap(({ sha256, bytes }) => ["--image", `${sha256}:${bytes}`]);
-    // The last host has a process of its own, so that it can be lost alone.
-    for (const [first, size] of [
-      [1, count - 1],
-      [count, 1],
-    ].filter(([, hosts]) => hosts !== 0)) {
-      const words = [
-        "--backend",
-        "sim",
-        "--first",
-        `${first}`,
-        "--fleet",
-        `${size}`,
-        "--log",
-        "warn",
-        "--config",
-        file,
-      ];
-      this.#fleets.push(startDaemon("berth-hostd", [...words, ...images], join(this.dir, "hosts.log")));
+    for (let started = 0; started < count; started += HOSTS_PER_FLEET) {
+      const size = Math.min(HOSTS_PER_FLEET, count - started);
+      const fleet = ["--backend", "sim", "--first", `${started + 1}`, "--fleet", `${size}`, ...images];
+      const words = [...fleet, "--log", "warn", "--config", file];
+      this.#fleets.push(startDaemon("berth-hostd", words, join(this.dir, "hosts.log")));
+      await this.#waitForReport(hostName(started + size - 1));
     }
     let [reported, pageToken] = [0, ""];
     const haveReported = async () => {
@@ -164,10 +155,12 @@ export class Cluster {
     await until(`the hosts in ${this.dir} have reported`, haveReported, 60_000 + count * 500);
   }
 
-  /** Kills the daemon of the last host. The cluster notices within a minute. */
-  async loseHost(): Promise<void> {
-    const last = this.#fleets.at(-1);
-    if (last) await kill(last);
+  #waitForReport(name: string): Promise<void> {
+    const hasReported = async () => {
+      const { host } = await this.api.call(HostService.method.getHost, { name });
+      return Object.keys(host?.images ?? {}).length > 0;
+    };
+    return until(`${name} in ${this.dir} has reported`, hasReported, 180_000);
   }
 
   async stop(): Promise<void> {
