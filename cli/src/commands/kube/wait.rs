@@ -94,6 +94,9 @@ fn show_progress(progress: &mut Progress<'_>, cluster: &GuestClusterView, shown_
         }
     }
     progress.update_once(&status.message);
+    if status.phase == "Deleting" {
+        return;
+    }
     for (node, text) in status.nodes.iter().filter_map(|node| Some((node, console(node)?))) {
         if shown_consoles.insert(node.name.clone()) {
             progress.print_once(&text);

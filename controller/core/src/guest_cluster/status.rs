@@ -163,8 +163,9 @@ fn deletion_steps(view: &Cluster, cluster: &GuestCluster, nodes: &[NodeStatus]) 
         let reason = object.progress.obstacle.as_ref().map_or("it is being deleted", |(_, reason)| reason);
         format!("{}: {reason}", object.key())
     });
-    vec![
-        step("nodes", nodes.first().map(|node| format!("{} left; {}: {}", nodes.len(), node.name, node.message))),
-        step("volumes and services", object),
-    ]
+    let left = nodes.first().map(|node| match node.message.as_str() {
+        "" => format!("{} left", nodes.len()),
+        message => format!("{} left; {}: {message}", nodes.len(), node.name),
+    });
+    vec![step("nodes", left), step("volumes and services", object)]
 }

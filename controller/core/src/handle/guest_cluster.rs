@@ -168,8 +168,12 @@ impl Control {
         let request = parts::vm_request(trial, cluster, &node, &[]);
         let context = format!("the pool {} cannot get {what}", pool.name);
         let planned = self.plan_vm(trial, index, &Actor::leader(), &request);
-        let explanation =
-            planned.map_err(|error| Error { message: format!("{context}: {}", error.message), ..error })?.explanation;
+        let with_context = |error: Error| {
+            let is_quota = error.code == "BE-2052";
+            let remark = if is_quota { "; what it uses includes the earlier nodes of this request" } else { "" };
+            Error { message: format!("{context}: {}{remark}", error.message), ..error }
+        };
+        let explanation = planned.map_err(with_context)?.explanation;
         if explanation.best_candidate().is_none() {
             let refusals = explanation
                 .hosts
@@ -182,7 +186,7 @@ impl Control {
                 "BE-2091",
                 format!("{context}, because no host has room: {reasons}"),
             )
-            .hint("ask for fewer or smaller nodes, or add a host; 'berth host capacity' shows what is free"));
+            .hint("ask for fewer or smaller nodes, loosen their rules, or add a host; 'berth host capacity' shows what is free"));
         }
         cluster.nodes.push(node);
         Ok(())
