@@ -8,7 +8,9 @@ use berth_control::ports::{BmcAccess, CallError, CpuUse, Hosts, Readable};
 use berth_model::Uid;
 use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
-use berth_model::storage::{BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus};
+use berth_model::storage::{
+    BackupAnswer, BackupCall, BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus,
+};
 use berth_pki::ticket::Right;
 use berth_proto::v1;
 use berth_proto::v1::host_usage_service_client::HostUsageServiceClient;
@@ -42,6 +44,10 @@ impl Hosts for GrpcHosts {
 
     async fn check_backups(&self, host: &Host, check: &BackupCheck) -> Result<BTreeMap<Uid, String>, CallError> {
         self.storage.check_backups(host, check).await.map_err(|status| to_call_error(&status))
+    }
+
+    async fn call_backup_pool(&self, host: &Host, call: &BackupCall) -> Result<BackupAnswer, CallError> {
+        self.storage.call_backup_pool(host, call).await.map_err(|status| to_call_error(&status))
     }
 
     async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, CallError> {

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use berth_model::failover::WitnessCall;
 use berth_model::host::Host;
 use berth_model::storage::{
-    BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Progress, Task, TaskStatus,
+    BackupAnswer, BackupCall, BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Progress, Task,
+    TaskStatus,
 };
 use berth_model::{Name, Uid};
 use berth_pki::ticket::{self, Right, Ticket};
@@ -140,6 +141,14 @@ impl StorageHosts {
             self.call_within(LISTING_TIMEOUT, host, |mut client| async move { client.check_backups(request).await });
         let mut reasons = call.await?.reasons;
         Ok(check.backups.iter().filter_map(|backup| Some((*backup, reasons.remove(backup.as_str())?))).collect())
+    }
+
+    pub(crate) async fn call_backup_pool(&self, host: &Host, call: &BackupCall) -> Result<BackupAnswer, Status> {
+        let request = v1::HostBackupCall::from(call);
+        let call = self.call_within(LISTING_TIMEOUT, host, |client| async move {
+            client.max_decoding_message_size(MAX_LISTING_BYTES).call_backup_pool(request).await
+        });
+        call.await?.try_into().map_err(|error| invalid_answer(&error))
     }
 
     pub(crate) async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, Status> {

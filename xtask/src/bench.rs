@@ -27,6 +27,8 @@ pub(crate) enum Args {
     Disk(Options),
     /// Compare import, clone and first boot of an image with curl, qemu-img, cp and plain QEMU. Needs root
     Storage(Options),
+    /// Compare encrypted backups and restores of a disk image with restic, which must be installed
+    Backup(Options),
     /// Compare TCP between guests on two hosts with a VXLAN that was set up by hand. Needs root
     Network(Options),
     /// Compare a live migration with `virsh migrate --tls`: total time, and the gap that a ping sees. Needs root
@@ -68,6 +70,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         Args::VmStart(options) => ("vm-start", fleet, options),
         Args::Disk(options) => ("disk", fleet, options),
         Args::Storage(options) => ("storage", fleet, options),
+        Args::Backup(options) => ("backup", &fleet[..1], options),
         Args::Network(options) => ("network", &fleet[..1], options),
         Args::Migration(options) => {
             ("migration", &["berth-bench", "berth-cli", "berth-controller", "berth-hostd"], options)

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod account;
+pub(crate) mod backup;
 pub(crate) mod catalog;
 pub(crate) mod cd;
 pub(crate) mod clone;
@@ -188,7 +189,7 @@ pub(crate) enum Command {
     ///
     /// For the state of the controllers, see 'berth cluster backup'.
     #[command(subcommand)]
-    Backup(snapshot::Verb),
+    Backup(backup::Verb),
     /// Manage pools, in which disks and backups are stored
     #[command(subcommand)]
     Pool(pool::Verb),

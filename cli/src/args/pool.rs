@@ -13,7 +13,7 @@ use super::volume::IoLimitArgs;
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
     /// Create a pool, and wait until the hosts have checked it
-    Create(Create),
+    Create(Box<Create>),
     /// List pools with their space
     #[command(alias = "ls")]
     List,
@@ -43,7 +43,18 @@ pub(crate) enum Verb {
     },
     /// Delete a pool that no volume, snapshot or storage class uses
     #[command(alias = "rm")]
-    Delete(ObjectArgs),
+    Delete {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// Forget the backups in the pool, and leave their files; a read-only pool always does
+        #[arg(long)]
+        keep_backups: bool,
+    },
+    /// Print the key of an encrypted backup pool; keep it outside the cluster
+    Key {
+        /// Name of the pool
+        name: String,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -74,6 +85,15 @@ pub(crate) struct Create {
     /// For s3: region of the bucket [default: us-east-1]
     #[arg(long)]
     pub(crate) region: Option<String>,
+    /// For backups: secret with the key that encrypts them, 64 hexadecimal digits, as NAME or PROJECT/NAME
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) key_secret: Option<String>,
+    /// For backups: list and restore those of another cluster, and write nothing
+    #[arg(long)]
+    pub(crate) read_only: bool,
+    /// For backups: continue those of another cluster, which can then no longer use the location
+    #[arg(long, conflicts_with = "read_only")]
+    pub(crate) take_over: bool,
     /// Limit for the sizes of all disks together, relative to the capacity [default: 400%]
     #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit)]
     pub(crate) overcommit: Option<u32>,

@@ -1,4 +1,4 @@
-//! Arguments of `berth snapshot` and `berth backup`, which have the same verbs.
+//! Arguments of `berth snapshot`, most of which `berth backup` has too.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,6 +12,25 @@ use super::common::{JobWaitArgs, ListArgs, ObjectArgs, parse_key_value};
 pub(crate) enum Verb {
     /// Create {a_kind} of a volume or of all disks of a VM, also while it runs
     Create(Create),
+    /// Restore the original disks from {a_kind}; their VM must be stopped. On a terminal, this asks for confirmation
+    Restore(Restore),
+    #[command(flatten)]
+    Shared(SharedVerb),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) waiting: JobWaitArgs,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum SharedVerb {
     /// List {kinds} with their sources and sizes
     #[command(alias = "ls")]
     List(ListArgs),
@@ -19,16 +38,6 @@ pub(crate) enum Verb {
     Show {
         /// Name of the {kind}
         name: String,
-    },
-    /// Restore the original disks from {a_kind}; their VM must be stopped. On a terminal, this asks for confirmation
-    Restore {
-        #[command(flatten)]
-        object: ObjectArgs,
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
-        #[command(flatten)]
-        waiting: JobWaitArgs,
     },
     /// Create a VM from {a_kind} of a VM; for one disk, use 'berth volume create --from-snapshot'
     Clone {

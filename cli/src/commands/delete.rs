@@ -164,7 +164,9 @@ async fn request_deletion(session: &mut Session<'_>, object: &Object, entry: &De
         Object::Secret(_) => {
             delete!(secret::service_client, delete_secret, v1::DeleteSecretRequest { write, project, name })
         }
-        Object::Pool(_) => delete!(pool::service_client, delete_pool, v1::DeletePoolRequest { write, name }),
+        Object::Pool(_) => {
+            delete!(pool::service_client, delete_pool, v1::DeletePoolRequest { write, name, keep_backups: false })
+        }
         Object::StorageClass(_) => {
             delete!(pool::service_client, delete_storage_class, v1::DeleteStorageClassRequest { write, name })
         }

@@ -305,6 +305,7 @@ async fn forms_of_storage_do_what_their_requests_do() {
         "DeleteVolume" DeleteVolumeRequest { project: "shop", name: "a" };
         "CreateSnapshot" CreateSnapshotRequest { project: "shop", name: "a", vm: "web", freeze_ms: 0, labels: labels() };
         "CreateSnapshot" CreateSnapshotRequest { project: "shop", name: "a", volume: "data", backup: true, pool: "vault" };
+        "VerifyBackup" VerifyBackupRequest { project: "shop", name: "a" };
         "RestoreSnapshot" RestoreSnapshotRequest { project: "shop", name: "a" };
         "DeleteSnapshot" DeleteSnapshotRequest { project: "shop", name: "a" };
         "CreatePool" + manifest CreatePoolRequest { name: "nfs", spec: pool };

@@ -4,6 +4,7 @@ mod account;
 mod apply;
 mod audit;
 mod authority;
+mod backup;
 mod budget;
 mod capacity;
 mod cluster;
@@ -199,8 +200,8 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                 image_args::Verb::Delete { name, request_id } => image::delete::run(session, name, request_id).await,
             }
         }
-        Command::Snapshot(verb) => Box::pin(snapshot::run(Session::open(global, printer)?, verb, false)).await,
-        Command::Backup(verb) => Box::pin(snapshot::run(Session::open(global, printer)?, verb, true)).await,
+        Command::Snapshot(verb) => Box::pin(snapshot::run(Session::open(global, printer)?, verb)).await,
+        Command::Backup(verb) => Box::pin(backup::run(global, printer, verb)).await,
         Command::Pool(verb) => Box::pin(pool::run(Session::open(global, printer)?, verb)).await,
         Command::StorageClass(verb) => Box::pin(storageclass::run(Session::open(global, printer)?, verb)).await,
         Command::Job(verb) => Box::pin(job::run(Session::open(global, printer)?, verb)).await,

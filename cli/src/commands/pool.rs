@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use berth_model::storage::PoolAccess;
 use berth_proto::v1;
 use berth_proto::v1::pool_service_client::PoolServiceClient;
 use berth_view::pool::PoolSpecView;
@@ -32,7 +33,7 @@ pub(super) fn check_command(name: &str) -> String {
 
 pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
     match verb {
-        Verb::Create(args) => create(&mut session, args).await?,
+        Verb::Create(args) => create(&mut session, *args).await?,
         Verb::List => {
             let request = v1::ListPoolsRequest { consistency: session.consistency() };
             let answer = send!(session, &RequestKind::Read, service_client, list_pools, request)?;
@@ -55,13 +56,19 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
                 overcommit_percent: overcommit,
                 add_devices: devices,
                 witness_lun,
+                ..Default::default()
             };
             let pool = from_answer(send!(session, &kind, service_client, update_pool, request)?)?;
             session.print(&pool, |_| format!("updated pool {}\n", pool.metadata.name))?;
         }
-        Verb::Delete(object) => {
+        Verb::Key { name } => {
+            let request = v1::GetPoolRequest { consistency: session.consistency(), name };
+            let answer = send!(session, &RequestKind::Read, service_client, export_pool_key, request)?;
+            session.printer.print_bytes(&answer.key)?;
+        }
+        Verb::Delete { object, keep_backups } => {
             let (write, kind) = object_write(&object, check_command(&object.name));
-            let request = v1::DeletePoolRequest { write, name: object.name.clone() };
+            let request = v1::DeletePoolRequest { write, name: object.name.clone(), keep_backups };
             send!(session, &kind, service_client, delete_pool, request)?;
             session.print_text(&format!("deleted pool {}\n", object.name))?;
         }
@@ -97,18 +104,37 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         url,
         secret,
         region,
+        key_secret,
+        read_only,
+        take_over,
         overcommit,
         no_wait,
         wait_timeout,
         request_id,
     } = args;
-    let secret = secret.map(|secret| qualified_secret(&session.global.project, secret));
-    let spec =
-        PoolSpecView { kind, path, thin_pool, devices, url, region, secret, overcommit_percent: overcommit, witness };
+    let [secret, key] =
+        [secret, key_secret].map(|name| name.map(|name| qualified_secret(&session.global.project, name)));
+    let access = (read_only || take_over)
+        .then(|| if read_only { PoolAccess::ReadOnly } else { PoolAccess::TakeOver }.name().into());
+    let spec = PoolSpecView {
+        kind,
+        path,
+        thin_pool,
+        devices,
+        url,
+        region,
+        secret,
+        overcommit_percent: overcommit,
+        witness,
+        access,
+        key,
+        schedules: None,
+    };
+    let has_newer_settings = spec.has_newer_settings();
     let spec = spec
         .to_wire(false)
         .map_err(|reason| Failure::usage(reason).hint("see the examples in 'berth pool create --help'"))?;
-    if !spec.witness_lun.is_empty() {
+    if has_newer_settings {
         migration::require_support(session).await?;
     }
     let (write, kind) = plain_write(request_id.as_deref(), check_command(&name));
@@ -135,7 +161,8 @@ pub(super) async fn wait_until_checked(
     let started = Instant::now();
     let pool = loop {
         let pool = get(session, name).await?;
-        if pool.status.hosts.iter().all(|host| host.checked || offline.contains(&host.host))
+        let is_being_read = pool.status.being_read && pool.status.ready_hosts > 0;
+        if !is_being_read && pool.status.hosts.iter().all(|host| host.checked || offline.contains(&host.host))
             || started.elapsed() >= timeout
         {
             break pool;
@@ -153,6 +180,11 @@ pub(super) async fn wait_until_checked(
     }
     for problem in problems {
         session.printer.print_warning(&format!("pool {name} is not ready on {problem}"));
+    }
+    if pool.status.being_read {
+        session
+            .printer
+            .print_warning(&format!("pool {name} is still being read, so not all its backups are listed yet"));
     }
     Ok(pool)
 }

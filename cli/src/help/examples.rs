@@ -131,7 +131,10 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         &[
             "berth pool create vault --kind backup-directory --path /mnt/backups",
             "berth backup create web-1-monday --vm web-1",
-            "berth backup clone web-1-monday web-2",
+            "berth backup restore web-1-monday",
+            "berth backup restore web-1-monday --name web-2 --halted",
+            "berth backup schedule create nightly -l backup=daily --at 02:00 --keep-daily 7",
+            "berth backup extract /mnt/backups web-1-monday web-1.raw",
         ],
     ),
     ("berth pool", &["berth pool create fast --kind directory --path /srv/nvme", "berth pool show fast"]),

@@ -5,7 +5,7 @@ use berth_view::spec::ByteAmount;
 use berth_view::{PoolView, StorageClassView};
 
 use super::table::{Cell, Table, Tone, single_line};
-use super::{Style, data_size, fields, indented, text_or_dash, yes_or_no};
+use super::{Style, backup, data_size, fields, indented, text_or_dash, yes_or_no};
 
 pub(crate) fn list(pools: &[PoolView], style: Style) -> String {
     let mut table = Table::new(["NAME", "KIND", "HOSTS", "CAPACITY", "FREE", "BOOKED", "LOCATION"]);
@@ -51,16 +51,21 @@ pub(crate) fn show(pool: &PoolView, style: Style) -> String {
     ];
     rows.extend(spec.region.clone().map(|region| ("Region", region)));
     rows.extend(spec.secret.clone().map(|secret| ("Secret", secret)));
+    rows.extend(spec.key.as_ref().map(|key| ("Encrypted", format!("with the key in secret {key}"))));
+    rows.extend(spec.access.clone().map(|access| ("Access", access)));
+    rows.extend(status.being_read.then(|| ("Backups", "not all are listed yet".into())));
     rows.push(("Shared", yes_or_no(status.shared).into()));
     rows.extend(["Capacity", "Free", "Booked"].into_iter().zip(space(status.space)));
     rows.extend(spec.overcommit_percent.map(|percent| ("Overcommit", format!("{percent}%"))));
     rows.extend(spec.witness.clone().map(|device| ("Witness", device)));
     rows.push(("Revision", metadata.revision.to_string()));
     let problems: String = status.hosts.iter().filter(|host| !host.ready).map(|host| problem(host) + "\n").collect();
+    let schedules: Vec<_> = backup::schedules_of(pool).collect();
     let sections = [
         ("Hosts that can use it", ready_hosts(pool, style)),
         ("Hosts that cannot", problems),
         ("LUNs", luns(pool, style)),
+        ("Schedules", if schedules.is_empty() { String::new() } else { backup::schedules(&schedules, style) }),
     ];
     let sections = sections.iter().filter(|(_, text)| !text.is_empty());
     sections.fold(fields(&rows), |all, (heading, text)| format!("{all}\n{heading}\n{}", indented(text)))

@@ -92,6 +92,10 @@ pub(crate) fn show(snapshot: &SnapshotView, style: Style) -> String {
         ("Consistency", consistency(snapshot)),
         ("Created", time_with_age(metadata.created_at, style)),
     ];
+    if !spec.schedule.is_empty() {
+        rows.push(("Schedule", spec.schedule.clone()));
+    }
+    rows.extend(status.verified_at.map(|time| ("Verified", time_with_age(time, style))));
     for disk in status.disks.iter().filter(|disk| !disk.damage.is_empty()) {
         rows.push(("Damage", single_line(format!("{}: {}", disk.volume, disk.damage))));
     }

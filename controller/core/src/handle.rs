@@ -1,6 +1,7 @@
 //! [`Control`], the one handle behind all APIs. Each submodule has the changes to one kind of object.
 
 mod account;
+mod backup;
 mod catalog;
 mod draft;
 mod drain;

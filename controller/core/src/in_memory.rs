@@ -8,7 +8,9 @@ use async_trait::async_trait;
 use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
 use berth_model::session::UserData;
-use berth_model::storage::{BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus};
+use berth_model::storage::{
+    BackupAnswer, BackupCall, BackupCheck, DiskListing, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus,
+};
 use berth_model::testing::NOW;
 use berth_model::{Millis, Sealed, Term, Timestamp, Uid};
 use berth_state::invariants::check_invariants;
@@ -132,6 +134,10 @@ impl Hosts for SilentHosts {
     }
 
     async fn check_backups(&self, _: &Host, _: &BackupCheck) -> Result<BTreeMap<Uid, String>, CallError> {
+        pending().await
+    }
+
+    async fn call_backup_pool(&self, _: &Host, _: &BackupCall) -> Result<BackupAnswer, CallError> {
         pending().await
     }
 

@@ -11,6 +11,8 @@
 //! and directories that they have already.
 
 mod agenda;
+mod backup_lists;
+mod backup_schedules;
 mod bmc_checks;
 mod directories;
 mod drains;
@@ -26,6 +28,7 @@ mod rebalance;
 mod request;
 mod run;
 mod search;
+mod state_backups;
 mod streams;
 
 use berth_model::{ClusterId, Millis};
@@ -53,6 +56,9 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(guards::Guards::default()),
         AnyDuty::new(fencing::Fencing::new(now)),
         AnyDuty::new(bmc_checks::BmcChecks::default()),
+        AnyDuty::new(backup_lists::BackupLists::default()),
+        AnyDuty::new(backup_schedules::BackupSchedules::default()),
+        AnyDuty::new(state_backups::StateBackups::default()),
     ]
 }
 

@@ -6,6 +6,7 @@
 //! waits, sends and proposes is kept small.
 
 pub mod admit;
+pub mod backups;
 pub mod browse;
 pub mod capacity;
 pub mod checkpoints;

@@ -9,7 +9,8 @@ use berth_model::host::Host;
 use berth_model::image::Sha256Digest;
 use berth_model::session::UserData;
 use berth_model::storage::{
-    BackupCheck, DiskListing, DiskLocation, DiskSearch, Peer, PoolOnHost, PoolProbe, Task, TaskStatus,
+    BackupAnswer, BackupCall, BackupCheck, DiskListing, DiskLocation, DiskSearch, Peer, PoolOnHost, PoolProbe, Task,
+    TaskStatus,
 };
 use berth_model::{Millis, Sealed, Term, Timestamp, Uid};
 pub use berth_planner::CpuUse;
@@ -136,6 +137,8 @@ pub trait Hosts: Send + Sync + 'static {
 
     /// Returns the damaged backups, each with the reason.
     async fn check_backups(&self, host: &Host, check: &BackupCheck) -> Result<BTreeMap<Uid, String>, CallError>;
+
+    async fn call_backup_pool(&self, host: &Host, call: &BackupCall) -> Result<BackupAnswer, CallError>;
 
     async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, CallError>;
 

@@ -52,6 +52,7 @@ write_requests! {
     v1::MigrateVmRequest, v1::CancelMigrationRequest, v1::PutMigrationPolicyRequest, v1::DeleteMigrationPolicyRequest,
     v1::UpdateClusterMobilityRequest, v1::RebalanceRequest,
     v1::RestoreSnapshotRequest, v1::DeleteSnapshotRequest, v1::CancelJobRequest,
+    v1::RestoreBackupRequest, v1::VerifyBackupRequest,
     v1::UpdateFailoverSettingsRequest, v1::SuspendFailoverRequest, v1::ResumeFailoverRequest, v1::SetBmcRequest,
     v1::RemoveBmcRequest,
     v1::CreateLoginLinkRequest, v1::EndSessionRequest,

@@ -59,6 +59,7 @@ pub(super) fn answer(answer: &Answer, request_id: String) -> Response<v1::JobAns
         job: job.map(|job| to_wire(&answer.view, job)),
         revision: answer.revision.0,
         request_id,
+        warnings: Vec::new(),
     })
 }
 
@@ -72,7 +73,7 @@ impl JobService for Service {
             Some(job) => with_progress(&self.0, &view, job).await,
             None => to_wire(&view, &forgotten_job(&view, first)),
         };
-        Ok(Response::new(v1::JobAnswer { job: Some(job), revision: view.revision.0, request_id: String::new() }))
+        Ok(Response::new(v1::JobAnswer { job: Some(job), revision: view.revision.0, ..Default::default() }))
     }
 
     async fn list_jobs(&self, request: Request<v1::ListJobsRequest>) -> Result<Response<v1::ListJobsResponse>, Status> {

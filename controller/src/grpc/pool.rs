@@ -1,19 +1,20 @@
 //! API service for pools and storage classes.
 
-use berth_control::admit::{self, CreatePool, CreateStorageClass};
+use berth_control::admit::{self, BackupPoolRequest, CreatePool, CreateStorageClass, ScheduleChanges, ScheduleRequest};
 use berth_control::storage::{UsableClass, usable_classes};
 use berth_control::{Answer, Error, ErrorKind};
 use berth_model::access::Right;
 use berth_model::host::{Host, Liveness};
-use berth_model::storage::{Pool, PoolKind, PoolOnHost, StorageClassSpec};
+use berth_model::storage::{BackupSchedule, Pool, PoolKind, PoolOnHost, StorageClassSpec};
 use berth_model::volume::IoLimits;
-use berth_model::{Bytes, Meta};
+use berth_model::{Bytes, Meta, Millis, Name};
 use berth_proto::v1;
 use berth_proto::v1::pool_service_server::PoolService;
 use berth_state::Cluster;
 use tonic::{Request, Response, Status};
 
-use super::{ServiceContext, caller, error};
+use super::{ServiceContext, auth, caller, error};
+use crate::access_log::AccessLogEntry;
 
 pub(super) struct Service(pub(super) ServiceContext);
 
@@ -23,6 +24,9 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
         kind: kind.name().into(),
         overcommit_percent: pool.spec.overcommit_percent,
         witness_lun: pool.witness_lun.clone().unwrap_or_default(),
+        access: pool.backups.access.name().into(),
+        key: pool.backups.key.as_ref().map(|key| format!("{}/{}", key.project, key.name)).unwrap_or_default(),
+        schedules: pool.backups.schedules.iter().map(schedule_to_wire).collect(),
         ..Default::default()
     };
     match kind.clone() {
@@ -53,6 +57,57 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
         ready_hosts,
         space,
         hosts,
+        being_read: pool.backups.is_being_read,
+        state_saved_at_ms: pool
+            .backups
+            .state_saved_at
+            .iter()
+            .map(|(schedule, at)| (schedule.to_string(), at.as_millis()))
+            .collect(),
+    }
+}
+
+fn schedule_to_wire((name, schedule): (&Name, &BackupSchedule)) -> v1::BackupSchedule {
+    let BackupSchedule { vms, project, saves_state, every, at, retention, verify_every, max_running, bandwidth } =
+        schedule.clone();
+    v1::BackupSchedule {
+        name: name.to_string(),
+        selector: vms.map(|selector| selector.to_text()),
+        project: project.map(|project| project.to_string()).unwrap_or_default(),
+        cluster_state: saves_state,
+        every_ms: every.0,
+        at_ms: at.0,
+        retention: Some(retention.into()),
+        verify_every_ms: verify_every.unwrap_or_default().0,
+        max_running,
+        bandwidth_bytes: bandwidth.unwrap_or_default().0,
+    }
+}
+
+fn schedule_request(wire: v1::BackupSchedule) -> ScheduleRequest {
+    let v1::BackupSchedule {
+        name,
+        selector,
+        project,
+        cluster_state,
+        every_ms,
+        at_ms,
+        retention,
+        verify_every_ms,
+        max_running,
+        bandwidth_bytes,
+    } = wire;
+    ScheduleRequest {
+        name,
+        selector,
+        project,
+        saves_state: cluster_state,
+        every: Millis(every_ms),
+        at: Millis(at_ms),
+        retention: retention.unwrap_or_default().into(),
+        verify_every: Millis(verify_every_ms),
+        max_running,
+        bandwidth: Bytes(bandwidth_bytes),
     }
 }
 
@@ -113,10 +168,27 @@ fn class_answer(answer: &Answer, name: &str, request_id: String) -> Response<v1:
 impl PoolService for Service {
     async fn create_pool(&self, request: Request<v1::CreatePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("CreatePool", request)?;
-        let v1::StoragePoolSpec { kind, location, devices, region, secret, overcommit_percent, witness_lun } =
-            request.spec.ok_or_else(|| error::missing("spec"))?;
+        let v1::StoragePoolSpec {
+            kind,
+            location,
+            devices,
+            region,
+            secret,
+            overcommit_percent,
+            witness_lun,
+            access,
+            key,
+            schedules,
+        } = request.spec.ok_or_else(|| error::missing("spec"))?;
+        let backups =
+            BackupPoolRequest { access, key, schedules: schedules.into_iter().map(schedule_request).collect() };
         let request = CreatePool { name: request.name, kind, location, devices, region, secret, overcommit_percent };
-        let done = self.0.cluster_handle.create_pool(&caller, &request, &witness_lun).await.map_err(error::status)?;
+        let done = self
+            .0
+            .cluster_handle
+            .create_pool(&caller, &request, &witness_lun, &backups)
+            .await
+            .map_err(error::status)?;
         Ok(pool_answer(&done, &request.name, id))
     }
 
@@ -148,6 +220,7 @@ impl PoolService for Service {
     async fn update_pool(&self, request: Request<v1::UpdatePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("UpdatePool", request)?;
         let target = caller::target(request.write.as_ref(), "", &request.name);
+        let put = request.put_schedules.into_iter().map(schedule_request).collect();
         let done = self
             .0
             .cluster_handle
@@ -157,6 +230,7 @@ impl PoolService for Service {
                 request.overcommit_percent,
                 &request.add_devices,
                 request.witness_lun.as_deref(),
+                &ScheduleChanges { put, remove: request.remove_schedules },
             )
             .await
             .map_err(error::status)?;
@@ -166,8 +240,25 @@ impl PoolService for Service {
     async fn delete_pool(&self, request: Request<v1::DeletePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("DeletePool", request)?;
         let target = caller::target(request.write.as_ref(), "", &request.name);
-        let done = self.0.cluster_handle.delete_pool(&caller, &target).await.map_err(error::status)?;
+        let done =
+            self.0.cluster_handle.delete_pool(&caller, &target, request.keep_backups).await.map_err(error::status)?;
         Ok(pool_answer(&done, &request.name, id))
+    }
+
+    async fn export_pool_key(&self, request: Request<v1::GetPoolRequest>) -> Result<Response<v1::PoolKey>, Status> {
+        let from = auth::client_address(&request);
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let name = admit::parse_name("pool name", &request.name).map_err(error::status)?;
+        let key = self.0.cluster_handle.pool_key(&reader, &name).map_err(error::status)?;
+        self.0.access_log.record(AccessLogEntry {
+            actor: reader.actor().to_string(),
+            from,
+            method: "PoolService/ExportPoolKey".into(),
+            about: name.to_string(),
+            outcome: "ok".into(),
+            ..AccessLogEntry::default()
+        });
+        Ok(Response::new(v1::PoolKey { key: key.0 }))
     }
 
     async fn create_storage_class(

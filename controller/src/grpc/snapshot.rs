@@ -1,9 +1,12 @@
 //! API service for snapshots and backups.
 
-use berth_control::admit::{self, CreateSnapshot, Target};
-use berth_model::Millis;
+use berth_control::Caller;
+use berth_control::admit::{self, CreateSnapshot, RestoreOptions, Target};
+use berth_control::backups::{BackupsByVm, VmBackups};
 use berth_model::access::Right;
 use berth_model::storage::{Snapshot, SnapshotConsistency, SnapshotDisk};
+use berth_model::vm::Vm;
+use berth_model::{Millis, Timestamp};
 use berth_proto::v1;
 use berth_proto::v1::snapshot_service_server::SnapshotService;
 use berth_state::Cluster;
@@ -38,10 +41,45 @@ pub(super) fn to_wire(view: &Cluster, snapshot: &Snapshot) -> v1::Snapshot {
         meta: Some((&snapshot.meta).into()),
         vm: snapshot.vm.as_ref().map(|vm| vm.name.to_string()).unwrap_or_default(),
         disks: snapshot.disks.iter().map(disk_to_wire).collect(),
-        ready: snapshot.is_written() && snapshot.damage.is_empty(),
+        ready: snapshot.is_good(),
         backup: snapshot.is_backup(),
         consistency: consistency.into(),
         consistency_reason: reason.into(),
+        schedule: snapshot.facts.schedule.as_ref().map(|(name, _)| name.to_string()).unwrap_or_default(),
+        verified_at_ms: snapshot.facts.verified_at.map(Timestamp::as_millis),
+    }
+}
+
+fn vm_backups_to_wire(vm: &Vm, backups: VmBackups<'_>) -> v1::VmBackups {
+    let VmBackups { good, damaged, latest, verified_at, schedules } = backups;
+    let names = |only_overdue: bool| {
+        let listed = schedules.iter().filter(|(_, _, is_overdue)| *is_overdue || !only_overdue);
+        listed.map(|(pool, name, _)| format!("{pool}/{name}")).collect()
+    };
+    v1::VmBackups {
+        project: vm.meta.project.to_string(),
+        vm: vm.meta.name.to_string(),
+        good: good.try_into().unwrap_or(u32::MAX),
+        damaged: damaged.try_into().unwrap_or(u32::MAX),
+        latest: latest.map(|backup| backup.meta.name.to_string()).unwrap_or_default(),
+        backed_up_at_ms: latest.map(|backup| backup.meta.created_at.as_millis()),
+        verified_at_ms: verified_at.map(Timestamp::as_millis),
+        schedules: names(false),
+        overdue: names(true),
+    }
+}
+
+impl Service {
+    async fn restore(
+        &self,
+        caller: &Caller,
+        request_id: String,
+        target: &Target,
+        options: &RestoreOptions,
+    ) -> Result<Response<v1::JobAnswer>, Status> {
+        let restored = Box::pin(self.0.cluster_handle.restore(&self.0.hosts, caller, target, options)).await;
+        let (done, warnings) = restored.map_err(error::status)?;
+        Ok(job::answer(&done, request_id).map(|answer| v1::JobAnswer { warnings, ..answer }))
     }
 }
 
@@ -53,7 +91,7 @@ impl SnapshotService for Service {
         request: Request<v1::CreateSnapshotRequest>,
     ) -> Result<Response<v1::JobAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("CreateSnapshot", request)?;
-        let v1::CreateSnapshotRequest { write: _, project, name, labels, vm, volume, pool, backup, freeze_ms } =
+        let v1::CreateSnapshotRequest { write: _, project, name, labels, vm, volume, pool, backup, freeze_ms, full } =
             request;
         let request = CreateSnapshot {
             project,
@@ -63,6 +101,7 @@ impl SnapshotService for Service {
             volume,
             pool,
             is_backup: backup,
+            is_full: full,
             freeze: freeze_ms.map(Millis),
         };
         let done = self.0.cluster_handle.create_snapshot(&caller, &request).await.map_err(error::status)?;
@@ -105,7 +144,63 @@ impl SnapshotService for Service {
     ) -> Result<Response<v1::JobAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("RestoreSnapshot", request)?;
         let target = caller::target(request.write.as_ref(), &request.project, &request.name);
-        let done = self.0.cluster_handle.restore_snapshot(&caller, &target).await.map_err(error::status)?;
+        self.restore(&caller, id, &target, &RestoreOptions::default()).await
+    }
+
+    async fn restore_backup(
+        &self,
+        request: Request<v1::RestoreBackupRequest>,
+    ) -> Result<Response<v1::JobAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("RestoreBackup", request)?;
+        let v1::RestoreBackupRequest {
+            write,
+            project,
+            name,
+            volume,
+            new_name,
+            new_project,
+            networks,
+            storage_class,
+            keep_volumes,
+            halted,
+        } = request;
+        let options = RestoreOptions {
+            volume,
+            name: new_name,
+            project: new_project,
+            networks,
+            storage_class,
+            keeps_volumes: keep_volumes,
+            is_halted: halted,
+        };
+        self.restore(&caller, id, &caller::target(write.as_ref(), &project, &name), &options).await
+    }
+
+    async fn list_vm_backups(
+        &self,
+        request: Request<v1::ListSnapshotsRequest>,
+    ) -> Result<Response<v1::ListVmBackupsResponse>, Status> {
+        let (reader, request) = caller::parse_read_request(&self.0, request).await?;
+        let project = page::parse_project(&request.project)?;
+        let (_, with_vms) = reader.authorise_list(Right::VmRead, project.as_ref()).map_err(error::status)?;
+        let (view, with_backups) = reader.authorise_list(Right::VolumeRead, project.as_ref()).map_err(error::status)?;
+        let after = vm_wire::parse_page_token(&request.page_token)?;
+        let vms = view
+            .vms_by_name(project.as_ref(), after.as_ref())
+            .filter(|vm| with_vms.contains(&vm.meta.project) && with_backups.contains(&vm.meta.project));
+        let (vms, next_page_token) = page::take(vms, request.page_size, |vm| page::token_of(&vm.meta));
+        let (backups, now) = (BackupsByVm::new(view, project.as_ref()), crate::environment::now());
+        let vms = vms.into_iter().map(|vm| vm_backups_to_wire(vm, backups.status(vm, now))).collect();
+        Ok(Response::new(v1::ListVmBackupsResponse { vms, next_page_token, revision: view.revision.0 }))
+    }
+
+    async fn verify_backup(
+        &self,
+        request: Request<v1::VerifyBackupRequest>,
+    ) -> Result<Response<v1::JobAnswer>, Status> {
+        let (caller, id, request) = caller::parse_write_request("VerifyBackup", request)?;
+        let target = caller::target(request.write.as_ref(), &request.project, &request.name);
+        let done = self.0.cluster_handle.verify_backup(&caller, &target).await.map_err(error::status)?;
         Ok(job::answer(&done, id))
     }
 

@@ -4,6 +4,7 @@
 //! `scraper` and `operator`. All metrics are listed in `packaging/monitoring/metrics/controller.txt`.
 
 mod api;
+mod backups;
 mod cluster;
 mod failover;
 mod guest_clusters;
@@ -27,6 +28,7 @@ pub(crate) fn register(metrics: &Metrics, log: &berth_raft::Handle, control: &Co
         registry.register_collector(Box::new(cluster::ClusterCollector(control.clone())));
         registry.register_collector(Box::new(failover::FailoverCollector(control.clone())));
         registry.register_collector(Box::new(guest_clusters::GuestClusterCollector(control.clone())));
+        registry.register_collector(Box::new(backups::BackupCollector(control.clone())));
         let control = control.clone();
         registry.register_collector(Box::new(mobility::MobilityCollector(move || control.mobility_metrics())));
     });

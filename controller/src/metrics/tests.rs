@@ -18,6 +18,7 @@ use berth_state::mobility::MigrationCommand;
 use berth_state::testing::World;
 use berth_state::testing::drain::start_drain;
 use berth_state::testing::network::{create_object, pool};
+use berth_state::testing::storage::{daily_schedule, put_schedule};
 
 use super::*;
 use crate::connector::TlsConnector;
@@ -61,6 +62,24 @@ fn migrations_and_drains_have_values() {
         (r#"berth_drain_remaining_vms{node="h1",state="Running"}"#, " 2"),
     ] {
         assert!(text.lines().any(|line| line.starts_with(start) && line.ends_with(end)), "{start}{end} in\n{text}");
+    }
+}
+
+/// A schedule that has saved nothing yet.
+fn backup_metrics() -> Metrics {
+    let mut world = World::with_pools();
+    world.add_vm(1, vm_spec(1, Bytes::mib(64)));
+    world.apply_ok(put_schedule(daily_schedule()));
+    let (control, metrics) = (TestController::new(&world.cluster, |_, _| {}).control, Metrics::new("berth-controller"));
+    metrics.register(|registry| registry.register_collector(Box::new(backups::BackupCollector(control))));
+    metrics
+}
+
+#[tokio::test]
+async fn schedule_without_backups_is_overdue() {
+    let text = backup_metrics().text();
+    for name in ["berth_backup_overdue_vms", "berth_backup_state_overdue"] {
+        assert!(text.contains(&format!(r#"{name}{{pool="vault",schedule="nightly"}} 1"#)), "{text}");
     }
 }
 
@@ -139,8 +158,9 @@ async fn metric_names_match_list() {
     for metric in ["raft_peer_lag_entries gauge", "raft_peer_silent_milliseconds gauge"] {
         names = names.replace(metric, &format!("{metric} peer"));
     }
-    // Nor do the labels of migrations, drains and guest clusters.
-    let with_labels = [busy_metrics(), guest_cluster_metrics().await].map(|metrics| metrics.describe_metrics());
+    // Nor do the labels of migrations, drains, backups and guest clusters.
+    let with_labels =
+        [busy_metrics(), backup_metrics(), guest_cluster_metrics().await].map(|metrics| metrics.describe_metrics());
     for labelled in with_labels.concat().lines() {
         let without_labels: Vec<&str> = labelled.split(' ').take(2).collect();
         names = names.replace(&format!("{}\n", without_labels.join(" ")), &format!("{labelled}\n"));

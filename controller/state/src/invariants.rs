@@ -264,7 +264,9 @@ fn check_storage(cluster: &Cluster, broken: &mut Vec<String>) {
     let mut unique = std::collections::BTreeSet::new();
     let spare = cluster.migrations_under_way().flat_map(|migration| spare_files(migration));
     for file in volumes.chain(snapshots.chain(removed).chain(spare).cloned()) {
-        if cluster.pool(&file.pool).is_none() || !unique.insert(file.device.unwrap_or_else(|| file.id.to_string())) {
+        // A cluster may have a backup pool and a copy of it.
+        let key = (file.series.map(|_| file.pool.clone()), file.device.unwrap_or_else(|| file.id.to_string()));
+        if cluster.pool(&file.pool).is_none() || !unique.insert(key) {
             broken.push(format!("disk {} has no pool, has two owners, or is removed while it is in use", file.id));
         }
     }

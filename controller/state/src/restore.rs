@@ -57,6 +57,7 @@ pub fn start_next_incarnation(cluster: &Cluster, now: Timestamp, random: u64, at
         renewed.hosts.insert(*uid, Arc::new(host));
     }
     end_migrations(&mut renewed, at);
+    renewed.forget_running_backups();
     renewed.orphan_placements = OrdMap::new();
     renewed.cancel_drains_after_restore(at);
     // Join tokens and links may have been used since the backup, and sessions ended. Controllers start new access logs.

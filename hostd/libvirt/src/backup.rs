@@ -34,6 +34,8 @@ pub struct BackupDisk {
     pub bitmap: String,
     /// Name of the bitmap of the previous backup.
     pub parent_bitmap: Option<String>,
+    /// Names of further bitmaps that stay, for backups into other pools.
+    pub other_bitmaps: Vec<String>,
 }
 
 /// Where a disk can be read.
@@ -58,15 +60,17 @@ impl LibvirtBackend {
             let (socket, is_fragile) = (export_socket(domain)?, crashes_at_disconnect(domain)?);
             // A new bitmap starts before the moment of the backup and the old one is read after it, so neither misses a write.
             let mut parents = Vec::new();
-            for BackupDisk { disk, bitmap, parent_bitmap, .. } in &disks {
-                let (node, kept) = remove_bitmaps(domain, disk, |name| Some(name) == parent_bitmap.as_deref())?;
+            for BackupDisk { disk, bitmap, parent_bitmap, other_bitmaps, .. } in &disks {
+                let is_needed = |name: &str| parent_bitmap.iter().chain(other_bitmaps).any(|needed| needed == name);
+                let (node, kept) = remove_bitmaps(domain, disk, is_needed)?;
                 let is_persistent = disk.kind == DiskKind::Qcow2File;
                 monitor(
                     domain,
                     "block-dirty-bitmap-add",
                     &json!({ "node": node, "name": bitmap, "persistent": is_persistent }),
                 )?;
-                parents.push(kept.first().map(|name| json!({ "node": node, "name": name })));
+                let parent = parent_bitmap.as_ref().filter(|name| kept.contains(name));
+                parents.push(parent.map(|name| json!({ "node": node, "name": name })));
             }
             start_exports(domain, &socket, disks.iter().map(|backup| (&backup.disk, &*backup.scratch_file)))?;
             let export = |(BackupDisk { disk, scratch_file, .. }, parent): (&BackupDisk, Option<Value>)| {

@@ -71,6 +71,7 @@ fn changes_since_backup(vm: &TestVm) -> Vec<Option<Vec<u64>>> {
         scratch_file: vm.host.root.join(format!("files/scratch{number}")),
         bitmap: "berth-next".into(),
         parent_bitmap: Some(BACKUP_BITMAP.into()),
+        other_bitmaps: Vec::new(),
     };
     let exports = vm.backend.begin_backup(vm.uid(), vm.files.volumes.iter().enumerate().map(request).collect());
     let changes = |export: BackupExport| {

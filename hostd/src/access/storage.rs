@@ -8,7 +8,7 @@ use std::time::Duration;
 use berth_model::Name;
 use berth_model::failover::WitnessCall;
 use berth_model::image::Sha256Digest;
-use berth_model::storage::{BackupCheck, DiskLocation, DiskSearch, PoolProbe};
+use berth_model::storage::{BackupCall, BackupCheck, DiskLocation, DiskSearch, PoolProbe};
 use berth_pki::ticket::{Right, TicketVerifier};
 use berth_proto::convert::parse_field;
 use berth_proto::status::to_status;
@@ -123,6 +123,15 @@ impl HostStorageService for Service {
         let damaged = spawn_blocking(move || tasks.check_backups(&check)).await.map_err(panicked)?.map_err(failed)?;
         let reasons = damaged.into_iter().map(|(backup, reason)| (backup.to_string(), reason)).collect();
         Ok(Response::new(v1::HostBackupDamage { reasons }))
+    }
+
+    async fn call_backup_pool(
+        &self,
+        request: Request<v1::HostBackupCall>,
+    ) -> Result<Response<v1::HostBackupAnswer>, Status> {
+        let (tasks, call) = (Arc::clone(&self.tasks), BackupCall::try_from(request.into_inner()).map_err(invalid)?);
+        let answer = spawn_blocking(move || tasks.call_backup_pool(&call)).await.map_err(panicked)?.map_err(failed)?;
+        Ok(Response::new((&answer).into()))
     }
 
     async fn list_disks(&self, request: Request<v1::HostDiskSearch>) -> Result<Response<v1::HostDiskListing>, Status> {

@@ -1,29 +1,31 @@
 //! Writes, restores and deletes backups.
 //!
 //! Each backup starts a dirty bitmap in its volume, named after it. The next one reads only the blocks in the bitmap of its
-//! parent. That bitmap stays until the backup after it, so a failed backup does not make the next one a full one.
+//! parent. That bitmap stays until the backup after it, so a failed backup does not make the next one a full one. Each pool has
+//! its own parent.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use berth_backup::{
-    Access, BackupId, Control, Credentials, Export, Location, NbdServer, Parent, Repository, TargetContent,
+    Access, BackupId, Control, Credentials, Export, Key, Location, NbdServer, Parent, Repository, TargetContent,
 };
 use berth_hoststorage::disk::{Content, Disk};
 use berth_libvirt::backup::{BITMAP_PREFIX, BackupDisk};
 use berth_libvirt::killpoint::reached;
 use berth_model::session::UserData;
 use berth_model::storage::{
-    BackupCheck, CopiedDisk, CopyMethod, CopyTask, DiskLocation, JobResult, PoolKind, PoolRef, Provenance,
-    SnapshotConsistency,
+    BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupCheck, CopiedDisk, CopyMethod, CopyTask, DiskLocation,
+    JobResult, PoolAccess, PoolKind, PoolRef, Provenance, SnapshotConsistency,
 };
 use berth_model::{Bytes, Millis, Uid, VmUid};
 
 use super::copy::full_copy;
-use super::guest_export;
 use super::outcome::{Result, failure, require};
 use super::tasks::{Entry, Tasks};
+use super::{POLL_INTERVAL, guest_export};
 
 /// A backup of a running guest ends before its scratch files fill their pool, which would pause the guest.
 const MIN_SCRATCH_SPACE: Bytes = Bytes::mib(32);
@@ -37,7 +39,12 @@ struct Input<'a> {
 }
 
 impl Tasks {
-    pub(super) fn repository(&self, pool: &PoolRef, secret: Option<&UserData>) -> Result<Repository> {
+    pub(super) fn repository(
+        &self,
+        pool: &PoolRef,
+        secret: Option<&UserData>,
+        access: &BackupAccess,
+    ) -> Result<Repository> {
         let location = match pool.kind.clone() {
             PoolKind::BackupDirectory { path } => Location::Directory(path.into()),
             PoolKind::S3 { url, region, secret: name } => {
@@ -56,13 +63,17 @@ impl Tasks {
             | PoolKind::LvmThin { .. }
             | PoolKind::Block { .. } => return Err(failure!("pool {} holds no backups", pool.name)),
         };
-        Ok(Repository::new(location, pool.uid))
+        let repository = match access.access {
+            PoolAccess::Own | PoolAccess::TakeOver => Repository::new(location, pool.uid),
+            PoolAccess::ReadOnly => Repository::read_only(location, self.suspect_chunks.clone()),
+        };
+        Ok(repository.with_key(access.key.as_ref().map(|key| Key::parse(&key.0)).transpose()?))
     }
 
     fn open_backup(&self, entry: &Entry, location: &DiskLocation) -> Result<(Repository, BackupId)> {
         let series = location.file.series.ok_or_else(|| failure!("the backup names no volume"))?.0;
         Ok((
-            self.repository(&location.pool, entry.task().secret.as_ref())?,
+            self.repository(&location.pool, entry.task().secret.as_ref(), &entry.task().access)?,
             BackupId { series, backup: location.file.id },
         ))
     }
@@ -74,8 +85,36 @@ impl Tasks {
 
     /// Returns the backups that are known to be damaged, each with the reason. Blocks.
     pub fn check_backups(&self, check: &BackupCheck) -> Result<BTreeMap<Uid, String>> {
-        let BackupCheck { pool, secret, series, backups } = check;
-        Ok(self.repository(pool, secret.as_ref())?.find_damage(series.0, backups)?)
+        let BackupCheck { pool, secret, access, series, backups } = check;
+        Ok(self.repository(pool, secret.as_ref(), access)?.find_damage(series.0, backups)?)
+    }
+
+    /// Blocks.
+    pub fn call_backup_pool(&self, call: &BackupCall) -> Result<BackupAnswer> {
+        let BackupCall { pool, secret, access, action } = call;
+        let (repository, mut answer) = (self.repository(pool, secret.as_ref(), access)?, BackupAnswer::default());
+        match action {
+            BackupAction::List { after } => (answer.listed, answer.next) = repository.list(*after)?,
+            BackupAction::Read { disks, with_seed } => answer.found = repository.read(disks, *with_seed)?,
+            BackupAction::Describe(description) => repository.write_description(description)?,
+            BackupAction::SaveState(part) => repository.save_state(part)?,
+        }
+        Ok(answer)
+    }
+
+    /// Goes on after a damaged disk, so that the next backup repairs all of them.
+    pub(super) fn verify_backup(&self, entry: &Entry, disks: &[DiskLocation], bandwidth: Option<Bytes>) -> Result<()> {
+        let mut result = Ok(());
+        for disk in disks {
+            let ((repository, id), started) = (self.open_backup(entry, disk)?, Instant::now());
+            let progress = |done, total| {
+                entry.monitor.report("verifying", done, Some(total));
+                keep_rate(entry, started, done, bandwidth);
+            };
+            let verified = repository.verify(id, Control { cancel: &entry.monitor.is_cancelled, progress: &progress });
+            result = result.and(verified);
+        }
+        Ok(result?)
     }
 
     /// Restores a backup into the disk that `create` makes for its size. Returns its firmware state.
@@ -128,10 +167,11 @@ impl Tasks {
             let source = self.open_source(entry, location, copy.source_volume.is_none())?;
             let firmware = self.firmware_of(vm, copy, &source)?;
             let (bitmap, parent_bitmap) = (bitmap_name(copy.target.file.id), copy.parent.map(bitmap_name));
+            let other_bitmaps: Vec<_> = copy.backup.other_parents.iter().copied().map(bitmap_name).collect();
             if let Some(disk) = attached.iter().find(|disk| disk.path == source.path && !disk.is_read_only) {
                 let scratch_file = source.scratch_path();
                 let _ = std::fs::remove_file(&scratch_file); // exists only after a power cut
-                requests.push(BackupDisk { disk: disk.clone(), scratch_file, bitmap, parent_bitmap });
+                requests.push(BackupDisk { disk: disk.clone(), scratch_file, bitmap, parent_bitmap, other_bitmaps });
                 live.push((copy, source, firmware, result));
                 continue;
             }
@@ -139,7 +179,7 @@ impl Tasks {
             // A disk that takes no bitmap, because its pool is full or a guest reads it, still gets its backup.
             let has_parent = copy.source_volume.is_some()
                 && !source.is_device()
-                && source.start_bitmap(&bitmap, parent_bitmap.as_deref()).unwrap_or(false);
+                && source.start_bitmap(&bitmap, parent_bitmap.as_deref(), &other_bitmaps).unwrap_or(false);
             reached("backup: started");
             let _lock = source.lock()?;
             *result = Some(self.back_up_offline(
@@ -207,10 +247,12 @@ impl Tasks {
     ) -> Result<CopiedDisk> {
         let (repository, id) = self.open_backup(entry, &copy.target)?;
         let parent = copy.parent.zip(input.bitmap).map(|(backup, bitmap)| Parent { backup, bitmap });
-        let is_full = AtomicBool::new(false);
+        let parent = parent.filter(|_| !copy.backup.is_full);
+        let (is_full, started) = (AtomicBool::new(false), Instant::now());
         let progress = |done, total| {
             entry.monitor.report("backing up", done, Some(total));
             reached("backup: writing");
+            keep_rate(entry, started, done, copy.backup.bandwidth);
             if live_disks.iter().any(lacks_scratch_space) {
                 is_full.store(true, Ordering::Relaxed);
                 entry.monitor.cancel();
@@ -234,6 +276,7 @@ impl Tasks {
                 method: CopyMethod::Incremental,
                 reason: format!("{} were read for the changes since the previous backup", summary.read),
             },
+            (false, ..) if copy.backup.is_full => full_copy("a full backup was requested".into()),
             (false, None, _) => full_copy("it is the first backup of the volume in this pool".into()),
             (false, Some(_), None) => {
                 full_copy("the changes since the previous backup are unknown, as after a crash, move or restore".into())
@@ -247,6 +290,14 @@ impl Tasks {
 
     fn nbd_socket(&self, entry: &Entry) -> Result<PathBuf> {
         Ok(entry.create_work_dir(&self.config.run_dir)?.join("nbd"))
+    }
+}
+
+/// Waits until `done` bytes are within the limit per second.
+fn keep_rate(entry: &Entry, started: Instant, done: u64, bandwidth: Option<Bytes>) {
+    let Some(millis) = bandwidth.and_then(|limit| done.saturating_mul(1000).checked_div(limit.0)) else { return };
+    while started.elapsed() < Duration::from_millis(millis) && entry.monitor.check().is_ok() {
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

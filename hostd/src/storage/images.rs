@@ -244,6 +244,7 @@ fn needs_image(work: &Work, digest: Sha256Digest) -> bool {
         | Work::FetchImage { .. }
         | Work::RemoveImages(_)
         | Work::SaveFirmware { .. }
+        | Work::Verify { .. }
         | Work::Delete(_) => false,
     }
 }

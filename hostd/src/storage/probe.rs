@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use berth_model::host::StoragePool;
-use berth_model::storage::{PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
+use berth_model::storage::{PoolAccess, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -16,6 +16,8 @@ use super::outcome::{Result, failure};
 use super::tasks::Tasks;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Claiming a bucket takes a dozen requests, one after the other. The leader waits 15 s.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the answer of an S3 store counts, because each request may cost money.
 const S3_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -27,7 +29,8 @@ impl Tasks {
         let (pool, no_answer) = (probe.pool.uid, no_answer_text(&probe.pool));
         let last =
             Arc::clone(&lock(&self.known_pools).entry(pool).or_insert_with(|| (probe.pool.clone(), Arc::default())).1);
-        let answer = timeout(PROBE_TIMEOUT, async {
+        let claims_bucket = probe.may_initialise && matches!(probe.pool.kind, PoolKind::S3 { .. });
+        let answer = timeout(if claims_bucket { CLAIM_TIMEOUT } else { PROBE_TIMEOUT }, async {
             let mut last = last.lock_owned().await;
             spawn_blocking(move || {
                 if let (PoolKind::S3 { .. }, Some((request, time, state))) = (&probe.pool.kind, &*last)
@@ -52,15 +55,20 @@ impl Tasks {
     }
 
     fn pool_state(&self, probe: &PoolProbe) -> Result<PoolOnHost> {
-        let state = if let PoolKind::S3 { .. } = probe.pool.kind {
+        // The probe of a directory writes to it.
+        let state = if matches!(probe.pool.kind, PoolKind::S3 { .. }) || probe.access.access == PoolAccess::ReadOnly {
             let capabilities = PoolCapabilities { thin: true, ..PoolCapabilities::default() };
             PoolOnHost::Ready { space: StoragePool::default(), capabilities, devices: Vec::new() }
         } else {
             self.storage.pools.probe(probe)?.state()?
         };
         if probe.pool.kind.is_for_backups() {
-            let repository = self.repository(&probe.pool, probe.secret.as_ref())?;
-            if probe.may_initialise { repository.write_marker() } else { repository.check_marker() }?;
+            let repository = self.repository(&probe.pool, probe.secret.as_ref(), &probe.access)?;
+            match probe.access.access {
+                PoolAccess::Own if probe.may_initialise => repository.write_marker()?,
+                PoolAccess::TakeOver if probe.may_initialise => repository.take_over()?,
+                PoolAccess::Own | PoolAccess::TakeOver | PoolAccess::ReadOnly => repository.check_marker()?,
+            }
         }
         Ok(state)
     }

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use berth_backup::SuspectChunks;
 use berth_hoststorage::StorageError;
 use berth_hoststorage::directory::Directory;
 use berth_hoststorage::monitor::Monitor;
@@ -67,13 +68,14 @@ pub struct Tasks {
     pub(super) credentials: Credentials,
     pub(super) schedule_thaw: ThawScheduler,
     pub(super) known_pools: Mutex<HashMap<Uid, (PoolRef, LastProbe)>>,
+    pub(super) suspect_chunks: SuspectChunks,
     /// Held by whoever works on the guest of a VM.
     pub(super) guest_locks: Mutex<HashMap<VmUid, Arc<Mutex<()>>>>,
     /// When the bandwidth limit allows the next bytes to another host.
     pub(super) next_transfer: Mutex<Instant>,
     pub(super) entries: Mutex<HashMap<Uid, Arc<Entry>>>,
     /// Limit how many tasks of each [`Queue`] work at the same time.
-    slots: [Semaphore; 5],
+    slots: [Semaphore; 6],
 }
 
 impl fmt::Debug for Tasks {
@@ -88,6 +90,7 @@ enum Queue {
     Fetches,
     Copies,
     Backups,
+    Verifications,
     Quick,
 }
 
@@ -105,6 +108,7 @@ impl Queue {
                 Self::Quick
             }
             Work::Copy { .. } | Work::Export(_) => Self::Copies,
+            Work::Verify { .. } => Self::Verifications,
             Work::Delete(disk) if disk.pool.kind.is_for_backups() => Self::Backups,
             Work::Delete(_) | Work::RemoveImages(_) | Work::SaveFirmware { .. } => Self::Quick,
         }
@@ -166,6 +170,7 @@ impl Tasks {
             credentials,
             schedule_thaw,
             known_pools: Mutex::default(),
+            suspect_chunks: SuspectChunks::default(),
             guest_locks: Mutex::default(),
             next_transfer: Mutex::new(Instant::now()),
             entries: Mutex::default(),
@@ -285,6 +290,7 @@ impl Tasks {
             Work::RemoveImages(digests) => self.remove_images(entry, digests)?,
             Work::SaveFirmware { vm, disk } => self.storage.prepare_departure(*vm, disk)?,
             Work::Delete(disk) if disk.pool.kind.is_for_backups() => self.delete_backup(entry, disk)?,
+            Work::Verify { disks, bandwidth } => self.verify_backup(entry, disks, *bandwidth)?,
             Work::Delete(disk) => self.storage.disk(disk)?.remove()?,
             Work::Export(disk) => self.export(entry, disk)?,
         }

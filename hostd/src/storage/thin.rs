@@ -48,6 +48,7 @@ impl Tasks {
             scratch_file: copy.source.scratch_path(),
             bitmap: bitmap(round),
             parent_bitmap: round.checked_sub(1).map(bitmap),
+            other_bitmaps: Vec::new(),
         };
         let export = self
             .storage

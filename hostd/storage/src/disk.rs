@@ -257,9 +257,11 @@ impl Disk {
         Ok(length)
     }
 
-    /// Starts a dirty bitmap in a qcow2 file, and removes all others but `parent`. Returns whether that one is complete.
-    pub fn start_bitmap(&self, name: &str, parent: Option<&str>) -> Result<bool, StorageError> {
-        let has_parent = qemu_img::remove_bitmaps(&self.path, |found| Some(found) == parent)?;
+    /// Starts a dirty bitmap in a qcow2 file, and removes all but `parent` and `others`. Returns whether `parent` is
+    /// complete.
+    pub fn start_bitmap(&self, name: &str, parent: Option<&str>, others: &[String]) -> Result<bool, StorageError> {
+        let is_needed = |found: &str| Some(found) == parent || others.iter().any(|other| other == found);
+        let has_parent = qemu_img::remove_bitmaps(&self.path, is_needed)?.iter().any(|kept| Some(&**kept) == parent);
         qemu_img::change_bitmap(&self.path, "--add", name).map(|()| has_parent)
     }
 

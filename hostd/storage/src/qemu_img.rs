@@ -79,20 +79,20 @@ pub(crate) fn change_bitmap(path: &Path, operation: &str, name: &str) -> Result<
     run("bitmap", [operation, "--image-opts", "--", &file_options(path, ImageFormat::Qcow2, None), name]).map(drop)
 }
 
-/// Removes the dirty bitmaps of a qcow2 file, except complete ones that `keep` accepts. Returns whether it kept one.
-pub(crate) fn remove_bitmaps(path: &Path, keep: impl Fn(&str) -> bool) -> Result<bool, StorageError> {
+/// Removes the dirty bitmaps of a qcow2 file, except complete ones that `keep` accepts. Returns those.
+pub(crate) fn remove_bitmaps(path: &Path, keep: impl Fn(&str) -> bool) -> Result<Vec<String>, StorageError> {
     let info = run("info", ["--output=json", "--image-opts", &file_options(path, ImageFormat::Qcow2, None)])?;
     let info: Value = serde_json::from_str(&info)
         .map_err(|error| StorageError::QemuImg { action: "info", message: error.to_string() })?;
-    let mut has_kept = false;
+    let mut kept = Vec::new();
     for bitmap in info["format-specific"]["data"]["bitmaps"].as_array().into_iter().flatten() {
         let name = bitmap["name"].as_str().unwrap_or_default();
         // After a crash of QEMU, it also has the flag `in-use`.
         if keep(name) && bitmap["flags"] == serde_json::json!(["auto"]) {
-            has_kept = true;
+            kept.push(name.to_owned());
         } else {
             change_bitmap(path, "--remove", name)?;
         }
     }
-    Ok(has_kept)
+    Ok(kept)
 }

@@ -114,7 +114,7 @@ impl Host {
         }
         let started = Instant::now();
         loop {
-            match self.tasks.run(Task { id, work: work.clone(), secret: None, is_cancelled: false }).await {
+            match self.tasks.run(Task::new(id, work.clone())).await {
                 TaskStatus::Ended(result) => return result,
                 TaskStatus::Running(progress) => assert!(started.elapsed() < Duration::from_secs(100), "{progress:?}"),
             }
@@ -228,7 +228,7 @@ impl GuestAccess for NoGuests {
 }
 
 pub(crate) fn first_probe(pool: &PoolRef) -> PoolProbe {
-    PoolProbe { pool: pool.clone(), may_initialise: true, proof: None, secret: None }
+    PoolProbe { may_initialise: true, ..PoolProbe::of(pool.clone()) }
 }
 
 pub(crate) fn new_id() -> Uid {
@@ -268,6 +268,7 @@ pub(crate) fn copy(source: &DiskLocation, target: &DiskLocation) -> CopyTask {
         is_snapshot: false,
         owner: None,
         replaced: None,
+        backup: berth_model::storage::BackupOptions::default(),
     }
 }
 

@@ -40,7 +40,7 @@ impl Repository {
         if attachment.is_some_and(|attachment| attachment.len() > MAX_ATTACHMENT_BYTES) {
             return Err(BackupError::Invalid("the firmware state is larger than the limit of 16 MiB".to_owned()));
         }
-        let store = self.open(control.cancel)?;
+        let store = self.open_for_writing(control.cancel)?;
         let mut disk = Disk::connect(export, parent.map(|parent| parent.bitmap.as_str()))?;
         let layout = Layout::new(disk.size());
         let parent = match parent.filter(|_| disk.has_bitmap()) {
@@ -68,7 +68,7 @@ impl Repository {
         let (disk, collected) = (Mutex::new(disk), Mutex::new(collected));
         self.in_parallel(&to_read, control.cancel, |store, &index| {
             let data = lock(&disk).read(layout.offset(index), layout.length(index))?;
-            let digest = (!is_zero(&data)).then(|| chunk::sha256(&data));
+            let digest = (!is_zero(&data)).then(|| store.chunk_name(&data));
             let mut stored = 0;
             if let Some(digest) = digest.filter(|digest| lock(&collected).claimed.insert(*digest)) {
                 // An existing chunk is verified, so that a full backup repairs damage instead of inheriting it.
@@ -101,7 +101,7 @@ impl Repository {
             incremental: parent.is_some(),
             sha256: chunk::sha256(&manifest),
         };
-        // Opened again, because the directory may have been unmounted meanwhile.
+        // Opened again, because the directory may have been unmounted or taken over meanwhile.
         self.open(control.cancel)?.put(&manifest_key(id), manifest)?;
         Ok(summary)
     }

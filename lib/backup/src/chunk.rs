@@ -1,4 +1,4 @@
-//! Stores and loads chunks: one zstd frame each, named after the SHA-256 of the uncompressed data.
+//! Stores and loads chunks: one zstd frame each, named after a hash of the uncompressed data.
 //!
 //! Equal data has the same name, so the backups of a series share it without counting references, and each load can be
 //! verified.
@@ -77,7 +77,7 @@ pub(crate) fn load(
     let Some(compressed) = store.get(&key(series, digest))? else { return Ok(None) };
     zstd::bulk::decompress(&compressed, length)
         .ok()
-        .filter(|data| data.len() == length && sha256(data) == digest)
+        .filter(|data| data.len() == length && store.chunk_name(data) == digest)
         .map(Some)
         .ok_or_else(|| BackupError::Damaged(format!("chunk {digest} does not match its checksum")))
 }

@@ -3,25 +3,34 @@
 //! A damaged chunk gets a marker, which every host sees. The chunk itself stays, because the fault may have been in reading
 //! it. A missing chunk needs no marker.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::OnceLock;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, OnceLock};
 
 use berth_model::Uid;
 use berth_model::image::Sha256Digest;
 
+use crate::catalog::load_description;
 use crate::manifest::Manifest;
-use crate::repository::{Store, load_manifest};
+use crate::repository::{Store, load_manifest, lock};
 use crate::{BackupError, BackupId, Repository, chunk};
+
+/// Stands in for the markers in pools that are only read.
+#[derive(Clone, Default, Debug)]
+pub struct SuspectChunks(Arc<Mutex<HashSet<Sha256Digest>>>);
 
 /// Loads the chunks of one backup, and goes on after damage. If only the first damaged chunk were known, its repair would
 /// make the backup look whole.
-#[derive(Default)]
-pub(crate) struct ChunkLoader {
+pub(crate) struct ChunkLoader<'a> {
+    repository: &'a Repository,
     first_damage: OnceLock<String>,
 }
 
-impl ChunkLoader {
+impl<'a> ChunkLoader<'a> {
+    pub(crate) fn new(repository: &'a Repository) -> Self {
+        Self { repository, first_damage: OnceLock::new() }
+    }
+
     /// The data counts only as long as [`Self::check`] succeeds.
     pub(crate) fn load(
         &self,
@@ -34,7 +43,9 @@ impl ChunkLoader {
             Ok(Some(data)) => return Ok(data),
             Ok(None) => missing_text(digest),
             Err(BackupError::Damaged(damage)) => {
-                if let Err(error) = store.put(&chunk::damage_marker_key(series, digest), Vec::new()) {
+                if self.repository.pool.is_none() {
+                    lock(&self.repository.suspects.0).insert(digest);
+                } else if let Err(error) = store.put(&chunk::damage_marker_key(series, digest), Vec::new()) {
                     return Err(BackupError::Damaged(format!("{damage}, and cannot be marked ({error})")));
                 }
                 damage
@@ -54,14 +65,18 @@ impl ChunkLoader {
 impl Repository {
     /// Those of these backups that are known to be damaged, each with the reason.
     ///
-    /// It reads their manifests and the marked chunks, but no others. A chunk that is whole again loses its marker.
+    /// It reads their manifests, their descriptions and the marked chunks, but no others. A chunk that is whole again loses its marker.
     pub fn find_damage(&self, series: Uid, backups: &[Uid]) -> Result<BTreeMap<Uid, String>, BackupError> {
         let never_cancelled = AtomicBool::new(false);
         let store = self.open(&never_cancelled)?;
-        let mut search = Search { store: &*store, chunks: chunk::list(&*store, series)?, confirmed: HashMap::new() };
+        let mut chunks = chunk::list(&*store, series)?;
+        chunks.marked.extend(lock(&self.suspects.0).iter());
+        let mut search =
+            Search { store: &*store, is_read_only: self.pool.is_none(), chunks, confirmed: HashMap::new() };
         let mut damaged = BTreeMap::new();
         for &backup in backups {
-            let damage = match load_manifest(&*store, BackupId { series, backup }) {
+            let id = BackupId { series, backup };
+            let damage = match load_description(&*store, id).and_then(|_| load_manifest(&*store, id)) {
                 Ok((manifest, _)) => search.first_damage(&manifest)?,
                 Err(BackupError::NotFound(_)) => Some("its manifest is missing".to_owned()),
                 Err(BackupError::Damaged(damage)) => Some(damage),
@@ -77,6 +92,7 @@ impl Repository {
 
 struct Search<'a> {
     store: &'a dyn Store,
+    is_read_only: bool,
     chunks: chunk::Listing,
     /// Marked chunks that were read again and are still damaged.
     confirmed: HashMap<Sha256Digest, String>,
@@ -101,6 +117,7 @@ impl Search<'_> {
 
     fn read_again(&mut self, series: Uid, digest: Sha256Digest, length: usize) -> Result<(), BackupError> {
         let damage = match chunk::load(self.store, series, digest, length) {
+            Ok(Some(_)) if self.is_read_only => return Ok(()),
             Ok(Some(_)) => return self.store.delete(&chunk::damage_marker_key(series, digest)),
             Ok(None) => missing_text(digest),
             Err(BackupError::Damaged(damage)) => damage,

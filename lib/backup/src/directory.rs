@@ -7,7 +7,9 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
+use berth_model::Timestamp;
 use nix::errno::Errno;
 
 use crate::BackupError;
@@ -68,6 +70,24 @@ impl Store for Directory<'_> {
             }
         }
         Ok(())
+    }
+
+    fn directories(&self, prefix: &str) -> Result<Vec<String>, BackupError> {
+        let (failed, mut names) = (|error| self.error("list", prefix, &error), Vec::new());
+        for entry in if_exists(fs::read_dir(self.0.join(prefix))).map_err(failed)?.into_iter().flatten() {
+            let entry = entry.map_err(failed)?;
+            if !entry.file_type().map_err(failed)?.is_file() {
+                names.extend(entry.file_name().into_string());
+            }
+        }
+        Ok(names)
+    }
+
+    fn written_at(&self, key: &str) -> Result<Timestamp, BackupError> {
+        let time = if_exists(fs::metadata(self.0.join(key)).and_then(|file| file.modified()));
+        let time = time.map_err(|error| self.error("read", key, &error))?;
+        let millis = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok());
+        Ok(Timestamp::from_millis(millis.unwrap_or_default()))
     }
 
     fn prune(&self, prefix: &str) {

@@ -7,17 +7,22 @@
 //! All functions block. The caller runs at most one backup or deletion per series at a time.
 
 mod backup;
+mod catalog;
 mod chunk;
 mod credentials;
 mod damage;
 mod device;
 mod directory;
+mod encryption;
 mod manifest;
+mod marker;
 mod nbd;
 mod repository;
 mod restore;
 mod s3;
 mod server;
+mod states;
+mod verify;
 
 use std::fmt;
 use std::os::unix::net::UnixStream;
@@ -26,19 +31,16 @@ use std::sync::atomic::AtomicBool;
 
 pub use berth_http::HttpSettings;
 use berth_model::image::Sha256Digest;
+pub use berth_model::storage::BackupId;
 use berth_model::{Bytes, Uid};
 
 pub use crate::credentials::Credentials;
+pub use crate::damage::SuspectChunks;
 pub use crate::device::copy_to_device;
+pub use crate::encryption::Key;
 pub use crate::repository::{Location, Repository};
 pub use crate::server::{Access, NbdServer};
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BackupId {
-    /// UID of the volume.
-    pub series: Uid,
-    pub backup: Uid,
-}
+pub use crate::states::SavedState;
 
 /// An earlier backup of the same series.
 #[derive(Clone, PartialEq, Eq, Debug)]

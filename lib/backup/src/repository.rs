@@ -1,4 +1,4 @@
-//! A repository: its marker, its manifests, and the deletion of backups.
+//! A repository: its store, its manifests, and the deletion of backups.
 //!
 //! Chunks have no reference counts, which a crash could leave wrong. A deletion removes the manifest first, and then
 //! whatever the remaining manifests do not name; if it is interrupted, the next one removes the rest.
@@ -9,21 +9,24 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use berth_model::image::Sha256Digest;
-use berth_model::{Bytes, Uid};
+use berth_model::{Bytes, Timestamp, Uid};
 
+use crate::catalog::description_key;
 use crate::directory::Directory;
+use crate::encryption::Encrypted;
 use crate::manifest::Manifest;
 use crate::s3::Bucket;
-use crate::{BackupError, BackupId, Credentials, Description, HttpSettings, chunk};
+use crate::{BackupError, BackupId, Credentials, Description, HttpSettings, Key, SuspectChunks, chunk};
 
-const MARKER: &str = "berth-backup-pool";
+/// The marker is checked again after so many removals, because another cluster may have taken the location over.
+const REMOVALS_PER_CHECK: usize = 256;
 /// Above the largest manifest and the largest chunk.
 pub(crate) const MAX_OBJECT_BYTES: usize = 65 << 20;
 /// Chunks in progress, which hide the latency of the store.
 const THREADS: usize = 4;
 
-/// For operations of one or two requests.
-static NEVER_CANCELLED: AtomicBool = AtomicBool::new(false);
+/// For operations that read no chunks.
+pub(crate) static NEVER_CANCELLED: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one value per operation")]
@@ -31,7 +34,7 @@ pub enum Location {
     /// An existing directory.
     Directory(PathBuf),
     S3 {
-        /// `http[s]://server/bucket[/prefix]`.
+        /// `http[s]://server/bucket[/prefix]` or `http[s]://bucket.server[/prefix]`.
         url: String,
         /// Empty means `us-east-1`, which stores without regions expect.
         region: String,
@@ -48,6 +51,13 @@ pub(crate) trait Store {
     fn delete(&self, key: &str) -> Result<(), BackupError>;
     /// Visits all keys below a prefix that ends with a slash.
     fn list(&self, prefix: &str, visit: &mut dyn FnMut(&str)) -> Result<(), BackupError>;
+    /// Names of the directories directly below a prefix that ends with a slash.
+    fn directories(&self, prefix: &str) -> Result<Vec<String>, BackupError>;
+    /// The start of 1970 if the store does not tell it.
+    fn written_at(&self, key: &str) -> Result<Timestamp, BackupError>;
+    fn chunk_name(&self, data: &[u8]) -> Sha256Digest {
+        chunk::sha256(data)
+    }
     /// Removes empty directories below a prefix, if the store has directories.
     fn prune(&self, _prefix: &str) {}
 }
@@ -55,26 +65,25 @@ pub(crate) trait Store {
 #[derive(Clone, Debug)]
 pub struct Repository {
     location: Location,
-    pool: Uid,
+    /// None if the location is only read, whichever pool it belongs to.
+    pub(crate) pool: Option<Uid>,
+    pub(crate) key: Option<Key>,
+    pub(crate) suspects: SuspectChunks,
 }
 
 impl Repository {
     pub fn new(location: Location, pool: Uid) -> Self {
-        Self { location, pool }
+        Self { location, pool: Some(pool), key: None, suspects: SuspectChunks::default() }
     }
 
-    /// Claims the location for the pool, unless it belongs to another one.
-    pub fn write_marker(&self) -> Result<(), BackupError> {
-        let store = self.connect(&NEVER_CANCELLED)?;
-        if store.get(MARKER)?.is_none() {
-            store.put(MARKER, format!("{}\n", self.pool).into_bytes())?;
-        }
-        self.check_marker()
+    /// A repository that writes nothing.
+    pub fn read_only(location: Location, suspects: SuspectChunks) -> Self {
+        Self { location, pool: None, key: None, suspects }
     }
 
-    /// Checks that the location is reachable and belongs to the pool.
-    pub fn check_marker(&self) -> Result<(), BackupError> {
-        self.open(&NEVER_CANCELLED).map(drop)
+    #[must_use]
+    pub fn with_key(self, key: Option<Key>) -> Self {
+        Self { key, ..self }
     }
 
     pub fn describe(&self, id: BackupId) -> Result<Description, BackupError> {
@@ -84,8 +93,9 @@ impl Repository {
 
     /// Removes a backup if it exists, and then everything in its series that no other backup uses.
     pub fn delete(&self, id: BackupId, cancel: &AtomicBool) -> Result<(), BackupError> {
-        let store = self.open(cancel)?;
+        let store = self.open_for_writing(cancel)?;
         store.delete(&manifest_key(id))?;
+        store.delete(&description_key(id))?;
         let (mut backups, mut garbage, mut used) = (Vec::new(), Vec::new(), HashSet::new());
         let prefix = manifest_prefix(id.series);
         store.list(&prefix, &mut |key| match key.strip_prefix(&prefix).map(str::parse) {
@@ -107,27 +117,26 @@ impl Repository {
                 garbage.push(key.to_owned());
             }
         })?;
-        self.in_parallel(&garbage, cancel, |store, key| store.delete(key))?;
+        for keys in garbage.chunks(REMOVALS_PER_CHECK) {
+            self.open(cancel)?;
+            self.in_parallel(keys, cancel, |store, key| store.delete(key))?;
+        }
         store.prune(&format!("series/{}/", id.series));
         Ok(())
     }
 
-    /// Connects and checks the marker. Without it, backups could fill the empty directory below a missing mount.
-    pub(crate) fn open<'a>(&'a self, cancel: &'a AtomicBool) -> Result<Box<dyn Store + 'a>, BackupError> {
-        let store = self.connect(cancel)?;
-        match store.get(MARKER)? {
-            Some(marker) if marker.trim_ascii() == self.pool.as_str().as_bytes() => Ok(store),
-            Some(_) => Err(BackupError::Marker(format!(
-                "the location belongs to another pool; choose another one, or remove its file {MARKER} if that pool \
-                 no longer exists"
-            ))),
-            None => Err(BackupError::Marker(format!(
-                "the location has no file {MARKER}; check that it is mounted and was not emptied"
-            ))),
+    pub(crate) fn connect<'a>(&'a self, cancel: &'a AtomicBool) -> Result<Box<dyn Store + 'a>, BackupError> {
+        Ok(self.with_encryption(self.connect_plain(cancel)?))
+    }
+
+    pub(crate) fn with_encryption<'a>(&'a self, store: Box<dyn Store + 'a>) -> Box<dyn Store + 'a> {
+        match &self.key {
+            Some(key) => Box::new(Encrypted { store, key }),
+            None => store,
         }
     }
 
-    fn connect<'a>(&'a self, cancel: &'a AtomicBool) -> Result<Box<dyn Store + 'a>, BackupError> {
+    pub(crate) fn connect_plain<'a>(&'a self, cancel: &'a AtomicBool) -> Result<Box<dyn Store + 'a>, BackupError> {
         Ok(match &self.location {
             Location::Directory(root) => Box::new(Directory(root)),
             Location::S3 { url, region, credentials, http } => {
@@ -153,7 +162,7 @@ impl Repository {
             Err(BackupError::Cancelled)
         };
         std::thread::scope(|scope| {
-            for _ in 0..THREADS {
+            for _ in 0..items.len().clamp(1, THREADS) {
                 scope.spawn(|| {
                     if let Err(error) = work() {
                         next.store(items.len(), Ordering::Relaxed);
@@ -171,7 +180,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn manifest_prefix(series: Uid) -> String {
+pub(crate) fn manifest_prefix(series: Uid) -> String {
     format!("series/{series}/backups/")
 }
 

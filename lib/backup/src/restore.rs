@@ -44,7 +44,7 @@ impl Repository {
             (0..target.count()).filter(|index| status[*index].has_data || manifest.chunk(*index).is_some()).collect();
         let total = indexes.iter().map(|index| target.length(*index) as u64).sum();
         let shared = Mutex::new((disk, 0));
-        let loader = ChunkLoader::default();
+        let loader = ChunkLoader::new(self);
         self.in_parallel(&indexes, control.cancel, |store, &index| {
             let data = match manifest.chunk(index) {
                 Some(digest) => loader.load(store, id.series, digest, manifest.layout.length(index))?,

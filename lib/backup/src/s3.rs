@@ -1,14 +1,18 @@
-//! Objects in an S3-compatible store, addressed in path style and signed with Signature Version 4.
+//! Objects in an S3-compatible store, signed with Signature Version 4.
 //!
 //! Each request is a plain read, write or deletion of one key, so it can be repeated after any transient failure.
 
+use std::cell::Cell;
 use std::sync::atomic::AtomicBool;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use berth_http::blocking::Client;
 use berth_http::{HttpError, HttpSettings, printable, redacted};
+use berth_model::Timestamp;
 use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, StatusCode};
+use md5::{Digest as _, Md5};
 use roxmltree::{Document, Node};
 use rusty_s3::Method;
 use url::Url;
@@ -18,15 +22,17 @@ use crate::{BackupError, Credentials};
 
 /// With the default delay they span 15 s.
 const MAX_ATTEMPTS: u32 = 5;
+const CONTENT_MD5: &str = "content-md5";
 /// As much as S3 tolerates between two clocks.
 const SIGNATURE_SECONDS: u64 = 900;
 
 pub(crate) struct Bucket<'a> {
     client: Client<'a>,
-    /// Its path is the bucket's name.
     url: Url,
-    /// Empty, or ends with a slash.
-    prefix: String,
+    /// Of the URL, without its first slash. Empty, or ends with a slash.
+    path: String,
+    /// Whether the host name has the bucket; none until that is known.
+    is_in_host: Cell<Option<bool>>,
     region: &'a str,
     credentials: &'a Credentials,
 }
@@ -39,19 +45,30 @@ impl<'a> Bucket<'a> {
         http: &'a HttpSettings,
         cancel: &'a AtomicBool,
     ) -> Result<Self, BackupError> {
-        let (url, prefix) = split_url(url).ok_or_else(|| {
+        let (url, path) = split_url(url).ok_or_else(|| {
             BackupError::Invalid(
-                "the store's URL must be https://SERVER/BUCKET[/PREFIX], with only letters, digits and ._-/ in its path".to_owned(),
+                "the store's URL must be https://SERVER/BUCKET[/PREFIX] or https://BUCKET.SERVER[/PREFIX], with only \
+                 letters, digits and ._-/ in its path"
+                    .to_owned(),
             )
         })?;
         // No guard: only administrators create pools, and their store is often in the management network.
         let client = Client::new(http, None, cancel).map_err(|error| BackupError::Store(error.to_string()))?;
-        Ok(Self { client, url, prefix, region: if region.is_empty() { "us-east-1" } else { region }, credentials })
+        // An IP address names no bucket.
+        let is_in_host = Cell::new((path.is_empty() || url.domain().is_none()).then_some(path.is_empty()));
+        Ok(Self {
+            client,
+            url,
+            path,
+            is_in_host,
+            region: if region.is_empty() { "us-east-1" } else { region },
+            credentials,
+        })
     }
 
     fn object_url(&self, key: &str) -> Url {
         let mut url = self.url.clone();
-        url.set_path(&format!("{}/{}{key}", self.url.path(), self.prefix));
+        url.set_path(&format!("/{}{key}", self.path));
         url
     }
 
@@ -86,10 +103,15 @@ impl<'a> Bucket<'a> {
                 return Err(BackupError::NoSpace(format!("the store {}", redacted(&self.url))));
             }
             (_, "NoSuchBucket") => "create the bucket first",
+            (_, "ExpiredToken" | "TokenRefreshRequired") => {
+                "the session token in the secret has expired; store new keys with 'berth secret update'"
+            }
+            (_, "InvalidToken" | "InvalidTokenId") => "the session token in the secret is invalid or has expired",
             (401 | 403, _) => "check the keys in the secret, their rights, and the host's clock",
             _ => "check the pool's URL and region",
         };
-        Err(self.error(&format!("the server answered {status} ({code}); {remedy}")))
+        let action = if query.is_empty() { method.to_str() } else { "a listing" };
+        Err(self.error(&format!("the server answered {status} ({code}) to {action}; {remedy}")))
     }
 
     fn attempt(
@@ -100,6 +122,8 @@ impl<'a> Bucket<'a> {
         body: &Bytes,
     ) -> Result<(StatusCode, Vec<u8>), HttpError> {
         let Credentials { access_key, secret_key, session_token } = self.credentials;
+        // A bucket with Object Lock takes no upload without a checksum, and every store knows this one.
+        let checksum = matches!(method, Method::Put).then(|| BASE64_STANDARD.encode(Md5::digest(body)));
         let signed = rusty_s3::signing::sign(
             &jiff::Timestamp::now(),
             method,
@@ -110,10 +134,11 @@ impl<'a> Bucket<'a> {
             self.region,
             SIGNATURE_SECONDS,
             query.iter().copied(),
-            std::iter::empty(),
+            checksum.iter().map(|checksum| (CONTENT_MD5, checksum.as_str())),
         );
         let mut headers = HeaderMap::new();
-        if matches!(method, Method::Put) {
+        if let Some(checksum) = checksum {
+            headers.insert(CONTENT_MD5, checksum.parse().expect("Base64 is valid in a header"));
             // S3 demands it also for an empty object.
             headers.insert(CONTENT_LENGTH, body.len().into());
         }
@@ -121,7 +146,9 @@ impl<'a> Bucket<'a> {
         let response = self.client.send(method, &signed, headers, body.clone())?;
         let (status, is_transient) = (response.status(), response.is_transient_failure());
         let body = response.bytes(MAX_OBJECT_BYTES)?;
-        if is_transient || (status == StatusCode::BAD_REQUEST && error_code(&body) == "RequestTimeout") {
+        if is_transient
+            || (status == StatusCode::BAD_REQUEST && matches!(&*error_code(&body), "RequestTimeout" | "BadDigest"))
+        {
             return Err(HttpError::Transient(format!("the server answered {status}")));
         }
         Ok((status, body))
@@ -146,43 +173,108 @@ impl Store for Bucket<'_> {
         self.request(Method::Delete, &self.object_url(key), &[], &Bytes::new()).map(drop)
     }
 
-    /// Anything unexpected is an error: after an incomplete list of manifests, chunks in use would be deleted.
     fn list(&self, prefix: &str, visit: &mut dyn FnMut(&str)) -> Result<(), BackupError> {
+        self.list_entries(prefix, Entries::Objects, &mut |key, _| {
+            if is_plain_path(key) {
+                visit(key);
+            }
+        })
+    }
+
+    fn directories(&self, prefix: &str) -> Result<Vec<String>, BackupError> {
+        let mut names = Vec::new();
+        self.list_entries(prefix, Entries::Directories, &mut |key, _| {
+            names.push(key[prefix.len()..].trim_end_matches('/').to_owned())
+        })?;
+        Ok(names)
+    }
+
+    fn written_at(&self, key: &str) -> Result<Timestamp, BackupError> {
+        let mut time = None;
+        self.list_entries(key, Entries::Objects, &mut |found, object| {
+            if found == key {
+                time = child_text(object, "LastModified").and_then(|text| text.parse::<jiff::Timestamp>().ok());
+            }
+        })?;
+        Ok(Timestamp::from_millis(time.and_then(|time| time.as_millisecond().try_into().ok()).unwrap_or_default()))
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Entries {
+    Objects,
+    Directories,
+}
+
+impl Bucket<'_> {
+    /// A URL does not tell whether the bucket is the start of its path or of its host name. Objects have the same address
+    /// either way, and a server answers only the right one of the two requests with a list of objects.
+    fn list_entries(
+        &self,
+        prefix: &str,
+        entries: Entries,
+        visit: &mut dyn FnMut(&str, Node<'_, '_>),
+    ) -> Result<(), BackupError> {
+        if let Some(is_in_host) = self.is_in_host.get() {
+            return self.list_pages(is_in_host, prefix, entries, visit);
+        }
+        match self.list_pages(false, prefix, entries, visit) {
+            Err(error @ BackupError::Store(_)) if self.is_in_host.get().is_none() => {
+                self.list_pages(true, prefix, entries, visit).map_err(|_| error)
+            }
+            result => result,
+        }
+    }
+
+    /// Anything unexpected is an error: after an incomplete list of manifests, chunks in use would be deleted.
+    fn list_pages(
+        &self,
+        is_in_host: bool,
+        prefix: &str,
+        entries: Entries,
+        visit: &mut dyn FnMut(&str, Node<'_, '_>),
+    ) -> Result<(), BackupError> {
         let invalid = || self.error("its list of objects is invalid; check that it supports ListObjectsV2");
-        let full_prefix = format!("{}{prefix}", self.prefix);
+        let (bucket, base) = self.path.split_once('/').filter(|_| !is_in_host).unwrap_or(("", &self.path));
+        let (mut url, full_prefix) = (self.url.clone(), format!("{base}{prefix}"));
+        url.set_path(bucket);
+        let (delimiter, element, name) = match entries {
+            Entries::Objects => (None, "Contents", "Key"),
+            Entries::Directories => (Some(("delimiter", "/")), "CommonPrefixes", "Prefix"),
+        };
         let mut token: Option<String> = None;
         loop {
             let mut query = Vec::from_iter(token.as_deref().map(|token| ("continuation-token", token)));
+            query.extend(delimiter);
             query.extend([("list-type", "2"), ("prefix", &full_prefix)]);
-            let body = self.request(Method::Get, &self.url, &query, &Bytes::new())?.ok_or_else(invalid)?;
+            let body = self.request(Method::Get, &url, &query, &Bytes::new())?.ok_or_else(invalid)?;
             let document = parse_xml(&body).ok_or_else(invalid)?;
             let root = document.root_element();
-            for object in root.children().filter(|node| node.has_tag_name("Contents")) {
-                let key = child_text(object, "Key").filter(|key| key.starts_with(&full_prefix)).ok_or_else(invalid)?;
-                if is_plain_path(key) {
-                    visit(&key[self.prefix.len()..]);
-                }
+            let is_truncated = child_text(root, "IsTruncated").ok_or_else(invalid)?;
+            self.is_in_host.set(Some(is_in_host));
+            for entry in root.children().filter(|node| node.has_tag_name(element)) {
+                let key = child_text(entry, name).filter(|key| key.starts_with(&full_prefix)).ok_or_else(invalid)?;
+                visit(&key[base.len()..], entry);
             }
-            match (child_text(root, "IsTruncated"), child_text(root, "NextContinuationToken")) {
-                (Some("false"), _) => return Ok(()),
-                (Some("true"), Some(next)) if token.as_deref() != Some(next) => token = Some(next.to_owned()),
+            match (is_truncated, child_text(root, "NextContinuationToken")) {
+                ("false", _) => return Ok(()),
+                ("true", Some(next)) if token.as_deref() != Some(next) => token = Some(next.to_owned()),
                 _ => return Err(invalid()),
             }
         }
     }
 }
 
-/// The URL of the bucket, and the prefix of keys.
+/// The URL, and its path as the start of those of objects.
 fn split_url(text: &str) -> Option<(Url, String)> {
-    let mut url = Url::parse(text).ok()?;
-    let path = format!("{}/", url.path().trim_matches('/'));
-    let (bucket, prefix) = path.split_once('/')?;
+    let url = Url::parse(text).ok()?;
+    let path = url.path().trim_matches('/');
     let is_valid = matches!(url.scheme(), "http" | "https")
         && !url.authority().contains('@')
         && url.query().is_none()
-        && is_plain_path(path.trim_end_matches('/'));
-    url.set_path(bucket);
-    is_valid.then(|| (url, prefix.to_owned()))
+        && (is_plain_path(path) || path.is_empty() && url.domain().is_some());
+    let path = if path.is_empty() { String::new() } else { format!("{path}/") };
+    is_valid.then_some((url, path))
 }
 
 /// Whether a path is the same in a key, a URL and a signature. Berth writes no other keys.

@@ -1,11 +1,13 @@
 //! Pools and storage classes. Manifests use the same specs, so that output can be applied.
 
-use berth_model::Bytes;
+use std::collections::BTreeMap;
+
+use berth_model::{Bytes, Timestamp};
 use berth_proto::v1;
 use serde::{Deserialize, Serialize};
 
 use super::{API_VERSION, MetaView};
-use crate::spec::{ByteAmount, POOL_KINDS};
+use crate::spec::{ByteAmount, POOL_KINDS, ScheduleSpec};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
@@ -38,6 +40,15 @@ pub struct PoolSpecView {
     /// One of `devices`. In a manifest, an empty text means none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub witness: Option<String>,
+    /// `read-only` or `take-over`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<String>,
+    /// Name of a secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// In a manifest, none leaves them as they are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedules: Option<Vec<ScheduleSpec>>,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -50,6 +61,11 @@ pub struct PoolStatusView {
     /// Empty in a list of pools.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<PoolHostView>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub being_read: bool,
+    /// By schedule.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub state_saved_at: BTreeMap<String, String>,
 }
 
 #[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,9 +107,32 @@ impl PoolSpecView {
         self.path.as_deref().or(self.thin_pool.as_deref()).or(self.url.as_deref())
     }
 
+    pub fn is_for_backups(&self) -> bool {
+        matches!(self.kind.as_str(), "backup-directory" | "s3")
+    }
+
+    /// Whether it has settings that a controller of release 0.2 would ignore.
+    pub const fn has_newer_settings(&self) -> bool {
+        self.witness.is_some() || self.access.is_some() || self.key.is_some() || self.schedules.is_some()
+    }
+
     /// Checks that the settings fit the kind. Messages name fields of a manifest, or else options.
     pub fn to_wire(&self, is_manifest: bool) -> Result<v1::StoragePoolSpec, String> {
-        let Self { kind, path, thin_pool, devices, url, region, secret, overcommit_percent, witness } = self.clone();
+        let Self {
+            kind,
+            path,
+            thin_pool,
+            devices,
+            url,
+            region,
+            secret,
+            overcommit_percent,
+            witness,
+            access,
+            key,
+            schedules,
+        } = self.clone();
+        let is_for_backups = self.is_for_backups();
         if !POOL_KINDS.contains(&kind.as_str()) {
             return Err(format!("the kind is one of {}, not {kind:?}", POOL_KINDS.join(", ")));
         }
@@ -105,6 +144,9 @@ impl PoolSpecView {
             ("secret", "--secret", secret.is_some(), kind == "s3"),
             ("region", "--region", region.is_some(), kind == "s3" && region.is_some()),
             ("witness", "--witness", witness.is_some(), kind == "block" && witness.is_some()),
+            ("access", "--read-only or --take-over", access.is_some(), is_for_backups && access.is_some()),
+            ("key", "--key-secret", key.is_some(), is_for_backups && key.is_some()),
+            ("schedules", "schedules", schedules.is_some(), is_for_backups && schedules.is_some()),
         ];
         if let Some((field, option, is_set, _)) =
             settings.into_iter().find(|(.., is_set, is_needed)| is_set != is_needed)
@@ -120,15 +162,29 @@ impl PoolSpecView {
             secret: secret.unwrap_or_default(),
             overcommit_percent: overcommit_percent.unwrap_or_default(),
             witness_lun: witness.unwrap_or_default(),
+            access: access.unwrap_or_default(),
+            key: key.unwrap_or_default(),
+            schedules: schedules.into_iter().flatten().map(Into::into).collect(),
         })
     }
 }
 
 impl From<v1::StoragePoolSpec> for PoolSpecView {
     fn from(wire: v1::StoragePoolSpec) -> Self {
-        let v1::StoragePoolSpec { kind, location, devices, region, secret, overcommit_percent, witness_lun } = wire;
-        let [location, region, secret, witness] =
-            [location, region, secret, witness_lun].map(|text| Some(text).filter(|text| !text.is_empty()));
+        let v1::StoragePoolSpec {
+            kind,
+            location,
+            devices,
+            region,
+            secret,
+            overcommit_percent,
+            witness_lun,
+            access,
+            key,
+            schedules,
+        } = wire;
+        let [location, region, secret, witness, access, key] =
+            [location, region, secret, witness_lun, access, key].map(|text| Some(text).filter(|text| !text.is_empty()));
         let (path, thin_pool, url) = match kind.as_str() {
             "lvm-thin" => (None, location, None),
             "s3" => (None, None, location),
@@ -144,6 +200,9 @@ impl From<v1::StoragePoolSpec> for PoolSpecView {
             secret,
             overcommit_percent: Some(overcommit_percent),
             witness,
+            access,
+            key,
+            schedules: (!schedules.is_empty()).then(|| schedules.into_iter().map(Into::into).collect()),
         }
     }
 }
@@ -165,14 +224,16 @@ impl From<v1::PoolHost> for PoolHostView {
 
 impl From<v1::StoragePool> for PoolView {
     fn from(wire: v1::StoragePool) -> Self {
-        let v1::StoragePool { meta, spec, shared, ready_hosts, space, hosts } = wire;
+        let v1::StoragePool { meta, spec, shared, ready_hosts, space, hosts, being_read, state_saved_at_ms } = wire;
+        let state_saved_at =
+            state_saved_at_ms.into_iter().map(|(name, at)| (name, Timestamp::from_millis(at).to_string())).collect();
         let (space, hosts) = (space.map(Into::into), hosts.into_iter().map(Into::into).collect());
         Self {
             api_version: API_VERSION,
             kind: "Pool",
             metadata: meta.into(),
             spec: spec.unwrap_or_default().into(),
-            status: PoolStatusView { shared, ready_hosts, space, hosts },
+            status: PoolStatusView { shared, ready_hosts, space, hosts, being_read, state_saved_at },
         }
     }
 }

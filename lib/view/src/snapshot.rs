@@ -1,11 +1,11 @@
 //! Snapshots and backups.
 
-use berth_model::Bytes;
+use berth_model::{Bytes, Timestamp};
 use berth_proto::v1;
 use serde::Serialize;
 
 use super::job::ProvenanceView;
-use super::{API_VERSION, MetaView, serialize_bytes};
+use super::{API_VERSION, MetaView, serialize_bytes, serialize_optional_time};
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
@@ -23,6 +23,8 @@ pub struct SnapshotSpecView {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub vm: String,
     pub backup: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub schedule: String,
 }
 
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
@@ -33,6 +35,8 @@ pub struct SnapshotStatusView {
     pub consistency: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub consistency_reason: String,
+    #[serde(serialize_with = "serialize_optional_time", skip_serializing_if = "Option::is_none")]
+    pub verified_at: Option<Timestamp>,
     pub disks: Vec<SnapshotDiskView>,
 }
 
@@ -79,14 +83,43 @@ impl From<v1::SnapshotDisk> for SnapshotDiskView {
 
 impl From<v1::Snapshot> for SnapshotView {
     fn from(wire: v1::Snapshot) -> Self {
-        let v1::Snapshot { meta, vm, disks, ready, backup, consistency, consistency_reason } = wire;
+        let v1::Snapshot { meta, vm, disks, ready, backup, consistency, consistency_reason, schedule, verified_at_ms } =
+            wire;
+        let verified_at = verified_at_ms.map(Timestamp::from_millis);
         let disks = disks.into_iter().map(Into::into).collect();
         Self {
             api_version: API_VERSION,
             kind: "Snapshot",
             metadata: meta.into(),
-            spec: SnapshotSpecView { vm, backup },
-            status: SnapshotStatusView { ready, consistency, consistency_reason, disks },
+            spec: SnapshotSpecView { vm, backup, schedule },
+            status: SnapshotStatusView { ready, consistency, consistency_reason, verified_at, disks },
         }
+    }
+}
+
+/// The backups of a VM.
+#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct VmBackupsView {
+    pub project: String,
+    pub vm: String,
+    pub good: u32,
+    pub damaged: u32,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub latest: String,
+    #[serde(serialize_with = "serialize_optional_time", skip_serializing_if = "Option::is_none")]
+    pub backed_up_at: Option<Timestamp>,
+    #[serde(serialize_with = "serialize_optional_time", skip_serializing_if = "Option::is_none")]
+    pub verified_at: Option<Timestamp>,
+    pub schedules: Vec<String>,
+    pub overdue: Vec<String>,
+}
+
+impl From<v1::VmBackups> for VmBackupsView {
+    fn from(wire: v1::VmBackups) -> Self {
+        let v1::VmBackups { project, vm, good, damaged, latest, backed_up_at_ms, verified_at_ms, schedules, overdue } =
+            wire;
+        let [backed_up_at, verified_at] = [backed_up_at_ms, verified_at_ms].map(|at| at.map(Timestamp::from_millis));
+        Self { project, vm, good, damaged, latest, backed_up_at, verified_at, schedules, overdue }
     }
 }

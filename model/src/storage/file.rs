@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Pool, PoolRef};
+use super::{BackupId, Pool, PoolRef};
 use crate::image::Sha256Digest;
 use crate::{Bytes, HostUid, Name, Uid, VolumeUid};
 
@@ -26,6 +26,13 @@ pub struct DiskFile {
     pub image: Option<Sha256Digest>,
     /// Whether the host creates it at its first use. Otherwise a job has written it, and a missing file is an error.
     pub is_created_on_use: bool,
+}
+
+impl DiskFile {
+    /// None unless it is in a backup pool.
+    pub fn backup_id(&self) -> Option<BackupId> {
+        self.series.map(|series| BackupId { series: series.0, backup: self.id })
+    }
 }
 
 /// A disk with everything that a host needs to open it.

@@ -54,6 +54,8 @@ pub enum JobAction {
     MoveVm,
     /// Removes a file that nothing refers to any more.
     Delete { file: DiskFile },
+    /// Reads all data of a backup, and compares it with its checksums.
+    Verify,
 }
 
 /// One disk that a job writes.
@@ -115,6 +117,10 @@ impl Job {
 
     pub const fn is_running(&self) -> bool {
         self.end.is_none()
+    }
+
+    pub fn writes_backup(&self) -> bool {
+        self.copies.iter().any(|copy| copy.target.series.is_some())
     }
 
     /// The ID by which its host knows the work.

@@ -4,18 +4,25 @@
 //! the replicated state never changes a file: it writes new ones, and one command then switches to them. The leader
 //! sends the [`Task`]s of a job to a host until it has a result.
 
+mod backup;
 mod file;
 mod import;
 mod job;
 mod pool;
+mod schedule;
 mod search;
 mod snapshot;
 mod task;
 
+pub use backup::{
+    BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupDescription, BackupFacts, BackupId, BackupOptions,
+    FoundBackup, PoolAccess, PoolBackups, StatePart,
+};
 pub use file::{CopyMethod, DiskFile, DiskLocation, Provenance, VmStorage, VolumeStorage};
 pub use import::{Checksum, ChecksumError, ImageImport, ImageSource, ImportedImage, SecretRef};
 pub use job::{CopiedDisk, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
 pub use pool::{Pool, PoolCapabilities, PoolKind, PoolOnHost, PoolRef, PoolSpec, StorageClass, StorageClassSpec};
+pub use schedule::{BackupSchedule, Retention};
 pub use search::{DiskListing, DiskOwner, DiskSearch, FoundDisk};
 pub use snapshot::{Snapshot, SnapshotDisk, SnapshotVm};
 pub use task::{BackupCheck, CopyMode, CopyTask, Peer, PoolProbe, Progress, ShareProof, Task, TaskStatus, Work};

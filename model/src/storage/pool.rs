@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use super::SecretRef;
+use super::{PoolAccess, PoolBackups, SecretRef};
 use crate::failover::WitnessPlace;
 use crate::host::StoragePool;
 use crate::volume::IoLimits;
@@ -100,6 +100,7 @@ pub struct Pool {
     pub is_initialised: bool,
     /// In a block pool: the LUN that holds the slots of keepers, and no volume.
     pub witness_lun: Option<String>,
+    pub backups: PoolBackups,
 }
 
 impl Pool {
@@ -113,6 +114,7 @@ impl Pool {
                 spec: PoolSpec { kind: PoolKind::Local, overcommit_percent: PoolSpec::DEFAULT_OVERCOMMIT_PERCENT },
                 is_initialised: true,
                 witness_lun: None,
+                backups: PoolBackups::default(),
             }
         });
         &LOCAL
@@ -135,6 +137,10 @@ impl Pool {
             | PoolKind::BackupDirectory { .. }
             | PoolKind::S3 { .. } => None,
         }
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        self.backups.access == PoolAccess::ReadOnly
     }
 
     pub fn to_ref(&self) -> PoolRef {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{DiskFile, Provenance, SnapshotConsistency};
+use super::{BackupFacts, BackupId, CopiedDisk, DiskFile, Provenance, SnapshotConsistency};
 use crate::vm::VmSpec;
 use crate::volume::VolumeSpec;
 use crate::{Bytes, Meta, Name, Uid, VmUid, VolumeUid};
@@ -19,6 +19,7 @@ pub struct Snapshot {
     pub consistency: Option<SnapshotConsistency>,
     /// Why disks of a backup cannot be restored, by the ID of their file, as a host last found it in the pool.
     pub damage: BTreeMap<Uid, String>,
+    pub facts: BackupFacts,
 }
 
 /// The VM of a snapshot, from which another one can be made.
@@ -47,6 +48,31 @@ impl Snapshot {
     /// Whether its job has ended. It may have been damaged since.
     pub const fn is_written(&self) -> bool {
         self.consistency.is_some()
+    }
+
+    /// The snapshot after its job has written these disks.
+    #[must_use]
+    pub fn with_result(&self, copies: &[CopiedDisk], consistency: &SnapshotConsistency) -> Self {
+        let mut snapshot = Self { consistency: Some(consistency.clone()), ..self.clone() };
+        for (disk, copied) in snapshot.disks.iter_mut().zip(copies) {
+            (disk.stored, disk.provenance) = (copied.stored.min(disk.stored), Some(copied.provenance.clone()));
+        }
+        snapshot
+    }
+
+    /// Its disks in a backup pool.
+    pub fn backup_ids(&self) -> impl Iterator<Item = BackupId> + '_ {
+        self.disks.iter().filter_map(|disk| disk.file.backup_id())
+    }
+
+    /// Whether it can be restored, as far as is known.
+    pub fn is_good(&self) -> bool {
+        self.is_written() && self.damage.is_empty()
+    }
+
+    /// None unless it is a backup.
+    pub fn backup_pool(&self) -> Option<&Name> {
+        self.disks.first().filter(|disk| disk.file.series.is_some()).map(|disk| &disk.file.pool)
     }
 
     pub fn is_backup(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 
-use super::{Checksum, DiskLocation, DiskOwner, ImageSource, JobResult, PoolRef};
+use super::{BackupAccess, BackupOptions, Checksum, DiskLocation, DiskOwner, ImageSource, JobResult, PoolRef};
 use crate::image::Sha256Digest;
 use crate::session::UserData;
 use crate::{Bytes, Millis, Name, Uid, VmUid, VolumeUid};
@@ -15,6 +15,7 @@ pub struct Task {
     pub work: Work,
     /// Data of the secret that the image source or the S3 pool names.
     pub secret: Option<UserData>,
+    pub access: BackupAccess,
     /// Whether to end the work as soon as possible. A move that has switched to its target still succeeds.
     pub is_cancelled: bool,
 }
@@ -46,6 +47,8 @@ pub enum Work {
     Delete(DiskLocation),
     /// Writes a disk with its image into one qcow2 file, which a controller can then read.
     Export(DiskLocation),
+    /// Reads these disks of a backup, at most at this rate per second. Fails if one is damaged.
+    Verify { disks: Vec<DiskLocation>, bandwidth: Option<Bytes> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,6 +81,14 @@ pub struct CopyTask {
     pub owner: Option<DiskOwner>,
     /// For a restore: ID of the disk that the target replaces in its pool, if that one is created at its first use.
     pub replaced: Option<Uid>,
+    pub backup: BackupOptions,
+}
+
+impl Task {
+    /// A task that needs no secret.
+    pub fn new(id: Uid, work: Work) -> Self {
+        Self { id, work, secret: None, access: BackupAccess::default(), is_cancelled: false }
+    }
 }
 
 /// Request to find out which backups of a volume are known to be damaged.
@@ -86,6 +97,7 @@ pub struct BackupCheck {
     pub pool: PoolRef,
     /// Data of the secret of an S3 pool.
     pub secret: Option<UserData>,
+    pub access: BackupAccess,
     pub series: VolumeUid,
     /// IDs of backups that were written completely.
     pub backups: Vec<Uid>,
@@ -128,6 +140,14 @@ pub struct PoolProbe {
     pub proof: Option<ShareProof>,
     /// Data of the secret of an S3 pool.
     pub secret: Option<UserData>,
+    pub access: BackupAccess,
+}
+
+impl PoolProbe {
+    /// A check that writes nothing and needs no secret.
+    pub fn of(pool: PoolRef) -> Self {
+        Self { pool, may_initialise: false, proof: None, secret: None, access: BackupAccess::default() }
+    }
 }
 
 /// A fresh value shows that two hosts have the same directory, and not a copy of it.

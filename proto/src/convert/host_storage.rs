@@ -7,9 +7,9 @@ use berth_model::host::StoragePool;
 use berth_model::image::ImageSpec;
 use berth_model::session::UserData;
 use berth_model::storage::{
-    BackupCheck, CopiedDisk, CopyMethod, CopyMode, CopyTask, DiskFile, DiskLocation, ImageSource, ImportedImage,
-    JobResult, Peer, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef, Progress, Provenance, SecretRef,
-    ShareProof, SnapshotConsistency, Task, TaskStatus, VmStorage, Work,
+    BackupAccess, BackupCheck, BackupOptions, CopiedDisk, CopyMethod, CopyMode, CopyTask, DiskFile, DiskLocation,
+    ImageSource, ImportedImage, JobResult, Peer, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef, Progress,
+    Provenance, SecretRef, ShareProof, SnapshotConsistency, Task, TaskStatus, VmStorage, Work,
 };
 use berth_model::{Bytes, Millis};
 
@@ -26,7 +26,7 @@ use crate::v1::host_task_status::Status;
 
 const NO_DETAILS: v1::HostNoDetails = v1::HostNoDetails {};
 
-fn to_text(value: Option<impl ToString>) -> Option<String> {
+pub(super) fn to_text(value: Option<impl ToString>) -> Option<String> {
     value.map(|value| value.to_string())
 }
 
@@ -34,7 +34,10 @@ fn to_names(items: &[impl ToString]) -> v1::HostNames {
     v1::HostNames { items: items.iter().map(ToString::to_string).collect() }
 }
 
-fn parse_optional<T: FromStr<Err: Display>>(text: Option<String>, field: &str) -> Result<Option<T>, ConvertError> {
+pub(super) fn parse_optional<T: FromStr<Err: Display>>(
+    text: Option<String>,
+    field: &str,
+) -> Result<Option<T>, ConvertError> {
     text.map(|text| parse_field(&text, field)).transpose()
 }
 
@@ -164,7 +167,8 @@ impl TryFrom<v1::HostPeer> for Peer {
 
 impl From<&CopyTask> for v1::HostDiskCopy {
     fn from(copy: &CopyTask) -> Self {
-        let CopyTask { source, source_volume, from, target, parent, is_snapshot, owner, replaced } = copy;
+        let CopyTask { source, source_volume, from, target, parent, is_snapshot, owner, replaced, backup } = copy;
+        let BackupOptions { is_full, other_parents, bandwidth } = backup;
         Self {
             source: source.as_ref().map(Into::into),
             source_volume: to_text(*source_volume),
@@ -174,6 +178,9 @@ impl From<&CopyTask> for v1::HostDiskCopy {
             is_snapshot: *is_snapshot,
             owner: owner.as_ref().map(Into::into),
             replaced: to_text(*replaced),
+            is_full: *is_full,
+            other_parents: to_names(other_parents).items,
+            bandwidth_bytes: bandwidth.map(|bytes| bytes.0),
         }
     }
 }
@@ -182,7 +189,19 @@ impl TryFrom<v1::HostDiskCopy> for CopyTask {
     type Error = ConvertError;
 
     fn try_from(wire: v1::HostDiskCopy) -> Result<Self, ConvertError> {
-        let v1::HostDiskCopy { source, source_volume, from, target, parent, is_snapshot, owner, replaced } = wire;
+        let v1::HostDiskCopy {
+            source,
+            source_volume,
+            from,
+            target,
+            parent,
+            is_snapshot,
+            owner,
+            replaced,
+            is_full,
+            other_parents,
+            bandwidth_bytes,
+        } = wire;
         Ok(Self {
             source: convert_optional(source, "source")?,
             source_volume: parse_optional(source_volume, "source_volume")?,
@@ -192,16 +211,22 @@ impl TryFrom<v1::HostDiskCopy> for CopyTask {
             is_snapshot,
             owner: convert_optional(owner, "owner")?,
             replaced: parse_optional(replaced, "replaced")?,
+            backup: BackupOptions {
+                is_full,
+                other_parents: parse_each(&other_parents, "other_parents")?,
+                bandwidth: bandwidth_bytes.map(Bytes),
+            },
         })
     }
 }
 
 impl From<&BackupCheck> for v1::HostBackupCheck {
     fn from(check: &BackupCheck) -> Self {
-        let BackupCheck { pool, secret, series, backups } = check;
+        let BackupCheck { pool, secret, series, backups, access } = check;
         Self {
             pool: Some(pool.into()),
             secret: secret.as_ref().map(|data| data.0.clone()),
+            access: Some(access.into()),
             series: series.to_string(),
             backups: to_names(backups).items,
         }
@@ -212,10 +237,11 @@ impl TryFrom<v1::HostBackupCheck> for BackupCheck {
     type Error = ConvertError;
 
     fn try_from(wire: v1::HostBackupCheck) -> Result<Self, ConvertError> {
-        let v1::HostBackupCheck { pool, secret, series, backups } = wire;
+        let v1::HostBackupCheck { pool, secret, series, backups, access } = wire;
         Ok(Self {
             pool: convert_required(pool, "pool")?,
             secret: secret.map(UserData),
+            access: access.unwrap_or_default().try_into()?,
             series: parse_field(&series, "series")?,
             backups: parse_each(&backups, "backups")?,
         })
@@ -224,7 +250,7 @@ impl TryFrom<v1::HostBackupCheck> for BackupCheck {
 
 impl From<&Task> for v1::HostTask {
     fn from(task: &Task) -> Self {
-        let Task { id, work, secret, is_cancelled } = task;
+        let Task { id, work, secret, access, is_cancelled } = task;
         let work = match work {
             Work::Import { source, checksum, management_subnets } => WireWork::Import(v1::HostImport {
                 source: Some(match source {
@@ -252,9 +278,13 @@ impl From<&Task> for v1::HostTask {
             }),
             Work::Delete(disk) => WireWork::Delete(disk.into()),
             Work::Export(disk) => WireWork::Export(disk.into()),
+            Work::Verify { disks, bandwidth } => WireWork::Verify(v1::HostVerify {
+                disks: each_to_wire(disks),
+                bandwidth_bytes: bandwidth.map(|bytes| bytes.0),
+            }),
         };
         let secret = secret.as_ref().map(|data| data.0.clone());
-        Self { id: id.to_string(), secret, is_cancelled: *is_cancelled, work: Some(work) }
+        Self { id: id.to_string(), secret, access: Some(access.into()), is_cancelled: *is_cancelled, work: Some(work) }
     }
 }
 
@@ -262,7 +292,7 @@ impl TryFrom<v1::HostTask> for Task {
     type Error = ConvertError;
 
     fn try_from(wire: v1::HostTask) -> Result<Self, ConvertError> {
-        let v1::HostTask { id, secret, is_cancelled, work } = wire;
+        let v1::HostTask { id, secret, access, is_cancelled, work } = wire;
         let work = match required(work, "work")? {
             WireWork::Import(v1::HostImport { source, checksum, management_subnets }) => Work::Import {
                 source: match required(source, "import.source")? {
@@ -292,8 +322,17 @@ impl TryFrom<v1::HostTask> for Task {
             },
             WireWork::Delete(disk) => Work::Delete(convert_required(Some(disk), "delete")?),
             WireWork::Export(disk) => Work::Export(convert_required(Some(disk), "export")?),
+            WireWork::Verify(v1::HostVerify { disks, bandwidth_bytes }) => {
+                Work::Verify { disks: convert_each(disks, "verify.disks")?, bandwidth: bandwidth_bytes.map(Bytes) }
+            }
         };
-        Ok(Self { id: parse_field(&id, "id")?, work, secret: secret.map(UserData), is_cancelled })
+        Ok(Self {
+            id: parse_field(&id, "id")?,
+            work,
+            secret: secret.map(UserData),
+            access: access.unwrap_or_default().try_into()?,
+            is_cancelled,
+        })
     }
 }
 
@@ -405,13 +444,22 @@ impl TryFrom<v1::HostTaskStatus> for TaskStatus {
 
 impl From<&PoolProbe> for v1::HostPoolProbe {
     fn from(probe: &PoolProbe) -> Self {
-        let PoolProbe { pool, may_initialise, proof, secret } = probe;
+        let PoolProbe { pool, may_initialise, proof, secret, access } = probe;
         let proof = proof.map(|proof| match proof {
             ShareProof::Write(value) => Proof::Write(value.to_string()),
             ShareProof::Expect(value) => Proof::Expect(value.to_string()),
         });
         let secret = secret.as_ref().map(|data| data.0.clone());
-        Self { pool: Some(pool.into()), may_initialise: *may_initialise, secret, proof }
+        // A host of release 0.2 would claim the location, and write backups into it that are not encrypted.
+        let is_plain = *access == BackupAccess::default();
+        Self {
+            pool: Some(pool.into()),
+            may_initialise: *may_initialise && is_plain,
+            may_initialise_with_access: *may_initialise && !is_plain,
+            access: Some(access.into()),
+            secret,
+            proof,
+        }
     }
 }
 
@@ -419,13 +467,19 @@ impl TryFrom<v1::HostPoolProbe> for PoolProbe {
     type Error = ConvertError;
 
     fn try_from(wire: v1::HostPoolProbe) -> Result<Self, ConvertError> {
-        let v1::HostPoolProbe { pool, may_initialise, secret, proof } = wire;
+        let v1::HostPoolProbe { pool, may_initialise, secret, proof, access, may_initialise_with_access } = wire;
         let proof = match proof {
             None => None,
             Some(Proof::Write(value)) => Some(ShareProof::Write(parse_field(&value, "write")?)),
             Some(Proof::Expect(value)) => Some(ShareProof::Expect(parse_field(&value, "expect")?)),
         };
-        Ok(Self { pool: convert_required(pool, "pool")?, may_initialise, proof, secret: secret.map(UserData) })
+        Ok(Self {
+            pool: convert_required(pool, "pool")?,
+            may_initialise: may_initialise || may_initialise_with_access,
+            access: access.unwrap_or_default().try_into()?,
+            proof,
+            secret: secret.map(UserData),
+        })
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod account;
 mod assignment;
+mod backup;
 mod condition;
 mod credential;
 mod desired;

@@ -3,6 +3,7 @@
 //! Its subcommands are the benchmarks and the separate processes that they start: the load generator, and a
 //! member of a key-value store on Berth's log.
 
+mod backup;
 mod cluster;
 mod disk;
 mod failover;
@@ -69,6 +70,8 @@ enum Command {
     Disk(disk::Args),
     /// Compare import, clone and first boot of an image with the plain tools
     Storage(storage::Args),
+    /// Compare backups and restores of a disk image with restic
+    Backup(backup::Args),
     /// Compare TCP across hosts with a VXLAN that was set up by hand
     Network(network::Args),
     /// Compare a live migration with that by virsh
@@ -92,6 +95,7 @@ fn main() -> ExitCode {
                 Command::VmStart(args) => vm_start::run(&args),
                 Command::Disk(args) => disk::run(&args),
                 Command::Storage(args) => storage::run(&args),
+                Command::Backup(args) => backup::run(&args),
                 Command::Network(args) => network::run(&args),
                 Command::Migration(args) => migration::run(&args),
                 Command::Usage(args) => usage_history::run(&args),

@@ -78,7 +78,7 @@ fn create_image(guest: &Path, raw: &Path, mut data_bytes: u64) -> Result<()> {
 }
 
 /// Runs a command and returns its duration in seconds.
-fn timed(command: &mut Command) -> Result<f64> {
+pub(crate) fn timed(command: &mut Command) -> Result<f64> {
     let started = Instant::now();
     let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
     ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));

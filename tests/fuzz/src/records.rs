@@ -28,6 +28,7 @@ pub(crate) fn take(bytes: &[u8]) {
             }
         }
         2 => _ = record::decode_snapshot(&records),
+        4 => _ = record::decode_saved_backup(rest),
         _ => {
             if let Ok(mut backup) = Reader::open(&records[..]) {
                 let _ = io::copy(&mut backup, &mut io::sink());

@@ -82,6 +82,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "berth-cli",
         &[
+            "berth-backup",
             "berth-diskformat",
             "berth-frame",
             "berth-hostsys",
@@ -130,6 +131,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "berth-bench",
         &[
+            "berth-backup",
             "berth-frame",
             "berth-host",
             "berth-hostnet",

@@ -3,7 +3,7 @@
 use berth_model::Bytes;
 use berth_model::storage::Checksum;
 use berth_proto::v1;
-use berth_view::spec::ByteAmount;
+use berth_view::spec::{ByteAmount, ScheduleSpec};
 use serde_json::json;
 
 use super::difference::{Difference, differences};
@@ -24,6 +24,12 @@ pub(super) async fn apply_pool(
     let (name, mut spec) = (manifest.metadata.name.to_string(), manifest.spec);
     // The same form as the cluster stores, so that an unchanged manifest has no differences.
     spec.secret = spec.secret.map(|secret| qualified_secret(&session.global.project, secret));
+    spec.key = spec.key.map(|key| qualified_secret(&session.global.project, key));
+    spec.access = spec.access.map(|access| access.to_ascii_lowercase());
+    if let Some(schedules) = &mut spec.schedules {
+        schedules.iter_mut().for_each(ScheduleSpec::normalise);
+        schedules.sort_by(|one, other| one.name.cmp(&other.name));
+    }
     for location in [&mut spec.path, &mut spec.url].into_iter().flatten() {
         location.truncate(location.trim_end_matches('/').len());
     }
@@ -33,7 +39,7 @@ pub(super) async fn apply_pool(
     }
     spec.devices.sort();
     spec.devices.dedup();
-    if spec.witness.is_some() {
+    if spec.has_newer_settings() {
         migration::require_support(session).await?;
     }
     let (write, kind) = plain_write(None, pool::check_command(&name));
@@ -49,19 +55,25 @@ pub(super) async fn apply_pool(
     let changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
     let keeps_devices = current.spec.devices.iter().all(|device| spec.devices.contains(device));
     let is_mutable = |field: &str| {
-        ["spec.overcommitPercent", "spec.witness"].contains(&field) || field == "spec.devices" && keeps_devices
+        ["spec.overcommitPercent", "spec.witness", "spec.schedules"].contains(&field)
+            || field == "spec.devices" && keeps_devices
     };
     reject_immutable("Pool", &name, &changes, is_mutable)?;
     if changes.is_empty() {
         return Ok(Change::Unchanged);
     }
     let witness_lun = spec.witness.filter(|_| changes.iter().any(|change| change.field == "spec.witness"));
+    let schedules = spec.schedules.filter(|_| changes.iter().any(|change| change.field == "spec.schedules"));
+    let is_removed = |name: &String| schedules.as_ref().is_some_and(|kept| kept.iter().all(|kept| kept.name != *name));
+    let existing = current.spec.schedules.into_iter().flatten().map(|schedule| schedule.name);
     let request = v1::UpdatePoolRequest {
         write,
         name,
         overcommit_percent: spec.overcommit_percent,
         add_devices: spec.devices,
         witness_lun,
+        remove_schedules: existing.filter(is_removed).collect(),
+        put_schedules: schedules.into_iter().flatten().map(Into::into).collect(),
     };
     change!(session, options, &kind, pool::service_client, update_pool as UpdatePool, request)?;
     Ok(Change::Updated(changes))

@@ -66,7 +66,7 @@ pub(super) fn update_needs_support(fields: &[String]) -> bool {
 pub(super) async fn require_support(session: &mut Session<'_>) -> Result<(), Failure> {
     match settings::get(session).await {
         Err(failure) if failure.code_text() == Some("BE-5062") => Err(failure
-            .note("it knows no internal load balancers, HTTPS checks, CPU models, machine types, hardware options, routed prefixes, eviction strategies, settings of migrations or failover")),
+            .note("it knows no internal load balancers, HTTPS checks, CPU models, machine types, hardware options, routed prefixes, eviction strategies, settings of migrations, failover or backups")),
         Err(failure) if failure.status() != ExitStatus::Denied => Err(failure),
         Ok(_) | Err(_) => Ok(()),
     }

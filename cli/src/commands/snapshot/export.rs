@@ -10,6 +10,7 @@ use berth_model::image::Sha256Digest;
 use berth_proto::v1;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
+use tempfile::NamedTempFile;
 
 use super::{get, service_client};
 use crate::args::snapshot::Export;
@@ -46,10 +47,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: Export) -> Result<(), F
     check_target(&path, force)?;
     // The download waits for controllers without a limit, which is only right if there are any.
     get(session, &name).await?;
-    let failed = |error| write_failure(&path, &error);
-    let dir = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-    let partial =
-        tempfile::Builder::new().prefix("berth-export-").suffix(".partial").tempfile_in(dir).map_err(failed)?;
+    let partial = create_partial(&path)?;
     let request = v1::ExportSnapshotRequest {
         consistency: session.consistency(),
         project: session.global.project.clone(),
@@ -66,14 +64,29 @@ pub(super) async fn run(session: &mut Session<'_>, args: Export) -> Result<(), F
     }
     drop(progress);
     let view = download.verify()?;
-    partial.as_file().sync_all().map_err(failed)?;
-    let renamed = if force { partial.persist(&path) } else { partial.persist_noclobber(&path) };
-    renamed.map_err(|error| failed(error.error))?;
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
+    persist(partial, &path, force)?;
     session.print(&view, |_| format!("wrote {}: qcow2, {}, sha256 {}\n", view.file, data_size(view.bytes), view.sha256))
 }
 
-fn check_target(path: &Path, force: bool) -> Result<(), Failure> {
+/// A file beside `path` that is removed unless it is passed to [`persist`].
+pub(in crate::commands) fn create_partial(path: &Path) -> Result<NamedTempFile, Failure> {
+    let created = tempfile::Builder::new().prefix("berth-export-").suffix(".partial").tempfile_in(directory_of(path));
+    created.map_err(|error| write_failure(path, &error))
+}
+
+pub(in crate::commands) fn persist(partial: NamedTempFile, path: &Path, force: bool) -> Result<(), Failure> {
+    let failed = |error| write_failure(path, &error);
+    partial.as_file().sync_all().map_err(failed)?;
+    let renamed = if force { partial.persist(path) } else { partial.persist_noclobber(path) };
+    renamed.map_err(|error| failed(error.error))?;
+    File::open(directory_of(path)).and_then(|dir| dir.sync_all()).map_err(failed)
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
+}
+
+pub(in crate::commands) fn check_target(path: &Path, force: bool) -> Result<(), Failure> {
     let name = path.display();
     match path.symlink_metadata() {
         Ok(found) if !found.is_file() => {

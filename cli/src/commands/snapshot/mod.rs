@@ -1,6 +1,6 @@
-//! `berth snapshot` and `berth backup`. A backup is a snapshot in a backup pool, so only `create` and `list` differ.
+//! `berth snapshot`, and what `berth backup` shares with it. A backup is a snapshot in a backup pool.
 
-mod export;
+pub(super) mod export;
 
 use berth_proto::v1;
 use berth_proto::v1::snapshot_service_client::SnapshotServiceClient;
@@ -11,8 +11,8 @@ use super::request::{command_in, object_write, plain_write, send};
 use super::vm::clone::{self, Source};
 use super::{Session, job, require_field};
 use crate::args::Output;
-use crate::args::common::ListArgs;
-use crate::args::snapshot::{Create, Verb};
+use crate::args::common::{JobWaitArgs, ListArgs};
+use crate::args::snapshot::{Create, Restore, SharedVerb, Verb};
 use crate::client::{Channel, MAX_RESPONSE_BYTES, RequestKind};
 use crate::commands::labels::retain_selected;
 use crate::duration::to_millis;
@@ -24,35 +24,41 @@ use crate::render::snapshot::{consistency, noun, stored_size, title};
 /// Number of snapshots per request.
 const PAGE_SIZE: u32 = 500;
 
-fn service_client(channel: Channel) -> SnapshotServiceClient<Channel> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Snapshot,
+    Backup,
+    FullBackup,
+}
+
+pub(super) fn service_client(channel: Channel) -> SnapshotServiceClient<Channel> {
     SnapshotServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
-pub(super) async fn run(mut session: Session<'_>, verb: Verb, is_backup: bool) -> Result<ExitStatus, Failure> {
+pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStatus, Failure> {
+    match verb {
+        Verb::Create(args) => create(&mut session, args, Kind::Snapshot).await?,
+        Verb::Restore(args) => restore(&mut session, args).await?,
+        Verb::Shared(verb) => return Box::pin(run_shared(session, verb, false)).await,
+    }
+    Ok(ExitStatus::Ok)
+}
+
+pub(super) async fn run_shared(
+    mut session: Session<'_>,
+    verb: SharedVerb,
+    is_backup: bool,
+) -> Result<ExitStatus, Failure> {
     let project = session.global.project.clone();
     match verb {
-        Verb::Create(args) => create(&mut session, args, is_backup).await?,
-        Verb::List(args) => list(&mut session, args, is_backup).await?,
-        Verb::Show { name } => {
+        SharedVerb::List(args) => list(&mut session, args, is_backup).await?,
+        SharedVerb::Show { name } => {
             let snapshot = get(&mut session, &name).await?;
             session.print(&snapshot, |style| render::snapshot::show(&snapshot, style))?;
         }
-        Verb::Restore { object, yes, waiting } => {
-            if !yes && can_ask() {
-                let snapshot = get(&mut session, &object.name).await?;
-                let (title, time) = (title(&snapshot), snapshot.metadata.created_at);
-                confirm(&mut session, &format!("this restores {title}; all data written since {time} is lost"), yes)
-                    .await?;
-            }
-            let (write, kind) = object_write(&object, command_in(&project, "job list"));
-            let request = v1::RestoreSnapshotRequest { write, project, name: object.name };
-            let job = job::from_answer(send!(session, &kind, service_client, restore_snapshot, request)?)?;
-            let job = job::wait::finish(&mut session, job, waiting).await?;
-            session.print(&job, |_| render::job::summary(&job))?;
-        }
-        Verb::Clone { name, clone } => return Box::pin(clone::run(session, Source::Snapshot(name), clone)).await,
-        Verb::Export(args) => Box::pin(export::run(&mut session, args)).await?,
-        Verb::Delete { object, yes } => {
+        SharedVerb::Clone { name, clone } => return Box::pin(clone::run(session, Source::Snapshot(name), clone)).await,
+        SharedVerb::Export(args) => Box::pin(export::run(&mut session, args)).await?,
+        SharedVerb::Delete { object, yes } => {
             if !yes && can_ask() {
                 let snapshot = get(&mut session, &object.name).await?;
                 confirm(&mut session, &format!("this deletes {}", title(&snapshot)), yes).await?;
@@ -73,7 +79,41 @@ async fn get(session: &mut Session<'_>, name: &str) -> Result<SnapshotView, Fail
     require_field(answer.snapshot, "snapshot").map(SnapshotView::from)
 }
 
-async fn create(session: &mut Session<'_>, args: Create, is_backup: bool) -> Result<(), Failure> {
+pub(super) async fn restore(
+    session: &mut Session<'_>,
+    Restore { object, yes, waiting }: Restore,
+) -> Result<(), Failure> {
+    confirm_restore(session, &object.name, yes).await?;
+    let project = session.global.project.clone();
+    let (write, kind) = object_write(&object, command_in(&project, "job list"));
+    let request = v1::RestoreSnapshotRequest { write, project, name: object.name };
+    let answer = send!(session, &kind, service_client, restore_snapshot, request)?;
+    finish_job(session, answer, waiting).await
+}
+
+pub(super) async fn confirm_restore(session: &mut Session<'_>, name: &str, yes: bool) -> Result<(), Failure> {
+    if !yes && can_ask() {
+        let snapshot = get(session, name).await?;
+        let (title, time) = (title(&snapshot), snapshot.metadata.created_at);
+        confirm(session, &format!("this restores {title}; all data written since {time} is lost"), yes).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn finish_job(
+    session: &mut Session<'_>,
+    answer: v1::JobAnswer,
+    waiting: JobWaitArgs,
+) -> Result<(), Failure> {
+    for warning in &answer.warnings {
+        session.printer.print_warning(warning);
+    }
+    let job = job::wait::finish(session, job::from_answer(answer)?, waiting).await?;
+    session.print(&job, |_| render::job::summary(&job))
+}
+
+pub(super) async fn create(session: &mut Session<'_>, args: Create, kind: Kind) -> Result<(), Failure> {
+    let (is_backup, full) = (kind != Kind::Snapshot, kind == Kind::FullBackup);
     let Create { name, vm, volume, pool, freeze, labels, request_id, waiting } = args;
     let project = session.global.project.clone();
     let (write, kind) =
@@ -87,6 +127,7 @@ async fn create(session: &mut Session<'_>, args: Create, is_backup: bool) -> Res
         volume: volume.unwrap_or_default(),
         pool: pool.unwrap_or_default(),
         backup: is_backup,
+        full,
         freeze_ms: freeze.map(to_millis),
     };
     let job = job::from_answer(send!(session, &kind, service_client, create_snapshot, request)?)?;

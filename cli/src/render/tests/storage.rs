@@ -68,6 +68,7 @@ fn pool_shows_why_a_host_cannot_use_it() {
             v1::PoolHost { host: "h1".into(), ready: true, space, file_system, capabilities, ..Default::default() },
             v1::PoolHost { host: "h2".into(), reason: "it is not mounted".into(), ..Default::default() },
         ],
+        ..Default::default()
     });
     assert_snapshot!(pool::show(&view, style()), @r"
     Name:        nfs

@@ -4,6 +4,7 @@
 //! rechecks admission).
 
 mod account;
+mod backup_pool;
 mod catalog;
 mod disk;
 mod drain;
@@ -28,6 +29,7 @@ mod pool;
 mod project;
 mod protection;
 mod resize;
+mod restore;
 mod rules;
 mod secret;
 mod seed_data;
@@ -49,6 +51,8 @@ pub use account::{
     CreateAccount, GrantRequest, UpdateAccount, create_account, create_role, delete_account, delete_role, find_account,
     parse_right, update_account, update_role,
 };
+pub use backup_pool::{BackupPoolRequest, ScheduleChanges, ScheduleRequest};
+pub(crate) use backup_pool::{set_schedules, set_up_backup_pool};
 pub use catalog::{create_instance_type, create_preference, delete_instance_type, delete_preference};
 pub use disk::{DiskRequest, attach_disk, detach_disk};
 pub use drain::{BudgetRequest, cancel_drain, create_budget, delete_budget, find_budget, start_drain, update_budget};
@@ -78,6 +82,8 @@ pub use orphan::{OrphanTarget, resolve_orphan_target};
 pub use pool::{CreatePool, CreateStorageClass, create_pool, create_storage_class, set_witness_lun, update_pool};
 pub use project::{CreateProject, UpdateProject, create_project, delete_project, find_project, update_project};
 pub use protection::default_protection_warning;
+pub use restore::RestoreOptions;
+pub(crate) use restore::{Restore, find_backup};
 pub use secret::{CreateSecret, create_secret, delete_secret, update_secret};
 pub(crate) use secret::{decrypt_secret, use_secret};
 pub(crate) use seed_data::seed_warnings;

@@ -62,8 +62,12 @@ pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result
         "block" => PoolKind::Block { devices: parse_devices(devices)? },
         "s3" => {
             let url = parse_url("spec.location", location)?.trim_end_matches('/').to_owned();
-            if url.matches('/').count() < 3 || url.contains('?') {
-                return Err(invalid("spec.location", &url, "is not of the form https://SERVER/BUCKET"));
+            if !names_bucket(&url) || url.contains('?') {
+                return Err(invalid(
+                    "spec.location",
+                    &url,
+                    "is not of the form https://SERVER/BUCKET or https://BUCKET.SERVER",
+                ));
             }
             let region = if region.is_empty() { "us-east-1" } else { region };
             if !is_word(region, "_-") {
@@ -125,6 +129,13 @@ pub fn create_storage_class(request: &CreateStorageClass, random: u128) -> Resul
     }
     let spec = StorageClassSpec { pool: parse_name("spec.pool", &pool)?, is_default, max_size, limits };
     Ok(StorageCommand::CreateClass { class, spec }.into())
+}
+
+/// Whether a URL has a path, or a host name that may begin with a bucket.
+fn names_bucket(url: &str) -> bool {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let is_name = rest.contains(|letter: char| letter.is_ascii_alphabetic());
+    rest.contains('/') || is_name && rest.contains('.') && !rest.starts_with("s3.")
 }
 
 fn check_overcommit(percent: u32) -> Result<u32, Error> {

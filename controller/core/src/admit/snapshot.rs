@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::storage::Job;
+use berth_model::storage::{BackupFacts, Job};
 use berth_model::{Millis, Name, Uid};
-use berth_state::storage::{NewObject, SnapshotSource, StorageCommand};
+use berth_state::storage::{BackupCommand, NewObject, SnapshotSource, StorageCommand};
 use berth_state::{Body, Cluster};
 
 use super::fields::{check_labels, parse_name, parse_project, truncated};
@@ -23,11 +23,12 @@ pub struct CreateSnapshot {
     /// Empty means the pool of each disk, or the only backup pool.
     pub pool: String,
     pub is_backup: bool,
+    pub is_full: bool,
     pub freeze: Option<Millis>,
 }
 
 pub fn create_snapshot(view: &Cluster, request: &CreateSnapshot, random: u128) -> Result<Body, Error> {
-    let CreateSnapshot { project, name, labels, vm, volume, pool, is_backup, freeze } = request;
+    let CreateSnapshot { project, name, labels, vm, volume, pool, is_backup, is_full, freeze } = request;
     check_labels("labels", labels, 63)?;
     let snapshot = NewObject::new(Uid::from_bits(random), parse_project(project)?, parse_name("snapshot name", name)?);
     let source = match (vm.is_empty(), volume.is_empty()) {
@@ -40,11 +41,18 @@ pub fn create_snapshot(view: &Cluster, request: &CreateSnapshot, random: u128) -
         return Err(Error::invalid("BE-1007", format!("freeze_ms: {} is more than {}", freeze.0, Job::MAX_FREEZE.0)));
     }
     let (snapshot, pool) = (NewObject { labels: labels.clone(), ..snapshot }, choose_pool(view, pool, *is_backup)?);
+    if *is_full {
+        let pool =
+            pool.filter(|_| *is_backup).ok_or_else(|| Error::invalid("BE-1007", "full: it applies only to backups"))?;
+        let facts = BackupFacts { is_full: true, ..BackupFacts::default() };
+        return Ok(BackupCommand::Create { backup: snapshot, source, pool, freeze, facts }.into());
+    }
     Ok(StorageCommand::CreateSnapshot { snapshot, source, pool, freeze }.into())
 }
 
 fn choose_pool(view: &Cluster, text: &str, is_backup: bool) -> Result<Option<Name>, Error> {
     let pools = view.pools().filter(|pool| pool.spec.kind.is_for_backups() == is_backup);
+    let pools = pools.filter(|pool| !pool.is_read_only() || pool.meta.name.as_str() == text);
     let names: Vec<&str> = pools.map(|pool| pool.meta.name.as_str()).collect();
     let message = match (text, &names[..]) {
         ("", _) if !is_backup => return Ok(None),

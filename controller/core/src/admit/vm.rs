@@ -166,8 +166,13 @@ fn build_spec(view: &Cluster, request: &CreateVm, image: Option<ImageRef>) -> Re
     Ok(spec)
 }
 
-/// Validates the parts of a spec together.
 fn validate_spec(view: &Cluster, spec: &VmSpec) -> Result<(), Error> {
+    validate_parts(view, spec)?;
+    rules::check_against_hosts(view, &spec.rules)
+}
+
+/// Validates the parts of a spec together.
+pub(super) fn validate_parts(view: &Cluster, spec: &VmSpec) -> Result<(), Error> {
     spec::check_size_limits(spec.cpus, spec.memory)?;
     spec::check_max_size(spec)?;
     spec::check_whole_pages(spec)?;
@@ -176,8 +181,7 @@ fn validate_spec(view: &Cluster, spec: &VmSpec) -> Result<(), Error> {
     hardware::check_hardware(view, spec)?;
     network::check_guest_dns(&spec.dns)?;
     mobility::check_vm_mobility(&spec.mobility)?;
-    rules::validate_rules(&spec.rules)?;
-    rules::check_against_hosts(view, &spec.rules)
+    rules::validate_rules(&spec.rules)
 }
 
 /// Request to change the spec of a VM; not validated.

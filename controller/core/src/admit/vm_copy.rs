@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use berth_model::storage::{Job, JobAction};
 use berth_model::vm::{RunStrategy, Vm, VmSpec};
+use berth_model::volume::Volume;
 use berth_model::{Bytes, HostUid, Uid, VmUid, VolumeUid};
 use berth_planner::PlannerIndex;
 use berth_state::storage::{BootContent, BootDisk, NewObject, StorageCommand};
@@ -83,6 +85,23 @@ pub fn move_vm(view: &Cluster, target: &Target, host: &str, random: u128) -> Res
     resize::check_stop_confirmed(vm)?;
     let host = choose_host(view, vm, find_host_uid(view, host)?)?;
     Ok(StorageCommand::MoveVm { job: Uid::from_bits(random), vm: vm.uid(), host, expect: target.precondition() }.into())
+}
+
+/// The best host for a VM whose disks are still to be written. Other VMs that wait for their disks have booked nothing
+/// yet, so hosts with fewer of them come first.
+pub(super) fn best_host_for_new_disks(view: &Cluster, vm: &Vm) -> Option<HostUid> {
+    let mut unbound = view.clone();
+    for volume in view.stored_volumes_of(vm) {
+        unbound.volumes.insert(volume.uid(), Volume { host: None, ..volume.clone() }.into());
+    }
+    let explanation = berth_planner::explain(&unbound, &mut PlannerIndex::default(), vm);
+    let is_restore = |job: &Job| matches!(job.action, JobAction::Fill { .. } | JobAction::Restore);
+    let restoring: Vec<_> = view.running_jobs().filter(|job| is_restore(job)).filter_map(|job| job.host).collect();
+    let ranked = explanation.hosts.iter().filter_map(|(name, result)| {
+        let host = view.host_by_name(name)?.uid();
+        Some((restoring.iter().filter(|other| **other == host).count(), result.as_ref().ok()?, host))
+    });
+    ranked.min().map(|(_, _, host)| host)
 }
 
 /// Asks the planner where the VM could run if its disks were not stored anywhere yet.

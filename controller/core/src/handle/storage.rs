@@ -1,8 +1,9 @@
 //! Changes to pools, storage classes, snapshots and jobs, and the requests that start jobs.
 
 use berth_model::access::Right;
+use berth_model::storage::Pool;
 use berth_model::{Meta, Name, Uid};
-use berth_state::storage::StorageCommand;
+use berth_state::storage::{BackupCommand, StorageCommand};
 use berth_state::{Body, Cluster, Precondition};
 
 use super::RequiredRight::{AnyRole, ClusterWide, InProject};
@@ -33,6 +34,7 @@ impl Control {
         caller: &Caller,
         request: &admit::CreatePool,
         witness_lun: &str,
+        backups: &admit::BackupPoolRequest,
     ) -> Result<Answer, Error> {
         let random = self.environment.random();
         self.propose_change(caller, ClusterWide(Right::ClusterUpdate), |view| {
@@ -40,6 +42,7 @@ impl Control {
             if !witness_lun.is_empty() {
                 steps.push(admit::set_witness_lun(&request.name, witness_lun, Precondition::default())?);
             }
+            steps.extend(admit::set_up_backup_pool(view, &request.name, backups)?);
             all_or_none(view, &caller.actor, steps)
         })
         .await
@@ -53,21 +56,28 @@ impl Control {
         overcommit_percent: Option<u32>,
         add_devices: &[String],
         witness_lun: Option<&str>,
+        schedules: &admit::ScheduleChanges,
     ) -> Result<Answer, Error> {
         self.propose_change(caller, ClusterWide(Right::ClusterUpdate), |view| {
             pool_name(view, target)?;
-            let update = admit::update_pool(target, overcommit_percent, add_devices)?;
-            let Some(device) = witness_lun else { return Ok(update) };
             // The update checks the revision, and may add the LUN.
-            let set_witness = admit::set_witness_lun(&target.name, device, Precondition::default())?;
-            all_or_none(view, &caller.actor, vec![update, set_witness])
+            let mut steps = vec![admit::update_pool(target, overcommit_percent, add_devices)?];
+            if let Some(device) = witness_lun {
+                steps.push(admit::set_witness_lun(&target.name, device, Precondition::default())?);
+            }
+            steps.extend(admit::set_schedules(view, &target.name, schedules)?);
+            all_or_none(view, &caller.actor, steps)
         })
         .await
     }
 
-    pub async fn delete_pool(&self, caller: &Caller, target: &Target) -> Result<Answer, Error> {
+    pub async fn delete_pool(&self, caller: &Caller, target: &Target, keeps_backups: bool) -> Result<Answer, Error> {
         self.propose_change(caller, ClusterWide(Right::ClusterUpdate), |view| {
-            Ok(StorageCommand::DeletePool { name: pool_name(view, target)?, expect: target.precondition() }.into())
+            let (name, expect) = (pool_name(view, target)?, target.precondition());
+            if keeps_backups || view.pool(&name).is_some_and(Pool::is_read_only) {
+                return Ok(BackupCommand::DetachPool { pool: name, expect }.into());
+            }
+            Ok(StorageCommand::DeletePool { name, expect }.into())
         })
         .await
     }
@@ -183,7 +193,7 @@ impl Control {
 
     /// Proposes a command that needs a host for its job. The leader is given a moment to check hosts that have just
     /// joined.
-    async fn propose_job(
+    pub(super) async fn propose_job(
         &self,
         caller: &Caller,
         right: super::RequiredRight<'_>,

@@ -7,8 +7,8 @@ use std::sync::{Arc, mpsc};
 
 use berth_model::failover::{Bmc, BmcReading, PowerAction};
 use berth_model::host::Host;
-use berth_model::storage::{Peer, Task, TaskStatus};
-use berth_model::{HostUid, Millis, Timestamp, Uid};
+use berth_model::storage::{BackupAction, BackupAnswer, Peer, Task, TaskStatus};
+use berth_model::{HostUid, Millis, Name, Timestamp, Uid};
 use berth_state::{Body, Cluster};
 
 use super::request::{BmcCall, HostCall, Proposed, Reply, Request};
@@ -131,6 +131,24 @@ impl<'a, E: Send + 'static> Step<'a, E> {
         to_event: impl FnOnce(Result<TaskStatus, CallError>) -> E + Send + 'static,
     ) {
         self.call(host, HostCall::RunTask(Box::new(task), self.reply(to_event)));
+    }
+
+    pub(super) fn call_backup_pool(
+        &mut self,
+        host: HostUid,
+        pool: &Name,
+        action: BackupAction,
+        to_event: impl FnOnce(Result<BackupAnswer, CallError>) -> E + Send + 'static,
+    ) {
+        let view = self.view;
+        let problem = match (view.hosts.get(&host), crate::backups::call(view, self.services.seal(), pool, action)) {
+            (Some(host), Ok(call)) => {
+                return self.call(host, HostCall::BackupPool(Box::new(call), self.reply(to_event)));
+            }
+            (None, _) => "the host was removed".to_owned(),
+            (_, Err(error)) => error.message,
+        };
+        self.after(Millis(0), to_event(Err(CallError::Failed(problem))));
     }
 
     pub(super) fn call(&mut self, host: &Host, call: HostCall) {

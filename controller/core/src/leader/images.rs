@@ -83,7 +83,7 @@ impl Duty for Images {
                 match host.map(|host| (host, removable_images(view, host))).filter(|(_, images)| !images.is_empty()) {
                     Some((host, images)) => {
                         let (id, work) = (step.fresh_uid(), Work::RemoveImages(images));
-                        send_clean_up(host, Task { id, work, secret: None, is_cancelled: false }, step);
+                        send_clean_up(host, Task::new(id, work), step);
                     }
                     None => step.after(CLEAN_UP_INTERVAL, Event::CleanUpDue),
                 }

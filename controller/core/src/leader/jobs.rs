@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use berth_model::host::Host;
 use berth_model::storage::{
-    DiskFile, DiskLocation, Job, JobAction, JobResult, SnapshotConsistency, Task, TaskStatus, Work,
+    BackupAction, DiskFile, DiskLocation, Job, JobAction, JobResult, SnapshotConsistency, Task, TaskStatus, Work,
 };
 use berth_model::{HostUid, Millis, Uid};
 use berth_state::Body;
@@ -16,13 +16,17 @@ use berth_state::storage::StorageCommand;
 use super::duty::{Duty, Step, check_accepted};
 use super::request::{HostCall, Proposed};
 use crate::ports::{CallError, Readable};
-use crate::reconcile;
-use crate::storage::{DamageCheck, backups_to_check, firmware_task, job_task, limit_result, secret_of_job};
+use crate::storage::{
+    DamageCheck, access_of_job, backups_to_check, firmware_task, job_task, limit_result, limit_text, secret_of_job,
+};
+use crate::{backups, reconcile};
 
 /// Pause after a call that failed, and while a job waits for a host or for another job.
 const RETRY_DELAY: Millis = Millis(500);
 /// Pause before the removal of a file is tried again. Its job never fails, or the space would be lost.
 const DELETE_RETRY_DELAY: Millis = Millis::seconds(5);
+/// Attempts to store the description of a backup. They outlast the restart of a daemon.
+const MAX_DESCRIBE_ATTEMPTS: u32 = 120;
 
 #[derive(Default)]
 pub(super) struct Jobs {
@@ -47,6 +51,7 @@ pub(super) enum JobEvent {
     FirmwareAnswer(Result<TaskStatus, CallError>),
     TaskAnswer(HostUid, Result<TaskStatus, CallError>),
     DamageAnswer(Box<DamageCheck>, Result<BTreeMap<Uid, String>, CallError>),
+    Described(Result<(), CallError>),
     FinishProposed(Proposed),
 }
 
@@ -70,7 +75,7 @@ struct Runner {
     firmware: Firmware,
     /// Replaces the ID of the task after a failed removal, because the host remembers the result.
     retry_id: Option<Uid>,
-    /// The download that the host was still working on at the last call.
+    /// The download or verification that the host was still working on at the last call.
     download: Option<(HostUid, Task)>,
     ending: Option<Ending>,
     /// To log a setback that repeats only once.
@@ -94,6 +99,29 @@ struct Ending {
     result: JobResult,
     unchecked_backups: Vec<DiskFile>,
     unproposed_marks: Vec<Body>,
+    /// Those that are left to store the description of a new backup; 0 once it is stored.
+    describe_attempts: u32,
+}
+
+impl Ending {
+    /// Fails if the call is to be repeated (invariant: A backup pool describes itself).
+    fn note_description(&mut self, answer: Result<(), CallError>) -> Result<(), CallError> {
+        match answer {
+            // The backups of a host of release 0.2 get their descriptions later, through another host.
+            Ok(()) | Err(CallError::Unsupported(_)) => {}
+            Err(error) if self.describe_attempts > 1 => {
+                self.describe_attempts -= 1;
+                return Err(error);
+            }
+            Err(error) => {
+                let mut message = format!("the description of the backup cannot be stored: {error}");
+                limit_text(&mut message);
+                self.result = JobResult::Failed { message };
+            }
+        }
+        self.describe_attempts = 0;
+        Ok(())
+    }
 }
 
 impl Duty for Jobs {
@@ -155,7 +183,7 @@ impl Jobs {
         if let Some(job) = running_job(step, uid) {
             return runner.advance(job, step);
         }
-        // An import ends in the state at once. Its download is stopped afterwards, unless another import shares it.
+        // An import or a verification ends in the state at once. Its task is stopped afterwards, unless another job shares it.
         if let Some((host, task)) = runner.download.take()
             && let Some(host) = view.hosts.get(&host)
             && view.running_jobs().all(|job| job.task_id() != task.id)
@@ -184,7 +212,7 @@ impl Runner {
         {
             let id = if let Firmware::Saving(id) = self.firmware { id } else { step.fresh_uid() };
             self.firmware = Firmware::Saving(id);
-            let task = Task { id, work, secret: None, is_cancelled: false };
+            let task = Task::new(id, work);
             return step.run_task(old_host, task, move |answer| Event::Job(uid, JobEvent::FirmwareAnswer(answer)));
         }
         let host_uid = host.uid();
@@ -195,8 +223,15 @@ impl Runner {
         // Without its secret, the task fails on the host with the answer of the server.
         let secret = secret_of_job(view, services.seal(), job).unwrap_or_default();
         let id = self.retry_id.unwrap_or_else(|| job.task_id());
-        let task = Task { id, work, secret, is_cancelled: job.is_cancelled };
-        self.download = matches!(task.work, Work::Import { .. }).then(|| (host_uid, task.clone()));
+        let task = Task {
+            id,
+            work,
+            secret,
+            access: access_of_job(view, services.seal(), job),
+            is_cancelled: job.is_cancelled,
+        };
+        self.download =
+            matches!(task.work, Work::Import { .. } | Work::Verify { .. }).then(|| (host_uid, task.clone()));
         step.run_task(host, task, move |answer| Event::Job(uid, JobEvent::TaskAnswer(host_uid, answer)));
     }
 
@@ -229,6 +264,10 @@ impl Runner {
                 }
                 return true;
             }
+            JobEvent::Described(answer) => match self.ending.as_mut().map(|ending| ending.note_description(answer)) {
+                Some(Err(error)) => Setback::NoAnswer(error),
+                Some(Ok(())) | None => return true,
+            },
             JobEvent::FinishProposed(result) => match check_accepted(result) {
                 Ok(()) => return true,
                 Err(error) => Setback::NotCommitted(error.to_string()),
@@ -254,13 +293,30 @@ impl Runner {
             finish(job, host, result, step);
             return false;
         }
-        self.ending = Some(Ending { host, result, unchecked_backups, unproposed_marks: Vec::new() });
+        self.ending = Some(Ending {
+            host,
+            result,
+            unchecked_backups,
+            unproposed_marks: Vec::new(),
+            describe_attempts: MAX_DESCRIBE_ATTEMPTS,
+        });
         true
     }
 
     /// A check or a mark that fails is skipped: the pool keeps what is known, and the next backup of the volume asks again.
     fn continue_ending(&mut self, job: &Job, mut ending: Ending, step: &mut Step<'_, Event>) {
         let (view, uid) = (step.view, job.meta.uid);
+        if ending.describe_attempts > 0
+            && let Some(backup) = backups::written_by(view, job, &ending.result)
+            && let Some(pool) = backup.backup_pool()
+        {
+            let (host, action) =
+                (ending.host, BackupAction::Describe(backups::describe(view, step.services.seal(), &backup)));
+            self.ending = Some(ending);
+            return step.call_backup_pool(host, pool, action, move |answer| {
+                Event::Job(uid, JobEvent::Described(answer.map(drop)))
+            });
+        }
         if let Some(marks) = reconcile::next_proposal(&mut ending.unproposed_marks) {
             self.ending = Some(ending);
             return step.propose(marks, move |_| Event::Job(uid, JobEvent::Ready));

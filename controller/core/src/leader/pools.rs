@@ -13,8 +13,9 @@ use berth_state::storage::StorageCommand;
 
 use super::duty::{Duty, Step, check_accepted};
 use super::request::{HostCall, Request};
+use crate::error::Error;
 use crate::ports::CallError;
-use crate::storage::{ProbeRound, limit_pool_state, secret_of_pool};
+use crate::storage::{ProbeRound, access_of_pool, limit_pool_state, secret_of_pool};
 
 /// Time between rounds in a small cluster. Each host adds [`INTERVAL_PER_HOST`], which limits the calls per second.
 const MIN_INTERVAL: Millis = Millis::seconds(3);
@@ -184,10 +185,10 @@ impl Pools {
 
 /// A pool whose secret cannot be decrypted is unavailable, and operators read why.
 fn with_secret(view: &Cluster, probe: PoolProbe, step: &Step<'_, Event>) -> Result<PoolProbe, PoolOnHost> {
-    match secret_of_pool(view, step.services.seal(), &probe.pool.name) {
-        Ok(secret) => Ok(PoolProbe { secret, ..probe }),
-        Err(error) => Err(PoolOnHost::Unavailable { reason: error.message }),
-    }
+    let (seal, unavailable) = (step.services.seal(), |error: Error| PoolOnHost::Unavailable { reason: error.message });
+    let secret = secret_of_pool(view, seal, &probe.pool.name).map_err(unavailable)?;
+    let access = access_of_pool(view, seal, &probe.pool.name).map_err(unavailable)?;
+    Ok(PoolProbe { secret, access, ..probe })
 }
 
 /// Joins the answer of a host with what was known without it. An empty list marks a host that runs no tasks.

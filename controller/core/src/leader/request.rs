@@ -7,7 +7,9 @@ use std::sync::Arc;
 use berth_model::Uid;
 use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::Host;
-use berth_model::storage::{BackupCheck, DiskListing, DiskSearch, PoolOnHost, PoolProbe, Task, TaskStatus};
+use berth_model::storage::{
+    BackupAnswer, BackupCall, BackupCheck, DiskListing, DiskSearch, PoolOnHost, PoolProbe, Task, TaskStatus,
+};
 use berth_planner::CpuUse;
 use berth_state::{Body, CommandAnswer};
 
@@ -41,6 +43,7 @@ pub enum HostCall {
     RunTask(Box<Task>, Reply<Result<TaskStatus, CallError>>),
     ProbePools(Vec<PoolProbe>, Reply<Result<Vec<PoolOnHost>, CallError>>),
     CheckBackups(Box<BackupCheck>, Reply<Result<BTreeMap<Uid, String>, CallError>>),
+    BackupPool(Box<BackupCall>, Reply<Result<BackupAnswer, CallError>>),
     ListDisks(DiskSearch, Reply<Result<DiskListing, CallError>>),
     ReadCpuUse(Reply<Result<CpuUse, CallError>>),
     Witness(Vec<WitnessCall>, Reply<Result<Vec<u64>, CallError>>),

@@ -9,8 +9,8 @@ use berth_model::failover::{BmcReading, PowerAction, WitnessCall};
 use berth_model::host::{Host, Liveness};
 use berth_model::session::{ToController, ToHost};
 use berth_model::storage::{
-    BackupCheck, DiskListing, DiskSearch, ImageImport, ImageSource, JobResult, Peer, PoolOnHost, PoolProbe, Progress,
-    Task, TaskStatus,
+    BackupAnswer, BackupCall, BackupCheck, DiskListing, DiskSearch, ImageImport, ImageSource, JobResult, Peer,
+    PoolOnHost, PoolProbe, Progress, Task, TaskStatus,
 };
 use berth_model::testing::{MachineShape, cluster_id, host_uid, vm_spec, vm_uid, volume_uid};
 use berth_model::{Bytes, HostUid, Millis, Uid};
@@ -336,6 +336,10 @@ impl Hosts for ScriptedHosts {
 
     async fn check_backups(&self, host: &Host, check: &BackupCheck) -> Result<BTreeMap<Uid, String>, CallError> {
         SilentHosts.check_backups(host, check).await
+    }
+
+    async fn call_backup_pool(&self, host: &Host, call: &BackupCall) -> Result<BackupAnswer, CallError> {
+        SilentHosts.call_backup_pool(host, call).await
     }
 
     async fn list_disks(&self, host: &Host, search: &DiskSearch) -> Result<DiskListing, CallError> {

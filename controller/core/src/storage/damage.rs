@@ -4,19 +4,21 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::storage::{BackupCheck, DiskFile, Job, JobResult, Snapshot};
+use berth_model::storage::{BackupCheck, DiskFile, Job, JobAction, JobResult, Pool, Snapshot};
 use berth_model::{Name, Uid};
 use berth_state::storage::StorageCommand;
 use berth_state::{Body, Cluster, Precondition};
 
-use super::secrets::secret_of_pool;
+use super::secrets::{access_of_pool, secret_of_pool};
 use super::text::limit_text;
 use crate::ports::{CallError, Seal};
 
 /// The backups whose series may have more or less known damage after a job with this result.
-pub(crate) fn backups_to_check<'a>(view: &Cluster, job: &'a Job, result: &JobResult) -> Vec<&'a DiskFile> {
+pub(crate) fn backups_to_check<'a>(view: &'a Cluster, job: &'a Job, result: &JobResult) -> Vec<&'a DiskFile> {
     let has_failed = matches!(result, JobResult::Failed { .. });
-    let read = job.copies.iter().filter_map(|copy| copy.source.as_ref());
+    let verified = view.snapshot_of_job(job).filter(|_| job.action == JobAction::Verify);
+    let verified = verified.into_iter().flat_map(|backup| &backup.disks).map(|disk| &disk.file);
+    let read = job.copies.iter().filter_map(|copy| copy.source.as_ref()).chain(verified);
     let read = read.filter(|file| has_failed && !job.is_cancelled || is_marked_damaged(view, &job.meta.project, file));
     let written = job.copies.iter().map(|copy| &copy.target).filter(|_| !has_failed);
     read.chain(written).filter(|file| file.series.is_some()).collect()
@@ -41,9 +43,10 @@ impl DamageCheck {
         let series = file.series.filter(|_| view.has_storage_recovery())?;
         let pool = view.pool(&file.pool)?.to_ref();
         let secret = secret_of_pool(view, seal, &file.pool).inspect_err(|error| log_failure(file, error)).ok()?;
+        let access = access_of_pool(view, seal, &file.pool).inspect_err(|error| log_failure(file, error)).ok()?;
         // `file` counts as complete even if its job has not ended yet.
         let written = series_of(view, project, file).filter(|(backup, id)| backup.is_written() || *id == file.id);
-        let request = BackupCheck { pool, secret, series, backups: written.map(|(_, id)| id).collect() };
+        let request = BackupCheck { pool, secret, access, series, backups: written.map(|(_, id)| id).collect() };
         Some((Self { view: view.clone(), project: project.clone(), file: file.clone() }, request))
     }
 
@@ -51,6 +54,8 @@ impl DamageCheck {
     pub(crate) fn marks(&self, answer: Result<BTreeMap<Uid, String>, CallError>) -> Vec<Body> {
         let Self { view, project, file } = self;
         let Ok(found) = answer.inspect_err(|error| log_failure(file, error)) else { return Vec::new() };
+        // Such a pool has no markers, and another host may have found the damage. Only a verification ends it.
+        let keeps_marks = view.pool(&file.pool).is_some_and(Pool::is_read_only);
         let mut commands = Vec::new();
         for (backup, id) in series_of(view, project, file) {
             let mut damage = found.get(&id).cloned();
@@ -58,7 +63,7 @@ impl DamageCheck {
                 limit_text(damage);
                 tracing::warn!(pool = %file.pool, backup = %backup.meta.name, damage, "a backup is damaged");
             }
-            if backup.damage.get(&id) != damage.as_ref() {
+            if backup.damage.get(&id) != damage.as_ref() && (damage.is_some() || !keeps_marks) {
                 let expect = Precondition { revision: damage.is_none().then_some(backup.meta.revision) };
                 let (project, name) = (project.clone(), backup.meta.name.clone());
                 commands.push(StorageCommand::NoteDamage { project, name, file: id, damage, expect }.into());

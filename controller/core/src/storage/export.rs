@@ -5,13 +5,13 @@ use std::sync::Arc;
 use berth_model::host::Host;
 use berth_model::image::Sha256Digest;
 use berth_model::session::UserData;
-use berth_model::storage::{DiskLocation, JobResult, Progress, Snapshot, Task, TaskStatus, Work};
+use berth_model::storage::{BackupAccess, DiskLocation, JobResult, Progress, Snapshot, Task, TaskStatus, Work};
 use berth_model::{Name, Uid};
 use berth_state::{Cluster, Rejection};
 
 use super::damage::{DamageCheck, is_marked_damaged};
 use super::images::{FetchError, ImageFetch};
-use super::secrets::secret_of_pool;
+use super::secrets::{access_of_pool, secret_of_pool};
 use super::tasks::host_for_file;
 use crate::error::Error;
 use crate::handle::{Consistency, Control};
@@ -25,6 +25,7 @@ pub struct Export {
     pub disk: DiskLocation,
     project: Name,
     secret: Option<UserData>,
+    access: BackupAccess,
 }
 
 #[derive(Debug)]
@@ -46,12 +47,24 @@ impl Export {
             .zip(view.locate(file))
             .ok_or_else(|| refused(format!("no host that has this disk in pool {} is alive", file.pool)))?;
         let (host, secret) = (Arc::clone(&view.hosts[&host.uid()]), secret_of_pool(view, seal, &file.pool)?);
-        Ok(Self { host, disk, project: snapshot.meta.project.clone(), secret })
+        Ok(Self {
+            host,
+            disk,
+            project: snapshot.meta.project.clone(),
+            secret,
+            access: access_of_pool(view, seal, &file.pool)?,
+        })
     }
 
     /// Once it is cancelled, the host removes its file.
     pub fn task(&self, id: Uid, is_cancelled: bool) -> Task {
-        Task { id, work: Work::Export(self.disk.clone()), secret: self.secret.clone(), is_cancelled }
+        Task {
+            id,
+            work: Work::Export(self.disk.clone()),
+            secret: self.secret.clone(),
+            access: self.access.clone(),
+            is_cancelled,
+        }
     }
 }
 

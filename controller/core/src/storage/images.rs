@@ -131,12 +131,7 @@ impl ImageFetch {
         permit: impl FnOnce(&Host, &Host, Readable<'_>) -> Option<Peer>,
     ) -> Result<Task, FetchError> {
         let from = permit(&self.host, &self.source, Readable::Image(self.image)).ok_or(FetchError::NoTicket)?;
-        Ok(Task {
-            id: self.task,
-            work: Work::FetchImage { digest: self.image, from },
-            secret: None,
-            is_cancelled: false,
-        })
+        Ok(Task::new(self.task, Work::FetchImage { digest: self.image, from }))
     }
 
     /// None while the host is working: the task is sent again.

@@ -27,8 +27,10 @@ pub(crate) struct ProbeRound {
     last_writers: BTreeMap<Uid, HostUid>,
 }
 
-const fn is_shared_directory(pool: &Pool) -> bool {
-    matches!(pool.spec.kind, PoolKind::SharedDirectory { .. } | PoolKind::BackupDirectory { .. })
+/// A read-only pool takes no value, and a copy of it serves as well.
+fn is_shared_directory(pool: &Pool) -> bool {
+    !pool.is_read_only()
+        && matches!(pool.spec.kind, PoolKind::SharedDirectory { .. } | PoolKind::BackupDirectory { .. })
 }
 
 impl ProbeRound {
@@ -41,7 +43,7 @@ impl ProbeRound {
 
     /// The hosts that may write the value or the marker of a pool, in the order in which to ask them.
     pub(crate) fn writers<'a>(&self, view: &'a Cluster, pool: &Pool) -> Vec<&'a Host> {
-        if !is_shared_directory(pool) && (pool.is_initialised || !pool.spec.kind.is_shared()) {
+        if !is_shared_directory(pool) && (pool.is_initialised || pool.is_read_only() || !pool.spec.kind.is_shared()) {
             return Vec::new();
         }
         let last = self.last_writers.get(&pool.meta.uid).copied();
@@ -65,7 +67,7 @@ impl ProbeRound {
     /// What a writer is asked, without the secret.
     pub(crate) fn write_probe(pool: &Pool, value: Uid) -> PoolProbe {
         let proof = is_shared_directory(pool).then_some(ShareProof::Write(value));
-        PoolProbe { pool: pool.to_ref(), may_initialise: !pool.is_initialised, proof, secret: None }
+        PoolProbe { may_initialise: !pool.is_initialised, proof, ..PoolProbe::of(pool.to_ref()) }
     }
 
     /// Records the answer of a writer. Returns whether it has written.
@@ -94,7 +96,7 @@ impl ProbeRound {
         // A local directory that should have disks and has no marker is not mounted.
         let may_initialise = !pool.spec.kind.is_shared() && view.booked_in_pool(pool, host.uid()) == Bytes(0);
         let proof = written.filter(|_| is_shared_directory(pool)).map(ShareProof::Expect);
-        Ok(PoolProbe { pool: pool.to_ref(), may_initialise, proof, secret: None })
+        Ok(PoolProbe { may_initialise, proof, ..PoolProbe::of(pool.to_ref()) })
     }
 }
 

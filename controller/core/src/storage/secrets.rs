@@ -2,7 +2,7 @@
 
 use berth_model::Name;
 use berth_model::session::UserData;
-use berth_model::storage::{Job, JobAction, PoolKind, SecretRef};
+use berth_model::storage::{BackupAccess, Job, JobAction, PoolKind, SecretRef};
 use berth_state::Cluster;
 
 use crate::admit;
@@ -12,8 +12,24 @@ use crate::ports::Seal;
 pub(crate) fn secret_of_job(view: &Cluster, seal: &dyn Seal, job: &Job) -> Result<Option<UserData>, Error> {
     match &job.action {
         JobAction::Import { request, .. } => request.secret.as_ref().map(|secret| open(view, seal, secret)).transpose(),
-        _ => job.files().find_map(|file| secret_of_pool(view, seal, &file.pool).transpose()).transpose(),
+        _ => backup_pool_of(view, job).map_or(Ok(None), |pool| secret_of_pool(view, seal, pool)),
     }
+}
+
+/// Without its key, the task fails on the host, which finds that the pool is encrypted.
+pub(crate) fn access_of_job(view: &Cluster, seal: &dyn Seal, job: &Job) -> BackupAccess {
+    backup_pool_of(view, job).and_then(|pool| access_of_pool(view, seal, pool).ok()).unwrap_or_default()
+}
+
+pub(crate) fn access_of_pool(view: &Cluster, seal: &dyn Seal, pool: &Name) -> Result<BackupAccess, Error> {
+    let Some(backups) = view.pool(pool).map(|pool| &pool.backups) else { return Ok(BackupAccess::default()) };
+    let key = backups.key.as_ref().map(|key| open(view, seal, key)).transpose()?;
+    Ok(BackupAccess { access: backups.access, key })
+}
+
+fn backup_pool_of<'a>(view: &'a Cluster, job: &'a Job) -> Option<&'a Name> {
+    let of_file = job.files().find(|file| file.series.is_some()).map(|file| &file.pool);
+    of_file.or_else(|| view.snapshot_of_job(job)?.backup_pool())
 }
 
 pub(crate) fn secret_of_pool(view: &Cluster, seal: &dyn Seal, pool: &Name) -> Result<Option<UserData>, Error> {

@@ -1,13 +1,14 @@
 //! Turns a job into work for a host.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use berth_model::host::Host;
 use berth_model::storage::{
-    CopyMode, CopyTask, DiskCopy, DiskFile, DiskLocation, DiskOwner, Job, JobAction, JobResult, Peer,
-    SnapshotConsistency, Work,
+    BackupOptions, CopyMode, CopyTask, DiskCopy, DiskFile, DiskLocation, DiskOwner, Job, JobAction, JobResult, Peer,
+    Snapshot, SnapshotConsistency, Work,
 };
-use berth_model::{Millis, Uid};
+use berth_model::{Bytes, Millis, Name, Uid};
 use berth_state::Cluster;
 
 use super::text::limit_text;
@@ -35,6 +36,11 @@ pub(crate) fn job_task<'a>(
         }
         JobAction::Delete { file } if view.is_file_of_evicted_domain(file) => return None,
         JobAction::Delete { file } => return Some((host, Work::Delete(view.locate(file)?))),
+        JobAction::Verify => {
+            let backup = view.snapshot_of_job(job)?;
+            let disks = backup.disks.iter().map(|disk| view.locate(&disk.file)).collect::<Option<_>>()?;
+            return Some((host, Work::Verify { disks, bandwidth: bandwidth_of(view, backup) }));
+        }
         JobAction::Snapshot { freeze } => CopyMode::PointInTime { freeze: *freeze },
         JobAction::Fill { .. } => CopyMode::PointInTime { freeze: Job::DEFAULT_FREEZE },
         JobAction::Restore => CopyMode::PointInTime { freeze: Millis(0) },
@@ -53,13 +59,20 @@ pub(crate) fn job_task<'a>(
             Some((source, owner)) => Some(peer(host, owner, source)?),
             None => None,
         };
+        let mut parents = latest_backups(view, job, &copy.target);
+        let backup = view.snapshot_of_job(job).filter(|_| copy.target.series.is_some());
         Some(CopyTask {
             source,
             source_volume: copy.source_volume,
             from,
             target: view.locate(&copy.target)?,
             is_snapshot: copy.target_volume.is_none(),
-            parent: latest_backup(view, job, &copy.target),
+            parent: parents.remove(&copy.target.pool),
+            backup: BackupOptions {
+                is_full: backup.is_some_and(|backup| backup.facts.is_full),
+                other_parents: parents.into_values().collect(),
+                bandwidth: backup.and_then(|backup| bandwidth_of(view, backup)),
+            },
             owner: copy.target_volume.map(|volume| DiskOwner { volume, incarnation, revision: job.meta.revision }),
             replaced: replaced_disk(view, job, copy),
         })
@@ -104,12 +117,22 @@ fn replaced_disk(view: &Cluster, job: &Job, copy: &DiskCopy) -> Option<Uid> {
     view.volume_file(&volume).filter(|file| file.is_created_on_use).map(|file| file.id)
 }
 
-fn latest_backup(view: &Cluster, job: &Job, target: &DiskFile) -> Option<Uid> {
-    target.series?;
+/// For each pool: the ID of the latest backup in the series of `target`.
+fn latest_backups<'a>(view: &'a Cluster, job: &'a Job, target: &DiskFile) -> BTreeMap<&'a Name, Uid> {
+    if target.series.is_none() {
+        return BTreeMap::new();
+    }
     let ready = view.snapshots_by_name(Some(&job.meta.project), None).filter(|snapshot| snapshot.is_written());
-    let files = ready.flat_map(|snapshot| snapshot.disks.iter().map(|disk| (snapshot.meta.revision, &disk.file)));
-    let same_series = files.filter(|(_, file)| file.series == target.series && file.pool == target.pool);
-    same_series.max_by_key(|(revision, _)| *revision).map(|(_, file)| file.id)
+    let files = ready.flat_map(|snapshot| snapshot.disks.iter().map(|disk| (&snapshot.meta, &disk.file)));
+    let mut same_series: Vec<_> = files.filter(|(_, file)| file.series == target.series).collect();
+    // The revision alone would put an old backup last that was verified since.
+    same_series.sort_by_key(|(meta, _)| (meta.created_at, meta.revision));
+    same_series.into_iter().map(|(_, file)| (&file.pool, file.id)).collect()
+}
+
+fn bandwidth_of(view: &Cluster, backup: &Snapshot) -> Option<Bytes> {
+    let (schedule, _) = backup.facts.schedule.as_ref()?;
+    view.pool(backup.backup_pool()?)?.backups.schedules.get(schedule)?.bandwidth
 }
 
 /// Limits what a host can put into the log with the result of a job.

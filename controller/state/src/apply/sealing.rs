@@ -33,6 +33,9 @@ pub(super) fn check_sealing_key(cluster: &Cluster, body: &Body) -> Result<(), Re
         }
         Body::Storage(command) => match &**command {
             crate::storage::StorageCommand::CreateVm { spec, .. } => spec.user_data.as_ref(),
+            crate::storage::StorageCommand::Backup(command) => {
+                command.new_spec().and_then(|spec| spec.user_data.as_ref())
+            }
             _ => None,
         },
         Body::Kube(command) => match &**command {

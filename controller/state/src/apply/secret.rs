@@ -51,10 +51,12 @@ fn check_total_size(cluster: &Cluster, project: &Name, size: Bytes, replaced: Op
     Err(Rejection::LimitExceeded { name: project.to_string(), items: "bytes of secrets".into(), count, max })
 }
 
+/// Finds a secret that may be replaced or deleted.
 fn find_secret(cluster: &Cluster, project: &Name, name: &Name, expect: Precondition) -> Result<Arc<Secret>, Rejection> {
     let missing = || Rejection::NotFound { kind: "secret".into(), name: name.to_string() };
     let existing = cluster.secret(project, name).ok_or_else(missing)?;
     check_revision("secret", name, existing.meta.revision, expect)?;
+    super::storage::check_is_no_key(cluster, project, name)?;
     Ok(Arc::clone(existing))
 }
 

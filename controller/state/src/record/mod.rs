@@ -30,6 +30,7 @@ pub(crate) use values::{
 };
 
 use crate::cluster::Cluster;
+use crate::storage::SavedBackup;
 
 /// Version of all records except the head of a snapshot and later log entries. Extensions do not change it.
 pub(crate) const VERSION: u16 = 1;
@@ -75,6 +76,15 @@ pub enum RecordError {
     Incomplete(String),
     #[error("cannot read or write a snapshot of the replicated state")]
     Io(#[from] io::Error),
+}
+
+/// The record in the description of a backup, which has the frame.
+pub fn encode_saved_backup(saved: SavedBackup) -> Vec<u8> {
+    berth_stored::encode::<layout::backup::SavedBackup, _>(saved)
+}
+
+pub fn decode_saved_backup(bytes: &[u8]) -> Result<SavedBackup, DecodeError> {
+    berth_stored::decode::<layout::backup::SavedBackup, _>(bytes)
 }
 
 /// Rejects a cluster version that this program does not support.

@@ -1,5 +1,6 @@
 //! Stored records stay readable: golden files with every record, and with every variant of every enum.
 
+mod backups;
 mod drains;
 mod extensions;
 mod failover;

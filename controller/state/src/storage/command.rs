@@ -10,6 +10,7 @@ use berth_model::vm::VmSpec;
 use berth_model::volume::VolumeSpec;
 use berth_model::{HostUid, Meta, Millis, Name, Timestamp, Uid, VmUid, VolumeUid};
 
+use super::BackupCommand;
 use crate::{Cluster, Precondition};
 
 /// Identity of an object that a command creates.
@@ -26,6 +27,11 @@ impl NewObject {
     /// Without labels and annotations.
     pub const fn new(uid: Uid, project: Name, name: Name) -> Self {
         Self { uid, project, name, labels: BTreeMap::new(), annotations: BTreeMap::new() }
+    }
+
+    pub fn of(meta: &Meta) -> Self {
+        let Meta { uid, project, name, labels, annotations, .. } = meta.clone();
+        Self { uid, project, name, labels, annotations }
     }
 
     pub fn to_meta(&self, at: Timestamp) -> Meta {
@@ -204,6 +210,7 @@ pub enum StorageCommand {
     AdoptDisks {
         disks: Vec<PresentDisk>,
     },
+    Backup(Box<BackupCommand>),
 }
 
 impl StorageCommand {
@@ -230,6 +237,7 @@ impl StorageCommand {
             Self::FinishJob { .. } => "FinishJob",
             Self::NoteDamage { .. } => "NoteDamage",
             Self::AdoptDisks { .. } => "AdoptDisks",
+            Self::Backup(command) => command.name(),
         }
     }
 
@@ -239,6 +247,7 @@ impl StorageCommand {
             Self::CreateVolume { volume: new, .. }
             | Self::CreateVm { vm: new, .. }
             | Self::CreateSnapshot { snapshot: new, .. } => Some(&new.project),
+            Self::Backup(command) => command.growing_project(),
             _ => None,
         }
     }
@@ -261,6 +270,7 @@ impl StorageCommand {
             [(right, None)].into_iter().chain(secret).collect()
         };
         Some(match self {
+            Self::Backup(command) => command.required_rights(cluster)?,
             Self::NotePools { .. } | Self::FinishJob { .. } | Self::NoteDamage { .. } | Self::AdoptDisks { .. } => {
                 return None;
             }

@@ -1,5 +1,6 @@
 //! Pools, storage classes, snapshots and jobs in the replicated state, with their indices (decision 13).
 
+mod backup;
 mod capacity;
 mod command;
 mod images;
@@ -16,6 +17,7 @@ use berth_model::volume::{IoLimits, Volume};
 use berth_model::{Bytes, HostUid, Name, Revision, Uid, VmUid, VolumeUid};
 use imbl::{OrdMap, OrdSet};
 
+pub use backup::{BackupCommand, BackupRef, Recreation, SavedBackup, SavedNetwork, SavedVm, SavedVolume};
 pub use command::{BootContent, BootDisk, NewObject, PresentDisk, SnapshotSource, StorageCommand, VolumeContent};
 
 use crate::cluster::{Cluster, iter_by_name};
@@ -108,7 +110,7 @@ impl Cluster {
         self.info.is_some_and(|info| info.version >= 2)
     }
 
-    /// Whether the cluster version has marks for damaged backups, and the adoption of disks after a restore.
+    /// Whether the cluster version has all commands about backups, and the adoption of disks after a restore.
     pub fn has_storage_recovery(&self) -> bool {
         self.info.is_some_and(|info| info.version >= 3)
     }
@@ -217,6 +219,10 @@ impl Cluster {
 
     pub fn snapshot(&self, project: &Name, name: &Name) -> Option<&Arc<Snapshot>> {
         self.storage.snapshots.get(&(project.clone(), name.clone()))
+    }
+
+    pub fn snapshot_of_job(&self, job: &Job) -> Option<&Arc<Snapshot>> {
+        self.snapshot(&job.meta.project, job.snapshot.as_ref()?)
     }
 
     /// Snapshots of one project or of all, sorted by project and name, after the given key.

@@ -1,15 +1,16 @@
 //! A small cluster with pools, and the commands that start and end jobs.
 
 use berth_model::host::StoragePool;
+use berth_model::placement::Selector;
 use berth_model::storage::{
-    CopiedDisk, CopyMethod, Job, JobAction, JobResult, PoolCapabilities, PoolKind, PoolOnHost, PoolSpec, Provenance,
-    SnapshotConsistency,
+    BackupSchedule, CopiedDisk, CopyMethod, Job, JobAction, JobResult, PoolCapabilities, PoolKind, PoolOnHost,
+    PoolSpec, Provenance, Retention, SnapshotConsistency,
 };
 use berth_model::testing::{MachineShape, empty_volume_spec, host_uid, name, volume_uid};
 use berth_model::{Bytes, Millis, Name, Uid, VolumeUid};
 
 use super::World;
-use crate::storage::{NewObject, SnapshotSource, StorageCommand, VolumeContent};
+use crate::storage::{BackupCommand, NewObject, SnapshotSource, StorageCommand, VolumeContent};
 use crate::{Body, Precondition};
 
 /// Capacity of every pool but the built-in one, and of each LUN.
@@ -42,6 +43,27 @@ pub fn create_snapshot(object_name: &str, source: SnapshotSource, pool: Option<&
     .into()
 }
 
+/// Saves all VMs and the state at midnight, and keeps the last two.
+pub fn daily_schedule() -> BackupSchedule {
+    BackupSchedule {
+        vms: Some(Selector::default()),
+        project: None,
+        saves_state: true,
+        every: BackupSchedule::DAY,
+        at: Millis(0),
+        retention: Retention { last: 2, ..Retention::default() },
+        verify_every: None,
+        max_running: 4,
+        bandwidth: None,
+    }
+}
+
+/// Command that gives the pool `vault` the schedule `nightly`.
+pub fn put_schedule(schedule: BackupSchedule) -> Body {
+    BackupCommand::SetSchedules { pool: name("vault"), put: [(name("nightly"), schedule)].into(), remove: Vec::new() }
+        .into()
+}
+
 /// Command that starts the job with this UID.
 pub fn move_volume(job: &str, volume: VolumeUid, class: &str) -> Body {
     let (job, expect) = (new_object(job).uid, Precondition::default());
@@ -53,7 +75,7 @@ pub fn finish_job(job: &Job, succeeds: bool) -> Body {
     let provenance = Provenance { method: CopyMethod::FullCopy, reason: "ext4 has no reflinks".into() };
     let result = match job.action {
         _ if !succeeds => JobResult::Failed { message: "the pool is full".into() },
-        JobAction::Delete { .. } => JobResult::Done,
+        JobAction::Delete { .. } | JobAction::Verify => JobResult::Done,
         _ => JobResult::Copied {
             disks: vec![CopiedDisk { provenance, stored: Bytes::mib(5) }; job.copies.len()],
             consistency: SnapshotConsistency::Offline,

@@ -113,7 +113,7 @@ impl Host {
     }
 
     fn place(&self, vm: u128, epoch: u64, location: &DiskLocation) {
-        let probe = PoolProbe { pool: location.pool.clone(), may_initialise: true, proof: None, secret: None };
+        let probe = PoolProbe { may_initialise: true, ..PoolProbe::of(location.pool.clone()) };
         self.storage.pools.probe(&probe).unwrap();
         let boot_disk = BootDisk::InSharedDirectory(Box::new(location.clone()));
         lock(&self.fake.placed).vms.insert(vm_uid(vm), (stamp(epoch), boot_disk));

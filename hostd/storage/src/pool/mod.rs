@@ -86,7 +86,7 @@ impl Pools {
     }
 
     pub fn open(&self, pool: &PoolRef) -> Result<Box<dyn Pool>, StorageError> {
-        self.probe(&PoolProbe { pool: pool.clone(), may_initialise: false, proof: None, secret: None })
+        self.probe(&PoolProbe::of(pool.clone()))
     }
 
     /// Opens a pool, and first writes its marker or checks a proof if the request says so.

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 
 mod device;
+mod pools;
 mod s3;
 
 use std::os::unix::process::ExitStatusExt as _;

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use berth_backup::{Credentials, HttpSettings, Location, Repository};
 use berth_http::testing::{Request, Server, respond};
+use md5::{Digest as _, Md5};
 
 use crate::{assert_fails, check_life_cycle, check_repair};
 
@@ -20,6 +22,9 @@ fn repository(url: String) -> Repository {
 struct Store {
     objects: BTreeMap<String, Vec<u8>>,
     requested: BTreeSet<String>,
+    /// Whether the host name has the bucket.
+    is_virtual: bool,
+    denied_method: &'static str,
 }
 
 impl Store {
@@ -30,8 +35,11 @@ impl Store {
         if self.requested.insert(format!("{} {path}", request.method)) {
             return (503, Vec::new());
         }
-        match (request.method.as_str(), path.strip_prefix("/bucket/")) {
+        let key = path.strip_prefix(if self.is_virtual { "/" } else { "/bucket/" }).filter(|key| !key.is_empty());
+        match (request.method.as_str(), key) {
+            (method, _) if method == self.denied_method => (403, error("AccessDenied")),
             ("PUT", Some(key)) => {
+                assert_eq!(request.headers["content-md5"], BASE64_STANDARD.encode(Md5::digest(&request.body)));
                 self.objects.insert(key.to_owned(), request.body.clone());
                 (200, Vec::new())
             }
@@ -46,6 +54,13 @@ impl Store {
                 let is_next =
                     |key: &&String| key.starts_with(&query["prefix"]) && Some(*key) > query.get("continuation-token");
                 let page = match self.objects.keys().find(is_next) {
+                    Some(key) if query.contains_key("delimiter") => {
+                        let (name, _) = key[query["prefix"].len()..].split_once('/').unwrap();
+                        format!(
+                            "<IsTruncated>false</IsTruncated><CommonPrefixes><Prefix>{}{name}/</Prefix></CommonPrefixes>",
+                            query["prefix"]
+                        )
+                    }
                     Some(key) => format!(
                         "<IsTruncated>true</IsTruncated><Contents><Key>{key}</Key></Contents>\
                          <NextContinuationToken>{key}</NextContinuationToken>"
@@ -62,14 +77,36 @@ fn error(code: &str) -> Vec<u8> {
     format!("<Error><Code>{code}</Code></Error>").into_bytes()
 }
 
-#[test]
-fn unreliable_store_keeps_incremental_backups() {
-    let store = Arc::new(Mutex::new(Store::default()));
+fn serve(store: Store) -> (Server, Arc<Mutex<Store>>) {
+    let store = Arc::new(Mutex::new(store));
     let shared = Arc::clone(&store);
     let server = Server::start(move |request, stream| {
         let (status, body) = shared.lock().unwrap().answer(request);
         respond(stream, status, &[], &body);
     });
+    (server, store)
+}
+
+#[test]
+fn bucket_may_be_in_the_host_name() {
+    for prefix in ["", "a/b/"] {
+        let (server, store) = serve(Store { is_virtual: true, ..Store::default() });
+        repository(format!("{}/{prefix}", server.url.replace("127.0.0.1", "localhost"))).write_marker().unwrap();
+        assert!(store.lock().unwrap().objects.keys().eq([&format!("{prefix}berth-backup-pool")]));
+    }
+}
+
+#[test]
+fn pool_without_the_right_to_delete_is_not_claimed() {
+    let (server, _) = serve(Store { denied_method: "DELETE", ..Store::default() });
+    let repository = repository(format!("{}/bucket", server.url));
+    assert_fails(repository.write_marker(), "(AccessDenied) to DELETE");
+    assert_fails(repository.check_marker(), "has no file");
+}
+
+#[test]
+fn unreliable_store_keeps_incremental_backups() {
+    let (server, store) = serve(Store::default());
     let repository = repository(format!("{}/bucket/a/b/", server.url));
     repository.write_marker().unwrap();
     check_life_cycle(&repository, &|| {
@@ -87,6 +124,7 @@ fn unreliable_store_keeps_incremental_backups() {
 fn errors_of_the_store_are_explained() {
     for (status, code, expected) in [
         (403, "SignatureDoesNotMatch", "check the keys"),
+        (400, "ExpiredToken", "has expired"),
         (404, "NoSuchBucket", "create the bucket"),
         (301, "PermanentRedirect", "region"),
         (403, "QuotaExceeded", "is full"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
+use berth_model::storage::PoolAccess;
 use berth_proto::v1;
 use serde_json::{Value, json};
 
@@ -93,12 +94,25 @@ pub(super) fn create_snapshot(request: &mut v1::CreateSnapshotRequest) -> Option
         .text("vm", &mut request.vm)
         .text("volume", &mut request.volume)
         .text("pool", &mut request.pool);
-    Some(command.each("freeze", freeze).pairs("label", &mut request.labels))
+    Some(command.each("freeze", freeze).flag("full", take(&mut request.full)).pairs("label", &mut request.labels))
 }
 
 pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command> {
-    let PoolSpecView { kind, path, thin_pool, devices, url, region, secret, overcommit_percent, witness } =
-        request.spec.take()?.into();
+    let PoolSpecView {
+        kind,
+        path,
+        thin_pool,
+        devices,
+        url,
+        region,
+        secret,
+        overcommit_percent,
+        witness,
+        access,
+        key,
+        schedules,
+    } = request.spec.take()?.into();
+    let access = PoolAccess::from_name(&access.unwrap_or_default()).filter(|_| schedules.is_none())?;
     let command = Command::new("pool create")
         .word(take(&mut request.name))
         .option("kind", kind)
@@ -108,7 +122,9 @@ pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command
         .each("witness", witness)
         .each("url", url)
         .each("region", region)
-        .each("secret", secret);
+        .each("secret", secret)
+        .each("key-secret", key)
+        .flag(access.name(), access != PoolAccess::Own);
     Some(command.each("overcommit", overcommit_percent.filter(|number| *number > 0).map(percent)))
 }
 

@@ -7,6 +7,7 @@ mod hardware;
 mod keyword;
 mod mobility;
 mod placement;
+mod schedule;
 
 pub use amount::ByteAmount;
 pub use guest::{FirmwareWord, GuestSettings, SeedWord, SystemWord};
@@ -20,6 +21,7 @@ pub use placement::{
     AffinitySpec, AsText, Device, Effect, Numa, Pages, PerformanceTemplate, PreferredHostsSpec, RulesSpec, Shape, Smt,
     SpreadSpec, TolerationSpec, Tuning, Unsatisfiable, rule_lines, tuning_lines,
 };
+pub use schedule::{Interval, ScheduleSpec, TimeOfDay};
 
 /// The values of a pool's `kind`.
 pub const POOL_KINDS: [&str; 6] = ["directory", "shared-directory", "lvm-thin", "block", "backup-directory", "s3"];

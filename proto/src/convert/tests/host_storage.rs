@@ -56,6 +56,7 @@ fn tasks_round_trip() {
         is_snapshot: true,
         owner: Some(owner()),
         replaced: Some(Uid::from_bits(8)),
+        backup: BackupOptions { is_full: true, other_parents: vec![Uid::from_bits(9)], bandwidth: Some(Bytes(3)) },
     };
     let sources = [
         ImageSource::Urls(vec!["a".into()]),
@@ -78,9 +79,16 @@ fn tasks_round_trip() {
         Work::SaveFirmware { vm, disk: disks[2].clone() },
         Work::Delete(disks[3].clone()),
         Work::Export(disks[6].clone()),
+        Work::Verify { disks: vec![disks[6].clone()], bandwidth: Some(Bytes(3)) },
     ];
     for work in imports.into_iter().chain(copies).chain(others) {
-        let task = Task { id: Uid::from_bits(7), work, secret: Some(UserData(vec![2])), is_cancelled: true };
+        let task = Task {
+            id: Uid::from_bits(7),
+            work,
+            secret: Some(UserData(vec![2])),
+            access: encrypted(),
+            is_cancelled: true,
+        };
         assert_eq!(Task::try_from(v1::HostTask::from(&task)), Ok(task));
     }
 }
@@ -111,7 +119,13 @@ fn pool_probes_and_states_round_trip() {
     for (disk, proof) in
         locations().into_iter().zip([None, Some(ShareProof::Write(value)), Some(ShareProof::Expect(value))])
     {
-        let probe = PoolProbe { pool: disk.pool, may_initialise: true, proof, secret: Some(UserData(vec![1])) };
+        let probe = PoolProbe {
+            pool: disk.pool,
+            may_initialise: true,
+            access: encrypted(),
+            proof,
+            secret: Some(UserData(vec![1])),
+        };
         assert_eq!(PoolProbe::try_from(v1::HostPoolProbe::from(&probe)), Ok(probe));
     }
     let ready = PoolOnHost::Ready {
@@ -145,4 +159,15 @@ fn searches_and_listings_round_trip() {
     let listing =
         DiskListing { disks: vec![disk], completed: [(pool.name, [id].into())].into(), open: ["b".into()].into() };
     assert_eq!(DiskListing::try_from(v1::HostDiskListing::from(&listing)), Ok(listing));
+}
+
+fn encrypted() -> BackupAccess {
+    BackupAccess { access: PoolAccess::TakeOver, key: Some(UserData(vec![4])) }
+}
+
+#[test]
+fn release_0_2_initialises_no_encrypted_pool() {
+    let plain = PoolProbe { may_initialise: true, ..PoolProbe::of(locations()[6].pool.clone()) };
+    assert!(v1::HostPoolProbe::from(&plain).may_initialise);
+    assert!(!v1::HostPoolProbe::from(&PoolProbe { access: encrypted(), ..plain }).may_initialise);
 }

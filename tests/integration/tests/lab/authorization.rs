@@ -220,6 +220,9 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
         row!("SnapshotService/GetSnapshot", Readers, GetSnapshotRequest { project: project.clone(), name: new() }),
         row!("SnapshotService/ListSnapshots", Readers, ListSnapshotsRequest { project: project.clone() }),
         of_vm!("SnapshotService/RestoreSnapshot", Operators, RestoreSnapshotRequest),
+        of_vm!("SnapshotService/RestoreBackup", Operators, RestoreBackupRequest),
+        of_vm!("SnapshotService/VerifyBackup", Operators, VerifyBackupRequest),
+        row!("SnapshotService/ListVmBackups", Readers, ListSnapshotsRequest { project: project.clone() }),
         of_vm!("SnapshotService/DeleteSnapshot", Operators, DeleteSnapshotRequest),
         row!("SnapshotService/ExportSnapshot", Operators, ExportSnapshotRequest { project: project.clone() }),
         row!("JobService/GetJob", Readers, GetJobRequest { project: project.clone(), name: job.clone() }),
@@ -268,6 +271,7 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
         row!("PoolService/CreatePool", ClusterAdmins, CreatePoolRequest { spec: Some(v1::StoragePoolSpec::default()) }),
         row!("PoolService/GetPool", ClusterReaders, GetPoolRequest { name: "local".to_owned() }),
         row!("PoolService/ListPools", ClusterReaders, ListPoolsRequest {}),
+        row!("PoolService/ExportPoolKey", ClusterAdmins, GetPoolRequest { name: new() }),
         row!("PoolService/UpdatePool", ClusterAdmins, UpdatePoolRequest { name: new() }),
         row!("PoolService/DeletePool", ClusterAdmins, DeletePoolRequest { name: new() }),
         row!(

@@ -12,7 +12,10 @@ use berth_state::testing::storage::create_volume_in;
 
 use super::Protection::{Disposable, Off, On};
 use super::*;
-use crate::admit::{self, BootDiskRequest, CloneVm, CreatePool, CreateProject, DiskRequest, UpdateProject, UpdateVm};
+use crate::admit::{
+    self, BackupPoolRequest, BootDiskRequest, CloneVm, CreatePool, CreateProject, DiskRequest, ScheduleChanges,
+    UpdateProject, UpdateVm,
+};
 use crate::testing::{
     Member, ReversingSeal, caller_with_request_id, caller_without_request_id, create_vm_request, target,
 };
@@ -209,14 +212,20 @@ async fn pool_gets_its_witness_or_does_not_change() {
     let (control, stored) = (&member.cluster_handle, || member.committed_state().pool(&name("san")).cloned());
     let san =
         CreatePool { name: "san".into(), kind: "block".into(), devices: vec!["a".into()], ..CreatePool::default() };
-    assert_eq!(control.create_pool(&caller, &san, "b").await.unwrap_err().code, "BE-2080");
-    assert_eq!(control.create_pool(&caller, &san, "/dev/sdb").await.unwrap_err().code, "BE-1060");
+    assert_eq!(
+        control.create_pool(&caller, &san, "b", &BackupPoolRequest::default()).await.unwrap_err().code,
+        "BE-2080"
+    );
+    assert_eq!(
+        control.create_pool(&caller, &san, "/dev/sdb", &BackupPoolRequest::default()).await.unwrap_err().code,
+        "BE-1060"
+    );
     assert_eq!(stored(), None);
-    control.create_pool(&caller, &san, "/dev/disk/by-id/a").await.unwrap();
+    control.create_pool(&caller, &san, "/dev/disk/by-id/a", &BackupPoolRequest::default()).await.unwrap();
     for (added, witness, expected) in
         [(vec![], None, Some("a")), (vec!["b".into()], Some("b"), Some("b")), (vec![], Some(""), None)]
     {
-        control.update_pool(&caller, &target("san"), None, &added, witness).await.unwrap();
+        control.update_pool(&caller, &target("san"), None, &added, witness, &ScheduleChanges::default()).await.unwrap();
         assert_eq!(stored().unwrap().witness_lun.as_deref(), expected);
     }
 }
@@ -230,7 +239,7 @@ async fn nothing_is_proposed_below_cluster_version_3() {
         control.create_vm(&caller, &request("", Some(Disposable))).await,
         control.create_project(&caller, &shop, On).await,
         control.create_preference(&caller, "ha", preference).await,
-        control.update_pool(&caller, &target("local"), Some(200), &[], Some("")).await,
+        control.update_pool(&caller, &target("local"), Some(200), &[], Some(""), &ScheduleChanges::default()).await,
     ] {
         assert_eq!(answer.unwrap_err().code, "BE-5062");
     }

@@ -132,17 +132,23 @@ pub(super) fn finish(
             cluster.set_job(changes, uid, None);
             return Ok(Outcome::Done);
         }
+        (JobAction::Verify, JobResult::Done) => {
+            let key = snapshot_key(cluster, &job).ok_or_else(|| not_found("backup of job", uid))?;
+            let mut backup = Snapshot::clone(&cluster.storage.snapshots[&key]);
+            backup.facts.verified_at = Some(cluster.last_entry_time);
+            // Damage that was noted after the start may have come after the reading.
+            if backup.meta.revision < job.meta.revision {
+                backup.damage.clear();
+            }
+            cluster.set_snapshot(changes, key, Some(backup));
+        }
         (JobAction::Import { image, .. }, JobResult::Imported(imported)) => {
             let meta = Meta { name: image.clone(), ..job.meta.clone() };
             cluster.put_image(changes, Image { meta, spec: imported.spec });
         }
         (JobAction::Snapshot { .. }, JobResult::Copied { disks, consistency }) if disks.len() == job.copies.len() => {
             let key = snapshot_key(cluster, &job).ok_or_else(|| not_found("snapshot of job", uid))?;
-            let mut snapshot = Snapshot::clone(&cluster.storage.snapshots[&key]);
-            snapshot.consistency = Some(consistency.clone());
-            for (disk, copied) in snapshot.disks.iter_mut().zip(disks) {
-                (disk.stored, disk.provenance) = (copied.stored.min(disk.stored), Some(copied.provenance.clone()));
-            }
+            let snapshot = cluster.storage.snapshots[&key].with_result(disks, consistency);
             cluster.set_snapshot(changes, key, Some(snapshot));
         }
         (
@@ -239,6 +245,7 @@ fn fail(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job, message: Str
         | JobAction::Restore
         | JobAction::Move { .. }
         | JobAction::MoveVm
+        | JobAction::Verify
         | JobAction::Delete { .. } => {}
     }
     // The host may have written a part of each target, and nothing else would ever remove it.

@@ -4,18 +4,22 @@
 //! a host reports the result. So a job can fail, or be repeated by another leader, without harm to any disk (decision 13).
 
 mod adopt;
+mod backup;
 mod boot_disk;
 mod copy;
 mod create;
 mod import;
 mod job;
 mod pool;
+mod recreate;
 mod replace;
 mod snapshot;
 
+use berth_model::storage::BackupFacts;
 use berth_model::volume::Volume;
 use berth_model::{Uid, VolumeUid};
 
+pub(super) use backup::check_is_no_key;
 pub(super) use boot_disk::{check_spec_change, follow_size};
 pub(super) use copy::check_growth;
 pub(super) use import::forget as forget_import;
@@ -67,10 +71,10 @@ fn dispatch(cluster: &mut Cluster, changes: &mut Vec<Change>, command: &StorageC
             replace::move_vm(cluster, changes, *job, *vm, *host, *expect)
         }
         StorageCommand::CreateSnapshot { snapshot, source, pool, freeze } => {
-            snapshot::create(cluster, changes, snapshot, *source, pool.as_ref(), *freeze)
+            snapshot::create(cluster, changes, snapshot, *source, pool.as_ref(), *freeze, BackupFacts::default())
         }
         StorageCommand::RestoreSnapshot { job, project, name, expect } => {
-            replace::restore(cluster, changes, *job, project, name, *expect)
+            replace::restore(cluster, changes, *job, (project, name), *expect, replace::Scope::default())
         }
         StorageCommand::DeleteSnapshot { project, name, expect } => {
             snapshot::delete(cluster, changes, project, name, *expect)
@@ -81,6 +85,7 @@ fn dispatch(cluster: &mut Cluster, changes: &mut Vec<Change>, command: &StorageC
             snapshot::store_damage(cluster, changes, (project, name), *file, damage.as_ref(), *expect)
         }
         StorageCommand::AdoptDisks { disks } => adopt::disks(cluster, changes, disks),
+        StorageCommand::Backup(command) => backup::execute(cluster, changes, command),
     }
 }
 

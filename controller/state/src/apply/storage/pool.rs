@@ -1,6 +1,6 @@
 //! Commands about pools and storage classes.
 
-use berth_model::storage::{Pool, PoolKind, PoolOnHost, PoolSpec, StorageClass, StorageClassSpec};
+use berth_model::storage::{Pool, PoolBackups, PoolKind, PoolOnHost, PoolSpec, StorageClass, StorageClassSpec};
 use berth_model::{Bytes, HostUid, Name, Uid};
 
 use super::{check_revision, not_found, refused};
@@ -71,6 +71,7 @@ pub(super) fn create(
         spec: spec.clone(),
         is_initialised: false,
         witness_lun: None,
+        backups: PoolBackups::default(),
     };
     check_exclusive(cluster, &pool)?;
     cluster.set_pool(changes, &new.name, Some(pool));

@@ -115,25 +115,40 @@ pub(super) fn move_vm(
     start(cluster, changes, job, requests)
 }
 
+/// What a restore from a backup may do beyond one from a snapshot.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Scope {
+    /// The only volume to restore.
+    pub(super) volume: Option<VolumeUid>,
+    /// Whether volumes of a lost host get their new files on another one.
+    pub(super) replaces_lost: bool,
+    /// Where they do, unless other volumes decide it.
+    pub(super) host: Option<HostUid>,
+}
+
 /// Gives all volumes of a snapshot its data, in the pools where they are now and with their present sizes.
 pub(super) fn restore(
     cluster: &mut Cluster,
     changes: &mut Vec<Change>,
     job: Uid,
-    project: &Name,
-    name: &Name,
+    (project, name): (&Name, &Name),
     expect: Precondition,
+    scope: Scope,
 ) -> Result<Outcome, Rejection> {
     let snapshot = snapshot::find_ready(cluster, project, name, expect)?;
     let mut job = job::new(cluster, job, project, JobAction::Restore, format!("restore {name}"));
     job.snapshot = Some(name.clone());
     let mut requests = Vec::new();
-    for disk in &snapshot.disks {
+    for disk in snapshot.disks.iter().filter(|disk| scope.volume.is_none_or(|volume| volume == disk.volume)) {
         // The snapshot may be an overlay on the image of the volume, and its data must fit.
         let is_same = |volume: &Volume| volume.spec.source == disk.spec.source && volume.spec.size >= disk.spec.size;
-        let volume = cluster.volume(disk.volume).filter(|volume| is_same(volume)).ok_or_else(|| {
+        let mut volume = cluster.volume(disk.volume).filter(|volume| is_same(volume)).ok_or_else(|| {
             refused(format!("volume {} no longer exists as it was; create a new VM or volume from {name}", disk.name))
         })?;
+        // Whatever still writes on that host has only the old file.
+        if scope.replaces_lost && cluster.is_volume_lost(&volume) {
+            volume.to_mut().host = None;
+        }
         copy::claim(cluster, &mut job, &volume)?;
         // One host writes all files of a job.
         if job.host.zip(volume.host).is_some_and(|(one, other)| one != other) {
@@ -147,6 +162,7 @@ pub(super) fn restore(
             ..CopyRequest::of(disk.file.clone(), None)
         });
     }
+    job.host = job.host.or_else(|| scope.host.filter(|_| job.vm_host.is_none()));
     if let Some(vm) = job.vm.and_then(|vm| cluster.vms.get(&vm)) {
         check_stays_down(cluster, vm, "restored")?;
     }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_model::storage::{JobAction, PoolKind, Snapshot, SnapshotDisk, SnapshotVm};
+use berth_model::storage::{BackupFacts, Job, JobAction, PoolKind, Snapshot, SnapshotDisk, SnapshotVm};
 use berth_model::vm::VmSpec;
 use berth_model::{Millis, Name, Uid, VolumeUid};
 
 use super::copy::{self, CopyRequest};
-use super::{check_revision, find_volume, job, not_found, pool, refused};
+use super::{backup, check_revision, find_volume, job, not_found, pool, refused};
 use crate::apply::vm::find_undeleted_vm;
 use crate::storage::{NewObject, SnapshotSource};
 use crate::{Change, Cluster, Outcome, Precondition, Rejection};
@@ -29,8 +29,17 @@ pub(super) fn find_ready<'a>(
     Ok(snapshot)
 }
 
-fn check_unused(cluster: &Cluster, project: &Name, name: &Name) -> Result<(), Rejection> {
-    match cluster.running_jobs().find(|job| job.meta.project == *project && job.snapshot.as_ref() == Some(name)) {
+pub(super) fn check_unused(cluster: &Cluster, project: &Name, name: &Name) -> Result<(), Rejection> {
+    let disks = cluster.snapshot(project, name).map_or(&[][..], |snapshot| &snapshot.disks);
+    // A restore into another project cannot name it.
+    let reads_it = |job: &Job| {
+        job.snapshot.is_none()
+            && job.files().any(|file| file.series.is_some() && disks.iter().any(|disk| disk.file == *file))
+    };
+    match cluster
+        .running_jobs()
+        .find(|job| job.meta.project == *project && job.snapshot.as_ref() == Some(name) || reads_it(job))
+    {
         Some(job) => Err(Rejection::JobRunning { job: job.meta.uid, description: job.description.clone() }),
         None => Ok(()),
     }
@@ -43,6 +52,7 @@ pub(super) fn create(
     source: SnapshotSource,
     target: Option<&Name>,
     freeze: Millis,
+    facts: BackupFacts,
 ) -> Result<Outcome, Rejection> {
     if cluster.snapshot(&new.project, &new.name).is_some() {
         return Err(Rejection::NameTaken { kind: "snapshot or backup".into(), name: new.name.to_string() });
@@ -57,6 +67,7 @@ pub(super) fn create(
             (Some(SnapshotVm { uid, name: vm.meta.name.clone(), spec }), uids)
         }
     };
+    backup::check_writable(cluster, target)?;
     let is_backup = target.and_then(|name| cluster.pool(name)).is_some_and(|pool| pool.spec.kind.is_for_backups());
     let description = format!("create {} {}", if is_backup { "backup" } else { "snapshot" }, new.name);
     let mut job = job::new(cluster, new.uid, &new.project, JobAction::Snapshot { freeze }, description);
@@ -85,7 +96,7 @@ pub(super) fn create(
         provenance: None,
     });
     let meta = new.to_meta(cluster.last_entry_time);
-    let snapshot = Snapshot { meta, vm, disks: disks.collect(), consistency: None, damage: BTreeMap::new() };
+    let snapshot = Snapshot { meta, vm, disks: disks.collect(), consistency: None, damage: BTreeMap::new(), facts };
     cluster.set_snapshot(changes, (new.project.clone(), new.name.clone()), Some(snapshot));
     job::start(cluster, changes, job)
 }
@@ -98,6 +109,7 @@ pub(super) fn delete(
     expect: Precondition,
 ) -> Result<Outcome, Rejection> {
     let snapshot = Arc::clone(find_ready(cluster, project, name, expect)?);
+    backup::check_writable(cluster, snapshot.backup_pool())?;
     // A restore or a clone may still be reading its files.
     check_unused(cluster, project, name)?;
     cluster.set_snapshot(changes, (project.clone(), name.clone()), None);

@@ -5,6 +5,7 @@
 
 pub(crate) mod access;
 pub(crate) mod answer;
+pub(crate) mod backup;
 pub(crate) mod catalog;
 pub(crate) mod command;
 pub(crate) mod drain;

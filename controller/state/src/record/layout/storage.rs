@@ -9,6 +9,7 @@ use berth_stored::layout::vm::{IoLimits, VolumeSpec};
 use berth_stored::{stored_enum, stored_struct};
 
 use super::Tags;
+use super::backup::{BackupCommand, BackupFacts, PoolBackups};
 use super::catalog::ImageSpec;
 use super::host::StoragePool;
 use super::meta::{Meta, Precondition};
@@ -42,6 +43,7 @@ stored_enum! {
         Move { class: Option<Name> },
         MoveVm,
         Delete { file: DiskFile },
+        #[since(3)] Verify,
     }
     JobResult = model::storage::JobResult {
         Done,
@@ -75,6 +77,7 @@ stored_enum! {
         FinishJob { job: Uid, host: HostUid, result: JobResult },
         #[since(3)] NoteDamage { project: Name, name: Name, file: Uid, damage: Option<String>, expect: Precondition },
         #[since(3)] AdoptDisks { disks: Vec<PresentDisk> },
+        #[since(3)] Backup(command: Box<BackupCommand>),
     }
 }
 
@@ -84,6 +87,7 @@ stored_struct! {
     Pool = model::storage::Pool {
         meta: Meta, spec: PoolSpec, is_initialised: bool;
         #[tag(1013, since = 3)] witness_lun: Option<String>,
+        #[tag(1015, since = 3)] backups: PoolBackups,
     }
     PoolCapabilities = model::storage::PoolCapabilities {
         file_system: String, reflink: bool, thin: bool, direct_io: bool,
@@ -159,5 +163,6 @@ stored_struct! {
     Snapshot = model::storage::Snapshot {
         meta: Meta, vm: Option<SnapshotVm>, disks: Vec<SnapshotDisk>, consistency: Option<SnapshotConsistency>;
         #[tag(1000, since = 3)] damage: BTreeMap<Uid, String>,
+        #[tag(1016, since = 3)] facts: BackupFacts,
     }
 }

@@ -8,7 +8,8 @@ use berth_control::leader::{HostCall, Reply};
 use berth_control::ports::CallError;
 use berth_model::host::{Host, StoragePool};
 use berth_model::storage::{
-    BackupCheck, DiskListing, DiskSearch, FoundDisk, PoolCapabilities, PoolOnHost, PoolProbe, ShareProof,
+    BackupAction, BackupAnswer, BackupCheck, DiskListing, DiskSearch, FoundDisk, PoolCapabilities, PoolOnHost,
+    PoolProbe, ShareProof,
 };
 use berth_model::{Bytes, Name, Uid};
 
@@ -64,6 +65,12 @@ impl World {
                 self.answer_call(number, requester, reply, listing);
             }
             HostCall::Witness(calls, reply) => self.witness(number, calls, requester, reply),
+            HostCall::BackupPool(call, reply) if matches!(call.action, BackupAction::Describe(_)) => {
+                self.answer_call(number, requester, reply, BackupAnswer::default());
+            }
+            call @ HostCall::BackupPool(..) => {
+                self.fail_call(1, requester, call, CallError::Unsupported("simulated pools list no backups".into()));
+            }
             call @ HostCall::ReadCpuUse(_) => {
                 self.fail_call(1, requester, call, CallError::Unsupported("simulated guests use no CPU".into()));
             }
@@ -75,6 +82,7 @@ impl World {
             HostCall::RunTask(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ProbePools(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::CheckBackups(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
+            HostCall::BackupPool(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::Witness(_, reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ReadCpuUse(reply) => self.reply_after(pause, requester, reply, Err(error)),
             HostCall::ListDisks(_, reply) => self.reply_after(pause, requester, reply, Err(error)),

@@ -227,6 +227,7 @@ fn job_kind(job: &Job) -> &'static str {
         JobAction::Fill { new_vm: None } => "volume copied",
         JobAction::Move { .. } => "volume moved",
         JobAction::MoveVm => "VM moved",
+        JobAction::Verify => "backup verified",
         JobAction::Import { .. } | JobAction::Delete { .. } => "other job",
     }
 }

@@ -137,7 +137,9 @@ impl World {
             Work::SaveFirmware { .. } | Work::FetchImage { .. } | Work::RemoveImages(_) => {
                 Attempt::Ended(JobResult::Done)
             }
-            Work::Import { .. } | Work::Export(_) => failed("there is no server and no client for an image"),
+            Work::Import { .. } | Work::Export(_) | Work::Verify { .. } => {
+                failed("there is no server and no client for an image")
+            }
         };
         match attempt {
             Attempt::Continues(pause) => self.schedule_on_host(host, pause, HostEvent::TaskContinues(id)),

@@ -1,0 +1,127 @@
+//! Admission of the settings that only pools for backups have.
+
+use std::collections::BTreeMap;
+
+use berth_model::placement::Selector;
+use berth_model::storage::{BackupSchedule, PoolAccess, Retention};
+use berth_model::{Bytes, Millis};
+use berth_state::storage::BackupCommand;
+use berth_state::{Body, Cluster, Rejection};
+
+use super::fields::{parse_name, truncated};
+use super::import::parse_secret;
+use super::rules::check_selector;
+use crate::error::Error;
+
+const MIN_INTERVAL: Millis = Millis::seconds(60);
+const MAX_INTERVAL: Millis = Millis(366 * BackupSchedule::DAY.0);
+/// With as many verifications, a schedule leaves half of the cluster's jobs to others.
+const MAX_RUNNING: u32 = 500;
+/// One chunk per second.
+const MIN_BANDWIDTH: Bytes = Bytes::mib(1);
+
+/// A part of the request to create a pool; not validated.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BackupPoolRequest {
+    pub access: String,
+    /// Name of a secret.
+    pub key: String,
+    pub schedules: Vec<ScheduleRequest>,
+}
+
+/// Not validated.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ScheduleChanges {
+    pub put: Vec<ScheduleRequest>,
+    pub remove: Vec<String>,
+}
+
+/// Like [`BackupSchedule`]; not validated. Zero means the default.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ScheduleRequest {
+    pub name: String,
+    pub selector: Option<String>,
+    pub project: String,
+    pub saves_state: bool,
+    pub every: Millis,
+    pub at: Millis,
+    pub retention: Retention,
+    pub verify_every: Millis,
+    pub max_running: u32,
+    pub bandwidth: Bytes,
+}
+
+/// The commands that follow the creation of a pool; none for one like those of release 0.2.
+pub(crate) fn set_up_backup_pool(view: &Cluster, pool: &str, request: &BackupPoolRequest) -> Result<Vec<Body>, Error> {
+    let BackupPoolRequest { access, key, schedules } = request;
+    let access = PoolAccess::from_name(access).ok_or_else(|| {
+        Error::invalid("BE-1060", format!("spec.access {:?} is unknown", truncated(access)))
+            .hint("use read-only or take-over")
+    })?;
+    let (key, mut commands) = (parse_secret(view, key)?, Vec::new());
+    if access != PoolAccess::Own || key.is_some() {
+        commands.push(BackupCommand::SetUpPool { pool: parse_name("pool name", pool)?, access, key }.into());
+    }
+    commands.extend(set_schedules(view, pool, &ScheduleChanges { put: schedules.clone(), remove: Vec::new() })?);
+    Ok(commands)
+}
+
+/// None without changes.
+pub(crate) fn set_schedules(view: &Cluster, pool: &str, changes: &ScheduleChanges) -> Result<Option<Body>, Error> {
+    if *changes == ScheduleChanges::default() {
+        return Ok(None);
+    }
+    let mut put = BTreeMap::new();
+    for request in &changes.put {
+        if put.insert(parse_name("schedule name", &request.name)?, parse_schedule(view, request)?).is_some() {
+            return Err(Error::invalid("BE-1060", format!("two schedules have the name {:?}", request.name)));
+        }
+    }
+    let remove = changes.remove.iter().map(|name| parse_name("schedule name", name)).collect::<Result<_, _>>()?;
+    Ok(Some(BackupCommand::SetSchedules { pool: parse_name("pool name", pool)?, put, remove }.into()))
+}
+
+fn parse_schedule(view: &Cluster, request: &ScheduleRequest) -> Result<BackupSchedule, Error> {
+    let ScheduleRequest {
+        name,
+        selector,
+        project,
+        saves_state,
+        every,
+        at,
+        retention,
+        verify_every,
+        max_running,
+        bandwidth,
+    } = request.clone();
+    let invalid = |problem: &str| Error::invalid("BE-1060", format!("schedule {name:?}: {problem}"));
+    let vms = selector
+        .map(|text| text.parse::<Selector>())
+        .transpose()
+        .map_err(|reason| invalid(&format!("selector: {reason}")))?;
+    vms.as_ref().map_or(Ok(()), |selector| check_selector("selector", selector))?;
+    let project = (!project.is_empty()).then(|| parse_name("project", &project)).transpose()?;
+    if let Some(name) = project.clone().filter(|name| !view.projects.contains_key(name)) {
+        return Err(Rejection::ProjectNotFound { name }.into());
+    }
+    let every = if every == Millis(0) { BackupSchedule::DAY } else { every };
+    let (verify_every, bandwidth) =
+        ((verify_every.0 > 0).then_some(verify_every), (bandwidth.0 > 0).then_some(bandwidth));
+    let max_running = if max_running == 0 { BackupSchedule::DEFAULT_MAX_RUNNING } else { max_running };
+    let is_out_of_range = |interval: Millis| !(MIN_INTERVAL..=MAX_INTERVAL).contains(&interval);
+    let is_for_vms = project.is_some() || verify_every.is_some() || bandwidth.is_some();
+    let problems = [
+        (vms.is_none() && !saves_state, "it saves neither VMs nor the state of the cluster"),
+        (vms.is_none() && is_for_vms, "a project, verification and a bandwidth apply only to VMs, and it selects none"),
+        (is_out_of_range(every) || verify_every.is_some_and(is_out_of_range), "an interval must be from 1m to 366d"),
+        (at >= BackupSchedule::DAY, "its time must be from 00:00 to 23:59"),
+        (max_running > MAX_RUNNING, "at most 500 backups can run at once"),
+        (bandwidth.is_some_and(|limit| limit < MIN_BANDWIDTH), "the bandwidth must be at least 1MiB per second"),
+    ];
+    match problems.into_iter().find(|(is_found, _)| *is_found) {
+        Some((_, problem)) => Err(invalid(problem)),
+        None => {
+            Ok(BackupSchedule { vms, project, saves_state, every, at, retention, verify_every, max_running, bandwidth })
+        }
+    }
+}

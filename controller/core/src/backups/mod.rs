@@ -1,0 +1,39 @@
+//! Decides what backup pools are told and asked, and which backups are made, verified and removed (decision 24).
+
+mod description;
+mod scan;
+mod schedule;
+mod status;
+
+use berth_model::storage::{BackupAction, BackupCall, Pool};
+use berth_model::{HostUid, Name};
+use berth_state::{Cluster, Rejection};
+
+pub(crate) use description::{Original, describe, written_by};
+pub(crate) use scan::{Next, Scan};
+pub(crate) use schedule::Scheduler;
+pub use status::{BackupsByVm, VmBackups, schedules};
+
+use crate::error::Error;
+use crate::ports::Seal;
+use crate::storage::{access_of_pool, secret_of_pool};
+
+pub(crate) fn call(view: &Cluster, seal: &dyn Seal, name: &Name, action: BackupAction) -> Result<BackupCall, Error> {
+    let pool = view.pool(name).ok_or_else(|| Rejection::NotFound { kind: "pool".into(), name: name.to_string() })?;
+    let (secret, access) = (secret_of_pool(view, seal, name)?, access_of_pool(view, seal, name)?);
+    Ok(BackupCall { pool: pool.to_ref(), secret, access, action })
+}
+
+/// The hosts that can open a pool now.
+pub(crate) fn hosts_of<'a>(view: &'a Cluster, pool: &'a Pool) -> impl Iterator<Item = HostUid> + 'a {
+    let hosts = view.hosts.values().filter(|host| view.runs_tasks(host) && view.pool_space(pool, host).is_ok());
+    hosts.map(|host| host.uid())
+}
+
+/// Each failure leads to another host, because one of release 0.2 never answers.
+pub(crate) fn host_after(view: &Cluster, pool: &Pool, failures: usize) -> Option<HostUid> {
+    hosts_of(view, pool).nth(failures.checked_rem(hosts_of(view, pool).count())?)
+}
+
+#[cfg(test)]
+mod tests;

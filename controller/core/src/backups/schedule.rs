@@ -1,0 +1,208 @@
+//! Finds the work of schedules. It follows from the backups that exist, so a new leader neither repeats nor skips any.
+//!
+//! A schedule looks only at the VMs that it selects. The backups of a VM that is deleted, or that a new cluster has not
+//! restored yet, stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_model::storage::{BackupFacts, BackupSchedule, Job, JobAction, Pool, Retention, Snapshot};
+use berth_model::vm::Vm;
+use berth_model::{HostUid, Millis, Name, Timestamp, Uid, VolumeUid};
+use berth_state::storage::{BackupCommand, BackupRef, NewObject, SnapshotSource};
+use berth_state::{Body, Cluster};
+
+use super::hosts_of;
+use super::status::{BackupsByVm, due_time, is_made_by, schedules};
+
+/// Each attempt freezes the guest and may read all its disks.
+const RETRY_DELAY: Millis = Millis::seconds(900);
+/// The leader asks about each removal every few seconds.
+const MAX_REMOVALS: usize = 64;
+
+#[derive(Default)]
+pub(crate) struct Scheduler {
+    /// Until when a failure is not followed by another attempt: by pool, schedule, and the UID of the VM or the backup.
+    attempts: BTreeMap<(Uid, Name, Uid), Timestamp>,
+}
+
+/// One look at all schedules.
+struct Round<'a> {
+    view: &'a Cluster,
+    now: Timestamp,
+    fresh_uid: &'a dyn Fn() -> Uid,
+    attempts: &'a mut BTreeMap<(Uid, Name, Uid), Timestamp>,
+    /// A VM cannot start or migrate while its backup waits for a turn, so each host gets one at a time.
+    busy_hosts: BTreeSet<HostUid>,
+    /// Backups that a job reads or writes.
+    in_use: BTreeSet<Uid>,
+    commands: Vec<Body>,
+}
+
+/// A schedule, and its VMs with the backups that it has made of them.
+struct Selection<'a> {
+    pool: &'a Pool,
+    name: &'a Name,
+    schedule: &'a BackupSchedule,
+    vms: Vec<(&'a Vm, Vec<&'a Snapshot>)>,
+}
+
+impl Scheduler {
+    pub(crate) fn plan(&mut self, view: &Cluster, now: Timestamp, fresh_uid: &dyn Fn() -> Uid) -> Vec<Body> {
+        // A clock that is set back must not prolong a delay.
+        self.attempts.retain(|_, until| now < *until && until.since(now) <= RETRY_DELAY);
+        let backing_up = view.running_jobs().filter(|job| job.writes_backup());
+        let mut round = Round {
+            view,
+            now,
+            fresh_uid,
+            attempts: &mut self.attempts,
+            busy_hosts: backing_up.filter_map(|job| job.host).collect(),
+            in_use: view.running_jobs().filter_map(|job| Some(view.snapshot_of_job(job)?.meta.uid)).collect(),
+            commands: Vec::new(),
+        };
+        let backups = BackupsByVm::new(view, None);
+        for (pool, name, schedule) in schedules(view) {
+            if pool.backups.is_being_read || hosts_of(view, pool).next().is_none() {
+                continue;
+            }
+            let vms = view.vms.values().filter(|vm| !vm.meta.is_deleting() && schedule.selects(&vm.meta));
+            let vms = vms.map(|vm| (&**vm, backups.made_by(vm, pool, name))).collect();
+            let selection = Selection { pool, name, schedule, vms };
+            round.expire(&selection);
+            round.back_up(&selection);
+            round.verify(&selection);
+        }
+        round.commands
+    }
+}
+
+impl Round<'_> {
+    fn back_up(&mut self, selection: &Selection<'_>) {
+        let (view, due) = (self.view, selection.schedule.due_at(self.now));
+        let is_current = |backup: &&Snapshot| due_time(backup).is_some_and(|time| (due..=self.now).contains(&time));
+        // A damaged backup is followed by a second one, which repairs it; not by more, if the store damages them all.
+        let is_served = |backups: &[&Snapshot]| match backups.iter().copied().filter(is_current).collect::<Vec<_>>()[..]
+        {
+            [] => false,
+            [only] => only.damage.is_empty(),
+            _ => true,
+        };
+        let mut waiting: Vec<_> = selection.vms.iter().filter(|(_, backups)| !is_served(backups)).collect();
+        // If an interval is too short for all VMs, none is left out each time.
+        waiting.sort_by_key(|(_, backups)| backups.first().map(|backup| backup.meta.created_at));
+        let mut free = self.free_slots(selection, Job::writes_backup);
+        for (vm, _) in waiting {
+            let Some(host) = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host)) else {
+                continue;
+            };
+            let can_start = free > 0
+                && !self.busy_hosts.contains(&host.uid())
+                && view.runs_tasks(host)
+                && view.pool_space(selection.pool, host).is_ok()
+                && vm.observed.is_some()
+                && view.job_of_volume(VolumeUid(vm.meta.uid)).is_none();
+            if !can_start || !self.attempt(selection, vm.meta.uid) {
+                continue;
+            }
+            let uid = (self.fresh_uid)();
+            self.commands.push(
+                BackupCommand::Create {
+                    backup: NewObject::new(uid, vm.meta.project.clone(), backup_name(&vm.meta.name, self.now, uid)),
+                    source: SnapshotSource::Vm(vm.uid()),
+                    pool: selection.pool.meta.name.clone(),
+                    freeze: Job::DEFAULT_FREEZE,
+                    facts: BackupFacts { schedule: Some((selection.name.clone(), due)), ..BackupFacts::default() },
+                }
+                .into(),
+            );
+            self.busy_hosts.insert(host.uid());
+            free -= 1;
+        }
+    }
+
+    fn verify(&mut self, selection: &Selection<'_>) {
+        let Some(every) = selection.schedule.verify_every else { return };
+        let is_due = |backup: &&Snapshot| {
+            backup.is_good()
+                && !self.in_use.contains(&backup.meta.uid)
+                && backup.facts.verified_at.is_none_or(|time| self.now.since(time) >= every)
+        };
+        let mut due: Vec<_> = selection.vms.iter().flat_map(|(_, backups)| backups).copied().filter(is_due).collect();
+        due.sort_by_key(|backup| (backup.facts.verified_at, std::cmp::Reverse(backup.meta.created_at)));
+        let mut free = self.free_slots(selection, |job| job.action == JobAction::Verify);
+        for backup in due {
+            if free > 0 && self.attempt(selection, backup.meta.uid) {
+                self.commands
+                    .push(BackupCommand::Verify { job: (self.fresh_uid)(), backup: BackupRef::of(backup) }.into());
+                free -= 1;
+            }
+        }
+    }
+
+    fn expire(&mut self, selection: &Selection<'_>) {
+        let is_removal =
+            |job: &Job| matches!(&job.action, JobAction::Delete { file } if file.pool == selection.pool.meta.name);
+        let mut free = MAX_REMOVALS.saturating_sub(self.view.running_jobs().filter(|job| is_removal(job)).count());
+        for (_, backups) in &selection.vms {
+            let Some(successor) = backups.iter().find(|backup| backup.is_good()) else { continue };
+            for backup in expired(selection.schedule, backups) {
+                if free > 0 && self.in_use.insert(backup.meta.uid) {
+                    self.commands.push(
+                        BackupCommand::Expire { backup: BackupRef::of(backup), successor: BackupRef::of(successor) }
+                            .into(),
+                    );
+                    free -= 1;
+                }
+            }
+        }
+    }
+
+    /// A job that waits for a lost host takes no slot.
+    fn free_slots(&self, selection: &Selection<'_>, is_counted: impl Fn(&Job) -> bool) -> usize {
+        let view = self.view;
+        let is_working =
+            |job: &Job| job.host.and_then(|host| view.hosts.get(&host)).is_some_and(|host| view.runs_tasks(host));
+        let jobs = view.running_jobs().filter(|job| is_counted(job) && is_working(job));
+        let own = jobs
+            .filter_map(|job| view.snapshot_of_job(job))
+            .filter(|backup| is_made_by(backup, selection.pool, selection.name));
+        (selection.schedule.max_running as usize).saturating_sub(own.count())
+    }
+
+    /// Notes an attempt, unless the last one was a short time ago and in the same interval.
+    fn attempt(&mut self, selection: &Selection<'_>, subject: Uid) -> bool {
+        let Selection { pool, name, schedule, .. } = *selection;
+        let key = (pool.meta.uid, name.clone(), subject);
+        let is_allowed = !self.attempts.contains_key(&key);
+        let until = self.now.plus(RETRY_DELAY).min(schedule.due_at(self.now).plus(schedule.every));
+        self.attempts.entry(key).or_insert(until);
+        is_allowed
+    }
+}
+
+/// Those backups of one VM, which are sorted newest first, that need not stay (invariant: Retention keeps a good backup).
+///
+/// Damaged ones fill no place of a rule. They stay while an older good one does, because a backup may repair them.
+fn expired<'a>(schedule: &BackupSchedule, backups: &[&'a Snapshot]) -> Vec<&'a Snapshot> {
+    let good: Vec<_> = backups.iter().filter(|backup| backup.is_good()).collect();
+    let times: Vec<_> = good.iter().map(|backup| backup.meta.created_at).collect();
+    let by_rules = good.iter().zip(schedule.retention.keeps(&times)).filter(|(_, is_kept)| *is_kept);
+    let verified = good.iter().find(|backup| schedule.verify_every.is_some() && backup.facts.verified_at.is_some());
+    let kept: BTreeSet<Uid> =
+        by_rules.map(|(backup, _)| backup).chain(verified).map(|backup| backup.meta.uid).collect();
+    let oldest_kept = backups.iter().rposition(|backup| kept.contains(&backup.meta.uid));
+    let Some(oldest_kept) = oldest_kept.filter(|_| schedule.retention != Retention::default()) else {
+        return Vec::new();
+    };
+    let is_expired = |(index, backup): &(usize, &Snapshot)| {
+        backup.is_written() && !kept.contains(&backup.meta.uid) && (backup.is_good() || *index > oldest_kept)
+    };
+    backups.iter().copied().enumerate().filter(is_expired).map(|(_, backup)| backup).collect()
+}
+
+/// Such as `web-1-20260304-0200-k3f9`.
+fn backup_name(vm: &Name, now: Timestamp, uid: Uid) -> Name {
+    let (digits, uid): (String, _) = (now.to_string().chars().filter(char::is_ascii_digit).collect(), uid.as_str());
+    let name = format!("{:.44}-{}-{}-{}", vm.as_str(), &digits[..8], &digits[8..12], &uid[uid.len() - 4..]);
+    name.parse().expect("a name, digits and a part of a UID make a name")
+}

@@ -1,0 +1,323 @@
+//! Schedules, scans and restores on a state, with a pool in memory.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use berth_model::host::Liveness;
+use berth_model::storage::{
+    BackupAction, BackupAnswer, BackupDescription, BackupId, BackupSchedule, FoundBackup, JobAction, Snapshot,
+};
+use berth_model::testing::{NOW, host_uid, name, vm_spec, vm_uid, volume_uid};
+use berth_model::vm::{NicSpec, VmSpec};
+use berth_model::volume::DiskBus;
+use berth_model::{Bytes, Incarnation, Name, Uid};
+use berth_state::record::encode_saved_backup;
+use berth_state::restore::start_next_incarnation;
+use berth_state::storage::{SnapshotSource, StorageCommand, VolumeContent};
+use berth_state::testing::storage::{create_snapshot, create_volume_in, daily_schedule, finish_job, put_schedule};
+use berth_state::testing::{World, create_project_command, delete_vm_command};
+use berth_state::{Body, Precondition};
+
+use super::description::decode;
+use super::{BackupsByVm, Next, Original, Scan, Scheduler, describe};
+use crate::admit::{Restore, RestoreOptions, Target};
+use crate::error::Error;
+use crate::ports::Seal as _;
+use crate::testing::ReversingSeal;
+
+const ANY: Precondition = Precondition { revision: None };
+
+/// The disks in a pool.
+type Stored = BTreeMap<BackupId, Option<BackupDescription>>;
+
+fn fresh_uid() -> Uid {
+    static NEXT: AtomicU64 = AtomicU64::new(1000);
+    Uid::from_bits(NEXT.fetch_add(1, Ordering::Relaxed).into())
+}
+
+/// Oldest first.
+fn backups(world: &World) -> Vec<Snapshot> {
+    let mut all: Vec<_> = world.cluster.backups_in(&name("vault")).cloned().collect();
+    all.sort_by_key(|backup| backup.meta.created_at);
+    all
+}
+
+fn damage(world: &mut World, backup: &Snapshot) {
+    let (project, name, file) = (backup.meta.project.clone(), backup.meta.name.clone(), backup.disks[0].file.id);
+    world.apply_ok(StorageCommand::NoteDamage { project, name, file, damage: Some("rot".into()), expect: ANY }.into());
+}
+
+/// VM 1 on host 1 with labels, user data, a NIC and a local volume, its backup `a`, and the description of that.
+fn world_with_backup() -> (World, BackupDescription) {
+    let mut world = World::with_pools();
+    let user_data = ReversingSeal.seal(b"secret", vm_uid(1).0.as_str().as_bytes()).ok();
+    let nic = NicSpec {
+        network: Name::default_network(),
+        mac: None,
+        v4: Some([10, 128, 0, 77].into()),
+        prefixes: Vec::new(),
+    };
+    let vm = world.add_running_vm(1, VmSpec { user_data, nics: vec![nic], ..vm_spec(1, Bytes::mib(128)) }, 1);
+    world.apply_ok(create_volume_in(7, "fast", VolumeContent::Spec));
+    world.apply_ok(Body::AttachDisk {
+        vm,
+        volume: volume_uid(7),
+        bus: DiskBus::Virtio,
+        read_only: false,
+        serial: None,
+        expect: ANY,
+    });
+    world.apply_ok(Body::SetLabels {
+        vm,
+        set: [("app".into(), "shop".into())].into(),
+        remove: Vec::new(),
+        expect: ANY,
+    });
+    world.apply_ok(create_snapshot("a", SnapshotSource::Vm(vm), Some("vault")));
+    world.finish_jobs(true);
+    let description = describe(&world.cluster, &ReversingSeal, &backups(&world)[0]);
+    (world, description)
+}
+
+fn without_descriptions(description: &BackupDescription) -> Stored {
+    description.disks.iter().map(|(_, id)| (*id, None)).collect()
+}
+
+/// `meanwhile` happens after the pool was listed.
+fn scan_while(world: &mut World, stored: &mut Stored, meanwhile: impl Fn(&mut World)) {
+    let mut scan = Scan::new(&world.cluster, world.cluster.pool(&name("vault")).unwrap());
+    loop {
+        let mut answer = BackupAnswer::default();
+        match scan.advance(&world.cluster, &ReversingSeal) {
+            Next::Done => return,
+            Next::Propose(command) => {
+                world.apply_ok(command);
+                continue;
+            }
+            Next::Call(BackupAction::List { .. }) => {
+                answer.listed = stored.iter().map(|(id, description)| (*id, description.is_some())).collect();
+                meanwhile(world);
+            }
+            Next::Call(BackupAction::Read { disks, .. }) => {
+                let found = |id| FoundBackup {
+                    id,
+                    size: Some(Bytes::gib(1)),
+                    written_at: NOW,
+                    description: stored[&id].clone(),
+                    damage: None,
+                };
+                answer.found = disks.into_iter().map(found).collect();
+            }
+            Next::Call(BackupAction::Describe(description)) => {
+                drop(stored.insert(description.disks[0].1, Some(description)))
+            }
+            Next::Call(other) => panic!("{other:?}"),
+        }
+        scan.receive(&world.cluster, answer);
+    }
+}
+
+fn scan(world: &mut World, stored: &mut Stored) {
+    scan_while(world, stored, |_| ());
+}
+
+/// Starts a restore of `a`, and returns the warnings.
+fn restore(world: &mut World, description: &BackupDescription, options: &RestoreOptions) -> Result<Vec<String>, Error> {
+    let restore = Restore::new(&world.cluster, &Target::named("", "a"), options)?;
+    let (command, warnings) = if restore.is_in_place() {
+        (restore.replace_disks(fresh_uid())?, Vec::new())
+    } else {
+        restore.recreate(&Original::of(description).unwrap(), &ReversingSeal, &fresh_uid)?
+    };
+    world.apply(command)?;
+    Ok(warnings)
+}
+
+fn delete_backup() -> Body {
+    StorageCommand::DeleteSnapshot { project: Name::default_project(), name: name("a"), expect: ANY }.into()
+}
+
+#[test]
+fn another_cluster_gets_the_same_vm() {
+    let ((mut old, description), mut new) = (world_with_backup(), World::with_pools());
+    let mut stored = without_descriptions(&description);
+    scan(&mut new, &mut stored);
+    assert_eq!(backups(&new).iter().filter(|backup| backup.facts.is_bare).count(), 2);
+    scan(&mut old, &mut stored);
+    for _ in 0..2 {
+        scan(&mut new, &mut stored);
+        assert_eq!(backups(&new).iter().map(|backup| backup.meta.name.as_str()).collect::<Vec<_>>(), ["a"]);
+    }
+    assert_eq!(restore(&mut new, &description, &RestoreOptions::default()).unwrap(), [""; 0]);
+    new.finish_jobs(true);
+    let [before, after] = [&old, &new].map(|world| {
+        let (vm, volume) = (world.current_vm(vm_uid(1)), &world.cluster.volumes[&volume_uid(7)]);
+        (&vm.meta.name, &vm.meta.labels, &vm.spec, vm.nics[0].address, &volume.meta.name, volume.storage.pool_name())
+    });
+    assert_eq!(before, after);
+}
+
+#[test]
+fn scan_ignores_what_changes_meanwhile() {
+    let (mut world, description) = world_with_backup();
+    scan_while(&mut world, &mut without_descriptions(&description), |world| {
+        world.apply_ok(delete_backup());
+        world.apply_ok(create_snapshot("b", SnapshotSource::Vm(vm_uid(1)), Some("vault")));
+        world.finish_jobs(true);
+    });
+    assert_eq!(backups(&world).iter().map(Snapshot::is_good).collect::<Vec<_>>(), [true]);
+    scan(&mut world, &mut Stored::new());
+    assert_eq!(backups(&world)[0].damage.len(), 2);
+}
+
+#[test]
+fn description_names_only_its_own_disks() {
+    let (_, description) = world_with_backup();
+    let changes: [fn(&mut Snapshot); 4] = [
+        |backup| backup.disks[1].file.series = None,
+        |backup| backup.disks[1].file.host = Some(host_uid(1)),
+        |backup| backup.disks.clear(),
+        |backup| backup.vm.as_mut().unwrap().spec.disks[0].volume = volume_uid(8),
+    ];
+    for change in changes {
+        let mut saved = decode(&description).unwrap();
+        change(&mut saved.backup);
+        assert!(decode(&BackupDescription { record: encode_saved_backup(saved), ..description.clone() }).is_err());
+    }
+}
+
+#[test]
+fn restored_state_leaves_running_backups_alone() {
+    let (mut world, _) = world_with_backup();
+    world.apply_ok(create_snapshot("b", SnapshotSource::Vm(vm_uid(1)), Some("vault")));
+    let restored = start_next_incarnation(&world.cluster, NOW, 1, Incarnation(0));
+    assert_eq!((restored.running_jobs().count(), restored.storage.snapshots.len()), (0, 1));
+}
+
+#[test]
+fn vm_of_a_dead_host_is_restored_on_another() {
+    let ((mut world, description), plain) = (world_with_backup(), RestoreOptions::default());
+    world.set_liveness(host_uid(1), Liveness::Lost);
+    assert!(restore(&mut world, &description, &plain).unwrap_err().message.contains("may still run"));
+    world.apply_ok(Body::ConfirmDead { host: host_uid(1), expect: ANY });
+    restore(&mut world, &description, &plain).unwrap();
+    world.finish_jobs(true);
+    world.assign(vm_uid(1), host_uid(2), [2], 0);
+}
+
+#[test]
+fn volume_that_outlived_its_vm_is_not_replaced() {
+    let (mut world, description) = world_with_backup();
+    world.set_liveness(host_uid(1), Liveness::Lost);
+    world.apply_ok(Body::ConfirmDead { host: host_uid(1), expect: ANY });
+    world.apply_ok(delete_vm_command(vm_uid(1)));
+    let error = restore(&mut world, &description, &RestoreOptions::default()).unwrap_err();
+    assert!(error.message.contains("data-7 still exists"), "{error}");
+}
+
+#[test]
+fn copy_beside_the_original_keeps_only_serials() {
+    let (mut world, description) = world_with_backup();
+    let options = RestoreOptions { name: "copy".into(), ..RestoreOptions::default() };
+    assert_eq!(restore(&mut world, &description, &options).unwrap().len(), 2);
+    let copy = world.cluster.vm_by_name(&Name::default_project(), &name("copy")).unwrap();
+    assert_ne!(copy.nics[0].address.mac, world.current_vm(vm_uid(1)).nics[0].address.mac);
+    assert_eq!(copy.spec.disks[0].serial, Some(volume_uid(7).to_string()));
+    world.finish_jobs(false);
+    assert_eq!((world.cluster.vms.len(), world.cluster.volumes.len()), (1, 1));
+}
+
+#[test]
+fn restore_into_another_project_holds_the_backup() {
+    let (mut world, description) = world_with_backup();
+    world.apply_ok(create_project_command("test", []));
+    restore(&mut world, &description, &RestoreOptions { project: "test".into(), ..RestoreOptions::default() }).unwrap();
+    world.apply_rejected(delete_backup());
+}
+
+fn world_with_schedule(schedule: BackupSchedule, hosts: &[u32]) -> World {
+    let mut world = World::with_pools();
+    for (number, host) in (1..).zip(hosts) {
+        world.add_running_vm(number, vm_spec(1, Bytes::mib(64)), *host);
+    }
+    world.apply_ok(put_schedule(schedule));
+    world
+}
+
+/// One look of a new leader. Returns the number of its commands.
+fn look(world: &mut World) -> usize {
+    let commands = Scheduler::default().plan(&world.cluster, world.now, &fresh_uid);
+    for command in &commands {
+        world.apply_ok(command.clone());
+    }
+    commands.len()
+}
+
+fn pass_day(world: &mut World) {
+    world.now = world.now.plus(BackupSchedule::DAY);
+    while look(world) > 0 {
+        world.finish_jobs(true);
+    }
+}
+
+#[test]
+fn schedule_keeps_its_limits() {
+    for (max_running, expected) in [(4, [2, 1, 0]), (1, [1, 1, 1])] {
+        let mut world = world_with_schedule(BackupSchedule { max_running, ..daily_schedule() }, &[1, 1, 2]);
+        for count in expected {
+            assert_eq!((look(&mut world), look(&mut world)), (count, 0));
+            world.finish_jobs(true);
+        }
+        (0..3).for_each(|_| pass_day(&mut world));
+        assert_eq!(backups(&world).len(), 3 * 2);
+    }
+}
+
+#[test]
+fn failing_backups_remove_nothing_and_become_overdue() {
+    let (mut world, mut scheduler) = (world_with_schedule(daily_schedule(), &[1]), Scheduler::default());
+    let is_overdue = |world: &World| {
+        BackupsByVm::new(&world.cluster, None).status(world.current_vm(vm_uid(1)), world.now).schedules[0].2
+    };
+    pass_day(&mut world);
+    assert!(!is_overdue(&world));
+    for _ in 0..5 {
+        world.now = world.now.plus(BackupSchedule::DAY);
+        world.apply_ok(scheduler.plan(&world.cluster, world.now, &fresh_uid).remove(0));
+        world.finish_jobs(false);
+        assert_eq!(scheduler.plan(&world.cluster, world.now, &fresh_uid), []);
+    }
+    assert!(is_overdue(&world) && backups(&world).len() == 1);
+}
+
+#[test]
+fn retention_never_removes_the_last_good_backup() {
+    let mut world = world_with_schedule(daily_schedule(), &[1]);
+    (0..2).for_each(|_| pass_day(&mut world));
+    world.now = world.now.plus(BackupSchedule::DAY);
+    look(&mut world);
+    world.finish_jobs(true);
+    let expire = Scheduler::default().plan(&world.cluster, world.now, &fresh_uid).remove(0);
+    let before = backups(&world);
+    before[1..].iter().for_each(|backup| damage(&mut world, backup));
+    world.apply_rejected(expire);
+    pass_day(&mut world);
+    assert_eq!(backups(&world)[0], before[0]);
+    pass_day(&mut world);
+    assert_eq!(backups(&world).iter().map(Snapshot::is_good).collect::<Vec<_>>(), [true; 2]);
+}
+
+#[test]
+fn last_verified_backup_stays() {
+    let mut world =
+        world_with_schedule(BackupSchedule { verify_every: Some(BackupSchedule::DAY), ..daily_schedule() }, &[1]);
+    pass_day(&mut world);
+    for _ in 0..5 {
+        world.now = world.now.plus(BackupSchedule::DAY);
+        look(&mut world);
+        for job in world.cluster.running_jobs().cloned().collect::<Vec<_>>() {
+            world.apply_ok(finish_job(&job, job.action != JobAction::Verify));
+        }
+    }
+    assert!(backups(&world)[0].facts.verified_at.is_some() && backups(&world).len() == 4);
+}

@@ -1,0 +1,206 @@
+//! Commands about backup pools, their schedules, and the list of their backups.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use berth_model::project::Quota;
+use berth_model::storage::{BackupSchedule, Job, JobAction, Pool, PoolAccess, Snapshot};
+use berth_model::{Bytes, Name, Uid};
+
+use super::replace::{self, Scope};
+use super::{copy, derive_uid, job, not_found, pool, recreate, refused, snapshot};
+use crate::storage::{BackupCommand, BackupRef};
+use crate::{Change, Cluster, Outcome, Precondition, Rejection};
+
+/// The leader compares each with every VM.
+const MAX_SCHEDULES: usize = 32;
+
+pub(super) fn execute(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    command: &BackupCommand,
+) -> Result<Outcome, Rejection> {
+    match command {
+        BackupCommand::SetUpPool { pool, access, key } => {
+            let mut pool = find_pool(cluster, pool)?;
+            if pool.is_initialised {
+                return Err(refused(format!("the access and the key of pool {} cannot change", pool.meta.name)));
+            }
+            (pool.backups.access, pool.backups.key) = (*access, key.clone());
+            pool.backups.is_being_read = *access != PoolAccess::Own;
+            Ok(put_pool(cluster, changes, pool))
+        }
+        BackupCommand::SetSchedules { pool, put, remove } => set_schedules(cluster, changes, pool, put, remove),
+        BackupCommand::DetachPool { pool, expect } => {
+            find_pool(cluster, pool)?;
+            for backup in cluster.backups_in(pool).map(BackupRef::of).collect::<Vec<_>>() {
+                forget(cluster, changes, &backup)?;
+            }
+            pool::delete(cluster, changes, pool, *expect)
+        }
+        BackupCommand::Create { backup, source, pool, freeze, facts } => {
+            find_pool(cluster, pool)?;
+            snapshot::create(cluster, changes, backup, *source, Some(pool), *freeze, facts.clone())
+        }
+        BackupCommand::Verify { job, backup } => verify(cluster, changes, *job, backup),
+        BackupCommand::RestoreDisks { job, backup, volume, host } => {
+            find(cluster, backup)?;
+            let scope = Scope { volume: *volume, replaces_lost: true, host: *host };
+            replace::restore(cluster, changes, *job, (&backup.project, &backup.name), backup.expect, scope)
+        }
+        BackupCommand::Recreate(recreation) => recreate::start(cluster, changes, recreation),
+        // Invariant: Retention keeps a good backup.
+        BackupCommand::Expire { backup, successor } => {
+            find(cluster, backup)?;
+            if backup.uid == successor.uid || !find(cluster, successor)?.is_good() {
+                return Err(refused(format!("backup {} stays, because no newer one is good", backup.name)));
+            }
+            snapshot::delete(cluster, changes, &backup.project, &backup.name, Precondition::default())
+        }
+        BackupCommand::Import { pool, backup, replaces } => {
+            for bare in replaces {
+                forget(cluster, changes, bare)?;
+            }
+            import(cluster, changes, *pool, Snapshot::clone(backup))
+        }
+        BackupCommand::Forget { backup } => forget(cluster, changes, backup),
+        BackupCommand::NotePoolRead { pool } => {
+            let mut pool = pool_with_uid(cluster, *pool)?;
+            pool.backups.is_being_read = false;
+            Ok(put_pool(cluster, changes, pool))
+        }
+        BackupCommand::NoteStateSaved { pool, schedule, at } => {
+            let mut pool = pool_with_uid(cluster, *pool)?;
+            if pool.backups.schedules.contains_key(schedule) {
+                pool.backups.state_saved_at.insert(schedule.clone(), *at);
+            }
+            Ok(put_pool(cluster, changes, pool))
+        }
+    }
+}
+
+/// Finds a backup that is completely written.
+pub(super) fn find(cluster: &Cluster, backup: &BackupRef) -> Result<Arc<Snapshot>, Rejection> {
+    let found = snapshot::find_ready(cluster, &backup.project, &backup.name, backup.expect)?;
+    if found.meta.uid == backup.uid && found.is_backup() {
+        Ok(Arc::clone(found))
+    } else {
+        Err(not_found("backup", &backup.name))
+    }
+}
+
+pub(super) fn check_writable(cluster: &Cluster, pool: Option<&Name>) -> Result<(), Rejection> {
+    match pool.and_then(|name| cluster.pool(name)).filter(|pool| pool.is_read_only()) {
+        Some(pool) => Err(refused(format!("pool {} is read-only", pool.meta.name))),
+        None => Ok(()),
+    }
+}
+
+/// A secret may be the only copy of the key that opens a pool. A wrong key can be corrected until a host has accepted it.
+pub(in crate::apply) fn check_is_no_key(cluster: &Cluster, project: &Name, name: &Name) -> Result<(), Rejection> {
+    let has_it =
+        |pool: &Pool| pool.backups.key.as_ref().is_some_and(|key| key.project == *project && key.name == *name);
+    match cluster.pools().find(|pool| pool.is_initialised && has_it(pool)) {
+        Some(pool) => Err(refused(format!("secret {name} is the key of pool {}, and must stay", pool.meta.name))),
+        None => Ok(()),
+    }
+}
+
+fn find_pool(cluster: &Cluster, name: &Name) -> Result<Pool, Rejection> {
+    let pool = pool::find(cluster, name)?;
+    if pool.spec.kind.is_for_backups() {
+        Ok(pool.clone())
+    } else {
+        Err(refused(format!("pool {name} stores no backups")))
+    }
+}
+
+fn pool_with_uid(cluster: &Cluster, uid: Uid) -> Result<Pool, Rejection> {
+    cluster.pools().find(|pool| pool.meta.uid == uid).cloned().ok_or_else(|| not_found("pool", uid))
+}
+
+fn put_pool(cluster: &mut Cluster, changes: &mut Vec<Change>, pool: Pool) -> Outcome {
+    if cluster.pool(&pool.meta.name) != Some(&pool) {
+        cluster.set_pool(changes, &pool.meta.name.clone(), Some(pool));
+    }
+    Outcome::Done
+}
+
+fn set_schedules(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    name: &Name,
+    put: &BTreeMap<Name, BackupSchedule>,
+    remove: &[Name],
+) -> Result<Outcome, Rejection> {
+    check_writable(cluster, Some(name))?;
+    let mut pool = find_pool(cluster, name)?;
+    let before = pool.backups.schedules.clone();
+    for schedule in remove {
+        pool.backups.schedules.remove(schedule).ok_or_else(|| not_found("backup schedule", schedule))?;
+        pool.backups.state_saved_at.remove(schedule);
+    }
+    pool.backups.schedules.extend(put.clone());
+    if pool.backups.schedules.len() > MAX_SCHEDULES {
+        return Err(refused(format!("a pool can have at most {MAX_SCHEDULES} schedules")));
+    }
+    if pool.backups.schedules != before {
+        pool.meta.generation = pool.meta.generation.next();
+    }
+    Ok(put_pool(cluster, changes, pool))
+}
+
+fn verify(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    uid: Uid,
+    backup: &BackupRef,
+) -> Result<Outcome, Rejection> {
+    let found = find(cluster, backup)?;
+    let needs = found.disks.iter().map(|disk| (&disk.file.pool, Bytes(0))).collect();
+    let job = Job {
+        host: Some(copy::choose_host(cluster, None, &needs)?),
+        snapshot: Some(backup.name.clone()),
+        ..job::new(cluster, uid, &backup.project, JobAction::Verify, format!("verify backup {}", backup.name))
+    };
+    job::start(cluster, changes, job)
+}
+
+fn forget(cluster: &mut Cluster, changes: &mut Vec<Change>, backup: &BackupRef) -> Result<Outcome, Rejection> {
+    find(cluster, backup)?;
+    snapshot::check_unused(cluster, &backup.project, &backup.name)?;
+    cluster.set_snapshot(changes, (backup.project.clone(), backup.name.clone()), None);
+    Ok(Outcome::Done)
+}
+
+/// Creates the project of the backup if it is missing. A backup whose name is taken gets a suffix.
+fn import(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    pool: Uid,
+    mut backup: Snapshot,
+) -> Result<Outcome, Rejection> {
+    let (pool_name, project) = (pool_with_uid(cluster, pool)?.meta.name, backup.meta.project.clone());
+    for disk in &mut backup.disks {
+        disk.file.pool = pool_name.clone();
+    }
+    let other_uid = derive_uid(backup.meta.uid, pool.as_str(), 0);
+    let other_name = format!("{:.56}-{}", backup.meta.name.as_str(), &other_uid.as_str()[..6]);
+    let other_name: Name = other_name.parse().map_err(|_| refused(format!("{other_name} is no valid name")))?;
+    let [first, second] = [&backup.meta.name, &other_name].map(|name| cluster.snapshot(&project, name));
+    let first_file = |backup: &Snapshot| backup.disks.first().map(|disk| disk.file.clone());
+    if first.into_iter().chain(second).any(|known| first_file(known) == first_file(&backup)) {
+        return Ok(Outcome::Done);
+    }
+    match (first, second) {
+        (None, _) => {}
+        (Some(_), None) => (backup.meta.name, backup.meta.uid) = (other_name, other_uid),
+        (Some(_), Some(_)) => return Err(Rejection::NameTaken { kind: "backup".into(), name: other_name.to_string() }),
+    }
+    if !cluster.projects.contains_key(&project) {
+        let (at, uid) = (cluster.last_entry_time, derive_uid(other_uid, "project", 0));
+        crate::apply::project::create(cluster, changes, at, uid, &project, &BTreeMap::new(), &Quota::default())?;
+    }
+    cluster.set_snapshot(changes, (project, backup.meta.name.clone()), Some(backup));
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,167 @@
+//! What pools for backups have beyond other pools, and what controllers ask hosts about their contents.
+
+use std::collections::BTreeMap;
+
+use super::{BackupSchedule, PoolRef, Retention, SecretRef};
+use crate::session::UserData;
+use crate::{Bytes, Name, Timestamp, Uid};
+
+/// What a cluster may do with the location of a pool.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum PoolAccess {
+    /// It claims a location that belongs to no other pool.
+    #[default]
+    Own,
+    /// It reads the backups of another pool, and writes nothing.
+    ReadOnly,
+    /// It claims the location of another pool once, which can no longer use it.
+    TakeOver,
+}
+
+impl PoolAccess {
+    /// Name in the API and in output; the default has none.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Own => "",
+            Self::ReadOnly => "read-only",
+            Self::TakeOver => "take-over",
+        }
+    }
+
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Own, Self::ReadOnly, Self::TakeOver].into_iter().find(|access| access.name().eq_ignore_ascii_case(name))
+    }
+}
+
+/// Pools for disks, and those of release 0.2, have the default.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PoolBackups {
+    pub access: PoolAccess,
+    /// Contains the key of an encrypted pool.
+    pub key: Option<SecretRef>,
+    pub schedules: BTreeMap<Name, BackupSchedule>,
+    /// By schedule: when it last saved the state of the cluster.
+    pub state_saved_at: BTreeMap<Name, Timestamp>,
+    /// From the creation of a pool at the location of another one until the cluster lists all its backups.
+    pub is_being_read: bool,
+}
+
+/// Snapshots, and backups of release 0.2, have the default.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BackupFacts {
+    /// The schedule of its pool that made it, and the time at which it was due.
+    pub schedule: Option<(Name, Timestamp)>,
+    /// Whether all of its disks were to be read.
+    pub is_full: bool,
+    /// When a host last read all of it and found it whole.
+    pub verified_at: Option<Timestamp>,
+    /// Whether it is a disk that was found in the pool without a description.
+    pub is_bare: bool,
+}
+
+/// How a host opens a pool for backups.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BackupAccess {
+    pub access: PoolAccess,
+    /// Data of the secret with the key of an encrypted pool.
+    pub key: Option<UserData>,
+}
+
+/// How a host writes one disk of a backup.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BackupOptions {
+    /// Whether to read the whole disk even if its changes are known.
+    pub is_full: bool,
+    /// IDs of the volume's latest backups in other pools, whose bitmaps must stay.
+    pub other_parents: Vec<Uid>,
+    /// Limit for reading the disk, per second.
+    pub bandwidth: Option<Bytes>,
+}
+
+/// One disk of a backup.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct BackupId {
+    /// UID of the volume.
+    pub series: Uid,
+    pub backup: Uid,
+}
+
+impl BackupId {
+    /// The name of its backup if no description gives one.
+    pub fn bare_name(self) -> String {
+        format!("disk-{}", self.backup)
+    }
+}
+
+/// What a pool knows about a backup, beside the data of its disks.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupDescription {
+    pub project: Name,
+    pub name: Name,
+    pub created_at: Timestamp,
+    /// Each with the name by which users know it. The description is stored beside the first.
+    pub disks: Vec<(String, BackupId)>,
+    /// The backup with its VM, volumes and networks. Only controllers decode it.
+    pub record: Vec<u8>,
+    /// User data and the other contents of the VM's seed.
+    pub seed: Option<UserData>,
+}
+
+/// A request about the contents of a pool. It may be repeated.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupCall {
+    pub pool: PoolRef,
+    /// Data of the secret of an S3 pool.
+    pub secret: Option<UserData>,
+    pub access: BackupAccess,
+    pub action: BackupAction,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BackupAction {
+    /// Lists the disks of some series that follow this one.
+    List {
+        after: Option<Uid>,
+    },
+    Read {
+        disks: Vec<BackupId>,
+        with_seed: bool,
+    },
+    Describe(BackupDescription),
+    SaveState(StatePart),
+}
+
+/// A part of the file of `berth cluster backup`. Parts are sent in their order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StatePart {
+    /// Tells the states of one schedule of one cluster from all others.
+    pub series: String,
+    pub saved_at: Timestamp,
+    pub index: u32,
+    pub data: UserData,
+    /// Only in the last part: which states of the series stay.
+    pub retention: Option<Retention>,
+}
+
+/// Each action fills only its own fields.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BackupAnswer {
+    /// Disks that have a manifest, each with whether a description is beside it.
+    pub listed: Vec<(BackupId, bool)>,
+    /// The last series of this list, if more follow.
+    pub next: Option<Uid>,
+    /// Without disks that no longer exist.
+    pub found: Vec<FoundBackup>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FoundBackup {
+    pub id: BackupId,
+    /// None if its manifest is damaged.
+    pub size: Option<Bytes>,
+    /// According to the store. Without a description, nothing else tells its age.
+    pub written_at: Timestamp,
+    pub description: Option<BackupDescription>,
+    /// Why its manifest or its description cannot be read.
+    pub damage: Option<String>,
+}

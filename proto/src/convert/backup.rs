@@ -1,0 +1,187 @@
+//! Conversions of calls about the contents of backup pools.
+
+use berth_model::session::UserData;
+use berth_model::storage::{
+    BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupDescription, BackupId, FoundBackup, PoolAccess,
+    Retention, StatePart,
+};
+use berth_model::{Bytes, Timestamp};
+
+use super::host_storage::{parse_optional, to_text};
+use super::{ConvertError, convert_each, convert_optional, convert_required, each_to_wire, parse_field};
+use crate::v1;
+use crate::v1::host_backup_call::Action;
+
+impl From<Retention> for v1::BackupRetention {
+    fn from(Retention { last, daily, weekly, monthly }: Retention) -> Self {
+        Self { last, daily, weekly, monthly }
+    }
+}
+
+impl From<v1::BackupRetention> for Retention {
+    fn from(v1::BackupRetention { last, daily, weekly, monthly }: v1::BackupRetention) -> Self {
+        Self { last, daily, weekly, monthly }
+    }
+}
+
+impl From<&BackupAccess> for v1::HostBackupAccess {
+    fn from(BackupAccess { access, key }: &BackupAccess) -> Self {
+        Self { access: access.name().into(), key: key.clone().map(|key| key.0) }
+    }
+}
+
+impl TryFrom<v1::HostBackupAccess> for BackupAccess {
+    type Error = ConvertError;
+
+    fn try_from(v1::HostBackupAccess { access, key }: v1::HostBackupAccess) -> Result<Self, ConvertError> {
+        let access = PoolAccess::from_name(&access).ok_or_else(|| ConvertError::new("access", "is unknown"))?;
+        Ok(Self { access, key: key.map(UserData) })
+    }
+}
+
+impl From<&BackupId> for v1::HostBackupId {
+    fn from(BackupId { series, backup }: &BackupId) -> Self {
+        Self { series: series.to_string(), backup: backup.to_string() }
+    }
+}
+
+impl TryFrom<v1::HostBackupId> for BackupId {
+    type Error = ConvertError;
+
+    fn try_from(v1::HostBackupId { series, backup }: v1::HostBackupId) -> Result<Self, ConvertError> {
+        Ok(Self { series: parse_field(&series, "series")?, backup: parse_field(&backup, "backup")? })
+    }
+}
+
+impl From<&BackupDescription> for v1::HostBackupDescription {
+    fn from(description: &BackupDescription) -> Self {
+        let BackupDescription { project, name, created_at, disks, record, seed } = description.clone();
+        let disks = disks.into_iter().map(|(label, id)| v1::HostDescribedDisk { label, id: Some((&id).into()) });
+        Self {
+            project: project.to_string(),
+            name: name.to_string(),
+            created_at_ms: created_at.as_millis(),
+            disks: disks.collect(),
+            record,
+            seed: seed.map(|seed| seed.0),
+        }
+    }
+}
+
+impl TryFrom<v1::HostBackupDescription> for BackupDescription {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostBackupDescription) -> Result<Self, ConvertError> {
+        let v1::HostBackupDescription { project, name, created_at_ms, disks, record, seed } = wire;
+        let disks = disks.into_iter().map(|disk| Ok((disk.label, convert_required(disk.id, "disks.id")?)));
+        Ok(Self {
+            project: parse_field(&project, "project")?,
+            name: parse_field(&name, "name")?,
+            created_at: Timestamp::from_millis(created_at_ms),
+            disks: disks.collect::<Result<_, ConvertError>>()?,
+            record,
+            seed: seed.map(UserData),
+        })
+    }
+}
+
+impl From<&BackupCall> for v1::HostBackupCall {
+    fn from(BackupCall { pool, secret, access, action }: &BackupCall) -> Self {
+        let action = match action {
+            BackupAction::List { after } => Action::List(v1::HostBackupList { after: to_text(*after) }),
+            BackupAction::Read { disks, with_seed } => {
+                Action::Read(v1::HostBackupRead { disks: each_to_wire(disks), with_seed: *with_seed })
+            }
+            BackupAction::Describe(description) => Action::Describe(description.into()),
+            BackupAction::SaveState(StatePart { series, saved_at, index, data, retention }) => {
+                Action::SaveState(v1::HostStatePart {
+                    series: series.clone(),
+                    saved_at_ms: saved_at.as_millis(),
+                    index: *index,
+                    data: data.0.clone(),
+                    retention: retention.map(Into::into),
+                })
+            }
+        };
+        let secret = secret.clone().map(|secret| secret.0);
+        Self { pool: Some(pool.into()), secret, access: Some(access.into()), action: Some(action) }
+    }
+}
+
+impl TryFrom<v1::HostBackupCall> for BackupCall {
+    type Error = ConvertError;
+
+    fn try_from(v1::HostBackupCall { pool, secret, access, action }: v1::HostBackupCall) -> Result<Self, ConvertError> {
+        let action = match action.ok_or_else(|| ConvertError::missing("action"))? {
+            Action::List(v1::HostBackupList { after }) => BackupAction::List { after: parse_optional(after, "after")? },
+            Action::Read(v1::HostBackupRead { disks, with_seed }) => {
+                BackupAction::Read { disks: convert_each(disks, "disks")?, with_seed }
+            }
+            Action::Describe(description) => BackupAction::Describe(description.try_into()?),
+            Action::SaveState(v1::HostStatePart { series, saved_at_ms, index, data, retention }) => {
+                BackupAction::SaveState(StatePart {
+                    series,
+                    saved_at: Timestamp::from_millis(saved_at_ms),
+                    index,
+                    data: UserData(data),
+                    retention: retention.map(Into::into),
+                })
+            }
+        };
+        Ok(Self {
+            pool: convert_required(pool, "pool")?,
+            secret: secret.map(UserData),
+            access: convert_required(access, "access")?,
+            action,
+        })
+    }
+}
+
+impl From<&FoundBackup> for v1::HostFoundBackup {
+    fn from(FoundBackup { id, size, written_at, description, damage }: &FoundBackup) -> Self {
+        Self {
+            id: Some(id.into()),
+            size_bytes: size.map(|size| size.0),
+            written_at_ms: written_at.as_millis(),
+            description: description.as_ref().map(Into::into),
+            damage: damage.clone(),
+        }
+    }
+}
+
+impl TryFrom<v1::HostFoundBackup> for FoundBackup {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::HostFoundBackup) -> Result<Self, ConvertError> {
+        let v1::HostFoundBackup { id, size_bytes, written_at_ms, description, damage } = wire;
+        Ok(Self {
+            id: convert_required(id, "id")?,
+            size: size_bytes.map(Bytes),
+            written_at: Timestamp::from_millis(written_at_ms),
+            description: convert_optional(description, "description")?,
+            damage,
+        })
+    }
+}
+
+impl From<&BackupAnswer> for v1::HostBackupAnswer {
+    fn from(BackupAnswer { listed, next, found }: &BackupAnswer) -> Self {
+        let listed = listed
+            .iter()
+            .map(|(id, is_described)| v1::HostListedBackup { id: Some(id.into()), is_described: *is_described });
+        Self { listed: listed.collect(), next: to_text(*next), found: each_to_wire(found) }
+    }
+}
+
+impl TryFrom<v1::HostBackupAnswer> for BackupAnswer {
+    type Error = ConvertError;
+
+    fn try_from(v1::HostBackupAnswer { listed, next, found }: v1::HostBackupAnswer) -> Result<Self, ConvertError> {
+        let listed = listed.into_iter().map(|disk| Ok((convert_required(disk.id, "listed.id")?, disk.is_described)));
+        Ok(Self {
+            listed: listed.collect::<Result<_, ConvertError>>()?,
+            next: parse_optional(next, "next")?,
+            found: convert_each(found, "found")?,
+        })
+    }
+}
