@@ -1,6 +1,7 @@
 //! Images, pools, volumes, snapshots and backups, with the command line and real guests.
 
 mod crashes;
+mod disaster;
 mod full_pool;
 pub(crate) mod guest;
 mod one_writer;

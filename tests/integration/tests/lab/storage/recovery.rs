@@ -8,12 +8,12 @@ use super::{assert_refused, berth, berth_json, create_shared_pool, shell, wait_f
 use crate::DOMAIN_CHANGE_TIMEOUT;
 
 /// Creates a VM that any host can take. No test waits for its guest.
-async fn create_vm(world: &World, name: &str, options: &str) {
+pub(super) async fn create_vm(world: &World, name: &str, options: &str) {
     let size = "--cpus 1 --memory 128MiB --performance density";
     berth(world, format!("vm create {name} --image tiny {size} {options}").trim_end()).await;
 }
 
-async fn phases(world: &World) -> Vec<String> {
+pub(super) async fn phases(world: &World) -> Vec<String> {
     let list = berth(world, "backup list").await;
     list.lines().skip(1).map(|line| line.split_whitespace().nth(1).unwrap().to_owned()).collect()
 }
@@ -63,7 +63,7 @@ fn disk_files(dirs: &[PathBuf]) -> String {
     dirs.iter().map(|dir| shell(dir, "find . -name '*.qcow2' | sort")).collect()
 }
 
-async fn restore_cluster(world: &World, backup: &Path) {
+pub(super) async fn restore_cluster(world: &World, backup: &Path) {
     world.controllers().iter().for_each(|member| world.stop(member));
     let (data, config) = (world.lab().data_dir("c1").unwrap(), world.lab().config_path("c1").unwrap());
     std::fs::remove_dir_all(data).unwrap();
