@@ -1,7 +1,7 @@
 import { Archive, Camera, Plus } from "lucide-react";
 import { useLocation } from "wouter";
 
-import { useCan, useProject, useReadAll } from "@/api";
+import { call, useAction, useCan, useProject, useReadAll } from "@/api";
 import { type Snapshot, SnapshotService } from "@/gen/berth/v1/snapshot_pb";
 import { bytes, sentence } from "@/lib/format";
 import { Badge, Button, Empty, Page } from "@/ui";
@@ -9,7 +9,7 @@ import { Badge, Button, Empty, Page } from "@/ui";
 import { JobProgress } from "../activity/jobs";
 import { useOpener } from "../shared/Change";
 import { Listing, nameColumn, numberColumn, textColumn, timeColumn, useProjectColumn, VmLink } from "../shared/Listing";
-import { DeleteSnapshot, RestoreSnapshot } from "../vms/snapshotDialogs";
+import { announce, DeleteSnapshot, RestoreSnapshot } from "../vms/snapshotDialogs";
 import { CloneFromSnapshot, CreateSnapshot } from "./copyDialogs";
 import { CreateVolume } from "./volumeDialogs";
 
@@ -45,6 +45,12 @@ export default function SnapshotsPage() {
   const query = useReadAll(SnapshotService.method.listSnapshots, { project: useProject() }, (page) =>
     page.snapshots.filter((row) => row.backup === backup),
   );
+  const run = useAction();
+  const verify = ({ meta }: Snapshot) =>
+    run(`Verifying ${meta?.name}.`, async () => {
+      const answer = await call(SnapshotService.method.verifyBackup, { project: meta?.project, name: meta?.name });
+      void announce(answer, `${meta?.name} is whole.`);
+    });
   const title = backup ? "Backups" : "Snapshots";
   const create = can("volume.create") && (
     <Button variant="primary" icon={Plus} onClick={opener(CreateSnapshot, { backup })}>
@@ -65,7 +71,9 @@ export default function SnapshotsPage() {
       <Listing
         label={title}
         query={query}
-        keywords={(row) => `${row.vm} ${row.disks.map((disk) => `${disk.volume} ${disk.pool}`).join(" ")}`}
+        keywords={(row) =>
+          `${row.vm} ${row.schedule} ${row.disks.map((disk) => `${disk.volume} ${disk.pool}`).join(" ")}`
+        }
         columns={[
           nameColumn(),
           projectColumn,
@@ -87,6 +95,7 @@ export default function SnapshotsPage() {
             bytes,
           ),
           timeColumn("Taken", (row: Snapshot) => row.meta?.createdAtMs),
+          ...(backup ? [timeColumn("Verified", (row: Snapshot) => row.verifiedAtMs, { optional: true })] : []),
         ]}
         rowActions={(snapshot) => {
           const may = (...rights: string[]) => rights.every((right) => can(right, snapshot.meta?.project));
@@ -107,6 +116,7 @@ export default function SnapshotsPage() {
                 label: "Create a volume from it…",
                 onSelect: opener(CreateVolume, { snapshot }),
               },
+            backup && may("volume.update") && { label: "Verify", onSelect: () => void verify(snapshot) },
             may("volume.delete") && { label: "Delete…", danger: true, onSelect: opener(DeleteSnapshot, { snapshot }) },
           ];
         }}

@@ -57,6 +57,14 @@ const COLUMNS: Column<Snapshot>[] = [
     sort: ({ meta }) => meta?.createdAtMs ?? 0,
     cell: ({ meta }) => <Time ms={meta?.createdAtMs} />,
   },
+  {
+    key: "verified",
+    header: "Verified",
+    width: 116,
+    align: "end",
+    optional: true,
+    cell: ({ verifiedAtMs }) => <Time ms={verifiedAtMs} />,
+  },
 ];
 
 export function Snapshots({ vm }: { vm: Vm }) {

@@ -11,7 +11,8 @@ import { isIn, isUp, refOf, targetOf } from "./vm";
 const BACKUP_POOLS = ["backup-directory", "s3"];
 
 /** Tells the end of a job, wherever the user is by then. A failed snapshot would otherwise just disappear. */
-async function announce({ job: started }: JobAnswer, done: string): Promise<void> {
+export async function announce({ job: started, warnings }: JobAnswer, done: string): Promise<void> {
+  for (const warning of warnings) toast.warning(warning);
   const { project = "", name = "" } = started?.meta ?? {};
   let job = started;
   try {
@@ -102,7 +103,7 @@ export function RestoreSnapshot({ snapshot, onClose }: SnapshotProps) {
     >
       <p>
         The data of {plural(snapshot.disks.length, "disk")} is replaced. To keep the present data, take a snapshot
-        first.
+        first.{snapshot.backup && " A VM or volume that no longer exists is created again."}
       </p>
       {running && (
         <Notice tone="warn" action={shutDown}>
