@@ -475,3 +475,29 @@ tests:
       - { eval_time: 50m, alertname: BerthKeeperUnable, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthBmcFails, exp_alerts: [] }
       - { eval_time: 50m, alertname: BerthFailoverSuspended, exp_alerts: [] }
+  - interval: 1m
+    input_series:
+      - { series: 'berth_backup_overdue_vms{instance="c1:7442",pool="vault",schedule="nightly"}', values: '2x70' }
+      - { series: 'berth_backup_overdue_vms{instance="c1:7442",pool="vault",schedule="state"}', values: '0x70' }
+      - { series: 'berth_backup_state_overdue{instance="c1:7442",pool="vault",schedule="state"}', values: '1x70' }
+      - { series: 'berth_backups_damaged{instance="c1:7442",pool="vault"}', values: '1x70' }
+    alert_rule_test:
+      - { eval_time: 50m, alertname: BerthBackupOverdue, exp_alerts: [] }
+      - eval_time: 65m
+        alertname: BerthBackupOverdue
+        exp_alerts:
+          - exp_labels: { pool: vault, schedule: nightly, severity: warning }
+            exp_annotations:
+              summary: 'Schedule nightly of pool vault lacks a recent backup of a VM or of the state'
+              runbook: docs/runbooks/BerthBackupOverdue.md
+          - exp_labels: { pool: vault, schedule: state, severity: warning }
+            exp_annotations:
+              summary: 'Schedule state of pool vault lacks a recent backup of a VM or of the state'
+              runbook: docs/runbooks/BerthBackupOverdue.md
+      - eval_time: 7m
+        alertname: BerthBackupDamaged
+        exp_alerts:
+          - exp_labels: { pool: vault, severity: warning }
+            exp_annotations:
+              summary: 'Pool vault has damaged backups'
+              runbook: docs/runbooks/BerthBackupDamaged.md

@@ -139,6 +139,24 @@ groups:
         annotations:
           summary: 'VMs still run on host {{ $labels.node }} after the deadline of its drain'
           runbook: docs/runbooks/BerthDrainExpired.md
+  - name: berth-backups
+    rules:
+      - alert: BerthBackupOverdue
+        expr: 'max by (pool, schedule) (berth_backup_overdue_vms) > 0 or max by (pool, schedule) (berth_backup_state_overdue) > 0'
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Schedule {{ $labels.schedule }} of pool {{ $labels.pool }} lacks a recent backup of a VM or of the state'
+          runbook: docs/runbooks/BerthBackupOverdue.md
+      - alert: BerthBackupDamaged
+        expr: 'max by (pool) (berth_backups_damaged) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Pool {{ $labels.pool }} has damaged backups'
+          runbook: docs/runbooks/BerthBackupDamaged.md
   - name: berth-guest-clusters
     rules:
       - alert: BerthGuestClusterDegraded
