@@ -184,7 +184,7 @@ impl Store for Bucket<'_> {
     fn directories(&self, prefix: &str) -> Result<Vec<String>, BackupError> {
         let mut names = Vec::new();
         self.list_entries(prefix, Entries::Directories, &mut |key, _| {
-            names.push(key[prefix.len()..].trim_end_matches('/').to_owned())
+            names.push(key[prefix.len()..].trim_end_matches('/').to_owned());
         })?;
         Ok(names)
     }

@@ -109,7 +109,7 @@ fn scan_while(world: &mut World, stored: &mut Stored, meanwhile: impl Fn(&mut Wo
                 answer.found = disks.into_iter().map(found).collect();
             }
             Next::Call(BackupAction::Describe(description)) => {
-                drop(stored.insert(description.disks[0].1, Some(description)))
+                drop(stored.insert(description.disks[0].1, Some(description)));
             }
             Next::Call(other) => panic!("{other:?}"),
         }

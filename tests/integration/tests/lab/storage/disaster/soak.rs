@@ -35,7 +35,8 @@ async fn start_s3(world: &World, dir: &Path) -> (Child, String) {
         let run = |rest: String| world.lab().exec_in("c1", &format!("{put} {rest}").split(' ').collect::<Vec<_>>());
         // The second server has the bucket already.
         drop(run(format!("-H x-amz-bucket-object-lock-enabled:true {url}")));
-        run(format!("-H content-type:text/plain -d ready {url}/ready")).map_err(|error| error.to_string())
+        // A new server stalls one of its first uploads for many seconds.
+        run(format!("-H content-type:text/plain -d ready {url}/ready[1-50]")).map_err(|error| error.to_string())
     })
     .await;
     (server, format!("{url}/berth"))
