@@ -57,7 +57,7 @@ pub(crate) fn describe(view: &Cluster, seal: &dyn Seal, backup: &Snapshot) -> Ba
     let volumes = backup.disks.iter().filter_map(|disk| view.volume(disk.volume)).map(|volume| SavedVolume {
         source: volume.uid(),
         object: NewObject::of(&volume.meta),
-        class: Some(volume.storage.class.as_ref().unwrap_or_else(|| volume.storage.pool_name()).clone()),
+        class: volume.storage.class.clone().or_else(|| volume.storage.pool.clone()),
         is_retained: volume.storage.is_retained,
     });
     let saved = SavedBackup { backup: backup.clone(), vm: vm.map(|vm| saved_vm(view, vm)), volumes: volumes.collect() };
