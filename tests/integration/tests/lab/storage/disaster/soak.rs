@@ -58,7 +58,9 @@ async fn create_pools(world: &World, dir: &Path, url: &str, options: [&str; 2]) 
 async fn identity(world: &World, name: &str) -> Value {
     let vm = berth_json(world, &format!("vm show {name}")).await;
     let text = berth(world, &format!("vm show {name}")).await;
-    let addresses: Vec<_> = text.lines().filter(|line| line.starts_with("Address")).collect();
+    // How an address was learned depends on the moment.
+    let addresses: Vec<_> =
+        text.lines().filter(|line| line.starts_with("Address")).map(|line| line.split('(').next()).collect();
     assert!(!addresses.is_empty(), "{text}");
     json!([vm["metadata"]["uid"], vm["metadata"]["labels"], vm["spec"], addresses])
 }
