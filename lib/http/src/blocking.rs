@@ -3,13 +3,14 @@
 //! The blocking client of reqwest cannot be interrupted, so a cancelled job would wait for a silent server. This one
 //! drives the asynchronous client on a runtime of its own, and watches the flag meanwhile.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::header::{DATE, RETRY_AFTER};
 use http::{HeaderMap, Method};
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
@@ -19,7 +20,7 @@ use crate::error::HttpError;
 use crate::guard::AddressGuard;
 use crate::route::Route;
 use crate::settings::HttpSettings;
-use crate::{client, response};
+use crate::{client, response, retry};
 
 /// How soon a cancellation is noticed.
 const CANCEL_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,6 +31,8 @@ pub struct Client<'a> {
     cancel: &'a AtomicBool,
     /// Dropped after a failure, so that the next attempt resolves the name again.
     last_route: RefCell<Option<Route>>,
+    /// The pause that the last response has asked for.
+    retry_after: Cell<Duration>,
     /// `None` only while the client is dropped.
     runtime: Option<Runtime>,
 }
@@ -51,24 +54,28 @@ impl<'a> Client<'a> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| HttpError::transient("cannot start the HTTP client", &error))?;
         let inner = client::Client::new(settings.clone(), guard.cloned());
-        Ok(Self { inner, cancel, last_route: RefCell::default(), runtime: Some(runtime) })
+        Ok(Self { inner, cancel, last_route: RefCell::default(), retry_after: Cell::default(), runtime: Some(runtime) })
     }
 
     /// Sends one request. A user and password in the URL are sent as basic authorization.
     pub fn send(&self, method: Method, url: &Url, headers: HeaderMap, body: Bytes) -> Result<Response<'_>, HttpError> {
+        self.retry_after.take();
         let route = match self.last_route.take() {
             Some(route) if route.leads_to(url) && self.inner.may_reuse(&route) => route,
             _ => self.wait(self.inner.route_to(url))??,
         };
         let inner = self.wait(route.send(method, url, headers, body))??;
         self.last_route.replace(Some(route));
+        if let Some(value) = inner.header(RETRY_AFTER).filter(|_| inner.is_transient_failure()) {
+            self.retry_after.set(retry::requested_pause(value, inner.header(DATE)));
+        }
         Ok(Response { client: self, inner })
     }
 
-    /// Pauses before the next attempt, after this number of failures in a row.
+    /// Pauses before the next attempt, after this number of failures in a row. Honours `Retry-After`.
     pub fn back_off(&self, failures: u32) -> Result<(), HttpError> {
         self.last_route.take();
-        let delay = self.inner.settings().retry_delay * (1 << failures.saturating_sub(1).min(5));
+        let delay = retry::pause(self.inner.settings().retry_delay, failures, self.retry_after.take());
         self.wait(async { sleep(delay).await })
     }
 

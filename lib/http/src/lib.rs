@@ -15,6 +15,7 @@ mod client;
 mod error;
 mod guard;
 mod response;
+mod retry;
 mod route;
 mod settings;
 #[cfg(any(test, feature = "testing"))]

@@ -214,3 +214,17 @@ fn proxy_tunnels_https() {
     host.settings.http.proxy = Some(proxy.url.replace("//", "//a:b@"));
     host.assert_content(host.download(&url), &disk());
 }
+
+#[test]
+fn busy_server_gets_the_pause_that_it_asks_for() {
+    let first_request = std::sync::OnceLock::new();
+    let server = Server::start(move |_, stream| {
+        if first_request.get_or_init(std::time::Instant::now).elapsed().as_secs() == 0 {
+            respond(stream, 429, &["Retry-After: 1"], b"");
+        } else {
+            respond(stream, 200, &[], &disk());
+        }
+    });
+    Host::new().download(&server.url).unwrap();
+    assert_eq!(server.requests().len(), 2);
+}
