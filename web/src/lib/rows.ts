@@ -16,7 +16,7 @@ export function windowFor(start: number, end: number): { offset: number; limit: 
   return { offset, limit: Math.max(1, Math.ceil((end - offset) / STEP)) * STEP };
 }
 
-const NATURAL = new Intl.Collator("en", { numeric: true });
+export const NATURAL = new Intl.Collator("en", { numeric: true });
 
 /** Orders numbers by value, and texts as people expect: "web-2" before "web-10". */
 export function compare(a: string | number | bigint, b: string | number | bigint): number {

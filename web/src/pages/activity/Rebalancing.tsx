@@ -121,10 +121,15 @@ export function Rebalancing() {
               rows={data.proposals}
               rowKey={(row) => row.vm}
               columns={[
-                { key: "vm", header: "VM", cell: (row) => <VmLink qualified project={row.project} name={row.name} /> },
+                {
+                  key: "vm",
+                  header: "VM",
+                  grow: 2,
+                  cell: (row) => <VmLink qualified project={row.project} name={row.name} />,
+                },
                 { key: "from", header: "From", cell: (row) => <HostLink name={row.from} /> },
                 { key: "to", header: "To", cell: (row) => <HostLink name={row.to} /> },
-                { key: "why", header: "Why", grow: 3, cell: (row) => sentence(row.why) },
+                { key: "why", header: "Why", grow: 4, cell: (row) => sentence(row.why) },
                 timeColumn("Since", (row) => row.sinceMs, { optional: true }),
               ]}
               empty={<Empty icon={Scale} title="No move would improve the cluster" />}

@@ -6,6 +6,7 @@ import { BrowseService, HostOrder, type HostRow } from "@/gen/berth/v1/browse_pb
 import { count, percent, plural } from "@/lib/format";
 import { setSearchParams } from "@/lib/hooks";
 import { hostPath } from "@/lib/paths";
+import { NATURAL } from "@/lib/rows";
 import { Card, Empty, LinkButton, Loaded, Notice, Page, Stack } from "@/ui";
 
 import { CpuMeter, MemoryMeter, stateOf } from "../hosts/status";
@@ -99,6 +100,7 @@ function Zone({
   selected: Domain;
   few: boolean;
 }) {
+  const racks = groupBy(hosts, (host) => host.rack).toSorted(([a], [b]) => NATURAL.compare(a, b));
   return (
     <section className="zone" data-selected={isSame({ zone }, selected) || undefined}>
       <Heading
@@ -108,7 +110,7 @@ function Zone({
         detail={`${plural(hosts.length, "host")} · ${plural(vmsOn(hosts), "VM")}`}
       />
       <div className="racks">
-        {groupBy(hosts, (host) => host.rack).map(([rack, inRack]) => (
+        {racks.map(([rack, inRack]) => (
           <div key={rack} className="rack" data-selected={isSame({ zone, rack }, selected) || undefined}>
             <Heading
               domain={{ zone, rack }}
