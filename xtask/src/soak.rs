@@ -248,12 +248,12 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::tests("LVM, LUN and NFS", "binary_id(berth-hostd::storage) and test(/^metal::/)".into()),
             Phase::integration_tests("under systemd", "test(pools_and_imports_work_under_systemd)"),
         ],
-Part::Backups => vec![
-Phase::integration_tests("destroyed cluster", "test(another_cluster_runs_the_same_vms)"),
-Phase::integration_tests("lost host", "test(vm_of_lost_host_comes_back)"),
-Phase::integration_tests("killed retention", "test(retention_survives_kill)"),
-Phase::integration_tests("restored state", "test(saved_state_finds_later_backups)"),
-],
+        Part::Backups => vec![
+            Phase::integration_tests("destroyed cluster", "test(another_cluster_runs_the_same_vms)"),
+            Phase::integration_tests("lost host", "test(vm_of_lost_host_comes_back)"),
+            Phase::integration_tests("killed retention", "test(retention_survives_kill)"),
+            Phase::integration_tests("restored state", "test(saved_state_finds_later_backups)"),
+        ],
         Part::Network => vec![
             Phase::integration_tests("1 GiB", "test(guests_on_three_hosts)").with("BERTH_TRANSFER_MIB", 1024),
             Phase::tests("Debian's kernel", "binary(across_hosts) and test(/^metal::/)".into())
