@@ -87,6 +87,13 @@ impl Image {
     /// Label of an image that was imported for a DataVolume or a container disk. It belongs to `meta.project`: others do
     /// not see it, and cannot guess its name.
     pub const PRIVATE_LABEL: &str = "berth.dev/private";
+    /// The value of that label if an operator has imported the image, for example as a disk of an imported VM.
+    pub const PRIVATE_BY_OPERATOR: &str = "operator";
+
+    /// Whether a disk was made from this image, possibly before a refresh gave it another file.
+    pub fn is_origin_of(&self, used: &ImageRef) -> bool {
+        used.name == self.meta.name && (used.sha256 == self.spec.sha256 || self.meta.generation.0 > 1)
+    }
 }
 
 /// The image of a VM, stored by value. If its name later stands for another image, existing VMs do not change.

@@ -17,15 +17,38 @@ pub enum NameError {
     Character(char),
     #[error("a name must start and end with a letter or a digit")]
     InvalidFirstOrLast,
+    #[error("each part of a name with dots must start and end with a letter or a digit")]
+    InvalidPart,
 }
 
-/// A DNS label (RFC 1123): 1 to 63 characters of `a-z`, `0-9` and `-`, with a letter or digit at both ends.
+/// A DNS label (RFC 1123): 1 to 63 characters of `a-z`, `0-9` and `-`, with a letter or digit at both ends. Only the
+/// name of an image may be several labels ([`Name::with_dots`]).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
 
 impl Name {
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Parses the name of an image, such as `ubuntu-24.04`: labels with dots between them, together 63 characters.
+    pub fn with_dots(text: &str) -> Result<Self, NameError> {
+        if !text.contains('.') {
+            return text.parse();
+        }
+        for label in text.split('.') {
+            match label.parse::<Self>() {
+                Ok(_) => {}
+                Err(NameError::Empty | NameError::InvalidFirstOrLast) => return Err(NameError::InvalidPart),
+                Err(error) => return Err(error),
+            }
+        }
+        if text.len() > 63 { Err(NameError::TooLong(text.len())) } else { Ok(Self(text.into())) }
+    }
+
+    /// Release 0.2 cannot read such a name.
+    pub fn has_dots(&self) -> bool {
+        self.0.contains('.')
     }
 
     /// Project of objects that were created without naming one.
@@ -83,16 +106,26 @@ impl Serialize for Name {
     }
 }
 
+/// Accepts dots, because all kinds of objects store their names alike. Admission decides who may have them.
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-        text.parse().map_err(serde::de::Error::custom)
+        Self::with_dots(&text).map_err(serde::de::Error::custom)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dots_stand_only_between_labels() {
+        assert!(Name::with_dots("ubuntu-24.04").unwrap().has_dots());
+        assert_eq!("a.b".parse::<Name>(), Err(NameError::Character('.')));
+        for bad in [".", "..", ".a", "a.", "a..b", "a-.b", "a./b", &["a"; 33].join(".")] {
+            assert!(Name::with_dots(bad).is_err(), "{bad}");
+        }
+    }
 
     #[test]
     fn only_dns_labels_are_names() {

@@ -55,7 +55,11 @@ impl ObjectSelection {
         };
         let project = if kind.is_some_and(ObjectKind::is_in_project) { project } else { "" };
         let project = admit::parse_project(project).map_err(error::status)?;
-        let name = if name.is_empty() { None } else { Some(admit::parse_name("name", name).map_err(error::status)?) };
+        let name = (!name.is_empty()).then(|| match kind {
+            Some(ObjectKind::Image) => admit::parse_image_name(name),
+            _ => admit::parse_name("name", name),
+        });
+        let name = name.transpose().map_err(error::status)?;
         Ok(Self { kind, project, name })
     }
 

@@ -62,9 +62,29 @@ impl ImageService for Service {
 
     async fn import_image(&self, request: Request<v1::ImportImageRequest>) -> Result<Response<v1::JobAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("ImportImage", request)?;
-        let v1::ImportImageRequest { write: _, name, labels, urls, registry, upload_size_bytes, checksum, secret } =
-            request;
-        let request = ImportImage { name, labels, urls, registry, upload_size: upload_size_bytes, checksum, secret };
+        let v1::ImportImageRequest {
+            write: _,
+            name,
+            labels,
+            urls,
+            registry,
+            upload_size_bytes,
+            checksum,
+            secret,
+            refresh,
+            private_project,
+        } = request;
+        let request = ImportImage {
+            name,
+            labels,
+            urls,
+            registry,
+            upload_size: upload_size_bytes,
+            checksum,
+            secret,
+            is_refresh: refresh,
+            private_project,
+        };
         let done = self.0.cluster_handle.import_image(&caller, &request).await.map_err(error::status)?;
         Ok(job::answer(&done, id))
     }

@@ -21,7 +21,7 @@ use serde_json::json;
 use crate::checksum::Hasher;
 use crate::pipeline::Received;
 use crate::sandbox::{INPUT, OUTPUT, Sandbox};
-use crate::work_dir::{DECOMPRESSED, EXTRACTED, RESULT, SparseFile, read_pieces, reserve_reached};
+use crate::work_dir::{DECOMPRESSED, EXTRACTED, MEMBERS, RESULT, SparseFile, read_pieces, reserve_reached};
 use crate::{Context, ImportError, Imported, Phase, Source, SourceFormat, Step};
 
 /// How often progress, free space and cancellation are checked, and the result is flushed.
@@ -31,11 +31,12 @@ const MIN_RATE: u64 = 2 << 20;
 
 pub(crate) fn convert(context: Context<'_>, received: &Received) -> Result<Imported, ImportError> {
     let Context { job, settings, dir } = context;
+    dir.remove(&[MEMBERS])?;
     let input = File::open(&received.path)?;
     let source = inspect(&input)?;
     settings.check_size(source.virtual_size.0)?;
     let path = dir.path(RESULT);
-    let is_plain_upload = matches!(job.source, Source::Upload { .. }) && received.compression.is_none();
+    let is_plain_upload = matches!(job.source, Source::Upload { .. }) && received.packing.is_plain();
     let unchanged = read_image_header(&input).ok().filter(|_| is_plain_upload || source.format == SourceFormat::Iso);
     let format = if let Some(header) = &unchanged {
         fs::hard_link(&received.path, &path)?;
@@ -56,7 +57,7 @@ pub(crate) fn convert(context: Context<'_>, received: &Received) -> Result<Impor
         (job.reached)(Step::Converted);
         drop(writing);
         let mut hasher = Hasher::new(None);
-        let is_source = unchanged.is_some() && received.compression.is_none();
+        let is_source = unchanged.is_some() && received.packing.is_plain();
         if !is_source {
             let length = output.metadata()?.len();
             read_pieces(output, 0, length, |piece, done| {
@@ -82,7 +83,8 @@ pub(crate) fn convert(context: Context<'_>, received: &Received) -> Result<Impor
         source_sha256: received.sha256,
         source_size: Bytes(received.size),
         source_format: source.format,
-        compression: received.compression,
+        archive: received.packing.archive,
+        compression: received.packing.compression,
     })
 }
 
@@ -159,6 +161,7 @@ fn input_name(format: SourceFormat) -> String {
         SourceFormat::Vmdk => json!({"driver": "vmdk", "backing": null}),
         // The size from the geometry is rounded down, which would cut off the end of the disk.
         SourceFormat::Vhd => json!({"driver": "vpc", "force_size_calc": "current_size"}),
+        SourceFormat::Vdi => json!({"driver": "vdi"}),
         SourceFormat::Vhdx => json!({"driver": "vhdx"}),
     };
     options["file"] = json!({"driver": "file", "filename": INPUT});

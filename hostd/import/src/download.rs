@@ -7,6 +7,7 @@ use std::fs;
 
 use berth_http::blocking::{Client, Response};
 use berth_http::{HttpError, redacted};
+use berth_interchange::checksums;
 use berth_model::image::Sha256Digest;
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, ETAG, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE};
@@ -20,8 +21,8 @@ use crate::work_dir::{self, DOWNLOAD_STATE, SOURCE};
 use crate::{Checksum, Context, ImportError, Phase, Step, secret};
 
 const MAX_REDIRECTS: usize = 10;
-/// Failures in a row after which a server is given up. With the default delay they span 15 s.
-pub(crate) const MAX_FAILURES: u32 = 5;
+/// Failures in a row after which a server is given up. With the default delay they span at least 15 s.
+const MAX_FAILURES: u32 = 5;
 /// An attempt that gets this much further than all before it ends a row of failures.
 const MIN_PROGRESS_BYTES: u64 = 64 << 10;
 
@@ -58,11 +59,18 @@ pub(crate) fn from_mirrors(context: Context<'_>, urls: &[String]) -> Result<Rece
     let origin = urls.first().ok_or_else(|| ImportError::Source("the image has no URL".to_owned()))?.origin();
     let private = PrivateHeaders { origin, headers: job.secret.map(secret::headers).transpose()?.unwrap_or_default() };
     let client = Client::new(&settings.http, Some(&settings.guard), job.cancel)?;
+    let (checksum, is_trusted) = match &job.checksum {
+        Some(Checksum::File(list)) => {
+            (Some(look_up_checksum(&client, list, &urls[0], &private)?), list.starts_with("https:"))
+        }
+        given => (given.clone(), true),
+    };
+    let is_verified = is_trusted && checksum.as_ref().is_some_and(Checksum::is_strong);
     urls.sort_by_cached_key(|url| !is_started(context, url));
     let mut failures = Vec::new();
     for url in &urls {
-        let request = |headers| get(&client, url, &headers, &private, job.checksum.is_some());
-        let result = download(context, &client, url, Content::Disk, job.checksum.as_ref(), &request);
+        let request = |headers| get(&client, url, &headers, &private, is_verified);
+        let result = download(context, &client, url, Content::Disk, checksum.as_ref(), &request);
         // A mirror may serve an error page or half a file, while the next one has the image.
         let result = result.and_then(|received| {
             if urls.len() > 1 {
@@ -80,6 +88,46 @@ pub(crate) fn from_mirrors(context: Context<'_>, urls: &[String]) -> Result<Rece
         }
     }
     Err(ImportError::Source(format!("cannot download {}", failures.join("; nor "))))
+}
+
+/// Reads the checksum of `image` from the checksum file at the URL `list`.
+fn look_up_checksum(
+    client: &Client<'_>,
+    list: &str,
+    image: &Url,
+    private: &PrivateHeaders,
+) -> Result<Checksum, ImportError> {
+    let list = list
+        .parse()
+        .map_err(|error| ImportError::Source(format!("the URL of the checksum file is invalid: {error}")))?;
+    let unusable =
+        |reason: String| ImportError::Source(format!("cannot use the checksum file {}: {reason}", redacted(&list)));
+    let fetched = with_retries(client, || {
+        let response = get(client, &list, &HeaderMap::new(), private, false)?;
+        if response.status() == StatusCode::OK {
+            response.bytes(checksums::MAX_FILE_BYTES)
+        } else {
+            Err(status_error(&response))
+        }
+    });
+    let bytes = fetched.map_err(|error| match error.into() {
+        ImportError::Source(reason) => unusable(reason),
+        error => error,
+    })?;
+    checksums::List::parse(&bytes)
+        .and_then(|list| list.require(image.as_str()))
+        .map_err(|error| unusable(error.to_string()))
+}
+
+/// For requests whose answers are too small to resume.
+pub(crate) fn with_retries<T>(client: &Client<'_>, attempt: impl Fn() -> Result<T, HttpError>) -> Result<T, HttpError> {
+    for failures in 1..MAX_FAILURES {
+        match attempt() {
+            Err(HttpError::Transient(_)) => client.back_off(failures)?,
+            result => return result,
+        }
+    }
+    attempt()
 }
 
 /// Sends a GET request and follows redirects. They may leave HTTPS only if the content `is_verified` by a checksum.
@@ -110,7 +158,10 @@ pub(crate) fn get<'a>(
             return Err(HttpError::Permanent("it redirects to an invalid location; check the URL".to_owned()));
         };
         if url.scheme() == "https" && next.scheme() == "http" && !is_verified {
-            let reason = format!("it redirects to the unencrypted {}; give a checksum to allow that", redacted(&next));
+            let reason = format!(
+                "it redirects to the unencrypted {}; give a checksum, SHA-256 or longer, to allow that",
+                redacted(&next)
+            );
             return Err(HttpError::Permanent(reason));
         }
         url = next;

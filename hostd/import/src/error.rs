@@ -68,6 +68,15 @@ impl From<FormatError> for ImportError {
     }
 }
 
+impl From<berth_interchange::Error> for ImportError {
+    fn from(error: berth_interchange::Error) -> Self {
+        match error {
+            berth_interchange::Error::Io(error) => error.into(),
+            berth_interchange::Error::Refused(reason) => Self::Refused(printable(&reason)),
+        }
+    }
+}
+
 impl From<HttpError> for ImportError {
     fn from(error: HttpError) -> Self {
         match error {

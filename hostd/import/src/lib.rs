@@ -1,9 +1,11 @@
-//! Imports a disk image: downloads, verifies and decompresses it, and converts it to qcow2 in a sandbox.
+//! Imports a disk image: downloads, verifies and unpacks it, and converts it to qcow2 in a sandbox.
 //!
 //! All functions block. A job's only state is its work directory, so [`import`] continues after a crash when it is
 //! called again. The caller moves the result away, records it, and then removes the directory.
 
+mod archive;
 mod checksum;
+mod compression;
 mod convert;
 mod download;
 mod error;
@@ -23,13 +25,14 @@ use std::time::Duration;
 use berth_diskformat::ImageFormat;
 pub use berth_diskformat::source::SourceFormat;
 pub use berth_http::{AddressGuard, HttpError, HttpSettings};
+pub use berth_interchange::archive::Kind as ArchiveKind;
 use berth_model::Bytes;
 use berth_model::image::Sha256Digest;
+pub use berth_model::storage::Checksum;
 
-pub use crate::checksum::Checksum;
+pub use crate::compression::Compression;
 pub use crate::error::ImportError;
 use crate::pipeline::{Content, Pipeline};
-pub use crate::unpack::Compression;
 use crate::work_dir::{SOURCE, SparseFile, WorkDir};
 
 /// The configuration of a host.
@@ -164,6 +167,8 @@ pub struct Imported {
     pub source_sha256: Sha256Digest,
     pub source_size: Bytes,
     pub source_format: SourceFormat,
+    pub archive: Option<ArchiveKind>,
+    /// Of the whole source.
     pub compression: Option<Compression>,
 }
 

@@ -15,9 +15,9 @@ use berth_model::image::Sha256Digest;
 use bytes::{Buf as _, Bytes};
 
 use crate::checksum::Hasher;
-use crate::unpack::Unpacker;
-use crate::work_dir::{CONTAINER_DISK, DECOMPRESSED, SparseFile, read_pieces};
-use crate::{Checksum, Compression, Context, ImportError, Phase};
+use crate::unpack::{Packing, Unpacker};
+use crate::work_dir::{CONTAINER_DISK, DECOMPRESSED, MEMBERS, SparseFile, read_pieces};
+use crate::{Checksum, Context, ImportError, Phase};
 
 /// Pieces of up to 512 KiB that may wait for each thread: enough to keep it busy for several [`POLL_INTERVAL`]s.
 const QUEUE_LENGTH: usize = 32;
@@ -39,7 +39,7 @@ pub(crate) struct Received {
     pub(crate) size: u64,
     /// The size before any unpacking, which limits the expansion.
     pub(crate) transferred: u64,
-    pub(crate) compression: Option<Compression>,
+    pub(crate) packing: Packing,
 }
 
 pub(crate) struct Pipeline<'a> {
@@ -48,7 +48,7 @@ pub(crate) struct Pipeline<'a> {
     output_path: PathBuf,
     source: SparseFile<'a>,
     hasher: Worker<'a, Sha256Digest>,
-    unpacker: Worker<'a, Option<Compression>>,
+    unpacker: Worker<'a, Packing>,
 }
 
 impl<'a> Pipeline<'a> {
@@ -63,7 +63,7 @@ impl<'a> Pipeline<'a> {
             Content::Disk => DECOMPRESSED,
             Content::Layer => CONTAINER_DISK,
         };
-        dir.remove(&[output])?;
+        dir.remove(&[output, MEMBERS])?;
         let mut hasher = Hasher::new(checksum);
         let hasher = Worker::start(job.cancel, move |pieces, _| {
             for piece in pieces {
@@ -71,10 +71,10 @@ impl<'a> Pipeline<'a> {
             }
             hasher.finish()
         })?;
-        let (output_path, thread_settings) = (dir.path(output), settings.clone());
+        let (source_path, output_path, thread_settings) = (dir.path(name), dir.path(output), settings.clone());
         let unpacker = Worker::start(job.cancel, move |pieces, stop| {
             let input = PieceReader { pieces, current: Bytes::new() };
-            Unpacker::new(&output_path, &thread_settings, stop).unpack(input, content)
+            Unpacker::new(&source_path, &output_path, &thread_settings, stop).unpack(input, content)
         })?;
         let source = SparseFile::open(&dir.path(name), settings)?;
         let length = source.length();
@@ -102,11 +102,11 @@ impl<'a> Pipeline<'a> {
     }
 
     pub(crate) fn finish(mut self) -> Result<Received, ImportError> {
-        let (sha256, compression) = (self.hasher.finish()?, self.unpacker.finish()?);
+        let (sha256, packing) = (self.hasher.finish()?, self.unpacker.finish()?);
         let size = self.length();
-        let is_plain = self.content == Content::Disk && compression.is_none();
+        let is_plain = self.content == Content::Disk && packing.is_plain();
         let path = if is_plain { self.source_path } else { self.output_path };
-        Ok(Received { path, sha256, size, transferred: size, compression })
+        Ok(Received { path, sha256, size, transferred: size, packing })
     }
 }
 

@@ -12,8 +12,8 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::Deserialize;
 use url::Url;
 
-use crate::checksum::Hasher;
-use crate::download::{MAX_FAILURES, PrivateHeaders, download, get, status_error};
+use crate::checksum::{Hasher, parse_digest};
+use crate::download::{PrivateHeaders, download, get, status_error, with_retries};
 use crate::pipeline::Content;
 use crate::{Checksum, Context, ImportError, secret};
 
@@ -116,7 +116,7 @@ impl<'a> Registry<'a> {
             Hasher::digest(&body, digest.as_ref())?;
             let manifest: Manifest = serde_json::from_slice(&body).map_err(|_| invalid())?;
             if let Some(layers) = manifest.layers.filter(|layers| layers.len() <= MAX_LAYERS) {
-                return layers.iter().map(|layer| layer.digest.parse()).collect();
+                return layers.iter().map(|layer| parse_digest(&layer.digest)).collect();
             }
             let entry = manifest.manifests.ok_or_else(invalid)?.into_iter().find(|entry| {
                 entry
@@ -125,7 +125,7 @@ impl<'a> Registry<'a> {
                     .is_none_or(|platform| platform.os == "linux" && platform.architecture == "amd64")
             });
             let missing = || ImportError::Source("it is not built for linux/amd64; choose another tag".to_owned());
-            digest = Some(entry.ok_or_else(missing)?.digest.parse()?);
+            digest = Some(parse_digest(&entry.ok_or_else(missing)?.digest)?);
         }
         Err(invalid())
     }
@@ -133,13 +133,7 @@ impl<'a> Registry<'a> {
     fn manifest(&self, name: &str) -> Result<Vec<u8>, HttpError> {
         let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(MANIFEST_TYPES))]);
         let attempt = || self.get(&self.reference.url("manifests", name), &headers, false).and_then(json_body);
-        for failures in 1..MAX_FAILURES {
-            match attempt() {
-                Err(HttpError::Transient(_)) => self.client.back_off(failures)?,
-                result => return result,
-            }
-        }
-        attempt()
+        with_retries(self.client, attempt)
     }
 
     /// Any request may be challenged, because tokens expire within minutes.
@@ -211,7 +205,7 @@ impl Reference {
             Some(_) => return None,
         };
         let (text, digest) = match text.split_once('@') {
-            Some((name, digest)) => (name, Some(digest.parse().ok()?)),
+            Some((name, digest)) => (name, Some(parse_digest(digest).ok()?)),
             None => (text, None),
         };
         let (host, path) = match text.split_once('/') {

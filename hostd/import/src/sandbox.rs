@@ -18,11 +18,11 @@ use std::time::Duration;
 
 use berth_transfer::Process;
 use landlock::{
-    ABI, Access as _, AccessFs, PathBeneath, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, RulesetStatus,
-    path_beneath_rules,
+    ABI, Access as _, AccessFs, PathBeneath, Ruleset, RulesetAttr as _, RulesetCreated, RulesetCreatedAttr as _,
+    RulesetStatus, path_beneath_rules,
 };
 use nix::libc;
-use nix::unistd::{User, geteuid};
+use nix::unistd::{User, geteuid, getpgrp};
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
 };
@@ -123,19 +123,29 @@ impl Sandbox<'_> {
     }
 
     fn restrict_files(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
-        let status = Ruleset::default()
+        let rules = Ruleset::default()
             .handle_access(AccessFs::from_all(ABI::V5))?
             .create()?
             .add_rules(path_beneath_rules(READABLE, AccessFs::from_read(ABI::V5)))?
             .add_rules(path_beneath_rules(["/dev/null"], AccessFs::ReadFile | AccessFs::WriteFile))?
             .add_rule(PathBeneath::new(self.input, AccessFs::ReadFile))?
-            .add_rule(PathBeneath::new(self.output, AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate))?
-            .restrict_self()?;
-        if status.ruleset == RulesetStatus::NotEnforced {
-            return Err("Landlock is not available; add landlock to the kernel parameter lsm=".into());
-        }
-        Ok(())
+            .add_rule(PathBeneath::new(self.output, AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate))?;
+        enforce(rules)
     }
+}
+
+/// Leaves the calling thread only what is open already, for good. It keeps the daemon's user and memory, so this
+/// contains the mistakes of a parser in safe Rust, but not a program that has been taken over.
+pub(crate) fn restrict_thread() -> Result<(), Box<dyn Error + Send + Sync>> {
+    enforce(Ruleset::default().handle_access(AccessFs::from_all(ABI::V5))?.create()?)?;
+    restrict_calls(getpgrp().as_raw().cast_unsigned())
+}
+
+fn enforce(rules: RulesetCreated) -> Result<(), Box<dyn Error + Send + Sync>> {
+    if rules.restrict_self()?.ruleset == RulesetStatus::NotEnforced {
+        return Err("Landlock is not available; add landlock to the kernel parameter lsm=".into());
+    }
+    Ok(())
 }
 
 fn restrict_calls(group: u32) -> Result<(), Box<dyn Error + Send + Sync>> {
@@ -180,6 +190,20 @@ mod tests {
         assert_eq!(run(&format!("cat {INPUT} > {OUTPUT}")).unwrap(), "input");
         assert_ne!(run(&format!("id -u > {OUTPUT}")).unwrap(), "0\n");
         assert_eq!(run(&format!("ulimit -Hv > {OUTPUT}")).unwrap(), "1048576\n");
+    }
+
+    #[test]
+    fn restricted_thread_opens_no_file_or_socket() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                restrict_thread().unwrap();
+                assert!(File::open(file.path()).is_err() && fs::remove_file(file.path()).is_err());
+                assert!(TcpListener::bind("127.0.0.1:0").is_err());
+                file.as_file().set_len(1).unwrap();
+            });
+        });
+        assert_eq!(fs::read(file.path()).unwrap(), [0]);
     }
 
     #[test]

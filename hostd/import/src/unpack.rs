@@ -1,109 +1,94 @@
 //! Decompresses a source, or extracts the disk from a container layer, within limits on memory and expansion.
 
 use std::cell::Cell;
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 use std::path::{Component, Path};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use berth_diskformat::source::{SIGNATURE_BYTES, identify};
 use berth_http::printable;
-use liblzma::stream::{CONCATENATED, Stream};
 
+use crate::compression::MEMORY_BITS;
 use crate::pipeline::Content;
 use crate::work_dir::{BUFFER_BYTES, SparseFile};
-use crate::{ImportError, Settings};
+use crate::{ArchiveKind, Compression, ImportError, Settings, archive};
 
-/// A decompressor may use 256 MiB: `xz -9` needs 65 MiB, `zstd --long` 128 MiB.
-const MEMORY_BITS: u32 = 28;
 /// Limit of the headers of one tar entry, which the tar reader keeps in memory.
 const TAR_HEADER_BYTES: u64 = 1 << 20;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Compression {
-    Gzip,
-    Xz,
-    Zstd,
+/// What was around a disk image.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Packing {
+    pub(crate) compression: Option<Compression>,
+    pub(crate) archive: Option<ArchiveKind>,
 }
 
-impl Compression {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Gzip => "gzip",
-            Self::Xz => "xz",
-            Self::Zstd => "zstd",
-        }
-    }
-
-    fn detect(start: &[u8]) -> Option<Self> {
-        match start {
-            [0x1f, 0x8b, 8, ..] => Some(Self::Gzip),
-            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Self::Xz),
-            // pzstd begins with a skippable frame.
-            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Some(Self::Zstd),
-            _ => None,
-        }
-    }
-
-    fn decoder<'a>(self, input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-        let input = BufReader::with_capacity(BUFFER_BYTES, input);
-        Ok(match self {
-            Self::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(input)),
-            Self::Xz => {
-                let stream = Stream::new_stream_decoder(1 << MEMORY_BITS, CONCATENATED)?;
-                Box::new(liblzma::bufread::XzDecoder::new_stream(input, stream))
-            }
-            Self::Zstd => {
-                let mut decoder = zstd::Decoder::with_buffer(input)?;
-                decoder.window_log_max(MEMORY_BITS)?;
-                Box::new(decoder)
-            }
-        })
+impl Packing {
+    pub(crate) const fn is_plain(self) -> bool {
+        self.compression.is_none() && self.archive.is_none()
     }
 }
 
 pub(crate) struct Unpacker<'a> {
-    output: &'a Path,
-    settings: &'a Settings,
+    /// The file in which the input is stored while it is read.
+    pub(crate) source: &'a Path,
+    pub(crate) output: &'a Path,
+    pub(crate) settings: &'a Settings,
     stop: &'a AtomicBool,
     /// Bytes of the source that were read.
     consumed: Cell<u64>,
 }
 
 impl<'a> Unpacker<'a> {
-    pub(crate) fn new(output: &'a Path, settings: &'a Settings, stop: &'a AtomicBool) -> Self {
-        Self { output, settings, stop, consumed: Cell::new(0) }
+    pub(crate) fn new(source: &'a Path, output: &'a Path, settings: &'a Settings, stop: &'a AtomicBool) -> Self {
+        Self { source, output, settings, stop, consumed: Cell::new(0) }
     }
 
-    /// Writes the output, unless the input is an uncompressed disk or a layer without a disk.
-    pub(crate) fn unpack(&self, mut input: impl Read, content: Content) -> Result<Option<Compression>, ImportError> {
+    /// Writes the output, unless the input is an uncompressed disk or a layer without a disk. An archive leaves the
+    /// calling thread in a sandbox.
+    pub(crate) fn unpack(&self, mut input: impl Read, content: Content) -> Result<Packing, ImportError> {
         let mut magic = [0; 6];
         let magic = fill(&mut input, &mut magic)?;
         let compression = Compression::detect(magic);
-        let input = Inspect(magic.chain(input), |length| {
+        let mut input = Inspect(magic.chain(input), |length| {
             self.consumed.set(self.consumed.get() + length);
             Ok(())
         });
-        match (content, compression) {
-            (Content::Disk, None) => {}
-            (Content::Disk, Some(compression)) => {
-                let mut decoder = compression.decoder(input)?;
-                let mut start = vec![0; SIGNATURE_BYTES];
-                let start = fill(&mut decoder, &mut start)?;
-                identify(start)?;
-                self.store(start.chain(decoder))?;
-            }
-            (Content::Layer, None) => self.extract_disk(input)?,
-            (Content::Layer, Some(compression)) => self.extract_disk(compression.decoder(input)?)?,
+        let mut input: Box<dyn Read> = match compression {
+            Some(compression) => compression.decoder(&mut input)?,
+            None => Box::new(&mut input),
+        };
+        if content == Content::Layer {
+            self.extract_disk(input)?;
+            return Ok(Packing { compression, archive: None });
         }
-        Ok(compression)
+        let mut start = vec![0; SIGNATURE_BYTES];
+        let start = fill(&mut input, &mut start)?;
+        let archive = ArchiveKind::detect(start);
+        match (archive, compression) {
+            (None, None) => {}
+            (Some(kind @ ArchiveKind::Tar), _) | (Some(kind @ ArchiveKind::Zip), None) => {
+                archive::extract_disk(self, kind, &mut start.chain(input))?;
+            }
+            (None | Some(ArchiveKind::Zip), Some(_)) => {
+                identify(start)?;
+                self.store(start.chain(input))?;
+            }
+        }
+        Ok(Packing { compression, archive })
     }
 
     /// Returns the output's length.
     fn store(&self, mut input: impl Read) -> Result<u64, ImportError> {
-        let mut output = SparseFile::open(self.output, self.settings)?;
+        self.append(&mut SparseFile::open(self.output, self.settings)?, &mut input)
+    }
+
+    /// Returns the new length of the file.
+    pub(crate) fn append(&self, output: &mut SparseFile<'_>, input: &mut dyn Read) -> Result<u64, ImportError> {
         let mut buffer = vec![0; BUFFER_BYTES];
-        while !self.stop.load(Ordering::Relaxed) {
-            let piece = fill(&mut input, &mut buffer)?;
+        loop {
+            self.check_stop()?;
+            let piece = fill(input, &mut buffer)?;
             output.append(piece)?;
             if output.written() > self.settings.expansion_limit(self.consumed.get()) {
                 return Err(ImportError::expansion(self.consumed.get()));
@@ -112,7 +97,10 @@ impl<'a> Unpacker<'a> {
                 return Ok(output.length());
             }
         }
-        Err(ImportError::Cancelled)
+    }
+
+    pub(crate) fn check_stop(&self) -> Result<(), ImportError> {
+        if self.stop.load(Ordering::Relaxed) { Err(ImportError::Cancelled) } else { Ok(()) }
     }
 
     /// The names in the archive only select the entry; they never become paths on the host.
@@ -157,7 +145,7 @@ fn is_disk(path: &Path) -> bool {
 }
 
 /// Reads until the buffer is full or the input ends.
-fn fill<'a>(input: &mut impl Read, buffer: &'a mut [u8]) -> Result<&'a [u8], ImportError> {
+pub(crate) fn fill<'a>(input: &mut dyn Read, buffer: &'a mut [u8]) -> Result<&'a [u8], ImportError> {
     let mut length = 0;
     while length < buffer.len() {
         match input.read(&mut buffer[length..]).map_err(|error| unreadable(&error))? {

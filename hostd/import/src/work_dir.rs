@@ -23,6 +23,8 @@ pub(crate) const SOURCE: &str = "source";
 pub(crate) const DOWNLOAD_STATE: &str = "download.json";
 /// The file from a layer's `/disk`.
 pub(crate) const CONTAINER_DISK: &str = "container-disk";
+/// All files of an archive, one after the other.
+pub(crate) const MEMBERS: &str = "members";
 pub(crate) const DECOMPRESSED: &str = "decompressed";
 /// The raw disk from a source that QEMU cannot open.
 pub(crate) const EXTRACTED: &str = "extracted";
@@ -72,7 +74,7 @@ impl WorkDir {
 
     /// Removes all that is derived from the source.
     pub(crate) fn remove_outputs(&self) -> io::Result<()> {
-        self.remove(&[RESULT, EXTRACTED, DECOMPRESSED, CONTAINER_DISK])
+        self.remove(&[RESULT, EXTRACTED, DECOMPRESSED, MEMBERS, CONTAINER_DISK])
     }
 
     pub(crate) fn clear(&self) -> io::Result<()> {

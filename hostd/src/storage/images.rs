@@ -11,7 +11,7 @@ use berth_hoststorage::StorageError;
 use berth_hoststorage::directory::Directory;
 use berth_hoststorage::images::digest_of_file;
 use berth_hoststorage::overlay::backing_images;
-use berth_import::{AddressGuard, Job, Phase, Progress, Settings, Source, Step};
+use berth_import::{AddressGuard, ArchiveKind, Compression, Job, Phase, Progress, Settings, Source, Step};
 use berth_libvirt::killpoint::reached;
 use berth_model::Uid;
 use berth_model::image::{ImageSpec, Sha256Digest};
@@ -67,10 +67,7 @@ impl Tasks {
         let secret = entry.task().secret;
         let job = Job {
             source,
-            checksum: checksum
-                .map(|checksum| checksum.to_string().parse())
-                .transpose()
-                .map_err(|error| failure!("{error}"))?,
+            checksum: checksum.cloned(),
             secret: secret.as_ref().map(|secret| &secret.0[..]),
             work_dir: &work_dir,
             cancel: &entry.monitor.is_cancelled,
@@ -97,14 +94,16 @@ impl Tasks {
         self.storage.images.add(&image.path, image.sha256, &entry.monitor.is_cancelled)?;
         reached("import: stored");
         self.storage.images_changed.notify_one();
-        let format = image.source_format.name();
+        let layers = [
+            Some(image.source_format.name()),
+            image.archive.map(ArchiveKind::name),
+            image.compression.map(Compression::name),
+        ];
         let imported = ImportedImage {
             spec: ImageSpec { sha256: image.sha256, virtual_size: image.virtual_size },
             source_sha256: image.source_sha256,
             source_size: image.source_size,
-            source_format: image
-                .compression
-                .map_or_else(|| format.to_owned(), |compression| format!("{format}, {}", compression.name())),
+            source_format: layers.into_iter().flatten().collect::<Vec<_>>().join(", "),
         };
         let result = self.store_result(entry, JobResult::Imported(imported))?;
         reached("import: recorded");

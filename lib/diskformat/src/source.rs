@@ -5,6 +5,7 @@
 
 mod qcow2;
 mod raw;
+mod vdi;
 mod vhd;
 mod vhdx;
 mod vmdk;
@@ -28,6 +29,7 @@ pub enum SourceFormat {
     Vmdk,
     Vhd,
     Vhdx,
+    Vdi,
     Iso,
 }
 
@@ -40,6 +42,7 @@ impl SourceFormat {
             Self::Vmdk => "vmdk",
             Self::Vhd => "vhd",
             Self::Vhdx => "vhdx",
+            Self::Vdi => "vdi",
             Self::Iso => "iso",
         }
     }
@@ -70,6 +73,7 @@ pub fn inspect(file: &File) -> Result<SourceImage, FormatError> {
         SourceFormat::Qcow2 => (qcow2::check(input)?, None),
         SourceFormat::Vmdk => (vmdk::check(input)?, None),
         SourceFormat::Vhd => (vhd::check(input)?, None),
+        SourceFormat::Vdi => (vdi::check(input)?, None),
         SourceFormat::Vhdx => vhdx::check(input)?,
     };
     Ok(SourceImage { format, virtual_size: Bytes(checked_size(size)?), blocks })
@@ -87,16 +91,21 @@ pub fn identify(start: &[u8]) -> Result<SourceFormat, FormatError> {
     if let Some((_, format)) = containers.iter().find(|(magic, _)| has(0, magic)) {
         return Ok(*format);
     }
+    if has(vdi::MAGIC_OFFSET, vdi::MAGIC) {
+        return Ok(SourceFormat::Vdi);
+    }
     if has(0, b"# Disk DescriptorFile") || has(0, b"COWD") {
         return refuse(vmdk::NOT_MONOLITHIC);
     }
     if let Some(name) = unsupported_format_name(start, &[]) {
-        return refuse(format!("it is {name}; unpack or convert it to raw, qcow2, VMDK, VHD, VHDX or ISO"));
+        return refuse(format!("it is {name}; unpack or convert it to raw, qcow2, VMDK, VHD, VHDX, VDI or ISO"));
     }
     if has(32769, b"CD001") || has(32769, b"BEA01") {
         Ok(SourceFormat::Iso)
     } else if raw::SIGNATURES.iter().any(|(offset, magic)| has(*offset, magic)) {
         Ok(SourceFormat::Raw)
+    } else if has(0, b"VMA\0") {
+        refuse("it is a backup of Proxmox; get its disks with `vma extract`")
     } else if start.is_empty() {
         refuse("it is empty; check that this is the right file")
     } else if start.trim_ascii_start().starts_with(b"<") {

@@ -34,8 +34,20 @@ fn highest_version(versions: impl Iterator<Item = u32>) -> u32 {
 // Each is one string or number, whose bytes the golden tests fix.
 stored_as_is! {
     bool, i32, u8, u16, u32, u64, String, [u8; 32], BootId, Bytes, ClusterId, CoreId, Epoch, Generation, HostUid, ImageUid,
-    Incarnation, InterfaceName, IpAddr, IpNet, Ipv4Addr, Ipv4Net, Ipv6Addr, Ipv6Net, Millis, Name, NetworkUid, NodeId,
+    Incarnation, InterfaceName, IpAddr, IpNet, Ipv4Addr, Ipv4Net, Ipv6Addr, Ipv6Net, Millis, NetworkUid, NodeId,
     OvercommitPercent, RequestId, Revision, Sha256Digest, Term, ThreadId, ThreadSet, Timestamp, Uid, VmUid, VolumeUid,
+}
+
+impl StoredForm<Self> for Name {
+    fn to_stored(model: Self, _: &mut ExtensionWriter) -> Self {
+        model
+    }
+    fn into_model(self, _: &mut ExtensionReader) -> Self {
+        self
+    }
+    fn required_version(model: &Self) -> u32 {
+        if model.has_dots() { 3 } else { FIRST_CLUSTER_VERSION }
+    }
 }
 
 impl StoredForm<MacAddress> for [u8; 6] {

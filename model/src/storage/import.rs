@@ -1,10 +1,10 @@
 //! Where the data of an image comes from.
 
 use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::Checksum;
 use crate::image::{ImageSpec, Sha256Digest};
 use crate::{Bytes, Name};
 
@@ -36,41 +36,6 @@ impl fmt::Display for ImageSource {
     }
 }
 
-/// Checksum of a file as it is downloaded, in lower-case hexadecimal digits.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Checksum {
-    Sha256(String),
-    Sha512(String),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a checksum is a SHA-256 of 64 or a SHA-512 of 128 hexadecimal digits, not {0:?}")]
-pub struct ChecksumError(String);
-
-impl FromStr for Checksum {
-    type Err = ChecksumError;
-
-    /// Also accepts `sha256:…`, and a line of `sha256sum` with the file name.
-    fn from_str(text: &str) -> Result<Self, ChecksumError> {
-        let word = text.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
-        let (algorithm, digits) = word.split_once(':').unwrap_or(("", &word));
-        match (algorithm, digits.len(), digits.bytes().all(|byte| byte.is_ascii_hexdigit())) {
-            ("" | "sha256", 64, true) => Ok(Self::Sha256(digits.into())),
-            ("" | "sha512", 128, true) => Ok(Self::Sha512(digits.into())),
-            _ => Err(ChecksumError(text.chars().take(140).collect())),
-        }
-    }
-}
-
-impl fmt::Display for Checksum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Sha256(digits) => write!(f, "sha256:{digits}"),
-            Self::Sha512(digits) => write!(f, "sha512:{digits}"),
-        }
-    }
-}
-
 /// Request to import an image. Equal requests that run at the same time share one download.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ImageImport {
@@ -95,18 +60,6 @@ pub struct ImportedImage {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn checksum_is_read_as_people_paste_it() {
-        let digits = "ab".repeat(32);
-        for text in [digits.clone(), format!("SHA256:{}", digits.to_uppercase()), format!(" {digits}  disk.img\r\n")] {
-            assert_eq!(text.parse(), Ok(Checksum::Sha256(digits.clone())), "{text}");
-        }
-        assert_eq!(digits.repeat(2).parse(), Ok(Checksum::Sha512(digits.repeat(2))));
-        for text in [String::new(), "ab".repeat(16), format!("sha512:{digits}"), "xy".repeat(32)] {
-            assert!(text.parse::<Checksum>().is_err(), "{text}");
-        }
-    }
 
     #[test]
     fn source_is_shown_without_its_signature() {

@@ -5,6 +5,7 @@
 //! sends the [`Task`]s of a job to a host until it has a result.
 
 mod backup;
+mod checksum;
 mod file;
 mod import;
 mod job;
@@ -18,8 +19,9 @@ pub use backup::{
     BackupAccess, BackupAction, BackupAnswer, BackupCall, BackupDescription, BackupFacts, BackupId, BackupOptions,
     FoundBackup, PoolAccess, PoolBackups, StatePart,
 };
+pub use checksum::{Algorithm, Checksum, ChecksumError};
 pub use file::{CopyMethod, DiskFile, DiskLocation, Provenance, VmStorage, VolumeStorage};
-pub use import::{Checksum, ChecksumError, ImageImport, ImageSource, ImportedImage, SecretRef};
+pub use import::{ImageImport, ImageSource, ImportedImage, SecretRef};
 pub use job::{CopiedDisk, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
 pub use pool::{Pool, PoolCapabilities, PoolKind, PoolOnHost, PoolRef, PoolSpec, StorageClass, StorageClassSpec};
 pub use schedule::{BackupSchedule, Retention};

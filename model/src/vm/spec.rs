@@ -9,7 +9,7 @@ use crate::host::{Overcommit, PciId};
 use crate::image::ImageRef;
 use crate::mobility::VmMobility;
 use crate::placement::Rules;
-use crate::volume::{Disk, DiskBus};
+use crate::volume::{Disk, DiskBus, VolumeSource};
 use crate::{Bytes, Millis, Name, PageSize, Sealed};
 
 /// When a VM should run.
@@ -126,7 +126,7 @@ impl VmSpec {
         self.guest.boot_image(&self.image)
     }
 
-    /// Whether it has devices that release 0.2 does not know.
+    /// Whether it has devices, or names of images, that release 0.2 does not know.
     pub fn needs_hardware_support(&self) -> bool {
         let Guest { empty_drives, has_blank_disk, has_file_disks, hardware, .. } = &self.guest;
         !empty_drives.is_empty()
@@ -134,6 +134,11 @@ impl VmSpec {
             || *has_file_disks
             || *hardware != Hardware::default()
             || self.disks.iter().any(|disk| disk.bus == DiskBus::Sata || disk.serial.is_some())
+            || self.images().any(|image| image.name.has_dots())
+            || self
+                .disks
+                .iter()
+                .any(|disk| matches!(&disk.spec.source, VolumeSource::Image(image) if image.name.has_dots()))
     }
 
     pub fn nic_count(&self) -> u32 {

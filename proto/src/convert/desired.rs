@@ -218,7 +218,7 @@ impl TryFrom<v1::ImageRef> for ImageRef {
     fn try_from(wire: v1::ImageRef) -> Result<Self, ConvertError> {
         let v1::ImageRef { name, sha256, virtual_size_bytes } = wire;
         Ok(Self {
-            name: parse_field(&name, "name")?,
+            name: super::parse_image_name(&name, "name")?,
             sha256: parse_field(&sha256, "sha256")?,
             virtual_size: Bytes(virtual_size_bytes),
         })

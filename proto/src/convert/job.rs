@@ -1,7 +1,7 @@
 //! Conversion of jobs to the API.
 
 use berth_model::Name;
-use berth_model::storage::{Job, JobAction, JobResult, Progress, Provenance};
+use berth_model::storage::{Checksum, Job, JobAction, JobResult, Progress, Provenance};
 
 use crate::v1;
 
@@ -20,7 +20,7 @@ pub fn job_to_wire(job: &Job, host: Option<&Name>) -> v1::Job {
     if let JobAction::Import { request, .. } = action {
         let details = wire.image_import.get_or_insert_default();
         details.source = request.source.to_string();
-        details.expected_checksum = request.checksum.as_ref().map(ToString::to_string).unwrap_or_default();
+        details.expected_checksum = request.checksum.as_ref().map(Checksum::redacted).unwrap_or_default();
     }
     match end.as_ref().map(|(_, result)| result) {
         None => wire.set_phase(v1::JobPhase::Running),

@@ -116,6 +116,10 @@ where
     text.parse().map_err(|problem: T::Err| ConvertError::new(field, problem))
 }
 
+fn parse_image_name(text: &str, field: &str) -> Result<berth_model::Name, ConvertError> {
+    berth_model::Name::with_dots(text).map_err(|problem| ConvertError::new(field, problem))
+}
+
 /// Parses a text field that may be empty.
 pub fn parse_optional<T>(text: &str, field: &str) -> Result<Option<T>, ConvertError>
 where

@@ -125,7 +125,7 @@ impl TryFrom<v1::Holding> for PlacedVm {
             tuning: convert_required(tuning, "tuning")?,
             guest: convert_required(guest, "guest")?,
             devices: convert_each(devices, "devices")?,
-            image_name: parse_field(&image, "image")?,
+            image_name: super::parse_image_name(&image, "image")?,
             image: parse_field(&image_sha256, "image_sha256")?,
             disk_size: Bytes(disk_size_bytes),
             disks: convert_each(disks, "disks")?,

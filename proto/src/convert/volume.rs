@@ -64,7 +64,7 @@ impl TryFrom<v1::VolumeSpec> for VolumeSpec {
             VolumeSource::Blank
         } else {
             VolumeSource::Image(ImageRef {
-                name: parse_field(&image, "image")?,
+                name: super::parse_image_name(&image, "image")?,
                 sha256: parse_field(&image_sha256, "image_sha256")?,
                 virtual_size: Bytes(image_virtual_size_bytes),
             })

@@ -14,6 +14,13 @@ pub fn parse_name(field: &str, text: &str) -> Result<Name, Error> {
     })
 }
 
+pub fn parse_image_name(text: &str) -> Result<Name, Error> {
+    Name::with_dots(text).map_err(|reason| {
+        Error::invalid("BE-1001", format!("image name {:?} is not a valid name: {reason}", truncated(text)))
+            .hint("use 1 to 63 characters of a-z, 0-9, '-' and '.', with a letter or digit at both ends, such as ubuntu-24.04")
+    })
+}
+
 /// Parses the name of a project; empty means the default project.
 pub fn parse_project(text: &str) -> Result<Name, Error> {
     if text.is_empty() { Ok(Name::default_project()) } else { parse_name("project", text) }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use berth_model::storage::{Checksum, ImageImport, ImageSource, SecretRef};
+use berth_model::image::Image;
+use berth_model::storage::{Checksum, ImageImport, ImageSource, JobAction, SecretRef};
 use berth_model::vm::VmSpec;
 use berth_model::{Bytes, Name, Uid};
 use berth_state::storage::{NewObject, StorageCommand};
-use berth_state::{Body, Cluster};
+use berth_state::{Body, Cluster, Rejection};
 
-use super::fields::{check_labels, parse_name, truncated};
+use super::fields::{check_labels, parse_image_name, parse_project, truncated};
 use super::find::{Target, find_secret};
 use crate::error::Error;
 
@@ -25,6 +26,10 @@ pub struct ImportImage {
     pub checksum: String,
     /// `PROJECT/NAME`, or a name in the default project.
     pub secret: String,
+    /// Whether an existing image is downloaded again from its source.
+    pub is_refresh: bool,
+    /// The only project that sees the image; empty: all do.
+    pub private_project: String,
 }
 
 const MAX_URLS: usize = 16;
@@ -33,12 +38,24 @@ const MAX_URL_BYTES: usize = 8192;
 const MAX_REFERENCE_BYTES: usize = 512;
 
 pub fn import_image(view: &Cluster, request: &ImportImage, random: u128) -> Result<Body, Error> {
-    let ImportImage { name, labels, urls, registry, upload_size, checksum, secret } = request;
-    let name = parse_name("image name", name)?;
+    let ImportImage { name, labels, urls, registry, upload_size, checksum, secret, is_refresh, private_project } =
+        request;
+    let name = parse_image_name(name)?;
     check_labels("labels", labels, 63)?;
     let invalid = |message: String| Error::invalid("BE-1061", message);
     let checksum = (!checksum.is_empty()).then(|| checksum.parse::<Checksum>()).transpose();
-    let checksum = checksum.map_err(|error| invalid(format!("checksum: {error}")))?;
+    let checksum = match checksum.map_err(|error| invalid(format!("checksum: {error}")))? {
+        Some(Checksum::File(url)) => Some(Checksum::File(parse_url("checksum", &url)?)),
+        checksum => checksum,
+    };
+    let mut image = NewObject::new(Uid::from_bits(random), Name::default_project(), name);
+    if *is_refresh {
+        let others = ImportImage { name: String::new(), checksum: String::new(), is_refresh: false, ..request.clone() };
+        if others != ImportImage::default() {
+            return Err(invalid("a refresh takes only the name of the image and a checksum".into()));
+        }
+        return refresh(view, image, checksum);
+    }
     let source = match (urls.len(), registry.trim().trim_start_matches("docker://"), Bytes(*upload_size)) {
         (1..=MAX_URLS, "", Bytes(0)) => {
             ImageSource::Urls(urls.iter().map(|url| parse_url("url", url)).collect::<Result<_, _>>()?)
@@ -66,10 +83,51 @@ pub fn import_image(view: &Cluster, request: &ImportImage, random: u128) -> Resu
             return Err(invalid("give exactly one source: URLs, a container disk, or a file that is not empty".into()));
         }
     };
-    let image =
-        NewObject { labels: labels.clone(), ..NewObject::new(Uid::from_bits(random), Name::default_project(), name) };
+    image.labels.clone_from(labels);
+    if !private_project.is_empty() {
+        image.project = parse_project(private_project)?;
+        if !view.projects.contains_key(&image.project) {
+            return Err(Rejection::NotFound { kind: "project".into(), name: image.project.to_string() }.into());
+        }
+        image.labels.insert(Image::PRIVATE_LABEL.into(), Image::PRIVATE_BY_OPERATOR.into());
+    }
     let request = ImageImport { source, checksum, secret: parse_secret(view, secret)? };
-    Ok(StorageCommand::ImportImage { image, request }.into())
+    check_checksum_file(&request)?;
+    Ok(StorageCommand::ImportImage { image, request, is_refresh: false }.into())
+}
+
+fn refresh(view: &Cluster, mut image: NewObject, checksum: Option<Checksum>) -> Result<Body, Error> {
+    let name = image.name.as_str();
+    let existing =
+        view.images.get(name).ok_or_else(|| Rejection::NotFound { kind: "image".into(), name: name.into() })?;
+    if existing.meta.labels.contains_key(Image::PRIVATE_LABEL) {
+        return Err(Error::invalid(
+            "BE-1061",
+            format!("image {name} is private to a project, and cannot be refreshed"),
+        ));
+    }
+    let mut request = match view.import_of_image(name).map(|job| &job.action) {
+        Some(JobAction::Import { request, .. }) if !matches!(request.source, ImageSource::Upload { .. }) => {
+            request.clone()
+        }
+        _ => {
+            return Err(Error::invalid("BE-1061", format!("image {name} was not downloaded from a URL or a registry"))
+                .hint("create another image from the new file"));
+        }
+    };
+    request.checksum = checksum.or(request.checksum);
+    check_checksum_file(&request)?;
+    image.labels.clone_from(&existing.meta.labels);
+    Ok(StorageCommand::ImportImage { image, request, is_refresh: true }.into())
+}
+
+/// Only a URL has a file name that can be looked up.
+fn check_checksum_file(request: &ImageImport) -> Result<(), Error> {
+    if matches!(request.checksum, Some(Checksum::File(_))) && !matches!(request.source, ImageSource::Urls(_)) {
+        return Err(Error::invalid("BE-1061", "the URL of a checksum file is only for an image from a URL")
+            .hint("give the checksum itself"));
+    }
+    Ok(())
 }
 
 pub(super) fn parse_url(field: &str, text: &str) -> Result<String, Error> {

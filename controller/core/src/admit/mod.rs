@@ -58,7 +58,7 @@ pub use disk::{DiskRequest, attach_disk, detach_disk};
 pub use drain::{BudgetRequest, cancel_drain, create_budget, delete_budget, find_budget, start_drain, update_budget};
 pub use fencing::{SetBmc, UpdateFailover, remove_bmc, set_bmc, suspend_failover, update_failover};
 use fields::{check_label_changes, check_labels};
-pub use fields::{is_label_key, is_label_word, parse_name, parse_project};
+pub use fields::{is_label_key, is_label_word, parse_image_name, parse_name, parse_project};
 pub use find::{Target, find_secret, find_snapshot, find_snapshot_disk, find_vm, find_volume};
 pub use guest_cluster::find_guest_cluster;
 pub use guest_cluster_request::{GuestClusterRequest, NodePoolRequest};
@@ -128,7 +128,7 @@ pub struct CreateImage {
 }
 
 pub fn create_image(view: &Cluster, request: &CreateImage, random: u128) -> Result<Body, Error> {
-    let name = parse_name("image name", &request.name)?;
+    let name = parse_image_name(&request.name)?;
     check_labels("labels", &request.labels, 63)?;
     let sha256: Sha256Digest = request
         .sha256

@@ -311,7 +311,11 @@ pub fn update_vm(view: &Cluster, target: &Target, request: &UpdateVm) -> Result<
         spec.dns.clone_from(&new_values.dns);
     }
     if requested_fields.contains("image") {
-        spec.image = spec::find_image(view, &new_values.image)?;
+        // Naming its own image again changes nothing, also after a refresh.
+        let named = view.images.get(new_values.image.as_str());
+        if !named.zip(current.boot_image()).is_some_and(|(image, used)| image.is_origin_of(used)) {
+            spec.image = spec::find_image(view, &new_values.image)?;
+        }
         spec.guest.has_blank_disk = false;
     }
     if requested_fields.contains("image") || requested_fields.contains("disk_size_bytes") {

@@ -67,7 +67,7 @@ impl Control {
 
     pub async fn delete_image(&self, caller: &Caller, name: &str) -> Result<Answer, Error> {
         self.propose_change(caller, RequiredRight::ClusterWide(Right::ImageUpdate), |view| {
-            let name = admit::parse_name("image name", name)?;
+            let name = admit::parse_image_name(name)?;
             if view.images.contains_key(&name) || view.import_of_image(name.as_str()).is_some() {
                 Ok(Body::DeleteImage { name })
             } else {

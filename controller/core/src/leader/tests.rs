@@ -419,7 +419,7 @@ async fn failed_job_ends_and_its_removal_is_repeated() {
 async fn download_of_cancelled_import_is_stopped() {
     let mut world = World::with_pools();
     let request = ImageImport { source: ImageSource::Upload { size: Bytes::mib(1) }, checksum: None, secret: None };
-    world.apply_ok(StorageCommand::ImportImage { image: new_object("new"), request }.into());
+    world.apply_ok(StorageCommand::ImportImage { image: new_object("new"), request, is_refresh: false }.into());
     let member = Member::of(world);
     let cancellations = Arc::new(Mutex::new(Vec::new()));
     let received = Arc::clone(&cancellations);

@@ -85,7 +85,7 @@ fn shared_directory_must_show_the_value_just_written() {
 fn import_may_not_reach_other_hosts() {
     let mut world = World::with_pools();
     let request = ImageImport { source: ImageSource::Urls(vec!["http://a".into()]), checksum: None, secret: None };
-    world.apply_ok(StorageCommand::ImportImage { image: new_object("new"), request }.into());
+    world.apply_ok(StorageCommand::ImportImage { image: new_object("new"), request, is_refresh: false }.into());
     let Some((_, Work::Import { management_subnets, .. })) = job_task(&world.cluster, world.job("new"), |_, _, _| None)
     else {
         panic!("the import has no task")

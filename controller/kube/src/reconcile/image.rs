@@ -83,7 +83,8 @@ pub(super) fn ensure(draft: &mut Draft, user: &KubeObject, source: &ImageSource)
 
 /// Whether a project may start another import; otherwise the reason and the message of the obstacle.
 pub(super) fn check_limits(view: &Cluster, project: &Name, is_new: bool) -> Result<(), (&'static str, String)> {
-    let own: Vec<_> = imports(view).filter(|(_, job)| job.meta.project == *project).collect();
+    let is_limited = |job: &Job| job.meta.labels[Image::PRIVATE_LABEL] != Image::PRIVATE_BY_OPERATOR;
+    let own: Vec<_> = imports(view).filter(|(_, job)| job.meta.project == *project && is_limited(job)).collect();
     if own.iter().filter(|(_, job)| job.is_running()).count() >= MAX_RUNNING_IN_PROJECT {
         return Err((IMPORTING, "it waits for other downloads or uploads of the project".into()));
     }

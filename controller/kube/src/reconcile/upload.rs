@@ -67,7 +67,7 @@ pub(crate) fn start(draft: &mut Draft, stored: &KubeObject, size: Bytes) -> Resu
     let image = NewObject { labels, ..NewObject::new(uid, project.clone(), name) };
     // An upload is never continued, so it needs no checksum to show that its parts are of one file.
     let request = ImageImport { source: ImageSource::Upload { size }, checksum: None, secret: None };
-    draft.push(&Actor::leader(), StorageCommand::ImportImage { image, request })?;
+    draft.push(&Actor::leader(), StorageCommand::ImportImage { image, request, is_refresh: false })?;
     advance(draft, &stored.key(), Mode::Background)?;
     Ok(uid)
 }

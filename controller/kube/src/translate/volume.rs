@@ -67,7 +67,9 @@ pub(crate) struct VolumeRequest {
 impl ImageSource {
     pub(super) fn registry(reference: &str, secret: &str, field: &str) -> Result<Self> {
         match reference.trim_start_matches("docker://").strip_prefix(CLUSTER_IMAGES) {
-            Some(name) => Ok(Self::Cluster(parse_name(name, field)?.to_string())),
+            Some(name) => {
+                Ok(Self::Cluster(Name::with_dots(name).map_err(|error| Status::invalid(field, error))?.to_string()))
+            }
             None => Self::download(
                 ImportImage { registry: reference.into(), ..ImportImage::default() },
                 Vec::new(),

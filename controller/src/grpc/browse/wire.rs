@@ -62,7 +62,7 @@ pub(super) fn vm_query(request: &v1::SearchVmsRequest) -> Result<VmQuery, Status
         selector: selector.map_err(error::status)?,
         phases,
         host: name("host name", host).map_err(error::status)?,
-        image: name("image name", image).map_err(error::status)?,
+        image: (!image.is_empty()).then(|| admit::parse_image_name(image)).transpose().map_err(error::status)?,
         network: name("network name", network).map_err(error::status)?,
         needs_attention: *needs_attention,
         order: match v1::VmOrder::try_from(*order).map_err(|_| unknown("order", *order))? {

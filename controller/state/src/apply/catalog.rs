@@ -124,8 +124,7 @@ pub(super) fn delete_image(
         }
         return Err(Rejection::NotFound { kind: "image".into(), name: name.to_string() });
     };
-    let digest = image.spec.sha256;
-    let is_this_image = |used: &ImageRef| used.name == *name && used.sha256 == digest;
+    let is_this_image = |used: &ImageRef| image.is_origin_of(used);
     if let Some(vm) = cluster.vms.values().find(|vm| vm.spec.images().any(is_this_image)) {
         return Err(Rejection::ImageInUse { name: name.clone(), vm: vm.meta.name.to_string() });
     }

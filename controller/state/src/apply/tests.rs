@@ -7,6 +7,7 @@ mod drains;
 mod failover;
 mod host_admin;
 mod hosts;
+mod images;
 mod invariants;
 mod migrations;
 mod network_objects;

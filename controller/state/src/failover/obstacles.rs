@@ -154,7 +154,7 @@ impl Cluster {
         }
         if is_disposed {
             let has_image = matches!(&boot_disk.spec.source, VolumeSource::Image(image)
-                if self.images.get(&image.name).is_some_and(|found| found.spec.sha256 == image.sha256));
+                if self.images.get(&image.name).is_some_and(|found| found.is_origin_of(image)));
             return (boot_disk.storage.is_retained || !has_image).then_some(RecoveryObstacle::NoImage);
         }
         let firmware = GuestSupport::required_by(&vm.spec.guest);

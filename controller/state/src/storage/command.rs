@@ -138,6 +138,8 @@ pub enum StorageCommand {
     ImportImage {
         image: NewObject,
         request: ImageImport,
+        /// Whether the image exists, and gets the new file.
+        is_refresh: bool,
     },
     /// Like [`crate::Body::CreateVolume`], with a class or as a copy.
     CreateVolume {

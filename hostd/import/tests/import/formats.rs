@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use berth_diskformat::testing::run_qemu_img;
 use berth_diskformat::{ImageFormat, sector_size};
 use berth_http::testing::{Server, respond};
-use berth_import::SourceFormat;
+use berth_import::{Compression, SourceFormat};
 
 use crate::{COMPRESSIONS, Host, VHDX_PARAMETERS, assert_fails, cd, compress, disk, patch, sha256};
 
-const VARIANTS: [(SourceFormat, &str); 13] = [
+const VARIANTS: [(SourceFormat, &str); 15] = [
     (SourceFormat::Raw, "raw"),
     (SourceFormat::Qcow2, "qcow2 -o compat=0.10"),
     (SourceFormat::Qcow2, "qcow2 -o compat=1.1"),
@@ -23,6 +23,8 @@ const VARIANTS: [(SourceFormat, &str); 13] = [
     (SourceFormat::Vhd, "vpc -o force_size=on"),
     (SourceFormat::Vhd, "vpc -o force_size=on,subformat=fixed"),
     (SourceFormat::Vhdx, "vhdx -o block_size=1M"),
+    (SourceFormat::Vdi, "vdi"),
+    (SourceFormat::Vdi, "vdi -o static=on"),
 ];
 
 #[test]
@@ -51,6 +53,14 @@ fn compressed_sources_may_have_several_streams() {
             assert_eq!((image.compression, image.source_sha256), (Some(compression), sha256(&packed)));
             assert_fails(host.import(&packed[..packed.len() - 3]), "truncated");
         }
+    }
+}
+
+#[test]
+fn data_behind_the_last_stream_is_ignored() {
+    let host = Host::new();
+    for compression in [Compression::Gzip, Compression::Bzip2] {
+        host.assert_content(host.import(&[&compress(compression, &disk())[..], b"\0\0signature"].concat()), &disk());
     }
 }
 

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 
+mod archives;
 mod faults;
 mod formats;
 mod misleading;
@@ -130,12 +131,17 @@ fn sha256(data: &[u8]) -> Sha256Digest {
     Sha256Digest(ring::digest::digest(&ring::digest::SHA256, data).as_ref().try_into().unwrap())
 }
 
-const COMPRESSIONS: [Compression; 3] = [Compression::Gzip, Compression::Xz, Compression::Zstd];
+const COMPRESSIONS: [Compression; 4] = [Compression::Gzip, Compression::Xz, Compression::Zstd, Compression::Bzip2];
 
 fn compress(compression: Compression, data: &[u8]) -> Vec<u8> {
     match compression {
         Compression::Gzip => {
             let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+            encoder.write_all(data).unwrap();
+            encoder.finish().unwrap()
+        }
+        Compression::Bzip2 => {
+            let mut encoder = bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast());
             encoder.write_all(data).unwrap();
             encoder.finish().unwrap()
         }

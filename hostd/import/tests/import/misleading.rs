@@ -9,10 +9,10 @@ use berth_model::Bytes;
 use crate::{COMPRESSIONS, Host, VHDX_PARAMETERS, assert_fails, compress, disk, patch};
 
 #[track_caller]
-fn assert_refused(host: &Host, file: &[u8], reason: &str) {
+pub(crate) fn assert_refused(host: &Host, file: &[u8], reason: &str) {
     assert!(assert_fails(host.upload(file), reason).starts_with("the image is refused"));
     assert_eq!(upload_length(&host.work_dir).unwrap(), 0);
-    assert!(!host.work_dir.join("decompressed").exists());
+    assert!(!host.work_dir.join("decompressed").exists() && !host.work_dir.join("members").exists());
 }
 
 fn create(host: &Host, arguments: &[&str], size: &str) -> Vec<u8> {
@@ -56,7 +56,7 @@ fn vmdk_that_names_other_files_is_refused() {
 #[test]
 fn differencing_disks_are_refused() {
     let host = Host::new();
-    for (format, offset, value) in [("vpc", 63, 4), ("vhdx -o block_size=1M", VHDX_PARAMETERS + 4, 2)] {
+    for (format, offset, value) in [("vpc", 63, 4), ("vdi", 76, 4), ("vhdx -o block_size=1M", VHDX_PARAMETERS + 4, 2)] {
         let mut file = host.converted(format);
         file[offset] = value;
         assert_refused(&host, &file, "parent");
@@ -101,7 +101,7 @@ fn expanding_clusters_are_refused() {
 fn other_files_are_refused_with_their_kind() {
     let host = Host::new();
     assert_refused(&host, b"", "empty");
-    assert_refused(&host, b"PK\x03\x04", "zip archive");
+    assert_refused(&host, b"7z\xbc\xaf", "7z archive");
     let mut damaged = host.converted("qcow2 -c");
     patch(&mut damaged, 5 << 16, &[0xff; 64]);
     assert_fails(host.import(&damaged), "cannot be converted");

@@ -216,6 +216,21 @@ fn proxy_tunnels_https() {
 }
 
 #[test]
+fn checksum_is_looked_up_in_a_checksum_file() {
+    let sums = format!("{}  other.img\nSHA256 (disk.img) = {}\n", sha256(b""), sha256(&disk()));
+    let list = Server::start(move |_, stream| respond(stream, 200, &[], sums.as_bytes()));
+    let (host, files) = (Host::new(), Server::start(|_, stream| respond(stream, 200, &[], &disk())));
+    let run = |name: &str| {
+        let job = host.url_job(&format!("{}/{name}", files.url));
+        host.run(&Job { checksum: list.url.parse().ok(), secret: Some(b"Authorization: key"), ..job })
+    };
+    run("disk.img").unwrap();
+    assert_fails(run("other.img"), "has the checksum");
+    assert_fails(run("third.img"), "none of its 2 checksums");
+    assert!(list.requests().iter().all(|request| request.header("authorization").is_none()));
+}
+
+#[test]
 fn busy_server_gets_the_pause_that_it_asks_for() {
     let first_request = std::sync::OnceLock::new();
     let server = Server::start(move |_, stream| {

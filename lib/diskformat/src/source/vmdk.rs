@@ -5,7 +5,7 @@ use crate::{FormatError, read_range, refuse};
 
 pub(super) const MAGIC: &[u8] = b"KDMV";
 pub(super) const NOT_MONOLITHIC: &str =
-    "it is a VMDK whose data is in other files; export it as one file (streamOptimized or monolithicSparse)";
+    "it is a VMDK whose data is in other files; import an archive with all of them, or give its descriptor to --file";
 
 /// As much as QEMU searches for the name of a parent.
 const DESCRIPTOR_BYTES: usize = 20 * 512;

@@ -12,6 +12,11 @@ use super::{amount, document, metadata, percent, span, take_whole, without_empty
 use crate::pool::PoolSpecView;
 
 pub(super) fn import_image(request: &mut v1::ImportImageRequest) -> Option<Command> {
+    if take(&mut request.refresh) {
+        return Some(
+            Command::new("image refresh").word(take(&mut request.name)).text("checksum", &mut request.checksum),
+        );
+    }
     // The request does not have the name of the file.
     let file = (take(&mut request.upload_size_bytes) > 0).then_some("FILE");
     let command = Command::new("image create")

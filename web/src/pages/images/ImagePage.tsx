@@ -16,8 +16,8 @@ function Details({ image }: { image: Image }) {
   const origin = importJob?.imageImport;
   return (
     <>
-      {!spec && importJob?.failure && (
-        <Notice tone="bad" title="The import failed">
+      {importJob?.failure && (
+        <Notice tone="bad" title={spec ? "The refresh failed" : "The import failed"}>
           {sentence(importJob.failure)}
         </Notice>
       )}

@@ -2,7 +2,7 @@ import { useLocation } from "wouter";
 
 import { step, writeTo } from "@/api";
 import { type Image, ImageService } from "@/gen/berth/v1/image_pb";
-import { bytes } from "@/lib/format";
+import { bytes, nameError } from "@/lib/format";
 import { FileField, FormDialog, Progress, Segmented, TextArea, TextField, useFields } from "@/ui";
 
 import { ChangeForm, type Closable, ConfirmChange } from "../shared/Change";
@@ -28,7 +28,7 @@ export function ImportImage({ onClose }: Closable) {
       done={`Importing ${values.name}`}
       method={ImageService.method.importImage}
       request={() => ({
-        name: read.name(values.name),
+        name: readName(values.name),
         labels: read.labels(values.labels),
         // A URL may contain commas.
         urls: byUrl ? read.text(values.urls).split(/\s+/) : [],
@@ -38,7 +38,7 @@ export function ImportImage({ onClose }: Closable) {
       })}
       onClose={onClose}
     >
-      <NameField placeholder="debian-13" {...bind("name")} />
+      <NameField placeholder="debian-13" {...bind("name")} error={imageNameError(values.name)} />
       <Segmented
         label="Source"
         options={[
@@ -68,7 +68,7 @@ export function ImportImage({ onClose }: Closable) {
         label="Checksum"
         mono
         placeholder="sha256:…"
-        hint="SHA-256 or SHA-512 of the file as it is published."
+        hint="Of the file as it is published, or the URL of a checksum file."
         {...bind("checksum")}
       />
       <SecretField label="Credentials" hint="A secret with headers or a password for the server." {...bind("secret")} />
@@ -84,8 +84,19 @@ export function UploadProgress({ upload }: { upload: Upload }) {
   );
 }
 
+/** The name of an image may have dots between its parts. */
+function imageNameError(name: string): string | undefined {
+  return nameError(name.replace(/(?<=[a-z0-9])\.(?=[a-z0-9])/g, "-"));
+}
+
+function readName(name: string): string {
+  return read.text(imageNameError(name) ? "" : name);
+}
+
 function nameOfFile(file: File): string {
-  const stem = file.name.toLowerCase().replace(/(\.(qcow2|img|raw|iso|vmdk|vhdx?|gz|xz|zst))+$/, "");
+  const stem = file.name
+    .toLowerCase()
+    .replace(/(\.(qcow2|img|raw|iso|vmdk|vhdx?|vdi|ova|tar|zip|bz2|gz|xz|zst))+$/, "");
   return stem
     .replace(/[^a-z0-9]+/g, "-")
     .slice(0, 63)
@@ -103,7 +114,7 @@ export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
   const upload = useUploads().find(({ name }) => name === values.name);
   const { file } = values;
   const request = read.attempt(() => ({
-    name: read.name(values.name),
+    name: readName(values.name),
     labels: image?.meta?.labels ?? read.labels(values.labels),
     checksum: values.checksum.trim(),
     file: read.need(file?.size ? file : undefined),
@@ -139,7 +150,7 @@ export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
           if (!values.name) set("name", nameOfFile(chosen));
         }}
       />
-      {!image && <NameField {...bind("name")} />}
+      {!image && <NameField {...bind("name")} error={imageNameError(values.name)} />}
       <TextField
         label="Checksum"
         mono

@@ -1,11 +1,12 @@
-//! Starts and forgets imports of images.
+//! Starts, ends and forgets imports of images.
 
 use std::collections::BTreeMap;
 
-use berth_model::storage::{ImageImport, ImageSource, JobAction, Pool};
-use berth_model::{Bytes, Name};
+use berth_model::image::{Image, ImageSpec};
+use berth_model::storage::{Checksum, ImageImport, ImageSource, Job, JobAction, Pool};
+use berth_model::{Bytes, HostUid, Meta, Name};
 
-use super::{copy, job};
+use super::{copy, job, not_found, refused};
 use crate::storage::NewObject;
 use crate::{Change, Cluster, Outcome, Rejection};
 
@@ -15,17 +16,22 @@ pub(super) fn start(
     changes: &mut Vec<Change>,
     image: &NewObject,
     request: &ImageImport,
+    is_refresh: bool,
 ) -> Result<Outcome, Rejection> {
     let is_same = |action: &JobAction| matches!(action, JobAction::Import { request: other, .. } if other == request);
     let running = cluster.import_of_image(image.name.as_str()).filter(|job| job.is_running());
     if let Some(job) = running.filter(|job| is_same(&job.action)) {
         return Ok(Outcome::Job(job.meta.uid));
     }
-    if running.is_some() || cluster.images.contains_key(&image.name) {
+    if is_refresh {
+        check_refresh(cluster, &image.name, request)?;
+    } else if running.is_some() || cluster.images.contains_key(&image.name) {
         return Err(Rejection::NameTaken { kind: "image".into(), name: image.name.to_string() });
     }
-    // An earlier import under this name was kept only to show why it failed.
-    forget(cluster, changes, &image.name);
+    if !is_refresh {
+        // An earlier import under this name was kept only to show why it failed.
+        forget(cluster, changes, &image.name);
+    }
     // The size of a download is not known yet, but a full pool takes none.
     let (size, may_share) = match request.source {
         ImageSource::Upload { size } => (size, false),
@@ -34,15 +40,55 @@ pub(super) fn start(
     // Imports of the same source under other names share one download. Each upload has its own data.
     let (download, host) = match cluster.running_jobs().find(|job| may_share && is_same(&job.action)) {
         Some(job) => (job.task_id(), job.host),
-        None => {
-            (image.uid, Some(copy::choose_host(cluster, None, &BTreeMap::from([(&Pool::local().meta.name, size)]))?))
-        }
+        None => (image.uid, Some(choose_host(cluster, request, size)?)),
     };
     let action = JobAction::Import { image: image.name.clone(), request: request.clone(), download };
-    let mut job = job::new(cluster, image.uid, &image.project, action, format!("import image {}", image.name));
+    let verb = if is_refresh { "refresh" } else { "import" };
+    let mut job = job::new(cluster, image.uid, &image.project, action, format!("{verb} image {}", image.name));
     job.meta.labels.clone_from(&image.labels);
     job.host = host;
+    if is_refresh {
+        // The earlier import is the only record of the source, so it goes only when nothing can fail any more.
+        job::check_start(cluster, job.meta.uid)?;
+        forget(cluster, changes, &image.name);
+    }
     job::start(cluster, changes, job)
+}
+
+fn check_refresh(cluster: &Cluster, name: &Name, request: &ImageImport) -> Result<(), Rejection> {
+    let last = cluster.import_of_image(name.as_str()).filter(|_| cluster.images.contains_key(name));
+    let last = last.ok_or_else(|| not_found("image", name))?;
+    if last.is_running() {
+        return Err(refused(format!("image {name} is being refreshed by job {}", last.meta.uid)));
+    }
+    match &last.action {
+        JobAction::Import { request: earlier, .. } if earlier.source == request.source => Ok(()),
+        _ => Err(refused(format!("image {name} was created again from another source"))),
+    }
+}
+
+/// Hosts of release 0.2 cannot read a task with the newer kinds of checksums.
+fn choose_host(cluster: &Cluster, request: &ImageImport, size: Bytes) -> Result<HostUid, Rejection> {
+    let needs = BTreeMap::from([(&Pool::local().meta.name, size)]);
+    let best = copy::choose_host(cluster, None, &needs)?;
+    if matches!(request.checksum, None | Some(Checksum::Sha256(_) | Checksum::Sha512(_))) {
+        return Ok(best);
+    }
+    let hosts = cluster.hosts.get(&best).into_iter().chain(cluster.hosts.values());
+    hosts
+        .filter(|host| host.inventory.machines.has_hardware_support())
+        .find_map(|host| copy::choose_host(cluster, Some(host.uid()), &needs).ok())
+        .ok_or_else(|| refused("no host can verify this kind of checksum; upgrade berth-hostd, or give a SHA-256"))
+}
+
+/// Creates the image of an import that has succeeded, or gives a refreshed one its new file.
+pub(super) fn finish(cluster: &mut Cluster, changes: &mut Vec<Change>, job: &Job, name: &Name, spec: ImageSpec) {
+    let meta = match cluster.images.get(name) {
+        Some(image) if image.spec == spec => return,
+        Some(image) => Meta { generation: image.meta.generation.next(), ..image.meta.clone() },
+        None => Meta { name: name.clone(), ..job.meta.clone() },
+    };
+    cluster.put_image(changes, Image { meta, spec });
 }
 
 /// Removes the import of an image, whether it runs or not. Returns whether there was one.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use berth_model::host::{Eviction, Host};
-use berth_model::image::Image;
 use berth_model::storage::{CopiedDisk, DiskFile, Job, JobAction, JobResult, Snapshot};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
@@ -35,6 +34,12 @@ pub(super) fn new(cluster: &Cluster, uid: Uid, project: &Name, action: JobAction
 
 pub(super) fn start(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job) -> Result<Outcome, Rejection> {
     let uid = job.meta.uid;
+    check_start(cluster, uid)?;
+    cluster.set_job(changes, uid, Some(job));
+    Ok(Outcome::Job(uid))
+}
+
+pub(super) fn check_start(cluster: &Cluster, uid: Uid) -> Result<(), Rejection> {
     if cluster.storage.jobs.contains_key(&uid) {
         return Err(Rejection::NameTaken { kind: "job".into(), name: uid.to_string() });
     }
@@ -42,8 +47,7 @@ pub(super) fn start(cluster: &mut Cluster, changes: &mut Vec<Change>, job: Job) 
     if cluster.running_jobs().filter(|job| !is_delete(job)).count() >= MAX_RUNNING_JOBS {
         return Err(refused(format!("{MAX_RUNNING_JOBS} jobs are running; try again when some have ended")));
     }
-    cluster.set_job(changes, uid, Some(job));
-    Ok(Outcome::Job(uid))
+    Ok(())
 }
 
 const fn is_delete(job: &Job) -> bool {
@@ -143,8 +147,7 @@ pub(super) fn finish(
             cluster.set_snapshot(changes, key, Some(backup));
         }
         (JobAction::Import { image, .. }, JobResult::Imported(imported)) => {
-            let meta = Meta { name: image.clone(), ..job.meta.clone() };
-            cluster.put_image(changes, Image { meta, spec: imported.spec });
+            super::import::finish(cluster, changes, &job, image, imported.spec);
         }
         (JobAction::Snapshot { .. }, JobResult::Copied { disks, consistency }) if disks.len() == job.copies.len() => {
             let key = snapshot_key(cluster, &job).ok_or_else(|| not_found("snapshot of job", uid))?;

@@ -56,7 +56,9 @@ fn dispatch(cluster: &mut Cluster, changes: &mut Vec<Change>, command: &StorageC
             pool::set_default_class(cluster, changes, name, *is_default, *expect)
         }
         StorageCommand::DeleteClass { name, expect } => pool::delete_class(cluster, changes, name, *expect),
-        StorageCommand::ImportImage { image, request } => import::start(cluster, changes, image, request),
+        StorageCommand::ImportImage { image, request, is_refresh } => {
+            import::start(cluster, changes, image, request, *is_refresh)
+        }
         StorageCommand::CreateVolume { volume, spec, class, content } => {
             create::volume(cluster, changes, volume, spec, class.as_ref(), content)
         }

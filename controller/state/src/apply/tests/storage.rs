@@ -266,7 +266,7 @@ fn equal_imports_share_one_download() {
     let mut world = World::with_pools();
     for (image, url) in [("a", "http://one"), ("b", "http://one"), ("c", "http://two")] {
         let request = ImageImport { source: ImageSource::Urls(vec![url.into()]), checksum: None, secret: None };
-        world.apply_ok(StorageCommand::ImportImage { image: new_object(image), request }.into());
+        world.apply_ok(StorageCommand::ImportImage { image: new_object(image), request, is_refresh: false }.into());
     }
     let tasks = ["a", "b", "c"].map(|job| (world.job(job).task_id().to_string(), world.job(job).host));
     assert!(tasks[0] == tasks[1] && tasks[0].0 != tasks[2].0, "{tasks:?}");

@@ -33,7 +33,14 @@ stored_enum! {
     ImageSource = model::storage::ImageSource {
         Urls(urls: Vec<String>), Registry(reference: String), Upload { size: Bytes },
     }
-    Checksum = model::storage::Checksum { Sha256(digits: String), Sha512(digits: String) }
+    Checksum = model::storage::Checksum {
+        Sha256(digits: String),
+        Sha512(digits: String),
+        #[since(3)] Md5(digits: String),
+        #[since(3)] Sha1(digits: String),
+        #[since(3)] Sha384(digits: String),
+        #[since(3)] File(url: String),
+    }
     SnapshotConsistency = model::storage::SnapshotConsistency { Offline, Frozen, Crash { reason: String } }
     JobAction = model::storage::JobAction {
         Import { image: Name, request: ImageImport, download: Uid },
@@ -64,7 +71,7 @@ stored_enum! {
         CreateClass { class: NewObject, spec: StorageClassSpec },
         SetDefaultClass { name: Name, is_default: bool, expect: Precondition },
         DeleteClass { name: Name, expect: Precondition },
-        ImportImage { image: NewObject, request: ImageImport },
+        ImportImage { image: NewObject, request: ImageImport; #[tag(1300, since = 3)] is_refresh: bool },
         CreateVolume { volume: NewObject, spec: VolumeSpec, class: Option<Name>, content: VolumeContent },
         CreateVm { vm: NewObject, spec: Box<VmSpec>, boot: BootDisk },
         ProtectVolume { volume: VolumeUid, is_protected: bool, expect: Precondition },

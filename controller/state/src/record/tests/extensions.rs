@@ -60,6 +60,21 @@ fn internal_balancer_is_an_extension() {
 }
 
 #[test]
+fn refresh_of_an_image_is_an_extension() {
+    use berth_model::storage::{Checksum, ImageImport, ImageSource};
+
+    let checksum = Some(Checksum::File("u".into()));
+    let request = ImageImport { source: ImageSource::Registry("r".into()), checksum, secret: None };
+    let mut image = crate::testing::storage::new_object("a");
+    image.name = berth_model::Name::with_dots("a.1").unwrap();
+    let refresh = crate::storage::StorageCommand::ImportImage { image, request, is_refresh: true };
+    let batch = Batch { proposed_at: NOW, commands: vec![command(refresh.into())] };
+    let bytes = encode_batch(&batch).unwrap();
+    assert!(bytes.ends_with(&[5, 1, b'u', 0, 0x94, 0x0a, 0, 1, 1]), "the checksum, no secret, tag 1300: {bytes:?}");
+    assert_eq!(decode_batch(&bytes).unwrap(), batch);
+}
+
+#[test]
 fn https_check_is_an_extension() {
     let batches = [false, true].map(|is_https| {
         let health_check = Some(HealthCheck { port: 6443, http_path: Some("/readyz".into()), is_https });

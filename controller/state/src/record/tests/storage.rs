@@ -32,7 +32,11 @@ fn class_spec() -> StorageClassSpec {
 
 fn import(object_name: &str, source: ImageSource, checksum: Option<Checksum>) -> StorageCommand {
     let secret = Some(SecretRef { project: name("shop"), name: name("keys") });
-    StorageCommand::ImportImage { image: new_object(object_name), request: ImageImport { source, checksum, secret } }
+    StorageCommand::ImportImage {
+        image: new_object(object_name),
+        request: ImageImport { source, checksum, secret },
+        is_refresh: false,
+    }
 }
 
 fn every_command() -> Vec<Body> {

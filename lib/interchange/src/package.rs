@@ -1,0 +1,270 @@
+//! Opens a VM with its disks: an OVA, an OVF descriptor, or the XML of a libvirt domain.
+//!
+//! An OVA is read in place. OVF and VMDK descriptors may come from anybody, so they can name only files beside or below
+//! them. A domain names the paths of its disks on this machine.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+
+use berth_model::storage::Checksum;
+use berth_model::vm::VmSpec;
+use percent_encoding::percent_decode_str;
+
+use crate::archive::{self, Kind, relative_path, sibling};
+use crate::checksums::{self, Hasher};
+use crate::machine::Machine;
+use crate::xml::{self, Element};
+use crate::{Content, Result, file_name, libvirt, ovf, quoted, refused, vmdk};
+
+/// Descriptors with licences in many languages have a few megabytes.
+const MAX_DESCRIPTION_BYTES: u64 = 16 << 20;
+
+#[derive(Debug)]
+pub struct Package {
+    pub machine: Machine,
+    /// The data of each disk; none for a blank one.
+    pub disks: Vec<Option<DiskData>>,
+    /// The files for which the manifest has a checksum.
+    pub listed: Vec<ListedFile>,
+}
+
+#[derive(Clone, Debug)]
+pub enum DiskData {
+    /// A file in a format that hosts recognise.
+    Image(Content),
+    /// The disk as a guest sees it.
+    Raw(Content),
+}
+
+#[derive(Debug)]
+pub struct ListedFile {
+    pub name: String,
+    pub content: Content,
+    checksum: Checksum,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Dialect {
+    Ovf,
+    Libvirt,
+}
+
+impl Package {
+    pub fn open(path: &Path) -> Result<Self> {
+        let file = open_file(path)?;
+        let whole = Content::of_file(file.try_clone()?)?;
+        let (place, name, description) = if Kind::detect(&whole.read_up_to(0, 512)?) == Some(Kind::Tar) {
+            let members = archive::index_tar(&file)?;
+            let name = find_descriptor(&members)?;
+            let description = members[&name].clone();
+            (Place::Archive(members), name, description)
+        } else {
+            let (directory, name) = split_path(path)?;
+            (Place::Directory(directory), name, whole)
+        };
+        let (mut machine, dialect) = describe(&description.read_up_to(0, MAX_DESCRIPTION_BYTES + 1)?)?;
+        if machine.disks.is_empty() {
+            return Err(refused("its VM has no disk; create it with 'berth vm create'"));
+        }
+        match (dialect, place) {
+            (Dialect::Libvirt, Place::Directory(directory)) => {
+                Ok(Self { disks: open_domain_disks(&mut machine, &directory)?, machine, listed: Vec::new() })
+            }
+            (Dialect::Libvirt, Place::Archive(_)) => Err(refused(format!("{} is no OVF descriptor", quoted(&name)))),
+            (Dialect::Ovf, place) => {
+                let mut files = Files::new(place);
+                files.read_manifest(&name)?;
+                files.note(&name, &description)?;
+                let disks = machine.disks.iter().map(|disk| Some(files.open_reference(&name, disk.file.as_ref()?)));
+                let disks = disks.map(Option::transpose).collect::<Result<_>>()?;
+                Ok(Self { machine, disks, listed: files.listed.into_inner() })
+            }
+        }
+    }
+}
+
+impl ListedFile {
+    /// `progress` gets the number of bytes that are done.
+    pub fn verify(&self, progress: &mut dyn FnMut(u64)) -> Result<()> {
+        let (_, found) = Hasher::new(Some(&self.checksum)).read(&self.content, progress)?;
+        if found == self.checksum {
+            return Ok(());
+        }
+        Err(refused(format!(
+            "{} does not have the checksum that the .mf file lists; get another copy, or remove its line if you changed it",
+            quoted(&self.name)
+        )))
+    }
+}
+
+/// Reads an OVF descriptor or a libvirt domain.
+pub fn describe(bytes: &[u8]) -> Result<(Machine, Dialect)> {
+    let other = || {
+        refused(
+            "it is neither an uncompressed OVA, an OVF descriptor nor a libvirt domain; unpack a compressed file first, \
+             and import a single disk with 'berth image create'",
+        )
+    };
+    // Skips byte-order marks and the zeros of UTF-16.
+    if bytes.iter().find(|byte| byte.is_ascii_graphic()) != Some(&b'<') {
+        return Err(other());
+    }
+    if bytes.len() as u64 > MAX_DESCRIPTION_BYTES {
+        return Err(refused("its XML is larger than 16 MiB"));
+    }
+    let text = berth_model::text::decode(bytes).map_err(|error| refused(error.to_string()))?;
+    let document = xml::parse(&text)?;
+    let root = Element::root(&document);
+    match root.name() {
+        "Envelope" => Ok((ovf::read(root)?, Dialect::Ovf)),
+        "domain" => Ok((libvirt::read(root)?, Dialect::Libvirt)),
+        _ => Err(other()),
+    }
+}
+
+/// Opens an image file, with the extents beside it if it is a VMDK descriptor.
+pub fn open_disk(path: &Path) -> Result<DiskData> {
+    let (directory, name) = split_path(path)?;
+    Files::new(Place::Directory(directory)).with_extents(&name, Content::of_file(open_file(path)?)?)
+}
+
+fn find_descriptor(members: &BTreeMap<String, Content>) -> Result<String> {
+    // macOS adds a hidden file for each one.
+    let is_descriptor = |name: &&String| {
+        Path::new(name).extension().is_some_and(|found| found.eq_ignore_ascii_case("ovf"))
+            && !file_name(name).starts_with("._")
+    };
+    match members.keys().filter(is_descriptor).collect::<Vec<_>>()[..] {
+        [name] => Ok(name.clone()),
+        [] => Err(refused("the archive has no .ovf file; 'berth image create' imports a single disk")),
+        _ => Err(refused("the archive has several .ovf files; unpack it, and import one of them")),
+    }
+}
+
+/// A disk is at its path, or else was copied beside the XML. The machine gets the paths that are used.
+fn open_domain_disks(machine: &mut Machine, directory: &Path) -> Result<Vec<Option<DiskData>>> {
+    let (mut disks, mut paths) = (Vec::new(), BTreeSet::new());
+    for disk in &mut machine.disks {
+        let name = disk.file.take().unwrap_or_default();
+        let failed = |reason: &dyn std::fmt::Display| refused(format!("its disk {}: {reason}", quoted(&name)));
+        let path = [directory.join(&name), directory.join(file_name(&name))].into_iter().find(|path| path.exists());
+        let path = path.ok_or_else(|| failed(&"it is neither readable at that path nor beside the XML file"))?;
+        if !paths.insert(path.clone()) {
+            return Err(failed(&"another disk has the same file; correct the paths in the XML"));
+        }
+        let data =
+            if disk.is_raw { open_file(&path).and_then(Content::of_file).map(DiskData::Raw) } else { open_disk(&path) };
+        disks.push(Some(data.map_err(|error| failed(&error))?));
+        disk.file = Some(path.display().to_string());
+    }
+    Ok(disks)
+}
+
+/// Opening a pipe would wait for its writer.
+fn open_file(path: &Path) -> Result<File> {
+    let kind = path.metadata()?.file_type();
+    if !kind.is_file() && !kind.is_block_device() {
+        return Err(refused("it is not a regular file"));
+    }
+    Ok(File::open(path)?)
+}
+
+fn split_path(path: &Path) -> Result<(PathBuf, String)> {
+    let mut path = path.canonicalize()?;
+    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    path.pop();
+    Ok((path, name))
+}
+
+enum Place {
+    Archive(BTreeMap<String, Content>),
+    /// A path without links.
+    Directory(PathBuf),
+}
+
+/// The files that descriptors can name.
+struct Files {
+    place: Place,
+    manifest: checksums::List,
+    listed: RefCell<Vec<ListedFile>>,
+}
+
+impl Files {
+    fn new(place: Place) -> Self {
+        Self { place, manifest: checksums::List::default(), listed: RefCell::default() }
+    }
+
+    fn read_manifest(&mut self, descriptor: &str) -> Result<()> {
+        let name = Path::new(descriptor).with_extension("mf").display().to_string();
+        if let Some(file) = self.find(&name)?.filter(|file| file.size() > 0) {
+            let list = checksums::List::parse(&file.read_up_to(0, checksums::MAX_FILE_BYTES as u64 + 1)?);
+            self.manifest = list.map_err(|error| refused(format!("{}: {error}", quoted(&name))))?;
+        }
+        Ok(())
+    }
+
+    fn find(&self, name: &str) -> Result<Option<Content>> {
+        let content = match &self.place {
+            Place::Archive(members) => members.get(name).cloned(),
+            Place::Directory(directory) => match directory.join(name).canonicalize() {
+                Ok(path) if path.starts_with(directory) && path.is_file() => {
+                    let file = File::open(path).map_err(|error| refused(format!("{}: {error}", quoted(name))))?;
+                    Some(Content::of_file(file)?)
+                }
+                Ok(_) => {
+                    return Err(refused(format!(
+                        "{} is a link to another directory, or no regular file",
+                        quoted(name)
+                    )));
+                }
+                Err(_) => None,
+            },
+        };
+        if let Some(content) = &content {
+            self.note(name, content)?;
+        }
+        Ok(content)
+    }
+
+    fn note(&self, name: &str, content: &Content) -> Result<()> {
+        if let Some(checksum) = self.manifest.find(name)? {
+            self.listed.borrow_mut().push(ListedFile { name: name.to_owned(), content: content.clone(), checksum });
+        }
+        Ok(())
+    }
+
+    /// A reference should be a relative URL, but is often the plain name. A large file may be in numbered chunks.
+    fn open_reference(&self, descriptor: &str, reference: &str) -> Result<DiskData> {
+        for path in [reference, &percent_decode_str(reference).decode_utf8_lossy()] {
+            let name = sibling(descriptor, &relative_path(path)?);
+            if let Some(file) = self.find(&name)? {
+                return self.with_extents(&name, file);
+            }
+            let (mut joined, mut count) = (Content::default(), 0);
+            while let Some(chunk) = self.find(&format!("{name}.{count:09}"))? {
+                joined.append(&chunk, 0, chunk.size())?;
+                count += 1;
+            }
+            if count > 0 {
+                self.note(&name, &joined)?;
+                return Ok(DiskData::Image(joined));
+            }
+        }
+        Err(missing(reference))
+    }
+
+    fn with_extents(&self, name: &str, file: Content) -> Result<DiskData> {
+        if !vmdk::is_descriptor(&file.read_up_to(0, 512)?) {
+            return Ok(DiskData::Image(file));
+        }
+        let open = |extent: &str| self.find(&sibling(name, extent))?.ok_or_else(|| missing(extent));
+        Ok(DiskData::Raw(vmdk::Descriptor::read(&file)?.join(VmSpec::MAX_DISK_SIZE, &open)?))
+    }
+}
+
+fn missing(name: &str) -> crate::Error {
+    refused(format!("the file {} is missing beside the descriptor that names it", quoted(name)))
+}

@@ -1,0 +1,147 @@
+//! Reads and writes whole VMs. `qemu-img` is the reference for disks.
+
+#![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, symlink};
+use std::path::Path;
+
+use berth_diskformat::testing::{open, run_qemu_img};
+use berth_interchange::machine::Machine;
+use berth_interchange::package::{DiskData, Package, describe, open_disk};
+use berth_interchange::{Content, ova, qcow2, vmdk};
+use berth_model::Bytes;
+use berth_model::vm::{Firmware, GuestSystem, NicModel};
+use berth_model::volume::DiskBus;
+
+const OVF: &str = include_str!("samples/vmware.ovf");
+const DOMAIN: &str = include_str!("samples/domain.xml");
+
+fn package(dir: &Path, description: &str) -> Result<Package, String> {
+    fs::write(dir.join("vm.ovf"), description).unwrap();
+    Package::open(&dir.join("vm.ovf")).map_err(|error| error.to_string())
+}
+
+fn first_disk(package: &Package) -> Vec<u8> {
+    let Some(DiskData::Image(file)) = &package.disks[0] else { panic!("{package:?}") };
+    file.read(0, file.size()).unwrap()
+}
+
+#[test]
+fn vmware_guest_gets_hardware_that_it_knows() {
+    let (vm, _) = describe(OVF.as_bytes()).unwrap();
+    assert_eq!((vm.name.as_str(), vm.cpus, vm.memory), ("Mail Server", 4, Bytes::mib(512)));
+    assert_eq!((vm.system, vm.firmware, vm.has_tpm), (GuestSystem::Windows, Firmware::SecureBoot, true));
+    let disks: Vec<_> = vm.disks.iter().map(|disk| (disk.file.is_some(), disk.size.unwrap(), disk.bus)).collect();
+    assert_eq!(disks, [(true, Bytes::mib(1), DiskBus::Sata), (false, Bytes::gib(2), DiskBus::Sata)]);
+    assert_eq!((vm.nics[0].model, vm.nics[0].mac), (NicModel::E1000e, "00:50:56:ab:00:01".parse().ok()));
+    for part in ["Sound card", "VirtualSCSI", "VmxNet3", "TPM", "UEFI", "OVF properties"] {
+        assert!(vm.omitted.iter().any(|text| text.contains(part)), "{part}");
+    }
+    let from_windows: Vec<_> =
+        format!("\u{feff}{}", OVF.replace('\n', "\r\n")).encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(describe(&from_windows).unwrap().0, vm);
+}
+
+#[test]
+fn domain_keeps_virtio_and_finds_copied_disks() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("root.qcow2"), "root").unwrap();
+    assert!(package(dir.path(), DOMAIN).unwrap_err().contains("data.img"));
+    // A guest can write this into its own disk.
+    fs::write(dir.path().join("data.img"), "# Disk DescriptorFile\nRW 1 ZERO").unwrap();
+    let Package { machine: vm, disks, .. } = package(dir.path(), DOMAIN).unwrap();
+    assert!(matches!(&disks[..], [Some(DiskData::Image(_)), Some(DiskData::Raw(data))] if data.size() == 31));
+    assert_eq!((vm.cpus, vm.memory, vm.firmware), (2, Bytes::mib(256), Firmware::Uefi));
+    assert_eq!(
+        (vm.disks[0].bus, vm.disks[1].bus, vm.nics[0].model),
+        (DiskBus::Virtio, DiskBus::Scsi, NicModel::Virtio)
+    );
+    assert!(vm.omitted.iter().any(|text| text.contains("hostdev")));
+}
+
+#[test]
+fn chunks_are_joined_and_checked_by_the_manifest() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("vm.mf"), "SHA1(Mail Server.vmdk)= a9993e364706816aba3e25717850c26c9cd0d89d\r\n")
+        .unwrap();
+    fs::write(dir.path().join("Mail Server.vmdk.000000000"), "ab").unwrap();
+    for (end, is_intact) in [("c", true), ("d", false)] {
+        fs::write(dir.path().join("Mail Server.vmdk.000000001"), end).unwrap();
+        let package = package(dir.path(), OVF).unwrap();
+        assert_eq!(first_disk(&package), format!("ab{end}").as_bytes());
+        assert_eq!(package.listed[0].verify(&mut |_| ()).is_ok(), is_intact);
+    }
+}
+
+#[test]
+fn descriptor_reaches_no_other_directory() {
+    let outer = tempfile::tempdir().unwrap();
+    let (dir, private) = (outer.path().join("vm"), outer.path().join("private"));
+    fs::create_dir(&dir).unwrap();
+    fs::write(&private, [1; 512]).unwrap();
+    symlink(&private, dir.join("link")).unwrap();
+    fs::write(dir.join("split"), "# Disk DescriptorFile\nRW 1 FLAT \"link\" 0").unwrap();
+    for name in
+        ["../private", "%2e%2e%2fprivate", private.to_str().unwrap(), "https://files.example/a", "link", "split"]
+    {
+        let message = package(&dir, &OVF.replace("Mail%20Server.vmdk", name)).unwrap_err();
+        assert!(message.contains("leads outside") || message.contains("is a link"), "{name}: {message}");
+    }
+}
+
+#[test]
+fn unusable_descriptions_name_the_cause() {
+    for (text, cause) in [
+        ("<!DOCTYPE a [<!ENTITY b 'c'>]><Envelope>&b;</Envelope>".to_owned(), "DTD"),
+        ("<a>".repeat(100_000), "levels"),
+        (OVF.replace("</Envelope>", "<VirtualSystem/></Envelope>"), "2 VMs"),
+        (OVF.replace("2^30", "2^99"), "too large"),
+        (OVF.replace("ovf:fileRef", "ovf:parentRef"), "parent"),
+        (OVF.replace("/disk/spool", "/disk/other"), "does not describe"),
+        (DOMAIN.replace("x86_64", "aarch64"), "architecture"),
+    ] {
+        let message = describe(text.as_bytes()).unwrap_err().to_string();
+        assert!(message.contains(cause), "{cause}: {message}");
+    }
+}
+
+#[test]
+fn written_ova_is_read_as_the_same_vm() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("vm.ova");
+    fs::write(dir.path().join("disk"), "data").unwrap();
+    let files = vec![Content::of_file(open(&dir.path().join("disk"))).unwrap(); 2];
+    for description in [OVF, DOMAIN] {
+        let (mut vm, _) = describe(description.as_bytes()).unwrap();
+        for (index, disk) in vm.disks.iter_mut().enumerate() {
+            (disk.file, disk.size, disk.is_raw) = (Some(format!("{index}.vmdk")), Some(Bytes::mib(1)), false);
+        }
+        ova::write(&vm, &files, 0, &mut File::create(&path).unwrap()).unwrap();
+        let package = Package::open(&path).unwrap();
+        assert_eq!(first_disk(&package), b"data");
+        assert_eq!(package.listed.iter().filter(|file| file.verify(&mut |_| ()).is_ok()).count(), 3);
+        assert_eq!(Machine { omitted: vm.omitted.clone(), ..package.machine }, vm);
+    }
+}
+
+#[test]
+fn qcow2_and_split_vmdk_become_the_same_stream() {
+    let dir = tempfile::tempdir().unwrap();
+    let [raw, qcow, split, stream] =
+        ["raw", "qcow2", "split.vmdk", "stream"].map(|name| dir.path().join(name).display().to_string());
+    let file = File::create(&raw).unwrap();
+    // Across the ends of a grain, a table and an extent, and in an incomplete last grain.
+    for (byte, offset) in (1..).zip([0, 65_000, (32 << 20) - 100, (2 << 30) - 100, (2 << 30) + (1 << 20)]) {
+        file.write_all_at(&[byte; 1024], offset).unwrap();
+    }
+    run_qemu_img(&["convert", "-f", "raw", "-O", "qcow2", &raw, &qcow]);
+    run_qemu_img(&["convert", "-f", "raw", "-O", "vmdk", "-o", "subformat=twoGbMaxExtentSparse", &raw, &split]);
+    let DiskData::Raw(joined) = open_disk(split.as_ref()).unwrap() else { panic!() };
+    for disk in [joined, qcow2::disk(&Content::of_file(open(qcow.as_ref())).unwrap()).unwrap()] {
+        vmdk::write_stream(&disk, &mut File::create(&stream).unwrap(), &mut |_| ()).unwrap();
+        run_qemu_img(&["compare", "-f", "raw", "-F", "vmdk", &raw, &stream]);
+        let size = berth_diskformat::source::inspect(&open(stream.as_ref())).unwrap().virtual_size;
+        assert_eq!(size.0, file.metadata().unwrap().len());
+    }
+}
