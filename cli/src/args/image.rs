@@ -11,10 +11,13 @@ use super::common::{JobWaitArgs, SelectorArgs, parse_key_value};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
-    /// Import an image from a URL, a container registry or a file; hosts then fetch it from each other
+    /// Import an image from a URL, a container registry, a file or a volume; hosts then fetch it from each other
     ///
-    /// The source is a raw, qcow2, VMDK, VHD, VHDX or ISO file, which may be compressed with gzip, xz or zstd.
+    /// The source is a raw, qcow2, VMDK, VHD, VHDX, VDI or ISO file, alone or in a tar, OVA or zip archive. It may be
+    /// compressed with gzip, bzip2, xz or zstd.
     Create(Box<Create>),
+    /// Download an image again from its URL or registry; existing disks do not change
+    Refresh(Refresh),
     /// List images, and imports that run or have failed
     #[command(alias = "ls")]
     List(SelectorArgs),
@@ -35,9 +38,9 @@ pub(crate) enum Verb {
 }
 
 #[derive(Args, Debug)]
-#[command(group = ArgGroup::new("source").args(["urls", "registry", "file", "sha256"]).required(true))]
+#[command(group = ArgGroup::new("source").args(["urls", "registry", "file", "from_volume", "sha256"]).required(true))]
 pub(crate) struct Create {
-    /// Name of the image, a DNS label
+    /// Name of the image, a DNS label that may have dots
     pub(crate) name: String,
     /// HTTP or HTTPS address that a host downloads; repeat it to name mirrors
     #[arg(long = "url", value_name = "URL", conflicts_with = "size")]
@@ -48,9 +51,15 @@ pub(crate) struct Create {
     /// File to upload, unless a host has it; `-` is standard input. Repeat the command until a host has it
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["sha256", "size"])]
     pub(crate) file: Option<PathBuf>,
-    /// SHA-256 or SHA-512 that the source must have, before it is unpacked
+    /// Volume to copy through this machine, for all projects to use; vm/NAME is a boot disk
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["size", "checksum", "checksum_file", "secret", "no_upload", "request_id"])]
+    pub(crate) from_volume: Option<String>,
+    /// Checksum that the source must have before it is unpacked; with --url also the URL of a checksum file
     #[arg(long, conflicts_with = "sha256")]
     pub(crate) checksum: Option<Checksum>,
+    /// Checksum file on this machine that lists the source, such as SHA256SUMS
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["sha256", "checksum", "registry"])]
+    pub(crate) checksum_file: Option<PathBuf>,
     /// Secret with HTTP headers or registry credentials, as NAME or PROJECT/NAME
     #[arg(long, value_name = "NAME", conflicts_with_all = ["file", "sha256"])]
     pub(crate) secret: Option<String>,
@@ -66,6 +75,20 @@ pub(crate) struct Create {
     /// Label to add; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) labels: Vec<(String, String)>,
+    /// Request ID, a UUIDv7; requests with the same ID are executed only once
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<String>,
+    #[command(flatten)]
+    pub(crate) waiting: JobWaitArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Refresh {
+    /// Name of the image
+    pub(crate) name: String,
+    /// Checksum of the new file, or the URL of a checksum file [default: the one that was last given]
+    #[arg(long)]
+    pub(crate) checksum: Option<Checksum>,
     /// Request ID, a UUIDv7; requests with the same ID are executed only once
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<String>,

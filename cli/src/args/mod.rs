@@ -28,6 +28,7 @@ pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod usage;
 pub(crate) mod vm;
+pub(crate) mod vm_file;
 pub(crate) mod volume;
 pub(crate) mod web;
 

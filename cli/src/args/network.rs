@@ -276,7 +276,7 @@ pub(crate) fn parse_prefix(text: &str) -> Result<String, String> {
 }
 
 /// Parses `NAME`, which `mac=ADDRESS`, `ip=ADDRESS` and any number of `prefix=SUBNET` may follow.
-fn parse_nic(text: &str) -> Result<v1::NicSpec, String> {
+pub(super) fn parse_nic(text: &str) -> Result<v1::NicSpec, String> {
     let mut parts = text.split(',');
     let network = parts.next().unwrap_or_default();
     let network: Name = network.parse().map_err(|reason| format!("{network:?}: {reason}"))?;

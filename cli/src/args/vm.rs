@@ -28,6 +28,15 @@ pub(crate) enum Verb {
         #[command(flatten)]
         clone: CloneArgs,
     },
+    /// Create a VM with its disks from an OVA, an OVF descriptor or a libvirt domain
+    ///
+    /// Disks and NICs that were not virtio become SATA disks and Intel NICs, for which guests have drivers. Options replace
+    /// what the file says; --boot-bus applies to all disks.
+    Import(Box<super::vm_file::Import>),
+    /// Write a VM with its disks to an OVA
+    ///
+    /// The VM may be running: the disks come from a temporary snapshot.
+    Export(super::vm_file::Export),
     /// Move a stopped VM with its local disks to another host
     Move(Move),
     /// Migrate a running VM with its local disks to another host

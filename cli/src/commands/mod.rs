@@ -11,6 +11,7 @@ mod cluster;
 mod completion;
 mod confirm;
 mod delete;
+mod disk_files;
 #[cfg(test)]
 mod drain_tests;
 mod edit;
@@ -183,9 +184,8 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         Command::Edit { kind, name, restart } => {
             Box::pin(edit::run(Session::open(global, printer)?, kind, name, restart)).await
         }
-        Command::Image(image_args::Verb::Create(create)) => {
-            let read = |path| image::file::ImageFile::read(path, create.checksum.as_ref(), printer);
-            let file = create.file.as_deref().map(read).transpose()?;
+        Command::Image(image_args::Verb::Create(mut create)) => {
+            let file = Box::pin(image::create::read_files(&mut create, printer)).await?;
             Box::pin(image::create::run(Session::open(global, printer)?, *create, file)).await
         }
         Command::Vm(verb) => Box::pin(run_vm(Session::open(global, printer)?, verb)).await,
@@ -195,6 +195,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
             let session = Session::open(global, printer)?;
             match verb {
                 image_args::Verb::Create(_) => unreachable!("matched above"),
+                image_args::Verb::Refresh(args) => Box::pin(image::refresh::run(session, args)).await,
                 image_args::Verb::List(filter) => image::list::run(session, filter).await,
                 image_args::Verb::Show { name } => image::show::run(session, name).await,
                 image_args::Verb::Delete { name, request_id } => image::delete::run(session, name, request_id).await,
@@ -329,6 +330,8 @@ async fn run_vm(session: Session<'_>, verb: vm_args::Verb) -> Result<ExitStatus,
         vm_args::Verb::Clone { source, clone } => {
             Box::pin(vm::clone::run(session, vm::clone::Source::Vm(source), clone)).await
         }
+        vm_args::Verb::Import(args) => Box::pin(vm::import::run(session, *args)).await,
+        vm_args::Verb::Export(args) => Box::pin(vm::export::run(session, args)).await,
         vm_args::Verb::Move(args) => Box::pin(vm::relocate::run(session, args)).await,
         vm_args::Verb::Migrate(args) => Box::pin(migration::start::run(session, args)).await,
         vm_args::Verb::List(list) => vm::list::run(session, list).await,

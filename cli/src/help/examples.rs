@@ -29,6 +29,14 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "berth vm import",
+        &[
+            "berth vm import web.ova --dry-run",
+            "berth vm import web.ova --map-network 'VM Network=lan,ip=10.20.0.9'",
+            "berth vm import db.xml --name db-1 --halted",
+        ],
+    ),
+    (
         "berth vm update",
         &["berth vm update web-1 --memory 8GiB --restart", "berth vm update web-1 --label tier=front --drop on-hosts"],
     ),
@@ -115,6 +123,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
             "berth image create debian-13 --url https://files.example/debian-13.qcow2",
             "berth image create fedora --registry registry.example/disks/fedora:42",
             "berth image create appliance --file appliance.vmdk.xz",
+            "berth image create web-1.4 --from-volume vm/web-1",
         ],
     ),
     (

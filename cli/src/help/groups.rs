@@ -24,7 +24,7 @@ const PROGRAM: &[Group] = &[
 ];
 
 const VM: &[Group] = &[
-    ("Create and delete", &["create", "clone", "adopt", "delete"]),
+    ("Create and delete", &["create", "clone", "import", "export", "adopt", "delete"]),
     ("Inspect", &["list", "show", "events", "usage", "explain", "watch"]),
     ("Start and stop", &["start", "stop", "restart", "reboot", "reset", "pause", "resume"]),
     ("Change", &["update", "label", "rename", "move", "migrate", "disk", "cd", "nic"]),

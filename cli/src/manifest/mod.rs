@@ -310,6 +310,13 @@ pub(crate) fn parse(source: &str, text: &str) -> Result<Vec<Object>, Failure> {
             objects.extend(parse_document(*kind, source, document)?);
         }
     }
+    if let Some(object) =
+        objects.iter().find(|object| object.metadata().name.has_dots() && !matches!(object, Object::Image(_)))
+    {
+        let (kind, name) = (object.kind(), &object.metadata().name);
+        return Err(Failure::failed(format!("{source}: {kind} {name}: only the name of an image may have dots"))
+            .code("BE-1007"));
+    }
     if objects.is_empty() {
         return Err(Failure::failed(format!("{source} contains no document")).code("BE-1007"));
     }

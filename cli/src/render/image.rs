@@ -23,6 +23,14 @@ pub(crate) fn list(images: &[ImageView], style: Style) -> String {
             })
             .collect();
         let (size, state) = match image.status.import.as_ref().filter(|job| !job.has_succeeded()) {
+            Some(job) if !image.spec.sha256.is_empty() => {
+                let (state, tone) =
+                    if job.is_running() { ("refreshing", Tone::Waiting) } else { ("refresh failed", Tone::Bad) };
+                (
+                    image.spec.virtual_size.to_string(),
+                    Cell::toned(format!("{} ({state})", text_or_dash(&hosts.join(", "))), tone),
+                )
+            }
             Some(job) if job.is_running() => ("-".into(), Cell::toned("(importing)", Tone::Waiting)),
             Some(_) => ("-".into(), Cell::toned("(import failed)", Tone::Bad)),
             None => (image.spec.virtual_size.to_string(), Cell::plain(text_or_dash(&hosts.join(", ")))),

@@ -29,6 +29,7 @@ pub(crate) mod table;
 pub(crate) mod top;
 pub(crate) mod usage;
 pub(crate) mod vm;
+pub(crate) mod vm_import;
 pub(crate) mod volume;
 
 #[cfg(test)]

@@ -135,7 +135,6 @@ pub(super) async fn apply_image(
     let ImageSpec { sha256, virtual_size, url, mirrors, registry, checksum, secret } = manifest.spec;
     let checksum =
         checksum.map(|text| text.parse::<Checksum>()).transpose().map_err(|error| invalid(&error.to_string()))?;
-    let checksum = checksum.map(|checksum| checksum.to_string());
     let current = none_if_not_found(image::get(session, &name).await)?.filter(|image| !image.spec.sha256.is_empty());
     let (write, kind) = plain_write(None, format!("berth image show {name}"));
     if let Some((sha256, size @ ByteAmount(Bytes(virtual_size_bytes)))) = sha256.zip(virtual_size) {
@@ -160,6 +159,7 @@ pub(super) async fn apply_image(
         let mut changes = differences(field, &json!(source), &json!(import.map(|job| &job.spec.source)));
         let received =
             import.and_then(|job| job.status.received.as_ref()).map(|file| format!("sha256:{}", file.sha256));
+        let checksum = checksum.as_ref().map(Checksum::redacted);
         if checksum.is_some() && checksum != received {
             changes.extend(differences(
                 "spec.checksum",
@@ -176,7 +176,9 @@ pub(super) async fn apply_image(
         urls: url.into_iter().chain(mirrors).collect(),
         registry: registry.unwrap_or_default(),
         upload_size_bytes: 0,
-        checksum: checksum.unwrap_or_default(),
+        refresh: false,
+        private_project: String::new(),
+        checksum: checksum.map(|checksum| checksum.to_string()).unwrap_or_default(),
         secret: secret.map(|secret| qualified_secret(&session.global.project, secret)).unwrap_or_default(),
     };
     if let Some(answer) = change!(session, options, &kind, image::service_client, import_image as ImportImage, request)?

@@ -6,7 +6,11 @@
 
 use std::time::Duration;
 
+use berth_interchange::checksums;
+use berth_interchange::package::DiskData;
+use berth_model::Name;
 use berth_model::image::ImageSpec;
+use berth_model::storage::Checksum;
 use berth_proto::v1;
 use berth_view::{ImageView, JobView};
 use tokio::time::{Instant, sleep};
@@ -15,11 +19,14 @@ use super::file::ImageFile;
 use super::{get, service_client, upload};
 use crate::args::common::JobWaitArgs;
 use crate::args::image::Create;
+use crate::commands::disk_files::{file_failure, interruptible, scratch_dir};
 use crate::commands::request::{none_if_not_found, none_if_rejected, plain_write, qualified_secret, send};
+use crate::commands::snapshot::temporary::TemporarySnapshot;
 use crate::commands::{Session, host, job, require_field};
 use crate::exit::ExitStatus;
 use crate::failure::Failure;
-use crate::render;
+use crate::printer::Printer;
+use crate::{input, render};
 
 /// A host that has just joined reports within this time.
 const FIRST_HOST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,12 +40,38 @@ enum FileOnHosts {
     NoHostAlive,
 }
 
+/// Reads the files that the arguments name, before anything is sent.
+pub(in crate::commands) async fn read_files(
+    create: &mut Create,
+    printer: &mut Printer,
+) -> Result<Option<ImageFile>, Failure> {
+    if let Some(path) = &create.checksum_file {
+        let source = create.urls.first().cloned().or_else(|| Some(create.file.as_ref()?.display().to_string()));
+        let look_up = || {
+            checksums::List::parse(&input::read_limited(path, checksums::MAX_FILE_BYTES as u64)?)?
+                .require(&source.unwrap_or_default())
+        };
+        let subject = format!("cannot use the checksum file {}", path.display());
+        create.checksum = Some(look_up().map_err(|error| file_failure(&subject, &error))?);
+    }
+    match (&create.file, &create.checksum) {
+        (None, _) => Ok(None),
+        (Some(_), Some(Checksum::File(_))) => Err(Failure::usage("the URL of a checksum file needs --url")
+            .hint("download it, and give it to --checksum-file")),
+        (Some(path), checksum) => ImageFile::read(path, checksum.as_ref(), printer).await.map(Some),
+    }
+}
+
 pub(in crate::commands) async fn run(
     mut session: Session<'_>,
     create: Create,
     file: Option<ImageFile>,
 ) -> Result<ExitStatus, Failure> {
     let session = &mut session;
+    if let Some(volume) = &create.from_volume {
+        Box::pin(create_from_volume(session, &create, volume)).await?;
+        return Ok(ExitStatus::Ok);
+    }
     match (file, create.sha256.zip(create.size)) {
         (Some(file), _) => Box::pin(create_from_file(session, &create, &file)).await?,
         (None, Some((sha256, virtual_size))) => register(session, &create, ImageSpec { sha256, virtual_size }).await?,
@@ -48,6 +81,36 @@ pub(in crate::commands) async fn run(
         }
     }
     Ok(ExitStatus::Ok)
+}
+
+async fn create_from_volume(session: &mut Session<'_>, create: &Create, volume: &str) -> Result<(), Failure> {
+    // Before the long download.
+    let name = Name::with_dots(&create.name).map_err(|reason| {
+        Failure::failed(format!("image name {:?} is not a valid name: {reason}", create.name)).code("BE-1001")
+    })?;
+    let is_taken =
+        |image: ImageView| !image.spec.sha256.is_empty() || image.status.import.is_some_and(|job| job.is_running());
+    if none_if_not_found(get(session, name.as_str()).await)?.is_some_and(is_taken) {
+        return Err(Failure::failed(format!("the image {name} or its import exists already"))
+            .code("BE-2001")
+            .hint("delete it, or choose another name"));
+    }
+    let snapshot = TemporarySnapshot::with_new_name();
+    let file = interruptible(Box::pin(async {
+        snapshot.create(session, "", volume).await?;
+        let image = snapshot.download(session, "", &scratch_dir()).await?;
+        ImageFile::of_disk(session.printer, volume, DiskData::Image(image)).await
+    }))
+    .await;
+    snapshot.delete(session).await;
+    let file = file?;
+    let job = start_import(session, create, name.as_str(), Some(&file)).await?;
+    if let Err(failure) = interruptible(Box::pin(upload::run(session, &job, &file))).await {
+        // Without the temporary file, it can never continue.
+        delete(session, name.as_str()).await?;
+        return Err(failure);
+    }
+    finish_import(session, create, job).await
 }
 
 async fn create_from_file(session: &mut Session<'_>, create: &Create, file: &ImageFile) -> Result<(), Failure> {
@@ -154,7 +217,7 @@ async fn supply_file(
     session.print(&image, |_| format!("uploaded the file of image {}\n", create.name))
 }
 
-async fn delete(session: &mut Session<'_>, name: &str) -> Result<(), Failure> {
+pub(super) async fn delete(session: &mut Session<'_>, name: &str) -> Result<(), Failure> {
     let (write, kind) = plain_write(None, format!("berth image show {name}"));
     let request = v1::DeleteImageRequest { write, name: name.to_owned() };
     none_if_not_found(send!(session, &kind, service_client, delete_image, request)).map(drop)
@@ -207,6 +270,8 @@ async fn start_import(
             .map(|secret| qualified_secret(&session.global.project, secret))
             .unwrap_or_default(),
         labels: create.labels.iter().cloned().collect(),
+        refresh: false,
+        private_project: String::new(),
     };
     job::from_answer(send!(session, &kind, service_client, import_image, request)?)
 }

@@ -1,15 +1,18 @@
 //! Checks and hashes an image file on this machine, so that a wrong one is rejected before it is uploaded.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use berth_interchange::checksums::Hasher;
+use berth_interchange::package::{DiskData, open_disk};
+use berth_interchange::{Content, archive, vmdk};
 use berth_model::Bytes;
 use berth_model::image::{ImageSpec, Sha256Digest};
 use berth_model::storage::Checksum;
-use sha2::{Digest as _, Sha256, Sha512};
 
+use crate::commands::disk_files::{in_background, pack, scratch_dir};
 use crate::failure::Failure;
 use crate::input;
 use crate::printer::Printer;
@@ -17,12 +20,13 @@ use crate::progress::{Progress, Transfer};
 
 /// The most that `UploadImage` accepts.
 const CHUNK_BYTES: u64 = 1 << 20;
-/// gzip, xz, zstd, and the skippable frame with which pzstd begins. Only the host looks inside such a file.
-const COMPRESSION_MAGICS: [&[u8]; 4] = [b"\x1f\x8b", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"];
+const HASHING: &str = "computing the checksum";
+/// bzip2, gzip, xz, zstd, and the skippable frame with which pzstd begins. Only the host looks inside such a file.
+const COMPRESSION_MAGICS: [&[u8]; 5] = [b"BZh", b"\x1f\x8b", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"];
 
 #[derive(Debug)]
 pub(in crate::commands) struct ImageFile {
-    file: File,
+    content: Content,
     name: String,
     pub(super) size: u64,
     pub(super) sha256: Sha256Digest,
@@ -31,24 +35,54 @@ pub(in crate::commands) struct ImageFile {
 }
 
 impl ImageFile {
-    pub(in crate::commands) fn read(
-        path: &Path,
-        checksum: Option<&Checksum>,
-        printer: &mut Printer,
-    ) -> Result<Self, Failure> {
+    pub(super) async fn read(path: &Path, checksum: Option<&Checksum>, printer: &mut Printer) -> Result<Self, Failure> {
         let name = path.display().to_string();
-        let file = open_seekable(path).map_err(|error| read_failure(&name, &error))?;
-        let size = file.metadata().map_err(|error| read_failure(&name, &error))?.len();
-        let rejected = |error| Failure::failed(format!("hosts would reject the image {name}: {error}")).code("BE-6002");
-        let virtual_size =
-            berth_diskformat::read_image_header(&file).map(|header| header.virtual_size).map_err(rejected);
-        let mut image = Self { file, name: name.clone(), size, sha256: Sha256Digest([0; 32]), virtual_size };
-        let start = image.read_chunk(0)?;
-        if image.virtual_size.is_err() && !COMPRESSION_MAGICS.iter().any(|magic| start.starts_with(magic)) {
-            berth_diskformat::source::inspect(&image.file).map_err(rejected)?;
+        let open = || -> berth_interchange::Result<_> {
+            let file = open_seekable(path)?;
+            let content = Content::of_file(file.try_clone()?)?;
+            Ok((file, content.read_up_to(0, 512)?, content))
+        };
+        let (file, start, content) = open().map_err(|error| read_failure(&name, &error))?;
+        let rejected = |error: &dyn Display| {
+            Failure::failed(format!("hosts would reject the image {name}: {error}")).code("BE-6002")
+        };
+        if vmdk::is_descriptor(&start) && path.is_file() {
+            if checksum.is_some() {
+                return Err(Failure::usage(format!(
+                    "{name} has its data in other files, which the checksum would not cover"
+                )));
+            }
+            let disk = open_disk(path).map_err(|error| rejected(&error))?;
+            return Self::of_disk(printer, &name, disk).await;
         }
-        image.sha256 = image.hash(checksum, printer)?;
-        Ok(image)
+        let virtual_size = berth_diskformat::read_image_header(&file)
+            .map(|header| header.virtual_size)
+            .map_err(|error| rejected(&error));
+        let is_packed =
+            COMPRESSION_MAGICS.iter().any(|magic| start.starts_with(magic)) || archive::Kind::detect(&start).is_some();
+        if virtual_size.is_err() && !is_packed {
+            berth_diskformat::source::inspect(&file).map_err(|error| rejected(&error))?;
+        }
+        let sha256 = hash(&name, &content, checksum, printer)?;
+        Ok(Self { size: content.size(), content, name, sha256, virtual_size })
+    }
+
+    /// A raw disk is packed: a host would guess its format from what the guest has written, and its zeros need no upload.
+    pub(in crate::commands) async fn of_disk(
+        printer: &mut Printer,
+        name: &str,
+        data: DiskData,
+    ) -> Result<Self, Failure> {
+        let content = match data {
+            DiskData::Image(file) => file,
+            DiskData::Raw(disk) => pack(printer, name, disk, &scratch_dir()).await?,
+        };
+        let (copy, size) = (content.clone(), content.size());
+        let (sha256, _) =
+            in_background(printer, (name, HASHING), size, move |progress| Hasher::new(None).read(&copy, progress))
+                .await?;
+        let virtual_size = Err(Failure::failed(format!("hosts cannot use the image {name} as it is")).code("BE-6002"));
+        Ok(Self { content, name: name.to_owned(), size, sha256, virtual_size })
     }
 
     /// What to register if hosts get the file as it is.
@@ -57,40 +91,28 @@ impl ImageFile {
     }
 
     pub(super) fn read_chunk(&self, offset: u64) -> Result<Vec<u8>, Failure> {
-        let length = self.size.saturating_sub(offset).min(CHUNK_BYTES);
-        let mut chunk = vec![0; usize::try_from(length).expect("a chunk fits into memory")];
-        self.file.read_exact_at(&mut chunk, offset).map_err(|error| read_failure(&self.name, &error))?;
-        Ok(chunk)
+        self.content.read_up_to(offset, CHUNK_BYTES).map_err(|error| read_failure(&self.name, &error))
     }
+}
 
-    fn hash(&self, expected: Option<&Checksum>, printer: &mut Printer) -> Result<Sha256Digest, Failure> {
-        let mut progress = printer.is_terminal().then(|| Progress::new(printer));
-        let (mut transfer, mut offset) = (Transfer::new("computing the checksum"), 0);
-        let (mut sha256, mut sha512) = (Sha256::new(), matches!(expected, Some(Checksum::Sha512(_))).then(Sha512::new));
-        while offset < self.size {
-            let chunk = self.read_chunk(offset)?;
-            sha256.update(&chunk);
-            if let Some(sha512) = &mut sha512 {
-                sha512.update(&chunk);
-            }
-            offset += chunk.len() as u64;
-            if let Some(progress) = &mut progress {
-                progress.update_transfer(&self.name, &transfer.measure(offset, self.size));
-            }
+fn hash(
+    name: &str,
+    content: &Content,
+    expected: Option<&Checksum>,
+    printer: &mut Printer,
+) -> Result<Sha256Digest, Failure> {
+    let (mut progress, mut transfer) = (printer.is_terminal().then(|| Progress::new(printer)), Transfer::new(HASHING));
+    let mut show = |done| {
+        if let Some(progress) = &mut progress {
+            progress.update_transfer(name, &transfer.measure(done, content.size()));
         }
-        let digest = Sha256Digest(sha256.finalize().into());
-        let found = match sha512 {
-            Some(sha512) => Checksum::Sha512(
-                sha512.finalize().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat(),
-            ),
-            None => Checksum::Sha256(digest.to_string()),
-        };
-        match expected.filter(|expected| **expected != found) {
-            Some(expected) => Err(Failure::failed(format!("{} has the checksum {found}, not {expected}", self.name))
-                .code("BE-6002")
-                .hint("download the file again, and check that the checksum is that of this file")),
-            None => Ok(digest),
-        }
+    };
+    let (digest, found) = Hasher::new(expected).read(content, &mut show).map_err(|error| read_failure(name, &error))?;
+    match expected.filter(|expected| **expected != found) {
+        Some(expected) => Err(Failure::failed(format!("{name} has the checksum {found}, not {expected}"))
+            .code("BE-6002")
+            .hint("download the file again, and check that the checksum is that of this file")),
+        None => Ok(digest),
     }
 }
 
@@ -111,8 +133,8 @@ fn open_seekable(path: &Path) -> io::Result<File> {
     Ok(copy)
 }
 
-fn read_failure(name: &str, error: &io::Error) -> Failure {
-    if error.kind() == io::ErrorKind::UnexpectedEof {
+fn read_failure(name: &str, error: &berth_interchange::Error) -> Failure {
+    if matches!(error, berth_interchange::Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof) {
         return Failure::failed(format!("the image {name} became shorter while it was read"));
     }
     Failure::failed(format!("cannot read the image {name}: {error}"))
@@ -120,13 +142,16 @@ fn read_failure(name: &str, error: &io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest as _, Sha256};
+
     use super::*;
 
     #[test]
     fn raw_image_and_its_digest_are_read() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("disk.raw");
-        let read = |checksum| ImageFile::read(&path, checksum, &mut Printer::to_memory().0);
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let read = |checksum| runtime.block_on(ImageFile::read(&path, checksum, &mut Printer::to_memory().0));
         berth_diskformat::testing::create_raw_disk(&path, 8);
         let spec = read(None).unwrap().spec().unwrap();
         assert_eq!(spec.virtual_size.0, 8 * 512);

@@ -4,6 +4,8 @@ pub(super) mod create;
 pub(super) mod delete;
 pub(super) mod file;
 pub(super) mod list;
+pub(super) mod private;
+pub(super) mod refresh;
 pub(super) mod show;
 mod upload;
 

@@ -25,7 +25,7 @@ use crate::render::data_size;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Serialize, Debug)]
-struct ExportView {
+pub(super) struct ExportView {
     file: String,
     bytes: u64,
     sha256: String,
@@ -48,22 +48,10 @@ pub(super) async fn run(session: &mut Session<'_>, args: Export) -> Result<(), F
     // The download waits for controllers without a limit, which is only right if there are any.
     get(session, &name).await?;
     let partial = create_partial(&path)?;
-    let request = v1::ExportSnapshotRequest {
-        consistency: session.consistency(),
-        project: session.global.project.clone(),
-        name,
-        volume: volume.unwrap_or_default(),
-        export_id: client::request_id(None),
-        offset: 0,
-    };
-    let mut download = Download::new(partial.as_file(), &path);
-    let mut progress = Progress::new(session.printer);
-    tokio::select! {
-        result = download.receive(&mut session.client, &mut progress, &request) => result?,
+    let view = tokio::select! {
+        result = download(session, &name, volume.as_deref().unwrap_or_default(), partial.as_file(), &path) => result?,
         _ = tokio::signal::ctrl_c() => return Err(Failure::new(ExitStatus::Interrupted, "interrupted; no file was written")),
-    }
-    drop(progress);
-    let view = download.verify()?;
+    };
     persist(partial, &path, force)?;
     session.print(&view, |_| format!("wrote {}: qcow2, {}, sha256 {}\n", view.file, data_size(view.bytes), view.sha256))
 }
@@ -86,6 +74,27 @@ fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 
+/// Writes a disk of a snapshot into an empty file, and verifies it. `path` is for messages.
+pub(super) async fn download(
+    session: &mut Session<'_>,
+    name: &str,
+    volume: &str,
+    file: &File,
+    path: &Path,
+) -> Result<ExportView, Failure> {
+    let request = v1::ExportSnapshotRequest {
+        consistency: session.consistency(),
+        project: session.global.project.clone(),
+        name: name.into(),
+        volume: volume.into(),
+        export_id: client::request_id(None),
+        offset: 0,
+    };
+    let mut download = Download::new(file, path);
+    download.receive(&mut session.client, &mut Progress::new(session.printer), &request).await?;
+    download.verify()
+}
+
 pub(in crate::commands) fn check_target(path: &Path, force: bool) -> Result<(), Failure> {
     let name = path.display();
     match path.symlink_metadata() {
@@ -103,7 +112,7 @@ pub(in crate::commands) fn check_target(path: &Path, force: bool) -> Result<(), 
     }
 }
 
-fn write_failure(path: &Path, error: &io::Error) -> Failure {
+pub(in crate::commands) fn write_failure(path: &Path, error: &io::Error) -> Failure {
     Failure::failed(format!("cannot write {}: {error}", path.display()))
 }
 

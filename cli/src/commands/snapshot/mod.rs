@@ -1,6 +1,7 @@
 //! `berth snapshot`, and what `berth backup` shares with it. A backup is a snapshot in a backup pool.
 
 pub(super) mod export;
+pub(super) mod temporary;
 
 use berth_proto::v1;
 use berth_proto::v1::snapshot_service_client::SnapshotServiceClient;

@@ -5,6 +5,7 @@ mod disaster;
 mod full_pool;
 pub(crate) mod guest;
 mod one_writer;
+mod ova;
 mod recovery;
 mod travel;
 

@@ -1,0 +1,74 @@
+//! Arguments of `berth vm import` and `berth vm export`.
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+
+use berth_model::{Bytes, Name};
+use berth_proto::v1;
+use clap::Args;
+
+use super::common::{WaitArgs, parse_key_value};
+use super::migration::MobilityArgs;
+use super::placement::PlacementArgs;
+
+#[derive(Args, Debug)]
+pub(crate) struct Import {
+    /// OVA, OVF descriptor, or XML of a libvirt domain
+    #[arg(value_parser = crate::input::parse_regular_path)]
+    pub(crate) file: PathBuf,
+    /// Name of the new VM [default: from the file]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: Option<Name>,
+    /// Network for the NICs of a network in the file, or for the NIC with this number; may be repeated
+    ///
+    /// If the file has only one network, the default is the network `default`.
+    #[arg(long = "map-network", value_name = "FROM=NETWORK[,mac=ADDRESS][,ip=ADDRESS]", value_parser = parse_mapping)]
+    pub(crate) mappings: Vec<(String, v1::NicSpec)>,
+    /// Let the cluster choose the MAC addresses, for a VM that runs beside its original
+    #[arg(long)]
+    pub(crate) new_macs: bool,
+    /// Number of virtual CPUs [default: from the file]
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) cpus: Option<u32>,
+    /// Guest memory, such as 8GiB [default: from the file]
+    #[arg(long, value_name = "AMOUNT")]
+    pub(crate) memory: Option<Bytes>,
+    /// Which disk the VM boots from, as --dry-run numbers them without this option
+    #[arg(long, value_name = "NUMBER", default_value = "1")]
+    pub(crate) boot_disk: NonZeroUsize,
+    /// Storage class of all disks [default: the default class]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) class: Option<String>,
+    /// Label to add; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    pub(crate) labels: Vec<(String, String)>,
+    /// Create the VM without starting it
+    #[arg(long)]
+    pub(crate) halted: bool,
+    /// Show the VM and what cannot be carried over, without uploading or creating anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) waiting: WaitArgs,
+    #[command(flatten)]
+    pub(crate) placement: PlacementArgs,
+    #[command(flatten)]
+    pub(crate) mobility: MobilityArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Export {
+    /// Name of the VM
+    pub(crate) name: String,
+    /// OVA to write; it appears when it is complete
+    #[arg(value_parser = crate::input::parse_regular_path)]
+    pub(crate) file: PathBuf,
+    /// Replace the file if it exists
+    #[arg(long)]
+    pub(crate) force: bool,
+}
+
+fn parse_mapping(text: &str) -> Result<(String, v1::NicSpec), String> {
+    let (from, to) = text.split_once('=').ok_or("write FROM=NETWORK, such as 'VM Network=lan'")?;
+    Ok((from.trim().to_owned(), super::network::parse_nic(to.trim())?))
+}
