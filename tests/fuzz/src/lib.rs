@@ -7,6 +7,8 @@
 
 mod admin;
 mod agent;
+mod archive;
+mod description;
 mod guest;
 mod image;
 mod join;
@@ -30,9 +32,11 @@ pub struct Target {
     pub take: fn(&[u8]),
 }
 
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 13] = [
     Target { name: "admin", take: admin::take },
     Target { name: "agent", take: agent::take },
+    Target { name: "archive", take: archive::take },
+    Target { name: "description", take: description::take },
     Target { name: "guest", take: guest::take },
     Target { name: "image", take: image::take },
     Target { name: "join", take: join::take },

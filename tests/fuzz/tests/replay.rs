@@ -68,5 +68,5 @@ mod nothing_that_was_kept_nor_the_like_of_it_breaks {
         };
     }
 
-    targets!(admin, agent, guest, image, join, kube, manifest, packet, raft, records, source);
+    targets!(admin, agent, archive, description, guest, image, join, kube, manifest, packet, raft, records, source);
 }
