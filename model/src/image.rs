@@ -100,6 +100,7 @@ impl Image {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ImageRef {
     /// Name in the request.
+    #[serde(deserialize_with = "Name::deserialize_with_dots")]
     pub name: Name,
     pub sha256: Sha256Digest,
     /// Size of the disk in the guest.

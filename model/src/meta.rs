@@ -26,6 +26,7 @@ pub struct Meta {
     /// Objects of the cluster, such as hosts, have the default project.
     pub project: Name,
     /// Unique for its kind within the project.
+    #[serde(deserialize_with = "Name::deserialize_with_dots")]
     pub name: Name,
     pub uid: Uid,
     pub labels: BTreeMap<String, String>,

@@ -46,6 +46,12 @@ impl Name {
         if text.len() > 63 { Err(NameError::TooLong(text.len())) } else { Ok(Self(text.into())) }
     }
 
+    /// For a field that may be the name of an image.
+    pub fn deserialize_with_dots<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
+        Self::with_dots(&text).map_err(serde::de::Error::custom)
+    }
+
     /// Release 0.2 cannot read such a name.
     pub fn has_dots(&self) -> bool {
         self.0.contains('.')
@@ -106,17 +112,27 @@ impl Serialize for Name {
     }
 }
 
-/// Accepts dots, because all kinds of objects store their names alike. Admission decides who may have them.
+/// Stored records may have dots, because all kinds of objects store their names alike. Files that people write may not.
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if !deserializer.is_human_readable() {
+            return Self::deserialize_with_dots(deserializer);
+        }
         let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-        Self::with_dots(&text).map_err(serde::de::Error::custom)
+        text.parse().map_err(serde::de::Error::custom)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_files_have_dots_only_in_names_of_images() {
+        let text = serde::de::value::StrDeserializer::<serde::de::value::Error>::new("h1.example");
+        assert!(Name::deserialize(text).is_err());
+        assert!(Name::deserialize_with_dots(text).is_ok());
+    }
 
     #[test]
     fn dots_stand_only_between_labels() {

@@ -178,6 +178,7 @@ struct List<T> {
 #[derive(Deserialize, Debug, Clone)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Metadata {
+    #[serde(deserialize_with = "Name::deserialize_with_dots")]
     pub(crate) name: Name,
     pub(crate) project: Option<Name>,
     #[serde(default)]

@@ -31,6 +31,7 @@ pub struct PlacedVm {
     /// Requested PCI devices; [`Resources::devices`] has those that were chosen.
     pub devices: Vec<DeviceDemand>,
     /// Name of the image, for messages.
+    #[serde(deserialize_with = "Name::deserialize_with_dots")]
     pub image_name: Name,
     /// Content of the root disk when it was created.
     pub image: Sha256Digest,
