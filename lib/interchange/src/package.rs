@@ -70,9 +70,13 @@ impl Package {
             return Err(refused("its VM has no disk; create it with 'berth vm create'"));
         }
         match (dialect, place) {
-            (Dialect::Libvirt, Place::Directory(directory)) => {
+            // Nobody expects a downloaded appliance to name files of this machine.
+            (Dialect::Libvirt, Place::Directory(directory)) if has_extension(path, "xml") => {
                 Ok(Self { disks: open_domain_disks(&mut machine, &directory)?, machine, listed: Vec::new() })
             }
+            (Dialect::Libvirt, Place::Directory(_)) => Err(refused(
+                "it is a libvirt domain, which can name any file of this machine; if you trust it, let its name end in .xml",
+            )),
             (Dialect::Libvirt, Place::Archive(_)) => Err(refused(format!("{} is no OVF descriptor", quoted(&name)))),
             (Dialect::Ovf, place) => {
                 let mut files = Files::new(place);
@@ -131,12 +135,13 @@ pub fn open_disk(path: &Path) -> Result<DiskData> {
     Files::new(Place::Directory(directory)).with_extents(&name, Content::of_file(open_file(path)?)?)
 }
 
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|found| found.eq_ignore_ascii_case(extension))
+}
+
 fn find_descriptor(members: &BTreeMap<String, Content>) -> Result<String> {
     // macOS adds a hidden file for each one.
-    let is_descriptor = |name: &&String| {
-        Path::new(name).extension().is_some_and(|found| found.eq_ignore_ascii_case("ovf"))
-            && !file_name(name).starts_with("._")
-    };
+    let is_descriptor = |name: &&String| has_extension(Path::new(name), "ovf") && !file_name(name).starts_with("._");
     match members.keys().filter(is_descriptor).collect::<Vec<_>>()[..] {
         [name] => Ok(name.clone()),
         [] => Err(refused("the archive has no .ovf file; 'berth image create' imports a single disk")),
@@ -150,8 +155,16 @@ fn open_domain_disks(machine: &mut Machine, directory: &Path) -> Result<Vec<Opti
     for disk in &mut machine.disks {
         let name = disk.file.take().unwrap_or_default();
         let failed = |reason: &dyn std::fmt::Display| refused(format!("its disk {}: {reason}", quoted(&name)));
-        let path = [directory.join(&name), directory.join(file_name(&name))].into_iter().find(|path| path.exists());
-        let path = path.ok_or_else(|| failed(&"it is neither readable at that path nor beside the XML file"))?;
+        let path = match (directory.join(&name).canonicalize(), directory.join(file_name(&name)).canonicalize()) {
+            // The XML may be from another machine, and the file at that path the disk of another VM.
+            (Ok(named), Ok(beside)) if named != beside && Path::new(&name).is_absolute() => {
+                return Err(failed(
+                    &"there is another file of that name beside the XML file; move the XML, or correct the path",
+                ));
+            }
+            (Ok(path), _) | (_, Ok(path)) => path,
+            (Err(_), Err(_)) => return Err(failed(&"it is neither readable at that path nor beside the XML file")),
+        };
         if !paths.insert(path.clone()) {
             return Err(failed(&"another disk has the same file; correct the paths in the XML"));
         }

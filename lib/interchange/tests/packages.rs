@@ -18,8 +18,8 @@ const OVF: &str = include_str!("samples/vmware.ovf");
 const DOMAIN: &str = include_str!("samples/domain.xml");
 
 fn package(dir: &Path, description: &str) -> Result<Package, String> {
-    fs::write(dir.join("vm.ovf"), description).unwrap();
-    Package::open(&dir.join("vm.ovf")).map_err(|error| error.to_string())
+    fs::write(dir.join("vm.xml"), description).unwrap();
+    Package::open(&dir.join("vm.xml")).map_err(|error| error.to_string())
 }
 
 fn first_disk(package: &Package) -> Vec<u8> {
@@ -58,6 +58,29 @@ fn domain_keeps_virtio_and_finds_copied_disks() {
         (DiskBus::Virtio, DiskBus::Scsi, NicModel::Virtio)
     );
     assert!(vm.omitted.iter().any(|text| text.contains("hostdev")));
+}
+
+#[test]
+fn domain_under_the_name_of_an_appliance_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["root.qcow2", "data.img", "vm.ova"] {
+        fs::write(dir.path().join(name), DOMAIN).unwrap();
+    }
+    assert!(Package::open(&dir.path().join("vm.ova")).unwrap_err().to_string().contains("if you trust it"));
+}
+
+#[test]
+fn disk_of_a_domain_in_two_places_is_refused() {
+    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let disk = other.path().join("disk");
+    let domain = format!(
+        "<domain><memory>1</memory><devices><disk><source file='{}'/></disk></devices></domain>",
+        disk.display()
+    );
+    fs::write(disk, "a").unwrap();
+    package(dir.path(), &domain).unwrap();
+    fs::write(dir.path().join("disk"), "b").unwrap();
+    assert!(package(dir.path(), &domain).unwrap_err().contains("another file of that name"));
 }
 
 #[test]

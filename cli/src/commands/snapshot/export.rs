@@ -70,7 +70,7 @@ pub(in crate::commands) fn persist(partial: NamedTempFile, path: &Path, force: b
     File::open(directory_of(path)).and_then(|dir| dir.sync_all()).map_err(failed)
 }
 
-fn directory_of(path: &Path) -> &Path {
+pub(in crate::commands) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 

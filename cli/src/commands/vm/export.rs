@@ -1,6 +1,5 @@
 //! `berth vm export`. Disks are converted on this machine, in temporary files beside the OVA.
 
-use std::fs::File;
 use std::path::Path;
 
 use berth_interchange::machine::{Disk, Machine, Nic};
@@ -17,7 +16,7 @@ use crate::args::vm_file::Export;
 use crate::client::RequestKind;
 use crate::commands::disk_files::{file_failure, in_background, interruptible, pack};
 use crate::commands::request::send;
-use crate::commands::snapshot::export::{check_target, write_failure};
+use crate::commands::snapshot::export::{check_target, create_partial, directory_of, persist, write_failure};
 use crate::commands::snapshot::temporary::TemporarySnapshot;
 use crate::commands::{Session, now, require_field};
 use crate::exit::ExitStatus;
@@ -47,9 +46,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, args: Export) -> 
     let omitted = machine.omitted.clone();
 
     let failed = |error| write_failure(&path, &error);
-    let dir = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-    let partial =
-        tempfile::Builder::new().prefix("berth-export-").suffix(".partial").tempfile_in(dir).map_err(failed)?;
+    let (dir, partial) = (directory_of(&path), create_partial(&path)?);
     let snapshot = TemporarySnapshot::with_new_name();
     let files = interruptible(Box::pin(fetch_disks(&mut session, &snapshot, &mut machine, &volumes, dir))).await;
     snapshot.delete(&mut session).await;
@@ -62,9 +59,7 @@ pub(in crate::commands) async fn run(mut session: Session<'_>, args: Export) -> 
         Ok(output.metadata()?.len())
     }))
     .await?;
-    let renamed = if force { partial.persist(&path) } else { partial.persist_noclobber(&path) };
-    renamed.map_err(|error| failed(error.error))?;
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
+    persist(partial, &path, force)?;
     if !omitted.is_empty() {
         session.printer.print_warning(&format!("not exported: {}", omitted.join(", ")));
     }
