@@ -35,6 +35,11 @@ const SKIPPED_NETWORK_NUMBERS: u32 = 1 << 12;
 /// Mask for the random bits.
 const RANDOM_BITS_MASK: u64 = (1 << 30) - 1;
 
+/// See [`berth_model::storage::BackupAccess::era`]. The incarnation would be the same for two restores of one backup.
+pub const fn era(cluster: &Cluster) -> u64 {
+    cluster.revision.0 / (REVISION_JUMP / 4)
+}
+
 /// Returns the next incarnation of a state.
 ///
 /// `now` is wall-clock time and `random` are fresh random bits. `at_least` is an incarnation that hosts are known to

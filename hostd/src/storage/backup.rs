@@ -64,7 +64,7 @@ impl Tasks {
             | PoolKind::Block { .. } => return Err(failure!("pool {} holds no backups", pool.name)),
         };
         let repository = match access.access {
-            PoolAccess::Own | PoolAccess::TakeOver => Repository::new(location, pool.uid),
+            PoolAccess::Own | PoolAccess::TakeOver => Repository::new(location, pool.uid).with_era(access.era),
             PoolAccess::ReadOnly => Repository::read_only(location, self.suspect_chunks.clone()),
         };
         Ok(repository.with_key(access.key.as_ref().map(|key| Key::parse(&key.0)).transpose()?))

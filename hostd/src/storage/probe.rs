@@ -55,6 +55,10 @@ impl Tasks {
     }
 
     fn pool_state(&self, probe: &PoolProbe) -> Result<PoolOnHost> {
+        if matches!(probe.pool.kind, PoolKind::BackupDirectory { .. }) {
+            // The value that proves a shared directory would replace that of the restored cluster.
+            self.repository(&probe.pool, None, &probe.access)?.check_not_superseded()?;
+        }
         // The probe of a directory writes to it.
         let state = if matches!(probe.pool.kind, PoolKind::S3 { .. }) || probe.access.access == PoolAccess::ReadOnly {
             let capabilities = PoolCapabilities { thin: true, ..PoolCapabilities::default() };

@@ -3,6 +3,9 @@
 //!
 //! Without it, backups could fill the empty directory below a missing mount. Release 0.2 takes the marker of an encrypted
 //! pool for that of another pool, and so stays out.
+//!
+//! A restored cluster has the pools of its original, which may still run. So it notes its era beside the marker, and
+//! the latest one counts.
 
 use std::sync::atomic::AtomicBool;
 
@@ -52,7 +55,34 @@ impl Repository {
                     .to_owned(),
             ));
         }
+        if let Some(pool) = self.pool {
+            let noted = read_era(&*store, pool)?;
+            self.check_era(noted)?;
+            if noted < self.era {
+                // A full pool must still serve restores and deletions. The next use tries again.
+                let _ = store.put(&era_key(pool), format!("{}\n", self.era).into_bytes());
+            }
+        }
         Ok(self.with_encryption(store))
+    }
+
+    /// Fails only if a restored copy of this cluster is known to use the location.
+    pub fn check_not_superseded(&self) -> Result<(), BackupError> {
+        let Some(pool) = self.pool else { return Ok(()) };
+        let store = self.connect_plain(&NEVER_CANCELLED)?;
+        self.check_era(read_era(&*store, pool).unwrap_or_default())
+    }
+
+    /// The next era may be that of this cluster, if it began while a task was running.
+    fn check_era(&self, noted: u64) -> Result<(), BackupError> {
+        if noted <= self.era.saturating_add(1) {
+            return Ok(());
+        }
+        Err(BackupError::Marker(
+            "a restored copy of this cluster has taken the location over; to get it back, delete this pool with \
+             --keep-backups, and create it with --take-over"
+                .to_owned(),
+        ))
     }
 
     pub(crate) fn open_for_writing<'a>(&'a self, cancel: &'a AtomicBool) -> Result<Box<dyn Store + 'a>, BackupError> {
@@ -95,6 +125,16 @@ impl Repository {
         let key_line = self.key.as_ref().map(|key| format!("{KEY_LINE}{}", key.id())).unwrap_or_default();
         store.put(MARKER, format!("{pool}{key_line}\n").into_bytes())
     }
+}
+
+fn era_key(pool: Uid) -> String {
+    format!("eras/{pool}")
+}
+
+/// Hosts that write it at once may leave it empty. It is then written again.
+fn read_era(store: &dyn Store, pool: Uid) -> Result<u64, BackupError> {
+    let bytes = store.get(&era_key(pool))?.unwrap_or_default();
+    Ok(String::from_utf8_lossy(&bytes).trim().parse().unwrap_or_default())
 }
 
 /// A right that is missing shows now, and not in the first backup or, weeks later, in the first deletion.

@@ -67,18 +67,25 @@ pub struct Repository {
     location: Location,
     /// None if the location is only read, whichever pool it belongs to.
     pub(crate) pool: Option<Uid>,
+    pub(crate) era: u64,
     pub(crate) key: Option<Key>,
     pub(crate) suspects: SuspectChunks,
 }
 
 impl Repository {
     pub fn new(location: Location, pool: Uid) -> Self {
-        Self { location, pool: Some(pool), key: None, suspects: SuspectChunks::default() }
+        Self { location, pool: Some(pool), era: 0, key: None, suspects: SuspectChunks::default() }
     }
 
     /// A repository that writes nothing.
     pub fn read_only(location: Location, suspects: SuspectChunks) -> Self {
-        Self { location, pool: None, key: None, suspects }
+        Self { location, pool: None, era: 0, key: None, suspects }
+    }
+
+    /// See [`berth_model::storage::BackupAccess::era`].
+    #[must_use]
+    pub fn with_era(self, era: u64) -> Self {
+        Self { era, ..self }
     }
 
     #[must_use]

@@ -65,6 +65,9 @@ pub struct BackupAccess {
     pub access: PoolAccess,
     /// Data of the secret with the key of an encrypted pool.
     pub key: Option<UserData>,
+    /// Tells a restored cluster from its original, which has the same pools. It grows by more than one with each
+    /// restore, and otherwise only once in a billion changes.
+    pub era: u64,
 }
 
 /// How a host writes one disk of a backup.

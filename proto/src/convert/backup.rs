@@ -25,17 +25,17 @@ impl From<v1::BackupRetention> for Retention {
 }
 
 impl From<&BackupAccess> for v1::HostBackupAccess {
-    fn from(BackupAccess { access, key }: &BackupAccess) -> Self {
-        Self { access: access.name().into(), key: key.clone().map(|key| key.0) }
+    fn from(BackupAccess { access, key, era }: &BackupAccess) -> Self {
+        Self { access: access.name().into(), key: key.clone().map(|key| key.0), era: *era }
     }
 }
 
 impl TryFrom<v1::HostBackupAccess> for BackupAccess {
     type Error = ConvertError;
 
-    fn try_from(v1::HostBackupAccess { access, key }: v1::HostBackupAccess) -> Result<Self, ConvertError> {
+    fn try_from(v1::HostBackupAccess { access, key, era }: v1::HostBackupAccess) -> Result<Self, ConvertError> {
         let access = PoolAccess::from_name(&access).ok_or_else(|| ConvertError::new("access", "is unknown"))?;
-        Ok(Self { access, key: key.map(UserData) })
+        Ok(Self { access, key: key.map(UserData), era })
     }
 }
 

@@ -451,7 +451,7 @@ impl From<&PoolProbe> for v1::HostPoolProbe {
         });
         let secret = secret.as_ref().map(|data| data.0.clone());
         // A host of release 0.2 would claim the location, and write backups into it that are not encrypted.
-        let is_plain = *access == BackupAccess::default();
+        let is_plain = *access == BackupAccess { era: access.era, ..BackupAccess::default() };
         Self {
             pool: Some(pool.into()),
             may_initialise: *may_initialise && is_plain,

@@ -24,7 +24,7 @@ pub(crate) fn access_of_job(view: &Cluster, seal: &dyn Seal, job: &Job) -> Backu
 pub(crate) fn access_of_pool(view: &Cluster, seal: &dyn Seal, pool: &Name) -> Result<BackupAccess, Error> {
     let Some(backups) = view.pool(pool).map(|pool| &pool.backups) else { return Ok(BackupAccess::default()) };
     let key = backups.key.as_ref().map(|key| open(view, seal, key)).transpose()?;
-    Ok(BackupAccess { access: backups.access, key })
+    Ok(BackupAccess { access: backups.access, key, era: berth_state::restore::era(view) })
 }
 
 fn backup_pool_of<'a>(view: &'a Cluster, job: &'a Job) -> Option<&'a Name> {

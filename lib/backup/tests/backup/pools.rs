@@ -125,6 +125,21 @@ fn takeover_stops_the_former_owner() {
 }
 
 #[test]
+fn restored_cluster_stops_its_original() {
+    let ((dir, original), disk) = (directory(), Disk::new("4M", &["-P 1 0 1M"]));
+    original.clone().with_era(1).check_marker().unwrap();
+    disk.backup(&original, "a", None);
+    let (restored, server) = (original.clone().with_era(4), disk.serve(Access::ReadOnly { bitmap: None }).unwrap());
+    let control = Control { progress: &|_, _| restored.check_marker().unwrap(), ..CONTROL };
+    assert_fails(original.backup(id("b"), server.export(), None, None, control), "restored copy");
+    assert_fails(original.delete(id("a"), &RUNNING), "restored copy");
+    assert_fails(original.check_not_superseded(), "restored copy");
+    assert_eq!(restored.list(None).unwrap().0, [(id("a"), false)]);
+    repository_in(dir.path(), "again").take_over().unwrap();
+    assert_fails(restored.check_marker(), "taken it over");
+}
+
+#[test]
 fn only_complete_states_are_listed_and_kept() {
     let (dir, repository) = encrypted();
     for (time, index) in [(1, 0), (1, 1), (2, 0), (2, 1), (3, 0), (4, 0), (4, 1), (5, 0)] {

@@ -162,7 +162,7 @@ fn searches_and_listings_round_trip() {
 }
 
 fn encrypted() -> BackupAccess {
-    BackupAccess { access: PoolAccess::TakeOver, key: Some(UserData(vec![4])) }
+    BackupAccess { access: PoolAccess::TakeOver, key: Some(UserData(vec![4])), era: 5 }
 }
 
 #[test]
