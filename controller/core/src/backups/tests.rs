@@ -13,7 +13,8 @@ use berth_model::volume::DiskBus;
 use berth_model::{Bytes, Incarnation, Name, Uid};
 use berth_state::record::encode_saved_backup;
 use berth_state::restore::start_next_incarnation;
-use berth_state::storage::{SnapshotSource, StorageCommand, VolumeContent};
+use berth_state::storage::{BackupCommand, BackupRef, SnapshotSource, StorageCommand, VolumeContent};
+use berth_state::testing::migration::migrating_inventory;
 use berth_state::testing::storage::{create_snapshot, create_volume_in, daily_schedule, finish_job, put_schedule};
 use berth_state::testing::{World, create_project_command, delete_vm_command};
 use berth_state::{Body, Precondition};
@@ -237,6 +238,7 @@ fn restore_into_another_project_holds_the_backup() {
 
 fn world_with_schedule(schedule: BackupSchedule, hosts: &[u32]) -> World {
     let mut world = World::with_pools();
+    world.add_host(2, migrating_inventory());
     for (number, host) in (1..).zip(hosts) {
         world.add_running_vm(number, vm_spec(1, Bytes::mib(64)), *host);
     }
@@ -320,4 +322,14 @@ fn last_verified_backup_stays() {
         }
     }
     assert!(backups(&world)[0].facts.verified_at.is_some() && backups(&world).len() == 4);
+}
+
+#[test]
+fn verification_avoids_hosts_of_release_0_2() {
+    let (mut world, _) = world_with_backup();
+    let verify = Body::from(BackupCommand::Verify { job: fresh_uid(), backup: BackupRef::of(&backups(&world)[0]) });
+    assert!(world.apply_rejected(verify.clone()).to_string().contains("upgrade berth-hostd"));
+    let upgraded = world.add_host(2, migrating_inventory());
+    world.apply_ok(verify);
+    assert_eq!(world.cluster.running_jobs().next().unwrap().host, Some(upgraded));
 }

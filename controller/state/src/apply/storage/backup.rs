@@ -159,7 +159,7 @@ fn verify(
     let found = find(cluster, backup)?;
     let needs = found.disks.iter().map(|disk| (&disk.file.pool, Bytes(0))).collect();
     let job = Job {
-        host: Some(copy::choose_host(cluster, None, &needs)?),
+        host: Some(copy::choose_upgraded_host(cluster, &needs, "verify backups in this pool")?),
         snapshot: Some(backup.name.clone()),
         ..job::new(cluster, uid, &backup.project, JobAction::Verify, format!("verify backup {}", backup.name))
     };

@@ -158,6 +158,20 @@ pub(super) fn choose_host(
     hosts.iter().find_map(|host| check(host).ok()).map_or_else(|| check(first), Ok)
 }
 
+/// Like [`choose_host`], for a task that hosts of release 0.2 cannot read, and so never end.
+pub(super) fn choose_upgraded_host(
+    cluster: &Cluster,
+    needs: &BTreeMap<&Name, Bytes>,
+    task: &str,
+) -> Result<HostUid, Rejection> {
+    let best = choose_host(cluster, None, needs)?;
+    let hosts = cluster.hosts.get(&best).into_iter().chain(cluster.hosts.values());
+    hosts
+        .filter(|host| host.inventory.machines.has_hardware_support())
+        .find_map(|host| choose_host(cluster, Some(host.uid()), needs).ok())
+        .ok_or_else(|| refused(format!("no host can {task}; upgrade berth-hostd")))
+}
+
 /// In a block pool: the smallest free LUN that is large enough.
 fn allocate_device(
     cluster: &Cluster,

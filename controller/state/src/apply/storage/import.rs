@@ -70,15 +70,11 @@ fn check_refresh(cluster: &Cluster, name: &Name, request: &ImageImport) -> Resul
 /// Hosts of release 0.2 cannot read a task with the newer kinds of checksums.
 fn choose_host(cluster: &Cluster, request: &ImageImport, size: Bytes) -> Result<HostUid, Rejection> {
     let needs = BTreeMap::from([(&Pool::local().meta.name, size)]);
-    let best = copy::choose_host(cluster, None, &needs)?;
     if matches!(request.checksum, None | Some(Checksum::Sha256(_) | Checksum::Sha512(_))) {
-        return Ok(best);
+        copy::choose_host(cluster, None, &needs)
+    } else {
+        copy::choose_upgraded_host(cluster, &needs, "verify other checksums than SHA-256 and SHA-512")
     }
-    let hosts = cluster.hosts.get(&best).into_iter().chain(cluster.hosts.values());
-    hosts
-        .filter(|host| host.inventory.machines.has_hardware_support())
-        .find_map(|host| copy::choose_host(cluster, Some(host.uid()), &needs).ok())
-        .ok_or_else(|| refused("no host can verify this kind of checksum; upgrade berth-hostd, or give a SHA-256"))
 }
 
 /// Creates the image of an import that has succeeded, or gives a refreshed one its new file.

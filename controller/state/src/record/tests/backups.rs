@@ -84,6 +84,7 @@ fn backups_golden_bytes() {
     let batch = Batch { proposed_at: NOW, commands };
     assert!(batch.commands.iter().all(|command| command.body.required_cluster_version() == 3));
     world.apply_ok(put_schedule(daily_schedule()));
+    world.add_host(1, crate::testing::migration::migrating_inventory());
     world.apply_ok(BackupCommand::Verify { job: uid, backup: backup() }.into());
     let saved = SavedBackup { backup: snapshot, vm: Some(saved_vm()), volumes };
     let written = [
