@@ -27,6 +27,12 @@ impl Timestamp {
     pub const fn since(self, earlier: Self) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))
     }
+
+    /// In UTC.
+    pub(crate) const fn year_and_month(self) -> (u64, u64) {
+        let (year, month, _) = civil_from_days(self.0 / 86_400_000);
+        (year, month)
+    }
 }
 
 impl fmt::Display for Timestamp {

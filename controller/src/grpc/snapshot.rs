@@ -2,7 +2,7 @@
 
 use berth_control::Caller;
 use berth_control::admit::{self, CreateSnapshot, RestoreOptions, Target};
-use berth_control::backups::{BackupsByVm, VmBackups};
+use berth_control::backups::VmBackups;
 use berth_model::access::Right;
 use berth_model::storage::{Snapshot, SnapshotConsistency, SnapshotDisk};
 use berth_model::vm::Vm;
@@ -189,8 +189,8 @@ impl SnapshotService for Service {
             .vms_by_name(project.as_ref(), after.as_ref())
             .filter(|vm| with_vms.contains(&vm.meta.project) && with_backups.contains(&vm.meta.project));
         let (vms, next_page_token) = page::take(vms, request.page_size, |vm| page::token_of(&vm.meta));
-        let (backups, now) = (BackupsByVm::new(view, project.as_ref()), crate::environment::now());
-        let vms = vms.into_iter().map(|vm| vm_backups_to_wire(vm, backups.status(vm, now))).collect();
+        let now = crate::environment::now();
+        let vms = vms.into_iter().map(|vm| vm_backups_to_wire(vm, VmBackups::of(view, vm, now))).collect();
         Ok(Response::new(v1::ListVmBackupsResponse { vms, next_page_token, revision: view.revision.0 }))
     }
 

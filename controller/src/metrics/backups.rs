@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use berth_control::Control;
-use berth_control::backups::{BackupsByVm, schedules};
+use berth_control::backups::{VmBackups, schedules};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -21,8 +21,7 @@ impl Collector for BackupCollector {
             schedules(&view).map(|(pool, name, _)| ((&pool.meta.name, name), 0)).collect();
         let mut overdue = selected.clone();
         if !selected.is_empty() {
-            let backups = BackupsByVm::new(&view, None);
-            for (pool, name, is_overdue) in view.vms.values().flat_map(|vm| backups.status(vm, now).schedules) {
+            for (pool, name, is_overdue) in view.vms.values().flat_map(|vm| VmBackups::of(&view, vm, now).schedules) {
                 *selected.entry((pool, name)).or_default() += 1;
                 *overdue.entry((pool, name)).or_default() += u64::from(is_overdue);
             }

@@ -70,7 +70,7 @@ impl Retention {
         let day = |time: Timestamp| time.as_millis() / DAY;
         keep_newest_of_periods(&mut kept, times, self.daily, day);
         keep_newest_of_periods(&mut kept, times, self.weekly, |time| (day(time) + DAYS_SINCE_MONDAY) / 7);
-        keep_newest_of_periods(&mut kept, times, self.monthly, |time| time.to_string()[.."2026-01".len()].to_owned());
+        keep_newest_of_periods(&mut kept, times, self.monthly, Timestamp::year_and_month);
         kept
     }
 }

@@ -12,7 +12,7 @@ use berth_state::{Cluster, Rejection};
 pub(crate) use description::{Original, describe, written_by};
 pub(crate) use scan::{Next, Scan};
 pub(crate) use schedule::Scheduler;
-pub use status::{BackupsByVm, VmBackups, schedules};
+pub use status::{VmBackups, schedules};
 
 use crate::error::Error;
 use crate::ports::Seal;

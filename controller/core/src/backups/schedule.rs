@@ -12,7 +12,7 @@ use berth_state::storage::{BackupCommand, BackupRef, NewObject, SnapshotSource};
 use berth_state::{Body, Cluster};
 
 use super::hosts_of;
-use super::status::{BackupsByVm, due_time, is_made_by, schedules};
+use super::status::{due_time, is_made_by, made_by, schedules};
 
 /// Each attempt freezes the guest and may read all its disks.
 const RETRY_DELAY: Millis = Millis::seconds(900);
@@ -60,13 +60,12 @@ impl Scheduler {
             in_use: view.running_jobs().filter_map(|job| Some(view.snapshot_of_job(job)?.meta.uid)).collect(),
             commands: Vec::new(),
         };
-        let backups = BackupsByVm::new(view, None);
         for (pool, name, schedule) in schedules(view) {
             if pool.backups.is_being_read || hosts_of(view, pool).next().is_none() {
                 continue;
             }
             let vms = view.vms.values().filter(|vm| !vm.meta.is_deleting() && schedule.selects(&vm.meta));
-            let vms = vms.map(|vm| (&**vm, backups.made_by(vm, pool, name))).collect();
+            let vms = vms.map(|vm| (&**vm, made_by(view, vm, pool, name).collect())).collect();
             let selection = Selection { pool, name, schedule, vms };
             round.expire(&selection);
             round.back_up(&selection);
@@ -89,7 +88,7 @@ impl Round<'_> {
         };
         let mut waiting: Vec<_> = selection.vms.iter().filter(|(_, backups)| !is_served(backups)).collect();
         // If an interval is too short for all VMs, none is left out each time.
-        waiting.sort_by_key(|(_, backups)| backups.first().map(|backup| backup.meta.created_at));
+        waiting.sort_by_cached_key(|(_, backups)| backups.first().map(|backup| backup.meta.created_at));
         let mut free = self.free_slots(selection, Job::writes_backup);
         for (vm, _) in waiting {
             let Some(host) = vm.assignment.as_ref().and_then(|assignment| view.hosts.get(&assignment.host)) else {
@@ -128,7 +127,7 @@ impl Round<'_> {
                 && backup.facts.verified_at.is_none_or(|time| self.now.since(time) >= every)
         };
         let mut due: Vec<_> = selection.vms.iter().flat_map(|(_, backups)| backups).copied().filter(is_due).collect();
-        due.sort_by_key(|backup| (backup.facts.verified_at, std::cmp::Reverse(backup.meta.created_at)));
+        due.sort_by_cached_key(|backup| (backup.facts.verified_at, std::cmp::Reverse(backup.meta.created_at)));
         let mut free = self.free_slots(selection, |job| job.action == JobAction::Verify);
         for backup in due {
             if free > 0 && self.attempt(selection, backup.meta.uid) {

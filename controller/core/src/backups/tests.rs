@@ -20,7 +20,7 @@ use berth_state::testing::{World, create_project_command, delete_vm_command};
 use berth_state::{Body, Precondition};
 
 use super::description::decode;
-use super::{BackupsByVm, Next, Original, Scan, Scheduler, describe};
+use super::{Next, Original, Scan, Scheduler, VmBackups, describe};
 use crate::admit::{Restore, RestoreOptions, Target};
 use crate::error::Error;
 use crate::ports::Seal as _;
@@ -278,9 +278,8 @@ fn schedule_keeps_its_limits() {
 #[test]
 fn failing_backups_remove_nothing_and_become_overdue() {
     let (mut world, mut scheduler) = (world_with_schedule(daily_schedule(), &[1]), Scheduler::default());
-    let is_overdue = |world: &World| {
-        BackupsByVm::new(&world.cluster, None).status(world.current_vm(vm_uid(1)), world.now).schedules[0].2
-    };
+    let is_overdue =
+        |world: &World| VmBackups::of(&world.cluster, world.current_vm(vm_uid(1)), world.now).schedules[0].2;
     pass_day(&mut world);
     assert!(!is_overdue(&world));
     for _ in 0..5 {

@@ -14,7 +14,7 @@ use berth_model::storage::{
 };
 use berth_model::vm::Vm;
 use berth_model::volume::{IoLimits, Volume};
-use berth_model::{Bytes, HostUid, Name, Revision, Uid, VmUid, VolumeUid};
+use berth_model::{Bytes, HostUid, Name, Revision, Timestamp, Uid, VmUid, VolumeUid};
 use imbl::{OrdMap, OrdSet};
 
 pub use backup::{BackupCommand, BackupRef, Recreation, SavedBackup, SavedNetwork, SavedVm, SavedVolume};
@@ -52,17 +52,40 @@ pub(crate) struct StorageIndex {
     /// The running job that has locked a volume.
     job_by_volume: OrdMap<VolumeUid, Uid>,
     import_by_image: OrdMap<Name, Uid>,
+    /// Newest first; no list is empty.
+    backups_by_vm: OrdMap<VmUid, Arc<Vec<Arc<Snapshot>>>>,
     /// Hosts that have verified their copy.
     hosts_by_image: OrdMap<Sha256Digest, OrdSet<HostUid>>,
 }
 
 impl StorageIndex {
-    pub(crate) fn update_snapshot(&mut self, before: Option<&Snapshot>, after: Option<&Snapshot>) {
+    pub(crate) fn update_snapshot(&mut self, before: Option<&Snapshot>, after: Option<&Arc<Snapshot>>) {
+        self.update_backups_of_vm(before, after);
         for disk in before.iter().flat_map(|snapshot| &snapshot.disks) {
             self.book(disk.file.host, &disk.file.pool, disk.stored, u64::wrapping_sub);
         }
         for disk in after.iter().flat_map(|snapshot| &snapshot.disks) {
             self.book(disk.file.host, &disk.file.pool, disk.stored, u64::wrapping_add);
+        }
+    }
+
+    fn update_backups_of_vm(&mut self, before: Option<&Snapshot>, after: Option<&Arc<Snapshot>>) {
+        let vm_of = |snapshot: &Snapshot| snapshot.vm.as_ref().filter(|_| snapshot.is_backup()).map(|vm| vm.uid);
+        if let Some(backup) = before
+            && let Some(vm) = vm_of(backup)
+            && let Some(backups) = self.backups_by_vm.get_mut(&vm)
+        {
+            Arc::make_mut(backups).retain(|other| backup_order(other) != backup_order(backup));
+            if backups.is_empty() {
+                self.backups_by_vm.remove(&vm);
+            }
+        }
+        if let Some(backup) = after
+            && let Some(vm) = vm_of(backup)
+        {
+            let backups = Arc::make_mut(self.backups_by_vm.entry(vm).or_default());
+            let position = backups.partition_point(|other| backup_order(other) > backup_order(backup));
+            backups.insert(position, Arc::clone(backup));
         }
     }
 
@@ -102,6 +125,12 @@ impl StorageIndex {
             }
         }
     }
+}
+
+/// Greater for a newer backup, and different for any two.
+fn backup_order(backup: &Snapshot) -> (Timestamp, Option<Timestamp>, &Name, &Name) {
+    let due = backup.facts.schedule.as_ref().map(|(_, due)| *due);
+    (backup.meta.created_at, due, &backup.meta.project, &backup.meta.name)
 }
 
 impl Cluster {
@@ -234,6 +263,12 @@ impl Cluster {
         iter_by_name(&self.storage.snapshots, project, after)
     }
 
+    /// The backups of a whole VM, newest first.
+    pub fn backups_of_vm(&self, vm: VmUid) -> impl Iterator<Item = &Snapshot> {
+        let backups = self.storage.index.backups_by_vm.get(&vm);
+        backups.into_iter().flat_map(|backups| backups.iter().map(AsRef::as_ref))
+    }
+
     pub fn running_jobs(&self) -> impl Iterator<Item = &Arc<Job>> {
         self.storage.index.running_jobs.iter().filter_map(|uid| self.storage.jobs.get(uid))
     }
@@ -283,7 +318,7 @@ impl Cluster {
             Arc::new(snapshot)
         });
         let before = replace(&mut self.storage.snapshots, key, after.clone());
-        self.storage.index.update_snapshot(before.as_deref(), after.as_deref());
+        self.storage.index.update_snapshot(before.as_deref(), after.as_ref());
         changes.push(Change { revision, object: ObjectVersions::Snapshot { before, after } });
     }
 
