@@ -100,7 +100,7 @@ impl Repository {
         let marker = String::from_utf8_lossy(marker.trim_ascii());
         let (owner, key_id) = marker.split_once(KEY_LINE).map_or((&*marker, None), |(owner, id)| (owner, Some(id)));
         let problem = match (key_id, self.key.as_ref().map(Key::id)) {
-            (Some(_), None) => "the location is encrypted; give its key",
+            (Some(_), None) => "the location is encrypted; give its key with --key-secret or --key-file",
             (None, Some(_)) => "the location is not encrypted; give no key, or choose an empty location",
             (Some(needed), Some(given)) if needed != given => "wrong key: the location is encrypted with another one",
             _ => return Ok(Some(owner.trim().to_owned())),

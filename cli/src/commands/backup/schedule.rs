@@ -89,6 +89,9 @@ fn pool_for_new<'a>(pools: &'a [PoolView], schedule: &ScheduleName) -> Result<&'
     };
     let name = &schedule.name;
     match pools.iter().filter(|pool| takes_backups(pool) && is_meant(pool, schedule)).collect::<Vec<_>>()[..] {
+        [] if schedule.pool.is_none() => Err(Failure::failed("there is no pool that takes backups")
+            .code("BE-2002")
+            .hint("create one with 'berth pool create NAME --kind backup-directory --path DIR', or with --kind s3")),
         [] => Err(Failure::failed("there is no such pool that takes backups")
             .code("BE-2002")
             .hint("'berth pool list' shows the existing ones")),

@@ -13,6 +13,8 @@ use super::ByteAmount;
 
 const MINUTE: u64 = 60_000;
 const UNITS: [(&str, u64); 5] = [("d", 1440 * MINUTE), ("h", 60 * MINUTE), ("m", MINUTE), ("s", 1000), ("ms", 1)];
+/// Is read, but shown as days.
+const WEEK: (&str, u64) = ("w", 7 * 1440 * MINUTE);
 
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -149,7 +151,7 @@ impl FromStr for Interval {
     fn from_str(text: &str) -> Result<Self, String> {
         let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
         let unit = &text[digits.len()..];
-        let factor = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit) && unit != "M");
+        let factor = UNITS.iter().chain([&WEEK]).find(|(name, _)| name.eq_ignore_ascii_case(unit) && unit != "M");
         let millis = factor.and_then(|(_, factor)| digits.trim().parse::<u64>().ok()?.checked_mul(*factor));
         millis
             .filter(|millis| *millis > 0)
