@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::command::Command;
 use super::{amount, document, metadata, percent, span, take_whole, without_empty};
 use crate::pool::PoolSpecView;
+use crate::spec::{ByteAmount, ScheduleSpec};
 
 pub(super) fn import_image(request: &mut v1::ImportImageRequest) -> Option<Command> {
     if take(&mut request.refresh) {
@@ -140,6 +141,12 @@ pub(super) fn pool_manifest(request: &mut v1::CreatePoolRequest) -> Option<Value
 }
 
 pub(super) fn update_pool(request: &mut v1::UpdatePoolRequest) -> Option<Command> {
+    if let Some(schedule) = request.remove_schedules.pop() {
+        return Some(Command::new("backup schedule delete").word(schedule).text("pool", &mut request.name));
+    }
+    if let Some(schedule) = request.put_schedules.pop() {
+        return Some(create_schedule(schedule.into()).text("pool", &mut request.name));
+    }
     let command = Command::new("pool update")
         .word(take(&mut request.name))
         .each("overcommit", request.overcommit_percent.take().map(percent))
@@ -148,6 +155,26 @@ pub(super) fn update_pool(request: &mut v1::UpdatePoolRequest) -> Option<Command
         Some(lun) if lun.is_empty() => command.flag("no-witness", true),
         lun => command.each("witness", lun),
     })
+}
+
+fn create_schedule(spec: ScheduleSpec) -> Command {
+    let if_set = |count: u32| (count > 0).then_some(count);
+    Command::new("backup schedule create")
+        .word(spec.name)
+        .flag("all-vms", spec.selector.as_deref() == Some(""))
+        .flag("all-projects", spec.selector.is_some() && spec.project.is_none())
+        .text("selector", &mut spec.selector.unwrap_or_default())
+        .each("project", spec.project)
+        .flag("cluster-state", spec.cluster_state)
+        .option("every", spec.every)
+        .option("at", spec.at)
+        .each("keep-last", if_set(spec.keep_last))
+        .each("keep-daily", if_set(spec.keep_daily))
+        .each("keep-weekly", if_set(spec.keep_weekly))
+        .each("keep-monthly", if_set(spec.keep_monthly))
+        .each("verify-every", spec.verify_every)
+        .each("max-running", if_set(spec.max_running))
+        .each("bandwidth", spec.bandwidth.map(|ByteAmount(bytes)| amount(bytes.0)))
 }
 
 pub(super) fn create_class(request: &mut v1::CreateStorageClassRequest) -> Option<Command> {
