@@ -201,6 +201,16 @@ test("a restored snapshot has the old data", async () => {
   await type("cat /data/note", /Typed: A&b_1[^#]*#$/);
 });
 
+test("a snapshot becomes an image", async () => {
+  await visit(page, "/snapshots");
+  await button(page.getByRole("row", { name: /before.*Ready/ }), "Actions").click();
+  await page.getByRole("menuitem", { name: "Create an image from it" }).click();
+  await field(page.getByRole("dialog"), "Name").fill("base-1.0");
+  await confirm(page, "Create");
+  await page.getByRole("row", { name: /base-1\.0.*Ready/ }).waitFor();
+  await visit(page, `/vms/default/${VM}`);
+});
+
 test("the VM is deleted", async () => {
   await deleteShownVm(page, VM);
   await expect.poll(() => lab.berth("vm", "list", "-o", "json"), SLOW).not.toContain(VM);

@@ -8,8 +8,8 @@ import { Badge, Button, Card, Empty, Labels, LinkButton, Loaded, Notice, Page, P
 import { JobProgress } from "../activity/jobs";
 import { useOpener } from "../shared/Change";
 import { HostLink } from "../shared/Listing";
-import { DeleteImage, UploadImage } from "./dialogs";
-import { ImageBadge, isImporting, isUploading } from "./status";
+import { DeleteImage, RefreshImage, UploadImage } from "./dialogs";
+import { canRefresh, ImageBadge, isImporting, isUploading } from "./status";
 
 function Details({ image }: { image: Image }) {
   const { meta, spec, importJob } = image;
@@ -76,6 +76,7 @@ export default function ImagePage() {
         image && (
           <>
             {mayChange && <Button onClick={opener(DeleteImage, { image })}>{image.spec ? "Delete" : "Discard"}</Button>}
+            {mayChange && canRefresh(image) && <Button onClick={opener(RefreshImage, { image })}>Refresh</Button>}
             {mayChange && isUploading(image) && (
               <Button variant="primary" onClick={opener(UploadImage, { image })}>
                 Resume upload

@@ -2,11 +2,12 @@ import { useLocation } from "wouter";
 
 import { step, writeTo } from "@/api";
 import { type Image, ImageService } from "@/gen/berth/v1/image_pb";
+import type { Snapshot } from "@/gen/berth/v1/snapshot_pb";
 import { bytes, nameError } from "@/lib/format";
-import { FileField, FormDialog, Progress, Segmented, TextArea, TextField, useFields } from "@/ui";
+import { FileField, FormDialog, Progress, Segmented, SelectField, TextArea, TextField, useFields } from "@/ui";
 
 import { ChangeForm, type Closable, ConfirmChange } from "../shared/Change";
-import { LabelsField, NameField, SecretField } from "../shared/fields";
+import { LabelsField, named, NameField, SecretField } from "../shared/fields";
 import * as read from "../shared/read";
 import { startUpload, stopUpload, type Upload, useUploads } from "./uploads";
 
@@ -79,6 +80,7 @@ export function ImportImage({ onClose }: Closable) {
 
 export function UploadProgress({ upload }: { upload: Upload }) {
   const { doneBytes, totalBytes } = upload;
+  if (totalBytes === 0) return <Progress label={upload.step} />;
   return (
     <Progress label={upload.step} value={doneBytes / totalBytes} text={`${bytes(doneBytes)} of ${bytes(totalBytes)}`} />
   );
@@ -143,7 +145,7 @@ export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
         hint={
           image
             ? "Choose the same file again. Only what the host lacks is sent."
-            : "qcow2, raw, ISO, VMDK or VHD, also compressed with gzip, xz or zstd."
+            : "qcow2, raw, ISO, VMDK, VDI or VHD, also compressed or in a tar, OVA or zip archive."
         }
         onChange={(chosen) => {
           set("file", chosen);
@@ -161,6 +163,64 @@ export function UploadImage({ image, onClose }: Closable & { image?: Image }) {
       {!image && <LabelsField {...bind("labels")} />}
       {upload && <UploadProgress upload={upload} />}
     </FormDialog>
+  );
+}
+
+export function ImageFromSnapshot({ snapshot: { meta, disks }, onClose }: Closable & { snapshot: Snapshot }) {
+  const [, navigate] = useLocation();
+  const { values, bind } = useFields({ name: "", volume: disks[0]?.volume ?? "", labels: "" });
+  const upload = useUploads().find(({ name }) => name === values.name);
+  const request = read.attempt(() => ({
+    name: readName(values.name),
+    labels: read.labels(values.labels),
+    checksum: "",
+    file: { project: meta?.project ?? "", name: meta?.name ?? "", volume: values.volume },
+  }));
+  return (
+    <FormDialog
+      title={`Create an image from ${meta?.name}`}
+      submit="Create"
+      invalid={!request}
+      onSubmit={async () => {
+        await startUpload(read.need(request));
+        navigate("/images");
+      }}
+      onClose={onClose}
+    >
+      <p>
+        All projects can read the image, with any secrets on the disk. The data passes through this tab, so keep it
+        open.
+      </p>
+      <NameField {...bind("name")} error={imageNameError(values.name)} />
+      {disks.length > 1 && (
+        <SelectField label="Disk" options={named(disks.map(({ volume }) => volume))} {...bind("volume")} />
+      )}
+      <LabelsField {...bind("labels")} />
+      {upload && <UploadProgress upload={upload} />}
+    </FormDialog>
+  );
+}
+
+export function RefreshImage({ image: { meta, importJob }, onClose }: Closable & { image: Image }) {
+  const { values, bind } = useFields({ checksum: "" });
+  return (
+    <ChangeForm
+      title={`Refresh the image ${meta?.name}`}
+      submit="Refresh"
+      done={`Refreshing ${meta?.name}`}
+      method={ImageService.method.importImage}
+      request={() => ({ name: meta?.name ?? "", refresh: true, checksum: values.checksum.trim() })}
+      onClose={onClose}
+    >
+      <p>A host downloads it again. New disks get the new file, and existing ones keep theirs.</p>
+      <TextField
+        label="Checksum"
+        mono
+        placeholder={importJob?.imageImport?.expectedChecksum}
+        hint="Of the new file, or the URL of a checksum file. Empty keeps the earlier one."
+        {...bind("checksum")}
+      />
+    </ChangeForm>
   );
 }
 

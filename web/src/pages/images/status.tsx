@@ -10,6 +10,12 @@ export function isUploading(image: Image): boolean {
   return isImporting(image) && !!image.importJob?.imageImport?.source.startsWith("upload");
 }
 
+export function canRefresh(image: Image): boolean {
+  const source = image.importJob?.imageImport?.source;
+  const isPrivate = "berth.dev/private" in (image.meta?.labels ?? {});
+  return !!image.spec && !!source && !source.startsWith("upload") && !isImporting(image) && !isPrivate;
+}
+
 export function verifiedCopies({ copies }: Image): number {
   return copies.filter(({ found }) => found?.found.case === "verifiedVirtualSizeBytes").length;
 }
@@ -18,7 +24,7 @@ export function ImageBadge({ image }: { image: Image }) {
   if (isImporting(image))
     return (
       <Badge tone="info" busy>
-        Importing
+        {image.spec ? "Refreshing" : "Importing"}
       </Badge>
     );
   if (!image.spec) return <Badge tone="bad">Failed</Badge>;

@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 
-import { checksumOf, CHUNK_BYTES, sendFile } from "./transfer";
+import { checksumOf, CHUNK_BYTES, sendFile, sourceOf } from "./transfer";
 
 const content = Uint8Array.from({ length: 3 * CHUNK_BYTES + 5 }, (_, index) => index % 251);
 const file = new Blob([content]);
@@ -25,7 +25,7 @@ test("upload continues where the host says", async () => {
     received += breaks ? 7 : data.length;
     return Promise.resolve(breaks ? undefined : received);
   };
-  await sendFile(file, { send, stillWaits: () => Promise.resolve(true) }, signal, ignore);
+  await sendFile(sourceOf(file), { send, stillWaits: () => Promise.resolve(true) }, signal, ignore);
   expect(offsets).toEqual([CHUNK_BYTES, 2 * CHUNK_BYTES, 2 * CHUNK_BYTES + 7]);
   expect(received).toBe(content.length);
 });
@@ -33,6 +33,6 @@ test("upload continues where the host says", async () => {
 test("upload ends with its import", async () => {
   let calls = 0;
   const send = () => Promise.resolve(void (calls += 1));
-  await sendFile(file, { send, stillWaits: () => Promise.resolve(calls < 3) }, signal, ignore);
+  await sendFile(sourceOf(file), { send, stillWaits: () => Promise.resolve(calls < 3) }, signal, ignore);
   expect(calls).toBe(3);
 });

@@ -9,6 +9,16 @@ async function readChunk(file: Blob, offset: number): Promise<Uint8Array> {
   return new Uint8Array(await file.slice(offset, offset + CHUNK_BYTES).arrayBuffer());
 }
 
+export interface Source {
+  size: number;
+  /** At least one byte, and at most a chunk. */
+  read: (offset: number) => Promise<Uint8Array>;
+}
+
+export function sourceOf(file: Blob): Source {
+  return { size: file.size, read: (offset) => readChunk(file, offset) };
+}
+
 /** The browser's own SHA-256 needs the whole file in memory, and images are too large for that. */
 export async function checksumOf(file: Blob, signal: AbortSignal, report: (done: number) => void): Promise<string> {
   const hash = sha256.create();
@@ -29,7 +39,7 @@ export interface Receiver {
 
 /** Returns when the host has the whole file, or the import has ended. */
 export async function sendFile(
-  file: Blob,
+  file: Source,
   receiver: Receiver,
   signal: AbortSignal,
   report: (done: number) => void,
@@ -37,7 +47,7 @@ export async function sendFile(
   let offset: number | undefined;
   while (offset === undefined || offset < file.size) {
     signal.throwIfAborted();
-    offset = await receiver.send(offset ?? 0, offset === undefined ? new Uint8Array() : await readChunk(file, offset));
+    offset = await receiver.send(offset ?? 0, offset === undefined ? new Uint8Array() : await file.read(offset));
     if (offset !== undefined) report(offset);
     else if (!(await receiver.stillWaits())) return;
   }

@@ -5,11 +5,12 @@ import { JobPhase, JobService } from "@/gen/berth/v1/job_pb";
 import { createStore, useStore } from "@/lib/store";
 import { toast } from "@/ui";
 
-import { checksumOf, type Receiver, sendFile } from "./transfer";
+import { openSnapshotDisk, type SnapshotDisk } from "./snapshotDisk";
+import { checksumOf, type Receiver, sendFile, sourceOf } from "./transfer";
 
 export interface Upload {
   name: string;
-  step: "Computing the checksum" | "Uploading";
+  step: "Computing the checksum" | "Preparing the disk" | "Uploading";
   doneBytes: number;
   totalBytes: number;
   stop: () => void;
@@ -55,7 +56,7 @@ function receiverOf(job: string, signal: AbortSignal): Receiver {
 interface UploadRequest {
   name: string;
   labels: Record<string, string>;
-  file: File;
+  file: File | SnapshotDisk;
   /** Computed if it is empty. */
   checksum: string;
 }
@@ -66,8 +67,8 @@ export async function startUpload({ name, labels, file, checksum }: UploadReques
   const controller = new AbortController();
   const { signal } = controller;
   const others = () => uploads.get().filter((upload) => upload.name !== name);
-  const report = (step: Upload["step"]) => (doneBytes: number) => {
-    const upload = { name, step, doneBytes, totalBytes: file.size, stop: () => controller.abort() };
+  const report = (step: Upload["step"], totalBytes: number) => (doneBytes: number) => {
+    const upload = { name, step, doneBytes, totalBytes, stop: () => controller.abort() };
     uploads.set([...others(), upload].toSorted((a, b) => a.name.localeCompare(b.name)));
   };
   const running = new AbortController();
@@ -76,16 +77,24 @@ export async function startUpload({ name, labels, file, checksum }: UploadReques
     running.abort();
     uploads.set(others());
   };
+  const open = async () => {
+    if (!(file instanceof File)) {
+      report("Preparing the disk", 0)(0);
+      return openSnapshotDisk(file, AbortSignal.any([signal, running.signal]));
+    }
+    const reportChecksum = report("Computing the checksum", file.size);
+    reportChecksum(0);
+    return { source: sourceOf(file), checksum: checksum || (await checksumOf(file, signal, reportChecksum)) };
+  };
   try {
-    report("Computing the checksum")(0);
-    const sum = checksum || (await checksumOf(file, signal, report("Computing the checksum")));
+    const { source, checksum: sum } = await open();
     const { job } = await call(
       ImageService.method.importImage,
-      { name, labels, checksum: sum, uploadSizeBytes: BigInt(file.size) },
+      { name, labels, checksum: sum, uploadSizeBytes: BigInt(source.size) },
       { signal },
     );
-    report("Uploading")(0);
-    void sendFile(file, receiverOf(job?.meta?.uid ?? "", signal), signal, report("Uploading"))
+    report("Uploading", source.size)(0);
+    void sendFile(source, receiverOf(job?.meta?.uid ?? "", signal), signal, report("Uploading", source.size))
       .catch((error: unknown) => signal.aborted || toast.error(error))
       .finally(finish);
   } catch (error) {

@@ -7,6 +7,7 @@ import { Badge, Card, Empty, Grid, Loaded, Page, Properties, Stack, Table } from
 
 import { ActionsMenu, HostLink, textColumn } from "../shared/Listing";
 import { holdsBackups, kindOf, PoolBadge, SpaceMeter, usePoolActions } from "./pools";
+import { Schedules } from "./Schedules";
 
 function HostState({ host }: { host: PoolHost }) {
   if (host.ready) return <Badge tone="good">Ready</Badge>;
@@ -32,6 +33,8 @@ function Details({ pool }: { pool: StoragePool }) {
               spec?.devices.length && ["LUNs", spec.devices.join(", ")],
               spec?.witnessLun && ["Witness LUN", spec.witnessLun],
               spec?.secret && ["Keys", `Secret ${spec.secret}`],
+              holdsBackups(pool) && ["Encrypted", spec?.key ? `With the key in secret ${spec.key}` : "No"],
+              spec?.access === "read-only" && ["Access", "Read-only"],
               ["Shared", pool.shared ? "Yes, all its hosts see the same data" : "No, each host has its own"],
             ]}
           />
@@ -54,6 +57,7 @@ function Details({ pool }: { pool: StoragePool }) {
           </Stack>
         </Card>
       </Grid>
+      {holdsBackups(pool) && spec?.access !== "read-only" && <Schedules pool={pool} />}
       <Card flush title="Hosts">
         <Table<PoolHost>
           label="Hosts"

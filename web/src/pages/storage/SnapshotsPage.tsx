@@ -7,6 +7,7 @@ import { bytes, sentence } from "@/lib/format";
 import { Badge, Button, Empty, Page } from "@/ui";
 
 import { JobProgress } from "../activity/jobs";
+import { ImageFromSnapshot } from "../images/dialogs";
 import { useOpener } from "../shared/Change";
 import { Listing, nameColumn, numberColumn, textColumn, timeColumn, useProjectColumn, VmLink } from "../shared/Listing";
 import { announce, DeleteSnapshot, RestoreSnapshot } from "../vms/snapshotDialogs";
@@ -63,7 +64,7 @@ export default function SnapshotsPage() {
       title={title}
       subtitle={
         backup
-          ? "Incremental copies of disks in a backup pool."
+          ? "Incremental copies of disks in a backup pool. The page of the pool has its schedules."
           : "The data of disks at one moment, stored beside them."
       }
       actions={create}
@@ -115,6 +116,12 @@ export default function SnapshotsPage() {
               may("volume.create") && {
                 label: "Create a volume from it…",
                 onSelect: opener(CreateVolume, { snapshot }),
+              },
+            snapshot.ready &&
+              may("volume.use", "volume.create") &&
+              can("image.update", "") && {
+                label: "Create an image from it…",
+                onSelect: opener(ImageFromSnapshot, { snapshot }),
               },
             backup && may("volume.update") && { label: "Verify", onSelect: () => void verify(snapshot) },
             may("volume.delete") && { label: "Delete…", danger: true, onSelect: opener(DeleteSnapshot, { snapshot }) },

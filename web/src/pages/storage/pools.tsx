@@ -18,6 +18,12 @@ const KINDS = [
   { value: "s3", label: "Backups in S3", field: "URL of the bucket", example: "https://s3.example/bucket/prefix" },
 ];
 
+const ACCESS = [
+  { value: "", label: "There are none" },
+  { value: "read-only", label: "Only read them" },
+  { value: "take-over", label: "Take over, and lock it out" },
+];
+
 const isBackupKind = (kind: string | undefined) => kind === "s3" || kind === "backup-directory";
 const OVERCOMMIT_HINT = "The sizes of all disks together may be this many percent of the capacity.";
 
@@ -59,6 +65,8 @@ export function CreatePool({ onClose }: Closable) {
     region: "",
     secret: "",
     overcommit: "",
+    key: "",
+    access: "",
   });
   const kind = KINDS.find(({ value }) => value === values.kind);
   const [isBlock, isS3] = [values.kind === "block", values.kind === "s3"];
@@ -75,6 +83,7 @@ export function CreatePool({ onClose }: Closable) {
           kind: values.kind,
           ...(isBlock ? { devices: read.list(read.text(values.devices)) } : { location: read.text(values.location) }),
           ...(isS3 && { region: values.region.trim(), secret: read.text(values.secret) }),
+          ...(isBackupKind(values.kind) && { key: values.key, access: values.access }),
           ...(isThin && { overcommitPercent: read.optional(read.count, values.overcommit) ?? 0 }),
         },
       })}
@@ -106,6 +115,16 @@ export function CreatePool({ onClose }: Closable) {
         <FieldRow>
           <SecretField label="Secret with the keys" required {...bind("secret")} />
           <TextField label="Region" mono placeholder="us-east-1" {...bind("region")} />
+        </FieldRow>
+      )}
+      {isBackupKind(values.kind) && (
+        <FieldRow>
+          <SecretField
+            label="Encryption key"
+            hint="64 hexadecimal digits. Keep a copy outside the cluster."
+            {...bind("key")}
+          />
+          <SelectField label="Backups of another cluster" options={ACCESS} {...bind("access")} />
         </FieldRow>
       )}
       {isThin && (
