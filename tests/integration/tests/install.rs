@@ -78,9 +78,9 @@ const STORAGE_CHECKS: &str = r"
 { head -c 512 /dev/zero; head -c 8M /dev/urandom; } > disk.raw
 printf '\x55\xaa' | dd of=disk.raw bs=1 seek=510 conv=notrunc
 qemu-img convert -O vmdk disk.raw disk.vmdk
-gzip disk.vmdk
+tar -czf disk.tar.gz disk.vmdk
 wait_until sh -c 'berth pool show local --output json | grep fileSystem'
-berth image create disk --file disk.vmdk.gz
+berth image create disk --file disk.tar.gz
 berth pool create files --kind directory --path /srv/files
 berth pool create vault --kind backup-directory --path /srv/vault
 berth pool create thin --kind lvm-thin --thin-pool group/thin

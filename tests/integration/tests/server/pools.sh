@@ -28,6 +28,19 @@ berth volume create restored --from-backup saved --class thin
 expect 'volumes with a counter' 3 "$(head --quiet --lines 1 /dev/group/berth-* | grep -ac '^[0-9]')"
 expect 'percent of the pool in use' 0 "$(lvs --noheadings -o data_percent group/thin | tr -d ' ' | cut -d . -f 1)"
 
+step 'an encrypted backup on NFS'
+mkdir /mnt/nfs/backups
+head -c 32 /dev/urandom | sha256sum | cut -c 1-64 > pool.key
+berth secret create pool-key --file pool.key
+berth pool create safe --kind backup-directory --path /mnt/nfs/backups --key-secret pool-key
+berth backup create whole --vm db --pool safe
+berth backup verify whole
+berth backup extract /mnt/nfs/backups whole data.raw --volume data --key-file pool.key
+expect 'counters in the extracted disk' 1 "$(head --lines 1 data.raw | grep -ac '^[0-9]')"
+berth backup restore whole --volume data --name again --class thin
+expect 'volumes with a counter' 4 "$(head --quiet --lines 1 /dev/group/berth-* | grep -ac '^[0-9]')"
+guest_still_writes
+
 step 'a guest waits for storage that fails'
 volume=$(basename "$(readlink -f "$(virsh domblklist "$(domain_of db)" | awk '$1 == "vdc" { print $2 }')")")
 volume=$(cat "/sys/class/block/$volume/dm/name")
