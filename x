@@ -27,6 +27,10 @@ hosts     iproute2                    ip
 hosts     nftables                    nft
 hosts     faketime                    /usr/lib/*/faketime/libfaketimeMT.so.1
 hosts     util-linux                  unshare
+hosts     qemu-block-extra            /usr/lib/*/qemu/block-rbd.so
+tests     ceph-mon                    ceph-mon
+tests     ceph-mgr                    ceph-mgr
+tests     ceph-osd                    ceph-osd
 tests     btrfs-progs                 mkfs.btrfs
 tests     xfsprogs                    mkfs.xfs
 tests     libeatmydata1               /usr/lib/*/libeatmydata.so

@@ -254,6 +254,11 @@ impl Config {
         self.run_dir.join("keeper")
     }
 
+    /// Directory of the keys for Ceph, which the daemon shares with the keeper.
+    pub fn ceph_dir(&self) -> PathBuf {
+        self.run_dir.join("ceph")
+    }
+
     fn default_data_dir() -> PathBuf {
         "/var/lib/berth/hostd".into()
     }

@@ -95,7 +95,11 @@ fn keep(arguments: &Arguments) -> ExitCode {
     if let Err(error) = berth_hostsys::memory::lock_process() {
         tracing::warn!(%error, "cannot lock the keeper in memory; a slow disk may stall it, which resets the host");
     }
-    let options = berth_keeper::Options { dir: config.keeper_dir(), watchdog: config.keeper_watchdog };
+    let options = berth_keeper::Options {
+        dir: config.keeper_dir(),
+        ceph_dir: config.ceph_dir(),
+        watchdog: config.keeper_watchdog,
+    };
     match berth_keeper::run(options, || berth_telemetry::supervisor::notify_ready(Vec::new())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

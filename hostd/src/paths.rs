@@ -18,4 +18,6 @@ pub struct Paths {
     pub frozen_guests_dir: PathBuf,
     /// Directory that records what storage jobs are doing to guests.
     pub jobs_dir: PathBuf,
+    /// Directory of the keys and settings for Ceph.
+    pub ceph_dir: PathBuf,
 }

@@ -126,6 +126,7 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), Star
         tasks.spawn_endless("services for guests", service.run(stop));
     }
     tasks.spawn_endless("neighbours", neighbours::watch_neighbours(Arc::clone(&backend), handle.clone()));
+    tasks.spawn("clients of Ceph", storage::ceph::note_remaining_clients(Arc::clone(backend.storage())));
     tasks.spawn("disk faults", storage::disk_faults::watch(Arc::clone(backend.storage()), handle.clone()));
     let needed = needed_addresses::watch(backend.networks().clone(), handle.clone(), config.controllers.clone());
     tasks.spawn("needed addresses", needed);
@@ -213,6 +214,7 @@ fn create_dirs(config: &Config) -> Result<Paths, StartError> {
         vnc: config.run_dir.join("vnc"),
         frozen_guests_dir: config.run_dir.join("frozen"),
         jobs_dir: config.run_dir.join("jobs"),
+        ceph_dir: config.ceph_dir(),
     };
     create_dir(&config.data_dir, 0o700)?;
     create_dir(&config.images_dir, 0o755)?;

@@ -150,6 +150,18 @@ tests:
               runbook: docs/runbooks/BerthPoolNearlyFull.md
   - interval: 1m
     input_series:
+      - { series: 'berth_pool_health{instance="c1:7442",job="berth-controller",pool="lost"}', values: '3x10' }
+      - { series: 'berth_pool_health{instance="c1:7442",job="berth-controller",pool="warned"}', values: '1x10' }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: BerthPoolUnhealthy
+        exp_alerts:
+          - exp_labels: { severity: critical, pool: lost }
+            exp_annotations:
+              summary: 'Ceph of pool lost has an error or does not answer'
+              runbook: docs/runbooks/BerthPoolUnhealthy.md
+  - interval: 1m
+    input_series:
       - { series: 'up{instance="h1:7443",job="berth-hostd"}', values: '0x10' }
     alert_rule_test:
       - eval_time: 6m

@@ -107,6 +107,14 @@ groups:
         annotations:
           summary: 'Pool {{ $labels.pool }} is nearly full'
           runbook: docs/runbooks/BerthPoolNearlyFull.md
+      - alert: BerthPoolUnhealthy
+        expr: 'max by (pool) (berth_pool_health) >= 2'
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Ceph of pool {{ $labels.pool }} has an error or does not answer'
+          runbook: docs/runbooks/BerthPoolUnhealthy.md
       - alert: BerthVmDoesNotStart
         expr: 'max(berth_vm_longest_start_seconds) > 600'
         for: 10m

@@ -25,7 +25,7 @@ pub(crate) enum Args {
     VmStart(Options),
     /// Compare a guest's disk with a disk of one queue, by 4 KiB random reads and writes. Needs root
     Disk(Options),
-    /// Compare import, clone and first boot of an image with curl, qemu-img, cp and plain QEMU. Needs root
+    /// Compare import, clone and first boot of an image with curl, qemu-img, cp and plain QEMU; in Ceph with `-- --rbd`. Needs root
     Storage(Options),
     /// Compare encrypted backups and restores of a disk image with restic, which must be installed
     Backup(Options),
@@ -102,7 +102,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if is_real || matches!(args, Args::Storage(_) | Args::Migration(_)) {
         command.env("BERTH_IMAGE_TINY", image::ensure("tiny", false)?.to_json());
     }
-    if let Args::Disk(_) = args {
+    if let Args::Disk(_) | Args::Storage(_) = args {
         command.arg("--guest").arg(guest_program()?);
     }
     checkout::run(command.args(more))

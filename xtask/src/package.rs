@@ -61,7 +61,7 @@ pub(crate) fn build(programs: &Path, out: &Path, compress: bool) -> Result<Vec<P
         fs::create_dir_all(source.join(directory))?;
     }
     let packaging = checkout::root().join("packaging");
-    for directory in ["debian", "systemd"] {
+    for directory in ["ceph", "debian", "systemd"] {
         checkout::run(Command::new("cp").arg("-r").arg(packaging.join(directory)).arg(source.join(directory)))?;
     }
     for program in PROGRAMS {

@@ -245,6 +245,8 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
             Phase::integration_tests("killed daemon", "test(each_job_survives_daemon)"),
             Phase::integration_tests("killed leader", "test(each_job_survives_leader)"),
             Phase::integration_tests("killed converter", "test(each_job_survives_converter)"),
+Phase::integration_tests("failing Ceph", "test(/^storage::ceph::soak::/)"),
+Phase::integration_tests("kills with Ceph", "test(jobs_in_ceph_survive)"),
             Phase::tests("LVM, LUN and NFS", "binary_id(berth-hostd::storage) and test(/^metal::/)".into()),
             Phase::integration_tests("under systemd", "test(pools_and_imports_work_under_systemd)"),
         ],
@@ -321,6 +323,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
 fn failover_phases() -> Vec<Phase> {
     let tests = [
         ("frozen host", "frozen_host"),
+        ("woken host with Ceph", "woken_host"),
         ("lost controllers or pool", "host_keeps"),
         ("isolated host", "isolated_host"),
         ("restarts", "restarts"),

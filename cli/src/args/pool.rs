@@ -22,13 +22,13 @@ pub(crate) enum Verb {
         /// Name of the pool
         name: String,
     },
-    /// Change the overcommit or the witness of a pool, or add LUNs to it
+    /// Change the overcommit, witness or monitors of a pool, or add LUNs to it
     #[command(after_help = super::common::UPDATE_HELP)]
     Update {
         #[command(flatten)]
         object: ObjectArgs,
         /// Limit for the sizes of all disks together, relative to the capacity: 150%
-        #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit, required_unless_present_any = ["devices", "witness", "no_witness"])]
+        #[arg(long, value_name = "PERCENT", value_parser = parse_overcommit, required_unless_present_any = ["devices", "witness", "no_witness", "monitors"])]
         overcommit: Option<u32>,
         /// LUN to add, by its name in /dev/disk/by-id; may be repeated. Volumes overwrite its data
         #[arg(long = "device", value_name = "ID")]
@@ -40,6 +40,9 @@ pub(crate) enum Verb {
         /// Let volumes use the witness LUN again
         #[arg(long, conflicts_with = "witness")]
         no_witness: bool,
+        /// For rbd: a monitor of Ceph; may be repeated, and replaces all earlier ones
+        #[arg(long = "monitor", value_name = "HOST[:PORT]")]
+        monitors: Vec<String>,
     },
     /// Delete a pool that no volume, snapshot or storage class uses
     #[command(alias = "rm")]
@@ -76,10 +79,19 @@ pub(crate) struct Create {
     /// For block: the one of its LUNs, at least 64MiB, by which failover sees which hosts live; it holds no volume
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) witness: Option<String>,
+    /// For rbd: name of the pool in Ceph
+    #[arg(long, value_name = "NAME")]
+    pub(crate) ceph_pool: Option<String>,
+    /// For rbd: a monitor of Ceph, or a list of them; may be repeated
+    #[arg(long = "monitor", value_name = "HOST[:PORT]")]
+    pub(crate) monitors: Vec<String>,
+    /// For rbd: user in Ceph [default: berth]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) ceph_user: Option<String>,
     /// For s3: address of the bucket, perhaps followed by a prefix
     #[arg(long)]
     pub(crate) url: Option<String>,
-    /// For s3: secret with the access key and the secret key, as NAME or PROJECT/NAME
+    /// For s3 and rbd: secret with the keys or the keyring, as NAME or PROJECT/NAME
     #[arg(long, value_name = "NAME")]
     pub(crate) secret: Option<String>,
     /// For s3: region of the bucket [default: us-east-1]

@@ -44,9 +44,9 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
             let pool = get(&mut session, &name).await?;
             session.print(&pool, |style| render::pool::show(&pool, style))?;
         }
-        Verb::Update { object, overcommit, devices, witness, no_witness } => {
+        Verb::Update { object, overcommit, devices, witness, no_witness, monitors } => {
             let witness_lun = witness.or_else(|| no_witness.then(String::new));
-            if witness_lun.is_some() {
+            if witness_lun.is_some() || !monitors.is_empty() {
                 migration::require_support(&mut session).await?;
             }
             let (write, kind) = object_write(&object, check_command(&object.name));
@@ -55,6 +55,7 @@ pub(super) async fn run(mut session: Session<'_>, verb: Verb) -> Result<ExitStat
                 name: object.name,
                 overcommit_percent: overcommit,
                 add_devices: devices,
+                monitors,
                 witness_lun,
                 ..Default::default()
             };
@@ -100,6 +101,9 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         path,
         thin_pool,
         devices,
+        ceph_pool,
+        monitors,
+        ceph_user,
         witness,
         url,
         secret,
@@ -121,6 +125,9 @@ async fn create(session: &mut Session<'_>, args: Create) -> Result<(), Failure> 
         path,
         thin_pool,
         devices,
+        ceph_pool,
+        monitors,
+        ceph_user,
         url,
         region,
         secret,

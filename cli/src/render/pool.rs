@@ -49,6 +49,9 @@ pub(crate) fn show(pool: &PoolView, style: Style) -> String {
         ("Kind", spec.kind.clone()),
         ("Location", location(spec)),
     ];
+    rows.extend((!spec.monitors.is_empty()).then(|| ("Monitors", spec.monitors.join(", "))));
+    rows.extend(spec.ceph_user.as_ref().map(|user| ("User", format!("client.{user}"))));
+    rows.extend((!status.health.is_empty()).then(|| ("Health", single_line(&status.health))));
     rows.extend(spec.region.clone().map(|region| ("Region", region)));
     rows.extend(spec.secret.clone().map(|secret| ("Secret", secret)));
     rows.extend(spec.key.as_ref().map(|key| ("Encrypted", format!("with the key in secret {key}"))));

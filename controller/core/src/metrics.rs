@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use berth_model::host::Liveness;
-use berth_model::storage::Pool;
+use berth_model::storage::{Pool, PoolKind};
 use berth_model::vm::VmPhase;
 use berth_model::{Millis, Name, Timestamp};
 use berth_state::Cluster;
@@ -34,6 +34,8 @@ pub struct ClusterMetrics {
     pub longest_start: Millis,
     /// Used space of each pool on the host where it is fullest; 0 if no host knows its size.
     pub pool_used_percent: BTreeMap<Name, u64>,
+    /// Of each pool in Ceph: 0 healthy, 1 warning, 2 error, 3 no host reaches it.
+    pub pool_health: BTreeMap<Name, u64>,
 }
 
 const PHASES: [VmPhase; 10] = [
@@ -63,6 +65,10 @@ impl ClusterMetrics {
             longest_wait: Millis::default(),
             longest_start: Millis::default(),
             pool_used_percent: view.pools().map(|pool| (pool.meta.name.clone(), used_percent(view, pool))).collect(),
+            pool_health: view
+                .pools()
+                .filter_map(|pool| Some((pool.meta.name.clone(), health_level(view, pool)?)))
+                .collect(),
         };
         for vm in view.vms.values() {
             let phase = status::phase_of(view, vm);
@@ -87,6 +93,15 @@ impl ClusterMetrics {
         }
         metrics
     }
+}
+
+fn health_level(view: &Cluster, pool: &Pool) -> Option<u64> {
+    matches!(pool.spec.kind, PoolKind::Rbd(_)).then(|| match view.pool_health(pool) {
+        Some(health) if health.starts_with("HEALTH_OK") => 0,
+        Some(health) if health.starts_with("HEALTH_WARN") => 1,
+        Some(_) => 2,
+        None => 3,
+    })
 }
 
 fn used_percent(view: &Cluster, pool: &Pool) -> u64 {

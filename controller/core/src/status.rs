@@ -3,7 +3,7 @@
 
 use berth_model::host::{Host, Liveness};
 use berth_model::mobility::{Migration, MigrationState};
-use berth_model::storage::{CopyMethod, JobAction, Provenance};
+use berth_model::storage::{CopyMethod, JobAction, PoolKind, Provenance};
 use berth_model::vm::{
     Accelerator, AddressSource, Assignment, DetachingDevice, DeviceKey, DomainState, GuestAddress, NotStartedReason,
     Observed, RunEnd, RunHistory, RunStrategy, SeenAddress, StopReason, Vm, VmPhase, VmStatus, should_start,
@@ -381,6 +381,9 @@ pub fn volume_provenance(view: &Cluster, volume: &Volume) -> Option<Provenance> 
         None => (CopyMethod::Blank, "it was created empty".into()),
         Some(image) if kind.has_overlays() => {
             (CopyMethod::Overlay, format!("it stores only what differs from image {}", image.name))
+        }
+        Some(image) if matches!(kind, PoolKind::Rbd(_)) => {
+            (CopyMethod::Reflink, format!("it is a clone of image {} in Ceph", image.name))
         }
         Some(_) => (CopyMethod::FullCopy, format!("a pool of the kind {} has no overlays", kind.name())),
     };

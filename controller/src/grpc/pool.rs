@@ -5,7 +5,7 @@ use berth_control::storage::{UsableClass, usable_classes};
 use berth_control::{Answer, Error, ErrorKind};
 use berth_model::access::Right;
 use berth_model::host::{Host, Liveness};
-use berth_model::storage::{BackupSchedule, Pool, PoolKind, PoolOnHost, StorageClassSpec};
+use berth_model::storage::{BackupSchedule, Pool, PoolKind, PoolOnHost, RbdPool, StorageClassSpec};
 use berth_model::volume::IoLimits;
 use berth_model::{Bytes, Meta, Millis, Name};
 use berth_proto::v1;
@@ -23,6 +23,7 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
     let mut spec = v1::StoragePoolSpec {
         kind: kind.name().into(),
         overcommit_percent: pool.spec.overcommit_percent,
+        secret: kind.secret().map(|secret| format!("{}/{}", secret.project, secret.name)).unwrap_or_default(),
         witness_lun: pool.witness_lun.clone().unwrap_or_default(),
         access: pool.backups.access.name().into(),
         key: pool.backups.key.as_ref().map(|key| format!("{}/{}", key.project, key.name)).unwrap_or_default(),
@@ -36,8 +37,9 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
         }
         PoolKind::LvmThin { volume_group, thin_pool } => spec.location = format!("{volume_group}/{thin_pool}"),
         PoolKind::Block { devices } => spec.devices = devices,
-        PoolKind::S3 { url, region, secret } => {
-            (spec.location, spec.region, spec.secret) = (url, region, format!("{}/{}", secret.project, secret.name));
+        PoolKind::S3 { url, region, secret: _ } => (spec.location, spec.region) = (url, region),
+        PoolKind::Rbd(RbdPool { monitors, pool, user, secret: _ }) => {
+            (spec.location, spec.monitors, spec.user) = (pool, monitors, user);
         }
     }
     let mut hosts: Vec<_> = view.hosts.values().map(|host| host_to_wire(view, pool, host)).collect();
@@ -57,6 +59,7 @@ pub(super) fn to_wire(view: &Cluster, pool: &Pool) -> v1::StoragePool {
         ready_hosts,
         space,
         hosts,
+        health: view.pool_health(pool).unwrap_or_default().into(),
         being_read: pool.backups.is_being_read,
         state_saved_at_ms: pool
             .backups
@@ -179,10 +182,22 @@ impl PoolService for Service {
             access,
             key,
             schedules,
+            monitors,
+            user,
         } = request.spec.ok_or_else(|| error::missing("spec"))?;
         let backups =
             BackupPoolRequest { access, key, schedules: schedules.into_iter().map(schedule_request).collect() };
-        let request = CreatePool { name: request.name, kind, location, devices, region, secret, overcommit_percent };
+        let request = CreatePool {
+            name: request.name,
+            kind,
+            location,
+            devices,
+            region,
+            secret,
+            monitors,
+            user,
+            overcommit_percent,
+        };
         let done = self
             .0
             .cluster_handle
@@ -220,18 +235,17 @@ impl PoolService for Service {
     async fn update_pool(&self, request: Request<v1::UpdatePoolRequest>) -> Result<Response<v1::PoolAnswer>, Status> {
         let (caller, id, request) = caller::parse_write_request("UpdatePool", request)?;
         let target = caller::target(request.write.as_ref(), "", &request.name);
+        let changes = admit::PoolChanges {
+            overcommit_percent: request.overcommit_percent,
+            add_devices: &request.add_devices,
+            witness_lun: request.witness_lun.as_deref(),
+            monitors: &request.monitors,
+        };
         let put = request.put_schedules.into_iter().map(schedule_request).collect();
         let done = self
             .0
             .cluster_handle
-            .update_pool(
-                &caller,
-                &target,
-                request.overcommit_percent,
-                &request.add_devices,
-                request.witness_lun.as_deref(),
-                &ScheduleChanges { put, remove: request.remove_schedules },
-            )
+            .update_pool(&caller, &target, changes, &ScheduleChanges { put, remove: request.remove_schedules })
             .await
             .map_err(error::status)?;
         Ok(pool_answer(&done, &request.name, id))

@@ -158,6 +158,7 @@ async fn metric_names_match_list() {
     for metric in ["raft_peer_lag_entries gauge", "raft_peer_silent_milliseconds gauge"] {
         names = names.replace(metric, &format!("{metric} peer"));
     }
+    names = names.replace("pool_health gauge", "pool_health gauge pool");
     // Nor do the labels of migrations, drains, backups and guest clusters.
     let with_labels =
         [busy_metrics(), backup_metrics(), guest_cluster_metrics().await].map(|metrics| metrics.describe_metrics());

@@ -16,6 +16,7 @@ use berth_host::clock::BootTime;
 use berth_host::keeper::{Keeper, KeeperAction};
 use berth_model::Millis;
 use berth_model::failover::{FailoverTimes, KeeperStatus, Slot};
+use berth_rbd::Connections;
 use nix::sys::signal::{SigSet, Signal};
 
 use crate::protocol::{FromKeeper, ToKeeper, encode_line, socket_path};
@@ -36,6 +37,8 @@ const EVENT_QUEUE_LENGTH: usize = 64;
 pub struct Options {
     /// For socket and state. It must be in memory, so that it ends with the boot.
     pub dir: PathBuf,
+    /// Where the daemon keeps the keys for Ceph.
+    pub ceph_dir: PathBuf,
     pub watchdog: PathBuf,
 }
 
@@ -67,6 +70,7 @@ struct Process {
     /// As it is in `state_file`.
     stored: Keeper,
     state_file: PathBuf,
+    ceph_dir: PathBuf,
     watchdog: Watchdog,
     /// Why the watchdog has failed at the last attempt, and when that was.
     watchdog_problem: Option<(String, BootTime)>,
@@ -80,7 +84,7 @@ struct Process {
 /// Runs until SIGTERM or SIGINT. Must be called before the process has other threads. `ready` is called when the daemon
 /// can connect.
 pub fn run(options: Options, ready: impl FnOnce()) -> io::Result<()> {
-    let Options { dir, watchdog } = options;
+    let Options { dir, ceph_dir, watchdog } = options;
     // QEMU must be able to enter the directories above.
     DirBuilder::new().recursive(true).mode(0o711).create(dir.parent().unwrap_or(&dir))?;
     DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
@@ -106,6 +110,7 @@ pub fn run(options: Options, ready: impl FnOnce()) -> io::Result<()> {
         stored: keeper.clone(),
         keeper,
         state_file,
+        ceph_dir,
         watchdog: Watchdog::new(watchdog),
         watchdog_problem: None,
         is_fed: false,
@@ -254,7 +259,9 @@ impl Process {
         let interval = FailoverTimes { lease: order.lease }.count_interval();
         self.counters.retain(|slot, _| order.slots.contains(slot));
         for slot in &order.slots {
-            let start = || start_counter(slot.clone(), interval, self.events.clone(), now);
+            let start = || {
+                start_counter(slot.clone(), Connections::new(self.ceph_dir.clone()), interval, self.events.clone(), now)
+            };
             self.counters.entry(slot.clone()).or_insert_with(start).interval.store(interval.0, Ordering::Relaxed);
         }
     }
@@ -307,14 +314,20 @@ impl Process {
     }
 }
 
-fn start_counter(slot: Slot, interval: Millis, events: SyncSender<Event>, started_at: BootTime) -> Counter {
+fn start_counter(
+    slot: Slot,
+    ceph: Connections,
+    interval: Millis,
+    events: SyncSender<Event>,
+    started_at: BootTime,
+) -> Counter {
     let interval = Arc::new(AtomicU64::new(interval.0));
     let shared = Arc::downgrade(&interval);
     thread::spawn(move || {
         while let Some(interval) = shared.upgrade().map(|interval| Millis(interval.load(Ordering::Relaxed))) {
             let began_at = now();
             // The clock gives a value that no earlier keeper of this boot has used.
-            let is_revoked = slots::count(&slot, began_at.as_millis());
+            let is_revoked = slots::count(&slot, began_at.as_millis(), &ceph);
             if events.send(Event::Counted { slot: slot.clone(), began_at, is_revoked }).is_err() {
                 return;
             }

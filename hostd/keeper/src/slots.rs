@@ -7,8 +7,10 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use berth_model::failover::{Slot, WitnessCall, WitnessPlace};
+use berth_rbd::{Connection, Connections};
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{Mode, fstatat};
 
@@ -18,32 +20,46 @@ enum Part {
     Revocation,
 }
 
+enum Store {
+    /// With all slots of its pool.
+    File(File),
+    /// With one slot.
+    Object { connection: Arc<Connection>, name: String },
+}
+
 /// Direct I/O needs an aligned buffer.
 #[repr(align(4096))]
 struct Block([u8; Slot::BLOCK_SIZE]);
 
 /// Raises the counter to `value`, which it has never had and is not 0. Returns whether the slot was revoked afterwards.
-pub fn count(slot: &Slot, value: u64) -> io::Result<bool> {
-    let file = open(&slot.place)?;
-    write(&file, slot, Part::Counter, value)?;
-    Ok(read(&file, slot, Part::Revocation)? != 0)
+pub fn count(slot: &Slot, value: u64, ceph: &Connections) -> io::Result<bool> {
+    let store = open(slot, ceph)?;
+    write(&store, slot, Part::Counter, value)?;
+    Ok(read(&store, slot, Part::Revocation)? != 0)
 }
 
 /// Returns the value of the counter; 0 if it was never raised.
-pub fn witness(WitnessCall { slot, revokes }: &WitnessCall) -> io::Result<u64> {
-    let file = open(&slot.place)?;
+pub fn witness(WitnessCall { slot, revokes }: &WitnessCall, ceph: &Connections) -> io::Result<u64> {
+    let store = open(slot, ceph)?;
     if *revokes {
-        write(&file, slot, Part::Revocation, 1)?;
+        write(&store, slot, Part::Revocation, 1)?;
     }
-    read(&file, slot, Part::Counter)
+    read(&store, slot, Part::Counter)
 }
 
 /// Opened for each use, so that a pool that was mounted again is found again.
-fn open(place: &WitnessPlace) -> io::Result<File> {
+fn open(slot: &Slot, ceph: &Connections) -> io::Result<Store> {
     let flags = OFlag::O_RDWR | OFlag::O_DIRECT | OFlag::O_DSYNC | OFlag::O_CLOEXEC;
-    match place {
+    match &slot.place {
+        WitnessPlace::Ceph { pool } => {
+            let (connection, marker) = (ceph.get(*pool).map_err(io::Error::other)?, format!("berth-pool-{pool}"));
+            if connection.read(&marker, 0, 1).map_err(io::Error::other)?.is_none() {
+                return Err(io::Error::other(format!("the Ceph pool has no marker {marker}")));
+            }
+            Ok(Store::Object { connection, name: format!("berth-witness-{pool}-{}", slot.index) })
+        }
         WitnessPlace::Lun { device } => {
-            Ok(nix::fcntl::open(&Path::new("/dev/disk/by-id").join(device), flags, Mode::empty())?.into())
+            Ok(Store::File(nix::fcntl::open(&Path::new("/dev/disk/by-id").join(device), flags, Mode::empty())?.into()))
         }
         WitnessPlace::Directory { path, pool } => {
             // A slot in an empty mount point would give a lease that nobody can revoke. Both files are looked up in the
@@ -53,7 +69,7 @@ fn open(place: &WitnessPlace) -> io::Result<File> {
             fstatat(&dir, marker.as_str(), AtFlags::empty())
                 .map_err(|error| io::Error::other(format!("{path} has no marker {marker}: {}", error.desc())))?;
             let (flags, mode) = (flags | OFlag::O_CREAT | OFlag::O_NOFOLLOW, Mode::S_IRUSR | Mode::S_IWUSR);
-            Ok(openat(&dir, format!(".berth-witness-{pool}").as_str(), flags, mode)?.into())
+            Ok(Store::File(openat(&dir, format!(".berth-witness-{pool}").as_str(), flags, mode)?.into()))
         }
     }
 }
@@ -67,21 +83,42 @@ impl Part {
         [*name, slot.id.0.to_le_bytes()].concat()
     }
 
+    /// The revocation comes first, so that it does not enlarge the object, which a full pool would refuse.
+    const fn offset_in_object(self) -> u64 {
+        match self {
+            Self::Revocation => 0,
+            Self::Counter => Slot::BLOCK_SIZE as u64,
+        }
+    }
+
     fn offset(self, slot: &Slot) -> u64 {
         (2 * u64::from(slot.index) + self as u64) * Slot::BLOCK_SIZE as u64
     }
 }
 
-fn write(file: &File, slot: &Slot, part: Part, value: u64) -> io::Result<()> {
+fn write(store: &Store, slot: &Slot, part: Part, value: u64) -> io::Result<()> {
     let (mut block, content) = (Block([0; Slot::BLOCK_SIZE]), [part.header(slot), value.to_le_bytes().into()].concat());
     block.0[..content.len()].copy_from_slice(&content);
-    file.write_all_at(&block.0, part.offset(slot))
+    match store {
+        Store::File(file) => file.write_all_at(&block.0, part.offset(slot)),
+        Store::Object { connection, name } => {
+            connection.write_at(name, part.offset_in_object(), &block.0).map_err(io::Error::other)
+        }
+    }
 }
 
-fn read(file: &File, slot: &Slot, part: Part) -> io::Result<u64> {
+fn read(store: &Store, slot: &Slot, part: Part) -> io::Result<u64> {
     let mut block = Block([0; Slot::BLOCK_SIZE]);
     // The file ends after the last block that anybody has written.
-    let length = file.read_at(&mut block.0, part.offset(slot))?;
+    let length = match store {
+        Store::File(file) => file.read_at(&mut block.0, part.offset(slot))?,
+        Store::Object { connection, name } => {
+            let data = connection.read(name, part.offset_in_object(), Slot::BLOCK_SIZE).map_err(io::Error::other)?;
+            let data = data.unwrap_or_default();
+            block.0[..data.len()].copy_from_slice(&data);
+            data.len()
+        }
+    };
     if length != 0 && length != Slot::BLOCK_SIZE {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
@@ -95,6 +132,14 @@ mod tests {
 
     use super::*;
 
+    fn no_ceph() -> Connections {
+        Connections::new("/nonexistent".into())
+    }
+
+    fn count(slot: &Slot, value: u64) -> io::Result<bool> {
+        super::count(slot, value, &no_ceph())
+    }
+
     fn slot_in(dir: &Path, index: u32, id: u64) -> Slot {
         let place = WitnessPlace::Directory { path: dir.to_str().unwrap().into(), pool: "p".parse().unwrap() };
         Slot { pool: "shared".parse().unwrap(), place, index, id: Revision(id) }
@@ -105,7 +150,7 @@ mod tests {
         let dir = tempfile::tempdir_in("/var/tmp").unwrap();
         std::fs::write(dir.path().join(".berth-pool-p"), "").unwrap();
         let [slot, neighbour, successor] = [(5, 1), (6, 1), (5, 2)].map(|(index, id)| slot_in(dir.path(), index, id));
-        let read = |slot: &Slot, revokes| witness(&WitnessCall { slot: slot.clone(), revokes }).unwrap();
+        let read = |slot: &Slot, revokes| witness(&WitnessCall { slot: slot.clone(), revokes }, &no_ceph()).unwrap();
         assert_eq!(read(&slot, false), 0);
         assert!(!count(&slot, 41).unwrap());
         assert_eq!(read(&slot, true), 41);

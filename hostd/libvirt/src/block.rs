@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use virt::domain::Domain;
 use virt_sys as sys;
 
+use crate::ceph::CephSource;
 use crate::execute::{LibvirtBackend, find_domain, is_running};
 use crate::ffi::block as ffi;
 use crate::inspect::{DomainAccessError, Qmp, array_items};
@@ -177,9 +178,11 @@ pub(crate) fn read_disks(domain: &Domain) -> Result<Vec<LiveDisk>, DomainAccessE
 }
 
 fn parse_disk(disk: Node<'_, '_>) -> Option<LiveDisk> {
-    let path_of = |node: Node<'_, '_>| {
-        let source = child(node, "source")?;
-        source.attribute("file").or_else(|| source.attribute("dev")).map(PathBuf::from)
+    let path_of = |node: Node<'_, '_>| disk::source_path(node).map(PathBuf::from);
+    let kind = match disk.attribute("type") {
+        Some("block") => DiskKind::RawDevice,
+        Some("network") => DiskKind::Rbd(Box::new(CephSource::of_disk(disk)?)),
+        _ => DiskKind::Qcow2File,
     };
     let mirror = child(disk, "mirror");
     let alias = child(disk, "alias").and_then(|alias| alias.attribute("name"));
@@ -188,7 +191,7 @@ fn parse_disk(disk: Node<'_, '_>) -> Option<LiveDisk> {
         name: child(disk, "target")?.attribute("dev")?.into(),
         volume: crate::xml::disk::uid_of(alias, serial).and_then(|uid| uid.parse().ok()),
         path: path_of(disk)?,
-        kind: if disk.attribute("type") == Some("block") { DiskKind::RawDevice } else { DiskKind::Qcow2File },
+        kind,
         image: child(disk, "backingStore").and_then(path_of),
         is_read_only: child(disk, "readonly").is_some(),
         mirror: mirror.and_then(path_of),

@@ -324,11 +324,13 @@ pub(crate) fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// The path in QEMU's name of a disk, which is a JSON text if only a part of a device is used.
+/// The path in QEMU's name of a disk, which is a JSON text in Ceph, and if only a part of a device is used.
 fn plain_file_name(name: &str) -> String {
     let options: Option<Value> = name.strip_prefix("json:").and_then(|text| serde_json::from_str(text).ok());
     let mut layers = std::iter::successors(options.as_ref(), |layer| layer.get("file"));
-    layers.find_map(|layer| layer["filename"].as_str()).unwrap_or(name).to_owned()
+    let in_ceph = |layer: &Value| Some(format!("{}/{}", layer["pool"].as_str()?, layer["image"].as_str()?));
+    let path = layers.find_map(|layer| in_ceph(layer).or_else(|| layer["filename"].as_str().map(str::to_owned)));
+    path.unwrap_or_else(|| name.to_owned())
 }
 
 fn as_u32(value: &Value) -> Option<u32> {

@@ -11,6 +11,7 @@
 pub mod backup;
 pub mod block;
 pub mod capabilities;
+mod ceph;
 mod connection;
 mod element;
 pub mod events;
@@ -32,6 +33,7 @@ pub mod verify;
 pub mod xml;
 
 pub use capabilities::Capabilities;
+pub use ceph::CephSource;
 pub use events::{EventSubscription, LibvirtEvent, LifecycleEvent};
 pub use execute::{LibvirtBackend, Options, TpmStatePolicy};
 pub use hotplug::HotplugDevice;

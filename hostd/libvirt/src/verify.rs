@@ -27,8 +27,7 @@ pub fn find_differences(definition: &str, facts: &DomainFacts) -> Result<Vec<Str
     compare_threads(domain, facts, &mut found);
     compare_memory(domain, facts, &mut found);
     for disk in children_named(child(domain, "devices"), "disk") {
-        let file =
-            child(disk, "source").and_then(|source| source.attribute("file").or_else(|| source.attribute("dev")));
+        let file = crate::xml::disk::source_path(disk);
         // A CD drive can be empty, and its CD can change.
         let Some(file) = file.filter(|_| disk.attribute("device") != Some("cdrom")) else { continue };
         match facts.disks.iter().find(|observed| observed.file == file) {

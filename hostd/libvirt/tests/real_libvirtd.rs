@@ -124,7 +124,7 @@ fn each_vm_has_its_own_user_and_files() {
     let file = VolumeFile {
         path: host.root.join("files/data.qcow2"),
         base_image: None,
-        kind: vm.files.disk_kind,
+        kind: vm.files.disk_kind.clone(),
         sector_size: 512,
         io_support: vm.files.io_support,
     };

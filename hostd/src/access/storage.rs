@@ -8,7 +8,7 @@ use std::time::Duration;
 use berth_model::Name;
 use berth_model::failover::WitnessCall;
 use berth_model::image::Sha256Digest;
-use berth_model::storage::{BackupCall, BackupCheck, DiskLocation, DiskSearch, PoolProbe};
+use berth_model::storage::{BackupCall, BackupCheck, DiskLocation, DiskSearch, PoolKind, PoolProbe};
 use berth_pki::ticket::{Right, TicketVerifier};
 use berth_proto::convert::parse_field;
 use berth_proto::status::to_status;
@@ -84,11 +84,15 @@ impl HostStorageService for Service {
 
     async fn probe_pools(&self, request: Request<v1::HostPoolProbes>) -> Result<Response<v1::HostPoolStates>, Status> {
         let probes: Result<Vec<_>, _> = request.into_inner().probes.into_iter().map(PoolProbe::try_from).collect();
-        let running: Vec<_> = probes
-            .map_err(invalid)?
-            .into_iter()
-            .map(|probe| tokio::spawn(Arc::clone(&self.tasks).probe_pool(probe)))
-            .collect();
+        let probes = probes.map_err(invalid)?;
+        // Only a request about all pools names the built-in one.
+        if probes.iter().any(|probe| probe.pool.kind == PoolKind::Local) {
+            let (tasks, pools): (_, Vec<_>) =
+                (Arc::clone(&self.tasks), probes.iter().map(|probe| probe.pool.uid).collect());
+            spawn_blocking(move || tasks.ceph_connections().retain(&pools));
+        }
+        let running: Vec<_> =
+            probes.into_iter().map(|probe| tokio::spawn(Arc::clone(&self.tasks).probe_pool(probe))).collect();
         let mut pools = Vec::new();
         for probe in running {
             pools.push((&probe.await.map_err(panicked)?).into());
@@ -103,11 +107,15 @@ impl HostStorageService for Service {
         let mut pools = self.witness_turns.lock().await;
         let turn = Arc::clone(pools.entry(first.slot.pool.clone()).or_default());
         drop(pools);
+        let tasks = Arc::clone(&self.tasks);
         let values = timeout(WITNESS_TIMEOUT, async {
             let turn = turn.lock_owned().await;
             spawn_blocking(move || {
                 let _turn = turn;
-                calls.iter().map(berth_keeper::slots::witness).collect::<Result<Vec<_>, _>>()
+                calls
+                    .iter()
+                    .map(|call| berth_keeper::slots::witness(call, tasks.ceph_connections()))
+                    .collect::<Result<Vec<_>, _>>()
             })
             .await
         });

@@ -198,7 +198,9 @@ impl HostBackend {
             },
         })?;
         reached("prepare: its seed");
-        domain.disks().try_for_each(|disk| self.storage.prepare_volume(disk, &domain.locations).map(drop))
+        domain
+            .disks()
+            .try_for_each(|disk| self.storage.prepare_volume(&domain.metadata, disk, &domain.locations).map(drop))
     }
 
     /// Total and free space for disks.
@@ -208,17 +210,17 @@ impl HostBackend {
 
     fn plug(&self, vm: VmUid, device: &Device, locations: &DiskLocations) -> Result<(), BackendError> {
         // If the guest already has the volume, only the guest may write to it.
-        let observed = self.libvirt.scan()?;
-        let has_it =
-            |observed: &ObservedDomain| observed.metadata.vm == vm && observed.devices.contains(&device.as_observed());
-        if observed.iter().any(has_it) {
+        let observed = self.libvirt.scan()?.into_iter().find(|observed| observed.metadata.vm == vm);
+        let Some(observed) = observed.filter(|observed| !observed.devices.contains(&device.as_observed())) else {
             return Ok(());
-        }
+        };
         let plug = match device {
             Device::Disk(disk) => {
                 let what = || format!("preparing volume {} for VM {vm}", disk.name);
-                let file =
-                    self.storage.prepare_volume(disk, locations).map_err(|error| error.into_backend_error(what()))?;
+                let file = self
+                    .storage
+                    .prepare_volume(&observed.metadata, disk, locations)
+                    .map_err(|error| error.into_backend_error(what()))?;
                 HotplugDevice::Disk(disk.clone(), file)
             }
             Device::Nic(_, nic, model) => {
@@ -232,11 +234,10 @@ impl HostBackend {
             }
         };
         reached(if device.key().volume().is_some() { "plug: its file" } else { "plug: its tap" });
-        let accelerator =
-            observed.iter().find(|observed| observed.metadata.vm == vm).map(|observed| observed.accelerator);
-        let Some(accelerator) = accelerator else { return Ok(()) };
-        let capabilities = self.capabilities(accelerator)?;
-        self.libvirt.plug(vm, plug, &capabilities)
+        let capabilities = self.capabilities(observed.accelerator)?;
+        let plugged = self.libvirt.plug(vm, plug, &capabilities);
+        self.storage.note_ceph_clients(vm, observed.metadata.stamp);
+        plugged
     }
 
     fn adjust(&self, vm: VmUid, devices: &[Device], locations: &DiskLocations) -> Result<(), BackendError> {
@@ -254,10 +255,11 @@ impl HostBackend {
         check_devices_unused(&domain.resources.devices, &what)?;
         // Verifies the images again, so that a VM never starts from one that was altered after the preparation.
         let boot_disk = self.storage.prepare_boot_disk(domain).map_err(|error| error.into_backend_error(what()))?;
-        let volumes = domain.disks().map(|disk| self.storage.prepare_volume(disk, &domain.locations));
+        let volumes = domain.disks().map(|disk| self.storage.prepare_volume(&domain.metadata, disk, &domain.locations));
         let volumes = volumes.collect::<Result<_, _>>().map_err(|error| error.into_backend_error(what()))?;
         let (files, capabilities) = self.prepare_run(domain, boot_disk, volumes, &what)?;
         let rendered = self.libvirt.start(domain, &files, &capabilities).map_err(confinement::explain_start_error)?;
+        self.storage.note_ceph_clients(domain.metadata.vm, domain.metadata.stamp);
         for sentence in rendered.degraded {
             tracing::warn!(vm.id = %domain.metadata.vm, "{sentence}");
         }

@@ -61,6 +61,7 @@ impl Tasks {
             | PoolKind::Directory { .. }
             | PoolKind::SharedDirectory { .. }
             | PoolKind::LvmThin { .. }
+            | PoolKind::Rbd(_)
             | PoolKind::Block { .. } => return Err(failure!("pool {} holds no backups", pool.name)),
         };
         let repository = match access.access {
@@ -181,7 +182,7 @@ impl Tasks {
                 && !source.is_device()
                 && source.start_bitmap(&bitmap, parent_bitmap.as_deref(), &other_bitmaps).unwrap_or(false);
             reached("backup: started");
-            let _lock = source.lock()?;
+            let _lock = source.exclude_writers()?;
             *result = Some(self.back_up_offline(
                 entry,
                 copy,

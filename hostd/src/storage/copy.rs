@@ -56,6 +56,7 @@ impl Tasks {
         if let Some(result) = self.recorded_result(mode, copies)? {
             return Ok(result);
         }
+        let written = written.map_err(|error| self.storage.name_full_pool(error, copies));
         for copy in copies {
             // At once, because guests may need the space. The leader has it deleted in any case.
             let _ = self.storage.disk(&copy.target).and_then(|target| target.remove());
@@ -165,7 +166,7 @@ impl Tasks {
                 (Some(location), None) => {
                     let source = self.open_source(entry, location, copy.source_volume.is_none())?;
                     if mode == CopyMode::Move && location.file.is_created_on_use {
-                        mark_moved(source.pool.directory(), location.file.id, Some(&copy.target.file));
+                        mark_moved(source.pool.notes(), location.file.id, Some(&copy.target.file));
                     }
                     let disk = attached.iter().find(|disk| disk.path == source.path);
                     if let (CopyMode::Move, Some(vm), Some(disk)) = (mode, vm, disk) {
@@ -201,9 +202,9 @@ impl Tasks {
         let moment = random();
         for ((copy, target), provenance) in copies.iter().zip(&targets).zip(provenances) {
             let mut record = Record::new(moment, provenance, consistency.clone());
-            record.checksum = copy.is_snapshot.then(|| target.checksum(monitor)).transpose()?;
+            record.checksum = target.finish(copy.is_snapshot, monitor)?;
             if let Some(replaced) = copy.replaced {
-                mark_moved(target.pool.directory(), replaced, Some(&copy.target.file));
+                mark_moved(target.pool.notes(), replaced, Some(&copy.target.file));
             }
             record.write(target)?;
             reached("copy: recorded");

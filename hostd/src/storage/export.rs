@@ -25,7 +25,7 @@ impl Tasks {
             self.restore(entry, location, TargetContent::Zeros, |size| Ok(Content::create_file(&path, size)?))?;
         } else {
             let disk = self.open_source(entry, location, false)?;
-            let _lock = disk.lock()?;
+            let _lock = disk.exclude_writers()?;
             disk.content()?.export(&path, location.file.size, &entry.monitor)?;
         }
         entry.monitor.report("verifying", 0, None);

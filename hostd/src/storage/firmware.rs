@@ -2,7 +2,7 @@
 //!
 //! A running VM keeps the first two in files of its host, which are newer than the copy beside the disk. So the host remembers the
 //! copy that it last saved or installed, and installs only another one. Jobs save a copy when they need it; in a shared
-//! directory, [`follower`] keeps it current for the host that may have to take over.
+//! directory or in Ceph, [`follower`] keeps it current for the host that may have to take over.
 
 pub(crate) mod follower;
 pub(crate) mod placed;
@@ -164,7 +164,7 @@ impl HostStorage {
         let saved = SavedFirmware { id: random(), nvram, tpm, has_bridges, placement };
         // Both, because a crash may leave either copy.
         self.pools.local().directory().write(&origin_name(vm), (previous + &saved.origin(disk)).as_bytes())?;
-        disk.pool.directory().write_if(&Sidecar::Firmware.name(disk.location.file.id), &to_json(&saved), is_allowed)
+        disk.pool.notes().write_if(&Sidecar::Firmware.name(disk.location.file.id), &to_json(&saved), &is_allowed)
     }
 
     /// Lets a job and the follower take turns.

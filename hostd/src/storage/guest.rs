@@ -192,6 +192,7 @@ impl Tasks {
                 && live.disks.iter().any(|disk| mirrors.contains(&disk.path))
             {
                 record.write(&self.storage.disk(target)?)?;
+                lock(&self.storage.noted_vms).remove(&vm);
                 reached("move: recorded");
             }
             guest.resume()?;
@@ -239,6 +240,8 @@ impl HostStorage {
             }
         }
         *lock(&self.paused_vms) = paused;
+        let running = domains.iter().filter(|domain| domain.state.is_active() && !domain.is_held_by_migration);
+        *lock(&self.running_placements) = running.map(|domain| (domain.metadata.vm, domain.metadata.stamp)).collect();
         *lock(&self.guest_states) = domains.iter().map(|domain| (domain.metadata.vm, GuestState::of(domain))).collect();
         Ok(domains)
     }

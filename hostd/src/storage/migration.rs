@@ -31,7 +31,7 @@ impl HostStorage {
         for volume in local_disks {
             let disk = self.disk(&locate(*volume, None, Bytes(0), locations))?;
             if disk.location.file.is_created_on_use {
-                moved::mark_moved(disk.pool.directory(), disk.location.file.id, None);
+                moved::mark_moved(disk.pool.notes(), disk.location.file.id, None);
             }
         }
         Ok(firmware::spare_slots(&self.disk(&locate(VolumeUid(vm.0), None, Bytes(0), locations))?)?)
@@ -82,6 +82,7 @@ impl HostStorage {
 
     /// Notes that the guest runs on these disks, so that controllers from a backup can find them.
     pub(crate) fn note_arrival(&self, domain: &DomainSpec, local_disks: &[VolumeUid]) -> Result<()> {
+        self.note_ceph_clients(domain.metadata.vm, domain.metadata.stamp);
         let markers = self.pools.local().directory();
         moved::unmark_vm_leaving(markers, domain.metadata.vm)?;
         let consistency = SnapshotConsistency::Crash { reason: "the guest kept running".into() };

@@ -5,6 +5,7 @@
 //! guests a job has paused.
 
 mod backup;
+pub(crate) mod ceph;
 mod copy;
 pub(crate) mod disk_faults;
 mod export;
@@ -28,7 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use berth_host::step::{DiskLocations, DomainSpec};
+use berth_host::step::{DiskLocations, DomainMetadata, DomainSpec};
 use berth_hoststorage::StorageError;
 use berth_hoststorage::disk::Disk;
 use berth_hoststorage::format::ImageFormat;
@@ -40,7 +41,7 @@ use berth_libvirt::{BaseImage, DiskFormat, DiskKind, HostIoSupport, LibvirtBacke
 use berth_model::image::Sha256Digest;
 use berth_model::storage::{DiskFile, DiskLocation, Pool, PoolKind};
 use berth_model::volume::{self, VolumeSource};
-use berth_model::{Bytes, Uid, VmUid, VolumeUid};
+use berth_model::{Bytes, Stamp, Uid, VmUid, VolumeUid};
 use tokio::sync::Notify;
 
 pub use outcome::{TaskError, Wait};
@@ -68,12 +69,18 @@ pub struct HostStorage {
     daemon: Monitor,
     /// When each running probe began, by pool.
     running_probes: Mutex<HashMap<Uid, Instant>>,
+    /// When the last probe of a pool ended, if it has failed.
+    failed_probes: Mutex<HashMap<Uid, Instant>>,
     /// VMs that a job is pausing or freezing, and whether they ran before.
     interrupted_vms: Mutex<HashMap<VmUid, bool>>,
     /// VMs that the last scan found paused, other than by a migration. One that is starting is paused too.
     paused_vms: Mutex<HashSet<VmUid>>,
     /// According to the last scan.
     guest_states: Mutex<HashMap<VmUid, GuestState>>,
+    /// The placement of each guest that runs or is paused, according to the last scan.
+    running_placements: Mutex<HashMap<VmUid, Stamp>>,
+    /// Those whose clients of Ceph are noted.
+    noted_vms: Mutex<HashMap<VmUid, Stamp>>,
     /// By disk, while its firmware state is being saved.
     firmware_writers: Mutex<HashMap<Uid, Arc<Mutex<()>>>>,
     tpm_root: PathBuf,
@@ -84,16 +91,19 @@ impl HostStorage {
     pub fn open(paths: &Paths, libvirt: LibvirtBackend) -> Result<Self, StorageError> {
         Ok(Self {
             images: Images::open(&paths.images, &paths.image_scan_cache)?,
-            pools: Pools::new(&paths.volumes)?,
+            pools: Pools::new(&paths.volumes, &paths.ceph_dir)?,
             images_changed: Notify::new(),
             libvirt,
             paths: paths.clone(),
             io_uring: berth_hostsys::io_uring::is_available(Path::new("/")),
             daemon: Monitor::default(),
             running_probes: Mutex::default(),
+            failed_probes: Mutex::default(),
             interrupted_vms: Mutex::default(),
             paused_vms: Mutex::default(),
             guest_states: Mutex::default(),
+            running_placements: Mutex::default(),
+            noted_vms: Mutex::default(),
             firmware_writers: Mutex::default(),
             tpm_root: firmware::TPM_DIR.into(),
         })
@@ -121,7 +131,7 @@ impl HostStorage {
         let vm = domain.metadata.vm;
         let location = locate(VolumeUid(vm.0), domain.boot_image(), domain.disk_size, &domain.locations);
         let spare_slots = firmware::spare_slots(&self.disk(&location)?)?;
-        let disk = self.prepare(VolumeUid(vm.0), domain.boot_image(), domain.disk_size, &domain.locations)?;
+        let disk = self.prepare(&domain.metadata, VolumeUid(vm.0), &location)?;
         self.install_firmware(vm, domain.metadata.stamp, &disk)?;
         moved::unmark_vm_leaving(self.pools.local().directory(), vm)?;
         Ok((self.volume_file(&disk)?, spare_slots))
@@ -136,6 +146,7 @@ impl HostStorage {
     /// Creates, checks or grows a volume that no guest is using.
     pub(crate) fn prepare_volume(
         &self,
+        user: &DomainMetadata,
         volume: &volume::Disk,
         locations: &DiskLocations,
     ) -> Result<VolumeFile, StorageError> {
@@ -143,32 +154,30 @@ impl HostStorage {
             VolumeSource::Blank => None,
             VolumeSource::Image(image) => Some(image.sha256),
         };
-        self.volume_file(&self.prepare(volume.volume, image, volume.spec.size, locations)?)
+        let location = locate(volume.volume, image, volume.spec.size, locations);
+        self.volume_file(&self.prepare(user, volume.volume, &location)?)
     }
 
-    /// Grows the device of an attached volume. QEMU grows files itself.
+    /// Grows the device of an attached volume. QEMU grows files and RBD images itself.
     pub(crate) fn grow_device(&self, volume: &volume::Disk, locations: &DiskLocations) -> Result<(), StorageError> {
         let location = locate(volume.volume, None, volume.spec.size, locations);
-        if location.pool.kind.has_overlays() { Ok(()) } else { self.disk(&location)?.grow() }
+        let kind = &location.pool.kind;
+        if kind.has_overlays() || matches!(kind, PoolKind::Rbd(_)) { Ok(()) } else { self.disk(&location)?.grow() }
     }
 
-    fn prepare(
-        &self,
-        volume: VolumeUid,
-        image: Option<Sha256Digest>,
-        size: Bytes,
-        locations: &DiskLocations,
-    ) -> Result<Disk, StorageError> {
-        let location = locate(volume, image, size, locations);
-        let disk = self.disk_with_image(&location)?;
+    fn prepare(&self, user: &DomainMetadata, volume: VolumeUid, location: &DiskLocation) -> Result<Disk, StorageError> {
+        let disk = self.disk_with_image(location)?;
         // The marker of the last use is in the built-in pool, whichever pool the controllers name.
         let markers = self.pools.local().directory();
-        if let Err(error) = moved::check_not_moved(markers, &location.file)
-            && disk.is_uncreated()?
-        {
-            return Err(error);
+        let is_new = disk.is_uncreated()?;
+        if is_new {
+            moved::check_not_moved(markers, &location.file)?;
+            disk.fill(&self.daemon)?;
         }
-        disk.prepare(&self.daemon)?;
+        self.take_over(user.vm, user.stamp, &disk)?;
+        if !is_new {
+            disk.grow()?;
+        }
         if location.pool.kind != PoolKind::Local || location.file.id != volume.0 {
             moved::mark_moved(markers, volume.0, Some(&location.file));
         }
@@ -180,6 +189,7 @@ impl HostStorage {
         {
             return Err(StorageError::Pool(probe::no_answer_text(&location.pool)));
         }
+        self.wait_for_ceph_access(&location.pool);
         Disk::new(&self.pools, location)
     }
 
@@ -206,8 +216,12 @@ impl HostStorage {
         Ok(VolumeFile {
             path: disk.path.clone(),
             base_image: disk.backing().map(to_libvirt_image),
-            kind: if disk.is_device() { DiskKind::RawDevice } else { DiskKind::Qcow2File },
-            sector_size: disk.sector_size(),
+            kind: match disk.pool.as_ceph() {
+                Some(pool) => DiskKind::Rbd(Box::new(self.ceph_source(disk.location.pool.uid, pool)?)),
+                None if disk.is_device() => DiskKind::RawDevice,
+                None => DiskKind::Qcow2File,
+            },
+            sector_size: disk.sector_size()?,
             io_support: HostIoSupport {
                 direct_io: disk.pool.capabilities()?.direct_io,
                 io_uring: self.io_uring,

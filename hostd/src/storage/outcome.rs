@@ -59,6 +59,9 @@ pub enum Wait {
     /// The host with the source does not answer, or wants a new ticket.
     #[error("host {host}: {message}")]
     Peer { host: Name, message: String },
+    /// A program that was killed still counts as a client of its disk in Ceph.
+    #[error("Ceph: {0}")]
+    CephClient(String),
     /// The pool that tells whether a move has taken place cannot be read.
     #[error("pool {pool}: {message}")]
     Pool { pool: Name, message: String },
@@ -82,7 +85,12 @@ impl Wait {
             Self::Upload { received, size } => return monitor.report("uploading", *received, Some(*size)),
             Self::Image { digest, .. } => format!("waiting for image {digest}"),
             Self::Libvirt(error) => format!("waiting for libvirt: {error}"),
-            Self::Vm | Self::Guest(_) | Self::Converter | Self::Peer { .. } | Self::Pool { .. } => {
+            Self::Vm
+            | Self::Guest(_)
+            | Self::Converter
+            | Self::Peer { .. }
+            | Self::Pool { .. }
+            | Self::CephClient(_) => {
                 format!("waiting for {self}")
             }
         };
@@ -106,6 +114,8 @@ impl From<StorageError> for TaskError {
         let message = error.to_string();
         match error {
             StorageError::UnusableImage { digest, missing: true, .. } => Wait::Image { digest, message }.into(),
+            StorageError::OpenInCeph { .. } => Wait::CephClient(message).into(),
+            StorageError::Hypervisor(error) => error.into(),
             _ => Self::Failed(message),
         }
     }

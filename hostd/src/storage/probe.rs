@@ -6,20 +6,24 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use berth_model::Uid;
 use berth_model::host::StoragePool;
 use berth_model::storage::{PoolAccess, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::lock;
 use super::outcome::{Result, failure};
 use super::tasks::Tasks;
+use super::{HostStorage, lock};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Claiming a bucket takes a dozen requests, one after the other. The leader waits 15 s.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the answer of an S3 store counts, because each request may cost money.
 const S3_PROBE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long a failed probe counts. Without a leader, no further one comes.
+const FAILURE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The last successful probe of a pool. Locked while the next one runs.
 pub(super) type LastProbe = Arc<tokio::sync::Mutex<Option<(PoolProbe, Instant, PoolOnHost)>>>;
@@ -30,6 +34,7 @@ impl Tasks {
         let last =
             Arc::clone(&lock(&self.known_pools).entry(pool).or_insert_with(|| (probe.pool.clone(), Arc::default())).1);
         let claims_bucket = probe.may_initialise && matches!(probe.pool.kind, PoolKind::S3 { .. });
+        let storage = Arc::clone(&self.storage);
         let answer = timeout(if claims_bucket { CLAIM_TIMEOUT } else { PROBE_TIMEOUT }, async {
             let mut last = last.lock_owned().await;
             spawn_blocking(move || {
@@ -47,7 +52,13 @@ impl Tasks {
             .await
             .map_err(|panic| failure!("{panic}"))?
         });
-        match answer.await {
+        let answer = answer.await;
+        if matches!(answer, Ok(Ok(_))) {
+            lock(&storage.failed_probes).remove(&pool);
+        } else {
+            lock(&storage.failed_probes).insert(pool, Instant::now());
+        }
+        match answer {
             Ok(Ok(state)) => state,
             Ok(Err(error)) => PoolOnHost::Unavailable { reason: error.to_string() },
             Err(_) => PoolOnHost::Unavailable { reason: no_answer },
@@ -59,6 +70,7 @@ impl Tasks {
             // The value that proves a shared directory would replace that of the restored cluster.
             self.repository(&probe.pool, None, &probe.access)?.check_not_superseded()?;
         }
+        self.storage.store_ceph_access(probe)?;
         // The probe of a directory writes to it.
         let state = if matches!(probe.pool.kind, PoolKind::S3 { .. }) || probe.access.access == PoolAccess::ReadOnly {
             let capabilities = PoolCapabilities { thin: true, ..PoolCapabilities::default() };
@@ -78,6 +90,16 @@ impl Tasks {
     }
 }
 
+impl HostStorage {
+    pub(super) fn has_just_failed_probe(&self, pool: Uid) -> bool {
+        lock(&self.failed_probes).get(&pool).is_some_and(|ended| ended.elapsed() < FAILURE_LIFETIME)
+    }
+}
+
 pub(super) fn no_answer_text(pool: &PoolRef) -> String {
+    if let PoolKind::Rbd(ceph) = &pool.kind {
+        let monitors = ceph.monitors.join(", ");
+        return format!("pool {} does not answer; check Ceph's monitors at {monitors}, and its disks", pool.name);
+    }
     format!("pool {} does not answer; check its server or its disks", pool.name)
 }

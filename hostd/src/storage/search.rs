@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use berth_hoststorage::directory::Directory;
 use berth_hoststorage::disk::Disk;
 use berth_hoststorage::moved;
+use berth_hoststorage::notes::Notes;
 use berth_hoststorage::sidecar::Sidecar;
 use berth_model::storage::{DiskFile, DiskListing, DiskLocation, DiskOwner, DiskSearch, FoundDisk, PoolRef};
 use berth_model::{Bytes, Name, Uid, VolumeUid};
@@ -27,10 +27,10 @@ struct OwnerFile {
 }
 
 impl OwnerFile {
-    fn read(dir: &Directory, disk: Uid) -> Result<Option<Self>> {
+    fn read(dir: &dyn Notes, disk: Uid) -> Result<Option<Self>> {
         let name = Sidecar::Owner.name(disk);
         let file = dir.read(&name)?.map(|json| serde_json::from_slice(&json)).transpose();
-        file.map_err(|_| failure!("{} is damaged", dir.path_of(&name).display()))
+        file.map_err(|_| failure!("{name} is damaged"))
     }
 }
 
@@ -68,7 +68,7 @@ impl Tasks {
     /// Returns the disks that the files in a pool name, and the IDs of those that a job has completed there.
     fn list_pool(&self, pool: &PoolRef, all_pools: &[PoolRef]) -> Result<(Vec<FoundDisk>, BTreeSet<Uid>)> {
         let opened = self.storage.pools.open(pool)?;
-        let dir = opened.directory();
+        let dir = opened.notes();
         let (names, mut disks) = (dir.names()?, Vec::new());
         for id in names.iter().filter_map(|name| Sidecar::Owner.disk_of(name)) {
             if let Some(file) = OwnerFile::read(dir, id)?.filter(|file| file.pool == pool.name) {
@@ -86,7 +86,7 @@ impl Tasks {
         Ok((disks, names.iter().filter_map(|name| Sidecar::Record.disk_of(name)).collect()))
     }
 
-    fn follow_marker(&self, dir: &Directory, volume: VolumeUid, pools: &[PoolRef]) -> Result<Option<FoundDisk>> {
+    fn follow_marker(&self, dir: &dyn Notes, volume: VolumeUid, pools: &[PoolRef]) -> Result<Option<FoundDisk>> {
         let Some((name, id)) = moved::read_target(dir, volume.0)? else { return Ok(None) };
         let Some(pool) = pools.iter().find(|pool| pool.name == name) else { return Ok(None) };
         self.inspect(volume, pool, id, None)
@@ -118,7 +118,7 @@ impl Tasks {
             device,
             is_standalone: provenance.is_some() && !disk.is_overlay()?,
             provenance,
-            owner: OwnerFile::read(disk.pool.directory(), id)?.map(|file| file.owner),
+            owner: OwnerFile::read(disk.pool.notes(), id)?.map(|file| file.owner),
         }))
     }
 }

@@ -57,7 +57,7 @@ impl Tasks {
         require!(size > 0, "the file {} is empty", disk.path.display());
         record::verify(&disk, || Ok(checksum))?;
         if location.file.is_created_on_use {
-            mark_moved(disk.pool.directory(), location.file.id, None);
+            mark_moved(disk.pool.notes(), location.file.id, None);
         }
         send_end(chunks, size, checksum, disk.read_sidecar(Sidecar::Firmware)?)
     }

@@ -21,7 +21,7 @@ use crate::StorageError;
 const MAX_ENTRIES: usize = 100_000;
 
 /// Maximum size of a file that is read whole. The largest holds UEFI variables of less than 1 MiB.
-const MAX_READ_BYTES: u64 = 3 << 20;
+pub(crate) const MAX_READ_BYTES: u64 = 3 << 20;
 
 /// An open directory. See the module documentation.
 #[derive(Debug)]

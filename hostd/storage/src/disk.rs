@@ -75,7 +75,7 @@ impl Disk {
         Ok(Self { path: pool.path(&location.file)?, location: location.clone(), pool, image: None })
     }
 
-    /// Otherwise it is a qcow2 file.
+    /// Also true in Ceph. Otherwise it is a qcow2 file.
     pub const fn is_device(&self) -> bool {
         !self.location.pool.kind.has_overlays()
     }
@@ -90,16 +90,11 @@ impl Disk {
         match self.pool.activate(&self.location.file)? {
             false if !self.location.file.is_created_on_use => Err(StorageError::DiskMissing(self.path.clone())),
             true => Ok(false),
-            false => moved::check_not_moved(self.pool.directory(), &self.location.file).map(|()| true),
-        }
-    }
-
-    /// Creates it at its first use, or checks and grows it. No guest may be using it.
-    pub fn prepare(&self, monitor: &Monitor) -> Result<(), StorageError> {
-        if self.is_uncreated()? {
-            self.pool.create(&self.location.file, self.image.as_ref(), monitor)
-        } else {
-            self.grow()
+            // A guest has used it.
+            false if self.read_sidecar(Sidecar::Clients)?.is_some() => {
+                Err(StorageError::DiskMissing(self.path.clone()))
+            }
+            false => moved::check_not_moved(self.pool.notes(), &self.location.file).map(|()| true),
         }
     }
 
@@ -145,7 +140,18 @@ impl Disk {
         if is_unused { Ok(file) } else { Err(StorageError::InUse(self.path.clone())) }
     }
 
+    /// Fails if a guest may write to it. Outside Ceph, none can begin to until the result is dropped.
+    pub fn exclude_writers(&self) -> Result<Option<File>, StorageError> {
+        match self.pool.as_ceph() {
+            Some(ceph) => ceph.check_no_writer(self.location.file.id).map(|()| None),
+            None => self.lock().map(Some),
+        }
+    }
+
     pub fn content(&self) -> Result<Content, StorageError> {
+        if let Some(ceph) = self.pool.as_ceph() {
+            return ceph.content(self.location.file.id);
+        }
         let file = self.open()?;
         if !self.is_device() {
             return Content::of_file(&self.path, ImageFormat::Qcow2, self.backing());
@@ -166,9 +172,12 @@ impl Disk {
     }
 
     /// Size of the sectors for which its image, or else the disk itself, was partitioned.
-    pub fn sector_size(&self) -> u32 {
+    pub fn sector_size(&self) -> Result<u32, StorageError> {
+        if let Some(ceph) = self.pool.as_ceph() {
+            return Ok(berth_diskformat::sector_size_of_start(&ceph.read_start(self.location.file.id)?));
+        }
         let file = self.backing().map_or_else(|| self.open().ok(), |image| File::open(&image.path).ok());
-        file.and_then(|file| berth_diskformat::sector_size(&file).ok()).unwrap_or(512)
+        Ok(file.and_then(|file| berth_diskformat::sector_size(&file).ok()).unwrap_or(512))
     }
 
     /// Creates it with the data of its image, or with zeros.
@@ -177,6 +186,9 @@ impl Disk {
         let (method, reason) = match (&self.image, self.is_device()) {
             (None, _) => (CopyMethod::Blank, "it has no source".into()),
             (Some(_), false) => (CopyMethod::Overlay, "it stores only what differs from its image".into()),
+            (Some(_), true) if self.pool.as_ceph().is_some() => {
+                (CopyMethod::Reflink, "it is a clone of its image in Ceph".into())
+            }
             (Some(_), true) => {
                 (CopyMethod::FullCopy, format!("{} pools have no overlays", self.location.pool.kind.name()))
             }
@@ -197,6 +209,7 @@ impl Disk {
             None if self.backing() != source.backing() => {
                 (CopyMethod::FullCopy, "it includes the data of the image".into())
             }
+            None if self.pool.as_ceph().is_some() => (CopyMethod::Reflink, "it is a clone in Ceph".into()),
             None if self.is_device() => (CopyMethod::Reflink, "the source is in the same thin pool".into()),
             None => (CopyMethod::Reflink, format!("{} has reflinks", self.pool.capabilities()?.file_system)),
         };
@@ -214,7 +227,7 @@ impl Disk {
 
     /// Creates it as a copy. Fails if a guest may write to the source.
     pub fn copy_from(&self, source: &Disk, monitor: &Monitor) -> Result<Provenance, StorageError> {
-        let _lock = source.lock()?;
+        let _lock = source.exclude_writers()?;
         let provenance = self.choose_method(source)?;
         if provenance.method == CopyMethod::Reflink {
             self.share_blocks_of(source)?;
@@ -229,9 +242,23 @@ impl Disk {
         self.adopt_copy().map(|()| provenance)
     }
 
+    /// The last step of a copy. Returns the checksum of a snapshot.
+    pub fn finish(&self, is_snapshot: bool, monitor: &Monitor) -> Result<Option<Sha256Digest>, StorageError> {
+        match self.pool.as_ceph() {
+            Some(ceph) if is_snapshot => ceph.seal(self.location.file.id)?,
+            Some(ceph) => ceph.limit_ancestors(self.location.file.id, monitor)?,
+            None => {}
+        }
+        is_snapshot.then(|| self.checksum(monitor)).transpose()
+    }
+
     /// Of its stored bytes. Its image has a digest of its own.
     pub fn checksum(&self, monitor: &Monitor) -> Result<Sha256Digest, StorageError> {
         let mut hasher = BlockHasher::default();
+        // Ceph checks each block that it reads, and sealed data cannot be changed.
+        if let Some(ceph) = self.pool.as_ceph() {
+            return Ok(hasher.finish(ceph.seal_id(self.location.file.id)?));
+        }
         let length = self.read_blocks("verifying", monitor, |offset, block| {
             hasher.update(offset, block);
             Ok(())
@@ -271,27 +298,32 @@ impl Disk {
     }
 
     pub fn sync(&self) -> Result<(), StorageError> {
+        // Nothing writes to Ceph through a cache.
+        if self.pool.as_ceph().is_some() {
+            return Ok(());
+        }
         self.open()?.sync_all().map_err(StorageError::io("syncing", &self.path))
     }
 
     pub fn read_sidecar(&self, sidecar: Sidecar) -> Result<Option<Vec<u8>>, StorageError> {
-        self.pool.directory().read(&sidecar.name(self.location.file.id))
+        self.pool.notes().read(&sidecar.name(self.location.file.id))
     }
 
     pub fn write_sidecar(&self, sidecar: Sidecar, content: &[u8]) -> Result<(), StorageError> {
-        self.pool.directory().write(&sidecar.name(self.location.file.id), content)
+        self.pool.notes().write(&sidecar.name(self.location.file.id), content)
     }
 
     /// Fails if a guest writes to it. A missing disk is no error.
     pub fn remove(&self) -> Result<(), StorageError> {
-        if let Err(error @ StorageError::InUse(_)) = self.lock() {
+        let (dir, id) = (self.pool.notes(), self.location.file.id);
+        let unused = self.pool.as_ceph().map_or_else(|| self.lock().map(drop), |ceph| ceph.check_closed(id));
+        if let Err(error @ (StorageError::InUse(_) | StorageError::OpenInCeph { .. })) = unused {
             return Err(error);
         }
-        let (dir, id) = (self.pool.directory(), self.location.file.id);
         Sidecar::remove_all(dir, id)?;
         // That of a LUN stays: it outdates what other hosts have stored about earlier disks on this LUN.
         if self.location.file.device.is_none() {
-            dir.remove_written(&Sidecar::Owner.name(id))?;
+            dir.remove(&Sidecar::Owner.name(id))?;
         }
         self.pool.remove(&self.location.file)
     }

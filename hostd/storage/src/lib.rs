@@ -19,6 +19,7 @@ mod iso;
 pub mod monitor;
 pub mod moved;
 pub mod netconfig;
+pub mod notes;
 pub mod overlay;
 pub mod pool;
 mod program;
@@ -31,6 +32,7 @@ use std::io;
 use std::path::PathBuf;
 
 use berth_host::backend::BackendError;
+use berth_rbd::Errno;
 
 /// Why an operation on the host's storage failed.
 #[derive(Debug, thiserror::Error)]
@@ -73,6 +75,13 @@ pub enum StorageError {
     DiskMoved { place: String },
     #[error("the disk {} is in use by a guest or another program; stop that first", .0.display())]
     InUse(PathBuf),
+    /// Passes by itself if the client has died.
+    #[error("the disk {} is in use by the Ceph client {clients}; Ceph gives up a dead one after 30 s", path.display())]
+    OpenInCeph { path: PathBuf, clients: String },
+    #[error(transparent)]
+    Ceph(#[from] berth_rbd::Error),
+    #[error(transparent)]
+    Hypervisor(BackendError),
     /// A pool cannot be used; a sentence with cause and remedy.
     #[error("{0}")]
     Pool(String),
@@ -112,8 +121,9 @@ impl StorageError {
             Self::DiskMismatch { .. } => "OtherDisk",
             Self::DiskMissing(_) => "DiskMissing",
             Self::DiskMoved { .. } => "DiskMoved",
-            Self::InUse(_) => "DeviceInUse",
-            Self::Pool(_) => "PoolUnavailable",
+            Self::InUse(_) | Self::OpenInCeph { .. } => "DeviceInUse",
+            Self::Ceph(error) if error.is(Errno::ENOSPC) || error.is(Errno::EDQUOT) => "NoSpace",
+            Self::Pool(_) | Self::Ceph(_) | Self::Hypervisor(_) => "PoolUnavailable",
             Self::Io { .. } | Self::QemuImg { .. } | Self::TooLarge { .. } => "StorageFailed",
             Self::Cancelled => "Cancelled",
         }
@@ -121,6 +131,9 @@ impl StorageError {
 
     /// Converts the error for the `Backend` trait; `what` names the failed step.
     pub fn into_backend_error(self, what: impl Into<String>) -> BackendError {
+        if let Self::Hypervisor(error) = self {
+            return error;
+        }
         BackendError::Failed { reason: self.reason(), operation: what.into(), message: self.to_string() }
     }
 }

@@ -7,30 +7,30 @@ use berth_model::storage::DiskFile;
 use berth_model::{Name, Uid, VmUid};
 
 use crate::StorageError;
-use crate::directory::Directory;
+use crate::notes::Notes;
 
 const SUFFIX: &str = ".moved";
 const OTHER_HOST: &str = "another host";
 
 /// Notes that the data of a disk is also in `target`, or on another host.
-pub fn mark_moved(dir: &Directory, disk: Uid, target: Option<&DiskFile>) {
+pub fn mark_moved(dir: &dyn Notes, disk: Uid, target: Option<&DiskFile>) {
     write(dir, &marker_name(disk), &target.map_or_else(|| OTHER_HOST.into(), place_of));
 }
 
 /// Notes that a VM is being moved to another host. Otherwise its removal from this one would look like its deletion.
-pub fn mark_vm_leaving(dir: &Directory, vm: VmUid) {
+pub fn mark_vm_leaving(dir: &dyn Notes, vm: VmUid) {
     write(dir, &vm_marker_name(vm), "");
 }
 
 /// For a VM that starts on this host.
-pub fn unmark_vm_leaving(dir: &Directory, vm: VmUid) -> Result<(), StorageError> {
-    dir.remove_written(&vm_marker_name(vm))
+pub fn unmark_vm_leaving(dir: &dyn Notes, vm: VmUid) -> Result<(), StorageError> {
+    dir.remove(&vm_marker_name(vm))
 }
 
 /// Removes the marker of a deleted VM, and ensures that a moved one has a marker.
-pub(crate) fn update_for_removed_vm(dir: &Directory, vm: VmUid) -> Result<(), StorageError> {
+pub(crate) fn update_for_removed_vm(dir: &dyn Notes, vm: VmUid) -> Result<(), StorageError> {
     if dir.read(&vm_marker_name(vm))?.is_none() {
-        return dir.remove_written(&marker_name(vm.0));
+        return dir.remove(&marker_name(vm.0));
     }
     if read_place(dir, vm.0)?.is_none() {
         mark_moved(dir, vm.0, None);
@@ -39,7 +39,7 @@ pub(crate) fn update_for_removed_vm(dir: &Directory, vm: VmUid) -> Result<(), St
 }
 
 /// Fails if a disk that does not exist must not be created.
-pub fn check_not_moved(dir: &Directory, file: &DiskFile) -> Result<(), StorageError> {
+pub fn check_not_moved(dir: &dyn Notes, file: &DiskFile) -> Result<(), StorageError> {
     match read_place(dir, file.id)? {
         Some(place) if place != place_of(file) => Err(StorageError::DiskMoved { place }),
         Some(_) | None => Ok(()),
@@ -52,15 +52,15 @@ pub fn marked_disk(name: &str) -> Option<Uid> {
 }
 
 /// Pool and ID of the disk that a marker names. It may have been moved again, or never have been completed.
-pub fn read_target(dir: &Directory, disk: Uid) -> Result<Option<(Name, Uid)>, StorageError> {
+pub fn read_target(dir: &dyn Notes, disk: Uid) -> Result<Option<(Name, Uid)>, StorageError> {
     Ok(read_place(dir, disk)?.and_then(|place| parse_place(&place)))
 }
 
-fn read_place(dir: &Directory, disk: Uid) -> Result<Option<String>, StorageError> {
+fn read_place(dir: &dyn Notes, disk: Uid) -> Result<Option<String>, StorageError> {
     Ok(dir.read(&marker_name(disk))?.map(|place| String::from_utf8_lossy(&place).trim().to_owned()))
 }
 
-fn write(dir: &Directory, name: &str, content: &str) {
+fn write(dir: &dyn Notes, name: &str, content: &str) {
     // Not an error, because a full pool must not keep its disks from leaving.
     if dir.read(name).ok().flatten().as_deref() != Some(content.as_bytes())
         && let Err(error) = dir.write(name, content.as_bytes())

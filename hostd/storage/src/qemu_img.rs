@@ -42,7 +42,7 @@ pub(crate) fn device_options(path: &Path) -> String {
     format!("driver=raw,file.driver=host_device,file.filename={}", escape(path))
 }
 
-fn escape(path: &Path) -> String {
+pub(crate) fn escape(path: &Path) -> String {
     path.to_string_lossy().replace(',', ",,")
 }
 

@@ -6,7 +6,7 @@
 use berth_model::Uid;
 
 use crate::StorageError;
-use crate::directory::Directory;
+use crate::notes::Notes;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Sidecar {
@@ -16,6 +16,8 @@ pub enum Sidecar {
     Firmware,
     /// Names the volume for which a job writes the disk.
     Owner,
+    /// In Ceph: the clients through which a guest uses the disk.
+    Clients,
 }
 
 impl Sidecar {
@@ -24,6 +26,7 @@ impl Sidecar {
             Self::Record => ".json",
             Self::Firmware => ".firmware",
             Self::Owner => ".owner",
+            Self::Clients => ".clients",
         }
     }
 
@@ -37,9 +40,11 @@ impl Sidecar {
     }
 
     /// Removes the scratch file and the sidecars of a disk, except [`Self::Owner`].
-    pub(crate) fn remove_all(dir: &Directory, disk: Uid) -> Result<(), StorageError> {
-        dir.remove_written(&scratch_name(disk))?;
-        [Self::Record, Self::Firmware].into_iter().try_for_each(|sidecar| dir.remove_written(&sidecar.name(disk)))
+    pub(crate) fn remove_all(dir: &dyn Notes, disk: Uid) -> Result<(), StorageError> {
+        dir.remove(&scratch_name(disk))?;
+        [Self::Record, Self::Firmware, Self::Clients]
+            .into_iter()
+            .try_for_each(|sidecar| dir.remove(&sidecar.name(disk)))
     }
 }
 

@@ -27,6 +27,7 @@ fn create_dirs(root: &Path) -> Paths {
         seeds: root.join("seeds"),
         vnc: root.join("vnc"),
         frozen_guests_dir: root.join("frozen"),
+        ceph_dir: root.join("ceph"),
         jobs_dir: root.join("jobs"),
     };
     for dir in [&dirs.images, &dirs.volumes, &dirs.seeds, &dirs.vnc] {

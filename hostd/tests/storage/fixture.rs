@@ -63,6 +63,7 @@ impl Host {
             seeds: run.clone(),
             vnc: run.clone(),
             frozen_guests_dir: run.clone(),
+            ceph_dir: config.ceph_dir(),
             jobs_dir: run,
         };
         let libvirt = LibvirtBackend::new(Options { uri: uri.into(), cluster: crate::libvirt::cluster() });
@@ -141,7 +142,7 @@ impl Host {
     }
 
     pub(crate) fn pools(&self) -> Pools {
-        Pools::new(&self.config.volumes_dir).unwrap()
+        Pools::new(&self.config.volumes_dir, &self.config.ceph_dir()).unwrap()
     }
 
     pub(crate) fn add_pool(&self, kind: PoolKind) -> PoolRef {

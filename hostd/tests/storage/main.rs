@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 
+mod ceph;
 mod fixture;
 #[expect(dead_code, reason = "shared with the tests of berth-libvirt")]
 #[path = "../../libvirt/tests/host/mod.rs"]

@@ -12,8 +12,8 @@ use berth_pki::ticket::{self, Right, Ticket};
 use crate::fixture::*;
 use crate::trust::TestAuthority;
 
-const NO_LIBVIRT: &str = "test:///default";
-const CONTENT: [&str; 3] = ["read -P 7 1M 1M", "read -P 1 2M 1M", "read -P 0 3M 27M"];
+pub(crate) const NO_LIBVIRT: &str = "test:///default";
+pub(crate) const CONTENT: [&str; 3] = ["read -P 7 1M 1M", "read -P 1 2M 1M", "read -P 0 3M 27M"];
 
 /// Takes a snapshot in a pool, restores it, damages it, and deletes it.
 pub(crate) async fn check_snapshots(host: &Host, pool: &PoolRef, image: Sha256Digest, method: CopyMethod) {

@@ -21,7 +21,7 @@ use berth_model::Bytes;
 use berth_model::vm::VmSpec;
 use serde::{Deserialize, Serialize};
 
-pub use crate::source::sector_size;
+pub use crate::source::{sector_size, sector_size_of_start};
 
 /// The format of an image or disk file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

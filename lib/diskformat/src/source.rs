@@ -125,7 +125,12 @@ pub fn sector_size(mut file: &File) -> Result<u32, FormatError> {
     if metadata.is_file() && start.starts_with(QCOW_MAGIC) {
         start = qcow2::first_cluster(input)?;
     }
-    Ok(raw::gpt_sector_size(&start).unwrap_or(512))
+    Ok(sector_size_of_start(&start))
+}
+
+/// The same for a disk with these first 8 KiB.
+pub fn sector_size_of_start(start: &[u8]) -> u32 {
+    raw::gpt_sector_size(start).unwrap_or(512)
 }
 
 /// A file in which every access beyond the end means that it is truncated.

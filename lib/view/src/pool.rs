@@ -30,6 +30,12 @@ pub struct PoolSpecView {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceph_pool: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub monitors: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceph_user: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
@@ -56,6 +62,9 @@ pub struct PoolSpecView {
 pub struct PoolStatusView {
     pub shared: bool,
     pub ready_hosts: u32,
+    /// What Ceph says about itself.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub health: String,
     #[serde(flatten)]
     pub space: Option<SpaceView>,
     /// Empty in a list of pools.
@@ -104,7 +113,7 @@ pub struct LunView {
 
 impl PoolSpecView {
     pub fn location(&self) -> Option<&str> {
-        self.path.as_deref().or(self.thin_pool.as_deref()).or(self.url.as_deref())
+        self.path.as_deref().or(self.thin_pool.as_deref()).or(self.url.as_deref()).or(self.ceph_pool.as_deref())
     }
 
     pub fn is_for_backups(&self) -> bool {
@@ -123,6 +132,9 @@ impl PoolSpecView {
             path,
             thin_pool,
             devices,
+            ceph_pool,
+            monitors,
+            ceph_user,
             url,
             region,
             secret,
@@ -141,7 +153,10 @@ impl PoolSpecView {
             ("thinPool", "--thin-pool", thin_pool.is_some(), kind == "lvm-thin"),
             ("devices", "--device", !devices.is_empty(), kind == "block"),
             ("url", "--url", url.is_some(), kind == "s3"),
-            ("secret", "--secret", secret.is_some(), kind == "s3"),
+            ("secret", "--secret", secret.is_some(), kind == "s3" || kind == "rbd"),
+            ("cephPool", "--ceph-pool", ceph_pool.is_some(), kind == "rbd"),
+            ("monitors", "--monitor", !monitors.is_empty(), kind == "rbd"),
+            ("cephUser", "--ceph-user", ceph_user.is_some(), kind == "rbd" && ceph_user.is_some()),
             ("region", "--region", region.is_some(), kind == "s3" && region.is_some()),
             ("witness", "--witness", witness.is_some(), kind == "block" && witness.is_some()),
             ("access", "--read-only or --take-over", access.is_some(), is_for_backups && access.is_some()),
@@ -158,6 +173,8 @@ impl PoolSpecView {
             kind,
             location: self.location().unwrap_or_default().to_owned(),
             devices,
+            monitors,
+            user: ceph_user.unwrap_or_default(),
             region: region.unwrap_or_default(),
             secret: secret.unwrap_or_default(),
             overcommit_percent: overcommit_percent.unwrap_or_default(),
@@ -182,19 +199,26 @@ impl From<v1::StoragePoolSpec> for PoolSpecView {
             access,
             key,
             schedules,
+            monitors,
+            user,
         } = wire;
-        let [location, region, secret, witness, access, key] =
-            [location, region, secret, witness_lun, access, key].map(|text| Some(text).filter(|text| !text.is_empty()));
-        let (path, thin_pool, url) = match kind.as_str() {
-            "lvm-thin" => (None, location, None),
-            "s3" => (None, None, location),
-            _ => (location, None, None),
+        let [location, region, secret, witness, access, key, ceph_user] =
+            [location, region, secret, witness_lun, access, key, user]
+                .map(|text| Some(text).filter(|text| !text.is_empty()));
+        let (path, thin_pool, url, ceph_pool) = match kind.as_str() {
+            "lvm-thin" => (None, location, None, None),
+            "s3" => (None, None, location, None),
+            "rbd" => (None, None, None, location),
+            _ => (location, None, None, None),
         };
         Self {
             kind,
             path,
             thin_pool,
             devices,
+            ceph_pool,
+            monitors,
+            ceph_user,
             url,
             region,
             secret,
@@ -224,7 +248,8 @@ impl From<v1::PoolHost> for PoolHostView {
 
 impl From<v1::StoragePool> for PoolView {
     fn from(wire: v1::StoragePool) -> Self {
-        let v1::StoragePool { meta, spec, shared, ready_hosts, space, hosts, being_read, state_saved_at_ms } = wire;
+        let v1::StoragePool { meta, spec, shared, ready_hosts, space, hosts, being_read, state_saved_at_ms, health } =
+            wire;
         let state_saved_at =
             state_saved_at_ms.into_iter().map(|(name, at)| (name, Timestamp::from_millis(at).to_string())).collect();
         let (space, hosts) = (space.map(Into::into), hosts.into_iter().map(Into::into).collect());
@@ -233,7 +258,7 @@ impl From<v1::StoragePool> for PoolView {
             kind: "Pool",
             metadata: meta.into(),
             spec: spec.unwrap_or_default().into(),
-            status: PoolStatusView { shared, ready_hosts, space, hosts, being_read, state_saved_at },
+            status: PoolStatusView { shared, ready_hosts, health, space, hosts, being_read, state_saved_at },
         }
     }
 }

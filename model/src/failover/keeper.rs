@@ -13,6 +13,8 @@ pub enum WitnessPlace {
     Directory { path: String, pool: Uid },
     /// On a LUN, by its name in `/dev/disk/by-id`.
     Lun { device: String },
+    /// In objects of Ceph. Hosts know its monitors and key from the probes of this pool.
+    Ceph { pool: Uid },
 }
 
 /// Two blocks in a shared pool: a counter that one keeper raises, and a mark by which the leader revokes the slot.

@@ -10,6 +10,7 @@ mod file;
 mod import;
 mod job;
 mod pool;
+mod rbd;
 mod schedule;
 mod search;
 mod snapshot;
@@ -24,6 +25,7 @@ pub use file::{CopyMethod, DiskFile, DiskLocation, Provenance, VmStorage, Volume
 pub use import::{ImageImport, ImageSource, ImportedImage, SecretRef};
 pub use job::{CopiedDisk, DiskCopy, Job, JobAction, JobResult, SnapshotConsistency};
 pub use pool::{Pool, PoolCapabilities, PoolKind, PoolOnHost, PoolRef, PoolSpec, StorageClass, StorageClassSpec};
+pub use rbd::RbdPool;
 pub use schedule::{BackupSchedule, Retention};
 pub use search::{DiskListing, DiskOwner, DiskSearch, FoundDisk};
 pub use snapshot::{Snapshot, SnapshotDisk, SnapshotVm};

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PoolAccess, PoolBackups, SecretRef};
+use super::{PoolAccess, PoolBackups, RbdPool, SecretRef};
 use crate::failover::WitnessPlace;
 use crate::host::StoragePool;
 use crate::volume::IoLimits;
@@ -36,6 +36,8 @@ pub enum PoolKind {
         /// Contains the access key and the secret key.
         secret: SecretRef,
     },
+    /// RBD images in Ceph.
+    Rbd(RbdPool),
 }
 
 impl PoolKind {
@@ -48,6 +50,7 @@ impl PoolKind {
             Self::Block { .. } => "block",
             Self::BackupDirectory { .. } => "backup-directory",
             Self::S3 { .. } => "s3",
+            Self::Rbd(_) => "rbd",
         }
     }
 
@@ -55,13 +58,35 @@ impl PoolKind {
     pub const fn is_shared(&self) -> bool {
         match self {
             Self::Local | Self::Directory { .. } | Self::LvmThin { .. } => false,
-            Self::SharedDirectory { .. } | Self::Block { .. } | Self::BackupDirectory { .. } | Self::S3 { .. } => true,
+            Self::SharedDirectory { .. }
+            | Self::Block { .. }
+            | Self::BackupDirectory { .. }
+            | Self::S3 { .. }
+            | Self::Rbd(_) => true,
         }
     }
 
     /// Whether its disks are qcow2 files, which can be overlays on an image.
     pub const fn has_overlays(&self) -> bool {
         matches!(self, Self::Local | Self::Directory { .. } | Self::SharedDirectory { .. })
+    }
+
+    /// Whether all its hosts see the firmware state and the other sidecars of its disks.
+    pub const fn shares_sidecars(&self) -> bool {
+        matches!(self, Self::SharedDirectory { .. } | Self::Rbd(_))
+    }
+
+    /// The secret that hosts need to reach it.
+    pub const fn secret(&self) -> Option<&SecretRef> {
+        match self {
+            Self::S3 { secret, .. } | Self::Rbd(RbdPool { secret, .. }) => Some(secret),
+            Self::Local
+            | Self::Directory { .. }
+            | Self::SharedDirectory { .. }
+            | Self::LvmThin { .. }
+            | Self::Block { .. }
+            | Self::BackupDirectory { .. } => None,
+        }
     }
 
     /// Whether it stores backups, which no VM can use as a disk.
@@ -131,6 +156,7 @@ impl Pool {
                 Some(WitnessPlace::Directory { path: path.clone(), pool: self.meta.uid })
             }
             PoolKind::Block { .. } => self.witness_lun.clone().map(|device| WitnessPlace::Lun { device }),
+            PoolKind::Rbd(_) => Some(WitnessPlace::Ceph { pool: self.meta.uid }),
             PoolKind::Local
             | PoolKind::Directory { .. }
             | PoolKind::LvmThin { .. }
@@ -167,6 +193,8 @@ pub struct PoolCapabilities {
     /// Whether only written blocks take space.
     pub thin: bool,
     pub direct_io: bool,
+    /// What Ceph says about itself, such as `HEALTH_WARN: OSD_DOWN`; empty for other kinds.
+    pub health: String,
 }
 
 /// A pool as one host sees it.

@@ -138,7 +138,7 @@ pub struct PoolProbe {
     pub may_initialise: bool,
     /// For directories that hosts share.
     pub proof: Option<ShareProof>,
-    /// Data of the secret of an S3 pool.
+    /// Data of the secret of a pool in S3 or Ceph.
     pub secret: Option<UserData>,
     pub access: BackupAccess,
 }

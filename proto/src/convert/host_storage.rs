@@ -9,7 +9,7 @@ use berth_model::session::UserData;
 use berth_model::storage::{
     BackupAccess, BackupCheck, BackupOptions, CopiedDisk, CopyMethod, CopyMode, CopyTask, DiskFile, DiskLocation,
     ImageSource, ImportedImage, JobResult, Peer, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef, Progress,
-    Provenance, SecretRef, ShareProof, SnapshotConsistency, Task, TaskStatus, VmStorage, Work,
+    Provenance, RbdPool, SecretRef, ShareProof, SnapshotConsistency, Task, TaskStatus, VmStorage, Work,
 };
 use berth_model::{Bytes, Millis};
 
@@ -57,6 +57,13 @@ impl From<&PoolRef> for v1::HostPoolRef {
             }
             PoolKind::Block { devices } => Kind::Block(v1::HostNames { items: devices }),
             PoolKind::BackupDirectory { path } => Kind::BackupDirectory(path),
+            PoolKind::Rbd(RbdPool { monitors, pool, user, secret }) => Kind::Rbd(v1::HostRbdPool {
+                monitors,
+                pool,
+                user,
+                secret_project: secret.project.to_string(),
+                secret_name: secret.name.to_string(),
+            }),
             PoolKind::S3 { url, region, secret: SecretRef { project, name } } => Kind::S3(v1::HostBucket {
                 url,
                 region,
@@ -82,6 +89,11 @@ impl TryFrom<v1::HostPoolRef> for PoolRef {
             }
             Kind::Block(names) => PoolKind::Block { devices: names.items },
             Kind::BackupDirectory(path) => PoolKind::BackupDirectory { path },
+            Kind::Rbd(v1::HostRbdPool { monitors, pool, user, secret_project, secret_name }) => {
+                let project = parse_field(&secret_project, "rbd.secret_project")?;
+                let name = parse_field(&secret_name, "rbd.secret_name")?;
+                PoolKind::Rbd(RbdPool { monitors, pool, user, secret: SecretRef { project, name } })
+            }
             Kind::S3(v1::HostBucket { url, region, secret_project, secret_name }) => {
                 let project = parse_field(&secret_project, "s3.secret_project")?;
                 let name = parse_field(&secret_name, "s3.secret_name")?;
@@ -487,7 +499,7 @@ impl From<&PoolOnHost> for v1::HostPoolState {
     fn from(pool: &PoolOnHost) -> Self {
         let state = match pool.clone() {
             PoolOnHost::Ready { space: StoragePool { capacity, free }, capabilities, devices } => {
-                let PoolCapabilities { file_system, reflink, thin, direct_io } = capabilities;
+                let PoolCapabilities { file_system, reflink, thin, direct_io, health } = capabilities;
                 let devices =
                     devices.into_iter().map(|(name, size)| v1::HostLun { name, size_bytes: size.0 }).collect();
                 State::Ready(v1::HostReadyPool {
@@ -497,6 +509,7 @@ impl From<&PoolOnHost> for v1::HostPoolState {
                     reflink,
                     thin,
                     direct_io,
+                    health,
                     devices,
                 })
             }
@@ -519,10 +532,11 @@ impl TryFrom<v1::HostPoolState> for PoolOnHost {
                 reflink,
                 thin,
                 direct_io,
+                health,
                 devices,
             }) => Self::Ready {
                 space: StoragePool { capacity: Bytes(capacity_bytes), free: Bytes(free_bytes) },
-                capabilities: PoolCapabilities { file_system, reflink, thin, direct_io },
+                capabilities: PoolCapabilities { file_system, reflink, thin, direct_io, health },
                 devices: devices.into_iter().map(|lun| (lun.name, Bytes(lun.size_bytes))).collect(),
             },
             State::Unavailable(reason) => Self::Unavailable { reason },

@@ -12,6 +12,7 @@ impl From<&Slot> for v1::KeeperSlot {
         let (place, pool_uid) = match place {
             WitnessPlace::Directory { path, pool } => (Place::Directory(path.clone()), pool.to_string()),
             WitnessPlace::Lun { device } => (Place::Lun(device.clone()), String::new()),
+            WitnessPlace::Ceph { pool } => (Place::Ceph(pool.to_string()), String::new()),
         };
         Self { pool: pool.to_string(), place: Some(place), pool_uid, index: *index, id: id.0 }
     }
@@ -25,6 +26,7 @@ impl TryFrom<v1::KeeperSlot> for Slot {
             Place::Directory(path) => WitnessPlace::Directory { path, pool: parse_field(&pool_uid, "pool_uid")? },
             Place::Lun(device) if device.contains('/') => return Err(ConvertError::new("lun", "is a path")),
             Place::Lun(device) => WitnessPlace::Lun { device },
+            Place::Ceph(pool) => WitnessPlace::Ceph { pool: parse_field(&pool, "ceph")? },
         };
         if index >= Self::PER_POOL {
             return Err(ConvertError::new("index", "is beyond the last slot"));

@@ -44,9 +44,9 @@ const AREA: &str = "64 256 3";
 const DEFAULTS: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-struct Rates {
-    reads: f64,
-    writes: f64,
+pub(crate) struct Rates {
+    pub(crate) reads: f64,
+    pub(crate) writes: f64,
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
@@ -59,7 +59,7 @@ async fn measure(args: &Args, report: &mut Report) -> Result<()> {
     let single = real.folder().join("single.xml");
     let defaults = real.folder().join("defaults.xml");
     let console = real.folder().join("console.log");
-    let definition = definition(&real, &args.guest, &console).await?;
+    let definition = definition(&real, &args.guest, &console, "").await?;
     std::fs::write(&ours, &definition)?;
     std::fs::write(&single, single_queue(&definition))?;
     std::fs::write(&defaults, libvirt_defaults(&definition))?;
@@ -101,7 +101,7 @@ async fn measure(args: &Args, report: &mut Report) -> Result<()> {
 
 /// The domain definition that Berth creates for a VM with the template `standard`, changed to write the console to a file and
 /// to have the program that measures as a second disk.
-async fn definition(real: &RealCluster, program: &Path, console: &Path) -> Result<String> {
+pub(crate) async fn definition(real: &RealCluster, program: &Path, console: &Path, class: &str) -> Result<String> {
     let user_data = format!(
         "#cloud-config\nruncmd:\n  - cat $(ls /dev/vd? | tail -n 1) > /tmp/load; chmod +x /tmp/load; \
          /tmp/load /dev/vda {AREA} > /dev/console 2>&1\n"
@@ -118,6 +118,7 @@ async fn definition(real: &RealCluster, program: &Path, console: &Path) -> Resul
             user_data: Some(user_data.into_bytes()),
             ..v1::VmSpec::default()
         }),
+        boot_disk: Some(v1::BootDiskOptions { storage_class: class.to_owned(), ..Default::default() }),
         ..v1::CreateVmRequest::default()
     };
     let mut watch = real.watch().await?;
@@ -164,24 +165,28 @@ fn libvirt_defaults(xml: &str) -> String {
 }
 
 /// Runs a guest with this definition and returns its results.
-async fn run_guest(baseline: &mut BareLibvirt, xml: &Path, console: &Path) -> Result<Rates> {
+pub(crate) async fn run_guest(baseline: &mut BareLibvirt, xml: &Path, console: &Path) -> Result<Rates> {
     // The file of the previous run may still exist.
     let _ = std::fs::remove_file(console);
     baseline.create(xml).await?;
+    let rates = wait_for_rates(console).await?;
+    baseline.destroy().await?;
+    Ok(rates)
+}
+
+pub(crate) async fn wait_for_rates(console: &Path) -> Result<Rates> {
     let started = Instant::now();
-    let rates = loop {
+    loop {
         let output = std::fs::read(console).unwrap_or_default();
         let output = String::from_utf8_lossy(&output);
         if let Some(rates) = rates_of(&output) {
-            break rates;
+            return Ok(rates);
         }
         if started.elapsed() > GUEST {
             bail!("the guest printed no result; its console:\n{output}");
         }
         sleep(Duration::from_millis(200)).await;
-    };
-    baseline.destroy().await?;
-    Ok(rates)
+    }
 }
 
 /// Parses the line `disk-load: reads 1.0 writes 2.0`, once it is complete.

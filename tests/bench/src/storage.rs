@@ -4,6 +4,7 @@
 //! it reads and syncs what it writes, so the plain tools are measured with and without that. The two sides take turns.
 
 mod boot;
+mod ceph;
 mod import;
 
 use std::fs::{self, File};
@@ -32,6 +33,12 @@ pub(crate) struct Args {
     /// Guest image, in the format of ./x image tiny --json
     #[arg(long, env = "BERTH_IMAGE_TINY")]
     image: Image,
+    /// Measure a pool in Ceph instead: clones and the I/O of a guest
+    #[arg(long)]
+    rbd: bool,
+    /// Program that measures I/O in the guest
+    #[arg(long)]
+    guest: PathBuf,
     /// Directory for the cluster's files; needs 20 GiB
     #[arg(long, default_value = "target/bench-storage")]
     dir: PathBuf,
@@ -52,6 +59,10 @@ async fn measure(args: &Args, report: &mut Report) -> Result<()> {
     let (rounds, data_bytes) = if args.quick { (1, IMAGE_BYTES / 16) } else { (5, IMAGE_BYTES / 2) };
     let rounds = args.rounds.unwrap_or(rounds);
     let cluster = RealCluster::up(&args.dir, HOST_MIB, &args.image).await?;
+    if args.rbd {
+        ceph::measure(&cluster, &args.guest, rounds, report).await?;
+        return cluster.down().await;
+    }
     let raw = cluster.folder().join("image.raw");
     create_image(&args.image.path, &raw, data_bytes)?;
     report.progress("the cluster and the image are ready");

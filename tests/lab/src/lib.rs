@@ -12,6 +12,7 @@
 //! A lab is either kept until someone takes it down, or owned by the process that created it, and then it ends with
 //! that process.
 
+mod ceph;
 mod config;
 mod error;
 mod libvirt_config;
@@ -35,6 +36,7 @@ use std::time::{Duration, SystemTime};
 
 use berth_pki::{Authority, Identity, IssuedCertificate, Role, San, Validity};
 
+pub use ceph::{Ceph, CephDaemon};
 pub use error::{Error, Result};
 pub use plan::{Binaries, HostSlice, Member, MemberKind};
 pub use running::sha256;

@@ -75,6 +75,11 @@ impl Lab {
         signal_all(&process::in_network_namespace(&self.plan.namespace(self.host(host)?)), Signal::SIGSTOP)
     }
 
+    /// Continues all processes of a host that [`Self::freeze`] has paused.
+    pub fn wake(&self, host: &str) -> Result<()> {
+        signal_all(&process::in_network_namespace(&self.plan.namespace(self.host(host)?)), Signal::SIGCONT)
+    }
+
     fn host(&self, name: &str) -> Result<&Member> {
         let found = self.plan.members_of_kind(MemberKind::Host).find(|host| host.name == name);
         found.ok_or_else(|| Error::NotAHost(name.to_owned()))

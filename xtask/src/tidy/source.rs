@@ -3,7 +3,7 @@
 use super::Finding;
 
 /// Directories of the crates that call C libraries and the kernel.
-const UNSAFE_ALLOWED: &[&str] = &["hostd/libvirt/", "lib/sys/"];
+const UNSAFE_ALLOWED: &[&str] = &["hostd/libvirt/", "hostd/rbd/", "lib/sys/"];
 
 /// Maximum lines of code of a file, without tests.
 const LONGEST: usize = 600;
@@ -15,7 +15,7 @@ pub(super) struct SourceFile {
     pub(super) text: String,
 }
 
-/// `unsafe` is allowed only in the two crates that need it.
+/// `unsafe` is allowed only in the crates that need it.
 pub(super) fn no_unsafe(files: &[SourceFile]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| !UNSAFE_ALLOWED.iter().any(|dir| file.path.starts_with(dir))) {
@@ -26,7 +26,7 @@ pub(super) fn no_unsafe(files: &[SourceFile]) -> Vec<Finding> {
                 findings.push(Finding {
                     rule: "unsafe",
                     what: format!("{}:{} uses unsafe", file.path, number + 1),
-                    why: "memory errors can then occur in only two crates",
+                    why: "memory errors can then occur in only three crates",
                     fix: format!("move it behind a safe function of one of: {}", UNSAFE_ALLOWED.join(", ")),
                 });
             }

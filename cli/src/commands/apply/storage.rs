@@ -2,6 +2,7 @@
 
 use berth_model::Bytes;
 use berth_model::storage::Checksum;
+use berth_model::storage::RbdPool;
 use berth_proto::v1;
 use berth_view::spec::{ByteAmount, ScheduleSpec};
 use serde_json::json;
@@ -39,6 +40,9 @@ pub(super) async fn apply_pool(
     }
     spec.devices.sort();
     spec.devices.dedup();
+    // The cluster explains an invalid monitor.
+    spec.monitors = RbdPool::parse_monitors(&spec.monitors).unwrap_or(spec.monitors);
+    spec.ceph_user = spec.ceph_user.map(|user| user.trim_start_matches("client.").to_owned());
     if spec.has_newer_settings() {
         migration::require_support(session).await?;
     }
@@ -55,7 +59,7 @@ pub(super) async fn apply_pool(
     let changes = differences("spec", &to_json(&spec)?, &to_json(&current.spec)?);
     let keeps_devices = current.spec.devices.iter().all(|device| spec.devices.contains(device));
     let is_mutable = |field: &str| {
-        ["spec.overcommitPercent", "spec.witness", "spec.schedules"].contains(&field)
+        ["spec.overcommitPercent", "spec.witness", "spec.schedules", "spec.monitors"].contains(&field)
             || field == "spec.devices" && keeps_devices
     };
     reject_immutable("Pool", &name, &changes, is_mutable)?;
@@ -71,6 +75,7 @@ pub(super) async fn apply_pool(
         name,
         overcommit_percent: spec.overcommit_percent,
         add_devices: spec.devices,
+        monitors: spec.monitors,
         witness_lun,
         remove_schedules: existing.filter(is_removed).collect(),
         put_schedules: schedules.into_iter().flatten().map(Into::into).collect(),

@@ -79,7 +79,10 @@ pub use network_object::{
     delete_network_object, find_network_object, update_network_object,
 };
 pub use orphan::{OrphanTarget, resolve_orphan_target};
-pub use pool::{CreatePool, CreateStorageClass, create_pool, create_storage_class, set_witness_lun, update_pool};
+pub use pool::{
+    CreatePool, CreateStorageClass, PoolChanges, create_pool, create_storage_class, set_monitors, set_witness_lun,
+    update_pool,
+};
 pub use project::{CreateProject, UpdateProject, create_project, delete_project, find_project, update_project};
 pub use protection::default_protection_warning;
 pub use restore::RestoreOptions;

@@ -1,6 +1,6 @@
 //! Admission of pools and storage classes.
 
-use berth_model::storage::{PoolKind, PoolSpec, StorageClassSpec};
+use berth_model::storage::{PoolKind, PoolSpec, RbdPool, SecretRef, StorageClassSpec};
 use berth_model::volume::{IoLimits, VolumeSpec};
 use berth_model::{Bytes, Name, Uid};
 use berth_state::failover::FailoverCommand;
@@ -23,8 +23,20 @@ pub struct CreatePool {
     pub devices: Vec<String>,
     pub region: String,
     pub secret: String,
+    pub monitors: Vec<String>,
+    pub user: String,
     /// 0 means the default.
     pub overcommit_percent: u32,
+}
+
+/// Request to change a pool; not validated. What is empty stays as it is.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PoolChanges<'a> {
+    pub overcommit_percent: Option<u32>,
+    pub add_devices: &'a [String],
+    /// An empty text means none.
+    pub witness_lun: Option<&'a str>,
+    pub monitors: &'a [String],
 }
 
 /// Request to create a storage class; not validated.
@@ -45,7 +57,7 @@ fn invalid(field: &str, value: &str, problem: &str) -> Error {
 }
 
 pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result<Body, Error> {
-    let CreatePool { name, kind, location, devices, region, secret, overcommit_percent } = request;
+    let CreatePool { name, kind, location, devices, region, secret, monitors, user, overcommit_percent } = request;
     let pool = NewObject::new(Uid::from_bits(random), Name::default_project(), parse_name("pool name", name)?);
     let kind = match kind.to_ascii_lowercase().as_str() {
         "directory" => PoolKind::Directory { path: parse_path(location)? },
@@ -73,22 +85,23 @@ pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result
             if !is_word(region, "_-") {
                 return Err(invalid("spec.region", region, "is not the name of a region"));
             }
-            let secret = parse_secret(view, secret)?.ok_or_else(|| {
-                Error::invalid("BE-1012", "spec.secret is missing").hint("store the keys with 'berth secret create'")
-            })?;
-            PoolKind::S3 { url, region: region.into(), secret }
+            PoolKind::S3 { url, region: region.into(), secret: require_secret(view, secret)? }
         }
+        "rbd" => PoolKind::Rbd(parse_rbd(view, request)?),
         _ => {
             return Err(invalid("spec.kind", kind, "is unknown")
-                .hint("use directory, shared-directory, lvm-thin, block, backup-directory or s3"));
+                .hint("use directory, shared-directory, lvm-thin, block, rbd, backup-directory or s3"));
         }
     };
     let (is_block, is_s3) = (matches!(kind, PoolKind::Block { .. }), matches!(kind, PoolKind::S3 { .. }));
+    let is_rbd = matches!(kind, PoolKind::Rbd(_));
     let misplaced = [
         ("location", is_block && !location.is_empty()),
         ("devices", !is_block && !devices.is_empty()),
         ("region", !is_s3 && !region.is_empty()),
-        ("secret", !is_s3 && !secret.is_empty()),
+        ("secret", kind.secret().is_none() && !secret.is_empty()),
+        ("monitors", !is_rbd && !monitors.is_empty()),
+        ("user", !is_rbd && !user.is_empty()),
     ];
     if let Some((field, _)) = misplaced.iter().find(|(_, is_misplaced)| *is_misplaced) {
         return Err(Error::invalid(
@@ -101,6 +114,39 @@ pub fn create_pool(view: &Cluster, request: &CreatePool, random: u128) -> Result
         percent => check_overcommit(percent)?,
     };
     Ok(StorageCommand::CreatePool { pool, spec: PoolSpec { kind, overcommit_percent } }.into())
+}
+
+fn require_secret(view: &Cluster, name: &str) -> Result<SecretRef, Error> {
+    parse_secret(view, name)?.ok_or_else(|| {
+        Error::invalid("BE-1012", "spec.secret is missing").hint("store the keys with 'berth secret create'")
+    })
+}
+
+fn parse_rbd(view: &Cluster, request: &CreatePool) -> Result<RbdPool, Error> {
+    let user = if request.user.is_empty() { RbdPool::DEFAULT_USER } else { request.user.trim_start_matches("client.") };
+    for (field, name) in [("spec.location", request.location.as_str()), ("spec.user", user)] {
+        if !is_word(name, "_.-") {
+            return Err(invalid(field, name, "is not a name in Ceph of letters, digits, '_', '.' and '-'"));
+        }
+    }
+    let (monitors, secret) = (parse_monitors(&request.monitors)?, require_secret(view, &request.secret)?);
+    Ok(RbdPool { monitors, pool: request.location.clone(), user: user.into(), secret })
+}
+
+fn parse_monitors(texts: &[String]) -> Result<Vec<String>, Error> {
+    let monitors = RbdPool::parse_monitors(texts)
+        .map_err(|part| invalid("spec.monitors", &part, "is not of the form HOST or HOST:PORT"))?;
+    let (count, max) = (monitors.len(), RbdPool::MAX_MONITORS);
+    if !(1..=max).contains(&count) {
+        return Err(Error::invalid("BE-1060", format!("spec.monitors has {count} entries, but needs 1 to {max}"))
+            .hint("'ceph mon dump' lists them"));
+    }
+    Ok(monitors)
+}
+
+pub fn set_monitors(pool: &str, monitors: &[String]) -> Result<Body, Error> {
+    let (name, monitors) = (parse_name("pool name", pool)?, parse_monitors(monitors)?);
+    Ok(StorageCommand::SetMonitors { name, monitors, expect: Precondition::default() }.into())
 }
 
 pub fn update_pool(target: &Target, overcommit_percent: Option<u32>, add_devices: &[String]) -> Result<Body, Error> {

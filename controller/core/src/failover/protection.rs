@@ -258,7 +258,7 @@ impl NotProtected {
                 "store it in a shared pool, or do not keep it ('berth volume unprotect')".into()
             }
             Self::Storage(RecoveryObstacle::LocalFirmware) => {
-                "store the boot disk in a pool of the kind shared-directory".into()
+                "store the boot disk in a pool of the kind shared-directory or rbd".into()
             }
             Self::Storage(RecoveryObstacle::NoDirectIo { .. }) => {
                 "mount the pool so that it allows direct I/O, or give the host a BMC".into()

@@ -53,17 +53,19 @@ impl Control {
         &self,
         caller: &Caller,
         target: &Target,
-        overcommit_percent: Option<u32>,
-        add_devices: &[String],
-        witness_lun: Option<&str>,
+        changes: admit::PoolChanges<'_>,
         schedules: &admit::ScheduleChanges,
     ) -> Result<Answer, Error> {
+        let admit::PoolChanges { overcommit_percent, add_devices, witness_lun, monitors } = changes;
         self.propose_change(caller, ClusterWide(Right::ClusterUpdate), |view| {
             pool_name(view, target)?;
             // The update checks the revision, and may add the LUN.
             let mut steps = vec![admit::update_pool(target, overcommit_percent, add_devices)?];
             if let Some(device) = witness_lun {
                 steps.push(admit::set_witness_lun(&target.name, device, Precondition::default())?);
+            }
+            if !monitors.is_empty() {
+                steps.push(admit::set_monitors(&target.name, monitors)?);
             }
             steps.extend(admit::set_schedules(view, &target.name, schedules)?);
             all_or_none(view, &caller.actor, steps)

@@ -33,6 +33,11 @@ fn is_shared_directory(pool: &Pool) -> bool {
         && matches!(pool.spec.kind, PoolKind::SharedDirectory { .. } | PoolKind::BackupDirectory { .. })
 }
 
+/// A host of release 0.2 would reject a whole request that names a pool in Ceph.
+fn knows_kind(host: &Host, pool: &Pool) -> bool {
+    !matches!(pool.spec.kind, PoolKind::Rbd(_)) || host.inventory.machines.can_migrate()
+}
+
 impl ProbeRound {
     /// Starts the next round.
     pub(crate) fn advance(&mut self) {
@@ -52,7 +57,7 @@ impl ProbeRound {
         if hosts.iter().any(is_proven) {
             hosts.retain(is_proven);
         }
-        hosts.retain(|host| host.liveness == Liveness::Alive);
+        hosts.retain(|host| host.liveness == Liveness::Alive && knows_kind(host, pool));
         hosts.sort_by_key(|host| &host.meta.name);
         // A pool that few hosts of a large cluster have is found in a later round.
         if hosts.len() > MAX_WRITERS {
@@ -83,6 +88,10 @@ impl ProbeRound {
 
     /// What a host is asked after the writers, without the secret; or its state, if asking cannot show anything.
     pub(crate) fn probe(&self, view: &Cluster, pool: &Pool, host: &Host) -> Result<PoolProbe, PoolOnHost> {
+        if !knows_kind(host, pool) {
+            let reason = "its daemon is of release 0.2, or has not reached libvirt yet".into();
+            return Err(PoolOnHost::Unavailable { reason });
+        }
         let written = self.written.get(&pool.meta.uid).copied();
         if written.is_none() {
             if let Some(reason) = self.failures.get(&pool.meta.uid) {
@@ -106,6 +115,7 @@ pub(crate) fn limit_pool_state(pool: &Pool, mut state: PoolOnHost) -> PoolOnHost
         PoolOnHost::Unavailable { reason } => limit_text(reason),
         PoolOnHost::Ready { space, capabilities, devices } => {
             limit_text(&mut capabilities.file_system);
+            limit_text(&mut capabilities.health);
             let own = if let PoolKind::Block { devices } = &pool.spec.kind { &devices[..] } else { &[] };
             devices.retain(|(device, _)| own.contains(device));
             devices.truncate(own.len());

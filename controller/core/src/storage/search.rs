@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_model::host::{Host, Liveness};
-use berth_model::storage::{DiskFile, DiskListing, DiskSearch, FoundDisk, Pool, PoolKind};
+use berth_model::storage::{DiskFile, DiskListing, DiskSearch, FoundDisk, Pool};
 use berth_model::volume::Volume;
 use berth_model::{HostUid, Revision, Uid, VmUid, VolumeUid};
 use berth_state::storage::{PresentDisk, StorageCommand};
@@ -29,7 +29,7 @@ pub(crate) fn disk_searches(view: &Cluster, round: usize) -> Vec<(&Host, DiskSea
         for pool in view.pools().filter(is_usable) {
             let count: &mut usize = readers.entry(pool.meta.uid).or_default();
             *count += 1;
-            if *count > MAX_READERS && matches!(pool.spec.kind, PoolKind::SharedDirectory { .. }) {
+            if *count > MAX_READERS && pool.spec.kind.shares_sidecars() {
                 search.skipped.insert(pool.meta.name.clone());
             }
             search.pools.push(pool.to_ref());

@@ -1,8 +1,8 @@
-//! Finds the secrets that hosts need for registries and object stores. Hosts store none, so each call carries its own.
+//! Finds the secrets that hosts need for registries and pools. Hosts store none on disk, so calls carry their own.
 
 use berth_model::Name;
 use berth_model::session::UserData;
-use berth_model::storage::{BackupAccess, Job, JobAction, PoolKind, SecretRef};
+use berth_model::storage::{BackupAccess, Job, JobAction, SecretRef};
 use berth_state::Cluster;
 
 use crate::admit;
@@ -33,10 +33,7 @@ fn backup_pool_of<'a>(view: &'a Cluster, job: &'a Job) -> Option<&'a Name> {
 }
 
 pub(crate) fn secret_of_pool(view: &Cluster, seal: &dyn Seal, pool: &Name) -> Result<Option<UserData>, Error> {
-    match view.pool(pool).map(|pool| &pool.spec.kind) {
-        Some(PoolKind::S3 { secret, .. }) => open(view, seal, secret).map(Some),
-        Some(_) | None => Ok(None),
-    }
+    view.pool(pool).and_then(|pool| pool.spec.kind.secret()).map(|secret| open(view, seal, secret)).transpose()
 }
 
 fn open(view: &Cluster, seal: &dyn Seal, secret: &SecretRef) -> Result<UserData, Error> {

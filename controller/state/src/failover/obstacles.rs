@@ -74,7 +74,7 @@ impl fmt::Display for RecoveryObstacle {
             Self::LocalDisk { volume, pool } => write!(f, "its volume {volume} is in the local pool {pool}"),
             Self::NoImage => f.write_str("its boot disk is local, and is retained or has no image any more"),
             Self::LocalFirmware => {
-                f.write_str("it has UEFI variables or a TPM, which need a boot disk in a shared directory")
+                f.write_str("it has UEFI variables or a TPM, which need a boot disk in a shared directory or in Ceph")
             }
             Self::NoDirectIo { pool } => write!(f, "its host has no direct I/O to pool {pool}"),
             Self::JobWritesLun { description } => write!(f, "its job to {description} writes to a LUN"),

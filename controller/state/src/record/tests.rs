@@ -8,6 +8,7 @@ mod guest_clusters;
 mod kube;
 mod migration;
 mod network;
+mod rbd;
 pub(super) mod samples;
 mod storage;
 mod web_sessions;

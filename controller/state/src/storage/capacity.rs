@@ -73,6 +73,16 @@ impl Cluster {
         }
     }
 
+    /// What Ceph says about itself; none for other kinds, and while no host reaches it.
+    pub fn pool_health(&self, pool: &Pool) -> Option<&str> {
+        let mut alive = self.hosts.values().filter(|host| host.liveness == Liveness::Alive);
+        let health = alive.find_map(|host| match self.pool_on_host(pool, host.uid())? {
+            PoolOnHost::Ready { capabilities, .. } => Some(capabilities.health.as_str()),
+            PoolOnHost::Unavailable { .. } => None,
+        });
+        health.filter(|health| !health.is_empty())
+    }
+
     /// Checks that a host can use a pool, and that the pool takes further disks of this total size.
     pub fn check_pool(&self, pool: &Pool, host: &Host, requested: Bytes) -> Result<(), VolumeObstacle> {
         let StoragePool { capacity, free } = self.pool_space(pool, host)?;

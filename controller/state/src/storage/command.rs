@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_model::access::Right;
 use berth_model::storage::{
-    ImageImport, JobAction, JobResult, PoolKind, PoolOnHost, PoolSpec, Provenance, SecretRef, StorageClassSpec,
+    ImageImport, JobAction, JobResult, PoolOnHost, PoolSpec, Provenance, SecretRef, StorageClassSpec,
 };
 use berth_model::vm::VmSpec;
 use berth_model::volume::VolumeSpec;
@@ -104,6 +104,12 @@ pub enum StorageCommand {
     CreatePool {
         pool: NewObject,
         spec: PoolSpec,
+    },
+    /// Replaces the monitors of a pool in Ceph.
+    SetMonitors {
+        name: Name,
+        monitors: Vec<String>,
+        expect: Precondition,
     },
     UpdatePool {
         name: Name,
@@ -221,6 +227,7 @@ impl StorageCommand {
         match self {
             Self::CreatePool { .. } => "CreatePool",
             Self::UpdatePool { .. } => "UpdatePool",
+            Self::SetMonitors { .. } => "SetMonitors",
             Self::DeletePool { .. } => "DeletePool",
             Self::NotePools { .. } => "NotePools",
             Self::CreateClass { .. } => "CreateStorageClass",
@@ -276,10 +283,11 @@ impl StorageCommand {
             Self::NotePools { .. } | Self::FinishJob { .. } | Self::NoteDamage { .. } | Self::AdoptDisks { .. } => {
                 return None;
             }
-            Self::CreatePool { spec: PoolSpec { kind: PoolKind::S3 { secret, .. }, .. }, .. } => {
-                with_secret(Right::ClusterUpdate, Some(secret))
+            Self::CreatePool { spec, .. } => with_secret(Right::ClusterUpdate, spec.kind.secret()),
+            Self::SetMonitors { name, .. } => {
+                with_secret(Right::ClusterUpdate, cluster.pool(name).and_then(|pool| pool.spec.kind.secret()))
             }
-            Self::CreatePool { .. } | Self::UpdatePool { .. } | Self::DeletePool { .. } => {
+            Self::UpdatePool { .. } | Self::DeletePool { .. } => {
                 vec![(Right::ClusterUpdate, None)]
             }
             Self::CreateClass { .. } | Self::SetDefaultClass { .. } | Self::DeleteClass { .. } => {

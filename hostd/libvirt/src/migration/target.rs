@@ -139,11 +139,11 @@ fn slices(
     local_disks: &[VolumeUid],
     sizes: &BTreeMap<VolumeUid, Bytes>,
 ) -> Result<BTreeMap<VolumeUid, Bytes>, String> {
-    let boot_disk = (VolumeUid(spec.metadata.vm.0), &files.disk, files.disk_kind);
-    let volumes = spec.disks().zip(&files.volumes).map(|(disk, file)| (disk.volume, &file.path, file.kind));
+    let boot_disk = (VolumeUid(spec.metadata.vm.0), &files.disk, &files.disk_kind);
+    let volumes = spec.disks().zip(&files.volumes).map(|(disk, file)| (disk.volume, &file.path, &file.kind));
     let mut slices = BTreeMap::new();
     for (volume, path, kind) in volumes.chain([boot_disk]) {
-        let Some(size) = sizes.get(&volume).filter(|_| kind == DiskKind::RawDevice && local_disks.contains(&volume))
+        let Some(size) = sizes.get(&volume).filter(|_| *kind == DiskKind::RawDevice && local_disks.contains(&volume))
         else {
             continue;
         };

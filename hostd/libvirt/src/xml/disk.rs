@@ -10,6 +10,7 @@ use berth_model::volume::{Disk, DiskBus, IoLimits};
 use super::slots::{MODEL_ON_BRIDGE, PciSlot};
 use super::{BaseImage, DiskFormat, Iothreads, RenderError, VmFiles, hardware, no_relabel, require_absolute};
 use crate::capabilities::Capabilities;
+use crate::ceph::CephSource;
 use crate::element::Element;
 
 /// Prefix of the alias of a volume's disk, followed by the volume's UID. libvirt keeps user-defined aliases only if they
@@ -24,6 +25,12 @@ pub(crate) fn alias(volume: VolumeUid) -> String {
 /// The volume whose disk has this alias.
 pub(crate) fn volume_of(alias: &str) -> Option<VolumeUid> {
     alias.strip_prefix(ALIAS_PREFIX)?.parse().ok()
+}
+
+/// The file, device or RBD image of a disk, a mirror or a backing store.
+pub(crate) fn source_path<'a>(node: roxmltree::Node<'a, '_>) -> Option<&'a str> {
+    let source = node.children().find(|child| child.has_tag_name("source"))?;
+    ["file", "dev", "name"].into_iter().find_map(|name| source.attribute(name))
 }
 
 /// Prefix of the alias of a boot disk whose serial number is not its UID. It differs because such a disk is never detached.
@@ -57,35 +64,39 @@ pub struct VolumeFile {
 }
 
 /// How the data of a disk is stored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskKind {
     Qcow2File,
     /// A logical volume or a LUN.
     RawDevice,
+    /// An image in Ceph, whose path is `POOL/NAME`.
+    Rbd(Box<CephSource>),
 }
 
 impl DiskKind {
-    fn format(self) -> &'static str {
+    fn format(&self) -> &'static str {
         match self {
             Self::Qcow2File => DiskFormat::Qcow2.name(),
-            Self::RawDevice => DiskFormat::Raw.name(),
+            Self::RawDevice | Self::Rbd(_) => DiskFormat::Raw.name(),
         }
     }
 
-    fn disk(self) -> Element {
+    fn disk(&self) -> Element {
         Element::new("disk").attr(
             "type",
             match self {
                 Self::Qcow2File => "file",
                 Self::RawDevice => "block",
+                Self::Rbd(_) => "network",
             },
         )
     }
 
-    fn source(self, path: &Path) -> Result<Element, RenderError> {
+    fn source(&self, path: &Path) -> Result<Element, RenderError> {
         match self {
             Self::Qcow2File => source(path),
             Self::RawDevice => Ok(Element::new("source").attr("dev", require_absolute(path)?)),
+            Self::Rbd(ceph) => Ok(ceph.to_element(path)),
         }
     }
 }
@@ -124,13 +135,16 @@ impl HostIoSupport {
         }
     }
 
-    fn driver(self, kind: DiskKind, capabilities: &Capabilities) -> Element {
+    fn driver(self, kind: &DiskKind, capabilities: &Capabilities) -> Element {
+        let is_in_ceph = matches!(kind, DiskKind::Rbd(_));
         Element::new("driver")
             .attr("name", "qemu")
             .attr("type", kind.format())
             .attr("cache", if self.direct_io { "none" } else { "writeback" })
-            .attr("io", self.io_mode(capabilities))
+            .attr_if(!is_in_ceph, "io", self.io_mode(capabilities))
             .attr("discard", "unmap")
+            // Ceph does not tell QEMU which blocks are empty, so a mirror would fill its target.
+            .attr_if(is_in_ceph, "detect_zeroes", "unmap")
             // A guest that is paused until its storage is back loses nothing. One that gets the error stops its file systems.
             .attr("error_policy", "stop")
             .attr("rerror_policy", "stop")
@@ -173,7 +187,7 @@ pub(crate) fn volume_disk(
     slot: DiskSlot<'_>,
 ) -> Result<Element, RenderError> {
     let features = capabilities.disk;
-    let driver = file.io_support.driver(file.kind, capabilities);
+    let driver = file.io_support.driver(&file.kind, capabilities);
     let is_virtio = disk.bus == DiskBus::Virtio;
     let driver = driver
         .attr_if(is_virtio && features.iothread && slot.iothread > 0, "iothread", slot.iothread)
@@ -264,12 +278,13 @@ pub(super) fn main_disk(
         ));
     }
     let io_mode = files.io_support.io_mode(capabilities);
-    if direct_io && !native_aio {
+    let has_io_mode = !matches!(files.disk_kind, DiskKind::Rbd(_));
+    if has_io_mode && direct_io && !native_aio {
         degraded.push(format!(
             "The disk uses io={io_mode} instead of native AIO: the host has reached its limit fs.aio-max-nr; raise it with \
              sysctl."
         ));
-    } else if io_mode == "threads" {
+    } else if has_io_mode && io_mode == "threads" {
         let reason = if features.io_uring { "the kernel refuses io_uring" } else { "this host's QEMU has no io_uring" };
         let native = match (direct_io, features.native_aio) {
             (false, _) => "native AIO needs direct I/O",
@@ -286,7 +301,7 @@ pub(super) fn main_disk(
     let alias = Element::new("alias").attr("name", format_args!("{BOOT_ALIAS_PREFIX}{vm}"));
     let driver = files
         .io_support
-        .driver(files.disk_kind, capabilities)
+        .driver(&files.disk_kind, capabilities)
         .attr_if(iothread_count == 1, "iothread", 1)
         .attr_if(is_virtio && features.queues, "queues", spec.queues);
     let mapped = (1..=iothread_count).map(|id| Element::new("iothread").attr("id", id));

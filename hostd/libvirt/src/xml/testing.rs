@@ -216,7 +216,7 @@ pub(crate) fn all_hardware_spec() -> (DomainSpec, VmFiles) {
         let (volume, serial, size) =
             (volume_uid(number), Some("same".into()), empty_volume_spec(berth_model::Bytes::mib(1)));
         spec.devices.push(Device::Disk(Disk { volume, name: name("data"), bus, read_only: false, spec: size, serial }));
-        let (path, kind, io_support) = (format!("/volumes/{number}").into(), files.disk_kind, files.io_support);
+        let (path, kind, io_support) = (format!("/volumes/{number}").into(), files.disk_kind.clone(), files.io_support);
         files.volumes.push(super::VolumeFile { path, base_image: None, kind, sector_size: 512, io_support });
     }
     (spec, files)

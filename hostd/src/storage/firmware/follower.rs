@@ -95,7 +95,7 @@ pub(super) struct Follower {
 type Outcome = (Save, Result<bool, StorageError>);
 
 struct FollowedVm {
-    /// None unless its boot disk is known to be in a shared directory.
+    /// None unless its boot disk is known to be in a shared directory or in Ceph.
     disk: Option<FollowedDisk>,
     paths: [PathBuf; 2],
     last_alive_at: Option<BootTime>,
@@ -212,7 +212,7 @@ impl FollowedVm {
         let known = self.disk.as_ref().filter(|disk| disk.placement == placement);
         let location = match boot_disk {
             BootDisk::Unknown => known.map(|disk| &disk.location),
-            BootDisk::InSharedDirectory(location) => Some(&**location),
+            BootDisk::Shared(location) => Some(&**location),
             BootDisk::Elsewhere => None,
         };
         let disk = location.map(|location| {
@@ -260,7 +260,7 @@ impl Save {
         let placed = host.placed();
         let is_placed = placed.vms.get(&self.vm).is_some_and(|(placement, boot_disk)| match boot_disk {
             BootDisk::Unknown => *placement == self.disk.placement,
-            BootDisk::InSharedDirectory(location) => self.disk.is_of(*placement, location),
+            BootDisk::Shared(location) => self.disk.is_of(*placement, location),
             BootDisk::Elsewhere => false,
         });
         let has_left = lock(&storage.guest_states).get(&self.vm) == Some(&GuestState::HeldByMigration);

@@ -6,7 +6,7 @@ use berth_host::agent::Agent;
 use berth_host::backend::ObservedDomain;
 use berth_host::clock::{BootTime, Now};
 use berth_host::ledger::LedgerEntry;
-use berth_model::storage::{DiskLocation, PoolKind};
+use berth_model::storage::DiskLocation;
 use berth_model::vm::{DomainState, Firmware};
 use berth_model::{Stamp, VmUid, VolumeUid};
 
@@ -24,7 +24,7 @@ pub(crate) struct PlacedVms {
 pub(super) enum BootDisk {
     /// No leader has told this daemon.
     Unknown,
-    InSharedDirectory(Box<DiskLocation>),
+    Shared(Box<DiskLocation>),
     Elsewhere,
 }
 
@@ -39,8 +39,8 @@ impl PlacedVms {
             }
             let boot_disk = match agent.storage(*vm).map(|storage| storage.locations.get(&VolumeUid(vm.0))) {
                 None => BootDisk::Unknown,
-                Some(Some(location)) if matches!(location.pool.kind, PoolKind::SharedDirectory { .. }) => {
-                    BootDisk::InSharedDirectory(Box::new(location.clone()))
+                Some(Some(location)) if location.pool.kind.shares_sidecars() => {
+                    BootDisk::Shared(Box::new(location.clone()))
                 }
                 Some(_) => BootDisk::Elsewhere,
             };

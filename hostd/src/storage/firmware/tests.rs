@@ -94,6 +94,7 @@ impl Host {
             seeds: path(),
             vnc: path(),
             frozen_guests_dir: path(),
+            ceph_dir: "/nonexistent".into(),
             jobs_dir: path(),
         };
         let options = berth_libvirt::Options { uri: "test:///default".into(), cluster: cluster_id() };
@@ -115,7 +116,7 @@ impl Host {
     fn place(&self, vm: u128, epoch: u64, location: &DiskLocation) {
         let probe = PoolProbe { may_initialise: true, ..PoolProbe::of(location.pool.clone()) };
         self.storage.pools.probe(&probe).unwrap();
-        let boot_disk = BootDisk::InSharedDirectory(Box::new(location.clone()));
+        let boot_disk = BootDisk::Shared(Box::new(location.clone()));
         lock(&self.fake.placed).vms.insert(vm_uid(vm), (stamp(epoch), boot_disk));
     }
 

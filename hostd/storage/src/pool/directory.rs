@@ -103,7 +103,7 @@ impl DirectoryPool {
             };
             original.set_len(HOLE_BYTES)?;
             let thin = original.metadata()?.blocks() * 512 < HOLE_BYTES;
-            Ok(PoolCapabilities { file_system: file_system.into(), reflink, thin, direct_io })
+            Ok(PoolCapabilities { file_system: file_system.into(), reflink, thin, direct_io, health: String::new() })
         };
         probe().map_err(StorageError::io("writing to", dir.path()))
     }

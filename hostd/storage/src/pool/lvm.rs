@@ -152,7 +152,7 @@ impl Pool for ThinPool {
     }
 
     fn capabilities(&self) -> Result<PoolCapabilities, StorageError> {
-        Ok(PoolCapabilities { file_system: String::new(), reflink: true, thin: true, direct_io: true })
+        Ok(PoolCapabilities { reflink: true, thin: true, direct_io: true, ..PoolCapabilities::default() })
     }
 
     fn directory(&self) -> &Directory {

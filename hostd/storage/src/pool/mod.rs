@@ -1,4 +1,4 @@
-//! The kinds of pools that hold disks, behind one trait. Another kind, such as Ceph RBD, is one more implementation.
+//! The kinds of pools that hold disks, behind one trait.
 //!
 //! A pool is opened for each use, which checks its marker: an empty mount point is never taken for the pool.
 
@@ -6,6 +6,7 @@ mod block;
 mod directory;
 mod lvm;
 mod nfs;
+pub mod rbd;
 
 use std::fmt::Debug;
 use std::fs::File;
@@ -14,17 +15,20 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use berth_model::Bytes;
 use berth_model::storage::{DiskFile, DiskLocation, PoolCapabilities, PoolKind, PoolOnHost, PoolProbe, PoolRef};
+use berth_model::{Bytes, Uid};
+use berth_rbd::Connections;
 
 use crate::StorageError;
 use crate::directory::Directory;
 use crate::images::BaseImage;
 use crate::monitor::Monitor;
+use crate::notes::Notes;
 use crate::overlay::DiskDirectory;
 use block::BlockPool;
 use directory::{CapabilityCache, DirectoryPool};
 use lvm::ThinPool;
+use rbd::CephPool;
 
 /// An open pool. Calls block.
 pub trait Pool: Debug + Send + Sync {
@@ -33,8 +37,17 @@ pub trait Pool: Debug + Send + Sync {
 
     fn capabilities(&self) -> Result<PoolCapabilities, StorageError>;
 
-    /// Holds the small files that belong to its disks, and temporary files.
+    /// Holds its temporary files.
     fn directory(&self) -> &Directory;
+
+    fn notes(&self) -> &dyn Notes {
+        self.directory()
+    }
+
+    /// A disk in Ceph has no path that this host could open.
+    fn as_ceph(&self) -> Option<&CephPool> {
+        None
+    }
 
     /// The file or device of a disk, whether it exists or not.
     fn path(&self, file: &DiskFile) -> Result<PathBuf, StorageError>;
@@ -73,16 +86,30 @@ pub struct CloneSource<'a> {
 pub struct Pools {
     local: Arc<DiskDirectory>,
     capabilities: Arc<CapabilityCache>,
+    ceph: Connections,
 }
 
 impl Pools {
-    /// `volumes_dir` is the built-in pool, and must exist.
-    pub fn new(volumes_dir: &Path) -> Result<Self, StorageError> {
-        Ok(Self { local: Arc::new(DiskDirectory::open(volumes_dir)?), capabilities: Arc::default() })
+    /// `volumes_dir` is the built-in pool, and must exist. `ceph_dir` is for keys, and must be in memory.
+    pub fn new(volumes_dir: &Path, ceph_dir: &Path) -> Result<Self, StorageError> {
+        Ok(Self {
+            local: Arc::new(DiskDirectory::open(volumes_dir)?),
+            capabilities: Arc::default(),
+            ceph: Connections::new(ceph_dir.into()),
+        })
     }
 
     pub fn local(&self) -> &DiskDirectory {
         &self.local
+    }
+
+    pub const fn ceph_connections(&self) -> &Connections {
+        &self.ceph
+    }
+
+    /// For a disk that a guest has open, of whose pool only the UID is known.
+    pub fn ceph(&self, pool: Uid) -> Result<CephPool, StorageError> {
+        CephPool::connect(pool, &self.ceph, Arc::clone(&self.local))
     }
 
     pub fn open(&self, pool: &PoolRef) -> Result<Box<dyn Pool>, StorageError> {
@@ -103,6 +130,11 @@ impl Pools {
                 Box::new(ThinPool::open(volume_group, thin_pool, probe, local)?)
             }
             PoolKind::Block { devices } => Box::new(BlockPool { devices: devices.clone(), local }),
+            PoolKind::Rbd(_) => {
+                let pool = self.ceph(probe.pool.uid)?;
+                pool.check_marker(probe)?;
+                Box::new(pool)
+            }
             PoolKind::Local | PoolKind::S3 { .. } => {
                 return Err(StorageError::Pool(format!("pool {} holds no disks", probe.pool.name)));
             }

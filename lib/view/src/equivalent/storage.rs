@@ -109,6 +109,9 @@ pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command
         path,
         thin_pool,
         devices,
+        ceph_pool,
+        monitors,
+        ceph_user,
         url,
         region,
         secret,
@@ -125,6 +128,9 @@ pub(super) fn create_pool(request: &mut v1::CreatePoolRequest) -> Option<Command
         .each("path", path)
         .each("thin-pool", thin_pool)
         .each("device", devices)
+        .each("ceph-pool", ceph_pool)
+        .each("monitor", monitors)
+        .each("ceph-user", ceph_user)
         .each("witness", witness)
         .each("url", url)
         .each("region", region)
@@ -150,7 +156,8 @@ pub(super) fn update_pool(request: &mut v1::UpdatePoolRequest) -> Option<Command
     let command = Command::new("pool update")
         .word(take(&mut request.name))
         .each("overcommit", request.overcommit_percent.take().map(percent))
-        .each("device", take(&mut request.add_devices));
+        .each("device", take(&mut request.add_devices))
+        .each("monitor", take(&mut request.monitors));
     Some(match request.witness_lun.take() {
         Some(lun) if lun.is_empty() => command.flag("no-witness", true),
         lun => command.each("witness", lun),

@@ -24,4 +24,5 @@ pub use placement::{
 pub use schedule::{Interval, ScheduleSpec, TimeOfDay};
 
 /// The values of a pool's `kind`.
-pub const POOL_KINDS: [&str; 6] = ["directory", "shared-directory", "lvm-thin", "block", "backup-directory", "s3"];
+pub const POOL_KINDS: [&str; 7] =
+    ["directory", "shared-directory", "lvm-thin", "block", "rbd", "backup-directory", "s3"];

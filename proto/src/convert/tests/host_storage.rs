@@ -21,6 +21,12 @@ fn locations() -> Vec<DiskLocation> {
         PoolKind::LvmThin { volume_group: "group".into(), thin_pool: "thin".into() },
         PoolKind::Block { devices: vec!["wwn-1".into()] },
         PoolKind::BackupDirectory { path: "/c".into() },
+        PoolKind::Rbd(berth_model::storage::RbdPool {
+            monitors: vec!["mon".into()],
+            pool: "vms".into(),
+            user: "berth".into(),
+            secret: secret.clone(),
+        }),
         PoolKind::S3 { url: "https://s3.example/b".into(), region: "north".into(), secret },
     ];
     let file = DiskFile {
@@ -130,7 +136,13 @@ fn pool_probes_and_states_round_trip() {
     }
     let ready = PoolOnHost::Ready {
         space: StoragePool { capacity: Bytes(2), free: Bytes(1) },
-        capabilities: PoolCapabilities { file_system: "xfs".into(), reflink: true, thin: false, direct_io: true },
+        capabilities: PoolCapabilities {
+            file_system: "xfs".into(),
+            reflink: true,
+            thin: false,
+            direct_io: true,
+            health: "HEALTH_OK".into(),
+        },
         devices: vec![("wwn-1".into(), Bytes(3))],
     };
     for state in [ready, PoolOnHost::Unavailable { reason: "a".into() }] {

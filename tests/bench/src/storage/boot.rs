@@ -124,7 +124,7 @@ async fn wait_for_boot(console_dir: &Path, started: Instant) -> Result<f64> {
     }
 }
 
-async fn prepare_seconds(cluster: &RealCluster) -> Result<f64> {
+pub(super) async fn prepare_seconds(cluster: &RealCluster) -> Result<f64> {
     let metrics = cluster.daemon_metrics().await?;
     Ok(metrics.number(r#"berth_host_step_seconds_sum{step="prepare",result="done"}"#).unwrap_or_default())
 }

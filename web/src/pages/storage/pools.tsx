@@ -14,6 +14,7 @@ const KINDS = [
   { value: "shared-directory", label: "Shared directory", field: "Path", example: "/mnt/nfs/berth" },
   { value: "lvm-thin", label: "LVM thin pool", field: "Volume group and pool", example: "vg0/thin" },
   { value: "block", label: "LUNs of an array", field: "", example: "" },
+  { value: "rbd", label: "Ceph RBD", field: "Pool in Ceph", example: "vms" },
   { value: "backup-directory", label: "Backups in a directory", field: "Path", example: "/mnt/backup" },
   { value: "s3", label: "Backups in S3", field: "URL of the bucket", example: "https://s3.example/bucket/prefix" },
 ];
@@ -26,6 +27,7 @@ const ACCESS = [
 
 const isBackupKind = (kind: string | undefined) => kind === "s3" || kind === "backup-directory";
 const OVERCOMMIT_HINT = "The sizes of all disks together may be this many percent of the capacity.";
+const MONITORS_HINT = "Each HOST or HOST:PORT, with commas between them.";
 
 export function holdsBackups({ spec }: StoragePool): boolean {
   return isBackupKind(spec?.kind);
@@ -36,6 +38,8 @@ export function kindOf({ spec }: StoragePool): string {
 }
 
 export function PoolBadge({ pool }: { pool: StoragePool }) {
+  if (pool.health.startsWith("HEALTH_ERR")) return <Badge tone="bad">Ceph error</Badge>;
+  if (pool.health.startsWith("HEALTH_WARN")) return <Badge tone="warn">Ceph warning</Badge>;
   return pool.readyHosts > 0 ? (
     <Badge tone="good">On {plural(pool.readyHosts, "host")}</Badge>
   ) : (
@@ -64,12 +68,14 @@ export function CreatePool({ onClose }: Closable) {
     devices: "",
     region: "",
     secret: "",
+    monitors: "",
+    user: "",
     overcommit: "",
     key: "",
     access: "",
   });
   const kind = KINDS.find(({ value }) => value === values.kind);
-  const [isBlock, isS3] = [values.kind === "block", values.kind === "s3"];
+  const [isBlock, isS3, isRbd] = [values.kind === "block", values.kind === "s3", values.kind === "rbd"];
   const isThin = !isBlock && !isBackupKind(values.kind);
   return (
     <ChangeForm
@@ -84,6 +90,11 @@ export function CreatePool({ onClose }: Closable) {
           ...(isBlock ? { devices: read.list(read.text(values.devices)) } : { location: read.text(values.location) }),
           ...(isS3 && { region: values.region.trim(), secret: read.text(values.secret) }),
           ...(isBackupKind(values.kind) && { key: values.key, access: values.access }),
+          ...(isRbd && {
+            monitors: read.list(read.text(values.monitors)),
+            user: values.user.trim(),
+            secret: read.text(values.secret),
+          }),
           ...(isThin && { overcommitPercent: read.optional(read.count, values.overcommit) ?? 0 }),
         },
       })}
@@ -127,6 +138,13 @@ export function CreatePool({ onClose }: Closable) {
           <SelectField label="Backups of another cluster" options={ACCESS} {...bind("access")} />
         </FieldRow>
       )}
+      {isRbd && <TextField label="Monitors" mono required hint={MONITORS_HINT} {...bind("monitors")} />}
+      {isRbd && (
+        <FieldRow>
+          <SecretField label="Secret with the keyring" required {...bind("secret")} />
+          <TextField label="User in Ceph" mono placeholder="berth" {...bind("user")} />
+        </FieldRow>
+      )}
       {isThin && (
         <CountField label="Overcommit in percent" placeholder="400" hint={OVERCOMMIT_HINT} {...bind("overcommit")} />
       )}
@@ -139,6 +157,7 @@ function EditPool({ pool: { meta, spec }, onClose }: Closable & { pool: StorageP
     overcommit: String(spec?.overcommitPercent || 400),
     devices: "",
     witness: spec?.witnessLun ?? "",
+    monitors: spec?.monitors.join(", ") ?? "",
   });
   const isBlock = spec?.kind === "block";
   return (
@@ -153,6 +172,7 @@ function EditPool({ pool: { meta, spec }, onClose }: Closable & { pool: StorageP
         ...read.anyOf({
           overcommitPercent: read.changed(spec?.overcommitPercent || 400, read.count(values.overcommit)),
           addDevices: read.list(values.devices),
+          monitors: read.list(read.changed(spec?.monitors.join(", "), values.monitors) ?? ""),
           witnessLun: read.changed(spec?.witnessLun, values.witness.trim()),
         }),
       })}
@@ -174,6 +194,7 @@ function EditPool({ pool: { meta, spec }, onClose }: Closable & { pool: StorageP
           {...bind("witness")}
         />
       )}
+      {spec?.kind === "rbd" && <TextField label="Monitors" mono required hint={MONITORS_HINT} {...bind("monitors")} />}
       {!isBlock && <CountField label="Overcommit in percent" required hint={OVERCOMMIT_HINT} {...bind("overcommit")} />}
     </ChangeForm>
   );

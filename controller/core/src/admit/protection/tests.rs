@@ -13,8 +13,8 @@ use berth_state::testing::storage::create_volume_in;
 use super::Protection::{Disposable, Off, On};
 use super::*;
 use crate::admit::{
-    self, BackupPoolRequest, BootDiskRequest, CloneVm, CreatePool, CreateProject, DiskRequest, ScheduleChanges,
-    UpdateProject, UpdateVm,
+    self, BackupPoolRequest, BootDiskRequest, CloneVm, CreatePool, CreateProject, DiskRequest, PoolChanges,
+    ScheduleChanges, UpdateProject, UpdateVm,
 };
 use crate::testing::{
     Member, ReversingSeal, caller_with_request_id, caller_without_request_id, create_vm_request, target,
@@ -225,7 +225,15 @@ async fn pool_gets_its_witness_or_does_not_change() {
     for (added, witness, expected) in
         [(vec![], None, Some("a")), (vec!["b".into()], Some("b"), Some("b")), (vec![], Some(""), None)]
     {
-        control.update_pool(&caller, &target("san"), None, &added, witness, &ScheduleChanges::default()).await.unwrap();
+        control
+            .update_pool(
+                &caller,
+                &target("san"),
+                PoolChanges { add_devices: &added, witness_lun: witness, ..PoolChanges::default() },
+                &ScheduleChanges::default(),
+            )
+            .await
+            .unwrap();
         assert_eq!(stored().unwrap().witness_lun.as_deref(), expected);
     }
 }
@@ -239,7 +247,14 @@ async fn nothing_is_proposed_below_cluster_version_3() {
         control.create_vm(&caller, &request("", Some(Disposable))).await,
         control.create_project(&caller, &shop, On).await,
         control.create_preference(&caller, "ha", preference).await,
-        control.update_pool(&caller, &target("local"), Some(200), &[], Some(""), &ScheduleChanges::default()).await,
+        control
+            .update_pool(
+                &caller,
+                &target("local"),
+                PoolChanges { overcommit_percent: Some(200), witness_lun: Some(""), ..PoolChanges::default() },
+                &ScheduleChanges::default(),
+            )
+            .await,
     ] {
         assert_eq!(answer.unwrap_err().code, "BE-5062");
     }

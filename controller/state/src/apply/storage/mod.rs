@@ -46,6 +46,9 @@ pub(super) fn execute(
 fn dispatch(cluster: &mut Cluster, changes: &mut Vec<Change>, command: &StorageCommand) -> Result<Outcome, Rejection> {
     match command {
         StorageCommand::CreatePool { pool, spec } => pool::create(cluster, changes, pool, spec),
+        StorageCommand::SetMonitors { name, monitors, expect } => {
+            pool::set_monitors(cluster, changes, name, monitors, *expect)
+        }
         StorageCommand::UpdatePool { name, overcommit_percent, add_devices, expect } => {
             pool::update(cluster, changes, name, *overcommit_percent, add_devices, *expect)
         }

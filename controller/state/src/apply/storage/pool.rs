@@ -45,6 +45,7 @@ fn check_exclusive(cluster: &Cluster, pool: &Pool) -> Result<(), Rejection> {
         PoolKind::LvmThin { volume_group, thin_pool } => vec![format!("{volume_group}/{thin_pool}")],
         PoolKind::Block { devices } => devices.clone(),
         PoolKind::S3 { url, .. } => vec![url.clone()],
+        PoolKind::Rbd(ceph) => ceph.monitors.iter().map(|monitor| format!("{} at {monitor}", ceph.pool)).collect(),
     };
     let own = places(&pool.spec.kind);
     check_count(&pool.meta.name, "LUNs in one pool", own.len(), MAX_DEVICES)?;
@@ -99,10 +100,31 @@ pub(super) fn update(
         _ if add_devices.is_empty() => {}
         kind => return Err(refused(format!("pool {name} is of the kind {}, which has no LUNs", kind.name()))),
     }
+    store_if_changed(cluster, changes, pool)
+}
+
+pub(super) fn set_monitors(
+    cluster: &mut Cluster,
+    changes: &mut Vec<Change>,
+    name: &Name,
+    monitors: &[String],
+    expect: Precondition,
+) -> Result<Outcome, Rejection> {
+    let mut pool = find(cluster, name)?.clone();
+    check_revision("pool", name, pool.meta.revision, expect)?;
+    let PoolKind::Rbd(ceph) = &mut pool.spec.kind else {
+        return Err(refused(format!("pool {name} is of the kind {}, which has no monitors", pool.spec.kind.name())));
+    };
+    ceph.monitors = monitors.to_vec();
+    store_if_changed(cluster, changes, pool)
+}
+
+fn store_if_changed(cluster: &mut Cluster, changes: &mut Vec<Change>, mut pool: Pool) -> Result<Outcome, Rejection> {
     check_exclusive(cluster, &pool)?;
-    if pool != *before {
+    let name = pool.meta.name.clone();
+    if pool != *find(cluster, &name)? {
         pool.meta.generation = pool.meta.generation.next();
-        cluster.set_pool(changes, name, Some(pool));
+        cluster.set_pool(changes, &name, Some(pool));
     }
     Ok(Outcome::Done)
 }

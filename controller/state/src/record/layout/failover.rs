@@ -13,7 +13,9 @@ stored_enum! {
     FailoverMode = model::failover::FailoverMode { Off, Lease, Bmc }
     CapacityReserve = model::failover::CapacityReserve { None, Hosts(count: u32), Rack }
     BmcCheck = model::failover::BmcCheck { Pending, Verified, Failed { reason: String } }
-    WitnessPlace = model::failover::WitnessPlace { Directory { path: String, pool: Uid }, Lun { device: String } }
+    WitnessPlace = model::failover::WitnessPlace {
+        Directory { path: String, pool: Uid }, Lun { device: String }, #[since(3)] Ceph { pool: Uid },
+    }
     KeeperStatus = model::failover::KeeperStatus { Missing, Idle, Unable { reason: String }, Armed { version: Revision } }
     FenceProof = model::failover::FenceProof { Lease, Bmc }
     FenceDelay = model::failover::FenceDelay { StillCounting, NoWitness }

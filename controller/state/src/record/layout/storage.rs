@@ -24,6 +24,7 @@ stored_enum! {
         Block { devices: Vec<String> },
         BackupDirectory { path: String },
         S3 { url: String, region: String, secret: SecretRef },
+        #[since(3)] Rbd(pool: RbdPool),
     }
     PoolOnHost = model::storage::PoolOnHost {
         Ready { space: StoragePool, capabilities: PoolCapabilities, devices: Vec<(String, Bytes)> },
@@ -85,11 +86,13 @@ stored_enum! {
         #[since(3)] NoteDamage { project: Name, name: Name, file: Uid, damage: Option<String>, expect: Precondition },
         #[since(3)] AdoptDisks { disks: Vec<PresentDisk> },
         #[since(3)] Backup(command: Box<BackupCommand>),
+        #[since(3)] SetMonitors { name: Name, monitors: Vec<String>, expect: Precondition },
     }
 }
 
 stored_struct! {
     SecretRef = model::storage::SecretRef { project: Name, name: Name }
+    RbdPool = model::storage::RbdPool { monitors: Vec<String>, pool: String, user: String, secret: SecretRef }
     PoolSpec = model::storage::PoolSpec { kind: PoolKind, overcommit_percent: u32 }
     Pool = model::storage::Pool {
         meta: Meta, spec: PoolSpec, is_initialised: bool;
@@ -97,7 +100,8 @@ stored_struct! {
         #[tag(1015, since = 3)] backups: PoolBackups,
     }
     PoolCapabilities = model::storage::PoolCapabilities {
-        file_system: String, reflink: bool, thin: bool, direct_io: bool,
+        file_system: String, reflink: bool, thin: bool, direct_io: bool;
+        #[tag(1400, since = 3)] health: String,
     }
     StorageClassSpec = model::storage::StorageClassSpec {
         pool: Name, is_default: bool, max_size: Option<Bytes>, limits: IoLimits,

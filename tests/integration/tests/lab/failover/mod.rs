@@ -8,10 +8,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use berth_integration::{Domain, World, print_duration, wait_until};
+use berth_lab::Ceph;
 use serde_json::Value;
 
 use crate::migration::wait_until_host_can_migrate;
-use crate::storage::{berth, berth_json, file_names};
+use crate::storage::{berth, berth_json};
 use crate::{BOOT_TIMEOUT, DOMAIN_CHANGE_TIMEOUT};
 use writers::WriterWatch;
 
@@ -21,17 +22,24 @@ const RECORDS_SCRIPT: &str = include_str!("records.sh");
 struct Setup<'a> {
     /// Whether a host can be cut from the pool. QEMU's own lock then no longer keeps a second writer away.
     share: bool,
+    is_in_ceph: bool,
     mode: &'a str,
     vm_options: &'a str,
     /// Further commands of the guest, at each boot.
     script: &'a str,
 }
 
-const BY_LEASE: Setup<'static> =
-    Setup { share: true, mode: "lease", vm_options: "--memory 128MiB --class shared --protection on", script: "" };
+const BY_LEASE: Setup<'static> = Setup {
+    share: true,
+    is_in_ceph: false,
+    mode: "lease",
+    vm_options: "--memory 128MiB --class shared --protection on",
+    script: "",
+};
 
 struct Scene {
     world: World,
+    ceph: Option<Ceph>,
     vm: String,
     /// The QEMU on h1.
     first_qemu: Domain,
@@ -42,7 +50,7 @@ struct Scene {
 
 impl Scene {
     /// Returns when the guest writes.
-    async fn start(Setup { share, mode, vm_options, script }: Setup<'_>) -> Self {
+    async fn start(Setup { share, is_in_ceph, mode, vm_options, script }: Setup<'_>) -> Self {
         let world = World::up_with_keepers(2, share).await;
         world.add_tiny_image().await;
         for host in world.hosts() {
@@ -50,7 +58,12 @@ impl Scene {
         }
         let (pool, user_data) = (world.lab().share_dir(), world.lab().state_dir().join("user-data"));
         fs::write(&user_data, RECORDS_SCRIPT.to_owned() + script).unwrap();
-        berth(&world, &format!("pool create shared --kind shared-directory --path {}", pool.display())).await;
+        let ceph = if is_in_ceph {
+            Some(crate::storage::ceph::create_pool(&world).await)
+        } else {
+            berth(&world, &format!("pool create shared --kind shared-directory --path {}", pool.display())).await;
+            None
+        };
         berth(&world, &format!("ha enable --mode {mode} --lease-time 12s")).await;
         berth(&world, "volume create records --size 16MiB --class shared").await;
         berth(&world, "host cordon h2").await;
@@ -59,7 +72,7 @@ impl Scene {
         berth(&world, "host uncordon h2").await;
         let vm = crate::uid(&world.api("c1").vm("db").await.unwrap());
         let (first_qemu, writers) = (world.host("h1").vm_domain(&vm), WriterWatch::start(&world, &vm));
-        let mut scene = Self { world, vm, first_qemu, writers, acknowledged: Vec::new() };
+        let mut scene = Self { world, ceph, vm, first_qemu, writers, acknowledged: Vec::new() };
         scene.wait_for_records("h1").await;
         scene
     }
@@ -142,15 +155,21 @@ impl Scene {
         self.wait_for_records("h2").await;
     }
 
-    /// Checks that the volume has every acknowledged record, from this number of boots that wrote one after the other.
     async fn check_records(self, boots: usize) {
+        self.check_volume(boots).await;
+        self.writers.assert_one_at_a_time();
+    }
+
+    /// Checks that the volume has every acknowledged record, from this number of boots that wrote one after the other.
+    async fn check_volume(&self, boots: usize) {
         let volume = berth_json(&self.world, "volume show records").await;
         let (pool, raw) = (self.world.lab().share_dir(), self.world.lab().state_dir().join("records.raw"));
-        let file = file_names(&pool, &format!("{}.qcow2", volume["metadata"]["uid"].as_str().unwrap())).remove(0);
-        let mut convert = Command::new("qemu-img");
-        assert!(
-            convert.args(["convert", "-U", "-O", "raw"]).arg(pool.join(file)).arg(&raw).status().unwrap().success()
-        );
+        let uid = volume["metadata"]["uid"].as_str().unwrap();
+        let (mut convert, disk) = match &self.ceph {
+            Some(ceph) => (ceph.command("qemu-img"), format!("rbd:{}/berth-{uid}", Ceph::POOL).into()),
+            None => (Command::new("qemu-img"), pool.join(format!("{uid}.qcow2"))),
+        };
+        assert!(convert.args(["convert", "-U", "-O", "raw"]).arg(disk).arg(&raw).status().unwrap().success());
         let raw = fs::read(raw).unwrap();
         let sectors = raw.chunks(512).map(|sector| str::from_utf8(sector).unwrap().trim_end_matches(['\0', '\n']));
         let stored: Vec<&str> = sectors.take_while(|record| !record.is_empty()).collect();
@@ -160,7 +179,6 @@ impl Scene {
         let mut writers: Vec<_> = stored.iter().map(|record| record.split_once(' ').unwrap().1).collect();
         writers.dedup();
         assert_eq!(writers.len(), boots, "{stored:?}");
-        self.writers.assert_one_at_a_time();
         println!("figure: records acknowledged: {}, stored: {}", self.acknowledged.len(), stored.len());
     }
 }

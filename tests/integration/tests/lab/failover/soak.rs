@@ -15,6 +15,8 @@ const MARGIN: Duration = Duration::from_secs(10);
 /// The emulated BMCs need up to 2 s to switch, and one slow answer before and after.
 const BMC_TIME: Duration = Duration::from_secs(5);
 
+const IN_CEPH: Setup<'static> = Setup { share: false, is_in_ceph: true, ..BY_LEASE };
+
 impl Scene {
     /// Checks for longer than a failover takes that h1 is neither reset nor loses its QEMU.
     async fn expect_calm(&self, worst_case: Duration) {
@@ -53,6 +55,51 @@ async fn frozen_host_is_reset_before_its_vm_starts() {
     scene.world.lab().power_on("h1").unwrap();
     scene.expect_return().await;
     scene.check_records(2).await;
+}
+
+/// As in a machine that was suspended, the watchdog stands still too, and QEMU may be the first to wake.
+#[tokio::test(flavor = "multi_thread")]
+async fn woken_host_writes_nothing_in_ceph() {
+    let mut scene = Scene::start(IN_CEPH).await;
+    // Its client holds no lock, so Ceph itself would not shut it out.
+    berth(&scene.world, "volume create unwritten --size 16MiB --class shared").await;
+    berth(&scene.world, "vm disk attach db unwritten").await;
+    let ceph = |scene: &Scene, script| scene.ceph.as_ref().unwrap().run(script).unwrap();
+    let clients =
+        ceph(&scene, "for image in $(rbd ls vms); do rbd status vms/$image; done | grep -o '[0-9.]*:0/[0-9]*'");
+    assert_eq!(clients.lines().count(), 3);
+    let (limit, stopped) = (scene.worst_case("Lease").await, ["h1-watchdog", "h1-keeper", "h1"]);
+    let suspend = |world: &World| {
+        world.lab().pause(stopped[0]).unwrap();
+        world.lab().freeze("h1").unwrap();
+    };
+    scene.expect_failover(limit, suspend).await;
+    let blocked = ceph(&scene, "ceph osd blocklist ls");
+    assert!(clients.lines().all(|client| blocked.contains(client)), "{clients} are not all in {blocked}");
+
+    for process in stopped {
+        scene.world.kill9(process);
+    }
+    scene.world.lab().wake("h1").unwrap();
+    wait_until("the old guest has tried to write", DOMAIN_CHANGE_TIMEOUT, async || {
+        let state = scene.world.host("h1").virsh(&["domstate", "--reason", &format!("berth-{}", scene.vm)]);
+        if state.contains("I/O error") { Ok(()) } else { Err(state) }
+    })
+    .await;
+    scene.wait_for_records("h2").await;
+    scene.check_volume(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn host_keeps_its_vm_by_its_slot_in_ceph() {
+    let mut scene = Scene::start(IN_CEPH).await;
+    let limit = scene.worst_case("Lease").await;
+    scene.world.kill9("h1");
+    scene.expect_calm(limit).await;
+    assert_eq!(scene.failover_of_h1().await["delay"], "StillCounting");
+    scene.world.start("h1");
+    scene.expect_recovery().await;
+    scene.check_records(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -162,8 +209,17 @@ async fn nothing_stops_while_failover_is_suspended() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uefi_variables_and_tpm_state_survive() {
+    fail_over_with_firmware(BY_LEASE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uefi_variables_and_tpm_state_survive_in_ceph() {
+    fail_over_with_firmware(IN_CEPH).await;
+}
+
+async fn fail_over_with_firmware(setup: Setup<'_>) {
     let vm_options = "--memory 256MiB --class shared --protection on --firmware uefi --tpm";
-    let mut scene = Scene::start(Setup { vm_options, script: include_str!("firmware.sh"), ..BY_LEASE }).await;
+    let mut scene = Scene::start(Setup { vm_options, script: include_str!("firmware.sh"), ..setup }).await;
     let limit = scene.worst_case("Lease").await;
     assert!(scene.console("h1").contains("the TPM answers 00000000"), "{}", scene.console("h1"));
     let before = boot_counter_versions(&scene, "h1");

@@ -37,28 +37,47 @@ enum Victim {
     Converter,
 }
 
+/// Where the guest's volume begins and ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// In the built-in pool, and then in a shared directory.
+    Files,
+    /// In Ceph, with a stay in the built-in pool.
+    Ceph,
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_survive_daemon_crash_at_every_step() {
-    run(Victim::Daemon, false).await;
+    run(Victim::Daemon, false, Place::Files).await;
 }
 
 /// These also kill at the steps that a job shares with an earlier one.
 mod soak {
-    use super::{Victim, run};
+    use super::{Place, Victim, run};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn jobs_in_ceph_survive_daemon_crash_at_every_step() {
+        run(Victim::Daemon, true, Place::Ceph).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn jobs_in_ceph_survive_converter_crash() {
+        run(Victim::Converter, true, Place::Ceph).await;
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn each_job_survives_daemon_crash_at_every_step() {
-        run(Victim::Daemon, true).await;
+        run(Victim::Daemon, true, Place::Files).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn each_job_survives_leader_crash_at_every_step() {
-        run(Victim::Leader, true).await;
+        run(Victim::Leader, true, Place::Files).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn each_job_survives_converter_crash_at_every_step() {
-        run(Victim::Converter, true).await;
+        run(Victim::Converter, true, Place::Files).await;
     }
 }
 
@@ -71,7 +90,7 @@ struct Killer<'a> {
     kills: RefCell<Vec<String>>,
 }
 
-async fn run(victim: Victim, repeats_points: bool) {
+async fn run(victim: Victim, repeats_points: bool, place: Place) {
     let world = &World::up(2).await;
     let server = FileServer::start(world, fs::read(&tiny_image().path).unwrap()).await;
     let killer = Killer { world, victim, repeats_points, kills: RefCell::default() };
@@ -82,7 +101,7 @@ async fn run(victim: Victim, repeats_points: bool) {
     }
     let url = server.url();
     tokio::select! {
-        () = Box::pin(run_jobs(&killer, &url)) => {}
+        () = Box::pin(run_jobs(&killer, &url, place)) => {}
         () = killer.kill_at_points() => {}
     }
     let kills = killer.kills.into_inner();
@@ -97,9 +116,12 @@ async fn run(victim: Victim, repeats_points: bool) {
     }
 }
 
-async fn run_jobs(killer: &Killer<'_>, url: &str) {
+async fn run_jobs(killer: &Killer<'_>, url: &str, place: Place) {
     let (world, dir) = (killer.world, killer.world.lab().state_dir());
-    let shared = create_shared_pool(world, "shared", "shared-directory").await;
+    let (shared, ceph, class) = match place {
+        Place::Files => (Some(create_shared_pool(world, "shared", "shared-directory").await), None, "local"),
+        Place::Ceph => (None, Some(super::ceph::create_pool(world).await), "shared"),
+    };
     create_shared_pool(world, "vault", "backup-directory").await;
     killer.complete(&format!("image create tiny --url {url}"), "").await;
     let digest = async |image: &str| berth_json(world, &format!("image show {image}")).await["spec"]["sha256"].clone();
@@ -111,7 +133,7 @@ async fn run_jobs(killer: &Killer<'_>, url: &str) {
     killer.complete(&format!("image create upload --file {}/tiny.vmdk", dir.display()), "").await;
     assert_eq!(digest("tiny").await, digest("upload").await, "the same disk is converted to the same file");
 
-    berth(world, "volume create data --size 16MiB").await;
+    berth(world, &format!("volume create data --size 16MiB --class {class}")).await;
     berth(world, &format!("{} --volume data", create_vm("db", "h1"))).await;
     let db = Guest::log_in(world, "db").await;
     let (checksum, device) = (db.write_random("data").await, db.device("data").await);
@@ -123,6 +145,10 @@ async fn run_jobs(killer: &Killer<'_>, url: &str) {
     killer.complete("snapshot create live --volume data", "snapshot show live").await;
     killer.complete("backup create full --volume data", "backup show full").await;
     killer.complete("backup create next --volume data", "backup show next").await;
+    if place == Place::Ceph {
+        killer.complete("volume move data --class local", "").await;
+        killer.complete("volume move live-clone --class local --host h1", "").await;
+    }
     killer.complete("volume move data --class shared", "").await;
     let written: usize = db.run("touch stop; wait; cat count").await.parse().unwrap();
     berth(world, "vm delete db").await;
@@ -130,7 +156,9 @@ async fn run_jobs(killer: &Killer<'_>, url: &str) {
     killer.complete("volume move live-clone --host h2", "").await;
     killer.complete("volume create clone --from-volume data", "volume show clone").await;
     killer.complete("backup create offline --volume clone", "backup show offline").await;
-    killer.complete("volume create restored --from-snapshot next", "volume show restored").await;
+    killer
+        .complete(&format!("volume create restored --from-snapshot next --class {class}"), "volume show restored")
+        .await;
     for volume in ["data", "live-clone", "restored"] {
         killer.complete(&format!("snapshot create {volume} --volume {volume}"), "").await;
     }
@@ -153,8 +181,11 @@ async fn run_jobs(killer: &Killer<'_>, url: &str) {
 
     // Four volumes and four snapshots are left, and nothing that was written in part.
     wait_until_no_job_runs(world).await;
-    let pools = [shared, world.host("h1").path("volumes"), world.host("h2").path("volumes")];
-    let disks: Vec<_> = pools.iter().flat_map(|pool| file_names(pool, ".qcow2")).collect();
+    let pools = [world.host("h1").path("volumes"), world.host("h2").path("volumes")];
+    let mut disks: Vec<_> = pools.iter().chain(&shared).flat_map(|pool| file_names(pool, ".qcow2")).collect();
+    if let Some(ceph) = ceph {
+        disks.extend(ceph.run("rbd ls vms").unwrap().lines().map(str::to_owned));
+    }
     assert_eq!(disks.len(), 8, "{disks:?}");
     for host in world.hosts() {
         assert_eq!(file_names(&world.host(&host).path("images"), "").len(), 1, "{host}");

@@ -1,5 +1,6 @@
 //! Images, pools, volumes, snapshots and backups, with the command line and real guests.
 
+pub(crate) mod ceph;
 mod crashes;
 mod disaster;
 mod full_pool;
