@@ -35,6 +35,7 @@ const PROTO_FILES: &[&str] = &[
     "backup",
     "usage",
     "system",
+    "update",
     "job",
     "pool",
     "snapshot",

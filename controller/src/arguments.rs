@@ -39,6 +39,7 @@ pub enum Command {
     Renew(Renew),
     Restore(Restore),
     ForceNewCluster(ForceNewCluster),
+    RunUpdate(berth_update::updater::RunUpdate),
 }
 
 impl Command {
@@ -50,6 +51,7 @@ impl Command {
             Self::Renew(renew) => renew.run(),
             Self::Restore(restore) => restore.run(),
             Self::ForceNewCluster(force) => force.run(),
+            Self::RunUpdate(update) => update.run("berth-controller.service"),
         }
     }
 }

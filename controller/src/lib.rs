@@ -27,6 +27,7 @@ mod run;
 mod sealing;
 mod state_machine;
 mod storage_hosts;
+mod update_source;
 
 pub use grpc::requests;
 pub use run::run;

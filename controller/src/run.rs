@@ -214,10 +214,12 @@ fn leader_duties(
 ) -> impl FnMut(Millis) -> Vec<AnyDuty> + use<> {
     let (cluster, management) = (config.cluster(), config.management.clone());
     let (control, directories) = (context.cluster_handle.clone(), context.hosts.directories.clone());
+    let updates = Arc::new(grpc::GrpcUpdatePort::new(context.clone()));
     move |now| {
         let mut duties = leader::duties(cluster, management.clone(), directories.clone(), now);
         duties.push(AnyDuty::new(berth_kube::Reconciliation::new(control.clone(), journal.clone())));
         duties.push(AnyDuty::new(GuestClusters::new(Arc::clone(&guests))));
+        duties.extend(leader::update_duties(updates.clone()));
         duties
     }
 }

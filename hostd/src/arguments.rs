@@ -43,4 +43,5 @@ pub enum Command {
     Join(Join),
     /// Run the keeper, which stops protected VMs when this host has lost both the leader and its pools
     Keeper,
+    RunUpdate(berth_update::updater::RunUpdate),
 }

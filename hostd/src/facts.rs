@@ -63,6 +63,11 @@ pub fn gather(config: &Config, preflight: &Preflight, now: Timestamp) -> Result<
         conditions.push(devices_ready_condition(devices.len(), &problems, now));
     }
     let reserve = topology.host_reserved_threads(config.host_cores);
+    let mut versions = vec![
+        berth_hostsys::kernel_version(Path::new("/"))?,
+        Inventory::daemon_version(berth_telemetry::BUILD_INFO.version),
+    ];
+    versions.extend(berth_update::install::running_version().map(|version| Inventory::system_version(&version)));
     let inventory = Inventory {
         topology,
         reserve,
@@ -74,10 +79,7 @@ pub fn gather(config: &Config, preflight: &Preflight, now: Timestamp) -> Result<
         accelerator: preflight.report(),
         // Read from libvirt later.
         guests: GuestSupport::default(),
-        versions: vec![
-            berth_hostsys::kernel_version(Path::new("/"))?,
-            Inventory::daemon_version(berth_telemetry::BUILD_INFO.version),
-        ],
+        versions,
         overlap: config.lab_slice.is_some(),
         // Read from libvirt later.
         machines: MachineSupport::default(),

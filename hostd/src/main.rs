@@ -42,8 +42,9 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match &arguments.command {
         Some(Command::Preflight) => preflight(),
-        Some(Command::Join(join)) => report_join(join.run(&arguments.config)),
+        Some(Command::Join(join)) => report(join.run(&arguments.config)),
         Some(Command::Keeper) => keep(&arguments),
+        Some(Command::RunUpdate(update)) => report(update.run("berth-hostd.service")),
         None => {
             berth_hostsys::memory::configure_allocator();
             serve(&arguments)
@@ -67,7 +68,7 @@ fn preflight() -> ExitCode {
 }
 
 #[expect(clippy::print_stdout, clippy::print_stderr, reason = "it answers a person, and there is no log")]
-fn report_join(outcome: anyhow::Result<String>) -> ExitCode {
+fn report(outcome: anyhow::Result<String>) -> ExitCode {
     match outcome {
         Ok(report) => {
             print!("{report}");

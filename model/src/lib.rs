@@ -34,6 +34,7 @@ pub mod testing;
 pub mod text;
 pub mod time;
 pub mod units;
+pub mod update;
 pub mod vm;
 pub mod volume;
 

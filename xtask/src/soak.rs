@@ -204,6 +204,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                 Program::Release("berth-sim"),
                 &format!("histories --scope failover --first {seed} --histories {histories}"),
             );
+let rollout = Phase::new("a rollout over 1,000 hosts", Program::Release("berth-sim"), &format!("rollout --seed {seed}"));
             let guest_clusters = Phase::new(
                 "guest clusters with every fault at every step",
                 Program::Release("berth-sim"),
@@ -218,7 +219,7 @@ fn phases(part: Part, minutes: Option<u32>, seed: u64, histories: u64) -> Result
                         &format!("histories --first {first} --histories {count}"),
                     )
                 })
-                .chain([migrations, failovers, guest_clusters])
+                .chain([migrations, failovers, guest_clusters, rollout])
                 .collect()
         }
         Part::Properties => vec![
@@ -268,6 +269,7 @@ Phase::integration_tests("kills with Ceph", "test(jobs_in_ceph_survive)"),
             Phase::integration_tests("killed libvirtd", "test(migration_survives_libvirtd)"),
             Phase::integration_tests("killed QEMU", "test(migration_survives_qemu)"),
             Phase::integration_tests("lost leader or link", "test(migration_survives_lost_leader)"),
+Phase::integration_tests("replaced QEMU", "test(vm_leaves_a_qemu)"),
         ],
         Part::Failover => failover_phases(),
         Part::Install => installation::package_phases(),

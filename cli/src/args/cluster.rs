@@ -28,6 +28,8 @@ pub(crate) enum Verb {
         name: Option<String>,
     },
     /// Install a new version of Berth's system image on all machines, one after the other; stops at the first that fails
+    ///
+    /// Their VMs restart. With 'berth update start', they keep running.
     Update {
         /// Update file that './x image appliance' has made
         #[arg(value_parser = crate::input::parse_regular_path)]

@@ -45,6 +45,12 @@ pub(crate) enum HistoryVerb {
     HaSettings(SingletonArgs),
     /// Show who started and cancelled the drain of a host, or with --revision its earlier state
     Drain(HistoryArgs),
+    /// Show the changes of the cluster's settings for updates, or with --revision their earlier state
+    UpdateSettings(SingletonArgs),
+    /// Show who started, paused and ended rollouts, or with --revision an earlier one
+    Rollout(SingletonArgs),
+    /// Show the steps of a machine in rollouts, or with --revision its earlier stage
+    RolloutMachine(HistoryArgs),
     /// Show the changes of a disruption budget, or with --revision its earlier state
     Budget(HistoryArgs),
     /// Show the changes of a guest cluster, or with --revision its earlier spec

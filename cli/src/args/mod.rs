@@ -26,6 +26,7 @@ pub(crate) mod secret;
 pub(crate) mod snapshot;
 pub(crate) mod token;
 pub(crate) mod top;
+pub(crate) mod update;
 pub(crate) mod usage;
 pub(crate) mod vm;
 pub(crate) mod vm_file;
@@ -278,6 +279,9 @@ pub(crate) enum Command {
     /// Manage disruption budgets, which limit how many VMs of a group move at once
     #[command(subcommand)]
     Budget(drain::BudgetVerb),
+    /// Update all machines from a channel, while their VMs run elsewhere
+    #[command(subcommand)]
+    Update(update::Verb),
     /// Manage guest clusters: Kubernetes clusters in VMs
     #[command(subcommand)]
     Kube(kube::Verb),

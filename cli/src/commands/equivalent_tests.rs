@@ -204,6 +204,10 @@ async fn forms_of_hosts_do_what_their_requests_do() {
         };
         "StartDrain" StartDrainRequest { host: "h1", deadline_ms: 1_800_000 };
         "CancelDrain" CancelDrainRequest { host: "h1" };
+        "SteerRollout" SteerRolloutRequest { action: v1::RolloutAction::Resume, skip: texts(["h1"]), now: true };
+        "ConfigureUpdates" ConfigureUpdatesRequest {
+            settings: message!(UpdateSettings { window: String::new(), automatic: false, machine_timeout_ms: 60_000 }),
+        };
         "SetBmc" SetBmcRequest { host: "h1", url: "https://bmc.example", secret: "shop/bmc" };
         "UpdateFailoverSettings" UpdateFailoverSettingsRequest {
             mode: v1::FailoverMode::Bmc, lease_ms: 45_000, max_fenced: 0, reserve: message!(CapacityReserve { rack: true }),

@@ -177,6 +177,18 @@ pub(super) async fn show_at_revision(
             let settings = berth_view::migration::MigrationSettingsView::from(spec);
             session.print(&settings, |_| render::migration::settings(&settings))?;
         }
+        Object::UpdateSettings(settings) => {
+            let settings = berth_view::update::UpdateSettingsView::from(settings);
+            session.print(&settings, |_| render::update::settings(&settings))?;
+        }
+        Object::Rollout(rollout) => {
+            let rollout = berth_view::update::RolloutView::from(rollout);
+            session.print(&rollout, |style| render::update::rollout(&rollout, style))?;
+        }
+        Object::RolloutMachine(machine) => {
+            let machine = berth_view::update::RolloutMachineView::from(machine);
+            session.print(&machine, |style| render::update::machines([&machine], style))?;
+        }
         Object::Drain(drain) => {
             let drain = berth_view::DrainView::from(drain);
             session.print(&drain, |style| render::drain::details(&drain, style).trim_start().to_owned())?;

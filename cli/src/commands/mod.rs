@@ -53,6 +53,7 @@ mod token;
 mod top;
 #[cfg(test)]
 mod transfer_tests;
+mod update;
 mod usage;
 mod version;
 mod vm;
@@ -238,6 +239,7 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
         Command::Ha(verb) => Box::pin(failover::run(Session::open(global, printer)?, verb)).await,
         Command::Kube(verb) => Box::pin(kube::run(Session::open(global, printer)?, verb)).await,
         Command::Budget(verb) => Box::pin(budget::run(Session::open(global, printer)?, verb)).await,
+        Command::Update(verb) => Box::pin(update::run(Session::open(global, printer)?, verb)).await,
         Command::History(verb) => {
             let session = Session::open(global, printer)?;
             match verb {
@@ -308,6 +310,16 @@ pub(crate) async fn run(args: Args, printer: &mut Printer) -> Result<ExitStatus,
                         .await
                 }
                 HistoryVerb::HaSettings(args) => history::show_failover_settings(session, args).await,
+                HistoryVerb::UpdateSettings(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::UpdateSettings, args.with_name("updates"))
+                        .await
+                }
+                HistoryVerb::Rollout(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::Rollout, args.with_name("rollout")).await
+                }
+                HistoryVerb::RolloutMachine(args) => {
+                    history::list_object_changes(session, v1::ObjectKind::RolloutMachine, args).await
+                }
                 HistoryVerb::Drain(args) => history::list_object_changes(session, v1::ObjectKind::Drain, args).await,
                 HistoryVerb::Budget(args) => {
                     history::list_object_changes(session, v1::ObjectKind::DisruptionBudget, args).await

@@ -53,6 +53,14 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     ("berth delete", &["berth delete -f shop/", "berth delete -f vms.yaml --yes"]),
     ("berth edit", &["berth edit vm web-1 --restart"]),
     (
+        "berth update",
+        &[
+            "berth update settings --source https://files.example/berth --window 'Sat 22:00-04:00'",
+            "berth update start --dry-run",
+            "berth update resume --skip h7",
+        ],
+    ),
+    (
         "berth host",
         &["berth host add h4", "berth host update h4 --zone east --label gpu=a100", "berth host list -l gpu"],
     ),

@@ -27,6 +27,7 @@ pub(crate) mod secret;
 pub(crate) mod snapshot;
 pub(crate) mod table;
 pub(crate) mod top;
+pub(crate) mod update;
 pub(crate) mod usage;
 pub(crate) mod vm;
 pub(crate) mod vm_import;

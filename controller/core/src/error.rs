@@ -175,6 +175,8 @@ impl From<Rejection> for Error {
                 .hint("'berth ha status' shows the settings and the hosts"),
             Rejection::GuestClusterRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2090", message)
                 .hint("'berth kube show' shows the guest cluster; its parts are changed and deleted with it"),
+            Rejection::UpdateRefused { .. } => Self::new(ErrorKind::Precondition, "BE-2160", message)
+                .hint("'berth update status' shows the channel and the rollout"),
             Rejection::MigrationSwitched { .. } => Self::new(ErrorKind::Precondition, "BE-2062", message)
                 .hint("when it has ended, 'berth vm migrate' can move the VM back"),
             Rejection::ProjectNotFound { ref name } => {

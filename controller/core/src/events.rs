@@ -235,6 +235,7 @@ mod tests {
             addresses: Vec::new(),
             since: Timestamp::from_millis(1),
             machine: None,
+            has_old_qemu: false,
         };
         let reasons = |before: Option<&Observed>, after: &Observed| -> Vec<String> {
             observed_events(before, Some(after)).into_iter().map(|(reason, _)| reason).collect()

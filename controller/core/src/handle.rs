@@ -15,6 +15,7 @@ mod project;
 mod rebalance;
 mod secret;
 mod storage;
+mod update;
 mod vm;
 mod vm_plan;
 mod volume;

@@ -25,18 +25,24 @@ mod migrations;
 mod placement;
 mod pools;
 mod rebalance;
+mod renewals;
 mod request;
 mod run;
 mod search;
 mod state_backups;
 mod streams;
+mod updates;
+
+use std::sync::Arc;
 
 use berth_model::{ClusterId, Millis};
 use ipnet::IpNet;
 
+use crate::update::UpdatePort;
+
 pub use agenda::{Agenda, AnyDuty, DutyId, Turn};
 pub use duty::{Context, Duty, Services, Step};
-pub use request::{BmcCall, HostCall, Proposed, Reply, Request};
+pub use request::{BmcCall, HostCall, PortCall, Proposed, Reply, Request};
 pub use run::run;
 pub use streams::{DirectoryInbox, DirectoryLink, DirectoryMessage, NewStream};
 
@@ -60,6 +66,11 @@ pub fn duties(cluster: ClusterId, management: Vec<IpNet>, link: impl DirectoryLi
         AnyDuty::new(backup_schedules::BackupSchedules::default()),
         AnyDuty::new(state_backups::StateBackups::default()),
     ]
+}
+
+/// The further duties that update machines and renew VMs.
+pub fn update_duties(port: Arc<dyn UpdatePort>) -> [AnyDuty; 2] {
+    [AnyDuty::new(updates::Updates::new(port)), AnyDuty::new(renewals::Renewals::default())]
 }
 
 #[cfg(test)]

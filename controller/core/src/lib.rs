@@ -39,6 +39,7 @@ pub mod status;
 pub mod storage;
 #[cfg(test)]
 mod testing;
+pub mod update;
 pub mod watch_cache;
 pub mod web_sessions;
 

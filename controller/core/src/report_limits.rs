@@ -124,6 +124,7 @@ pub(crate) fn leave_out_migration_fields(report: &mut Report) -> bool {
     for (_, vm_report) in &mut report.vms {
         if let VmReport::Seen(observed) = vm_report {
             had_any |= observed.machine.take().is_some();
+            had_any |= std::mem::take(&mut observed.has_old_qemu);
         }
     }
     for placed in &mut report.orphan_placements {

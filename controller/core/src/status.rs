@@ -31,6 +31,7 @@ pub fn vm_status_on(vm: &Vm, host: Option<&Host>) -> VmStatus {
     let mut conditions = vec![placed_condition(vm), ready_condition(vm, phase, &message)];
     conditions.extend(accelerated_condition(vm, host));
     conditions.extend(degraded_condition(vm));
+    conditions.extend(old_qemu_condition(vm));
     conditions.extend(last_run_condition(vm));
     conditions.sort_by(|a, b| a.kind.cmp(&b.kind));
     VmStatus {
@@ -336,6 +337,12 @@ fn degraded_condition(vm: &Vm) -> Option<Condition> {
     (!observed.degraded.is_empty()).then(|| {
         condition("Degraded", ConditionStatus::True, "HostLacks", observed.degraded.join("; "), observed.since)
     })
+}
+
+fn old_qemu_condition(vm: &Vm) -> Option<Condition> {
+    let observed = vm.observed.as_ref().filter(|_| vm.has_old_qemu())?;
+    let message = "its host has a new QEMU, which the VM gets by a migration or a restart";
+    Some(condition("QemuOutdated", ConditionStatus::True, "Replaced", message, observed.since))
 }
 
 /// Relation of a volume to VMs.

@@ -55,6 +55,7 @@ write_requests! {
     v1::RestoreBackupRequest, v1::VerifyBackupRequest,
     v1::UpdateFailoverSettingsRequest, v1::SuspendFailoverRequest, v1::ResumeFailoverRequest, v1::SetBmcRequest,
     v1::RemoveBmcRequest,
+    v1::ConfigureUpdatesRequest, v1::StartRolloutRequest, v1::SteerRolloutRequest,
     v1::CreateLoginLinkRequest, v1::EndSessionRequest,
     v1::PutNetworkObjectRequest, v1::DeleteNetworkObjectRequest, v1::AllowAddressRequest,
 }
@@ -129,6 +130,7 @@ read_requests! {
     v1::GetHostCapacityRequest, v1::GetSurvivalRequest, v1::ListProposalsRequest, v1::ListAccountsRequest,
     v1::ListRolesRequest, v1::WhoAmIRequest, v1::VerifyHistoryRequest,
     v1::ListSessionsRequest,
+    v1::GetUpdatesRequest, v1::PlanRolloutRequest,
     v1::ListTokensRequest, v1::GetAuthorityRequest, v1::ListAccessesRequest, v1::ListSecretsRequest,
     v1::GetPoolRequest, v1::ListPoolsRequest, v1::ListStorageClassesRequest, v1::GetSnapshotRequest,
     v1::GetMigrationRequest, v1::ListMigrationsRequest, v1::GetMigrationPolicyRequest, v1::ListMigrationPoliciesRequest,

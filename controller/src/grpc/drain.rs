@@ -53,12 +53,15 @@ fn budget_request(request: v1::PutDisruptionBudgetRequest) -> Result<(Target, Bu
 
 pub(super) async fn voters(context: &ServiceContext) -> Vec<Voter> {
     let (members, _) = cluster::query_members(context, &context.raft_handle.status()).await;
-    let to_voter = |member: v1::Member| Voter {
+    members.into_iter().filter(|member| member.voter).map(to_voter).collect()
+}
+
+pub(super) fn to_voter(member: v1::Member) -> Voter {
+    Voter {
         ips: [&member.api_address, &member.raft_address].into_iter().filter_map(|address| ip_of(address)).collect(),
         is_reachable: member.reachable,
         name: member.name,
-    };
-    members.into_iter().filter(|member| member.voter).map(to_voter).collect()
+    }
 }
 
 impl DrainService for Service {

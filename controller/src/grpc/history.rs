@@ -91,6 +91,9 @@ pub(super) const fn kind_to_wire(kind: ObjectKind) -> v1::ObjectKind {
         ObjectKind::Migration => v1::ObjectKind::Migration,
         ObjectKind::MigrationPolicy => v1::ObjectKind::MigrationPolicy,
         ObjectKind::ClusterMobility => v1::ObjectKind::ClusterMobility,
+        ObjectKind::UpdateSettings => v1::ObjectKind::UpdateSettings,
+        ObjectKind::Rollout => v1::ObjectKind::Rollout,
+        ObjectKind::RolloutMachine => v1::ObjectKind::RolloutMachine,
         ObjectKind::Drain => v1::ObjectKind::Drain,
         ObjectKind::DisruptionBudget => v1::ObjectKind::DisruptionBudget,
         ObjectKind::GuestCluster => v1::ObjectKind::GuestCluster,
@@ -357,6 +360,9 @@ impl HistoryService for Service {
                 failover_settings = Some(failover_settings_to_wire(settings.failover, settings.suspended_until));
                 Object::ClusterMobility(settings.spec.into())
             }
+            StoredObject::UpdateSettings(settings) => Object::UpdateSettings(settings.spec.into()),
+            StoredObject::Rollout(rollout) => Object::Rollout((&*rollout).into()),
+            StoredObject::RolloutMachine(machine) => Object::RolloutMachine((&*machine).into()),
             StoredObject::Drain(drain) => Object::Drain(super::drain::to_wire(view, &drain)),
             StoredObject::DisruptionBudget(budget) => Object::DisruptionBudget(budget_to_wire(&budget, None)),
             StoredObject::GuestCluster(cluster) => Object::GuestCluster(guest_cluster_to_wire(&cluster, None)),

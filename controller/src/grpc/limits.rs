@@ -39,6 +39,7 @@ const OPERATE_METHOD: &str = "/berth.v1.AccessService/Operate";
 /// The same for updates of a machine, whose response comes after hundreds of megabytes were sent and installed.
 const UPDATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 const UPDATE_METHOD: &str = "/berth.v1.SystemService/InstallUpdate";
+const ORDER_METHOD: &str = "/berth.v1.PeerService/OrderUpdate";
 
 /// Identity whose calls are counted together.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -193,7 +194,7 @@ where
         };
         let deadline = match request.uri().path() {
             OPERATE_METHOD => OPERATION_RESPONSE_TIMEOUT,
-            UPDATE_METHOD => UPDATE_RESPONSE_TIMEOUT,
+            UPDATE_METHOD | ORDER_METHOD => UPDATE_RESPONSE_TIMEOUT,
             _ => RESPONSE_TIMEOUT,
         };
         let answer = tokio::time::timeout(deadline, self.inner.call(request));

@@ -44,6 +44,8 @@ mod secret;
 mod session;
 mod snapshot;
 mod system;
+mod update;
+mod update_port;
 mod usage;
 mod vm;
 mod vm_wire;
@@ -88,6 +90,7 @@ use berth_proto::v1::secret_service_server::SecretServiceServer;
 use berth_proto::v1::session_service_server::SessionServiceServer;
 use berth_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use berth_proto::v1::system_service_server::SystemServiceServer;
+use berth_proto::v1::update_service_server::UpdateServiceServer;
 use berth_proto::v1::usage_service_server::UsageServiceServer;
 use berth_proto::v1::vm_service_server::VmServiceServer;
 use berth_proto::v1::volume_service_server::VolumeServiceServer;
@@ -103,6 +106,7 @@ use tower::ServiceBuilder;
 use tower::util::BoxCloneSyncService;
 
 pub(crate) use self::guest_infrastructure::GuestInfrastructure;
+pub(crate) use self::update_port::GrpcUpdatePort;
 use crate::access_log::AccessLog;
 use crate::config::WebConfig;
 use crate::health::HealthReceiver;
@@ -253,6 +257,7 @@ pub(crate) async fn serve(
         .add_service(guarded!(HistoryServiceServer, history::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(UsageServiceServer, usage::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(SystemServiceServer, system::Service(context.clone()), OPERATOR_ROLES, limit))
+        .add_service(guarded!(UpdateServiceServer, update::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(BackupServiceServer, backup::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(AccessServiceServer, access::Service(context.clone()), OPERATOR_ROLES, limit))
         .add_service(guarded!(PeerServiceServer, peer::Service(context.clone()), &[Role::Controller], limit))

@@ -1,4 +1,4 @@
-//! API service for other controllers: tickets, checkpoints, status and access logs.
+//! API service for other controllers: tickets, checkpoints, status, access logs and updates.
 
 use berth_control::{Consistency, Error, ErrorKind, admit};
 use berth_model::Actor;
@@ -9,7 +9,8 @@ use berth_proto::status::to_status;
 use berth_proto::v1;
 use berth_proto::v1::peer_service_client::PeerServiceClient;
 use berth_proto::v1::peer_service_server::PeerService;
-use tonic::{Code, Request, Response, Status};
+use berth_update::orders;
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{AuthenticatedCaller, ServiceContext, error};
 use crate::access_log;
@@ -46,6 +47,17 @@ impl PeerService for Service {
         _: Request<v1::GetOwnStatusRequest>,
     ) -> Result<Response<v1::GetOwnStatusResponse>, Status> {
         Ok(Response::new(super::cluster::own_status(&self.0)))
+    }
+
+    async fn read_system(&self, _: Request<v1::ReadSystemRequest>) -> Result<Response<v1::SystemInfo>, Status> {
+        Ok(Response::new(super::system::describe_own(&self.0)))
+    }
+
+    async fn order_update(
+        &self,
+        request: Request<Streaming<v1::OrderUpdateInput>>,
+    ) -> Result<Response<v1::OrderUpdateResponse>, Status> {
+        orders::receive(&self.0.updates_dir, request.into_inner()).await
     }
 
     async fn get_accesses(

@@ -8,7 +8,7 @@ use berth_proto::v1;
 use berth_proto::v1::host_system_service_client::HostSystemServiceClient;
 use berth_proto::v1::install_update_input::Input;
 use berth_proto::v1::system_service_server::SystemService;
-use berth_update::{install, received};
+use berth_update::{orders, received};
 use nix::time::{ClockId, clock_gettime};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,6 +21,11 @@ use super::{ServiceContext, caller, error, host};
 const QUEUE_LENGTH: usize = 4;
 
 pub(super) struct Service(pub(super) ServiceContext);
+
+pub(super) fn describe_own(context: &ServiceContext) -> v1::SystemInfo {
+    let uptime = clock_gettime(ClockId::CLOCK_BOOTTIME).map(Into::into).unwrap_or_default();
+    orders::describe_system(&context.updates_dir, uptime)
+}
 
 impl Service {
     async fn connect_host(&self, name: &str) -> Result<HostSystemServiceClient<Channel>, Status> {
@@ -69,11 +74,7 @@ impl SystemService for Service {
         if !host.is_empty() {
             return self.connect_host(&host).await?.read_system(v1::ReadSystemRequest {}).await;
         }
-        let uptime = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec());
-        Ok(Response::new(v1::SystemInfo {
-            version: install::running_version().unwrap_or_default(),
-            uptime_ms: u64::try_from(uptime).unwrap_or_default().saturating_mul(1000),
-        }))
+        Ok(Response::new(describe_own(&self.0)))
     }
 
     async fn install_update(
@@ -81,6 +82,10 @@ impl SystemService for Service {
         request: Request<Streaming<v1::InstallUpdateInput>>,
     ) -> Result<Response<v1::InstallUpdateResponse>, Status> {
         caller::authorise_cluster_wide(&self.0, &request, Right::ClusterUpdate).await?;
+        if self.0.cluster_handle.applied_state().updates.is_active() {
+            let reason = "a rollout is updating the machines; pause or cancel it first".into();
+            return Err(error::status(berth_state::Rejection::UpdateRefused { reason }.into()));
+        }
         let mut parts = request.into_inner();
         let target = match parts.message().await?.and_then(|first| first.input) {
             Some(Input::Target(target)) => target,

@@ -10,6 +10,7 @@ mod failover;
 mod guest_clusters;
 mod mobility;
 mod serve;
+mod updates;
 mod web;
 
 use berth_control::Control;
@@ -29,6 +30,7 @@ pub(crate) fn register(metrics: &Metrics, log: &berth_raft::Handle, control: &Co
         registry.register_collector(Box::new(failover::FailoverCollector(control.clone())));
         registry.register_collector(Box::new(guest_clusters::GuestClusterCollector(control.clone())));
         registry.register_collector(Box::new(backups::BackupCollector(control.clone())));
+        registry.register_collector(Box::new(updates::UpdateCollector(control.clone())));
         let control = control.clone();
         registry.register_collector(Box::new(mobility::MobilityCollector(move || control.mobility_metrics())));
     });

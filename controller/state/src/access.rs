@@ -138,6 +138,7 @@ fn required_rights(cluster: &Cluster, actor: &Actor, body: &Body) -> Option<Vec<
         Body::Drain(command) => command.required_rights()?,
         Body::Failover(command) => command.required_rights()?,
         Body::GuestCluster(command) => command.required_rights()?,
+        Body::Update(command) => command.required_rights()?,
         Body::Storage(command) => command.required_rights(cluster)?,
         Body::Kube(command) => command.required_rights(cluster)?,
         Body::Network(command) => command.required_rights(cluster)?,

@@ -88,6 +88,7 @@ pub struct Cluster {
     pub budgets: OrdMap<(Name, Name), Arc<DisruptionBudget>>,
     /// By project and name.
     pub guest_clusters: OrdMap<(Name, Name), Arc<GuestCluster>>,
+    pub updates: crate::updates::Updates,
     pub volumes: OrdMap<VolumeUid, Arc<Volume>>,
     pub storage: Storage,
     pub kube: KubeObjects,

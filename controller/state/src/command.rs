@@ -513,6 +513,7 @@ pub enum Body {
     Drain(Box<DrainCommand>),
     Failover(Box<crate::failover::FailoverCommand>),
     GuestCluster(Box<crate::guest_clusters::GuestClusterCommand>),
+    Update(Box<crate::updates::UpdateCommand>),
     Storage(Box<StorageCommand>),
     Kube(Box<KubeCommand>),
     Network(Box<NetworkCommand>),
@@ -630,6 +631,7 @@ impl Body {
             Self::Migration(command) => command.name(),
             Self::Failover(command) => command.name(),
             Self::GuestCluster(command) => command.name(),
+            Self::Update(command) => command.name(),
             Self::SetVmMobility { .. } => "SetVmMobility",
             Self::Transaction { .. } => "Transaction",
         }

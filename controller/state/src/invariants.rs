@@ -74,6 +74,7 @@ pub fn check_invariants(cluster: &Cluster) -> Vec<String> {
     check_storage(cluster, &mut broken);
     migrations::check(cluster, &mut broken);
     guest_clusters::check(cluster, &mut broken);
+    check_rollout(cluster, &mut broken);
     check_requests(cluster, &mut broken);
     check_versions(cluster, &mut broken);
     let mut grants = cluster.accounts.values().flat_map(|account| &account.grants);
@@ -333,6 +334,15 @@ fn check_volumes(cluster: &Cluster, broken: &mut Vec<String>) {
 
 fn is_on_host(vm: &Vm, host: HostUid) -> bool {
     vm.assignment.as_ref().is_some_and(|assignment| assignment.host == host)
+}
+
+fn check_rollout(cluster: &Cluster, broken: &mut Vec<String>) {
+    let due = cluster.updates.current_batch();
+    for machine in cluster.updates.machines.values() {
+        if cluster.updates.rollout.is_none() || machine.stage.is_under_way() && !due.contains(&machine) {
+            broken.push(format!("machine {} is {} out of turn", machine.meta.name, machine.stage.name()));
+        }
+    }
 }
 
 fn check_requests(cluster: &Cluster, broken: &mut Vec<String>) {

@@ -14,6 +14,7 @@ use berth_model::network::{Network, NetworkObject, NetworkObjectKind};
 use berth_model::project::{Project, Usage};
 use berth_model::secret::Secret;
 use berth_model::storage::{Job, Pool, Snapshot, StorageClass};
+use berth_model::update::{Rollout, RolloutMachine, UpdateSettings};
 use berth_model::vm::Vm;
 use berth_model::volume::Volume;
 use berth_model::{Sealed, Uid};
@@ -237,6 +238,24 @@ generate::object_kinds! {
         sealed: None,
         // Reading a console needs another right than reading the history.
         redact: object.nodes.iter_mut().for_each(|node| node.console.clear()),
+    }
+    UpdateSettings = UpdateSettings {
+        name: "updatesettings", in_project: false, digest: 48, record: 0x0230, layout: layout::update::UpdateSettings,
+        all: cluster.updates.settings.iter(),
+        find: cluster.updates.settings.as_ref().filter(|settings| settings.meta.name == *name),
+        insert: cluster.updates.settings.replace(object),
+    }
+    Rollout = Rollout {
+        name: "rollout", in_project: false, digest: 49, record: 0x0231, layout: layout::update::Rollout,
+        all: cluster.updates.rollout.iter(),
+        find: cluster.updates.rollout.as_ref().filter(|rollout| rollout.meta.name == *name),
+        insert: cluster.updates.rollout.replace(object),
+    }
+    RolloutMachine = RolloutMachine {
+        name: "rolloutmachine", in_project: false, digest: 50, record: 0x0232, layout: layout::update::RolloutMachine,
+        all: cluster.updates.machines.values(),
+        find: cluster.updates.machines.values().find(|machine| machine.meta.name == *name),
+        insert: cluster.updates.machines.insert(object.position, object),
     }
 }
 

@@ -35,6 +35,7 @@ pub mod restore;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod updates;
 mod volumes;
 
 pub use access::authorise_command as may_ask;

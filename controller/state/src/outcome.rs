@@ -247,6 +247,8 @@ pub enum Rejection {
     FailoverRefused { reason: String },
     #[error("{reason}")]
     GuestClusterRefused { reason: String },
+    #[error("{reason}")]
+    UpdateRefused { reason: String },
 }
 
 fn scope_text(project: Option<&Name>) -> String {

@@ -99,6 +99,7 @@ fn growing_project(cluster: &Cluster, body: &Body) -> Option<Name> {
         | Body::Migration(_)
         | Body::Failover(_)
         | Body::GuestCluster(_)
+        | Body::Update(_)
         | Body::SetVmMobility { .. }
         | Body::Transaction { .. }
         | Body::RaiseClusterVersion { .. } => None,

@@ -43,6 +43,8 @@ pub struct ObservedDomain {
     pub degraded: Vec<String>,
     /// With its exact machine type; none if the backend cannot migrate. Meaningless if the domain does not run.
     pub machine: Option<Machine>,
+    /// Whether the program of its QEMU was replaced since its start.
+    pub has_old_qemu: bool,
 }
 
 /// Reason of a [`BackendError::Failed`] for a domain that does not run. Callers act on it, so it has a name.

@@ -270,6 +270,7 @@ mod tests {
             is_held_by_migration: false,
             degraded: vec![],
             machine: None,
+            has_old_qemu: false,
         }
     }
 

@@ -217,6 +217,10 @@ pub fn build_vm_report(evidence: VmEvidence<'_>) -> VmReport {
         degraded,
         addresses: if active { addresses.to_vec() } else { Vec::new() },
         since,
+        has_old_qemu: match observed_domain {
+            Some(observed_domain) => active && observed_domain.has_old_qemu,
+            None => active && before.is_some_and(|before| before.has_old_qemu),
+        },
         machine: match observed_domain {
             Some(observed_domain) if active => observed_domain.machine.clone(),
             None if active => before.and_then(|before| before.machine.clone()),

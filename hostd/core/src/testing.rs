@@ -187,6 +187,7 @@ pub(crate) fn observed_domain(number: u8, epoch: u64, state: DomainState) -> Obs
         is_held_by_migration: false,
         degraded: vec![],
         machine: None,
+        has_old_qemu: false,
     }
 }
 

@@ -3,6 +3,9 @@
 //! Foreign domains never leave this module. A domain with invalid metadata counts as foreign and is logged: what Berth
 //! does not understand, it does not change.
 
+use std::fs;
+use std::path::Path;
+
 use berth_host::backend::{BackendError, ObservedDomain};
 use berth_host::device::ObservedDevice;
 use berth_host::shared_cpus::CpuAffinity;
@@ -26,6 +29,9 @@ pub(crate) const MAX_XML_BYTES: usize = 1 << 20;
 
 /// Maximum number of XML nodes in a definition.
 pub(crate) const MAX_XML_NODES: u32 = 50_000;
+
+/// Where libvirt notes the process of each running domain.
+const PID_FILES: &str = "/run/libvirt/qemu";
 
 /// A domain of this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -275,9 +281,17 @@ fn inspect_domain(domain: &Domain, cluster: ClusterId) -> Result<Option<Observed
                 is_held_by_migration,
                 degraded,
                 machine: Some(machine),
+                has_old_qemu: is_program_replaced(&Path::new(PID_FILES).join(format!("{name}.pid"))),
             }))
         }
     }
+}
+
+/// QEMU's version would not show this: distributions fix it without changing that number.
+fn is_program_replaced(pid_file: &Path) -> bool {
+    let pid = fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse::<u32>().ok());
+    let program = pid.and_then(|pid| fs::read_link(format!("/proc/{pid}/exe")).ok());
+    program.is_some_and(|program| program.to_string_lossy().ends_with(" (deleted)"))
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ pub struct Domain {
     pub since: Option<Timestamp>,
     /// Whether the start was verified, or a [`Step::ReadBack`] has replaced the verification.
     pub is_verified: bool,
+    pub has_old_qemu: bool,
 }
 
 /// Why a domain cannot be started on the machine.
@@ -169,6 +170,13 @@ impl SimMachine {
         self.is_reachable = is_reachable;
     }
 
+    /// What an update of the package does to the domains that exist.
+    pub fn replace_qemu(&mut self) {
+        for domain in self.domains.values_mut() {
+            domain.has_old_qemu = true;
+        }
+    }
+
     /// Returns all domains as a host daemon sees them.
     pub fn scan(&self) -> Result<Vec<ObservedDomain>, BackendError> {
         self.check_reachable()?;
@@ -187,6 +195,7 @@ impl SimMachine {
             is_held_by_migration: self.is_held_by_migration(domain.spec.metadata.vm),
             degraded: Vec::new(),
             machine: self.machine_of(&domain.spec),
+            has_old_qemu: domain.has_old_qemu,
         };
         Ok(self.domains.values().map(observed).collect())
     }
@@ -239,7 +248,8 @@ impl SimMachine {
                 }
                 let state = DomainState::Running;
                 let (spec, leaving) = (DomainSpec::clone(spec), BTreeSet::new());
-                let domain = Domain { spec, detaching: leaving, state, since: now, is_verified: true };
+                let domain =
+                    Domain { spec, detaching: leaving, state, since: now, is_verified: true, has_old_qemu: false };
                 // A transfer ends with its QEMU process.
                 self.transfers.remove(&domain.spec.metadata.vm);
                 self.domains.insert(domain.spec.metadata.vm, domain);

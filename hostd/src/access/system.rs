@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use berth_proto::v1;
 use berth_proto::v1::host_system_service_server::HostSystemService;
-use berth_update::{install, received};
+use berth_update::{orders, received};
 use tonic::{Request, Response, Status, Streaming};
 
 pub(super) struct Service {
@@ -15,11 +15,14 @@ pub(super) struct Service {
 
 impl HostSystemService for Service {
     async fn read_system(&self, _: Request<v1::ReadSystemRequest>) -> Result<Response<v1::SystemInfo>, Status> {
-        let uptime = berth_hostsys::time_since_boot().as_millis();
-        Ok(Response::new(v1::SystemInfo {
-            version: install::running_version().unwrap_or_default(),
-            uptime_ms: u64::try_from(uptime).unwrap_or(u64::MAX),
-        }))
+        Ok(Response::new(orders::describe_system(&self.updates_dir, berth_hostsys::time_since_boot())))
+    }
+
+    async fn order_update(
+        &self,
+        request: Request<Streaming<v1::OrderUpdateInput>>,
+    ) -> Result<Response<v1::OrderUpdateResponse>, Status> {
+        orders::receive(&self.updates_dir, request.into_inner()).await
     }
 
     async fn receive_update(

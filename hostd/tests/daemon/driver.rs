@@ -147,6 +147,7 @@ impl Backend for FakeBackend {
                     is_held_by_migration: false,
                     degraded: vec![],
                     machine: None,
+                    has_old_qemu: false,
                 };
                 domains.insert(domain.metadata.vm, observed);
             }

@@ -43,6 +43,11 @@ impl Client {
         Self { settings, guard, authorities: OnceLock::new(), ca_setting, verifier: None }
     }
 
+    /// A client without guard, for an address that an administrator has configured.
+    pub fn through(proxy: Option<String>, ca_setting: &'static str) -> Self {
+        Self { ca_setting, ..Self::new(HttpSettings { proxy, ..HttpSettings::default() }, None) }
+    }
+
     /// A client without proxy and guard that leaves the check of certificates to `verifier`, and their explanation to the caller.
     pub fn verifying(verifier: Arc<dyn ServerCertVerifier>) -> Self {
         Self { verifier: Some(verifier), ..Self::new(HttpSettings::default(), None) }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -132,7 +133,20 @@ fn extract(archive: &Path, member: &str, to: &Path) -> Result<String> {
     Ok(digest)
 }
 
-fn file_digest(path: &Path) -> Result<String> {
+/// Replaces a file in one step, by one that all may read. The directory may belong to a daemon's user, so an existing file or
+/// link is never written to.
+pub(crate) fn replace(path: &Path, mut content: impl io::Read) -> io::Result<()> {
+    let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut new = tempfile::NamedTempFile::new_in(directory)?;
+    io::copy(&mut content, new.as_file_mut())?;
+    new.as_file().set_permissions(fs::Permissions::from_mode(0o644))?;
+    new.as_file().sync_all()?;
+    new.persist(path)?;
+    File::open(directory)?.sync_all()
+}
+
+/// SHA-256 in hexadecimal digits.
+pub fn file_digest(path: &Path) -> Result<String> {
     let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
     Ok(copy_with_digest(file, &mut io::sink())?)
 }
@@ -153,14 +167,14 @@ fn copy_with_digest(mut from: impl io::Read, to: &mut impl io::Write) -> io::Res
     Ok(to_hex(context.finish().as_ref()))
 }
 
-fn to_hex(bytes: &[u8]) -> String {
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text
     })
 }
 
-fn from_hex(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
     let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
     pairs.iter().map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }

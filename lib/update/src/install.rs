@@ -20,9 +20,10 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
 /// A daemon that ended so often since the start of the machine will not recover.
 const MAX_RESTARTS: u32 = 10;
+pub(crate) const CONTROLLER_CONFIG: &str = "/etc/berth/controller.toml";
 /// The daemons, with the configuration that each has once it joined a cluster.
 pub const DAEMONS: [(&str, &str); 3] = [
-    ("berth-controller", "/etc/berth/controller.toml"),
+    ("berth-controller", CONTROLLER_CONFIG),
     ("berth-hostd", "/etc/berth/hostd.toml"),
     ("berth-keeper", "/etc/berth/hostd.toml"),
 ];
@@ -54,7 +55,7 @@ impl Update {
 
     /// Installs the update, and returns its version.
     pub(crate) fn install(&self) -> Result<String> {
-        let key = fs::read_to_string(PUBLIC_KEY).context("this machine does not run Berth's system image")?;
+        let key = trusted_key()?;
         let parts = Path::new(PARTS_DIR);
         if parts.exists() {
             fs::remove_dir_all(parts).context("cannot remove an earlier update")?;
@@ -71,6 +72,19 @@ impl Update {
         fs::remove_dir_all(parts).context("cannot remove the unpacked update")?;
         installed
     }
+}
+
+/// Lets the machine start the version in its other slot. The boot loader takes the newest kernel, so the running one is removed.
+pub(crate) fn return_to(version: &str) -> Result<()> {
+    let kernels = Path::new(command::output("bootctl", &["--print-boot-path"])?.trim()).join("EFI/Linux");
+    let kernel = |version: &str| kernels.join(format!("berth_{version}.efi"));
+    ensure!(kernel(version).exists(), "version {version} is no longer installed on this machine");
+    fs::remove_file(kernel(&running_version()?)).context("cannot remove the running version")
+}
+
+/// The key that must have signed an update of this machine's image.
+pub fn trusted_key() -> Result<String> {
+    Ok(fs::read_to_string(PUBLIC_KEY).context("this machine does not run Berth's system image")?.trim().to_owned())
 }
 
 /// The version of the running system.

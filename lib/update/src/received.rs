@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tonic::{Code, Response, Status, Streaming};
 
 use crate::install::{self, Update};
-use crate::{command, problem};
+use crate::{command, orders, problem};
 
 /// Where the daemons put updates.
 const DIRECTORIES: [&str; 2] = ["/var/lib/berth/hostd/updates", "/var/lib/berth/controller/beside/updates"];
@@ -24,7 +24,7 @@ const INCOMPLETE: &str = "incomplete";
 const UPDATE: &str = "update";
 const RESULT: &str = "result.json";
 /// Larger than any update of the slots.
-const MAX_BYTES: u64 = 4 << 30;
+pub(crate) const MAX_BYTES: u64 = 4 << 30;
 /// How long the installation may take.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(1800);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -67,7 +67,7 @@ pub async fn receive(
 
 /// An update file that is being received.
 #[derive(Debug)]
-struct Receiver {
+pub(crate) struct Receiver {
     directory: PathBuf,
     file: File,
     bytes: u64,
@@ -80,9 +80,10 @@ impl Receiver {
         Self::open(directory)
     }
 
-    fn open(directory: &Path) -> Result<Self> {
+    pub(crate) fn open(directory: &Path) -> Result<Self> {
         fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
-        ensure!(!directory.join(UPDATE).exists(), "another update is being installed");
+        let is_busy = [UPDATE, orders::ORDER].iter().any(|name| directory.join(name).exists());
+        ensure!(!is_busy, "another update is being installed");
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).open(directory.join(INCOMPLETE));
         let file = file.context("cannot store the update")?;
@@ -92,19 +93,22 @@ impl Receiver {
         Ok(Self { directory: directory.to_owned(), file, bytes: 0 })
     }
 
-    fn write(&mut self, part: &[u8]) -> Result<()> {
+    pub(crate) fn write(&mut self, part: &[u8]) -> Result<()> {
         self.bytes += part.len() as u64;
         ensure!(self.bytes <= MAX_BYTES, "the update is larger than {} GiB", MAX_BYTES >> 30);
         self.file.write_all(part).context("cannot store the update")
     }
 
+    pub(crate) fn keep_as(&self, name: &str) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(self.directory.join(INCOMPLETE), self.directory.join(name))
+    }
+
     /// Waits until the received file is installed. Blocks.
     fn install(self) -> Result<String> {
-        let Self { directory, file, .. } = self;
-        let result = directory.join(RESULT);
+        let result = self.directory.join(RESULT);
         remove_if_exists(&result)?;
-        file.sync_all()?;
-        fs::rename(directory.join(INCOMPLETE), directory.join(UPDATE))?;
+        self.keep_as(UPDATE)?;
         let deadline = Instant::now() + INSTALL_TIMEOUT;
         while !result.exists() {
             ensure!(Instant::now() < deadline, "the installation takes too long; see the log of berth-update.service");
@@ -129,7 +133,8 @@ pub fn install_all() -> Result<()> {
         };
         is_installed |= outcome.version.is_some();
         remove_if_exists(&file)?;
-        write_result(directory, &outcome)?;
+        crate::file::replace(&directory.join(RESULT), &*serde_json::to_vec(&outcome)?)
+            .context("cannot write the result")?;
         let problem = outcome.version.is_none().then(|| format!("An update was not installed: {}", outcome.error));
         problem::set(problem.as_deref())?;
     }
@@ -140,16 +145,7 @@ pub fn install_all() -> Result<()> {
     Ok(())
 }
 
-/// The directory may belong to a daemon's user, so an existing file or link is never written to.
-fn write_result(directory: &Path, outcome: &Outcome) -> Result<()> {
-    let (new, path) = (directory.join("result.new"), directory.join(RESULT));
-    remove_if_exists(&new)?;
-    let mut file = OpenOptions::new().write(true).create_new(true).open(&new).context("cannot write the result")?;
-    file.write_all(&serde_json::to_vec(outcome)?)?;
-    Ok(fs::rename(new, path)?)
-}
-
-fn remove_if_exists(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

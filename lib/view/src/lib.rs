@@ -28,6 +28,7 @@ pub mod secret;
 pub mod snapshot;
 pub mod spec;
 pub mod top;
+pub mod update;
 pub mod usage;
 pub mod vm;
 pub mod volume;
@@ -130,6 +131,8 @@ wire_enums! {
     VolumePhase = "VOLUME_PHASE_";
     DiskBus = "DISK_BUS_";
     JobPhase = "JOB_PHASE_";
+    RolloutState = "ROLLOUT_STATE_";
+    MachineStage = "MACHINE_STAGE_";
     MigrationState = "MIGRATION_STATE_";
     MigrationCause = "MIGRATION_CAUSE_";
     MigrationMethod = "MIGRATION_METHOD_";

@@ -401,6 +401,8 @@ impl From<v1::Observed> for ObservedView {
             plugged,
             plugged_nics,
             machine,
+            // The condition `QemuOutdated` shows it.
+            old_qemu: _,
         } = wire;
         let v1::Machine { machine_type, cpu_model } = machine.unwrap_or_default();
         Self {

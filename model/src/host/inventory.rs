@@ -76,10 +76,26 @@ pub struct Inventory {
 
 impl Inventory {
     const DAEMON_PREFIX: &str = "berth-hostd ";
+    const SYSTEM_PREFIX: &str = "berth-system ";
 
     /// The entry of `versions` for the daemon.
     pub fn daemon_version(version: &str) -> String {
         format!("{}{version}", Self::DAEMON_PREFIX)
+    }
+
+    /// The entry of `versions` for the system image.
+    pub fn system_version(version: &str) -> String {
+        format!("{}{version}", Self::SYSTEM_PREFIX)
+    }
+
+    /// The rest of the entry of `versions` that has this beginning.
+    pub fn version_after(&self, prefix: &str) -> Option<&str> {
+        self.versions.iter().find_map(|version| version.strip_prefix(prefix))
+    }
+
+    /// The version of the system image, or else of the daemon.
+    pub fn release(&self) -> &str {
+        self.version_after(Self::SYSTEM_PREFIX).or_else(|| self.version_after(Self::DAEMON_PREFIX)).unwrap_or("0.1.0")
     }
 
     /// Whether the host connects networks to other hosts. Release 0.1 does not, and does not list its own version.

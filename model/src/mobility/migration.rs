@@ -80,6 +80,8 @@ pub enum MigrationCause {
     /// A drain of its host, or an eviction through the Kubernetes API.
     Drain,
     Rebalance,
+    /// The VM runs on a QEMU that its host has replaced.
+    Renewal,
 }
 
 impl MigrationCause {
@@ -88,7 +90,7 @@ impl MigrationCause {
         match self {
             Self::Drain => 100,
             Self::Request => 50,
-            Self::Rebalance => 0,
+            Self::Rebalance | Self::Renewal => 0,
         }
     }
 }

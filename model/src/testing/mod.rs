@@ -249,6 +249,7 @@ pub fn observed(epoch: Epoch, state: DomainState) -> Observed {
         addresses: Vec::new(),
         since: NOW,
         machine: None,
+        has_old_qemu: false,
     }
 }
 

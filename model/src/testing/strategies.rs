@@ -357,6 +357,7 @@ pub fn observations() -> BoxedStrategy<Observed> {
                 addresses: Vec::new(),
                 since,
                 machine: None,
+                has_old_qemu: false,
             }
         })
         .boxed()

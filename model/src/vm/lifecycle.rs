@@ -198,6 +198,7 @@ mod tests {
             addresses: Vec::new(),
             since: Timestamp::default(),
             machine: None,
+            has_old_qemu: false,
         };
         assert_eq!(should_start(RunStrategy::Once, 0, RunHistory::from_observed(&observed)), Ok(()));
         observed.last_end = Some(RunEnd { reason: Asked, at: Timestamp::default() });

@@ -75,6 +75,12 @@ pub struct Vm {
 }
 
 impl Vm {
+    /// Whether it runs on a QEMU that its present host has replaced.
+    pub fn has_old_qemu(&self) -> bool {
+        let epoch = self.assignment.as_ref().map(|assignment| assignment.epoch);
+        self.observed.as_ref().is_some_and(|observed| observed.has_old_qemu && Some(observed.epoch) == epoch)
+    }
+
     /// A new VM, without placement.
     pub fn new(meta: Meta, spec: VmSpec) -> Self {
         Self {

@@ -100,4 +100,6 @@ pub struct Observed {
     /// The hardware of the running domain, with its exact machine type. None while it does not run, and from a host
     /// that cannot migrate.
     pub machine: Option<Machine>,
+    /// Whether the program of its QEMU was replaced since its start.
+    pub has_old_qemu: bool,
 }

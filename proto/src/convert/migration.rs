@@ -38,6 +38,7 @@ pub fn migration_to_wire<'a>(migration: &Migration, host_name: impl Fn(HostUid) 
         MigrationCause::Request => v1::MigrationCause::Request,
         MigrationCause::Drain => v1::MigrationCause::Drain,
         MigrationCause::Rebalance => v1::MigrationCause::Rebalance,
+        MigrationCause::Renewal => v1::MigrationCause::Renewal,
     };
     v1::Migration {
         meta: Some(meta.into()),

@@ -47,6 +47,7 @@ mod stamp;
 mod to_controller;
 mod to_host;
 mod tuning;
+mod update;
 mod vm;
 mod volume;
 

@@ -23,6 +23,7 @@ impl From<&Observed> for v1::Observed {
             addresses,
             since,
             machine,
+            has_old_qemu,
         } = observed;
         let (state, stop_reason) = state_to_wire(*state);
         Self {
@@ -44,6 +45,7 @@ impl From<&Observed> for v1::Observed {
             addresses: each_to_wire(addresses),
             since_ms: since.as_millis(),
             machine: machine.as_ref().map(Into::into),
+            old_qemu: *has_old_qemu,
         }
     }
 }
@@ -69,6 +71,7 @@ impl TryFrom<v1::Observed> for Observed {
             plugged,
             plugged_nics,
             machine,
+            old_qemu,
         } = wire;
         let volumes = parse_each(&plugged, "plugged")?.into_iter().map(DeviceKey::Disk);
         let nics = parse_each(&plugged_nics, "plugged_nics")?.into_iter().map(DeviceKey::Nic);
@@ -87,6 +90,7 @@ impl TryFrom<v1::Observed> for Observed {
             addresses: convert_each(addresses, "addresses")?,
             since: Timestamp::from_millis(since_ms),
             machine: machine.map(Into::into),
+            has_old_qemu: old_qemu,
         })
     }
 }

@@ -188,6 +188,7 @@ fn reflection_lists_every_service() {
             "SessionService",
             "SnapshotService",
             "SystemService",
+            "UpdateService",
             "UsageService",
             "VmService",
             "VolumeService",

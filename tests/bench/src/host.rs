@@ -266,6 +266,7 @@ fn running(entry: &DesiredEntry) -> Option<ObservedDomain> {
         is_held_by_migration: false,
         degraded: Vec::new(),
         machine: None,
+        has_old_qemu: false,
     })
 }
 

@@ -12,6 +12,7 @@ pub mod guest_cluster;
 pub mod history;
 pub mod outage;
 mod plan;
+pub mod rollout;
 pub mod scale;
 pub mod scenario;
 pub mod tally;

@@ -99,6 +99,15 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         first: u64,
     },
+    /// Update a cluster while the leader dies, the window closes, a VM cannot move and a host never returns
+    Rollout {
+        /// Number of hosts, each with two VMs
+        #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(12..))]
+        hosts: u16,
+        /// Seed of all random decisions
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// Show what an outage of hosts, racks or zones would do to a real cluster, from its backup
     Outage {
         #[command(flatten)]
@@ -140,6 +149,11 @@ fn main() -> Result<ExitCode> {
             Ok(runs) => writeln!(out, "{runs} runs have passed").map(|()| Vec::new())?,
             Err(problem) => vec![problem],
         },
+        Some(Command::Rollout { hosts, seed }) => {
+            let seconds = berth_sim::rollout::rollout_under_faults(hosts.into(), seed);
+            writeln!(out, "the rollout over {hosts} hosts has ended after {seconds} virtual s")?;
+            Vec::new()
+        }
         Some(Command::Outage { order: args, json }) => {
             let report = outage::run(&args)?;
             if json {

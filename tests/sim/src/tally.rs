@@ -439,6 +439,7 @@ pub(crate) const fn rejection_name(rejection: &Rejection) -> &'static str {
         Rejection::MigrationSwitched { .. } => "MigrationSwitched",
         Rejection::FailoverRefused { .. } => "FailoverRefused",
         Rejection::GuestClusterRefused { .. } => "GuestClusterRefused",
+        Rejection::UpdateRefused { .. } => "UpdateRefused",
     }
 }
 

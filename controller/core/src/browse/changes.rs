@@ -154,6 +154,8 @@ fn may_know(reader: &Reader, rights: &Rights, kind: ObjectKind, project: Option<
         ObjectKind::Host | ObjectKind::Drain | ObjectKind::Pool => allows(Right::HostRead),
         ObjectKind::Account => allows(Right::AccountRead) || allows_somewhere(Right::MemberRead),
         ObjectKind::Token => allows(Right::AccountRead),
-        ObjectKind::Authority => allows(Right::ClusterRead),
+        ObjectKind::Authority | ObjectKind::UpdateSettings | ObjectKind::Rollout | ObjectKind::RolloutMachine => {
+            allows(Right::ClusterRead)
+        }
     }
 }

@@ -16,8 +16,6 @@ use berth_state::guest_clusters::GuestClusterCommand;
 use berth_state::kube::KubeCommand;
 use berth_state::network_objects::NetworkCommand;
 use berth_state::{Body, Cluster, Command, Precondition};
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
 
 use super::actions::next_task;
 use super::findings::{Answer, Findings, Pace, Task, elapsed, is_running, vm_of};
@@ -27,7 +25,7 @@ use super::port::{GuestAccess, GuestAction, GuestPort, NodeConsole, Survey};
 use super::progress::clause;
 use crate::admit::{self, CreateSecret, CreateVm, Target, decrypt_secret};
 use crate::error::Error;
-use crate::leader::{Duty, Proposed, Request, Step};
+use crate::leader::{Duty, Proposed, Step};
 
 const TICK: Millis = Millis::seconds(1);
 /// Guests change slowly, and a look visits every node.
@@ -84,22 +82,6 @@ enum Reply {
     Surveyed { asked_at: Millis, server: Name, result: Result<Survey, String> },
     Acted(Task, Result<(), String>),
     ConsoleRead(Name, Result<NodeConsole, String>),
-}
-
-/// One call of the [`GuestPort`], with the way back to the duty.
-pub struct GuestRequest(BoxFuture<'static, ()>);
-
-impl GuestRequest {
-    /// Nothing is called before this.
-    pub async fn execute(self) {
-        self.0.await;
-    }
-}
-
-impl fmt::Debug for GuestRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("GuestRequest")
-    }
 }
 
 impl fmt::Debug for GuestClusters {
@@ -362,8 +344,7 @@ impl Round<'_, '_> {
 
     fn request(&mut self, call: impl Future<Output = Reply> + Send + 'static) {
         let uid = self.cluster.meta.uid;
-        let reply = self.step.reply(move |reply| Event(Some((uid, reply))));
-        self.step.request(Request::Guest(GuestRequest(call.map(|result| reply.send(result)).boxed())));
+        self.step.call_port(call, move |reply| Event(Some((uid, reply))));
     }
 
     fn read_consoles(&mut self) {

@@ -16,7 +16,7 @@ mod port;
 mod progress;
 mod status;
 
-pub use duty::{GuestClusters, GuestRequest};
+pub use duty::GuestClusters;
 pub use parts::account_of_token;
 pub use port::{EtcdMember, GuestAccess, GuestAction, GuestPort, NodeConsole, Survey, SurveyedNode};
 pub use status::status;

@@ -11,7 +11,7 @@ use berth_model::storage::{BackupAction, BackupAnswer, Peer, Task, TaskStatus};
 use berth_model::{HostUid, Millis, Name, Timestamp, Uid};
 use berth_state::{Body, Cluster};
 
-use super::request::{BmcCall, HostCall, Proposed, Reply, Request};
+use super::request::{BmcCall, HostCall, PortCall, Proposed, Reply, Request};
 use crate::liveness::TimeScale;
 use crate::ports::{BmcAccess, CallError, ConsensusError, Readable, Seal};
 
@@ -177,6 +177,15 @@ impl<'a, E: Send + 'static> Step<'a, E> {
             Ok(access) => self.request(Request::Bmc(access, BmcCall::Switch(action, self.reply(to_event)))),
             Err(reason) => self.after(Millis(0), to_event(Err(reason))),
         }
+    }
+
+    pub(crate) fn call_port<T: 'static>(
+        &mut self,
+        call: impl Future<Output = T> + Send + 'static,
+        to_event: impl FnOnce(T) -> E + Send + 'static,
+    ) {
+        let reply = self.reply(to_event);
+        self.request(Request::Port(PortCall(Box::pin(async move { reply.send(call.await) }))));
     }
 
     pub(crate) fn request(&mut self, request: Request) {

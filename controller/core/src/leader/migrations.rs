@@ -234,8 +234,8 @@ impl MigrationQueue {
                     limits.per_cluster, limits.per_host
                 )
             }
-            // Rebalancing searches again rather than wait with an outdated plan.
-            Outlook::Later if migration.cause != MigrationCause::Rebalance => {
+            // Rebalancing and renewal search again rather than wait with an outdated plan.
+            Outlook::Later if !matches!(migration.cause, MigrationCause::Rebalance | MigrationCause::Renewal) => {
                 let since = self.blocked.get(&uid).and_then(|blocked| blocked.since).unwrap_or(now);
                 self.blocked.insert(uid, Blocked { since: Some(since), next_search_at });
                 if now.0 - since.0 >= MAX_BLOCKED.0 {

@@ -12,6 +12,7 @@ use berth_model::storage::{
 };
 use berth_planner::CpuUse;
 use berth_state::{Body, CommandAnswer};
+use futures::future::BoxFuture;
 
 use crate::ports::{BmcAccess, CallError, ConsensusError};
 
@@ -29,8 +30,8 @@ pub enum Request {
     Call(Arc<Host>, HostCall),
     /// Call the BMC of a host.
     Bmc(BmcAccess, BmcCall),
-    /// Call the API or a console of a guest cluster.
-    Guest(crate::guest_cluster::GuestRequest),
+    /// Call a port that only this duty has, such as that for guest clusters or for updates.
+    Port(PortCall),
     /// Reply when a host has reported about its directories.
     AwaitDirectoryReport(Reply<()>),
     /// A round of calls has ended, whose connections may not be needed for minutes.
@@ -54,6 +55,22 @@ pub enum HostCall {
 pub enum BmcCall {
     Read(Reply<Result<BmcReading, String>>),
     Switch(PowerAction, Reply<Result<(), String>>),
+}
+
+/// One call, with the way back to its duty.
+pub struct PortCall(pub(super) BoxFuture<'static, ()>);
+
+impl PortCall {
+    /// Nothing is called before this.
+    pub async fn execute(self) {
+        self.0.await;
+    }
+}
+
+impl fmt::Debug for PortCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PortCall")
+    }
 }
 
 /// Passes an answer to the duty that asked. The duty sees it after [`super::Agenda::notify`].

@@ -177,7 +177,7 @@ impl Controller {
             Request::Bmc(access, BmcCall::Switch(action, reply)) => {
                 reply.send(hosts.switch_power(&access, action).await);
             }
-            Request::Guest(request) => request.execute().await,
+            Request::Port(request) => request.execute().await,
             Request::AwaitDirectoryReport(reply) => {
                 hosts.directory_report().await;
                 reply.send(());

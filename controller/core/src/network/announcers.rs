@@ -1,11 +1,12 @@
 //! Chooses the host that announces each outside address, and removes addresses whose VMs are gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use berth_model::HostUid;
 use berth_model::host::{Host, Liveness};
 use berth_model::network::{AddressAssignment, LoadBalancerSpec, Network, NetworkObject, NetworkObjectSpec};
+use berth_model::update::MachineStage;
 use berth_model::vm::Vm;
 use berth_state::network_objects::NetworkCommand;
 use berth_state::{Cluster, Precondition};
@@ -18,11 +19,13 @@ pub(super) fn decide(view: &Cluster, needed: &NeededAddresses<'_>) -> Vec<Networ
     for host in view.network_objects.values().filter_map(|object| object.assignment.as_ref()?.host) {
         *counts.entry(host).or_default() += 1;
     }
+    let updating = view.updates.machines.values().filter(|machine| machine.stage == MachineStage::Updating);
+    let going_down = updating.filter_map(|machine| machine.plan.host).collect();
     let mut commands = Vec::new();
     for (key, object) in &view.network_objects {
         let (desired, assignment) = match (&object.spec, &object.assignment) {
             (NetworkObjectSpec::LoadBalancer(spec), Some(assignment)) => {
-                (choose_host(view, object, spec, assignment, &counts), assignment)
+                (choose_host(view, object, spec, assignment, &counts, &going_down), assignment)
             }
             (NetworkObjectSpec::ExternalAddress(spec), Some(assignment)) => {
                 let Some(vm) = view.vms.get(&spec.vm) else {
@@ -70,6 +73,7 @@ fn choose_host(
     spec: &LoadBalancerSpec,
     assignment: &AddressAssignment,
     counts: &BTreeMap<HostUid, u32>,
+    going_down: &BTreeSet<HostUid>,
 ) -> Option<HostUid> {
     let pool = if spec.is_internal { None } else { Some(view.address_pool(&assignment.pool)?) };
     let is_permitted = |host: &Host| {
@@ -77,7 +81,9 @@ fn choose_host(
     };
     let current = assignment.host.and_then(|host| view.hosts.get(&host)).filter(|host| is_permitted(host));
     let is_able = |host: &Host| {
-        host.liveness == Liveness::Alive && (host.inventory.has_release_0_3() || !spec.needs_release_0_3())
+        host.liveness == Liveness::Alive
+            && !going_down.contains(&host.uid())
+            && (host.inventory.has_release_0_3() || !spec.needs_release_0_3())
     };
     let healthy = current.filter(|host| is_able(host)).map(|host| host.uid());
     let network = view.network_by_name(&object.meta.project, &spec.network)?;

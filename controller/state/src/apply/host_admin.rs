@@ -57,6 +57,7 @@ pub(super) fn update(
     }
     if before.spec.cordoned && patch.cordoned == Some(false) {
         super::drain::cancel(cluster, changes, uid);
+        super::update::forget_cordon(cluster, changes, uid);
     }
     Ok(Outcome::Host(uid))
 }

@@ -24,6 +24,7 @@ mod resize;
 mod sealing;
 mod secret;
 mod storage;
+mod update;
 mod vm;
 mod volume;
 mod web_session;
@@ -176,6 +177,7 @@ fn dispatch(
         Body::Drain(command) => drain::execute(cluster, changes, command),
         Body::Failover(command) => failover::execute(cluster, changes, command),
         Body::GuestCluster(command) => guest_cluster::execute(cluster, changes, command),
+        Body::Update(command) => update::execute(cluster, changes, command),
         Body::Storage(command) => storage::execute(cluster, changes, command),
         Body::Kube(command) => kube::execute(cluster, changes, command),
         Body::Network(command) => network_object::execute(cluster, changes, at, command),
@@ -307,6 +309,7 @@ fn dispatch(
         }
         Body::ReserveSubnets { subnets } => Ok(network::set_reserved_subnets(cluster, subnets)),
         Body::RaiseClusterVersion { version } => {
+            update::check_version_may_rise(cluster)?;
             raise_version(cluster, *version);
             Ok(Outcome::Done)
         }

@@ -59,7 +59,8 @@ pub(super) fn find_mismatch(
         });
     }
     if let Some(name) = machine.machine_type.as_ref().filter(|name| !offered.machine_types.contains(name)) {
-        let qemu = |inventory| version_of(inventory, "QEMU ").unwrap_or("of an unknown version").to_owned();
+        let qemu =
+            |inventory: &Inventory| inventory.version_after("QEMU ").unwrap_or("of an unknown version").to_owned();
         return Some(HardwareMismatch::MachineType {
             name: name.clone(),
             source_qemu: qemu(source),
@@ -92,13 +93,9 @@ fn difference(features: &[String], without: &[String]) -> Vec<String> {
     features.iter().filter(|feature| without.binary_search(feature).is_err()).cloned().collect()
 }
 
-fn version_of<'a>(inventory: &'a Inventory, prefix: &str) -> Option<&'a str> {
-    inventory.versions.iter().find_map(|version| version.strip_prefix(prefix))
-}
-
 /// Major and minor version. Fixes within a series do not count, or no VM could return to a host that is not yet updated.
 fn kernel_series(inventory: &Inventory) -> Option<(u32, u32)> {
-    let mut numbers = version_of(inventory, "Linux ")?.split(|letter: char| !letter.is_ascii_digit());
+    let mut numbers = inventory.version_after("Linux ")?.split(|letter: char| !letter.is_ascii_digit());
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 

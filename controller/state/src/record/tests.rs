@@ -11,6 +11,7 @@ mod network;
 mod rbd;
 pub(super) mod samples;
 mod storage;
+mod updates;
 mod web_sessions;
 
 use std::sync::Arc;

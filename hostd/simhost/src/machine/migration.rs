@@ -55,8 +55,14 @@ impl SimMachine {
         if let Some(obstacle) = self.obstacle(&spec) {
             return Err(failure(vm, obstacle.to_string()));
         }
-        let domain =
-            Domain { spec, detaching: BTreeSet::new(), state: DomainState::Paused, since: None, is_verified: false };
+        let domain = Domain {
+            spec,
+            detaching: BTreeSet::new(),
+            state: DomainState::Paused,
+            since: None,
+            is_verified: false,
+            has_old_qemu: false,
+        };
         self.domains.insert(vm, domain);
         self.transfers.insert(vm, Transfer::Receiving);
         Ok(())

@@ -6,7 +6,8 @@ use std::process::ExitCode;
 use anyhow::Result;
 use berth_appliance::{install, setup, status};
 use berth_update::install::{Update, check_health};
-use berth_update::{file, received};
+use berth_update::publish::Publish;
+use berth_update::{file, orders, received};
 use clap::{Parser, Subcommand};
 
 /// Install, set up and update a machine that runs Berth's system image
@@ -20,6 +21,7 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     Update(Update),
+    Publish(Publish),
     /// Write the running system to a disk; started by the installation medium
     Install,
     /// Create or join the cluster; started by an installed machine until it succeeds
@@ -47,6 +49,7 @@ impl Command {
     fn run(&self) -> Result<String> {
         match self {
             Self::Update(update) => update.run(),
+            Self::Publish(publish) => publish.run(orders::now()),
             Self::Install => install::run().map(|()| String::new()),
             Self::Setup => setup::run().map(|()| String::new()),
             Self::Status => status::run().map(|()| String::new()),

@@ -13,6 +13,7 @@ mod hosts;
 mod mobility;
 mod networks;
 mod storage;
+mod updates;
 mod vm;
 
 use std::collections::BTreeMap;
@@ -106,6 +107,9 @@ pub fn describe(method: &str, request: &[u8]) -> Result<Equivalent, DecodeError>
         "UpdateFailoverSettings" => UpdateFailoverSettingsRequest: hosts::failover_settings;
         "SuspendFailover" => SuspendFailoverRequest: hosts::suspend_failover;
         "ResumeFailover" => ResumeFailoverRequest: |_| Some(Command::new("ha resume"));
+        "ConfigureUpdates" => ConfigureUpdatesRequest: updates::configure;
+        "StartRollout" => StartRolloutRequest: updates::start;
+        "SteerRollout" => SteerRolloutRequest: updates::steer;
 
         "CancelMigration" => CancelMigrationRequest: naming!("migration cancel" in_project);
         "UpdateClusterMobility" => UpdateClusterMobilityRequest: mobility::settings;

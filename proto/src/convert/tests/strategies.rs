@@ -347,6 +347,7 @@ pub(super) fn observed() -> BoxedStrategy<Observed> {
                     degraded,
                     since,
                     machine: None,
+                    has_old_qemu: false,
                 }
             },
         )

@@ -539,6 +539,11 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
         row!("ClusterService/RaiseClusterVersion", ClusterAdmins, RaiseClusterVersionRequest { to: 99 }),
         row!("SystemService/GetSystem", ClusterReaders, GetSystemRequest {}),
         row!("SystemService/InstallUpdate", ClusterAdmins, InstallUpdateInput {}),
+        row!("UpdateService/GetUpdates", ClusterReaders, GetUpdatesRequest {}),
+        row!("UpdateService/ConfigureUpdates", ClusterAdmins, ConfigureUpdatesRequest {}),
+        row!("UpdateService/PlanRollout", ClusterAdmins, PlanRolloutRequest {}),
+        row!("UpdateService/StartRollout", ClusterAdmins, StartRolloutRequest {}),
+        row!("UpdateService/SteerRollout", ClusterAdmins, SteerRolloutRequest { action: 1 }),
         row!("BackupService/Backup", ClusterAdmins, BackupRequest {}),
         (
             "AccessService/Attach",
@@ -562,6 +567,8 @@ fn method_cases(project: &str, unique: &str, jobs: &BTreeMap<&str, String>) -> V
         row!("PeerService/IssueTicket", Programs, IssueTicketRequest {}),
         row!("PeerService/GetOwnStatus", Programs, GetOwnStatusRequest {}),
         row!("PeerService/GetAccesses", Programs, GetAccessesRequest {}),
+        row!("PeerService/ReadSystem", Programs, ReadSystemRequest {}),
+        row!("PeerService/OrderUpdate", Programs, OrderUpdateInput {}),
     ]
 }
 

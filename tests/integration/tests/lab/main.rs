@@ -36,6 +36,7 @@ mod scripts;
 mod situations;
 mod storage;
 mod supervision;
+mod updates;
 mod upgrade;
 mod usage;
 mod validation;

@@ -324,7 +324,7 @@ impl Simulation {
         for (_, duty, request) in due {
             match request {
                 Request::Propose(bodies, reply) => reply.send(Ok(self.commit(bodies))),
-                Request::Guest(request) => {
+                Request::Port(request) => {
                     let poll = std::pin::pin!(request.execute()).poll(&mut TaskContext::from_waker(Waker::noop()));
                     assert!(poll.is_ready(), "the model never waits");
                 }

@@ -2,8 +2,8 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::IpAddr;
+use std::{fmt, task};
 
 use berth_control::leader::{self, Agenda, Context, DutyId, Proposed, Reply, Request, Services};
 use berth_control::ports::Readable;
@@ -113,10 +113,14 @@ impl World {
         }
         member.last_heartbeats.clear();
         let (directories, link) = LeaderEnd::new();
+        let mut duties = leader::duties(self.cluster_id, Vec::new(), link, Millis(self.now));
+        if let Some(systems) = &self.systems {
+            duties.extend(leader::update_duties(systems.clone()));
+        }
         member.leader_term = Some(LeaderTerm {
             id,
             started_at: self.now,
-            agenda: Agenda::new(leader::duties(self.cluster_id, Vec::new(), link, Millis(self.now))),
+            agenda: Agenda::new(duties),
             scheduled: BTreeSet::new(),
             reads: BTreeMap::new(),
             proposals: BTreeMap::new(),
@@ -207,7 +211,11 @@ impl World {
             Request::Call(host, call) => self.call_host(requester, &host, call),
             Request::Bmc(access, call) => self.call_bmc(requester, access.bmc.url, call),
             Request::AwaitDirectoryReport(reply) => term.awaits_report = Some((duty, reply)),
-            Request::Guest(_) => unreachable!("guest clusters have a simulation of their own"),
+            Request::Port(call) => {
+                let poll = std::pin::pin!(call.execute()).poll(&mut task::Context::from_waker(task::Waker::noop()));
+                assert!(poll.is_ready(), "a simulated port never waits");
+                self.notify_duty(member, duty);
+            }
             Request::CloseIdleConnections => {}
         }
     }

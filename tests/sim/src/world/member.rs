@@ -204,7 +204,7 @@ impl World {
         }
     }
 
-    pub(super) fn crash_member(&mut self, number: usize) {
+    pub(crate) fn crash_member(&mut self, number: usize) {
         let member = &mut self.members[number];
         member.crash_faults += 1;
         if member.crash_faults > 1 {
@@ -238,7 +238,7 @@ impl World {
     }
 
     /// Restarts a controller, unless another fault keeps it down.
-    pub(super) fn restart_member(&mut self, number: usize) {
+    pub(crate) fn restart_member(&mut self, number: usize) {
         self.members[number].crash_faults -= 1;
         if !self.members[number].is_up() {
             return;

@@ -20,10 +20,12 @@ mod migration;
 mod network;
 pub(crate) mod specs;
 mod storage;
+pub(crate) mod updates;
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
+use std::sync::Arc;
 
 use berth_model::testing::MachineShape;
 use berth_model::{ClusterId, HostUid, Timestamp, VmUid};
@@ -242,6 +244,8 @@ pub(crate) struct World {
     host_by_uid: BTreeMap<HostUid, usize>,
     storage: storage::Storage,
     failover: failover::Failover,
+    /// Without them, leaders have no duties for updates.
+    systems: Option<Arc<updates::Systems>>,
 }
 
 impl World {
@@ -274,6 +278,7 @@ impl World {
             host_by_uid: BTreeMap::new(),
             storage: storage::Storage::default(),
             failover: failover::Failover::default(),
+            systems: None,
             settings,
         };
         world.schedule_after(1, Event::Election);

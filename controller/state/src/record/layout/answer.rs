@@ -78,6 +78,7 @@ stored_enum! {
         #[since(3)] MigrationSwitched { migration: Uid, vm: String },
         #[since(3)] FailoverRefused { reason: String },
         #[since(3)] GuestClusterRefused { reason: String },
+        #[since(3)] UpdateRefused { reason: String },
     }
 }
 

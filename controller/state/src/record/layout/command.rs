@@ -29,6 +29,7 @@ use super::mobility::VmMobility;
 use super::network::{NetworkCommand, NewNetwork};
 use super::placement::MoveProposal;
 use super::storage::StorageCommand;
+use super::update::UpdateCommand;
 use super::vm::{NicSpec, VmSpec};
 use crate::record::wording::Text;
 
@@ -135,6 +136,7 @@ stored_enum! {
         #[since(3)] Failover(command: Box<FailoverCommand>),
         #[since(3)] GuestCluster(command: Box<GuestClusterCommand>),
         #[since(3)] OpenSession { session: Box<NewSession> },
+        #[since(3)] Update(command: Box<UpdateCommand>),
     }
 }
 

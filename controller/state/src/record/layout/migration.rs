@@ -14,7 +14,7 @@ use super::placement::Selector;
 use super::storage::{DiskFile, NewObject};
 
 stored_enum! {
-    MigrationCause = model::mobility::MigrationCause { Request, Drain, Rebalance }
+    MigrationCause = model::mobility::MigrationCause { Request, Drain, Rebalance, Renewal }
     RebalanceMode = model::mobility::RebalanceMode { Manual, Automatic }
     MigrationCommand = crate::mobility::MigrationCommand {
         Request {

@@ -19,6 +19,7 @@ pub(crate) mod mobility;
 pub(crate) mod network;
 pub(crate) mod placement;
 pub(crate) mod storage;
+pub(crate) mod update;
 pub(crate) mod vm;
 
 use std::ops::Range;

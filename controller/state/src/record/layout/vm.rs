@@ -72,6 +72,7 @@ stored_struct! {
         addresses: Vec<SeenAddress>,
         since: Timestamp;
         #[tag(1004, since = 3)] machine: Option<Machine>,
+        #[tag(1450, since = 3)] has_old_qemu: bool,
     }
     Vm = model::vm::Vm {
         meta: Meta,

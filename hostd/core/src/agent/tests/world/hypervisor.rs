@@ -44,6 +44,7 @@ impl World {
                         is_held_by_migration: false,
                         degraded: vec![],
                         machine: None,
+                        has_old_qemu: false,
                     },
                 );
             }
