@@ -1,7 +1,7 @@
 //! The phases of `./x soak install`, `./x soak server` and `./x soak appliance`. Later phases use the files of earlier ones in `target/soak`.
 
 use super::{Phase, Program};
-use crate::checkout;
+use crate::{checkout, released};
 
 /// The packages contain the programs that cargo has installed from the last commit, so one run tests both ways.
 pub(super) fn package_phases() -> Vec<Phase> {
@@ -43,18 +43,40 @@ pub(super) fn server_phases() -> Vec<Phase> {
 
 /// The images contain optimised programs: under emulation, others are too slow for the timeouts of Raft.
 pub(super) fn appliance_phases() -> Vec<Phase> {
+    const OPTIONS: &str = "--out target/soak/appliance --update-key target/soak/appliance/key --system-version";
     let build = |version: &str, command: &str| {
-        let options = "--out target/soak/appliance --update-key target/soak/appliance/key --system-version";
-        Phase::new(format!("version {version}"), Program::Ours("xtask"), &format!("{command} {options} {version}"))
+        Phase::new(format!("version {version}"), Program::Ours("xtask"), &format!("{command} {OPTIONS} {version}"))
     };
     let tests = |name, module| Phase::integration_tests(name, &format!("binary(appliance) and test(/^{module}::/)"));
+    // Without a cache, the first phase fails and says why.
+    let released = released::NEWEST.built_dir().unwrap_or_default();
+    let (root, source) = (checkout::root(), released.with_file_name("source"));
+    let in_release = |name: &str, verb: &str, arguments: &str| {
+        let phase = Phase::new(name, Program::Cargo, &format!("{verb} --manifest-path"))
+            .arg(source.join("Cargo.toml").display().to_string());
+        let phase = phase.with("CARGO_TARGET_DIR", root.join("target/soak/released").display());
+        // The packages take their date from a commit, and the source of a release has none.
+        arguments
+            .split_whitespace()
+            .map(str::to_owned)
+            .fold(phase.with("GIT_DIR", root.join(".git").display()), Phase::arg)
+    };
+    let image = format!("-- image appliance --programs target/soak/released/release {OPTIONS} 0.2");
     vec![
+        Phase::new("source of release 0.2", Program::Ours("xtask"), "released 0.2"),
+        in_release(
+            "its programs",
+            "build --release",
+            "-p berth-cli -p berth-controller -p berth-hostd -p berth-appliance",
+        ),
+        in_release("its image", "run -p xtask", &image),
         build("1.0", "bundle"),
         build("1.1", "image appliance"),
         build("1.2", "image appliance --add tests/integration/tests/appliance/broken"),
         tests("network boot and bad answers", "netboot"),
         tests("three machines", "cluster"),
         tests("power cuts and updates", "updates"),
+        tests("rollouts from release 0.2 on", "rollout").with("BERTH_RELEASED", released.display()),
         tests("offline bundle", "bundle"),
     ]
 }

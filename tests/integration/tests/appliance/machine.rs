@@ -125,6 +125,12 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() {
+            if std::env::var_os("BERTH_KEEP_MACHINES").is_some() {
+                println!("the machines in {} keep running until this test is interrupted", self.directory.display());
+                loop {
+                    std::thread::park();
+                }
+            }
             println!("---- console and log of {}\n{}", self.directory.display(), self.console().replace('\u{1b}', ""));
             // Ends with an error when the machine falls silent.
             let _ = self.print_journal();

@@ -1,6 +1,6 @@
 //! Tests of the system image on emulated UEFI machines, and of the offline bundle.
 //!
-//! `./x soak appliance` builds what they use: version 1.0 with its bundle, 1.1, and 1.2 with the files in `broken`.
+//! `./x soak appliance` builds what they use: release 0.2, version 1.0 with its bundle, 1.1, and 1.2 with the files in `broken`.
 
 #![expect(clippy::unwrap_used, reason = "a failed call fails the test")]
 #![expect(clippy::print_stdout, reason = "the test runner shows the progress")]
@@ -9,6 +9,7 @@ mod bundle;
 mod cluster;
 mod machine;
 mod netboot;
+mod rollout;
 mod site;
 mod updates;
 

@@ -77,8 +77,12 @@ impl Site {
 
     /// QEMU arguments of a USB stick with version 1.0, these answers, and the cluster's files if there are any.
     pub(crate) fn stick(&self, answers: &str) -> String {
+        self.stick_of_version("1.0", answers)
+    }
+
+    pub(crate) fn stick_of_version(&self, version: &str, answers: &str) -> String {
         let (stick, file) = (self.path("stick"), self.path("berth-install.toml"));
-        output(Command::new("cp").arg(built("berth-1.0.img")).arg(&stick));
+        output(Command::new("cp").arg(built(&format!("berth-{version}.img"))).arg(&stick));
         fs::write(&file, answers.replace('\n', "\r\n")).unwrap();
         let partition = format!("{}@@{}", stick.display(), partition_offset(&stick, "BERTH"));
         let files = [file, self.path("cluster")].into_iter().filter(|path| path.exists());
