@@ -56,6 +56,7 @@ const FORMS: [string, string, Record<string, string>?][] = [
   ["/migrations/budgets", "extra > Delete…"],
   ["/migrations/rebalancing", "Change", { "At once for each host": "3" }],
   ["/failover", "Configure", { "Lease in seconds": "40" }],
+  ["/updates", "Configure", { "Maintenance window": "Sat 22:00-04:00" }],
   ["/kube", "staging > Scale…", { Nodes: "1" }],
   ["/kube", "Create cluster", { Name: "another", "Node image": "debian-13" }],
   [STAGING, "Actions > Add a pool…", { Name: "extra", Nodes: "1" }],

@@ -38,6 +38,7 @@ export const KINDS: Record<string, readonly ObjectKind[]> = {
   SecretService: [ObjectKind.SECRET],
   SessionService: [ObjectKind.TOKEN, ObjectKind.ACCOUNT],
   SnapshotService: [ObjectKind.SNAPSHOT, JOB, POOL],
+  UpdateService: [ObjectKind.UPDATE_SETTINGS, ObjectKind.ROLLOUT, ObjectKind.ROLLOUT_MACHINE],
   UsageService: [],
   VolumeService: [VOLUME, VM, JOB, POOL],
 };
