@@ -489,6 +489,53 @@ tests:
       - { eval_time: 50m, alertname: BerthFailoverSuspended, exp_alerts: [] }
   - interval: 1m
     input_series:
+      - { series: 'berth_update_available', values: '1x400' }
+      - { series: 'berth_update_source_failing', values: '1x400' }
+      - { series: 'berth_vms_on_old_qemu', values: '2x400' }
+      - { series: 'berth_rollout_state{state="Running"}', values: '1x280 0x120' }
+      - { series: 'berth_rollout_state{state="Failed"}', values: '0x280 1x120' }
+      - { series: 'berth_rollout_waits_for_window', values: '1x30 0x370' }
+      - { series: 'berth_rollout_machines{stage="Done"}', values: '0x60 1x340' }
+    alert_rule_test:
+      - { eval_time: 230m, alertname: BerthUpdateStuck, exp_alerts: [] }
+      - { eval_time: 230m, alertname: BerthUpdateAvailable, exp_alerts: [] }
+      - eval_time: 260m
+        alertname: BerthUpdateStuck
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'A rollout has failed, or has finished no machine for three hours'
+              runbook: docs/runbooks/BerthUpdateStuck.md
+      - eval_time: 370m
+        alertname: BerthUpdateAvailable
+        exp_alerts:
+          - exp_labels: { severity: info }
+            exp_annotations:
+              summary: 'The channel offers a version that a host lacks'
+              runbook: docs/runbooks/BerthUpdateAvailable.md
+      - eval_time: 370m
+        alertname: BerthUpdateStuck
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'A rollout has failed, or has finished no machine for three hours'
+              runbook: docs/runbooks/BerthUpdateStuck.md
+      - eval_time: 370m
+        alertname: BerthUpdateSourceFails
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 'The source of updates has no valid index'
+              runbook: docs/runbooks/BerthUpdateSourceFails.md
+      - eval_time: 370m
+        alertname: BerthVmsOnOldQemu
+        exp_alerts:
+          - exp_labels: { severity: info }
+            exp_annotations:
+              summary: 'VMs have run on an old QEMU for six hours'
+              runbook: docs/runbooks/BerthVmsOnOldQemu.md
+  - interval: 1m
+    input_series:
       - { series: 'berth_backup_overdue_vms{instance="c1:7442",pool="vault",schedule="nightly"}', values: '2x70' }
       - { series: 'berth_backup_overdue_vms{instance="c1:7442",pool="vault",schedule="state"}', values: '0x70' }
       - { series: 'berth_backup_state_overdue{instance="c1:7442",pool="vault",schedule="state"}', values: '1x70' }

@@ -298,6 +298,40 @@ groups:
         annotations:
           summary: 'Host {{ $labels.instance }} is running out of memory'
           runbook: docs/runbooks/BerthHostMemoryLow.md
+  - name: berth-updates
+    rules:
+      - alert: BerthUpdateAvailable
+        expr: 'max(berth_update_available) == 1 unless max(berth_rollout_state{state="Running"}) == 1'
+        for: 1h
+        labels:
+          severity: info
+        annotations:
+          summary: 'The channel offers a version that a host lacks'
+          runbook: docs/runbooks/BerthUpdateAvailable.md
+      - alert: BerthUpdateStuck
+        expr: 'max(berth_rollout_state{state="Failed"}) == 1 or max(berth_rollout_state{state="Running"} == 1 and berth_rollout_state offset 3h == 1) unless (max(max_over_time(berth_rollout_waits_for_window[3h])) == 1 or max(changes(berth_rollout_machines{stage="Done"}[3h])) > 0)'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A rollout has failed, or has finished no machine for three hours'
+          runbook: docs/runbooks/BerthUpdateStuck.md
+      - alert: BerthUpdateSourceFails
+        expr: 'max(berth_update_source_failing) == 1'
+        for: 3h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The source of updates has no valid index'
+          runbook: docs/runbooks/BerthUpdateSourceFails.md
+      - alert: BerthVmsOnOldQemu
+        expr: 'max(berth_vms_on_old_qemu) > 0'
+        for: 6h
+        labels:
+          severity: info
+        annotations:
+          summary: 'VMs have run on an old QEMU for six hours'
+          runbook: docs/runbooks/BerthVmsOnOldQemu.md
   - name: berth-vms
     rules:
       - alert: BerthVmKeptWaitingForCpu
