@@ -67,6 +67,7 @@ impl Update {
             let is_newer = command::output("systemd-analyze", &["compare-versions", &version, "gt", &running]).is_ok();
             ensure!(is_newer, "version {version} is not newer than version {running}, which this machine runs");
             command::output(SYSUPDATE, &["update", &version])?;
+            renew_tries(&version)?;
             Ok(version)
         });
         fs::remove_dir_all(parts).context("cannot remove the unpacked update")?;
@@ -74,9 +75,23 @@ impl Update {
     }
 }
 
+fn kernel_directory() -> Result<PathBuf> {
+    Ok(Path::new(command::output("bootctl", &["--print-boot-path"])?.trim()).join("EFI/Linux"))
+}
+
+/// A version that has failed three times is still installed, and the boot loader would not try it again.
+fn renew_tries(version: &str) -> Result<()> {
+    let kernels = kernel_directory()?;
+    let [failed, fresh] = ["0-3", "3-0"].map(|tries| kernels.join(format!("berth_{version}+{tries}.efi")));
+    if failed.exists() {
+        fs::rename(failed, fresh).context("cannot let the boot loader try this version again")?;
+    }
+    Ok(())
+}
+
 /// Lets the machine start the version in its other slot. The boot loader takes the newest kernel, so the running one is removed.
 pub(crate) fn return_to(version: &str) -> Result<()> {
-    let kernels = Path::new(command::output("bootctl", &["--print-boot-path"])?.trim()).join("EFI/Linux");
+    let kernels = kernel_directory()?;
     let kernel = |version: &str| kernels.join(format!("berth_{version}.efi"));
     ensure!(kernel(version).exists(), "version {version} is no longer installed on this machine");
     fs::remove_file(kernel(&running_version()?)).context("cannot remove the running version")

@@ -70,13 +70,21 @@ impl RunUpdate {
             ensure!(age <= MAX_ORDER_AGE, "the updater has found its order only after more than an hour");
             update(&order)
         });
-        let restart_flag = (result.is_ok() && self.reboot_flag.exists()).then(|| self.reboot_flag.clone());
+        let restart_flag = (result.is_ok() && self.reboot_flag.exists()).then(|| self.restart_flag());
+        if let Some(flag) = &restart_flag {
+            fs::write(flag, "")?;
+        }
         let outcome = Outcome { id: order.id, error: result.err().map(|error| format!("{error:#}")), restart_flag };
         remove_if_exists(&self.directory.join(UPDATE))?;
         file::replace(&self.directory.join(OUTCOME), &*serde_json::to_vec(&outcome)?)?;
         remove_if_exists(&path)?;
         fs::File::open(&self.directory)?.sync_all()?;
         Ok(Some(outcome))
+    }
+
+    /// A file of its own, because a package may create the other one again long after this order.
+    fn restart_flag(&self) -> PathBuf {
+        self.reboot_flag.with_file_name("berth-restarts")
     }
 
     fn switch_image(&self, order: &UpdateOrder) -> Result<()> {
@@ -141,7 +149,7 @@ mod tests {
         order(dir.path(), "b", "2").unwrap_err();
         updater.execute(|_| Ok(fs::write(&updater.reboot_flag, "")?)).unwrap();
         assert_eq!(progress(), OrderProgress::Restarting);
-        fs::remove_file(&updater.reboot_flag).unwrap();
+        fs::remove_file(updater.restart_flag()).unwrap();
         order(dir.path(), "a", "1").unwrap();
         assert_eq!(progress(), OrderProgress::Executed);
     }

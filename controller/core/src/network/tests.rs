@@ -13,6 +13,7 @@ use berth_model::network::{
 };
 use berth_model::session::Report;
 use berth_model::testing::{NOW, host_uid, name, vm_uid};
+use berth_model::update::{PlannedMachine, UpdateMethod};
 use berth_model::vm::{DomainState, NicSpec, VmSpec};
 use berth_model::{HostUid, Millis, NetworkUid, Timestamp};
 use berth_state::network_objects::NetworkCommand;
@@ -21,6 +22,7 @@ use berth_state::testing::network::{
     app, balancer, create_object, external_address, ingress_policy, new_network, pool, set_app, update_object,
 };
 use berth_state::testing::{World, delete_vm_command, report_host_command};
+use berth_state::updates::{MachineStep, UpdateCommand};
 use berth_state::{Body, LabelChanges, Precondition};
 use proptest::prelude::*;
 
@@ -225,6 +227,32 @@ fn client_on_the_announcing_host_counts_as_its_address() {
     let allows_own =
         |policy: &CompiledPolicy| policy.ingress.as_ref().unwrap()[0].ranges.iter().any(|range| range.contains(own));
     assert_eq!(leader.directory().rules.policies.iter().map(allows_own).collect::<Vec<_>>(), [true, false]);
+}
+
+#[test]
+fn load_balancer_leaves_a_host_before_its_update() {
+    let mut leader = Leader::with_apps([""; 0]);
+    leader.world.apply_ok(create_object("web", NetworkObjectSpec::LoadBalancer(balancer("web"))));
+    leader.settle();
+    let host = leader.announcer("web");
+    let machines = vec![PlannedMachine {
+        name: name("h"),
+        host,
+        controller: None,
+        method: UpdateMethod::Command,
+        previous_version: "1".into(),
+        batch: 1,
+        obstacle: String::new(),
+    }];
+    leader.world.apply_ok(
+        UpdateCommand::Start { uid: vm_uid(9).0, version: String::new(), ignores_window: true, machines }.into(),
+    );
+    for (step, stays) in [(MachineStep::Drain, true), (MachineStep::Update, false)] {
+        let revision = leader.world.cluster.updates.machines[&0].meta.revision;
+        leader.world.apply_ok(UpdateCommand::Advance { position: 0, revision, step }.into());
+        leader.settle();
+        assert_eq!(leader.announcer("web") == host, stays);
+    }
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use berth_model::testing::{NOW, host_uid, name, vm_spec};
 use berth_model::update::{MachineStage, OrderProgress, RolloutState, System, UpdateMethod, UpdateSpec};
-use berth_model::{Bytes, Condition, ConditionStatus, Millis, Uid};
+use berth_model::{Bytes, Condition, ConditionStatus, Incarnation, Millis, Uid};
+use berth_state::restore::start_next_incarnation;
 use berth_state::testing::World;
 use berth_state::testing::migration::migrating_inventory;
 use berth_state::updates::{MachineStep, RolloutAction, UpdateCommand};
@@ -139,6 +140,16 @@ fn host_that_has_lost_a_condition_stays_cordoned() {
     }
     assert_eq!(rig.first(), (MachineStage::Updating, true));
     assert_eq!(rig.world.cluster.updates.machines[&0].message, "it has lost the condition KvmUsable: m");
+}
+
+#[test]
+fn restored_cluster_orders_nothing() {
+    let mut rig = Rig::new(3);
+    rig.start();
+    rig.rounds(2);
+    rig.world.cluster = start_next_incarnation(&rig.world.cluster, NOW, 1, Incarnation(2));
+    assert_eq!(rig.first(), (MachineStage::Failed, true));
+    assert_eq!(rig.world.cluster.updates.start_obstacle(), None);
 }
 
 #[test]

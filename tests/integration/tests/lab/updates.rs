@@ -79,7 +79,9 @@ async fn update_commands_run_on_drained_machines_and_go_back() {
     berth(world, "update rollback --yes --no-wait").await;
     run_updater(world, dir, "h1").await;
     wait_for_output(world, "update status", "h1: it restarts").await;
-    fs::remove_file(dir.join("reboot-required")).unwrap();
+    for in_run in ["reboot-required", "berth-restarts"] {
+        fs::remove_file(dir.join(in_run)).unwrap();
+    }
     run_updater(world, dir, "c3").await;
     assert_eq!(rollout(world).await["state"], "Done");
     assert_eq!(fs::read_to_string(dir.join("log")).unwrap(), "c3 update\nh1 rollback\nh1 reboots\nc3 rollback\n");

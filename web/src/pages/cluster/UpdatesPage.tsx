@@ -2,6 +2,7 @@ import { call, useAction, useCan, useRead } from "@/api";
 import {
   type KnownVersion,
   MachineStage,
+  type OutdatedVm,
   type Rollout,
   RolloutAction,
   RolloutState,
@@ -115,7 +116,7 @@ function Status({ updates }: { updates: UpdatesAnswer }) {
           title="VMs on an old QEMU"
           description={`${count(outdatedVms.length)} of ${count(outdatedVmCount)}.`}
         >
-          <Table
+          <Table<OutdatedVm>
             label="VMs on an old QEMU"
             rows={outdatedVms}
             rowKey={(vm) => `${vm.project}/${vm.name}`}
